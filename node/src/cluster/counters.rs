@@ -53,6 +53,7 @@ pub(crate) struct Counters {
     early_until: Instant,
     /// When the pusher must be polled next.
     poll_at: Option<Instant>,
+    /// When the reachable members may be updated again.
     update_at: Instant,
     /// When an update is needed at the latest. An idle node updates only with each heartbeat.
     wake_at: Instant,
@@ -80,13 +81,11 @@ impl Counters {
         registry: &gateway_proxy::Registry,
     ) -> Result<Self, prometheus::Error> {
         let mut pusher = Pusher::new(rates.limiter().clone());
-        pusher.set_peers(
-            Peers {
-                has_members,
-                ..Peers::default()
-            },
-            Timestamp::now(),
-        );
+        let peers = Peers {
+            has_members,
+            ..Peers::default()
+        };
+        pusher.set_peers(peers, Timestamp::now());
 
         let now = Instant::now();
         Ok(Self {
@@ -133,7 +132,7 @@ impl Counters {
         self.poll_at = Some(Instant::now());
     }
 
-    /// Passes a datagram of the limiter to it.
+    /// Merges the counters in a datagram from another process.
     ///
     /// # Errors
     /// [`Malformed`] if the body can't be decoded. The counters are unchanged then.
@@ -147,14 +146,14 @@ impl Counters {
 
     /// Records any valid datagram of a member, which then counts as reachable for `timeout`.
     pub(crate) fn hear(&mut self, from: NodeId, boot_ms: u64, timeout: Duration, now: Instant) {
-        let before = self.peers.insert(
-            from,
-            Peer {
-                boot_ms,
-                expires_at: now + timeout,
-            },
-        );
-        if before.is_none_or(|peer| peer.expires_at <= now || peer.boot_ms != boot_ms) {
+        let peer = Peer {
+            boot_ms,
+            expires_at: now + timeout,
+        };
+        let previous = self.peers.insert(from, peer);
+
+        // A member that is new, is back or has restarted changes the set of reachable processes.
+        if previous.is_none_or(|peer| peer.expires_at <= now || peer.boot_ms != boot_ms) {
             self.wake_at = now;
         }
     }
@@ -184,6 +183,7 @@ impl Counters {
         if self.poll_at.is_some_and(|at| at <= now) {
             self.poll(now, send);
         }
+
         let next_update_at = self.update_at.max(self.wake_at);
         self.poll_at
             .map_or(next_update_at, |poll_at| poll_at.min(next_update_at))
@@ -211,27 +211,19 @@ impl Counters {
         let me = self.view.me();
         let roles = self.roles();
         let ids: BTreeSet<NodeId> = members.keys().copied().collect();
-        let is_early = now < self.early_until;
-        let is_reached = |node| {
-            is_early
-                || self
-                    .peers
-                    .get(&node)
-                    .is_some_and(|peer| now < peer.expires_at)
-        };
 
         let mut others = Members::default();
         self.receivers.clear();
         for node in ids.iter().copied().filter(|node| *node != me) {
-            if is_reached(node) {
+            let is_reachable = self.is_reachable(node, now);
+            if is_reachable {
                 let at_ms = self.peers.get(&node).map_or(0, |peer| peer.boot_ms);
-                others
-                    .reachable
-                    .push(to_process(NodeProcess { node, at_ms }));
+                let process = to_process(NodeProcess { node, at_ms });
+                others.reachable.push(process);
             } else {
                 others.silent.push(node);
             }
-            if is_reached(node) || !roles.is_stopped(node) {
+            if is_reachable || !roles.is_stopped(node) {
                 self.receivers.push(node);
             }
         }
@@ -240,22 +232,29 @@ impl Counters {
             me: Node::from_id(me.0),
             reachable: others.reachable.clone(),
             has_members: ids.iter().any(|node| *node != me),
-            is_isolated: roles.is_isolated(me, &ids, is_reached),
+            is_isolated: roles.is_isolated(me, &ids, |node| self.is_reachable(node, now)),
         };
         self.pusher.set_peers(peers, Timestamp::now());
         *self.view.members.lock() = others;
         self.metrics
             .update(&self.view.limiter, self.pusher.totals());
+        self.wake_at = self.next_expiry(now).unwrap_or(now + PEER_TIMEOUT);
+    }
 
-        let deadlines = self
-            .peers
+    /// True if the member was heard within its timeout, or this node has only just started.
+    fn is_reachable(&self, node: NodeId, now: Instant) -> bool {
+        let peer = self.peers.get(&node);
+        now < self.early_until || peer.is_some_and(|peer| now < peer.expires_at)
+    }
+
+    /// Returns the next time at which a member may become unreachable.
+    fn next_expiry(&self, now: Instant) -> Option<Instant> {
+        self.peers
             .values()
             .map(|peer| peer.expires_at)
-            .chain([self.early_until]);
-        self.wake_at = deadlines
+            .chain([self.early_until])
             .filter(|deadline| *deadline > now)
             .min()
-            .unwrap_or(now + PEER_TIMEOUT);
     }
 }
 

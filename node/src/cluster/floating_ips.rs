@@ -41,9 +41,13 @@ impl FloatingIps {
 
     /// Stores the report in a heartbeat of the member `from`.
     pub(crate) fn receive(&self, from: NodeId, report: &[u8]) -> Result<(), Malformed> {
-        if let Some(machine) = &mut *self.machine.lock()
-            && machine.receive(from.0, Report::decode(report)?, self.now())
-        {
+        let mut machine = self.machine.lock();
+        let Some(machine) = machine.as_mut() else {
+            return Ok(());
+        };
+
+        let has_changed = machine.receive(from.0, Report::decode(report)?, self.now());
+        if has_changed {
             self.tick_due.notify_one();
         }
         Ok(())
@@ -51,11 +55,9 @@ impl FloatingIps {
 
     /// Appends this node's report to a heartbeat.
     pub(crate) fn write_report(&self, heartbeat: &mut Vec<u8>) {
-        if let Some(machine) = self
-            .machine
-            .lock()
-            .as_ref()
-            .filter(|machine| !machine.is_paused(self.now()))
+        let machine = self.machine.lock();
+        if let Some(machine) = machine.as_ref()
+            && !machine.is_paused(self.now())
         {
             machine.report().encode(heartbeat);
         }

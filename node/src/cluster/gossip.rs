@@ -63,12 +63,19 @@ pub(crate) struct PeerFacts {
     pub(crate) facts: Option<Facts>,
 }
 
+/// The other protocols that use the gossip socket.
+pub(crate) struct Protocols {
+    pub(crate) counters: Counters,
+    pub(crate) health: HealthGossip,
+    pub(crate) floating: Arc<FloatingIps>,
+}
+
 /// The gossip of this node.
 pub(crate) struct Gossip {
     announced: watch::Sender<Facts>,
     known: KnownFacts,
     port: Arc<GossipSocket>,
-    closed: watch::Receiver<Option<String>>,
+    failure: watch::Receiver<Option<String>>,
     address: SocketAddr,
     /// Stops the task when it sends or is dropped. The task holds the only receiver.
     stop: watch::Sender<()>,
@@ -77,8 +84,7 @@ pub(crate) struct Gossip {
 impl Gossip {
     /// Starts gossiping on this UDP socket with the members of the cluster, which may change at any
     /// time. Sends nothing while there is no gossip key. `ask` asks other members for their
-    /// [`Session`]. Counters of rate limits, results of health checks and the reports about
-    /// floating IPs use the same socket.
+    /// [`Session`].
     #[expect(
         clippy::too_many_arguments,
         reason = "the parts that a node is made of"
@@ -92,7 +98,7 @@ impl Gossip {
         socket: UdpSocket,
         cluster: watch::Receiver<Arc<Cluster>>,
         facts: Facts,
-        exchanges: (Counters, HealthGossip, Arc<FloatingIps>),
+        protocols: Protocols,
         registry: &Registry,
     ) -> anyhow::Result<Self> {
         let metrics = Metrics::new(registry).context("gossip metrics")?;
@@ -102,7 +108,7 @@ impl Gossip {
 
         let directory = Directory::new(node_id, cluster_id, address, cluster);
         let started_ms = boot.boot.started_ms;
-        exchanges.0.view().set_start(NodeProcess {
+        protocols.counters.view().set_start(NodeProcess {
             node: node_id,
             at_ms: started_ms,
         });
@@ -117,11 +123,12 @@ impl Gossip {
         });
         let (announced, announcements) = watch::channel(facts);
         let (mut reader, messages) =
-            Reader::new(&port, cluster_id, ask, removed_senders, exchanges);
+            Reader::new(&port, cluster_id, ask, removed_senders, protocols);
         let starting = Exchange::start(port.clone(), address, cluster_id, messages, announcements);
         let mut exchange = Box::pin(starting).await?;
         let known = exchange.known.clone();
-        let (closing, closed) = watch::channel(None);
+
+        let (failure_sender, failure) = watch::channel(None);
         let (stop, mut stopped) = watch::channel(());
         tokio::spawn(async move {
             let failure = tokio::select! {
@@ -134,7 +141,7 @@ impl Gossip {
             };
             if let Some(why) = failure {
                 tracing::error!(%why, "gossip has failed");
-                closing.send_replace(Some(why));
+                failure_sender.send_replace(Some(why));
             }
             exchange.stop().await;
         });
@@ -143,7 +150,7 @@ impl Gossip {
             announced,
             known,
             port,
-            closed,
+            failure,
             address,
             stop,
         })
@@ -151,8 +158,11 @@ impl Gossip {
 
     /// Announces new facts about this node. Others receive them within a few hundred milliseconds.
     pub(crate) fn announce(&self, facts: Facts) {
-        self.announced
-            .send_if_modified(|announced| std::mem::replace(announced, facts) != *announced);
+        self.announced.send_if_modified(|announced| {
+            let has_changed = *announced != facts;
+            *announced = facts;
+            has_changed
+        });
     }
 
     /// All other members, ordered by id. Their facts are up to 200 ms old.
@@ -161,21 +171,21 @@ impl Gossip {
         let contacts = self.port.contacts.lock();
         let now = Instant::now();
         let known = self.known.load();
-        let peer = |node: &NodeId| {
+
+        let mut peers = Vec::new();
+        for node in members.addresses.keys() {
+            if *node == self.port.node {
+                continue;
+            }
             let contact = contacts.get(node);
-            PeerFacts {
+            peers.push(PeerFacts {
                 node_id: *node,
                 health: contact.map_or(Health::Down, |contact| contact.health(now)),
                 last_contact: contact.map(|contact| contact.at),
                 facts: known.get(node).cloned(),
-            }
-        };
-        members
-            .addresses
-            .keys()
-            .filter(|node| **node != self.port.node)
-            .map(peer)
-            .collect()
+            });
+        }
+        peers
     }
 
     /// How many datagrams were dropped, by reason.
@@ -189,7 +199,7 @@ impl Gossip {
 
     /// Returns a receiver for the error that ends gossip. Only a socket failure does that.
     pub(crate) fn failed(&self) -> watch::Receiver<Option<String>> {
-        self.closed.clone()
+        self.failure.clone()
     }
 
     /// Stops gossiping, and waits for the task.

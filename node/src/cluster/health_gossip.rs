@@ -116,24 +116,26 @@ impl HealthGossip {
             .copied()
             .filter(|node| *node != me)
             .collect();
-        if self.shared.len() != others.len() + 1
-            || !others
-                .iter()
-                .zip(&self.shared[1..])
-                .all(|(node, known)| node.0 == *known)
-        {
-            self.shared = [me].iter().chain(&others).map(|node| node.0).collect();
-            self.checks.share(me.0, &self.shared[1..]);
-            self.metrics
-                .nodes
-                .set(i64::try_from(self.shared.len()).unwrap_or(i64::MAX));
-        }
+        self.share_checks(me, &others);
 
         if now >= self.send_at {
             self.send_at = now + SEND_INTERVAL;
             self.send_results(&others, now, &mut send);
         }
         (now < self.idle_at).then_some(self.send_at)
+    }
+
+    /// Divides the health checks among this node and `others`, if these have changed.
+    fn share_checks(&mut self, me: NodeId, others: &[NodeId]) {
+        let nodes = std::iter::once(&me).chain(others).map(|node| node.0);
+        if nodes.clone().eq(self.shared.iter().copied()) {
+            return;
+        }
+
+        self.shared = nodes.collect();
+        self.checks.share(me.0, &self.shared[1..]);
+        let count = i64::try_from(self.shared.len()).unwrap_or(i64::MAX);
+        self.metrics.nodes.set(count);
     }
 
     fn send_results(

@@ -320,7 +320,11 @@ async fn start_member(
         udp,
         cluster,
         facts,
-        (counters, health, node.floating.clone()),
+        gossip::Protocols {
+            counters,
+            health,
+            floating: node.floating.clone(),
+        },
         &node.registry,
     );
 

@@ -50,7 +50,7 @@ impl View {
         let changed = usage.changed_since(&self.usage.borrow());
         let committed = CommittedUsage {
             usage: usage.clone(),
-            me: self.start(),
+            me: self.process(),
         };
         self.limiter
             .set_store(committed, changed.into_iter().filter_map(Key::new));
@@ -78,7 +78,7 @@ impl View {
             .unstored_usage(keys_max, is_silent, Timestamp::now());
         unstored
             .into_iter()
-            .filter_map(|one| self.to_report(one))
+            .filter_map(|usage| self.to_report(usage))
             .collect()
     }
 
@@ -96,13 +96,12 @@ impl View {
         };
 
         let counts = usage.counts.iter().map(|count| {
-            (
-                self.to_node_process(count.process),
-                Count {
-                    refunds: count.refunds,
-                    used: count.used.into(),
-                },
-            )
+            let process = self.to_node_process(count.process);
+            let count = Count {
+                refunds: count.refunds,
+                used: count.used.into(),
+            };
+            (process, count)
         });
         Some(QuotaUsage {
             resets: usage.resets,
@@ -113,7 +112,7 @@ impl View {
 
     fn to_node_process(&self, process: Process) -> NodeProcess {
         if process == Process::LOCAL {
-            return self.start();
+            return self.process();
         }
         NodeProcess {
             node: NodeId(process.node.id()),

@@ -24,6 +24,17 @@ pub(crate) struct FindKeys {
     pub(crate) of_quotas: bool,
 }
 
+impl FindKeys {
+    /// True if keys with this rule are of the requested type: quotas or rate limits.
+    fn selects_rule(&self, rule: Rule, now: Timestamp) -> bool {
+        if self.of_quotas {
+            rule.period().is_some_and(|period| period.ends_at() > now)
+        } else {
+            rule.has_long_window()
+        }
+    }
+}
+
 impl Question for FindKeys {
     const NAME: &'static str = "find_limit_keys";
     type Answer = Vec<QuotaUsage>;
@@ -40,28 +51,24 @@ pub(super) async fn respond(
 impl View {
     fn find_keys(&self, question: &FindKeys) -> Vec<QuotaUsage> {
         let now = Timestamp::now();
-        let is_wanted = |rule: Rule| match question.of_quotas {
-            true => rule.period().is_some_and(|period| period.ends_at() > now),
-            false => rule.has_long_window(),
-        };
-
-        let mut found = Vec::new();
+        let mut keys = Vec::new();
         self.limiter.for_each_key(now, |usage, name| {
-            let Some(name) = name.filter(|_| found.len() < KEYS_MAX && is_wanted(usage.rule))
-            else {
+            if keys.len() >= KEYS_MAX || !question.selects_rule(usage.rule, now) {
                 return;
-            };
-            if question.selection.matches(&name.limit.policy, &name.by) {
-                found.push(describe(usage.key, usage.rule, name));
+            }
+            if let Some(name) = name
+                && question.selection.matches(&name.limit.policy, &name.by)
+            {
+                keys.push(describe(usage.key, usage.rule, name));
             }
         });
 
         if !question.of_quotas {
             let ends_at_s = Timestamp::now().as_secs() + COUNTED_S_MAX;
-            for key in &mut found {
+            for key in &mut keys {
                 key.ends_at_s = ends_at_s;
             }
         }
-        found
+        keys
     }
 }

@@ -60,10 +60,13 @@ impl Roles {
             if !is_reached && self.is_stopped(id) {
                 continue;
             }
-            let votes = self.votes(id);
             is_any_missing |= !is_reached;
-            voters += u32::from(votes);
-            reached_voters += u32::from(votes && is_reached);
+            if self.votes(id) {
+                voters += 1;
+                if is_reached {
+                    reached_voters += 1;
+                }
+            }
         }
 
         let has_majority = 2 * reached_voters > voters;

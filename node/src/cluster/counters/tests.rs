@@ -67,7 +67,7 @@ fn admitted(counters: &Counters, span: Span, times: usize) -> usize {
 
 /// Carries the datagrams that are due from one node to another.
 fn deliver(from: &mut Counters, to: &mut Counters) {
-    let sender = from.view.start();
+    let sender = from.view.process();
     from.make_due();
     from.send_due(&members(3), Instant::now(), |body, receivers| {
         assert!(receivers.contains(&to.view.me()));

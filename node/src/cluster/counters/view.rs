@@ -86,7 +86,7 @@ impl View {
     }
 
     /// The running process of this node.
-    pub(super) fn start(&self) -> NodeProcess {
+    pub(super) fn process(&self) -> NodeProcess {
         NodeProcess {
             node: self.me(),
             at_ms: self.started_ms.load(Relaxed),
@@ -100,20 +100,21 @@ impl View {
     }
 
     /// Returns the `count` most used keys of the selection whose rule is wanted. A key without a
-    /// name matches only the empty selection. `found` are the names of selected keys on other
-    /// nodes.
+    /// name matches only the empty selection. `remote_names` are the names of selected keys on
+    /// other nodes.
     pub(crate) fn most_used(
         &self,
         count: usize,
         is_wanted: impl Fn(Rule) -> bool,
         selection: &KeySelection,
-        found: &HashMap<Key, KeyName>,
+        remote_names: &HashMap<Key, KeyName>,
     ) -> MostUsed {
         let selects_all = *selection == KeySelection::default();
         let mut selected = Vec::new();
         self.limiter.for_each_key(Timestamp::now(), |usage, name| {
             let matches = name.is_some_and(|name| selection.matches(&name.limit.policy, &name.by));
-            if is_wanted(usage.rule) && (selects_all || matches || found.contains_key(&usage.key)) {
+            let is_selected = selects_all || matches || remote_names.contains_key(&usage.key);
+            if is_selected && is_wanted(usage.rule) {
                 selected.push(usage);
             }
         });
@@ -130,7 +131,7 @@ impl View {
             name: self
                 .limiter
                 .name(usage.key)
-                .or_else(|| found.get(&usage.key).cloned()),
+                .or_else(|| remote_names.get(&usage.key).cloned()),
             by_node: self.usage_by_node(usage.key),
         });
         MostUsed {
@@ -156,9 +157,9 @@ impl View {
 }
 
 /// Of equally used keys, those with more refusals come first.
-fn most_used_first(one: &Usage, other: &Usage) -> Ordering {
-    let by_use = other.used_fraction().total_cmp(&one.used_fraction());
+fn most_used_first(left: &Usage, right: &Usage) -> Ordering {
+    let by_use = right.used_fraction().total_cmp(&left.used_fraction());
     by_use
-        .then(other.refused.cmp(&one.refused))
-        .then(one.key.cmp(&other.key))
+        .then(right.refused.cmp(&left.refused))
+        .then(left.key.cmp(&right.key))
 }

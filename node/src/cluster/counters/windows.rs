@@ -41,12 +41,9 @@ pub(super) async fn respond(
 impl View {
     /// Saves this node's counts in the data directory `data`. Blocks on file I/O.
     pub(crate) fn save_windows(&self, data: &DataDir) {
-        FILE.save(
-            data,
-            &self
-                .limiter
-                .snapshot(Node::LOCAL, usize::MAX, Timestamp::now()),
-        );
+        let now = Timestamp::now();
+        let snapshot = self.limiter.snapshot(Node::LOCAL, usize::MAX, now);
+        FILE.save(data, &snapshot);
     }
 
     /// Continues with the counts that a former process of this node has saved in the data directory
@@ -60,23 +57,18 @@ impl View {
     /// Answers [`GetWindows`] from the node `asking`. This node's own counts come last, because it
     /// also pushes them.
     pub(super) fn windows_for(&self, asking: NodeId) -> Snapshots {
+        let silent = self.members.lock().silent.clone();
         let mut nodes = vec![asking];
-        nodes.extend(
-            self.members
-                .lock()
-                .silent
-                .iter()
-                .filter(|node| **node != asking),
-        );
+        nodes.extend(silent.into_iter().filter(|node| *node != asking));
         nodes.push(self.me());
 
         let mut snapshots = Vec::new();
-        let mut room = ANSWER_BYTES_MAX;
+        let mut bytes_left = ANSWER_BYTES_MAX;
         for node in nodes {
             let snapshot = self
                 .limiter
-                .snapshot(self.to_node(node), room, Timestamp::now());
-            room = room.saturating_sub(snapshot.len());
+                .snapshot(self.to_node(node), bytes_left, Timestamp::now());
+            bytes_left = bytes_left.saturating_sub(snapshot.len());
             snapshots.push((NodeProcess { node, at_ms: 0 }, STANDARD.encode(snapshot)));
         }
         snapshots
@@ -86,10 +78,8 @@ impl View {
     pub(crate) fn learn_windows(&self, answer: Snapshots) {
         for (process, text) in answer {
             let snapshot = STANDARD.decode(text).unwrap_or_default();
-            if let Err(error) =
-                self.limiter
-                    .restore(self.to_node(process.node), &snapshot, Timestamp::now())
-            {
+            let node = self.to_node(process.node);
+            if let Err(error) = self.limiter.restore(node, &snapshot, Timestamp::now()) {
                 tracing::debug!(node = %process.node, %error, "the counts of a node are ignored");
             }
         }

@@ -46,10 +46,8 @@ impl Confirmations {
     /// Queries this member, unless it was queried recently.
     pub(super) fn request(&mut self, node: NodeId) {
         let now = Instant::now();
-        if self
-            .asked
-            .get(&node)
-            .is_some_and(|asked_at| now < *asked_at + ASK_INTERVAL)
+        if let Some(asked_at) = self.asked.get(&node)
+            && now < *asked_at + ASK_INTERVAL
         {
             return;
         }
@@ -58,11 +56,10 @@ impl Confirmations {
         self.asked.insert(node, now + ASK_TIMEOUT);
         let asking = (self.ask)(node);
         self.answers.spawn(async move {
-            let answer = timeout(ASK_TIMEOUT, asking).await;
-            (
-                node,
-                answer.unwrap_or_else(|_| Err(anyhow::anyhow!("no answer within {ASK_TIMEOUT:?}"))),
-            )
+            let answer = timeout(ASK_TIMEOUT, asking)
+                .await
+                .unwrap_or_else(|_| Err(anyhow::anyhow!("no answer within {ASK_TIMEOUT:?}")));
+            (node, answer)
         });
     }
 

@@ -39,32 +39,34 @@ impl Health {
     }
 }
 
-/// The valid datagrams of one boot of a member.
+/// What the failure detector knows about one boot of a member. Only valid datagrams count.
 pub(super) struct Contact {
     pub(super) boot: Boot,
-    /// When the last one arrived, or a hub last vouched for the member.
+    /// When the last datagram arrived, or a hub last vouched for the member.
     pub(super) at: Instant,
-    /// When the last one arrived.
+    /// When the last datagram arrived.
     pub(super) direct_at: Instant,
     /// True if the last heartbeat said that the member runs health checks.
     pub(super) runs_checks: bool,
-    /// Its source address, which is the fallback while the member's name does not resolve.
+    /// The last source address, which is the fallback while the member's name does not resolve.
     pub(super) from: SocketAddr,
-    /// The longest gap in the current period, and in the previous one.
-    longest_gaps: [Duration; 2],
+    /// The longest gap in the current period.
+    longest_gap: Duration,
+    /// The longest gap in the previous period.
+    previous_longest_gap: Duration,
     period_began_at: Instant,
 }
 
 impl Contact {
     pub(super) fn new(boot: Boot, from: SocketAddr, now: Instant) -> Self {
-        let longest_gaps = [Duration::ZERO; 2];
         Self {
             boot,
             at: now,
             direct_at: now,
             runs_checks: false,
             from,
-            longest_gaps,
+            longest_gap: Duration::ZERO,
+            previous_longest_gap: Duration::ZERO,
             period_began_at: now,
         }
     }
@@ -82,21 +84,23 @@ impl Contact {
     /// Records a sign of life: a datagram of the member, or of a hub that vouches for it.
     pub(super) fn hear(&mut self, now: Instant) {
         if now.saturating_duration_since(self.period_began_at) >= PERIOD {
-            self.longest_gaps = [Duration::ZERO, self.longest_gaps[0]];
+            self.previous_longest_gap = self.longest_gap;
+            self.longest_gap = Duration::ZERO;
             self.period_began_at = now;
         }
+
         // A longer gap was an outage, which says nothing about the link while it works.
         let gap = now.saturating_duration_since(self.at);
         if gap < PEER_TIMEOUT_MAX {
-            self.longest_gaps[0] = self.longest_gaps[0].max(gap);
+            self.longest_gap = self.longest_gap.max(gap);
         }
         self.at = now;
     }
 
     /// Returns how long the member may be silent before it counts as unreachable.
     pub(super) fn timeout(&self) -> Duration {
-        (self.longest_gaps[0].max(self.longest_gaps[1]) * GAP_FACTOR)
-            .clamp(PEER_TIMEOUT, PEER_TIMEOUT_MAX)
+        let gap = self.longest_gap.max(self.previous_longest_gap);
+        (gap * GAP_FACTOR).clamp(PEER_TIMEOUT, PEER_TIMEOUT_MAX)
     }
 
     pub(super) fn health(&self, now: Instant) -> Health {

@@ -50,19 +50,28 @@ pub(super) const FORGET_AFTER: Duration = Duration::from_secs(600);
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(660);
 
 // The format of chitchat 0.11. The tests with real nodes fail if another version changes it.
-const MAGIC: [u8; 2] = 45_139_u16.to_le_bytes();
-const VERSION: u8 = 0;
-const SYN: u8 = 0;
-const SYN_ACK: u8 = 1;
-const ACK: u8 = 2;
-const END: u8 = 0;
+pub(super) const MAGIC: [u8; 2] = 45_139_u16.to_le_bytes();
+pub(super) const VERSION: u8 = 0;
+
+// The types of messages.
+pub(super) const SYN: u8 = 0;
+pub(super) const SYN_ACK: u8 = 1;
+pub(super) const ACK: u8 = 2;
+
+// The types of blocks in a delta.
+pub(super) const END: u8 = 0;
 const COMPRESSED: u8 = 1;
-const PLAIN: u8 = 2;
-const NODE: u8 = 0;
-const FACT: u8 = 1;
-const MAX_VERSION: u8 = 2;
+pub(super) const PLAIN: u8 = 2;
+
+// The types of records in a block.
+pub(super) const NODE: u8 = 0;
+pub(super) const FACT: u8 = 1;
+pub(super) const MAX_VERSION: u8 = 2;
+
 /// The status byte of a fact that is not a tombstone. Nodes never delete facts.
 const PRESENT: u8 = 0;
+/// The last garbage-collected version of every node. It is 0, because facts are never deleted.
+pub(super) const LAST_GC_VERSION: u64 = 0;
 
 /// One boot of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -71,6 +80,26 @@ pub struct Start {
     pub node: NodeId,
     /// The boot time, in milliseconds since the Unix epoch.
     pub started_ms: u64,
+}
+
+/// The entry for one boot of a node in a digest.
+#[derive(Debug, Clone, Copy)]
+pub struct DigestEntry {
+    /// The boot that the entry describes.
+    pub start: Start,
+    /// The newest heartbeat that the sender has seen.
+    pub heartbeat: u64,
+    /// The version of the newest fact that the sender has.
+    pub version: u64,
+}
+
+impl DigestEntry {
+    pub(super) fn write(&self, output: &mut Vec<u8>) {
+        id(self.start).serialize(output);
+        self.heartbeat.serialize(output);
+        LAST_GC_VERSION.serialize(output);
+        self.version.serialize(output);
+    }
 }
 
 /// Validates messages, and tracks which boots chitchat knows.
@@ -116,12 +145,12 @@ impl Content {
         if !self.starts.contains_key(&sender) {
             self.starts
                 .retain(|_, heard_at| now.saturating_duration_since(*heard_at) < FORGOTTEN_AFTER);
-            let known = self
+            let member_starts = self
                 .starts
                 .keys()
                 .filter(|start| start.node == sender.node)
                 .count();
-            if known >= STARTS_MAX / members.max(1) || self.starts.len() >= STARTS_MAX {
+            if member_starts >= STARTS_MAX / members.max(1) || self.starts.len() >= STARTS_MAX {
                 return Err(DropReason::Busy);
             }
         }
@@ -166,26 +195,39 @@ impl Content {
         output: &mut Vec<u8>,
     ) -> Option<()> {
         // The highest version keeps chitchat from sending the facts of third nodes.
-        let others = self.starts.keys().filter(|start| **start != sender);
-        let mut nodes: Vec<_> = others.map(|start| (*start, 0, u64::MAX)).collect();
+        let mut entries: Vec<_> = self
+            .starts
+            .keys()
+            .filter(|start| **start != sender)
+            .map(|start| DigestEntry {
+                start: *start,
+                heartbeat: 0,
+                version: u64::MAX,
+            })
+            .collect();
+
         for _ in 0..input.read_u16()? {
             let start = input.start()?;
-            let [heartbeat, _, version] = [input.read_u64()?, input.read_u64()?, input.read_u64()?];
-            if let Some(start) = start.filter(|start| *start == self.me || *start == sender) {
+            let heartbeat = input.read_u64()?;
+            let _last_gc_version = input.read_u64()?;
+            let version = input.read_u64()?;
+            if let Some(start) = start
+                && (start == self.me || start == sender)
+            {
                 // chitchat ignores a heartbeat of 0. A node's heartbeat counts only if the node
                 // itself sends it.
-                nodes.push((start, if start == sender { heartbeat } else { 0 }, version));
+                let heartbeat = if start == sender { heartbeat } else { 0 };
+                entries.push(DigestEntry {
+                    start,
+                    heartbeat,
+                    version,
+                });
             }
         }
 
-        u16::try_from(nodes.len()).ok()?.serialize(output);
-        for (start, heartbeat, version) in nodes {
-            id(start).serialize(output);
-            // The middle field is the last garbage-collected version. It is 0: facts are never
-            // deleted.
-            [heartbeat, 0, version]
-                .iter()
-                .for_each(|number| number.serialize(output));
+        u16::try_from(entries.len()).ok()?.serialize(output);
+        for entry in entries {
+            entry.write(output);
         }
         Some(())
     }
@@ -198,61 +240,9 @@ impl Content {
         output: &mut Vec<u8>,
     ) -> Option<()> {
         let length = unpack(input, &mut self.unpacked)?;
-        let mut input = Input(&self.unpacked[..length]);
-        let mut facts = Vec::new();
-        let mut own = None;
-        let mut is_own = false;
-        while !input.0.is_empty() {
-            match input.byte()? {
-                NODE => {
-                    is_own = input.start()? == Some(sender);
-                    let [_, after] = [input.read_u64()?, input.read_u64()?];
-                    if is_own && own.replace((after, 0)).is_some() {
-                        return None;
-                    }
-                }
-                FACT => {
-                    let name = input.text()?;
-                    let value = input.text()?;
-                    let version = input.read_u64()?;
-                    let state = input.byte()?;
-                    if let Some((_, newest)) = own.as_mut().filter(|_| is_own) {
-                        if version <= *newest {
-                            return None;
-                        }
-                        *newest = version;
-                        if state == PRESENT && is_fact(name, value) {
-                            facts.push((name, value, version));
-                        }
-                    }
-                }
-                MAX_VERSION => {
-                    let version = input.read_u64()?;
-                    if let Some((_, newest)) = own.as_mut().filter(|_| is_own) {
-                        // chitchat would abort the process if a fact were newer than the maximum
-                        // version.
-                        *newest = version.max(*newest);
-                    }
-                }
-                _ => return None,
-            }
-        }
+        let delta = SenderDelta::read(Input(&self.unpacked[..length]), sender)?;
 
-        if let Some((after, newest)) = own {
-            let mut block = vec![NODE];
-            id(sender).serialize(&mut block);
-            [0, after]
-                .iter()
-                .for_each(|number: &u64| number.serialize(&mut block));
-            for (name, value, version) in facts {
-                block.push(FACT);
-                name.serialize(&mut block);
-                value.serialize(&mut block);
-                version.serialize(&mut block);
-                block.push(PRESENT);
-            }
-            block.push(MAX_VERSION);
-            newest.serialize(&mut block);
+        if let Some(block) = delta.encode(sender) {
             output.push(PLAIN);
             u16::try_from(block.len()).ok()?.serialize(output);
             output.extend(block);
@@ -262,14 +252,104 @@ impl Content {
     }
 }
 
+/// The part of a delta that is about its sender.
+#[derive(Default)]
+struct SenderDelta<'m> {
+    /// The facts are newer than this version. `None` if the delta does not name its sender.
+    after_version: Option<u64>,
+    max_version: u64,
+    facts: Vec<Fact<'m>>,
+}
+
+struct Fact<'m> {
+    name: &'m str,
+    value: &'m str,
+    version: u64,
+}
+
+impl<'m> SenderDelta<'m> {
+    /// Reads the records of a delta, and skips those about other nodes. Returns `None` if a record
+    /// is malformed, the sender is named twice, or the versions of its facts don't increase.
+    fn read(mut input: Input<'m>, sender: Start) -> Option<Self> {
+        let mut delta = Self::default();
+        let mut is_about_sender = false;
+        while !input.0.is_empty() {
+            match input.byte()? {
+                NODE => {
+                    is_about_sender = input.start()? == Some(sender);
+                    let _last_gc_version = input.read_u64()?;
+                    let after_version = input.read_u64()?;
+                    if !is_about_sender {
+                        continue;
+                    }
+                    if delta.after_version.is_some() {
+                        return None;
+                    }
+                    delta.after_version = Some(after_version);
+                }
+                FACT => {
+                    let fact = Fact {
+                        name: input.text()?,
+                        value: input.text()?,
+                        version: input.read_u64()?,
+                    };
+                    let state = input.byte()?;
+                    if !is_about_sender {
+                        continue;
+                    }
+                    if fact.version <= delta.max_version {
+                        return None;
+                    }
+                    delta.max_version = fact.version;
+                    if state == PRESENT && is_fact(fact.name, fact.value) {
+                        delta.facts.push(fact);
+                    }
+                }
+                MAX_VERSION => {
+                    let version = input.read_u64()?;
+                    // chitchat would abort the process if a fact were newer than the maximum.
+                    if is_about_sender {
+                        delta.max_version = delta.max_version.max(version);
+                    }
+                }
+                _ => return None,
+            }
+        }
+        Some(delta)
+    }
+
+    /// Encodes the records as one block. Returns `None` if there are none.
+    fn encode(&self, sender: Start) -> Option<Vec<u8>> {
+        let after_version = self.after_version?;
+        let mut block = vec![NODE];
+        id(sender).serialize(&mut block);
+        LAST_GC_VERSION.serialize(&mut block);
+        after_version.serialize(&mut block);
+
+        for fact in &self.facts {
+            block.push(FACT);
+            fact.name.serialize(&mut block);
+            fact.value.serialize(&mut block);
+            fact.version.serialize(&mut block);
+            block.push(PRESENT);
+        }
+
+        block.push(MAX_VERSION);
+        self.max_version.serialize(&mut block);
+        Some(block)
+    }
+}
+
 /// Removes all nodes but `kept` from the digest of an outgoing message. Returns `None` if the
 /// message has no digest.
 pub(super) fn trim_digest(message: &[u8], kept: [NodeId; 2]) -> Option<Vec<u8>> {
     let mut input = Input(message);
-    let mut output = input
-        .take(4)
-        .filter(|head| matches!(head[3], SYN | SYN_ACK))?
-        .to_vec();
+    // The magic number, the version and the type.
+    let head = input.take(4)?;
+    if !matches!(head, [.., SYN | SYN_ACK]) {
+        return None;
+    }
+
     let mut entries = Vec::new();
     for _ in 0..input.read_u16()? {
         let rest = input.0;
@@ -281,6 +361,7 @@ pub(super) fn trim_digest(message: &[u8], kept: [NodeId; 2]) -> Option<Vec<u8>> 
         }
     }
 
+    let mut output = head.to_vec();
     u16::try_from(entries.len()).ok()?.serialize(&mut output);
     output.extend(entries.concat());
     output.extend(input.0);
@@ -354,12 +435,15 @@ impl<'m> Input<'m> {
     fn start(&mut self) -> Option<Option<Start>> {
         let name = self.text()?;
         let started_ms = self.read_u64()?;
-        let address_bytes = match self.byte()? {
+        let ip_version = self.byte()?;
+        let ip_bytes = match ip_version {
             4 => 4,
             6 => 16,
             _ => return None,
         };
-        self.take(address_bytes + 2)?;
+        let _ip = self.take(ip_bytes)?;
+        let _port = self.read_u16()?;
+
         Some(name.parse().ok().map(|node| Start {
             node: NodeId(node),
             started_ms,

@@ -1,11 +1,11 @@
 use super::*;
-use crate::cluster::gossip::forge::{self, Delta, Known};
+use crate::cluster::gossip::forge::{self, Delta};
 
 const ME: Start = boot(1, 10);
 const TWO: Start = boot(2, 20);
 const THREE: Start = boot(3, 30);
 /// Node 2 in each digest from node 3: chitchat has no newer facts to send.
-const THIRD: Known = Known {
+const THIRD: DigestEntry = DigestEntry {
     start: TWO,
     heartbeat: 0,
     version: u64::MAX,
@@ -18,8 +18,8 @@ const fn boot(node: u64, started_ms: u64) -> Start {
     }
 }
 
-fn known(start: Start, heartbeat: u64, version: u64) -> Known {
-    Known {
+fn known(start: Start, heartbeat: u64, version: u64) -> DigestEntry {
+    DigestEntry {
         start,
         heartbeat,
         version,

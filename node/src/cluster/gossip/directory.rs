@@ -70,12 +70,13 @@ impl Directory {
     /// returns.
     async fn follow(&self, cluster: &Cluster) {
         let before = self.members.load_full();
-        let known = |node: &NodeId| before.addresses.get(node).copied().flatten();
-        let parsed = cluster
-            .nodes
-            .iter()
-            .map(|(id, node)| (*id, node.address.parse().ok().or_else(|| known(id))));
-        self.publish(cluster, parsed.collect());
+        let mut addresses = BTreeMap::new();
+        for (id, node) in &cluster.nodes {
+            let literal = node.address.parse::<SocketAddr>().ok();
+            let previous = before.addresses.get(id).copied().flatten();
+            addresses.insert(*id, literal.or(previous));
+        }
+        self.publish(cluster, addresses);
 
         let mut look_ups = Vec::new();
         for (id, node) in &cluster.nodes {
@@ -92,9 +93,10 @@ impl Directory {
     async fn keep_resolved(&self, cluster: &Cluster, id: NodeId, name: &str) {
         let is_usable = |address: &SocketAddr| address.is_ipv4() == self.local.is_ipv4();
         loop {
-            let found = self.resolve(id, name).await.into_iter().find(is_usable);
+            let address = self.resolve(id, name).await.into_iter().find(is_usable);
             let mut addresses = self.members.load().addresses.clone();
-            if found.is_some() && addresses.insert(id, found) != Some(found) {
+            if address.is_some() && addresses.get(&id) != Some(&address) {
+                addresses.insert(id, address);
                 self.publish(cluster, addresses);
             }
             sleep(LOOK_UP_INTERVAL).await;
@@ -106,21 +108,27 @@ impl Directory {
         let resolved = Resolver::system().resolve(address).await;
 
         let mut unresolved = self.unresolved.lock();
-        match &resolved {
-            Err(error) if unresolved.insert(node) => {
-                tracing::warn!(
-                    %node,
-                    address,
-                    %error,
-                    "can't resolve a member's name: check the DNS"
-                );
+        match resolved {
+            Ok(addresses) => {
+                let has_recovered = unresolved.remove(&node);
+                if has_recovered {
+                    tracing::info!(%node, address, "a member's name can be resolved again");
+                }
+                addresses
             }
-            Ok(_) if unresolved.remove(&node) => {
-                tracing::info!(%node, address, "a member's name can be resolved again");
+            Err(error) => {
+                let is_first_failure = unresolved.insert(node);
+                if is_first_failure {
+                    tracing::warn!(
+                        %node,
+                        address,
+                        %error,
+                        "can't resolve a member's name: check the DNS"
+                    );
+                }
+                Vec::new()
             }
-            _ => {}
         }
-        resolved.unwrap_or_default()
     }
 
     fn publish(&self, cluster: &Cluster, addresses: BTreeMap<NodeId, Option<SocketAddr>>) {

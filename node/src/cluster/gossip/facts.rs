@@ -18,7 +18,7 @@ use tokio::{sync::watch, time::MissedTickBehavior};
 use super::{
     address::virtual_address,
     content::{self, FACT_BYTES_MAX, FACTS, FORGET_AFTER, Start},
-    transport::{GossipSocket, Messages, Sealed},
+    transport::{GossipSocket, Messages, SealedTransport},
 };
 
 /// The time between chitchat's own rounds, each with three members. They only repair losses.
@@ -68,10 +68,7 @@ impl Exchange {
         mut announcements: watch::Receiver<Facts>,
     ) -> anyhow::Result<Self> {
         let config = ChitchatConfig {
-            chitchat_id: content::id(Start {
-                node: port.node,
-                started_ms: port.boot.boot.started_ms,
-            }),
+            chitchat_id: content::id(port.local_start()),
             cluster_id: cluster_id.to_owned(),
             gossip_interval: ROUND_INTERVAL,
             listen_addr: address,
@@ -89,7 +86,8 @@ impl Exchange {
             catchup_callback: None,
             extra_liveness_predicate: None,
         };
-        let transport = Sealed {
+
+        let transport = SealedTransport {
             port: port.clone(),
             messages: Mutex::new(Some(messages)),
         };
@@ -108,7 +106,10 @@ impl Exchange {
         let ended = self.handle.termination_watcher();
         tokio::select! {
             never = self.sync_facts() => never,
-            why = ended => why.err().map_or_else(|| "it ended by itself".to_owned(), |error| error.to_string()),
+            result = ended => match result {
+                Ok(()) => "it ended by itself".to_owned(),
+                Err(error) => error.to_string(),
+            },
         }
     }
 
@@ -119,6 +120,8 @@ impl Exchange {
         }
     }
 
+    /// At intervals, passes this node's facts to chitchat, copies those of the other members, and
+    /// starts a round with each member that is out of date. Never returns.
     async fn sync_facts<R>(&mut self) -> R {
         let mut ticks = tokio::time::interval(COPY_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -142,7 +145,8 @@ impl Exchange {
             self.known.store(Arc::new(known.collect()));
 
             let now = Instant::now();
-            for (node, contact) in self.port.contacts.lock().iter() {
+            let contacts = self.port.contacts.lock();
+            for (node, contact) in contacts.iter() {
                 let state = states.get(&content::id(Start {
                     node: *node,
                     started_ms: contact.boot.started_ms,
@@ -180,12 +184,13 @@ fn write(facts: &Facts) -> Vec<(String, String)> {
     FACTS.iter().map(ToString::to_string).zip(values).collect()
 }
 
+/// Decodes the facts of a node. Returns `None` if it has not announced any.
 fn read(state: &NodeState) -> Option<Facts> {
+    let phase = state.get("phase")?;
     let text = |name: &str| state.get(name).unwrap_or_default().to_owned();
     let number = |name: &str| text(name).parse::<u64>().unwrap_or(0);
-    state.get("phase")?;
     Some(Facts {
-        phase: text("phase"),
+        phase: phase.to_owned(),
         version: text("version"),
         applied: Revision(number("applied")),
         installed: Revision(number("installed")),

@@ -2,15 +2,14 @@
 
 use chitchat::Serializable;
 
-use super::content::{Start, id};
+pub use super::content::DigestEntry;
+use super::content::{
+    ACK, END, FACT, LAST_GC_VERSION, MAGIC, MAX_VERSION, NODE, PLAIN, SYN, SYN_ACK, Start, VERSION,
+    id,
+};
 
-/// The digest entry for one boot of a node.
-#[derive(Debug, Clone, Copy)]
-pub struct Known {
-    pub start: Start,
-    pub heartbeat: u64,
-    pub version: u64,
-}
+/// The maximum size of a block of a delta, in bytes.
+const BLOCK_BYTES_MAX: usize = 16 << 10;
 
 /// The facts in a message.
 #[derive(Debug, Clone, Default)]
@@ -20,18 +19,17 @@ impl Delta {
     /// Begins the facts of a node that are newer than the version `after`.
     pub fn node(self, start: Start, after: u64) -> Self {
         let mut bytes = self.0;
-        bytes.push(0);
+        bytes.push(NODE);
         id(start).serialize(&mut bytes);
-        [0, after]
-            .iter()
-            .for_each(|number: &u64| number.serialize(&mut bytes));
+        LAST_GC_VERSION.serialize(&mut bytes);
+        after.serialize(&mut bytes);
         Self(bytes)
     }
 
     /// Adds a fact. `state` is 0 if the fact was not deleted.
     pub fn fact(self, name: &str, value: &str, version: u64, state: u8) -> Self {
         let mut bytes = self.0;
-        bytes.push(1);
+        bytes.push(FACT);
         name.serialize(&mut bytes);
         value.serialize(&mut bytes);
         version.serialize(&mut bytes);
@@ -42,34 +40,34 @@ impl Delta {
     /// Sets the version of the node's facts, independent of the facts themselves.
     pub fn max_version(self, version: u64) -> Self {
         let mut bytes = self.0;
-        bytes.push(2);
+        bytes.push(MAX_VERSION);
         version.serialize(&mut bytes);
         Self(bytes)
     }
 
     fn write(&self, output: &mut Vec<u8>) {
-        for block in self.0.chunks(16_384) {
-            output.push(2);
+        for block in self.0.chunks(BLOCK_BYTES_MAX) {
+            output.push(PLAIN);
             u16::try_from(block.len())
                 .expect("a small block")
                 .serialize(output);
             output.extend(block);
         }
-        output.push(0);
+        output.push(END);
     }
 }
 
 /// Encodes the first message of a round: the sender's digest.
-pub fn syn(cluster_id: &str, known: &[Known]) -> Vec<u8> {
-    let mut message = begin(0);
+pub fn syn(cluster_id: &str, known: &[DigestEntry]) -> Vec<u8> {
+    let mut message = begin(SYN);
     digest(known, &mut message);
     cluster_id.serialize(&mut message);
     message
 }
 
 /// Encodes the second message: the sender's digest, and the facts that the receiver lacks.
-pub fn syn_ack(known: &[Known], delta: &Delta) -> Vec<u8> {
-    let mut message = begin(1);
+pub fn syn_ack(known: &[DigestEntry], delta: &Delta) -> Vec<u8> {
+    let mut message = begin(SYN_ACK);
     digest(known, &mut message);
     delta.write(&mut message);
     message
@@ -77,30 +75,22 @@ pub fn syn_ack(known: &[Known], delta: &Delta) -> Vec<u8> {
 
 /// The third message: the facts that the receiver lacks.
 pub fn ack(delta: &Delta) -> Vec<u8> {
-    let mut message = begin(2);
+    let mut message = begin(ACK);
     delta.write(&mut message);
     message
 }
 
 fn begin(kind: u8) -> Vec<u8> {
-    let mut message = 45_139_u16.to_le_bytes().to_vec();
-    message.extend([0, kind]);
+    let mut message = MAGIC.to_vec();
+    message.extend([VERSION, kind]);
     message
 }
 
-fn digest(known: &[Known], output: &mut Vec<u8>) {
+fn digest(known: &[DigestEntry], output: &mut Vec<u8>) {
     u16::try_from(known.len())
         .expect("few nodes")
         .serialize(output);
-    for Known {
-        start,
-        heartbeat,
-        version,
-    } in known
-    {
-        id(*start).serialize(output);
-        [*heartbeat, 0, *version]
-            .iter()
-            .for_each(|number| number.serialize(output));
+    for entry in known {
+        entry.write(output);
     }
 }

@@ -20,6 +20,8 @@ use model::NodeId;
 use super::contact::{Contact, HEARTBEAT_INTERVAL, Health};
 use crate::cluster::counters::{PEER_TIMEOUT, PEER_TIMEOUT_MAX, Roles};
 
+/// The size of a listed node id.
+const ID_BYTES: usize = size_of::<u64>();
 /// Flag: the sender runs health checks.
 const RUNS_CHECKS: u8 = 1;
 /// Flag: the sender is a hub.
@@ -48,10 +50,10 @@ impl Heartbeat {
         } else {
             *body.split_off_first()?
         };
-        let (ids, report) = body.split_at_checked(8 * usize::from(count))?;
+        let (ids, report) = body.split_at_checked(ID_BYTES * usize::from(count))?;
+
+        let (ids, _) = ids.as_chunks::<ID_BYTES>();
         let listed = ids
-            .as_chunks::<8>()
-            .0
             .iter()
             .map(|id| NodeId(u64::from_be_bytes(*id)))
             .collect();
@@ -62,8 +64,15 @@ impl Heartbeat {
         self.flags & RUNS_CHECKS != 0
     }
 
+    fn is_from_hub(&self) -> bool {
+        self.flags & IS_HUB != 0
+    }
+
+    /// True if the hub that sent this heartbeat hears the node.
     fn vouches_for(&self, node: NodeId) -> bool {
-        self.listed.contains(&node) == (self.flags & LISTS_HEARD != 0)
+        let is_listed = self.listed.contains(&node);
+        let lists_heard = self.flags & LISTS_HEARD != 0;
+        if lists_heard { is_listed } else { !is_listed }
     }
 }
 
@@ -101,7 +110,8 @@ impl Heartbeats {
 
     /// Records whether this node runs health checks.
     pub(super) fn set_runs_checks(&mut self, runs_checks: bool, now: Instant) {
-        if std::mem::replace(&mut self.runs_checks, runs_checks) != runs_checks {
+        if self.runs_checks != runs_checks {
+            self.runs_checks = runs_checks;
             self.changed_at = now;
         }
     }
@@ -121,14 +131,14 @@ impl Heartbeats {
         let roles = &self.roles;
         // After a restart without a quorum, running members are still listed as stopped.
         let is_new = now < self.changed_at + PEER_TIMEOUT_MAX || roles.is_stopped(me);
-        let is_healthy = |node: &NodeId| {
-            contacts
-                .get(node)
-                .is_some_and(|it| it.health(now) == Health::Healthy)
-        };
-        let mut receivers: Vec<NodeId> = members
-            .filter(|node| *node != me && (is_new || !roles.is_stopped(*node) || is_healthy(node)))
-            .collect();
+
+        let mut receivers = Vec::new();
+        for node in members.filter(|node| *node != me) {
+            let health = contacts.get(&node).map(|contact| contact.health(now));
+            if is_new || !roles.is_stopped(node) || health == Some(Health::Healthy) {
+                receivers.push(node);
+            }
+        }
         self.followers = receivers
             .iter()
             .copied()
@@ -138,11 +148,13 @@ impl Heartbeats {
 
         let flags = if self.runs_checks { RUNS_CHECKS } else { 0 };
         let is_vouched_for = self.vouched_at.is_some_and(|at| now < at + UNVOUCHED_MAX);
-        if roles.votes(me) || may_hold_ips || is_new || !is_vouched_for {
+        let is_permanent_hub = roles.votes(me) || may_hold_ips;
+        let is_temporary_hub = is_new || !is_vouched_for;
+        if is_permanent_hub || is_temporary_hub {
             return (encode_as_hub(flags, &receivers, contacts, now), receivers);
         }
-        self.turn = self.turn.wrapping_add(1);
 
+        self.turn = self.turn.wrapping_add(1);
         let next = self.followers.get(self.turn % self.followers.len().max(1));
         receivers.retain(|node| {
             roles.votes(*node) || self.needed_at.contains_key(node) || Some(node) == next
@@ -159,9 +171,11 @@ impl Heartbeats {
         now: Instant,
         mut hear: impl FnMut(NodeId, &Contact),
     ) {
-        if heartbeat.flags & IS_HUB == 0 || self.roles.votes(self.me) {
+        // A voter hears all members directly.
+        if !heartbeat.is_from_hub() || self.roles.votes(self.me) {
             return;
         }
+
         self.needed_at.insert(from, now);
         if heartbeat.vouches_for(self.me) && (self.roles.votes(from) || from < self.me) {
             self.vouched_at = Some(now);
@@ -169,15 +183,12 @@ impl Heartbeats {
 
         let rotation = HEARTBEAT_INTERVAL * u32::try_from(self.followers.len()).unwrap_or(u32::MAX);
         let silence_max = PEER_TIMEOUT + rotation * ROTATIONS_MISSED_MAX;
-        for node in self
-            .followers
-            .iter()
-            .copied()
-            .filter(|node| *node != from && heartbeat.vouches_for(*node))
-        {
-            if let Some(contact) = contacts
-                .get_mut(&node)
-                .filter(|it| now < it.direct_at + silence_max)
+        for &node in &self.followers {
+            if node == from || !heartbeat.vouches_for(node) {
+                continue;
+            }
+            if let Some(contact) = contacts.get_mut(&node)
+                && now < contact.direct_at + silence_max
             {
                 contact.hear(now);
                 hear(node, contact);
@@ -199,7 +210,7 @@ fn encode_as_hub(
     let is_heard = |node: &NodeId| {
         contacts
             .get(node)
-            .is_some_and(|it| now < it.direct_at + it.timeout())
+            .is_some_and(|contact| now < contact.direct_at + contact.timeout())
     };
     let (heard, missing): (Vec<NodeId>, Vec<NodeId>) = members.iter().copied().partition(is_heard);
     let (list_flag, listed) = if heard.len() < missing.len() {
@@ -207,14 +218,12 @@ fn encode_as_hub(
     } else {
         (0, missing)
     };
+
     let count = u8::try_from(listed.len()).unwrap_or(u8::MAX);
     let mut body = vec![flags | IS_HUB | list_flag, count];
-    body.extend(
-        listed
-            .iter()
-            .take(count.into())
-            .flat_map(|node| node.0.to_be_bytes()),
-    );
+    for node in listed.iter().take(count.into()) {
+        body.extend(node.0.to_be_bytes());
+    }
     body
 }
 

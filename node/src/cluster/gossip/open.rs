@@ -51,19 +51,15 @@ impl Opener {
 
     /// Stores the session that a member confirmed.
     pub fn confirm(&mut self, node: NodeId, session: Session) {
-        if self
-            .senders
-            .get(&node)
-            .is_none_or(|known| known.session != session)
+        // A repeated confirmation must not reset the replay windows.
+        if let Some(sender) = self.senders.get(&node)
+            && sender.session == session
         {
-            self.senders.insert(
-                node,
-                Sender {
-                    session,
-                    inboxes: Default::default(),
-                },
-            );
+            return;
         }
+
+        let inboxes = Default::default();
+        self.senders.insert(node, Sender { session, inboxes });
     }
 
     /// Decrypts a datagram, and returns its sender and body.
@@ -82,13 +78,12 @@ impl Opener {
             return Err(DropReason::NotMember);
         }
 
-        let known = self
+        let sender = self
             .senders
             .get_mut(&head.node)
-            .filter(|sender| sender.session.boot == head.boot);
-        let length = known
-            .ok_or(DropReason::Boot)?
-            .open(keyring, &head, datagram, now)?;
+            .filter(|sender| sender.session.boot == head.boot)
+            .ok_or(DropReason::Boot)?;
+        let length = sender.open(keyring, &head, datagram, now)?;
         let body = &datagram[HEAD_BYTES..HEAD_BYTES + length];
         Ok(Opened {
             kind: head.kind,
@@ -108,6 +103,7 @@ struct Sender {
 /// The datagrams of one kind from one sender.
 #[derive(Default)]
 struct Inbox {
+    /// The derived keys, each with the id of its gossip key.
     keys: Vec<(u8, LessSafeKey)>,
     window: Window,
     /// The theoretical arrival time. It advances by the interval of the kind with each datagram
@@ -130,20 +126,22 @@ impl Sender {
             .ok_or(DropReason::Version)?;
         let inbox = &mut self.inboxes[index];
         inbox.window.check(head.counter)?;
+
         if !inbox.keys.iter().any(|(id, _)| *id == head.key_id) {
             let key = keyring
                 .derive(head.kind, head.key_id, head.node, &self.session)
                 .ok_or(DropReason::Key)?;
             inbox.keys.push((head.key_id, key));
         }
-
         let (_, key) = inbox
             .keys
             .iter()
             .find(|(id, _)| *id == head.key_id)
             .ok_or(DropReason::Key)?;
         let length = head.open(key, datagram)?;
-        inbox.window.take(head.counter);
+
+        // Only authentic datagrams may move the window, or count against the sender's rate.
+        inbox.window.accept(head.counter);
         inbox.check_rate(interval(head.kind), now)?;
         Ok(length)
     }

@@ -229,7 +229,10 @@ fn a_member_that_floods_is_slowed_down() {
 
 proptest! {
     #[test]
-    fn arbitrary_bytes_never_open(bytes in proptest::collection::vec(any::<u8>(), 0..200), has_head in any::<bool>()) {
+    fn arbitrary_bytes_never_open(
+        bytes in proptest::collection::vec(any::<u8>(), 0..200),
+        has_head in any::<bool>(),
+    ) {
         let mut pair = Pair::new(&tokens::gossip_key(1));
         let mut datagram = pair.seal(b"");
         if has_head {

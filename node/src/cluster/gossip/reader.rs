@@ -2,20 +2,26 @@
 //! failure detector, chitchat, the rate limit counters or the health checks. It also sends
 //! heartbeats, counters and the results of health checks.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Instant};
+use std::{
+    io,
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use chitchat::ChitchatMessage;
 use model::{NodeId, usage::NodeProcess};
 use tokio::{sync::mpsc, time::sleep_until};
 
 use super::{
+    Protocols,
     confirm::{Ask, Confirmations},
     contact::{Contact, HEARTBEAT_INTERVAL},
     content::{Content, Start},
     heartbeats::{Heartbeat, Heartbeats},
     open::Opener,
     removed::RemovedSenderLog,
-    seal::{DropReason, Head, Kind},
+    seal::{Boot, DropReason, Head, Kind},
     transport::{
         DATAGRAM_BYTES_MAX, DatagramSender, GossipSocket, Members, Messages, is_transient,
     },
@@ -28,6 +34,26 @@ const MESSAGES_MAX: usize = 1024;
 /// sent.
 const READ_BATCH_MAX: usize = 64;
 
+/// Evidence that a member is alive, copied from its [`Contact`] for use without the lock.
+struct SignOfLife {
+    node: NodeId,
+    boot_ms: u64,
+    timeout: Duration,
+    runs_checks: bool,
+}
+
+impl SignOfLife {
+    fn new(node: NodeId, contact: &Contact) -> Self {
+        Self {
+            node,
+            boot_ms: contact.boot.started_ms,
+            timeout: contact.timeout(),
+            runs_checks: contact.runs_checks,
+        }
+    }
+}
+
+/// The state of the task that reads the gossip socket.
 pub(super) struct Reader {
     port: Arc<GossipSocket>,
     /// The version of the members that the opener knows.
@@ -39,9 +65,9 @@ pub(super) struct Reader {
     messages: mpsc::Sender<(NodeId, ChitchatMessage)>,
     heartbeats: Heartbeats,
     heartbeats_due_at: Instant,
-    heartbeat_outlet: DatagramSender,
-    outlet: DatagramSender,
-    health_outlet: DatagramSender,
+    heartbeat_sender: DatagramSender,
+    counter_sender: DatagramSender,
+    health_sender: DatagramSender,
     counters: Counters,
     health: HealthGossip,
     floating: Arc<FloatingIps>,
@@ -55,34 +81,28 @@ impl Reader {
         cluster_id: &str,
         ask: Ask,
         removed_senders: RemovedSenderLog,
-        (counters, health, floating): (Counters, HealthGossip, Arc<FloatingIps>),
+        protocols: Protocols,
     ) -> (Box<Self>, Messages) {
-        let (messages, taken) = mpsc::channel(MESSAGES_MAX);
+        let (messages, receiver) = mpsc::channel(MESSAGES_MAX);
         let reader = Self {
             port: port.clone(),
-            outlet: DatagramSender::new(Kind::Counters, port),
-            health_outlet: DatagramSender::new(Kind::Health, port),
             version: 0,
             opener: Opener::default(),
             confirmations: Confirmations::new(ask),
             removed_senders,
-            content: Content::new(
-                cluster_id,
-                Start {
-                    node: port.node,
-                    started_ms: port.boot.boot.started_ms,
-                },
-            ),
+            content: Content::new(cluster_id, port.local_start()),
             messages,
             heartbeats: Heartbeats::new(port.node, Instant::now()),
             heartbeats_due_at: Instant::now(),
-            heartbeat_outlet: DatagramSender::new(Kind::Heartbeat, port),
-            counters,
-            health,
-            floating,
+            heartbeat_sender: DatagramSender::new(Kind::Heartbeat, port),
+            counter_sender: DatagramSender::new(Kind::Counters, port),
+            health_sender: DatagramSender::new(Kind::Health, port),
+            counters: protocols.counters,
+            health: protocols.health,
+            floating: protocols.floating,
             buffer: vec![0; DATAGRAM_BYTES_MAX + 1],
         };
-        (Box::new(reader), taken)
+        (Box::new(reader), receiver)
     }
 
     /// Reads and sends until the socket fails, and returns its error.
@@ -90,26 +110,31 @@ impl Reader {
         let rates = self.counters.rates().clone();
         let checks = self.health.checks().clone();
         loop {
-            let at = self.send_due();
+            let due_at = self.send_due();
             let mut first = None;
             tokio::select! {
                 received = self.port.socket.recv_from(&mut self.buffer) => first = Some(received),
                 (node, session) = self.confirmations.next() => self.opener.confirm(node, session),
                 () = rates.due() => self.counters.make_due(),
                 () = checks.is_urgent() => self.health.make_due(),
-                () = self.floating.heartbeat_due.notified() => self.heartbeats_due_at = Instant::now(),
-                () = sleep_until(at.into()) => {}
+                () = self.floating.heartbeat_due.notified() => {
+                    self.heartbeats_due_at = Instant::now();
+                }
+                () = sleep_until(due_at.into()) => {}
             }
 
             // Always read first. If this process was paused, the other members only seem silent.
             for _ in 0..READ_BATCH_MAX {
-                match first
-                    .take()
-                    .unwrap_or_else(|| self.port.socket.try_recv_from(&mut self.buffer))
-                {
-                    // Catch panics, because anyone can send a datagram. Dropping a caught panic
-                    // reports it.
-                    Ok((length, from)) => drop(panics::catch(|| self.take(length, from))),
+                let received = match first.take() {
+                    Some(received) => received,
+                    None => self.port.socket.try_recv_from(&mut self.buffer),
+                };
+                match received {
+                    Ok((length, from)) => {
+                        // Catch panics, because anyone can send a datagram. Dropping a caught panic
+                        // reports it.
+                        let _ = panics::catch(|| self.receive(length, from));
+                    }
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                     // An ICMP error about a datagram sent earlier. The socket still works.
                     Err(error) if is_transient(&error) => {}
@@ -120,17 +145,18 @@ impl Reader {
     }
 
     /// Handles a datagram, or counts the reason for dropping it.
-    fn take(&mut self, length: usize, from: SocketAddr) {
-        match self.open(length, from) {
+    fn receive(&mut self, length: usize, from: SocketAddr) {
+        match self.dispatch(length, from) {
             Ok(()) => self.port.metrics.received.inc(),
             Err(reason) => {
-                self.port.metrics.drop(reason);
+                self.port.metrics.count_drop(reason);
                 tracing::debug!(%from, reason = reason.as_ref(), "a gossip datagram was dropped");
             }
         }
     }
 
-    fn open(&mut self, length: usize, from: SocketAddr) -> Result<(), DropReason> {
+    /// Decrypts the datagram in the buffer, and passes its body to the protocol of its kind.
+    fn dispatch(&mut self, length: usize, from: SocketAddr) -> Result<(), DropReason> {
         let members = self.port.members.load_full();
         let me = self.port.node;
         let is_member = |node| node != me && members.addresses.contains_key(&node);
@@ -145,132 +171,128 @@ impl Reader {
         let datagram = &mut self.buffer[..length];
         let opened = match self.opener.open(&members.keyring, datagram, is_member, now) {
             Err(DropReason::Boot) => {
-                self.confirmations
-                    .request(Head::read(datagram, &members.keyring)?.node);
+                let head = Head::read(datagram, &members.keyring)?;
+                self.confirmations.request(head.node);
                 self.counters.await_members(now);
                 return Err(DropReason::Boot);
             }
             Err(DropReason::NotMember) => {
-                self.removed_senders.report(
-                    Head::read(datagram, &members.keyring)?.node,
-                    from,
-                    now,
-                );
+                let head = Head::read(datagram, &members.keyring)?;
+                self.removed_senders.report(head.node, from, now);
                 return Err(DropReason::NotMember);
             }
             opened => opened?,
         };
-        let sender = opened.from;
-        let started_ms = opened.boot.started_ms;
+
+        let node = opened.from;
+        let boot = opened.boot;
+        let body = opened.body;
+        let started_ms = boot.started_ms;
         let mut heartbeat = None;
         match opened.kind {
             Kind::Counters => {
                 let process = NodeProcess {
-                    node: sender,
+                    node,
                     at_ms: started_ms,
                 };
-                self.counters
-                    .receive(process, opened.body)
-                    .map_err(|_| DropReason::Message)?;
+                self.counters.receive(process, body)?;
             }
-            Kind::Health => self
-                .health
-                .receive(sender, opened.body, now)
-                .map_err(|_| DropReason::Message)?,
+            Kind::Health => self.health.receive(node, body, now)?,
             Kind::Heartbeat => {
-                let (decoded, report) =
-                    Heartbeat::decode(opened.body).ok_or(DropReason::Message)?;
+                let (decoded, report) = Heartbeat::decode(body).ok_or(DropReason::Message)?;
                 self.floating
-                    .receive(sender, report)
+                    .receive(node, report)
                     .map_err(|_| DropReason::Message)?;
                 heartbeat = Some(decoded);
             }
             Kind::Gossip => {
-                let message = self.content.check(
-                    opened.body,
-                    Start {
-                        node: sender,
-                        started_ms,
-                    },
-                    members.addresses.len(),
-                    now,
-                )?;
+                let start = Start { node, started_ms };
+                let member_count = members.addresses.len();
+                let message = self.content.check(body, start, member_count, now)?;
                 self.messages
-                    .try_send((sender, message))
+                    .try_send((node, message))
                     .map_err(|_| DropReason::Busy)?;
             }
         }
 
+        self.record_contact(node, boot, from, heartbeat.as_ref(), now);
+        Ok(())
+    }
+
+    /// Records that the sender of a valid datagram is alive, and so are the members that its
+    /// heartbeat vouches for.
+    fn record_contact(
+        &mut self,
+        sender: NodeId,
+        boot: Boot,
+        from: SocketAddr,
+        heartbeat: Option<&Heartbeat>,
+        now: Instant,
+    ) {
         let mut contacts = self.port.contacts.lock();
         let contact = contacts
             .entry(sender)
-            .or_insert_with(|| Contact::new(opened.boot, from, now));
-        contact.record(opened.boot, from, now);
-        contact.runs_checks = heartbeat
-            .as_ref()
-            .map_or(contact.runs_checks, Heartbeat::runs_checks);
+            .or_insert_with(|| Contact::new(boot, from, now));
+        contact.record(boot, from, now);
 
-        let mut heard = vec![(
-            sender,
-            started_ms,
-            contact.timeout(),
-            heartbeat.is_some() && contact.runs_checks,
-        )];
-        if let Some(heartbeat) = &heartbeat {
+        // Only a heartbeat says whether its sender runs health checks.
+        let runs_checks = heartbeat.is_some_and(Heartbeat::runs_checks);
+        let mut signs = vec![SignOfLife {
+            runs_checks,
+            ..SignOfLife::new(sender, contact)
+        }];
+        if let Some(heartbeat) = heartbeat {
+            contact.runs_checks = runs_checks;
             self.heartbeats
                 .receive(sender, heartbeat, &mut contacts, now, |node, contact| {
-                    heard.push((
-                        node,
-                        contact.boot.started_ms,
-                        contact.timeout(),
-                        contact.runs_checks,
-                    ));
+                    signs.push(SignOfLife::new(node, contact));
                 });
         }
-
         drop(contacts);
-        for (node, boot_ms, timeout, runs_checks) in heard {
-            self.counters.hear(node, boot_ms, timeout, now);
-            if runs_checks {
-                self.health.hear(node, now);
+
+        for sign in signs {
+            self.counters
+                .hear(sign.node, sign.boot_ms, sign.timeout, now);
+            if sign.runs_checks {
+                self.health.hear(sign.node, now);
             }
         }
-        Ok(())
     }
 
     /// Sends the datagrams that are due. Returns when to call this again.
     fn send_due(&mut self) -> Instant {
         let members = self.port.members.load_full();
-        let now = Instant::now();
         let addresses = &members.addresses;
+        let me = self.port.node;
+        let now = Instant::now();
+
         if self.heartbeats_due_at <= now {
             self.send_heartbeats(&members, now);
         }
+        let counters_due_at = self.counters.send_due(addresses, now, |body, to| {
+            self.counter_sender.try_send(&members, body, to);
+        });
+        let health_due_at = self.health.send_due(me, addresses, now, |body, to| {
+            self.health_sender.try_send(&members, body, to);
+        });
 
-        let send_counters = |body: &[u8], to: &[NodeId]| self.outlet.try_send(&members, body, to);
-        let send_health =
-            |body: &[u8], to: &[NodeId]| self.health_outlet.try_send(&members, body, to);
-        let counters_at = self.counters.send_due(addresses, now, send_counters);
-        let health_at = self
-            .health
-            .send_due(self.port.node, addresses, now, send_health);
-        health_at
-            .into_iter()
-            .fold(counters_at.min(self.heartbeats_due_at), Instant::min)
+        let due_at = counters_due_at.min(self.heartbeats_due_at);
+        health_due_at.map_or(due_at, |health_due_at| health_due_at.min(due_at))
     }
 
     fn send_heartbeats(&mut self, members: &Members, now: Instant) {
         self.heartbeats.roles = self.counters.roles();
-        self.heartbeats
-            .set_runs_checks(self.health.checks().is_running(), now);
+        let runs_checks = self.health.checks().is_running();
+        self.heartbeats.set_runs_checks(runs_checks, now);
+
         let nodes = members.addresses.keys().copied();
         let may_hold_ips = self.floating.may_hold();
-        let (mut heartbeat, receivers) =
-            self.heartbeats
-                .prepare(nodes, &self.port.contacts.lock(), may_hold_ips, now);
-        self.floating.write_report(&mut heartbeat);
-        self.heartbeat_outlet
-            .try_send(members, &heartbeat, &receivers);
+        let contacts = self.port.contacts.lock();
+        let (mut body, receivers) = self.heartbeats.prepare(nodes, &contacts, may_hold_ips, now);
+        drop(contacts);
+
+        self.floating.write_report(&mut body);
+        self.heartbeat_sender.try_send(members, &body, &receivers);
         self.heartbeats_due_at = now + HEARTBEAT_INTERVAL;
     }
 }

@@ -27,12 +27,15 @@ use aws_lc_rs::{
 use base::hex;
 use model::{NodeId, cluster::GossipKey};
 
-use crate::tokens;
+use crate::{cluster::counters::Malformed, tokens};
 
 /// The size of the datagram header.
 pub const HEAD_BYTES: usize = 40;
 /// Bytes that sealing adds to a body: the head and the authentication tag.
-pub const ADDED_BYTES: usize = HEAD_BYTES + 16;
+pub const ADDED_BYTES: usize = HEAD_BYTES + TAG_BYTES;
+const TAG_BYTES: usize = 16;
+/// The size of a gossip key, and of the keys that are derived from it.
+const KEY_BYTES: usize = 32;
 const MAGIC: [u8; 2] = *b"PG";
 
 /// The type of a datagram's body. The discriminant is sent in the header.
@@ -91,6 +94,12 @@ pub enum DropReason {
     Size,
     /// The sender, or all members together, exceed the rate that this node accepts.
     Busy,
+}
+
+impl From<Malformed> for DropReason {
+    fn from(_: Malformed) -> Self {
+        Self::Message
+    }
 }
 
 /// Identifies one run of a node's process.
@@ -156,8 +165,10 @@ impl LocalBoot {
 
 /// The gossip keys in use, the newest first.
 pub struct Keyring {
+    /// The first bytes of the SHA-256 of the cluster id.
     cluster: [u8; 4],
     cluster_id: String,
+    /// The id and the secret of each key.
     keys: Vec<(u8, Vec<u8>)>,
 }
 
@@ -168,16 +179,19 @@ impl Keyring {
         let hash = digest::digest(&digest::SHA256, cluster_id.as_bytes());
         let mut cluster = [0; 4];
         cluster.copy_from_slice(&hash.as_ref()[..4]);
-        let bytes = |key: &GossipKey| {
-            Some((
-                key.id,
-                hex::decode(&key.secret.0).filter(|key| key.len() == 32)?,
-            ))
-        };
+
+        let mut valid_keys = Vec::new();
+        for key in keys {
+            if let Some(secret) = hex::decode(&key.secret.0)
+                && secret.len() == KEY_BYTES
+            {
+                valid_keys.push((key.id, secret));
+            }
+        }
         Self {
             cluster,
             cluster_id: cluster_id.to_owned(),
-            keys: keys.iter().filter_map(bytes).collect(),
+            keys: valid_keys,
         }
     }
 
@@ -196,14 +210,16 @@ impl Keyring {
         let (_, gossip_key) = self.keys.iter().find(|(id, _)| *id == key_id)?;
         let secrets = [gossip_key, &session.secret[..]].concat();
         let prk = hkdf::Salt::new(hkdf::HKDF_SHA256, self.cluster_id.as_bytes()).extract(&secrets);
-        let Boot { started_ms, nonce } = session.boot;
-        let numbers = [sender.0, started_ms, nonce].map(u64::to_be_bytes);
-        let info: [&[u8]; 4] = [kind.label(), &numbers[0], &numbers[1], &numbers[2]];
-        let mut key = [0; 32];
-        prk.expand(&info, hkdf::HKDF_SHA256)
-            .ok()?
-            .fill(&mut key)
-            .ok()?;
+
+        let info: [&[u8]; 4] = [
+            kind.label(),
+            &sender.0.to_be_bytes(),
+            &session.boot.started_ms.to_be_bytes(),
+            &session.boot.nonce.to_be_bytes(),
+        ];
+        let material = prk.expand(&info, hkdf::HKDF_SHA256).ok()?;
+        let mut key = [0; KEY_BYTES];
+        material.fill(&mut key).ok()?;
         Some(LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &key).ok()?))
     }
 }
@@ -221,6 +237,7 @@ pub struct Sealer {
 #[derive(Default)]
 struct Receiver {
     counter: u64,
+    /// The derived key, with the id of its gossip key.
     key: Option<(u8, LessSafeKey)>,
 }
 
@@ -236,9 +253,9 @@ impl Sealer {
 
     /// Drops all derived keys, since the gossip keys may have changed.
     pub fn rekey(&mut self) {
-        self.receivers
-            .values_mut()
-            .for_each(|receiver| receiver.key = None);
+        for receiver in self.receivers.values_mut() {
+            receiver.key = None;
+        }
     }
 
     /// Encrypts a body for one member. Returns `None` while there is no gossip key.
@@ -250,9 +267,9 @@ impl Sealer {
             let session = self.boot.session(to);
             receiver.key = Some((id, keyring.derive(self.kind, id, self.node, &session)?));
         }
-
         let (key_id, key) = receiver.key.as_ref()?;
         receiver.counter += 1;
+
         let mut datagram = Vec::with_capacity(body.len() + ADDED_BYTES);
         datagram.extend(MAGIC);
         datagram.extend([self.kind as u8, *key_id]);
@@ -281,6 +298,7 @@ pub(super) struct Head {
 }
 
 impl Head {
+    /// Parses the header. The module's documentation has its layout.
     pub(super) fn read(datagram: &[u8], keyring: &Keyring) -> Result<Self, DropReason> {
         if datagram.len() < ADDED_BYTES || datagram[..2] != MAGIC {
             return Err(DropReason::Unsealed);
@@ -293,9 +311,9 @@ impl Head {
             return Err(DropReason::Cluster);
         }
 
-        let number = |at: usize| {
+        let number = |offset: usize| {
             let mut bytes = [0; 8];
-            bytes.copy_from_slice(&datagram[at..at + 8]);
+            bytes.copy_from_slice(&datagram[offset..offset + 8]);
             u64::from_be_bytes(bytes)
         };
         Ok(Self {
@@ -313,10 +331,10 @@ impl Head {
     /// Decrypts the body of this header's datagram in place, and returns its length.
     pub(super) fn open(&self, key: &LessSafeKey, datagram: &mut [u8]) -> Result<usize, DropReason> {
         let (head, sealed) = datagram.split_at_mut(HEAD_BYTES);
-        let opened = key.open_in_place(nonce(self.counter), Aad::from(&*head), sealed);
-        opened
-            .map(|body| body.len())
-            .map_err(|_| DropReason::Forged)
+        let body = key
+            .open_in_place(nonce(self.counter), Aad::from(&*head), sealed)
+            .map_err(|_| DropReason::Forged)?;
+        Ok(body.len())
     }
 }
 

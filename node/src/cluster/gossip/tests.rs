@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use super::{
     content::Start,
-    forge::{Delta, Known},
+    forge::{Delta, DigestEntry},
     seal::{Keyring, Kind, Sealer},
     *,
 };
@@ -118,11 +118,11 @@ impl Ring {
         });
         let watch = self.cluster.subscribe();
         let registry = Registry::new();
-        let exchanges = (
-            Counters::for_tests(&registry),
-            HealthGossip::without_targets(&registry),
-            Arc::default(),
-        );
+        let protocols = Protocols {
+            counters: Counters::for_tests(&registry),
+            health: HealthGossip::without_targets(&registry),
+            floating: Arc::default(),
+        };
         let removed = RemovedSenderLog::new(|_| false);
         Gossip::start(
             id,
@@ -133,7 +133,7 @@ impl Ring {
             socket,
             watch,
             facts("starting"),
-            exchanges,
+            protocols,
             &registry,
         )
         .await
@@ -326,7 +326,7 @@ async fn a_member_that_invents_nodes_changes_nothing() {
     attacker.is_heard(one).await;
     // chitchat ends the process once it knows 1,140 nodes.
     for datagram in 0..17_u64 {
-        let invented = |node| Known {
+        let invented = |node| DigestEntry {
             start: Start {
                 node: NodeId(1_000 + datagram * 70 + node),
                 started_ms: 1,
@@ -399,7 +399,7 @@ async fn a_member_can_not_change_facts_of_others() {
     let two = start(NodeId(2));
     // The highest heartbeat and version would make chitchat ignore every later one. Of this node
     // itself, the next change of a fact would end the process.
-    let known = |start| Known {
+    let known = |start| DigestEntry {
         start,
         heartbeat: u64::MAX,
         version: u64::MAX,

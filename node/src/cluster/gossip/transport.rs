@@ -29,7 +29,7 @@ use tokio::{net::UdpSocket, sync::mpsc};
 use super::{
     address::{node_of, virtual_address},
     contact::Contact,
-    content::trim_digest,
+    content::{Start, trim_digest},
     seal::{ADDED_BYTES, DropReason, Keyring, Kind, LocalBoot, Sealer},
 };
 
@@ -53,6 +53,29 @@ pub(super) struct GossipSocket {
     pub(super) metrics: Metrics,
     /// The members from which a valid datagram has arrived.
     pub(super) contacts: Mutex<HashMap<NodeId, Contact>>,
+}
+
+impl GossipSocket {
+    /// Returns the current boot of this node.
+    pub(super) fn local_start(&self) -> Start {
+        Start {
+            node: self.node,
+            started_ms: self.boot.boot.started_ms,
+        }
+    }
+
+    fn is_reachable(&self, node: NodeId) -> bool {
+        let contacts = self.contacts.lock();
+        contacts
+            .get(&node)
+            .is_some_and(|contact| contact.health(Instant::now()).is_reachable())
+    }
+
+    /// Returns the source address of the last valid datagram of a member.
+    fn last_source_address(&self, node: NodeId) -> Option<SocketAddr> {
+        let contacts = self.contacts.lock();
+        contacts.get(&node).map(|contact| contact.from)
+    }
 }
 
 /// Counts of datagrams, for `/metrics`.
@@ -81,6 +104,7 @@ impl Metrics {
                 &["reason"],
             )?,
         };
+
         registry.register(Box::new(metrics.sent.clone()))?;
         registry.register(Box::new(metrics.received.clone()))?;
         registry.register(Box::new(metrics.dropped.clone()))?;
@@ -98,13 +122,13 @@ impl Metrics {
             .collect()
     }
 
-    pub(super) fn drop(&self, reason: DropReason) {
+    pub(super) fn count_drop(&self, reason: DropReason) {
         self.dropped.with_label_values(&[reason]).inc();
     }
 }
 
 /// The transport of one node, which chitchat opens once.
-pub(super) struct Sealed {
+pub(super) struct SealedTransport {
     pub(super) port: Arc<GossipSocket>,
     /// The messages from the reader. Moved out when chitchat opens the transport.
     pub(super) messages: Mutex<Option<Messages>>,
@@ -114,19 +138,19 @@ pub(super) struct Sealed {
 pub(super) type Messages = mpsc::Receiver<(NodeId, ChitchatMessage)>;
 
 #[async_trait]
-impl Transport for Sealed {
+impl Transport for SealedTransport {
     async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let messages = self.messages.lock().take();
         let messages = messages.context("gossip is opened once")?;
         Ok(Box::new(SealedSocket {
-            outlet: DatagramSender::new(Kind::Gossip, &self.port),
+            sender: DatagramSender::new(Kind::Gossip, &self.port),
             messages,
         }))
     }
 }
 
 struct SealedSocket {
-    outlet: DatagramSender,
+    sender: DatagramSender,
     messages: Messages,
 }
 
@@ -136,25 +160,22 @@ impl Socket for SealedSocket {
         let Some(node) = node_of(to) else {
             return Ok(());
         };
-        let port = &self.outlet.port;
-        let is_reachable = |contact: &Contact| contact.health(Instant::now()).is_reachable();
+        let port = &self.sender.port;
 
         // chitchat would start rounds with a stopped member for minutes.
-        if matches!(message, ChitchatMessage::Syn { .. })
-            && !port.contacts.lock().get(&node).is_some_and(is_reachable)
-        {
+        if matches!(message, ChitchatMessage::Syn { .. }) && !port.is_reachable(node) {
             return Ok(());
         }
 
         let body = message.serialize_to_vec();
         let body = trim_digest(&body, [port.node, node]).unwrap_or(body);
         if body.len() + ADDED_BYTES > DATAGRAM_BYTES_MAX {
-            self.outlet.port.metrics.drop(DropReason::Size);
+            self.sender.port.metrics.count_drop(DropReason::Size);
             return Ok(());
         }
 
-        let members = self.outlet.port.members.load_full();
-        self.outlet.try_send(&members, &body, &[node]);
+        let members = self.sender.port.members.load_full();
+        self.sender.try_send(&members, &body, &[node]);
         Ok(())
     }
 
@@ -212,9 +233,11 @@ impl DatagramSender {
             self.version = members.version;
             self.sealer.rekey();
         }
+
         let looked_up = *members.addresses.get(&node)?;
-        let address = looked_up.or_else(|| Some(self.port.contacts.lock().get(&node)?.from))?;
-        Some((self.sealer.seal(&members.keyring, node, body)?, address))
+        let address = looked_up.or_else(|| self.port.last_source_address(node))?;
+        let datagram = self.sealer.seal(&members.keyring, node, body)?;
+        Some((datagram, address))
     }
 }
 

@@ -10,7 +10,7 @@ pub const WINDOW: u64 = 1024;
 #[derive(Default)]
 pub(super) struct Window {
     newest: u64,
-    taken: [u64; (WINDOW / 64) as usize],
+    accepted: [u64; (WINDOW / 64) as usize],
 }
 
 impl Window {
@@ -23,7 +23,7 @@ impl Window {
             return Err(DropReason::Old);
         }
         let (word, bit) = Self::bit_position(counter);
-        if self.taken[word] & bit == 0 {
+        if self.accepted[word] & bit == 0 {
             Ok(())
         } else {
             Err(DropReason::Replay)
@@ -31,23 +31,24 @@ impl Window {
     }
 
     /// Marks a counter as accepted.
-    pub(super) fn take(&mut self, counter: u64) {
+    pub(super) fn accept(&mut self, counter: u64) {
         if counter > self.newest {
-            for fresh in counter.saturating_sub(WINDOW - 1).max(self.newest + 1)..=counter {
-                let (word, bit) = Self::bit_position(fresh);
-                self.taken[word] &= !bit;
+            // The counters that enter the window reuse the bits of those that leave it.
+            let first_entering = counter.saturating_sub(WINDOW - 1).max(self.newest + 1);
+            for entering in first_entering..=counter {
+                let (word, bit) = Self::bit_position(entering);
+                self.accepted[word] &= !bit;
             }
             self.newest = counter;
         }
         let (word, bit) = Self::bit_position(counter);
-        self.taken[word] |= bit;
+        self.accepted[word] |= bit;
     }
 
+    /// Returns the index of the counter's word in the bitmap, and the mask of its bit.
     fn bit_position(counter: u64) -> (usize, u64) {
-        let at = counter % WINDOW;
-        (
-            usize::try_from(at / 64).expect("less than 16"),
-            1 << (at % 64),
-        )
+        let offset = counter % WINDOW;
+        let word = usize::try_from(offset / 64).expect("less than 16");
+        (word, 1 << (offset % 64))
     }
 }

@@ -37,15 +37,16 @@ pub fn decode(bytes: &[u8]) -> Option<Vec<CheckResult>> {
 }
 
 fn decode_result(bytes: &[u8; RESULT_BYTES]) -> Option<CheckResult> {
-    let [t0, t1, t2, t3, t4, t5, t6, t7, is_healthy] = *bytes;
-    let target = u64::from_be_bytes([t0, t1, t2, t3, t4, t5, t6, t7]);
-    match is_healthy {
-        0 | 1 => Some(CheckResult {
-            target,
-            is_healthy: is_healthy == 1,
-        }),
-        _ => None,
-    }
+    let [target @ .., status] = *bytes;
+    let is_healthy = match status {
+        0 => false,
+        1 => true,
+        _ => return None,
+    };
+    Some(CheckResult {
+        target: u64::from_be_bytes(target),
+        is_healthy,
+    })
 }
 
 #[cfg(test)]
@@ -56,14 +57,20 @@ mod tests {
 
     proptest! {
         #[test]
-        fn decoding_reverses_encoding(all in prop::collection::vec(any::<(u64, bool)>(), 0..=RESULTS_MAX)) {
-            let results: Vec<CheckResult> =
-                all.into_iter().map(|(target, is_healthy)| CheckResult { target, is_healthy }).collect();
+        fn decoding_reverses_encoding(
+            all in prop::collection::vec(any::<(u64, bool)>(), 0..=RESULTS_MAX),
+        ) {
+            let results: Vec<CheckResult> = all
+                .into_iter()
+                .map(|(target, is_healthy)| CheckResult { target, is_healthy })
+                .collect();
             prop_assert_eq!(decode(&encode(&results)), Some(results));
         }
 
         #[test]
-        fn any_bytes_are_decoded_or_rejected(bytes in prop::collection::vec(any::<u8>(), 0..1_300)) {
+        fn any_bytes_are_decoded_or_rejected(
+            bytes in prop::collection::vec(any::<u8>(), 0..1_300),
+        ) {
             if let Some(results) = decode(&bytes) {
                 prop_assert_eq!(encode(&results), bytes);
             }

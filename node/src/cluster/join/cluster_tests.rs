@@ -106,12 +106,11 @@ async fn start(
     let id = identity.node_id;
     let name = identity.cluster_id.clone();
     let registry = Registry::new();
-    let rates = crate::cluster::counters::Counters::for_tests(&registry);
-    let exchanges = (
-        rates,
-        crate::cluster::health_gossip::HealthGossip::without_targets(&registry),
-        Default::default(),
-    );
+    let protocols = gossip::Protocols {
+        counters: crate::cluster::counters::Counters::for_tests(&registry),
+        health: crate::cluster::health_gossip::HealthGossip::without_targets(&registry),
+        floating: Arc::default(),
+    };
     let ask = member::ask(&consensus, &boot);
     let removed = RemovedSenderLog::new(|_| false);
     let starting = Gossip::start(
@@ -123,7 +122,7 @@ async fn start(
         socket,
         cluster,
         facts,
-        exchanges,
+        protocols,
         &registry,
     );
     let gossip = starting.await.unwrap();

@@ -17,7 +17,7 @@ use model::NodeId;
 use node::fuzzing::{
     address::virtual_address,
     content::{Content, FACTS, Start, id},
-    forge::{self, Delta, Known},
+    forge::{self, Delta, DigestEntry},
 };
 use tokio::sync::Notify;
 
@@ -119,9 +119,9 @@ fn message(input: &mut Input<'_>, sender: NodeId) -> (Vec<u8>, bool) {
     }
 }
 
-fn digest(input: &mut Input<'_>) -> Vec<Known> {
+fn digest(input: &mut Input<'_>) -> Vec<DigestEntry> {
     let count = input.byte() % 8;
-    let mut one = || Known {
+    let mut one = || DigestEntry {
         start: start(input),
         heartbeat: number(input),
         version: number(input),
