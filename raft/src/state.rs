@@ -19,9 +19,10 @@ use std::{
 use base::clock::Timestamp;
 use cluster_proto::command;
 use model::{
-    Code, Config, Kind, Name, Op, Outcome, Purges, Usage,
+    Change, Code, Config, Kind, Name, Op, Outcome, Purges, Usage,
     cluster::{Cluster, ClusterChange, ClusterOutcome},
     event::OBJECTS_MAX,
+    usage::QuotaUsage,
 };
 use openraft::EntryPayload;
 use prost::Message;
@@ -147,11 +148,12 @@ impl State {
                 self.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
                 Response::None
             }
-            EntryPayload::Normal(request) => self.request(request, entry.log_id.index, steps),
+            EntryPayload::Normal(request) => self.apply_request(request, entry.log_id.index, steps),
         }
     }
 
-    fn request(&mut self, request: &Request, index: u64, steps: &mut Vec<Step>) -> Response {
+    /// Applies the request of the log entry `index`, unless its idempotency key has an outcome.
+    fn apply_request(&mut self, request: &Request, index: u64, steps: &mut Vec<Step>) -> Response {
         // Builds below this level can't read the log from this entry on, whatever its outcome is.
         if request.feature_level.level > self.cluster.feature_level.level {
             self.change_cluster(steps, |cluster| {
@@ -160,126 +162,32 @@ impl State {
         }
 
         let fingerprint = outcomes::fingerprint(&request.command);
-        if let Some(known) = request
-            .idempotency_key
-            .as_ref()
-            .and_then(|key| self.outcome(key, fingerprint))
+        if let Some(key) = &request.idempotency_key
+            && let Some(recorded) = self.outcome(key, fingerprint)
         {
-            return known.unwrap_or(Response::None);
+            return recorded.unwrap_or(Response::None);
         }
 
+        // The keys of the history records that the request changes.
         let mut touched = Vec::new();
         let response = match &request.command {
-            // The change was checked against a config that never existed: another change took that
-            // revision.
-            Command::Change(_) if request.link.after != self.made_by => {
-                Response::Change(Outcome::Conflict(self.config.revision))
-            }
-            // The change was confirmed, or is already reverted.
-            Command::Change(_) if !self.is_waiting_for(request.reverts_unconfirmed, request) => {
-                Response::Change(Outcome::Conflict(self.config.revision))
-            }
             Command::Change(change) => {
-                let before = self.config.clone();
-                let outcome = self.config.apply(change);
-                if let Outcome::Applied(_) = outcome {
-                    self.made_by = request.link.id;
-                    for (kind, name) in change.ops.iter().map(Op::target).collect::<BTreeSet<_>>() {
-                        self.add_object_steps(kind, name, &before, steps);
-                    }
-                    self.end_logins(&change.ops, steps);
-                    let configs = (&before, &self.config);
-                    self.history.add_change(
-                        &applied(request, &self.cluster),
-                        &change.ops,
-                        configs,
-                        &mut touched,
-                    );
-                }
-                self.change_unconfirmed(request, outcome, &mut touched);
-                Response::Change(outcome)
-            }
-            Command::Cluster(ClusterChange::Purge { purges }) => {
-                let numbers = self.purges.add(purges);
-                for number in numbers.added.chain(numbers.dropped) {
-                    steps.push(self.purge_step(number));
-                }
-                Response::Cluster(ClusterOutcome::Purged(self.purges.newest()))
-            }
-            Command::Cluster(ClusterChange::AuditDelivered { sinks }) => {
-                self.history.set_delivered(sinks, &mut touched);
-                Response::Cluster(ClusterOutcome::Done)
-            }
-            Command::Cluster(ClusterChange::DeleteUsage { keys }) => {
-                for key in keys {
-                    self.usage.remove(*key);
-                    steps.push(self.usage_step(*key));
-                }
-                Response::Cluster(ClusterOutcome::Done)
-            }
-            Command::Usage(report)
-            | Command::Cluster(ClusterChange::ResetUsage { keys: report }) => {
-                for key in self.usage.apply(report) {
-                    steps.push(self.usage_step(key));
-                }
-                Response::Cluster(ClusterOutcome::Done)
-            }
-            Command::Cluster(change) if has_long_id(change) => {
-                let reason = "the id of a token, a wait or a drain is too long".to_owned();
-                Response::Cluster(ClusterOutcome::Refused {
-                    code: Code::Invalid,
-                    reason,
-                })
-            }
-            Command::Cluster(ClusterChange::LogIn { login, .. }) if !self.config.upholds(login) => {
-                let reason = format!("the sso {} has just changed: log in again", login.sso);
-                Response::Cluster(ClusterOutcome::Refused {
-                    code: Code::Unauthenticated,
-                    reason,
-                })
-            }
-            Command::Cluster(change) if let Err(reason) = self.check_rollout(change, request) => {
-                Response::Cluster(ClusterOutcome::Refused {
-                    code: Code::Conflict,
-                    reason,
-                })
+                Response::Change(self.apply_change(change, request, steps, &mut touched))
             }
             Command::Cluster(change) => {
-                let keys = self.config.keys.clone();
-                let outcome = self.change_cluster(steps, |cluster| {
-                    let outcome =
-                        cluster.apply(change, index, Timestamp::from_millis(request.at_ms));
-                    if matches!(change, ClusterChange::ReplaceSecrets { .. }) {
-                        cluster.forget_old_peppers(&keys.iter().map(|key| key.pepper).collect());
-                    }
-                    outcome
-                });
-                self.config.cluster_secrets = secrets(&self.cluster);
-                self.config.drains = self.cluster.drains.clone();
-                self.config.leases = self.cluster.leases.clone();
-                self.advance_unconfirmed(change, request, &mut touched);
+                let outcome =
+                    self.apply_cluster_change(change, request, index, steps, &mut touched);
                 Response::Cluster(outcome)
+            }
+            Command::Usage(report) => {
+                self.apply_usage(report, steps);
+                Response::Cluster(ClusterOutcome::Done)
             }
         };
         self.update_canaries(&request.command, steps);
-        if let (Command::Cluster(change), Response::Cluster(outcome)) =
-            (&request.command, &response)
-            && !matches!(outcome, ClusterOutcome::Refused { .. })
-            && request.action.is_some()
-        {
-            let mut subjects = change.subjects();
-            let total = subjects.len();
-            subjects.truncate(OBJECTS_MAX);
-            subjects.shrink_to_fit();
-            self.history.add_event(
-                &applied(request, &self.cluster),
-                (subjects, total),
-                None,
-                &mut touched,
-            );
-        }
-
+        self.record_cluster_event(request, &response, &mut touched);
         steps.extend(touched.iter().map(|key| self.history_step(key)));
+
         // The outcome of a revision conflict is not stored, because the edit is checked and
         // proposed again under the same key.
         if !matches!(response, Response::Change(Outcome::Conflict(_)))
@@ -293,6 +201,165 @@ impl State {
             self.store_outcome(index, outcome, steps);
         }
         response
+    }
+
+    /// Applies a change of the config, if the leader has checked it against this very config.
+    fn apply_change(
+        &mut self,
+        change: &Change,
+        request: &Request,
+        steps: &mut Vec<Step>,
+        touched: &mut Vec<HistoryKey>,
+    ) -> Outcome {
+        if request.link.after != self.made_by {
+            // The change was checked against a config that never existed: another change took that
+            // revision.
+            return Outcome::Conflict(self.config.revision);
+        }
+        if !self.is_waiting_for(request.reverts_unconfirmed, request) {
+            // The change to revert was confirmed, or is already reverted.
+            return Outcome::Conflict(self.config.revision);
+        }
+
+        let before = self.config.clone();
+        let outcome = self.config.apply(change);
+        if let Outcome::Applied(_) = outcome {
+            self.made_by = request.link.id;
+            let targets: BTreeSet<_> = change.ops.iter().map(Op::target).collect();
+            for (kind, name) in targets {
+                self.add_object_steps(kind, name, &before, steps);
+            }
+            self.end_logins(&change.ops, steps);
+
+            let event = applied(request, &self.cluster);
+            let configs = (&before, &self.config);
+            self.history
+                .add_change(&event, &change.ops, configs, touched);
+        }
+        self.change_unconfirmed(request, outcome, touched);
+        outcome
+    }
+
+    /// Applies a change of the state besides the config, unless the change must be refused.
+    fn apply_cluster_change(
+        &mut self,
+        change: &ClusterChange,
+        request: &Request,
+        index: u64,
+        steps: &mut Vec<Step>,
+        touched: &mut Vec<HistoryKey>,
+    ) -> ClusterOutcome {
+        match change {
+            ClusterChange::Purge { purges } => {
+                let numbers = self.purges.add(purges);
+                for number in numbers.added.chain(numbers.dropped) {
+                    steps.push(self.purge_step(number));
+                }
+                ClusterOutcome::Purged(self.purges.newest())
+            }
+            ClusterChange::AuditDelivered { sinks } => {
+                self.history.set_delivered(sinks, touched);
+                ClusterOutcome::Done
+            }
+            ClusterChange::DeleteUsage { keys } => {
+                for key in keys {
+                    self.usage.remove(*key);
+                    steps.push(self.usage_step(*key));
+                }
+                ClusterOutcome::Done
+            }
+            ClusterChange::ResetUsage { keys } => {
+                self.apply_usage(keys, steps);
+                ClusterOutcome::Done
+            }
+            _ => {
+                if let Some(refusal) = self.find_refusal(change, request) {
+                    return refusal;
+                }
+                let outcome = self.apply_to_cluster(change, request, index, steps);
+                self.advance_unconfirmed(change, request, touched);
+                outcome
+            }
+        }
+    }
+
+    /// Returns the refusal of a change that breaks a rule which [`Cluster`] can't check itself.
+    fn find_refusal(&self, change: &ClusterChange, request: &Request) -> Option<ClusterOutcome> {
+        if has_long_id(change) {
+            return Some(ClusterOutcome::Refused {
+                code: Code::Invalid,
+                reason: "the id of a token, a wait or a drain is too long".to_owned(),
+            });
+        }
+        if let ClusterChange::LogIn { login, .. } = change
+            && !self.config.upholds(login)
+        {
+            return Some(ClusterOutcome::Refused {
+                code: Code::Unauthenticated,
+                reason: format!("the sso {} has just changed: log in again", login.sso),
+            });
+        }
+        if let Err(reason) = self.check_rollout(change, request) {
+            return Some(ClusterOutcome::Refused {
+                code: Code::Conflict,
+                reason,
+            });
+        }
+        None
+    }
+
+    /// Applies a change to the [`Cluster`], and updates the parts that the config has copies of.
+    fn apply_to_cluster(
+        &mut self,
+        change: &ClusterChange,
+        request: &Request,
+        index: u64,
+        steps: &mut Vec<Step>,
+    ) -> ClusterOutcome {
+        let keys = self.config.keys.clone();
+        let outcome = self.change_cluster(steps, |cluster| {
+            let outcome = cluster.apply(change, index, Timestamp::from_millis(request.at_ms));
+            if matches!(change, ClusterChange::ReplaceSecrets { .. }) {
+                cluster.forget_old_peppers(&keys.iter().map(|key| key.pepper).collect());
+            }
+            outcome
+        });
+
+        self.config.cluster_secrets = secrets(&self.cluster);
+        self.config.drains = self.cluster.drains.clone();
+        self.config.leases = self.cluster.leases.clone();
+        outcome
+    }
+
+    fn apply_usage(&mut self, report: &[QuotaUsage], steps: &mut Vec<Step>) {
+        for key in self.usage.apply(report) {
+            steps.push(self.usage_step(key));
+        }
+    }
+
+    /// Adds the request to the history, if it is an admin's successful change of the cluster.
+    fn record_cluster_event(
+        &mut self,
+        request: &Request,
+        response: &Response,
+        touched: &mut Vec<HistoryKey>,
+    ) {
+        let Command::Cluster(change) = &request.command else {
+            return;
+        };
+        let is_refused = matches!(response, Response::Cluster(ClusterOutcome::Refused { .. }));
+        if is_refused || request.action.is_none() {
+            return;
+        }
+
+        let mut subjects = change.subjects();
+        let total = subjects.len();
+        subjects.truncate(OBJECTS_MAX);
+        subjects.shrink_to_fit();
+
+        let event = applied(request, &self.cluster);
+        self.history
+            .add_event(&event, (subjects, total), None, touched);
     }
 
     /// Deletes the tokens of each `sso` that these applied operations have changed or deleted.
@@ -324,14 +391,13 @@ impl State {
     }
 
     fn store_outcome(&mut self, index: u64, outcome: StoredOutcome, steps: &mut Vec<Step>) {
-        let at = |index: u64| key(OUTCOME, &index.to_be_bytes());
-        steps.push(Step::set(
-            at(index),
-            Some(OutcomeRecord::from(&outcome).encode_to_vec()),
-        ));
+        let outcome_key = |index: u64| key(OUTCOME, &index.to_be_bytes());
+        let record = OutcomeRecord::from(&outcome).encode_to_vec();
+        steps.push(Step::set(outcome_key(index), Some(record)));
+
         self.outcomes.insert(index, outcome);
         while let Some(oldest) = self.outcomes.evict() {
-            steps.push(Step::Delete(at(oldest)));
+            steps.push(Step::Delete(outcome_key(oldest)));
         }
     }
 
@@ -357,9 +423,10 @@ impl State {
         change: impl FnOnce(&mut Cluster) -> T,
     ) -> T {
         let before = cluster_parts(&self.cluster);
-        let logins = self.cluster.logins.clone();
-        let leases = self.cluster.leases.clone();
-        let changed = change(Arc::make_mut(&mut self.cluster));
+        let old_logins = self.cluster.logins.clone();
+        let old_leases = self.cluster.leases.clone();
+        let result = change(Arc::make_mut(&mut self.cluster));
+
         let after = cluster_parts(&self.cluster);
         for part in before.keys().filter(|part| !after.contains_key(*part)) {
             steps.push(Step::Delete(key(CLUSTER, part)));
@@ -369,21 +436,23 @@ impl State {
                 steps.push(Step::set(key(CLUSTER, &part), Some(value)));
             }
         }
-        for (id, login) in logins.changes(&self.cluster.logins) {
+
+        for (id, login) in old_logins.changes(&self.cluster.logins) {
             steps.push(Step::set(key(CLUSTER, &login_part(id)), login.map(json)));
         }
-        for (upstream, address, _) in leases.difference(&self.cluster.leases) {
+
+        for (upstream, address, _) in old_leases.difference(&self.cluster.leases) {
             if self.cluster.leases.find(upstream, address).is_none() {
                 steps.push(Step::Delete(key(CLUSTER, &lease_part(upstream, address))));
             }
         }
-        for lease @ (upstream, address, _) in self.cluster.leases.difference(&leases) {
+        for lease @ (upstream, address, _) in self.cluster.leases.difference(&old_leases) {
             steps.push(Step::set(
                 key(CLUSTER, &lease_part(upstream, address)),
                 Some(json(&lease)),
             ));
         }
-        changed
+        result
     }
 }
 
@@ -424,7 +493,7 @@ mod tests {
                 feature_level,
                 ..Request::new("test", Command::Usage(Vec::new()))
             };
-            state.request(&request, index, &mut Vec::new());
+            state.apply_request(&request, index, &mut Vec::new());
             assert_eq!(state.cluster.feature_level.level, expected);
         }
     }
@@ -443,7 +512,7 @@ mod tests {
             ..Request::new("test", Command::Cluster(ClusterChange::ResetUsage { keys }))
         };
         let mut state = State::default();
-        state.request(&request, 1, &mut Vec::new());
+        state.apply_request(&request, 1, &mut Vec::new());
 
         let event = state.history.events().next().unwrap();
         assert_eq!(
@@ -510,7 +579,7 @@ mod tests {
             ),
             (log_in("4", "b"), ""),
         ] {
-            state.request(&Request::new("test", command), 1, &mut steps);
+            state.apply_request(&Request::new("test", command), 1, &mut steps);
             let mut loaded = State::default();
             state
                 .records(|space, rest, payload| loaded.load(space, rest, payload))
@@ -542,7 +611,7 @@ mod tests {
                 until_s: Timestamp::now().as_secs() + 600,
             };
             let request = Request::new("test", Command::Cluster(ClusterChange::Order { change }));
-            state.request(&request, index, &mut Vec::new());
+            state.apply_request(&request, index, &mut Vec::new());
         }
         assert_eq!(
             state
