@@ -133,6 +133,7 @@ struct Candidate {
 }
 
 impl Shard {
+    /// Removes expired entries and idle keys, and recounts the used room.
     fn sweep(&mut self, context: Context) {
         self.used_room = 0;
         self.counters.retain(|key, counter| {
@@ -150,19 +151,16 @@ impl Shard {
     fn eviction_order(&self) -> Vec<Candidate> {
         let mut candidates = Vec::with_capacity(self.counters.len());
         for (key, counter) in &self.counters {
-            let usage =
-                counter.log.used().saturating_mul(1_000_000) / u64::from(counter.rule().limit());
+            let usage = if counter.push.has_refund() && counter.push.queued.is_some() {
+                // The peers must hear of a refund before its key is evicted.
+                u64::MAX
+            } else {
+                counter.log.used().saturating_mul(1_000_000) / u64::from(counter.rule().limit())
+            };
             let newest = counter.log.entries().last();
             candidates.push(Candidate {
                 policy: counter.rule().policy(),
-                // The peers must hear of a refund before its key goes.
-                usage: Reverse(
-                    if counter.push.has_refund() && counter.push.queued.is_some() {
-                        u64::MAX
-                    } else {
-                        usage
-                    },
-                ),
+                usage: Reverse(usage),
                 used_at: Reverse(newest.map_or(Timestamp::EPOCH, |entry| entry.at)),
                 key: *key,
                 room: room(counter),
@@ -171,9 +169,9 @@ impl Shard {
         }
         candidates.sort_unstable();
 
-        for of_policy in candidates.chunk_by_mut(|one, other| one.policy == other.policy) {
+        for same_policy in candidates.chunk_by_mut(|a, b| a.policy == b.policy) {
             let mut policy_room = 0;
-            for candidate in of_policy {
+            for candidate in same_policy {
                 policy_room += candidate.room;
                 candidate.policy_room = policy_room;
             }

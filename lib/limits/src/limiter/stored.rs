@@ -46,33 +46,41 @@ impl Limiter {
         let first = scaled(mix_bits(now.as_micros()), shards.len() as u64);
         let (before, after) = shards.split_at(usize::try_from(first).unwrap_or_default());
 
-        let mut found = Vec::new();
+        let mut reports = Vec::new();
         for shard in after.iter().chain(before) {
-            if found.len() >= keys_max {
+            if reports.len() >= keys_max {
                 break;
             }
-            let Shard {
-                counters, unstored, ..
-            } = &mut *shard.lock();
-            unstored.retain(|key| {
-                let counter = counters.get(key);
-                let Some(mut one) =
-                    counter.and_then(|counter| self.find_unstored(*key, counter, now))
-                else {
-                    return false;
-                };
-                one.usage
-                    .counts
-                    .retain(|count| count.process == Process::LOCAL || is_silent(count.process));
-                if !one.usage.counts.is_empty()
-                    && (one.name.is_some() || self.stored(*key).is_some())
-                {
-                    found.push(one);
-                }
-                true
-            });
+            let mut shard = shard.lock();
+            self.collect_unstored(&mut shard, &is_silent, now, &mut reports);
         }
-        found
+        reports
+    }
+
+    /// Adds the unstored counts of one shard to `reports`, and unmarks the keys that have none.
+    fn collect_unstored(
+        &self,
+        shard: &mut Shard,
+        is_silent: &impl Fn(Process) -> bool,
+        now: Timestamp,
+        reports: &mut Vec<UnstoredUsage>,
+    ) {
+        shard.unstored.retain(|key| {
+            let Some(counter) = shard.counters.get(key) else {
+                return false;
+            };
+            let Some(mut report) = self.find_unstored(*key, counter, now) else {
+                return false;
+            };
+
+            let counts = &mut report.usage.counts;
+            counts.retain(|count| count.process == Process::LOCAL || is_silent(count.process));
+            // A key can only enter the store with its name.
+            if !counts.is_empty() && (report.name.is_some() || self.stored(*key).is_some()) {
+                reports.push(report);
+            }
+            true
+        });
     }
 
     /// Returns the counts of all processes that the store lacks, or `None` if it needs none.
@@ -89,23 +97,21 @@ impl Limiter {
         }
 
         let stored = stored.unwrap_or_default();
-        let mut counts = Vec::new();
-        for entry in counter
+        let counts: Vec<_> = counter
             .log
             .entries()
             .iter()
             .filter(|entry| !entry.is_hold() && stored.lacks(entry))
-        {
-            counts.push(ProcessCount {
+            .map(|entry| ProcessCount {
                 process: entry.process(),
                 used: entry.cost,
                 refunds: entry.refunds,
-            });
-        }
-
+            })
+            .collect();
         if counts.is_empty() {
             return None;
         }
+
         let usage = StoredUsage {
             resets: counter.resets,
             counts,
