@@ -33,61 +33,53 @@ impl Consensus {
     where
         F: Future<Output = Result<T, ForwardError>>,
     {
-        let mut until = Instant::now() + timeout;
+        let mut deadline = Instant::now() + timeout;
         let mut transferred = self.transferred_bytes();
-        let mut leader_by = until.min(Instant::now() + LEADER_WAIT_MAX);
-        let mut sent = false;
-        let ended = loop {
-            let leader = match self
-                .leader(leader_by.saturating_duration_since(Instant::now()))
-                .await
-            {
-                Ok(leader) => Some(leader).filter(|leader| *leader != self.identity().node_id),
+        let mut leader_deadline = next_leader_deadline(deadline);
+        let mut may_have_happened = false;
+
+        let error = loop {
+            let leader = match self.wait_for_leader(time_until(leader_deadline)).await {
+                Ok(leader) if leader == self.identity().node_id => None,
+                Ok(leader) => Some(leader),
                 Err(error) => break error,
             };
-            let left = until.saturating_duration_since(Instant::now());
-            match call(leader, left.min(ATTEMPT_TIMEOUT)).await {
+            match call(leader, time_until(deadline).min(ATTEMPT_TIMEOUT)).await {
                 Ok(answer) => return Ok(answer),
                 Err(ForwardError::Failed(error)) => break error,
                 // The leader may still be applying this very change.
-                Err(ForwardError::NotReady) if sent && self.status().quorum => {
-                    leader_by = until.min(Instant::now() + LEADER_WAIT_MAX);
+                Err(ForwardError::NotReady) if may_have_happened && self.status().quorum => {
+                    leader_deadline = next_leader_deadline(deadline);
                 }
                 Err(ForwardError::NotReady) => {}
                 Err(ForwardError::Lost) => {
-                    sent = true;
-                    leader_by = until.min(Instant::now() + LEADER_WAIT_MAX);
+                    may_have_happened = true;
+                    leader_deadline = next_leader_deadline(deadline);
                 }
             }
 
             if self.transferred_bytes() > transferred && self.status().quorum {
-                until = Instant::now() + timeout;
+                deadline = Instant::now() + timeout;
                 transferred = self.transferred_bytes();
-                leader_by = until.min(Instant::now() + LEADER_WAIT_MAX);
+                leader_deadline = next_leader_deadline(deadline);
             }
-            if self
-                .inner
-                .raft
-                .metrics()
-                .borrow_watched()
-                .running_state
-                .is_err()
-            {
+            if self.has_raft_stopped() {
                 break ended_error();
             }
 
             // The node that was called is not the leader, can't commit yet, or is unreachable.
-            tokio::time::sleep(
-                RETRY_BACKOFF.min(leader_by.saturating_duration_since(Instant::now())),
-            )
-            .await;
+            tokio::time::sleep(RETRY_BACKOFF.min(time_until(leader_deadline))).await;
         };
-        let unknown = sent && matches!(ended, Error::NoQuorum | Error::Fatal(_));
-        Err(if unknown {
-            Error::TimedOut(timeout)
-        } else {
-            ended
-        })
+
+        match error {
+            Error::NoQuorum | Error::Fatal(_) if may_have_happened => Err(Error::TimedOut(timeout)),
+            error => Err(error),
+        }
+    }
+
+    fn has_raft_stopped(&self) -> bool {
+        let metrics = self.inner.raft.metrics();
+        metrics.borrow_watched().running_state.is_err()
     }
 
     /// Runs a call to `leader`, and gives it up as soon as another node leads. A paused or
@@ -101,11 +93,11 @@ impl Consensus {
         let call = Box::pin(call);
         let mut metrics = self.inner.raft.metrics();
         let replaced = async move {
-            while metrics
-                .borrow_watched()
-                .current_leader
-                .is_none_or(|current| current == leader.0)
-            {
+            loop {
+                let current = metrics.borrow_watched().current_leader;
+                if current.is_some_and(|current| current != leader.0) {
+                    return;
+                }
                 if WatchReceiver::changed(&mut metrics).await.is_err() {
                     return;
                 }
@@ -122,37 +114,47 @@ impl Consensus {
 
     /// Waits until this node is the leader or has heard from one lately. A silent leader is not
     /// called, because the outcome of an unanswered call is unknown.
-    async fn leader(&self, wait: Duration) -> Result<NodeId, Error> {
+    async fn wait_for_leader(&self, wait: Duration) -> Result<NodeId, Error> {
         if wait.is_zero() {
             return Err(Error::NoQuorum);
         }
+
         let mut metrics = self.inner.raft.metrics();
-        let known = async {
+        let waiting = async {
             loop {
                 let leader = metrics.borrow_watched().current_leader.map(NodeId);
-                let is_heard = || {
-                    let silent = self.leader_silent_for();
-                    silent.is_some_and(|silent| silent <= self.inner.settings.election_max)
-                };
                 if let Some(leader) = leader
-                    && (leader == self.identity().node_id || is_heard())
+                    && (leader == self.identity().node_id || self.has_recent_leader_contact())
                 {
                     return Ok(leader);
                 }
 
                 // openraft doesn't notify us when messages of the leader arrive again.
                 let changed = WatchReceiver::changed(&mut metrics);
-                if let Ok(Err(_)) =
-                    tokio::time::timeout(self.inner.settings.heartbeat / 2, changed).await
-                {
+                let poll_interval = self.inner.settings.heartbeat / 2;
+                if let Ok(Err(_)) = tokio::time::timeout(poll_interval, changed).await {
                     return Err(ended_error());
                 }
             }
         };
-        tokio::time::timeout(wait, known)
+        tokio::time::timeout(wait, waiting)
             .await
             .unwrap_or(Err(Error::NoQuorum))
     }
+
+    fn has_recent_leader_contact(&self) -> bool {
+        self.leader_silent_for()
+            .is_some_and(|silence| silence <= self.inner.settings.election_max)
+    }
+}
+
+/// Returns when a wait for a leader that begins now must end.
+fn next_leader_deadline(call_deadline: Instant) -> Instant {
+    call_deadline.min(Instant::now() + LEADER_WAIT_MAX)
+}
+
+fn time_until(deadline: Instant) -> Duration {
+    deadline.saturating_duration_since(Instant::now())
 }
 
 fn ended_error() -> Error {

@@ -110,40 +110,47 @@ impl Consensus {
         voters.sort_unstable();
         voters.dedup();
 
-        let set = |voters: &BTreeSet<u64>| voters.iter().copied().map(NodeId).collect();
-        let heard = self.leader_silent_for();
-        let acked = metrics.last_quorum_acked.map(|at| at.elapsed());
+        let since_leader = self.leader_silent_for();
+        let since_quorum_ack = metrics.last_quorum_acked.map(|at| at.elapsed());
         let is_recent = |ago: Duration| ago <= self.inner.settings.election_max;
+        let is_only_voter = voters == [me];
+        let has_lease = is_only_voter || since_quorum_ack.is_some_and(is_recent);
 
+        let mut leader = metrics.current_leader.map(NodeId);
         // A leader whose disk hangs can't record its successor.
-        let is_deposed =
-            || voters != [me] && !acked.is_some_and(is_recent) && self.inner.health.is_stalled();
-        let leader = metrics
-            .current_leader
-            .map(NodeId)
-            .filter(|leader| *leader != me || !is_deposed());
-        let leads = leader == Some(me);
-        let (leader_contact, contact) = if leads {
-            (Some(Duration::ZERO), acked)
+        if leader == Some(me) && !has_lease && self.inner.health.is_stalled() {
+            leader = None;
+        }
+
+        let role = if leader == Some(me) {
+            Role::Leader
+        } else if voters.contains(&me) {
+            Role::Voter
         } else {
-            (heard, heard)
+            Role::Learner
         };
+        let (leader_contact, quorum_contact) = match role {
+            Role::Leader => (Some(Duration::ZERO), since_quorum_ack),
+            Role::Voter | Role::Learner => (since_leader, since_leader),
+        };
+        let voter_sets = membership
+            .get_joint_config()
+            .iter()
+            .map(|set| set.iter().copied().map(NodeId).collect())
+            .collect();
+
         Status {
-            role: match (leads, voters.contains(&me)) {
-                (true, _) => Role::Leader,
-                (false, true) => Role::Voter,
-                (false, false) => Role::Learner,
-            },
+            role,
             leader,
             term: metrics.current_term,
             last_log_index: metrics.last_log_index,
             applied_index: metrics.last_applied.as_ref().map(|id| id.index),
             learners: membership.non_write_voter_ids().map(NodeId).collect(),
-            quorum: leader.is_some() && (voters == [me] || contact.is_some_and(is_recent)),
+            quorum: leader.is_some() && (is_only_voter || quorum_contact.is_some_and(is_recent)),
             voters,
-            voter_sets: membership.get_joint_config().iter().map(set).collect(),
+            voter_sets,
             leader_contact,
-            quorum_contact: contact.or(heard),
+            quorum_contact: quorum_contact.or(since_leader),
         }
     }
 
@@ -159,7 +166,9 @@ impl Consensus {
     /// Returns the members that the leader will choose as voters, if those for which `is_healthy`
     /// is true stay healthy.
     pub fn planned_voters(&self, is_healthy: impl Fn(NodeId) -> bool) -> BTreeSet<NodeId> {
-        let (cluster, mut status) = (self.cluster().borrow().clone(), self.status());
+        let cluster = self.cluster().borrow().clone();
+        let mut status = self.status();
+        let newest_voters = status.voter_sets.pop().unwrap_or_default();
         let fitness = |id| {
             if is_healthy(id) {
                 Fitness::Stable
@@ -167,12 +176,7 @@ impl Consensus {
                 Fitness::Lost
             }
         };
-        voters::choose(
-            &cluster,
-            &status.voter_sets.pop().unwrap_or_default(),
-            status.leader,
-            fitness,
-        )
+        voters::choose(&cluster, &newest_voters, status.leader, fitness)
     }
 
     /// How long ago this node last heard from a leader; `None` if it never did.

@@ -108,6 +108,7 @@ where
                 }
                 status
             };
+
             match authorize(&authenticator, request.uri().path(), certificate).await {
                 Ok(Access::Member(caller)) => {
                     let peer = PeerId(caller.certificate.node_id);
@@ -120,12 +121,13 @@ where
 
                     let reserved = Reserved::default();
                     let budget = budgets.budget_of(peer.0);
-                    let check = move || match caller
-                        .may_call(authenticator.directory.status(&caller.certificate))
-                    {
-                        Ok(true) => Ok(()),
-                        Ok(false) => Err(raft_only_refusal(peer.0)),
-                        Err(status) => Err(refuse(status)),
+                    let check = move || {
+                        let peer_status = authenticator.directory.status(&caller.certificate);
+                        match caller.may_call(peer_status) {
+                            Ok(true) => Ok(()),
+                            Ok(false) => Err(raft_only_refusal(peer.0)),
+                            Err(status) => Err(refuse(status)),
+                        }
                     };
                     let request = request.map(|body| Budgeted::new(body, budget, reserved.clone()));
                     let request =
@@ -150,6 +152,7 @@ async fn dispatch(
     if service_name(request.uri().path()) == raft_server::SERVICE_NAME {
         return routes.oneshot(request).await;
     }
+
     let uri = request.uri().clone();
     panics::catch_future(routes.oneshot(request))
         .await
@@ -157,10 +160,8 @@ async fn dispatch(
             panic
                 .label("path", uri.path())
                 .report(panics::Operation::Admin);
-            Ok(
-                Status::internal("a bug has ended the call: see the log of the called node")
-                    .into_http(),
-            )
+            let reason = "a bug has ended the call: see the log of the called node";
+            Ok(Status::internal(reason).into_http())
         })
 }
 
@@ -240,9 +241,11 @@ async fn authorize(
         certificate: certificate.clone(),
         calls_raft: service == raft_server::SERVICE_NAME,
     };
-    match caller.may_call(authenticator.authenticate(certificate).await)? {
-        true => Ok(Access::Member(caller)),
-        false => Ok(Access::RaftOnly(certificate.node_id)),
+    let peer_status = authenticator.authenticate(certificate).await;
+    if caller.may_call(peer_status)? {
+        Ok(Access::Member(caller))
+    } else {
+        Ok(Access::RaftOnly(certificate.node_id))
     }
 }
 

@@ -31,6 +31,10 @@ const HEAD_START: Duration = Duration::from_millis(250);
 /// If a member does not answer a ping for this long, the connection is closed, and the next call
 /// connects again.
 const KEEPALIVE: Duration = Duration::from_secs(5);
+/// The HTTP/2 flow control window of a stream between members.
+pub(super) const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+/// The HTTP/2 flow control window of a connection between members.
+pub(super) const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 
 /// Carries calls to a member. Cheap to clone.
 pub type Channel = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, CallError>;
@@ -74,6 +78,30 @@ impl TlsDial {
         }
     }
 
+    /// Returns the first connection that succeeds to one of the `addresses` of the node `to`.
+    async fn connect_any(
+        self,
+        to: NodeId,
+        name: ServerName<'static>,
+        addresses: Vec<String>,
+    ) -> io::Result<TlsStream<TcpStream>> {
+        let attempts: Vec<_> = addresses
+            .into_iter()
+            .map(|address| self.connect(to, name.clone(), address))
+            .collect();
+        let connected =
+            tokio::time::timeout(CONNECT_TIMEOUT, first_success(attempts, HEAD_START)).await;
+
+        match connected {
+            Ok(Ok(stream)) => Ok(stream),
+            Ok(Err(errors)) => {
+                let first_error = errors.into_iter().next();
+                Err(first_error.unwrap_or_else(|| io::ErrorKind::AddrNotAvailable.into()))
+            }
+            Err(_elapsed) => Err(io::ErrorKind::TimedOut.into()),
+        }
+    }
+
     /// Connects to `address`, and checks that the server is the node `to`.
     async fn connect(
         &self,
@@ -88,15 +116,10 @@ impl TlsDial {
             .record(to, Direction::Outgoing, tcp.peer_addr()?.ip());
 
         let stream = self.tls.connect(name, tcp).await?;
-        let certificate = stream
-            .get_ref()
-            .1
-            .peer_certificates()
-            .and_then(<[_]>::first);
-        let shown = certificate
-            .and_then(|certificate| PeerCertificate::read(certificate, &self.cluster_id));
-        let known = self.directory.public_key(to);
-        if known.is_some() && shown.map(|shown| shown.public_key) == known {
+        let (_, session) = stream.get_ref();
+        if let Some(certificate) = PeerCertificate::from_session(session, &self.cluster_id)
+            && self.directory.public_key(to) == Some(certificate.public_key)
+        {
             return Ok(stream);
         }
 
@@ -108,49 +131,33 @@ impl TlsDial {
 
 impl Dial for TlsDial {
     fn dial(&self, to: NodeId, address: &str) -> Result<Channel, Error> {
-        let bad = |error: &dyn std::fmt::Display| Error::Refused {
+        let invalid_address = |error: &dyn std::fmt::Display| Error::Refused {
             code: model::Code::Invalid,
             reason: format!("node {to} can't be dialled at {address:?}: {error}"),
         };
-        let name =
-            ServerName::try_from(server_name(to, &self.cluster_id)).map_err(|error| bad(&error))?;
+        let name = ServerName::try_from(server_name(to, &self.cluster_id))
+            .map_err(|error| invalid_address(&error))?;
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
-            .map_err(|error| bad(&error))?
+            .map_err(|error| invalid_address(&error))?
             .http2_keep_alive_interval(KEEPALIVE)
             .keep_alive_timeout(KEEPALIVE)
             .keep_alive_while_idle(true)
-            .initial_stream_window_size(1 << 20)
-            .initial_connection_window_size(4 << 20);
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+
         let dial = self.clone();
-        let dialled = address.to_owned();
+        let address = address.to_owned();
         let channel = endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
-            let (dial, name, addresses) = (
-                dial.clone(),
-                name.clone(),
-                dial.addresses.candidates(to, &dialled),
-            );
+            let addresses = dial.addresses.candidates(to, &address);
+            let connecting = dial.clone().connect_any(to, name.clone(), addresses);
             // In its own task, because tonic only drives a connection attempt while a call waits
             // for it. Calls with a short timeout would never get a connection to a distant member.
-            let attempt = AbortOnDropHandle::new(tokio::spawn(async move {
-                let attempts: Vec<_> = addresses
-                    .into_iter()
-                    .map(|address| dial.connect(to, name.clone(), address))
-                    .collect();
-                let stream =
-                    tokio::time::timeout(CONNECT_TIMEOUT, first_success(attempts, HEAD_START))
-                        .await;
-                let stream = stream.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?;
-                stream.map(TokioIo::new).map_err(|errors: Vec<io::Error>| {
-                    errors
-                        .into_iter()
-                        .next()
-                        .unwrap_or_else(|| io::ErrorKind::AddrNotAvailable.into())
-                })
-            }));
+            let attempt = AbortOnDropHandle::new(tokio::spawn(connecting));
             async move {
-                attempt
-                    .await
-                    .unwrap_or_else(|error| Err(io::Error::other(error)))
+                match attempt.await {
+                    Ok(connected) => connected.map(TokioIo::new),
+                    Err(error) => Err(io::Error::other(error)),
+                }
             }
         }));
         Ok(Channel::new(tower::ServiceExt::map_err(channel, |error| {

@@ -56,6 +56,11 @@ pub struct PeerCertificate {
 }
 
 impl PeerCertificate {
+    /// Reads the certificate that the peer has shown in a TLS handshake, if any.
+    pub(crate) fn from_session(session: &rustls::CommonState, cluster_id: &str) -> Option<Self> {
+        Self::read(session.peer_certificates()?.first()?, cluster_id)
+    }
+
     /// Reads a certificate; `None` if it names no node of this cluster.
     pub(crate) fn read(der: &CertificateDer<'_>, cluster_id: &str) -> Option<Self> {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
@@ -183,18 +188,41 @@ fn announced_by_most(
     node: NodeId,
     public_key: &String,
 ) -> Option<Announced> {
-    let (yes, no): (Vec<&MemberReport>, Vec<&MemberReport>) = answers
-        .iter()
-        .partition(|answer| answer.public_key(node) == Some(public_key));
-    let objections = no
-        .iter()
-        .filter(|answer| !answer.may_lag || answer.applied >= node.0)
-        .count();
-    let announcers = yes.iter().map(|answer| answer.from).collect();
-    (yes.len() > objections).then(|| Announced {
+    let mut announcers = Vec::new();
+    let mut objections = 0;
+    for answer in answers {
+        if answer.public_key(node) == Some(public_key) {
+            announcers.push(answer.from);
+        } else if !answer.may_lag || answer.applied >= node.0 {
+            objections += 1;
+        }
+    }
+
+    (announcers.len() > objections).then(|| Announced {
         public_key: public_key.clone(),
         announcers,
     })
+}
+
+/// Returns the nodes that most answers name, and that `cluster` does not contain yet.
+fn find_new_members(answers: &[&MemberReport], cluster: &Cluster) -> BTreeMap<NodeId, Announced> {
+    // A set, because most answers name the same nodes, and each check reads all answers.
+    let unknown: BTreeSet<_> = answers
+        .iter()
+        .flat_map(|answer| answer.members.iter().chain(&answer.leaving))
+        .filter(|(node, _)| {
+            !cluster.nodes.contains_key(node) && !cluster.leaving.contains_key(node)
+        })
+        .collect();
+
+    let mut new = BTreeMap::new();
+    for (node, public_key) in unknown {
+        if let Some(announced) = announced_by_most(answers, *node, public_key) {
+            new.insert(*node, announced);
+        }
+    }
+    // In a cluster that scales, all members may be new to a node that was down.
+    new.into_iter().take(NODES_MAX).collect()
 }
 
 impl PeerReports {
@@ -239,19 +267,15 @@ impl Directory {
         applied: watch::Receiver<Option<u64>>,
         announced: PublicKeys,
     ) -> Self {
-        let new = announced.into_iter().map(|(node, public_key)| {
-            (
-                node,
-                Announced {
-                    public_key,
-                    announcers: vec![node],
-                },
-            )
-        });
-        let reports = PeerReports {
-            new: new.collect(),
-            ..PeerReports::default()
-        };
+        let mut reports = PeerReports::default();
+        for (node, public_key) in announced {
+            let announcement = Announced {
+                public_key,
+                announcers: vec![node],
+            };
+            reports.new.insert(node, announcement);
+        }
+
         Self {
             cluster,
             applied,
@@ -261,6 +285,7 @@ impl Directory {
         }
     }
 
+    /// Decides whether the holder of a certificate is a member.
     pub(crate) fn status(&self, certificate: &PeerCertificate) -> PeerStatus {
         let PeerCertificate {
             node_id,
@@ -271,11 +296,14 @@ impl Directory {
         let reports = self.reports.lock();
         let is_reported =
             |nodes: &BTreeSet<NodeId>| nodes.contains(node_id) && !reports.is_state_current();
-        let (known, status) = if is_reported(&reports.gone) {
+
+        if is_reported(&reports.gone) {
             return PeerStatus::Removed(format!(
                 "the other members say that node {node_id} was removed"
             ));
-        } else if let Some(node) = cluster.nodes.get(node_id) {
+        }
+
+        let (expected_key, status) = if let Some(node) = cluster.nodes.get(node_id) {
             let status = if is_reported(&reports.removed) {
                 PeerStatus::RaftOnly
             } else {
@@ -294,7 +322,8 @@ impl Directory {
         } else {
             return PeerStatus::Unknown;
         };
-        if known == *public_key {
+
+        if expected_key == *public_key {
             return status;
         }
         PeerStatus::Impostor(format!(
@@ -328,11 +357,15 @@ impl Directory {
     pub(crate) fn public_key(&self, node: NodeId) -> Option<String> {
         let cluster = self.cluster.borrow();
         let applied = *self.applied.borrow();
-        let known = cluster.nodes.get(&node).map(|node| &node.public_key);
-        known
-            .or_else(|| cluster.leaving.get(&node))
-            .cloned()
-            .or_else(|| self.reports.lock().announced_key(node, &cluster, applied))
+        if let Some(member) = cluster.nodes.get(&node) {
+            return Some(member.public_key.clone());
+        }
+        if let Some(public_key) = cluster.leaving.get(&node) {
+            return Some(public_key.clone());
+        }
+
+        let reports = self.reports.lock();
+        reports.announced_key(node, &cluster, applied)
     }
 
     /// The members that others have announced, and that the applied state does not contain yet.
@@ -359,22 +392,8 @@ impl Directory {
             .iter()
             .filter(|answer| !gone.contains(&answer.from))
             .collect();
-        let named = trusted
-            .iter()
-            .flat_map(|answer| answer.members.iter().chain(&answer.leaving));
-        let unknown = named.filter(|(node, _)| {
-            !cluster.nodes.contains_key(node) && !cluster.leaving.contains_key(node)
-        });
+        let new = find_new_members(&trusted, &cluster);
 
-        // Most answers name the same nodes, and each check reads all answers.
-        let unknown: BTreeSet<_> = unknown.collect();
-        let new: BTreeMap<_, _> = unknown
-            .into_iter()
-            .filter_map(|(node, key)| Some((*node, announced_by_most(&trusted, *node, key)?)))
-            .collect();
-
-        // In a cluster that scales, all members may be new to a node that was down.
-        let new = new.into_iter().take(NODES_MAX).collect();
         let mut reports = self.reports.lock();
         reports.removed = removed;
         reports.gone = gone;

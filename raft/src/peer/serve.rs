@@ -31,6 +31,7 @@ use tower::ServiceExt;
 
 use crate::peer::{
     authorize::Authorized,
+    dial::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES},
     directory::{PeerCertificate, PeerConnection, PeerStatus},
     handshakes::{Direction, HandshakeLimiter},
     peers::PeerTls,
@@ -52,6 +53,10 @@ const PREAUTH_TIMEOUT: Duration = Duration::from_secs(30);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long calls in progress may take to finish at shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+/// The backoff after the listener has failed to accept a connection.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+/// The interval and the timeout of HTTP/2 pings.
+const KEEPALIVE: Duration = Duration::from_secs(10);
 
 /// A connection after its handshake.
 struct Accepted {
@@ -74,9 +79,11 @@ pub(crate) async fn serve(
     let mut config = (*tls.server).clone();
     config.alpn_protocols = vec![b"h2".to_vec()];
     let acceptor = TlsAcceptor::from(Arc::new(config));
+
     let mut handshakes = JoinSet::<io::Result<Accepted>>::new();
     let member_ips = &services.authenticator().directory.ips;
     let mut handshake_limiter = HandshakeLimiter::new(member_ips.clone());
+
     let mut connections = JoinSet::<()>::new();
     let mut member_limiter =
         ConnectionLimiter::new(usize::MAX, MEMBER_CONNECTIONS_MAX, AbortHandle::abort);
@@ -85,6 +92,7 @@ pub(crate) async fn serve(
         PREAUTH_CONNECTIONS_MAX,
         AbortHandle::abort,
     );
+
     loop {
         tokio::select! {
             // Accept new connections last. Otherwise finished tasks would pile up in a flood, and
@@ -97,25 +105,18 @@ pub(crate) async fn serve(
             }
             Some(ended) = handshakes.join_next_with_id() => {
                 handshake_limiter.remove(task_id(&ended));
-                let Ok((_, accepted)) = ended else { continue };
-                match accepted {
-                    Ok(accepted) => {
-                        let member = accepted.member;
-                        let address = accepted.connection.address;
-                        let serving = serve_connection(accepted, services.clone(), shutdown.clone());
-                        let task = connections.spawn(panics::contain(Operation::Connection, serving));
-                        match member {
-                            Some(member) => {
-                                member_ips.record(member, Direction::Incoming, address.ip());
-                                member_limiter.add(member, task);
-                            }
-                            None => preauth_limiter.add(network(address.ip()), task),
-                        }
+                let Some(accepted) = completed_handshake(ended) else { continue };
+
+                let member = accepted.member;
+                let ip = accepted.connection.address.ip();
+                let serving = serve_connection(accepted, services.clone(), shutdown.clone());
+                let task = connections.spawn(panics::contain(Operation::Connection, serving));
+                match member {
+                    Some(member) => {
+                        member_ips.record(member, Direction::Incoming, ip);
+                        member_limiter.add(member, task);
                     }
-                    Err(error) => tracing::debug!(
-                        %error,
-                        "a connection to the peer port failed in its handshake"
-                    ),
+                    None => preauth_limiter.add(network(ip), task),
                 }
             }
             accepted = listener.accept() => match accepted {
@@ -130,14 +131,15 @@ pub(crate) async fn serve(
                             continue;
                         }
                     }
-                    let task = handshakes.spawn(accept(tcp, address, acceptor.clone(), services.clone()));
+                    let handshake = accept(tcp, address, acceptor.clone(), services.clone());
+                    let task = handshakes.spawn(handshake);
                     handshake_limiter.add(address.ip(), task);
                 }
                 Err(error) => {
                     // Most likely the process has too many open files: some may be closed before
                     // the next attempt.
                     tracing::warn!(%error, "a connection to the peer port was not accepted");
-                    sleep(Duration::from_millis(50)).await;
+                    sleep(ACCEPT_BACKOFF).await;
                 }
             },
         }
@@ -147,6 +149,20 @@ pub(crate) async fn serve(
     let finished = async { while connections.join_next().await.is_some() {} };
     // Calls that have not finished by then are aborted.
     let _ = timeout(STOP_TIMEOUT, finished).await;
+}
+
+/// Returns the connection of a handshake task, unless the task has failed or was aborted.
+fn completed_handshake(
+    ended: Result<(tokio::task::Id, io::Result<Accepted>), JoinError>,
+) -> Option<Accepted> {
+    let (_, handshake) = ended.ok()?;
+    match handshake {
+        Ok(accepted) => Some(accepted),
+        Err(error) => {
+            tracing::debug!(%error, "a connection to the peer port failed in its handshake");
+            None
+        }
+    }
 }
 
 fn task_id<T>(ended: &Result<(tokio::task::Id, T), JoinError>) -> tokio::task::Id {
@@ -169,14 +185,8 @@ async fn accept(
     let (reader, writer) = tcp.into_split();
     let accepting = async {
         let stream = tls.accept(join(preauth_limit.wrap(reader), writer)).await?;
-        let certificate = stream
-            .get_ref()
-            .1
-            .peer_certificates()
-            .and_then(<[_]>::first);
-        let cluster_id = &authenticator.cluster_id;
-        let certificate =
-            certificate.and_then(|certificate| PeerCertificate::read(certificate, cluster_id));
+        let (_, session) = stream.get_ref();
+        let certificate = PeerCertificate::from_session(session, &authenticator.cluster_id);
         let member = match &certificate {
             Some(certificate) => match authenticator.authenticate(certificate).await {
                 PeerStatus::Member | PeerStatus::RaftOnly => Some(certificate.node_id),
@@ -199,6 +209,7 @@ async fn accept(
             member,
         })
     };
+
     let caught = timeout(HANDSHAKE_TIMEOUT, panics::catch_future(accepting))
         .await
         .map_err(io::Error::other)?;
@@ -218,14 +229,14 @@ async fn serve_connection(accepted: Accepted, services: Authorized, shutdown: Ca
     let mut server = http2::Builder::new(TokioExecutor::new());
     server
         .timer(TokioTimer::new())
-        .keep_alive_interval(Duration::from_secs(10))
-        .keep_alive_timeout(Duration::from_secs(10));
+        .keep_alive_interval(KEEPALIVE)
+        .keep_alive_timeout(KEEPALIVE);
 
     let limit = if member.is_some() {
         preauth_limit.lift();
         server
-            .initial_stream_window_size(1 << 20)
-            .initial_connection_window_size(4 << 20)
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_header_list_size(16 << 10)
             .max_concurrent_streams(200);
         Duration::MAX
@@ -239,6 +250,7 @@ async fn serve_connection(accepted: Accepted, services: Authorized, shutdown: Ca
             .max_concurrent_streams(4);
         PREAUTH_TIMEOUT
     };
+
     let directory = services.authenticator().directory.clone();
     let certificate = member.and(connection.certificate.clone());
     let service = tower::service_fn(move |mut request: Request<hyper::body::Incoming>| {
@@ -246,6 +258,7 @@ async fn serve_connection(accepted: Accepted, services: Authorized, shutdown: Ca
         request.extensions_mut().insert(preauth_limit.clone());
         services.clone().oneshot(request)
     });
+
     let serving = server.serve_connection(TokioIo::new(stream), TowerToHyperService::new(service));
     tokio::pin!(serving);
     tokio::select! {
@@ -255,6 +268,7 @@ async fn serve_connection(accepted: Accepted, services: Authorized, shutdown: Ca
         // The connection has the limits of a member, so a removed node must not keep it.
         Some(()) = async { directory.wait_for_removal(certificate.as_ref()?).await } => {}
     }
+
     serving.as_mut().graceful_shutdown();
     let _ = timeout(CLOSE_TIMEOUT, serving).await;
 }

@@ -65,6 +65,15 @@ impl Slot {
         self.received == self.total
     }
 
+    fn is_expired(&self) -> bool {
+        let keep_for = if self.is_complete() {
+            KEEP_COMPLETE
+        } else {
+            KEEP_INCOMPLETE
+        };
+        self.used.elapsed() >= keep_for
+    }
+
     fn memory_bytes(&self) -> usize {
         match &self.content {
             Content::Memory(data) => data.len(),
@@ -75,8 +84,8 @@ impl Slot {
     /// Records a stored part. Returns the number of bytes by which `received` has grown.
     fn record(&mut self, start: u64, end: u64) -> u64 {
         let before = self.received;
-        let known = self.early.entry(start).or_default();
-        *known = end.max(*known);
+        let stored_end = self.early.entry(start).or_default();
+        *stored_end = end.max(*stored_end);
         while let Some(part) = self.early.first_entry()
             && *part.key() <= self.received
         {
@@ -126,21 +135,17 @@ impl Inbox {
                 return Err(Status::invalid_argument("a snapshot has its own call"));
             }
         };
-        let Some(bytes) = usize::try_from(upload.bytes)
-            .ok()
-            .filter(|bytes| *bytes <= bytes_max)
-        else {
-            let reason = format!(
-                "it may have at most {bytes_max} bytes; this one has {}",
-                upload.bytes
-            );
+        let bytes = usize::try_from(upload.bytes).unwrap_or(usize::MAX);
+        if bytes > bytes_max {
             return Err(Status::out_of_range(format!(
-                "the message is too large: {reason}"
+                "the message is too large: it may have at most {bytes_max} bytes; this one has {}",
+                upload.bytes
             )));
-        };
+        }
 
         let id = new_id(from, upload)?;
         discard(&self.slots, |other, slot| *other == id && slot.kind != kind);
+
         let mut slots = self.slots.lock();
         let new = || self.new_slot(&id, kind, Content::Memory(Arc::default()), 0);
         let mut slot = slots.remove(&id).unwrap_or_else(new);
@@ -188,6 +193,7 @@ impl Inbox {
         discard(&self.slots, |other, slot| {
             slot.kind == UploadKind::Snapshot && (*other != id || slot.total != upload.bytes)
         });
+
         let mut slots = self.slots.lock();
         let slot = slots
             .get_mut(&id)
@@ -197,10 +203,8 @@ impl Inbox {
     }
 
     fn new_slot(&self, id: &Id, kind: UploadKind, content: Content, total: u64) -> Slot {
-        let expiry = AbortOnDropHandle::new(tokio::spawn(expire(
-            Arc::downgrade(&self.slots),
-            id.clone(),
-        )));
+        let expiring = expire(Arc::downgrade(&self.slots), id.clone());
+        let expiry = AbortOnDropHandle::new(tokio::spawn(expiring));
         Slot {
             kind,
             content,
@@ -234,20 +238,22 @@ impl Inbox {
                     "too many parts have overtaken a missing one",
                 ));
             }
+
             slot.used = Instant::now();
             match &mut slot.content {
                 Content::Memory(data) => {
                     let start = usize::try_from(offset).map_err(|_| outside())?;
-                    let place = Arc::make_mut(data)
+                    let destination = Arc::make_mut(data)
                         .get_mut(start..start + part.len())
                         .ok_or_else(outside)?;
-                    place.copy_from_slice(&part);
+                    destination.copy_from_slice(&part);
                     self.record(slot, offset, end);
                     return Ok(());
                 }
                 Content::File(_, file) => file.clone(),
             }
         };
+
         let written = file.clone();
         blocking::run(move || written.write_at(&part, offset))
             .await
@@ -288,7 +294,9 @@ impl Inbox {
 
     /// Removes an upload that is no longer needed.
     pub(crate) fn remove(&self, from: NodeId, key: &Bytes) {
-        discard(&self.slots, |id, _| id.0 == from && id.1 == key);
+        discard(&self.slots, |(sender, upload_key), _| {
+            *sender == from && *upload_key == *key
+        });
     }
 
     /// Removes a complete snapshot, and returns its file.
@@ -360,7 +368,7 @@ fn make_room(slots: &mut Slots, from: NodeId, bytes: usize) {
     loop {
         let own: Vec<_> = slots
             .iter()
-            .filter(|(id, slot)| id.0 == from && slot.kind != UploadKind::Snapshot)
+            .filter(|((sender, _), slot)| *sender == from && slot.kind != UploadKind::Snapshot)
             .collect();
         let used: usize = own.iter().map(|(_, slot)| slot.memory_bytes()).sum();
         if own.len() < UPLOADS_MAX && used + bytes <= MEMORY_BYTES_MAX {
@@ -382,16 +390,8 @@ async fn expire(slots: Weak<Mutex<Slots>>, id: Id) {
     loop {
         sleep(KEEP_COMPLETE / 2).await;
         let Some(slots) = slots.upgrade() else { return };
-        let is_expired = |slot: &Slot| {
-            slot.used.elapsed()
-                >= if slot.is_complete() {
-                    KEEP_COMPLETE
-                } else {
-                    KEEP_INCOMPLETE
-                }
-        };
         // Dropping the slot aborts this task.
-        discard(&slots, |other, slot| *other == id && is_expired(slot));
+        discard(&slots, |other, slot| *other == id && slot.is_expired());
     }
 }
 

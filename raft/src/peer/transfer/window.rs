@@ -52,9 +52,10 @@ impl Window {
             self.tolerance = self.tolerance.max(delay + delay / 4).min(TOLERANCE_MAX);
         }
         // The window grows or shrinks by half in each round trip.
-        self.bytes = match delay <= self.tolerance {
-            true => (self.bytes + bytes / 2).min(BYTES_MAX),
-            false => self.bytes.saturating_sub(bytes / 2).max(BYTES_MIN),
+        self.bytes = if delay <= self.tolerance {
+            (self.bytes + bytes / 2).min(BYTES_MAX)
+        } else {
+            self.bytes.saturating_sub(bytes / 2).max(BYTES_MIN)
         };
     }
 }
