@@ -271,25 +271,31 @@ fn decode_all(bytes: &[u8]) {
     }) = command::Request::decode(bytes)
     {
         match command {
-            command::request::Command::Change(change) => drop(Change::try_from(change)),
-            command::request::Command::Cluster(json) => drop(convert::cluster_change(&json)),
+            command::request::Command::Change(change) => {
+                let _ = Change::try_from(change);
+            }
+            command::request::Command::Cluster(json) => {
+                let _ = convert::cluster_change(&json);
+            }
             command::request::Command::Usage(report) => {
-                report
-                    .used
-                    .into_iter()
-                    .for_each(|used| drop(QuotaUsage::from(used)));
+                for used in report.used {
+                    let _ = QuotaUsage::from(used);
+                }
             }
         }
     }
 
     let _ = convert::cluster_change(bytes);
     decode!(bytes;
-        common::Header, forward::ChangeRequest, forward::ClusterChangeRequest, forward::ReportUsageRequest, forward::ForwardReply,
+        common::Header, forward::ChangeRequest, forward::ClusterChangeRequest,
+        forward::ReportUsageRequest, forward::ForwardReply,
         forward::ReadIndexRequest, forward::TransferRequest, peer::JoinRequest, peer::JoinReply,
         peer::AskRequest, peer::AskReply, raft::ProbeRequest, raft::ProbeReply,
         raft::Entry, raft::AppendRequest,
-        raft::AppendReply, raft::VoteRequest, raft::VoteReply, raft::PartRequest, raft::SnapshotRequest,
-        raft::SnapshotReply, raft::TransferLeaderRequest, raft::TransferLeaderReply, raft::StoredMembership,
+        raft::AppendReply, raft::VoteRequest, raft::VoteReply, raft::PartRequest,
+        raft::SnapshotRequest,
+        raft::SnapshotReply, raft::TransferLeaderRequest, raft::TransferLeaderReply,
+        raft::StoredMembership,
     );
 }
 

@@ -39,7 +39,11 @@ pub enum Error {
     )]
     TimedOut(Duration),
     /// The change violates rules. Nothing was proposed.
-    #[error("{} violations, the first: {}", .0.len(), .0.first().map(ToString::to_string).unwrap_or_default())]
+    #[error(
+        "{} violations, the first: {}",
+        .0.len(),
+        .0.first().map(ToString::to_string).unwrap_or_default()
+    )]
     Invalid(Vec<Violation>),
     /// An object or the config is not at the expected revision. Nothing was changed.
     #[error("{what}; the config is at revision {current}")]

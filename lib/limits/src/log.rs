@@ -226,7 +226,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_order_and_repetition_of_reports_do_not_matter(entries in prop::collection::vec(entry(), 0..40)) {
+        fn the_order_and_repetition_of_reports_do_not_matter(
+            entries in prop::collection::vec(entry(), 0..40),
+        ) {
             let forward = merge_all(entries.iter());
             let backward = merge_all(entries.iter().rev().chain(&entries));
 

@@ -279,7 +279,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_decoded_or_refused(rest in prop::collection::vec(prop_oneof![0_u8..5, any::<u8>()], 0..40)) {
+        fn any_bytes_are_decoded_or_refused(
+            rest in prop::collection::vec(prop_oneof![0_u8..5, any::<u8>()], 0..40),
+        ) {
             let bytes = [&[FORMAT][..], &rest].concat();
             if let Ok(Some(message)) = Message::decode(&bytes) {
                 prop_assert_eq!(Message::decode(&message.encode()), Ok(Some(message)));

@@ -443,11 +443,9 @@ mod tests {
     #[test]
     fn all_voters_can_hand_over_at_once() {
         let mut cluster = cluster(&[1, 2, 3, 4, 5, 6]);
-        cluster
-            .nodes
-            .values_mut()
-            .take(3)
-            .for_each(|node| node.presence = Presence::Draining);
+        for node in cluster.nodes.values_mut().take(3) {
+            node.presence = Presence::Draining;
+        }
         assert_eq!(
             step(&cluster, &[&[1, 2, 3]], &[4, 5, 6]),
             set(&[1, 4, 5, 6])
@@ -461,15 +459,12 @@ mod tests {
     #[test]
     fn a_handover_of_all_voters_keeps_one_voter_in_each_zone() {
         let mut cluster = cluster(&[1, 2, 3, 4, 5, 6]);
-        cluster
-            .nodes
-            .iter_mut()
-            .for_each(|(id, node)| node.voting.zone = (id.0 % 3).to_string());
-        cluster
-            .nodes
-            .values_mut()
-            .take(3)
-            .for_each(|node| node.presence = Presence::Draining);
+        for (id, node) in &mut cluster.nodes {
+            node.voting.zone = (id.0 % 3).to_string();
+        }
+        for node in cluster.nodes.values_mut().take(3) {
+            node.presence = Presence::Draining;
+        }
         assert_eq!(step(&cluster, &[&[1, 2, 3]], &[4, 5, 6]), set(&[1, 5, 6]));
         assert_eq!(
             step(&cluster, &[&[1, 5, 6]], &[2, 3, 4]),
@@ -507,10 +502,9 @@ mod tests {
     #[test]
     fn a_new_address_of_a_member_is_stored() {
         let mut cluster = cluster(&[1]);
-        cluster
-            .nodes
-            .values_mut()
-            .for_each(|node| node.address = "b".into());
+        for node in cluster.nodes.values_mut() {
+            node.address = "b".into();
+        }
         assert_eq!(step(&cluster, &[&[1]], &[]), Some(Step::Move(1, node("b"))));
     }
 }

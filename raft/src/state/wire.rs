@@ -102,9 +102,10 @@ pub(crate) fn vote(vote: &Vote) -> proto::Vote {
 }
 
 pub(crate) fn read_vote(vote: proto::Vote) -> Vote {
-    match vote.committed {
-        true => Vote::new_committed(vote.term, vote.node_id),
-        false => Vote::new(vote.term, vote.node_id),
+    if vote.committed {
+        Vote::new_committed(vote.term, vote.node_id)
+    } else {
+        Vote::new(vote.term, vote.node_id)
     }
 }
 
@@ -240,16 +241,22 @@ mod tests {
             members in any_membership(),
             of in any::<(u64, u64, bool)>(),
         ) {
-            let stored = StoredMembership::new(id.map(|[term, index]| log_id(term, index)), members);
+            let stored =
+                StoredMembership::new(id.map(|[term, index]| log_id(term, index)), members);
             let bytes = stored_membership(&stored).encode_to_vec();
-            prop_assert_eq!(stored_membership(&stored).encode_to_vec(), bytes, "the encoding is not unique");
+            let encoded = stored_membership(&stored).encode_to_vec();
+            prop_assert_eq!(encoded, bytes, "the encoding is not unique");
             prop_assert_eq!(read_stored_membership(stored_membership(&stored)), Ok(stored));
             let message = proto::Vote { term: of.0, node_id: of.1, committed: of.2 };
             prop_assert_eq!(vote(&read_vote(message)), message);
         }
 
         #[test]
-        fn damaged_entries_do_not_panic(one in any_entry(), at in any::<prop::sample::Index>(), byte in any::<u8>()) {
+        fn damaged_entries_do_not_panic(
+            one in any_entry(),
+            at in any::<prop::sample::Index>(),
+            byte in any::<u8>(),
+        ) {
             let mut bytes = entry(&one).encode_to_vec();
             let index = at.index(bytes.len());
             bytes[index] = byte;

@@ -327,9 +327,10 @@ mod tests {
         }
 
         fn sync(&self) -> io::Result<()> {
-            match self.disk.failing.swap(false, Ordering::SeqCst) {
-                true => Err(io::ErrorKind::StorageFull.into()),
-                false => self.file.sync(),
+            if self.disk.failing.swap(false, Ordering::SeqCst) {
+                Err(io::ErrorKind::StorageFull.into())
+            } else {
+                self.file.sync()
             }
         }
 

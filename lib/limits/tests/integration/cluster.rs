@@ -239,9 +239,10 @@ impl Cluster {
         let (sender, receiver) = mpsc::channel();
         let late_sender = sender.clone();
         let waiter = Box::new(move |decision: Decision| late_sender.send(decision).unwrap());
-        let decision = match request.rule.is_in_flight() {
-            true => member.limiter.hold(request, member.clock, || waiter),
-            false => member.limiter.reserve(request, member.clock, || waiter),
+        let decision = if request.rule.is_in_flight() {
+            member.limiter.hold(request, member.clock, || waiter)
+        } else {
+            member.limiter.reserve(request, member.clock, || waiter)
         };
         if let Some(decision) = decision {
             sender.send(decision).unwrap();

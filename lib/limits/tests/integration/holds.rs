@@ -14,7 +14,10 @@ proptest! {
     #[test]
     fn a_client_within_its_concurrency_limit_is_never_refused(
         limit in 1_u32..6,
-        steps in prop::collection::vec((0_usize..3, any::<prop::sample::Index>(), any::<bool>()), 1..60),
+        steps in prop::collection::vec(
+            (0_usize..3, any::<prop::sample::Index>(), any::<bool>()),
+            1..60,
+        ),
     ) {
         let mut cluster = Cluster::new(3);
         let mut permits = Vec::new();

@@ -8,7 +8,10 @@ proptest! {
     #[test]
     fn no_node_counts_more_than_the_final_costs(
         request in prop::sample::select(vec![rate(1_000, SECOND), quota(1_000)]),
-        steps in prop::collection::vec((0_usize..3, 0_u32..40, 1_u32..200, any::<Option<Index>>()), 1..60),
+        steps in prop::collection::vec(
+            (0_usize..3, 0_u32..40, 1_u32..200, any::<Option<Index>>()),
+            1..60,
+        ),
     ) {
         let mut cluster = Cluster::new(3);
         let mut charges = Vec::new();

@@ -163,12 +163,14 @@ proptest! {
         events in vec((0..10_u64, select(vec![Stable, Stable, Current, Late, Lost, Lost])), 1..40),
     ) {
         let cluster = cluster(&format!("abc{more}"), max);
-        let mut fitness: BTreeMap<NodeId, Fitness> = cluster.nodes.keys().map(|id| (*id, Stable)).collect();
+        let mut fitness: BTreeMap<NodeId, Fitness> =
+            cluster.nodes.keys().map(|id| (*id, Stable)).collect();
         let mut voters = choose(&cluster, &BTreeSet::from([NodeId(1)]), None, |_| Stable);
         for (at, next) in events {
             fitness.insert(NodeId(1 + at % cluster.nodes.len() as u64), next);
             let spare = |voters: &BTreeSet<NodeId>| {
-                voters.iter().filter(|id| fitness[*id] != Lost).count().checked_sub(voters.len() / 2 + 1)
+                let healthy = voters.iter().filter(|id| fitness[*id] != Lost).count();
+                healthy.checked_sub(voters.len() / 2 + 1)
             };
             // Without a quorum, the voters can't change.
             if spare(&voters).is_none() {
@@ -177,7 +179,8 @@ proptest! {
             let chosen = choose(&cluster, &voters, None, |id| fitness[&id]);
             prop_assert!(spare(&chosen) >= spare(&voters));
             for zone in ["a", "b", "c", "d"] {
-                let in_zone = chosen.iter().filter(|id| cluster.nodes[*id].voting.zone == zone).count();
+                let in_zone =
+                    chosen.iter().filter(|id| cluster.nodes[*id].voting.zone == zone).count();
                 prop_assert!(2 * in_zone < chosen.len(), "{:?} became {:?}", voters, chosen);
             }
             voters = chosen;
@@ -192,7 +195,8 @@ proptest! {
         prop_assert!(chosen.len() >= voters.iter().filter(|id| may_vote(id)).count().clamp(1, 3));
         if chosen != voters || voters.iter().any(may_vote) {
             prop_assert!(chosen.iter().all(may_vote));
-            prop_assert!(chosen.len() <= cluster.voters_max() && (chosen.len() == 2 || chosen.len() % 2 == 1));
+            prop_assert!(chosen.len() <= cluster.voters_max());
+            prop_assert!(chosen.len() == 2 || chosen.len() % 2 == 1);
         }
     }
 
@@ -209,7 +213,8 @@ proptest! {
     #[test]
     fn a_change_never_tolerates_fewer_failures((cluster, voters, fitness) in situation()) {
         let spare = |voters: &BTreeSet<NodeId>| {
-            voters.iter().filter(|id| fitness[*id] != Lost).count().checked_sub(voters.len() / 2 + 1)
+            let healthy = voters.iter().filter(|id| fitness[*id] != Lost).count();
+            healthy.checked_sub(voters.len() / 2 + 1)
         };
         let is_allowed = voters.len() >= 3
             && voters.len() <= cluster.voters_max()
@@ -219,11 +224,14 @@ proptest! {
     }
 
     #[test]
-    fn no_zone_has_two_voters_more_than_a_zone_with_a_stable_spare((cluster, voters, fitness) in situation()) {
+    fn no_zone_has_two_voters_more_than_a_zone_with_a_stable_spare(
+        (cluster, voters, fitness) in situation(),
+    ) {
         let chosen = choose(&cluster, &voters, None, |id| fitness[&id]);
         let zone = |id: &NodeId| cluster.nodes[id].voting.zone.clone();
         let beside = |id: &NodeId| chosen.iter().filter(|other| zone(other) == zone(id)).count();
-        let is_spare = |id: &&NodeId| !chosen.contains(*id) && fitness[*id] == Stable && zone(id) != "-";
+        let is_spare =
+            |id: &&NodeId| !chosen.contains(*id) && fitness[*id] == Stable && zone(id) != "-";
         for spare in cluster.nodes.keys().filter(is_spare) {
             let is_full = beside(spare) >= chosen.len() / 2;
             prop_assert!(chosen.iter().all(|id| beside(id) <= beside(spare) + 1));

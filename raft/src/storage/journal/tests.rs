@@ -303,7 +303,9 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn all_synced_records_survive_any_crash(operations in prop::collection::vec(operations(), 1..40)) {
+    fn all_synced_records_survive_any_crash(
+        operations in prop::collection::vec(operations(), 1..40),
+    ) {
         let dir = tempfile::tempdir().unwrap();
         let mut journal = begin_in(dir.path());
         let mut model = Model::default();
@@ -312,7 +314,8 @@ proptest! {
                 Operation::Append(count) => {
                     let from = model.next();
                     append(&journal, term, from..=from + u64::from(count) - 1);
-                    model.entries.extend((from..from + u64::from(count)).map(|index| (index, entry(term, index))));
+                    let indexes = from..from + u64::from(count);
+                    model.entries.extend(indexes.map(|index| (index, entry(term, index))));
                 }
                 Operation::Truncate(keep) => {
                     let kept = model.entries.len() * usize::from(keep) / 256;

@@ -259,7 +259,13 @@ async fn changes_are_refused_behind_the_deletion_of_their_token() {
     }));
 
     // The first four are in one batch.
-    let (before, _, behind, edited) = tokio::join!(biased; change(), deletion, change(), leader.proposer().change(edit, Conditions::default(), LONG));
+    let (before, _, behind, edited) = tokio::join!(
+        biased;
+        change(),
+        deletion,
+        change(),
+        leader.proposer().change(edit, Conditions::default(), LONG)
+    );
     before.unwrap();
     for result in [behind, edited, change().await] {
         assert_eq!(refusal_code(result), Some(model::Code::Unauthenticated));

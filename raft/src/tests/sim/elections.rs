@@ -60,11 +60,9 @@ pub(super) async fn form(group: &Group, voters: usize) -> NodeId {
         };
         group.join(&member.consensus).await;
     }
-    group
-        .members
-        .borrow()
-        .values()
-        .for_each(|member| member.disk.stop_failures());
+    for member in group.members.borrow().values() {
+        member.disk.stop_failures();
+    }
     loop {
         for id in group.ids() {
             group.restart(id, true).await;
@@ -206,11 +204,9 @@ fn a_slow_network_causes_no_election() {
 fn a_new_leader_is_elected_however_slow_the_disks_are() {
     for (sync_ms, limit_s) in [(8, 6), (500, 15), (1_000, 30), (2_000, 60)] {
         let longest = worst(3, async |group, leader, _| {
-            group
-                .members
-                .borrow()
-                .values()
-                .for_each(|member| member.disk.set_sync_ms(sync_ms));
+            for member in group.members.borrow().values() {
+                member.disk.set_sync_ms(sync_ms);
+            }
             group.end(leader, End::Power);
 
             let killed = Instant::now();

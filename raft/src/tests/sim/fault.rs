@@ -160,7 +160,10 @@ impl Simulation {
             }
             // Two nodes can't reach each other, but all others reach both.
             _ => {
-                let (Some(a), Some(b)) = (some.first(), others.first()) else {
+                let Some(a) = some.first() else {
+                    return;
+                };
+                let Some(b) = others.first() else {
                     return;
                 };
                 self.group.log(format!("{a} and {b} are separated"));

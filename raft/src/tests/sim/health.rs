@@ -214,9 +214,9 @@ fn a_node_is_outdated_while_it_knows_of_newer_revisions_but_not_when_it_is_alone
         let gossip = || {
             let newest = revision(group, leader);
             let now = Instant::now().into_std();
-            others
-                .iter()
-                .for_each(|id| lagging.record_gossip(*id, newest, now));
+            for id in others.iter() {
+                lagging.record_gossip(*id, newest, now);
+            }
             lagging.outdated() == expected
         };
         within(12, "gossip alone shows that it is outdated", gossip).await;

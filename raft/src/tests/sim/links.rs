@@ -273,9 +273,9 @@ fn a_transfer_does_not_prolong_a_call_that_has_no_quorum() {
         group.net.set_uplink(followers[0], THIN);
         let consensus = node(group, leader);
         add(&consensus, "large", BYTES).await;
-        followers[1..]
-            .iter()
-            .for_each(|id| group.end(*id, End::Kill));
+        for id in &followers[1..] {
+            group.end(*id, End::Kill);
+        }
         let began = Instant::now();
         consensus.read_barrier(TIMEOUT).await.unwrap_err();
         assert!(began.elapsed() < BYTES_ALONE / 2, "{:?}", began.elapsed());

@@ -146,10 +146,9 @@ impl Group {
                 ));
             }
             if size >= LARGE_FROM {
-                self.members
-                    .borrow()
-                    .values()
-                    .for_each(|member| member.disk.stop_failures());
+                for member in self.members.borrow().values() {
+                    member.disk.stop_failures();
+                }
             }
 
             let through = self
@@ -173,10 +172,9 @@ impl Group {
             self.update_members().await;
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        self.members
-            .borrow()
-            .values()
-            .for_each(|member| member.disk.resume_failures());
+        for member in self.members.borrow().values() {
+            member.disk.resume_failures();
+        }
     }
 
     /// Lets a new node join. Returns its id if it was admitted in time.

@@ -55,7 +55,8 @@ fn a_leader_whose_large_messages_are_lost_is_replaced() {
             () = assert_replaced(group, followers) => {}
             () = async {
                 // The change is given up once it is in the leader's log.
-                let adding = tokio::time::timeout(Duration::from_secs(1), add(&leader, "large", 80_000));
+                let adding =
+                    tokio::time::timeout(Duration::from_secs(1), add(&leader, "large", 80_000));
                 adding.await.unwrap_err();
                 std::future::pending::<()>().await;
             } => {}

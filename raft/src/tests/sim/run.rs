@@ -133,11 +133,9 @@ impl Simulation {
         )
         .await;
         if let Plant::Disk(liar) = self.plant {
-            self.group
-                .members
-                .borrow()
-                .values()
-                .for_each(|member| member.disk.lie(liar));
+            for member in self.group.members.borrow().values() {
+                member.disk.lie(liar);
+            }
         }
 
         let clients = futures::future::join_all((0..CLIENTS).map(|_| self.client()));

@@ -33,11 +33,9 @@ async fn form(nodes: usize, voters_max: u32) -> Group {
         group.join(&founder).await;
         settle(&group).await;
     }
-    group
-        .members
-        .borrow()
-        .values()
-        .for_each(|member| member.disk.stop_failures());
+    for member in group.members.borrow().values() {
+        member.disk.stop_failures();
+    }
     group
 }
 
