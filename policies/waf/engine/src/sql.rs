@@ -86,6 +86,7 @@ impl SqlSearch {
             work.add(value.len());
             return Ok(None);
         }
+
         while let Some(context) = CONTEXTS.get(self.context) {
             let suspended = self.suspended.take();
             let mut fold = match &suspended {
@@ -98,31 +99,32 @@ impl SqlSearch {
                     continue;
                 }
             };
-            fold.advance(work)
-                .inspect_err(|_| self.suspended = Some(Box::new(fold.suspend())))?;
-
-            let folded = fold.folded();
-            if is_attack(value, &folded)
-                && !(self.is_tolerant && is_ordinary_text(value, folded.tokens))
-            {
-                let tokens = folded.tokens;
-                let start = tokens.first().map_or(0, |token| token.start);
-                let end = tokens
-                    .iter()
-                    .map(|token| token.end)
-                    .max()
-                    .unwrap_or_default();
-                return Ok(Some(start..end.max(start)));
+            if let Err(Yielded) = fold.advance(work) {
+                self.suspended = Some(Box::new(fold.suspend()));
+                return Err(Yielded);
             }
 
-            self.context += if context.is_mysql || folded.depends_on_dialect {
-                1
-            } else {
-                2
-            };
+            let folded = fold.folded();
+            if is_attack(value, &folded) && !self.tolerates(value, folded.tokens) {
+                return Ok(Some(covered_range(folded.tokens)));
+            }
+
+            let skips_mysql = !context.is_mysql && !folded.depends_on_dialect;
+            self.context += if skips_mysql { 2 } else { 1 };
         }
         Ok(None)
     }
+
+    fn tolerates(&self, value: &[u8], tokens: &[Token<'_>]) -> bool {
+        self.is_tolerant && is_ordinary_text(value, tokens)
+    }
+}
+
+/// Returns the part of the value that the tokens cover.
+fn covered_range(tokens: &[Token<'_>]) -> Range<usize> {
+    let start = tokens.first().map_or(0, |token| token.start);
+    let end = tokens.iter().map(|token| token.end).max().unwrap_or(0);
+    start..end.max(start)
 }
 
 fn is_attack(value: &[u8], folded: &Folded<'_>) -> bool {
@@ -130,6 +132,7 @@ fn is_attack(value: &[u8], folded: &Folded<'_>) -> bool {
     if tokens.iter().any(|token| token.kind == Kind::Evil) {
         return true;
     }
+
     let mut fingerprint = [0; fold::TOKENS_MAX];
     for (letter, token) in fingerprint.iter_mut().zip(tokens) {
         *letter = token.kind as u8;
@@ -149,6 +152,7 @@ fn is_harmless(value: &[u8], tokens: &[Token<'_>], count: usize) -> bool {
     {
         return false;
     }
+
     match tokens {
         [_, second] if second.kind == Union => count == 2,
         [_, second] if second.first() == b'#' => true,
@@ -159,7 +163,9 @@ fn is_harmless(value: &[u8], tokens: &[Token<'_>], count: usize) -> bool {
             }
             // `1234 --` and `1234--` are attacks, but not `1234-ABC--`.
             let rest = value.get(first.text().len()..).unwrap_or_default();
-            let is_space = rest.first().is_none_or(|byte| *byte <= 32 || *byte > 127);
+            let is_space = rest
+                .first()
+                .is_none_or(|byte| *byte <= b' ' || !byte.is_ascii());
             !(is_space || rest.starts_with(b"/*") || rest.starts_with(b"--"))
         }
         [_, second] => second.text().len() > 2 && second.first() == b'-',

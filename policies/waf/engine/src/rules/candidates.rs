@@ -195,16 +195,17 @@ impl Run<'_> {
         let State {
             texts, variables, ..
         } = &mut *self.state;
-        for (index, name, content, origin) in variables.changed(&self.program.names, derived.next) {
+        for variable in variables.changed(&self.program.names, derived.next) {
             if texts.work.must_yield() {
-                derived.next = index;
+                derived.next = variable.index;
                 return Err(Yielded);
             }
 
+            let name = variable.name;
             texts.work.add(VARIABLE_COST + name.len() * NAME_BYTE_COST);
             if target.selects_metered(name, &mut texts.work) {
                 derived.add(target, || {
-                    store_variable(target, name, content, origin, texts)
+                    store_variable(target, name, variable.content, variable.origin, texts)
                 });
             }
         }

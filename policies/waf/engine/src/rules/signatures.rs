@@ -49,15 +49,13 @@ fn compile(list: &str, number: usize) -> Option<Regex> {
         .lines()
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
         .collect();
-    let text = MACROS.iter().fold(lines.join("|"), |text, (name, part)| {
-        text.replace(name, part)
-    });
-    Regex::new(
-        &Pattern::parse(&text).ok()?.tree().ok()?,
-        Detail::Range,
-        number,
-    )
-    .ok()
+    let mut text = lines.join("|");
+    for (name, expansion) in MACROS {
+        text = text.replace(name, expansion);
+    }
+
+    let tree = Pattern::parse(&text).ok()?.tree().ok()?;
+    Regex::new(&tree, Detail::Range, number).ok()
 }
 
 /// A search for signatures in one value.
@@ -81,12 +79,14 @@ impl SignatureSearch {
         };
         while !self.normalized.is_complete(value) {
             work.check()?;
-            work.add(self.normalized.step(normalize, value).len() * BYTE_COST);
+            let chunk = self.normalized.step(normalize, value);
+            work.add(chunk.len() * BYTE_COST);
         }
+
         let text = &self.normalized.output;
-        let found =
+        let first_match =
             TABLES.with_borrow_mut(|tables| regex.find(text, &mut self.suspended, tables, work))?;
-        Ok(found.map(|found| found.range))
+        Ok(first_match.map(|first_match| first_match.range))
     }
 
     /// Returns the normalized value.
@@ -109,9 +109,11 @@ fn normalize(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
             }
             _ => None,
         };
-        let (byte, after) = decoded.map_or((first, after), |(code, after)| {
-            (u8::try_from(code).unwrap_or(u8::MAX), after)
-        });
+        let (byte, after) = match decoded {
+            Some((code, after)) => (u8::try_from(code).unwrap_or(u8::MAX), after),
+            None => (first, after),
+        };
+
         if byte > b' ' {
             output.push(byte.to_ascii_lowercase());
         } else if output.last() != Some(&b' ') {

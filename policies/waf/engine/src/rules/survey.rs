@@ -6,7 +6,7 @@ use std::ops::Range;
 use super::{
     filter::{ConditionSet, Filter, LiteralSearch},
     program::Program,
-    readers::Group,
+    readers::{Group, Readers},
     recent::{ConditionCache, Key, is_shared},
     scratch::Scratch,
     texts::{Mark, TextId, Texts, ValueContent},
@@ -34,7 +34,7 @@ pub(super) struct Survey {
     /// The number of conditions.
     width: usize,
     /// A word for each block of 64 values and each condition. The bit of a value is set if the
-    /// value or one of its transformations satisfies the condition.
+    /// value satisfies the condition, as it is or after transformations.
     words: Vec<u64>,
     /// The conditions that some value satisfies.
     all: ConditionSet,
@@ -69,8 +69,8 @@ impl Survey {
     /// Prepares for the values that were added to the request. `values` is their total number.
     pub(super) fn prepare(&mut self, values: usize, filter: &Filter) {
         self.width = filter.len();
-        self.words
-            .reserve((values.div_ceil(WORD_VALUES) * self.width).saturating_sub(self.words.len()));
+        let words = values.div_ceil(WORD_VALUES) * self.width;
+        self.words.reserve(words.saturating_sub(self.words.len()));
         if values >= CACHED_VALUES_MIN {
             self.recent.get_or_insert_default();
         }
@@ -92,8 +92,8 @@ impl Survey {
             let offset = values.start % WORD_VALUES;
             let word = self.words.get(block * self.width + bit)? >> offset;
             if word != 0 {
-                return Some(values.start + word.trailing_zeros() as usize)
-                    .filter(|index| *index < values.end);
+                let index = values.start + word.trailing_zeros() as usize;
+                return (index < values.end).then_some(index);
             }
             values.start += WORD_VALUES - offset;
         }
@@ -108,42 +108,11 @@ impl Survey {
         program: &Program,
         scratch: &mut Scratch,
     ) -> Result<(), Yielded> {
-        self.words
-            .resize((self.len / WORD_VALUES + 1) * self.width, 0);
-        let readers = program.readers.get(value.list as usize);
-        if let Some((number, group)) = readers.map(|readers| readers.group(texts.bytes(value.name)))
-        {
-            let is_shared = is_shared(value.list, texts.bytes(value.name));
-            let recent = if is_shared {
-                Some(&mut scratch.recent)
-            } else {
-                self.recent.as_mut()
-            };
-            let met = match recent
-                .as_ref()
-                .and_then(|recent| recent.get(key(value, number, texts)?))
-            {
-                Some(met) => met,
-                None => {
-                    let met = self
-                        .current
-                        .advance(value.content, group, texts, &program.filter)?;
-                    if let Some((recent, key)) = recent.zip(key(value, number, texts)) {
-                        recent.insert(key, met);
-                    }
-                    met
-                }
-            };
-            self.all.add(&met);
-
-            let first = self.len / WORD_VALUES * self.width;
-            let flag = 1 << (self.len % WORD_VALUES);
-            met.for_each_bit(|bit| {
-                self.words
-                    .get_mut(first + bit)
-                    .into_iter()
-                    .for_each(|word| *word |= flag)
-            });
+        let blocks = self.len / WORD_VALUES + 1;
+        self.words.resize(blocks * self.width, 0);
+        if let Some(readers) = program.readers.get(value.list as usize) {
+            let met = self.find_conditions(value, readers, texts, &program.filter, scratch)?;
+            self.record(&met);
         }
 
         self.current.finish(texts);
@@ -151,10 +120,57 @@ impl Survey {
         self.len += 1;
         Ok(())
     }
+
+    /// Returns the conditions that a value satisfies, from a cache if possible.
+    #[inline]
+    fn find_conditions(
+        &mut self,
+        value: Value,
+        readers: &Readers,
+        texts: &mut Texts,
+        filter: &Filter,
+        scratch: &mut Scratch,
+    ) -> Result<ConditionSet, Yielded> {
+        let name = texts.bytes(value.name);
+        let (group_index, group) = readers.group(name);
+        let cache = if is_shared(value.list, name) {
+            Some(&mut scratch.recent)
+        } else {
+            self.recent.as_mut()
+        };
+        if let Some(cache) = &cache
+            && let Some(key) = cache_key(value, group_index, texts)
+            && let Some(met) = cache.get(key)
+        {
+            return Ok(met);
+        }
+
+        let met = self.current.advance(value.content, group, texts, filter)?;
+        if let Some(cache) = cache
+            && let Some(key) = cache_key(value, group_index, texts)
+        {
+            cache.insert(key, met);
+        }
+        Ok(met)
+    }
+
+    /// Sets the bit of the next value for each condition that it satisfies.
+    #[inline]
+    fn record(&mut self, met: &ConditionSet) {
+        self.all.add(met);
+
+        let first_word = self.len / WORD_VALUES * self.width;
+        let flag = 1_u64 << (self.len % WORD_VALUES);
+        met.for_each_bit(|bit| {
+            if let Some(word) = self.words.get_mut(first_word + bit) {
+                *word |= flag;
+            }
+        });
+    }
 }
 
 impl ValueSurvey {
-    /// Returns the conditions that a value or one of its transformations satisfies.
+    /// Returns the conditions that a value satisfies, as it is or after transformations.
     fn advance(
         &mut self,
         value: ValueContent,
@@ -169,42 +185,59 @@ impl ValueSurvey {
 
         let value = *self.text.get_or_insert_with(|| texts.open(value));
         self.transform(value, group, texts)?;
-        while let Some((text, wanted)) = self.unchecked.last() {
+
+        while let Some(&(text, wanted)) = self.unchecked.last() {
             texts.work.check()?;
-            let (text, bytes, letters) = (*text, texts.byte_set(*text), texts.same_letters(*text));
-            let len = texts.span(text).len();
-            let by_bytes = (self.searched != Some(letters))
-                .then(|| filter.check_bytes(len, bytes, wanted, &mut texts.work))
-                .flatten();
-            let met = match by_bytes {
-                Some(met) => met,
-                None => {
-                    if self.searched.replace(letters) != Some(letters) {
-                        self.search.clear();
-                    }
-                    let (content, work) = texts.bytes_and_work(texts.span(letters));
-                    filter.search(content, &mut self.search, work)?;
-                    filter.check(&self.search, bytes, wanted, work)
-                }
-            };
+            let met = self.check(text, &wanted, texts, filter)?;
             texts.work.add(TEXT_COST);
             if is_kept {
                 texts.set_conditions(text, met);
             }
             self.met.add(&met);
             self.unchecked.pop();
-
-            // Prefers a text that differs only in case, which can reuse the literal search.
-            if let Some(at) = self
-                .unchecked
-                .iter()
-                .position(|(other, _)| texts.same_letters(*other) == letters)
-            {
-                let last = self.unchecked.len() - 1;
-                self.unchecked.swap(at, last);
-            }
+            self.prefer_same_letters(text, texts);
         }
         Ok(self.met)
+    }
+
+    /// Returns the wanted conditions that one text satisfies.
+    #[inline]
+    fn check(
+        &mut self,
+        text: TextId,
+        wanted: &ConditionSet,
+        texts: &mut Texts,
+        filter: &Filter,
+    ) -> Result<ConditionSet, Yielded> {
+        let bytes = texts.byte_set(text);
+        let letters = texts.same_letters(text);
+        if self.searched != Some(letters) {
+            let len = texts.span(text).len();
+            if let Some(met) = filter.check_bytes(len, bytes, wanted, &mut texts.work) {
+                return Ok(met);
+            }
+            self.searched = Some(letters);
+            self.search.clear();
+        }
+
+        let (content, work) = texts.bytes_and_work(texts.span(letters));
+        filter.search(content, &mut self.search, work)?;
+        Ok(filter.check(&self.search, bytes, wanted, work))
+    }
+
+    /// Makes a text that differs from `checked` only in case the next to be checked, since it can
+    /// reuse the literal search.
+    #[inline]
+    fn prefer_same_letters(&mut self, checked: TextId, texts: &Texts) {
+        let letters = texts.same_letters(checked);
+        let similar = self
+            .unchecked
+            .iter()
+            .position(|(text, _)| texts.same_letters(*text) == letters);
+        if let Some(index) = similar {
+            let last = self.unchecked.len() - 1;
+            self.unchecked.swap(index, last);
+        }
     }
 
     /// Applies all sequences of transformations, and records which conditions to check for their
@@ -215,53 +248,53 @@ impl ValueSurvey {
         group: &Group,
         texts: &mut Texts,
     ) -> Result<(), Yielded> {
-        if self.next_sequence == 0
-            && group.len > 0
-            && !texts.changed_by(value).intersects(group.transform_set)
-        {
+        // Fast path: the first sequences leave most values unchanged.
+        let changed_by = texts.changed_by(value);
+        if self.next_sequence == 0 && group.len > 0 && !changed_by.intersects(group.transform_set) {
             self.next_sequence = group.len;
             self.want(value, &group.conditions);
         }
 
         let len = texts.span(value).len();
-        let changed_by = texts.changed_by(value);
         // Adjacent sequences often give the same result, so their conditions are merged here.
-        let mut last = (value, ConditionSet::default());
+        let mut last_text = value;
+        let mut merged = ConditionSet::default();
         for (index, sequence) in group.sequences.iter().enumerate().skip(self.next_sequence) {
             if len < sequence.shortest {
                 continue;
             }
             let mut text = value;
             if changed_by.intersects(sequence.transform_set) {
-                text = texts
-                    .transform_all(value, &sequence.transforms)
-                    .inspect_err(|_| {
-                        self.next_sequence = index;
-                        self.want(last.0, &last.1);
-                    })?;
+                let Ok(transformed) = texts.transform_all(value, &sequence.transforms) else {
+                    self.next_sequence = index;
+                    self.want(last_text, &merged);
+                    return Err(Yielded);
+                };
+                text = transformed;
                 if texts.span(text).len() < sequence.shortest_result {
                     continue;
                 }
             }
 
-            if text != last.0 {
-                self.want(last.0, &last.1);
-                last = (text, ConditionSet::default());
+            if text != last_text {
+                self.want(last_text, &merged);
+                last_text = text;
+                merged = ConditionSet::default();
             }
-            last.1.add(&sequence.conditions);
+            merged.add(&sequence.conditions);
         }
+        self.want(last_text, &merged);
 
-        self.want(last.0, &last.1);
-        texts
-            .work
-            .add((group.sequences.len() - self.next_sequence) * SEQUENCE_COST);
+        let applied = group.sequences.len() - self.next_sequence;
+        texts.work.add(applied * SEQUENCE_COST);
         self.next_sequence = group.sequences.len();
         Ok(())
     }
 
+    /// Queues conditions to be checked for a text.
     #[inline]
     fn want(&mut self, text: TextId, conditions: &ConditionSet) {
-        match self.unchecked.iter_mut().find(|(known, _)| *known == text) {
+        match self.unchecked.iter_mut().find(|(id, _)| *id == text) {
             Some((_, wanted)) => wanted.add(conditions),
             None if conditions.is_empty() => {}
             None => self.unchecked.push((text, *conditions)),
@@ -270,9 +303,14 @@ impl ValueSurvey {
 
     /// Prepares for the next value.
     fn finish(&mut self, texts: &mut Texts) {
-        if let (Some(mark), Some(text)) = (self.mark.take(), self.text.take()) {
+        let mark = self.mark.take();
+        let text = self.text.take();
+        if let Some(mark) = mark
+            && let Some(text) = text
+        {
             texts.drop_since(mark, text);
         }
+
         // After a yield, another thread's cache may have answered for this value.
         texts.abandon();
         self.unchecked.clear();
@@ -282,10 +320,7 @@ impl ValueSurvey {
     }
 }
 
-fn key(value: Value, group: usize, texts: &Texts) -> Option<Key<'_>> {
-    Key::new(
-        value.list,
-        group,
-        texts.bytes(texts.value_span(value.content)),
-    )
+fn cache_key(value: Value, group: usize, texts: &Texts) -> Option<Key<'_>> {
+    let bytes = texts.bytes(texts.value_span(value.content));
+    Key::new(value.list, group, bytes)
 }

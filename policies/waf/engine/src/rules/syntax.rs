@@ -13,6 +13,8 @@ const DIRECTIVE_BYTES_MAX: usize = 128 << 10;
 /// The cost of a directive, and of each of its bytes.
 const DIRECTIVE_COST: usize = 4 << 10;
 const BYTE_COST: usize = 32;
+/// The number of characters of a directive that an error message quotes.
+const EXCERPT_CHARS: usize = 30;
 
 /// One directive, such as `SecRule ARGS "@rx a" "id:1"`.
 #[derive(Debug, PartialEq, Eq)]
@@ -38,6 +40,7 @@ pub(super) fn directives(
         if first.trim_start().starts_with('#') || first.trim_start().is_empty() {
             continue;
         }
+
         let mut text = String::new();
         let mut part = first;
         while let Some(start) = part.strip_suffix('\\') {
@@ -86,32 +89,36 @@ fn split(text: &str) -> Result<Vec<String>, Problem> {
     let mut words = Vec::new();
     let mut rest = text.trim();
     while let Some(first) = rest.chars().next() {
-        if !matches!(first, '"' | '\'') {
+        let (word, after) = if matches!(first, '"' | '\'') {
+            read_quoted(rest, first)?
+        } else {
             let (word, after) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
-            words.push(word.to_owned());
-            rest = after.trim_start();
-            continue;
-        }
-
-        let mut word = String::new();
-        let mut characters = rest.char_indices().skip(1).peekable();
-        let end = loop {
-            match characters.next() {
-                None => {
-                    let begin: String = rest.chars().take(30).collect();
-                    return Err(Problem::new(format!(
-                        "the text that begins with {begin} has no closing quote"
-                    )));
-                }
-                Some((_, '\\')) if characters.next_if(|(_, next)| *next == first).is_some() => {
-                    word.push(first)
-                }
-                Some((at, character)) if character == first => break at + 1,
-                Some((_, character)) => word.push(character),
-            }
+            (word.to_owned(), after)
         };
         words.push(word);
-        rest = rest.get(end..).unwrap_or_default().trim_start();
+        rest = after.trim_start();
     }
     Ok(words)
+}
+
+/// Reads a word that begins with `quote`. Returns it without quotes, and the text after it.
+fn read_quoted(text: &str, quote: char) -> Result<(String, &str), Problem> {
+    let mut word = String::new();
+    let mut characters = text.strip_prefix(quote).unwrap_or(text).chars();
+    while let Some(character) = characters.next() {
+        if character == quote {
+            return Ok((word, characters.as_str()));
+        }
+        if character == '\\' && characters.as_str().starts_with(quote) {
+            characters.next();
+            word.push(quote);
+        } else {
+            word.push(character);
+        }
+    }
+
+    let excerpt: String = text.chars().take(EXCERPT_CHARS).collect();
+    Err(Problem::new(format!(
+        "the text that begins with {excerpt} has no closing quote"
+    )))
 }

@@ -123,12 +123,18 @@ const VARIABLES: &[(&str, Source)] = &[
 
 /// Returns the lists of a variable such as `ARGS`.
 pub(super) fn lists_of(variable: &str) -> &'static [List] {
-    let known = VARIABLES.iter().find(|(known, _)| *known == variable);
-    if let Some((_, Source::Request(lists))) = known {
-        lists
-    } else {
-        &[]
+    match VARIABLES.iter().find(|(name, _)| *name == variable) {
+        Some((_, Source::Request(lists))) => lists,
+        _ => &[],
     }
+}
+
+/// Looks up a variable, ignoring case. Returns its canonical name and its source.
+fn find_variable(name: &str) -> Option<(&'static str, Source)> {
+    VARIABLES
+        .iter()
+        .copied()
+        .find(|(variable, _)| variable.eq_ignore_ascii_case(name))
 }
 
 /// Selects values of a variable.
@@ -143,6 +149,21 @@ pub(super) enum Selector {
     Tx(TxId),
 }
 
+impl Selector {
+    /// Parses the text after the colon of a target.
+    fn parse(text: &str, source: Source, names: &mut Names) -> Result<Self, Problem> {
+        let text = text.trim_matches('\'');
+        let pattern = text
+            .strip_prefix('/')
+            .and_then(|rest| rest.strip_suffix('/'));
+        Ok(match pattern {
+            Some(pattern) => Self::Pattern(Box::new(NamePattern::parse(pattern, names)?)),
+            None if source == Source::Tx => Self::Tx(names.id(text.as_bytes())),
+            None => Self::Name(text.to_ascii_lowercase().into_bytes()),
+        })
+    }
+}
+
 /// A rule variable with a selector. A leading `&` selects the number of values instead.
 #[derive(Debug, Clone)]
 pub(super) struct Target {
@@ -155,45 +176,32 @@ pub(super) struct Target {
 impl Target {
     /// Parses `ARGS`, `&ARGS:name` or `ARGS:/pattern/`.
     pub(super) fn parse(text: &str, names: &mut Names) -> Result<Self, Problem> {
-        let (is_count, text) = text
-            .strip_prefix('&')
-            .map_or((false, text), |rest| (true, rest));
-        let known = |name: &str| {
-            VARIABLES
-                .iter()
-                .find(|(known, _)| known.eq_ignore_ascii_case(name))
-        };
-        if let Some((variable, source)) = known(text) {
+        let is_count = text.starts_with('&');
+        let text = text.strip_prefix('&').unwrap_or(text);
+
+        // The whole text comes first, since `XML:/*` is the name of a variable.
+        if let Some((variable, source)) = find_variable(text) {
             return Ok(Self {
                 variable,
-                source: *source,
+                source,
                 selector: Selector::All,
                 is_count,
             });
         }
-
-        let (name, selector) = text.split_once(':').unwrap_or((text, ""));
-        let Some((variable, source)) = known(name).filter(|_| !selector.is_empty()) else {
-            return Err(Problem::unsupported(&format!(
-                "the variable {text} is not supported"
-            )));
-        };
-
-        let selector = selector.trim_matches('\'');
-        let pattern = selector
-            .strip_prefix('/')
-            .and_then(|rest| rest.strip_suffix('/'));
-        let selector = match pattern {
-            Some(pattern) => Selector::Pattern(Box::new(NamePattern::parse(pattern, names)?)),
-            None if *source == Source::Tx => Selector::Tx(names.id(selector.as_bytes())),
-            None => Selector::Name(selector.to_ascii_lowercase().into_bytes()),
-        };
-        Ok(Self {
-            variable,
-            source: *source,
-            selector,
-            is_count,
-        })
+        if let Some((name, selector)) = text.split_once(':')
+            && !selector.is_empty()
+            && let Some((variable, source)) = find_variable(name)
+        {
+            return Ok(Self {
+                variable,
+                source,
+                selector: Selector::parse(selector, source, names)?,
+                is_count,
+            });
+        }
+        Err(Problem::unsupported(&format!(
+            "the variable {text} is not supported"
+        )))
     }
 
     /// True if this target selects a value with this name. Selectors of TX variables are not
@@ -227,6 +235,7 @@ impl Target {
         if self.selects_metered(name, work) {
             return true;
         }
+
         // The `array_0` form of a name is longer.
         let is_too_long = name.len() > REWRITTEN_BYTES_MAX
             || matches!(&self.selector, Selector::Name(wanted) if wanted.len() <= name.len());
@@ -258,7 +267,7 @@ impl Target {
 
 /// Returns `json.items.array_0` for `json.items.0`.
 fn with_array_names(name: &[u8]) -> Vec<u8> {
-    let mut output = Vec::with_capacity(name.len() + 6);
+    let mut output = Vec::with_capacity(name.len() + "array_".len());
     for part in name.split(|byte| *byte == b'.') {
         if !output.is_empty() {
             output.push(b'.');
@@ -292,35 +301,33 @@ pub(super) fn parse_targets(
     Ok((targets, excluded))
 }
 
+/// Returns the offset at which the first target of a list ends.
 fn end_of_target(text: &str) -> usize {
-    let separator = |from: usize| {
-        let rest = text.get(from..).unwrap_or_default();
-        rest.find(['|', ',']).map_or(text.len(), |at| from + at)
+    const SEPARATORS: [char; 2] = ['|', ','];
+
+    let first_separator = text.find(SEPARATORS).unwrap_or(text.len());
+    let Some((variable, selector)) = text.split_once(':') else {
+        return first_separator;
     };
-    let first = separator(0);
-    let colon = text.find(':').unwrap_or(text.len());
-    let selector = text.get(colon + 1..).unwrap_or_default();
-    match selector.chars().next() {
-        // The slash in `XML:/*` does not start a regex.
-        Some(quote @ ('\'' | '/'))
-            if colon < first && !text.trim_start_matches(['!', '&']).starts_with("XML") =>
-        {
-            let quote = if selector.starts_with("'/") {
-                "/'"
-            } else {
-                &quote.to_string()
-            };
-            let mut ends = selector
-                .match_indices(quote)
-                .map(|(at, _)| colon + 1 + at + quote.len());
-            let is_end = |end: &usize| {
-                text.get(*end..)
-                    .is_none_or(|rest| rest.is_empty() || rest.starts_with(['|', ',']))
-            };
-            ends.find(is_end).unwrap_or(first)
-        }
-        _ => first,
+    // The slash in `XML:/*` does not start a regex.
+    let is_xml = variable.trim_start_matches(['!', '&']).starts_with("XML");
+    if is_xml || variable.len() > first_separator {
+        return first_separator;
     }
+
+    let closing = match selector.as_bytes() {
+        [b'\'', b'/', ..] => "/'",
+        [b'\'', ..] => "'",
+        [b'/', ..] => "/",
+        _ => return first_separator,
+    };
+    for (offset, _) in selector.match_indices(closing) {
+        let rest = selector.get(offset + closing.len()..).unwrap_or_default();
+        if rest.is_empty() || rest.starts_with(SEPARATORS) {
+            return text.len() - rest.len();
+        }
+    }
+    first_separator
 }
 
 /// A pattern for names. Case is ignored.
@@ -334,16 +341,20 @@ pub(super) enum NamePattern {
 impl NamePattern {
     fn parse(text: &str, names: &mut Names) -> Result<Self, Problem> {
         let simple = text.strip_suffix(".*").unwrap_or(text);
-        let is_simple = |text: &str| text.bytes().all(is_word);
-        let lower = |text: &str| text.to_ascii_lowercase().into_bytes();
-        Ok(match simple.strip_prefix('^') {
-            Some(prefix) if is_simple(prefix) => Self::Prefix(lower(prefix)),
-            None if is_simple(simple) => Self::Part(lower(simple)),
-            _ => {
-                names.count_regex()?;
-                Self::Regex(Pattern::parse(text)?.for_names(names.regex_bytes_max)?)
-            }
-        })
+        let is_prefix = simple.starts_with('^');
+        let word = simple.strip_prefix('^').unwrap_or(simple);
+        if !word.bytes().all(is_word) {
+            names.count_regex()?;
+            let regex = Pattern::parse(text)?.for_names(names.regex_bytes_max)?;
+            return Ok(Self::Regex(regex));
+        }
+
+        let word = word.to_ascii_lowercase().into_bytes();
+        if is_prefix {
+            Ok(Self::Prefix(word))
+        } else {
+            Ok(Self::Part(word))
+        }
     }
 
     pub(super) fn is_match(&self, name: &[u8]) -> bool {
@@ -351,12 +362,10 @@ impl NamePattern {
             Self::Prefix(prefix) => name
                 .get(..prefix.len())
                 .is_some_and(|start| start.eq_ignore_ascii_case(prefix)),
-            Self::Part(part) => {
-                part.is_empty()
-                    || name
-                        .windows(part.len())
-                        .any(|window| window.eq_ignore_ascii_case(part))
-            }
+            Self::Part(part) if part.is_empty() => true,
+            Self::Part(part) => name
+                .windows(part.len())
+                .any(|window| window.eq_ignore_ascii_case(part)),
             Self::Regex(regex) => regex.is_match(name),
         }
     }

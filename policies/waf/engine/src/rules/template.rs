@@ -19,19 +19,17 @@ impl Template {
     pub(super) fn parse(text: &str, names: &mut Names) -> Result<Self, Problem> {
         let mut parts = Vec::new();
         let mut rest = text;
-        while let Some((before, (name, after))) = rest
-            .split_once("%{")
-            .and_then(|(before, rest)| Some((before, rest.split_once('}')?)))
+        while let Some((before, from_name)) = rest.split_once("%{")
+            && let Some((name, after)) = from_name.split_once('}')
         {
+            // A macro writes `tx.score` for the target `TX:score`.
+            let target = Target::parse(&name.replacen('.', ":", 1), names)?;
             parts.push(Part::Text(before.into()));
-            parts.push(Part::Value(Box::new(Target::parse(
-                &name.replacen('.', ":", 1),
-                names,
-            )?)));
+            parts.push(Part::Value(Box::new(target)));
             rest = after;
         }
-
         parts.push(Part::Text(rest.into()));
+
         let mut template = Self(parts);
         template.join();
         Ok(template)
@@ -70,20 +68,17 @@ impl Template {
 
     /// Returns the targets of the macros.
     pub(super) fn targets(&self) -> impl Iterator<Item = &Target> {
-        self.0.iter().filter_map(|part| {
-            if let Part::Value(target) = part {
-                Some(&**target)
-            } else {
-                None
-            }
+        self.0.iter().filter_map(|part| match part {
+            Part::Value(target) => Some(&**target),
+            Part::Text(_) => None,
         })
     }
 
     /// Replaces macros whose values are known with literals.
-    pub(super) fn fold(&mut self, known: impl Fn(&Target) -> Option<Vec<u8>>) {
+    pub(super) fn fold(&mut self, expand: impl Fn(&Target) -> Option<Vec<u8>>) {
         for part in &mut self.0 {
             if let Part::Value(target) = part
-                && let Some(value) = known(target)
+                && let Some(value) = expand(target)
             {
                 *part = Part::Text(value);
             }

@@ -24,6 +24,9 @@ pub(super) const STORED_BYTES_MAX: usize = 8 << 10;
 const SHORT_COST: usize = 20;
 /// A [`Span`] from this offset on refers to the shared buffer of body arguments.
 const ARGUMENTS_START: usize = 1 << 31;
+/// The capacities with which an arena begins.
+const INITIAL_BYTES: usize = 4 << 10;
+const INITIAL_TEXTS: usize = 96;
 
 /// A byte range in [`Texts`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -138,12 +141,12 @@ pub(super) struct Texts {
 impl Texts {
     pub(super) fn new() -> Self {
         let buffer = Buffer {
-            own: Vec::with_capacity(4096),
+            own: Vec::with_capacity(INITIAL_BYTES),
             arguments: None,
         };
         Self {
             buffer,
-            texts: Vec::with_capacity(96),
+            texts: Vec::with_capacity(INITIAL_TEXTS),
             ..Self::default()
         }
     }
@@ -164,10 +167,10 @@ impl Texts {
         let own = &mut self.buffer.own;
         let start = own.len();
         if bytes.len() > own.capacity() - start {
-            own.reserve(
-                self.work
-                    .items_to_reserve::<u8>(start, bytes.len(), BYTE_COST),
-            );
+            let additional = self
+                .work
+                .items_to_reserve::<u8>(start, bytes.len(), BYTE_COST);
+            own.reserve(additional);
         }
         own.extend_from_slice(bytes);
         Span {
@@ -206,33 +209,26 @@ impl Texts {
 
     /// Returns a part of a stored text.
     pub(super) fn part(span: Span, range: &Range<usize>) -> Span {
-        let at = |offset: usize| {
-            span.start
-                .saturating_add(u32::try_from(offset).unwrap_or(u32::MAX))
-                .min(span.end)
-        };
+        let absolute = |offset: usize| span.start.saturating_add(index(offset)).min(span.end);
         Span {
-            start: at(range.start),
-            end: at(range.end),
+            start: absolute(range.start),
+            end: absolute(range.end),
         }
     }
 
     /// Stores and adds a text. If it yields, call it again before anything else is stored.
     #[inline]
     pub(super) fn insert(&mut self, text: &[u8]) -> Result<TextId, Yielded> {
-        let (mut span, mut bytes) = self
-            .suspended_insert
-            .take()
-            .unwrap_or_else(|| (self.store(b""), ByteSet::EMPTY));
-        for chunk in text
-            .get(span.len()..)
-            .unwrap_or_default()
-            .chunks(STORED_BYTES_MAX)
-        {
-            if span.len() > 0 {
-                self.work
-                    .check()
-                    .inspect_err(|_| self.suspended_insert = Some((span, bytes)))?;
+        let (mut span, mut bytes) = match self.suspended_insert.take() {
+            Some(stored) => stored,
+            None => (self.store(b""), ByteSet::EMPTY),
+        };
+
+        let rest = text.get(span.len()..).unwrap_or_default();
+        for chunk in rest.chunks(STORED_BYTES_MAX) {
+            if span.len() > 0 && self.work.must_yield() {
+                self.suspended_insert = Some((span, bytes));
+                return Err(Yielded);
             }
             span.end = self.store(chunk).end;
             bytes = bytes.union(ByteSet::scan(chunk));
@@ -285,15 +281,14 @@ impl Texts {
 
     fn push(&mut self, span: Span, bytes: ByteSet) -> TextId {
         self.work.add(STORING_COST);
-        let id = TextId(index(self.texts.len()));
-        let changed_by = TransformSet::triggered_by(bytes);
-        if self.texts.len() == self.texts.capacity() {
-            self.texts.reserve(self.work.items_to_reserve::<Text>(
-                self.texts.len(),
-                1,
-                TEXT_COST_MIN,
-            ));
+        let len = self.texts.len();
+        if len == self.texts.capacity() {
+            let additional = self.work.items_to_reserve::<Text>(len, 1, TEXT_COST_MIN);
+            self.texts.reserve(additional);
         }
+
+        let id = TextId(index(len));
+        let changed_by = TransformSet::triggered_by(bytes);
         self.texts.push(Text {
             span,
             bytes,
@@ -305,24 +300,23 @@ impl Texts {
         id
     }
 
+    #[inline]
+    fn get(&self, id: TextId) -> Option<&Text> {
+        self.texts.get(id.0 as usize)
+    }
+
     /// Returns the bytes that occur in a text.
     pub(super) fn byte_set(&self, id: TextId) -> ByteSet {
-        self.texts
-            .get(id.0 as usize)
-            .map_or(ByteSet::EMPTY, |text| text.bytes)
+        self.get(id).map_or(ByteSet::EMPTY, |text| text.bytes)
     }
 
     /// Returns the first text that differs from this one at most in case.
     pub(super) fn same_letters(&self, id: TextId) -> TextId {
-        self.texts
-            .get(id.0 as usize)
-            .map_or(id, |text| text.same_letters)
+        self.get(id).map_or(id, |text| text.same_letters)
     }
 
     pub(super) fn span(&self, id: TextId) -> Span {
-        self.texts
-            .get(id.0 as usize)
-            .map_or(Span::default(), |text| text.span)
+        self.get(id).map_or(Span::default(), |text| text.span)
     }
 
     /// Returns the transformation of a text. If it yields, call it again to continue.
@@ -332,12 +326,13 @@ impl Texts {
         id: TextId,
         transform: Transform,
     ) -> Result<TextId, Yielded> {
-        let Some(text) = self.texts.get(id.0 as usize) else {
+        let Some(text) = self.get(id) else {
             return Ok(id);
         };
         if !text.changed_by.contains(transform) {
             return Ok(id);
         }
+
         let mut next = text.latest_result;
         while let Some(result) = next.and_then(|index| self.results.get(index as usize)) {
             if result.transform == transform {
@@ -355,39 +350,51 @@ impl Texts {
             return Ok(id);
         };
         let before = self.buffer.get(text.span);
-        if self.suspended_transform.take() != Some((id, transform)) {
+        let suspended = self.suspended_transform.take();
+        if suspended != Some((id, transform)) {
             if !transform.may_change(before, text.bytes) {
                 text.changed_by.remove(transform);
                 return Ok(id);
             }
             self.conversion.clear();
-            self.work
-                .add(transform.cost(self.conversion.step(transform.convert(), before)));
+            let chunk = self.conversion.step(transform.convert(), before);
+            self.work.add(transform.cost(chunk));
         }
 
         while !self.conversion.is_complete(before) {
-            self.work
-                .check()
-                .inspect_err(|_| self.suspended_transform = Some((id, transform)))?;
-            self.work
-                .add(transform.cost(self.conversion.step(transform.convert(), before)));
+            if self.work.must_yield() {
+                self.suspended_transform = Some((id, transform));
+                return Err(Yielded);
+            }
+            let chunk = self.conversion.step(transform.convert(), before);
+            self.work.add(transform.cost(chunk));
         }
         if self.suspended_insert.is_none() && self.conversion.output == before {
             text.changed_by.remove(transform);
             return Ok(id);
         }
 
-        let same_letters = text.same_letters;
         let after = std::mem::take(&mut self.conversion.output);
         let result = self.insert(&after);
         self.conversion.output = after;
+        let Ok(result) = result else {
+            self.suspended_transform = Some((id, transform));
+            return Err(Yielded);
+        };
 
-        let result = result.inspect_err(|_| self.suspended_transform = Some((id, transform)))?;
+        self.cache_result(id, transform, result);
+        Ok(result)
+    }
+
+    /// Records that a transformation turns the text `id` into `result`.
+    fn cache_result(&mut self, id: TextId, transform: Transform, result: TextId) {
+        let same_letters = self.same_letters(id);
         if matches!(transform, Transform::Lowercase | Transform::Uppercase)
             && let Some(changed) = self.texts.get_mut(result.0 as usize)
         {
             changed.same_letters = same_letters;
         }
+
         if let Some(text) = self.texts.get_mut(id.0 as usize) {
             let earlier = text.latest_result.replace(index(self.results.len()));
             self.results.push(Transformed {
@@ -396,7 +403,6 @@ impl Texts {
                 earlier,
             });
         }
-        Ok(result)
     }
 
     /// Applies several transformations. Resuming does not repeat the finished ones.
@@ -420,10 +426,7 @@ impl Texts {
     /// Returns the transformations that may change a text.
     #[inline]
     pub(super) fn changed_by(&self, id: TextId) -> TransformSet {
-        self.texts
-            .get(id.0 as usize)
-            .map(|text| text.changed_by)
-            .unwrap_or_default()
+        self.get(id).map(|text| text.changed_by).unwrap_or_default()
     }
 
     /// Returns the memory for texts and their transformations, in bytes.
@@ -446,10 +449,9 @@ impl Texts {
         self.buffer.own.truncate(mark.bytes);
         self.texts.truncate(mark.texts);
         self.results.truncate(mark.results);
-        self.texts
-            .get_mut(id.0 as usize)
-            .into_iter()
-            .for_each(|text| text.latest_result = None);
+        if let Some(text) = self.texts.get_mut(id.0 as usize) {
+            text.latest_result = None;
+        }
     }
 
     /// Caches the conditions that a text satisfies.
@@ -463,8 +465,7 @@ impl Texts {
     /// True if the text satisfies a condition, or its conditions are not known.
     pub(super) fn may_match(&self, id: TextId, bit: usize) -> bool {
         let conditions = self
-            .texts
-            .get(id.0 as usize)
+            .get(id)
             .and_then(|text| self.conditions.get(text.conditions? as usize));
         conditions.is_none_or(|met| met.contains(bit))
     }

@@ -14,8 +14,8 @@ pub(super) use self::set::TransformSet;
 use super::{bytes::ByteSet, problem::Problem};
 use crate::conversion::{self, Convert, slice};
 
-const SPACES: &[u8] = b" \t\n\x0b\x0c\r";
-const SPACES_AND_NBSP: &[u8] = b" \t\n\x0b\x0c\r\xa0";
+const SPACES: ByteSet = ByteSet::from_const(b" \t\n\x0b\x0c\r");
+const SPACES_AND_NBSP: ByteSet = SPACES.with(0xa0);
 
 /// The time for a transformation, and for each special character that it handles, in nanoseconds.
 const FIXED_COST: usize = 40;
@@ -23,6 +23,8 @@ const SIGN_COST: usize = 16;
 /// The minimum length of a value for which counting the special characters pays off.
 const COUNTED_BYTES_MIN: usize = 64;
 
+/// Declares the transformations. Each has a variant, its names in lower case, its trigger bytes,
+/// and its function.
 macro_rules! transforms {
     ($($variant:ident $names:pat, $triggers:expr, $convert:expr;)*) => {
         /// One transformation.
@@ -75,20 +77,23 @@ transforms! {
     HexEncode "hexencode", ByteSet::ALL, decode::hex_encode;
     SqlHexDecode "sqlhexdecode", ByteSet::from_const(b"xX"), decode::sql_hex;
     Sha1 "sha1", ByteSet::ALL, decode::sha1;
-    Length "length", ByteSet::ALL, |value, _, output| append_whole(value, value.len().to_string().as_bytes(), output);
+    Length "length", ByteSet::ALL, text::length;
     RemoveNulls "removenulls", ByteSet::from_const(b"\0"), text::remove_nulls;
     ReplaceNulls "replacenulls", ByteSet::from_const(b"\0"), text::replace_nulls;
-    RemoveWhitespace "removewhitespace", ByteSet::from_const(SPACES_AND_NBSP), text::remove_spaces;
-    CompressWhitespace "compresswhitespace", ByteSet::from_const(SPACES_AND_NBSP), text::compress_spaces;
-    Trim "trim", ByteSet::from_const(SPACES), |value, _, output| append_whole(value, value.trim_ascii(), output);
-    TrimLeft "trimleft", ByteSet::from_const(SPACES), |value, _, output| append_whole(value, value.trim_ascii_start(), output);
-    TrimRight "trimright", ByteSet::from_const(SPACES), |value, _, output| append_whole(value, value.trim_ascii_end(), output);
+    RemoveWhitespace "removewhitespace", SPACES_AND_NBSP, text::remove_spaces;
+    CompressWhitespace "compresswhitespace", SPACES_AND_NBSP, text::compress_spaces;
+    Trim "trim", SPACES, text::trim;
+    TrimLeft "trimleft", SPACES, text::trim_start;
+    TrimRight "trimright", SPACES, text::trim_end;
     ReplaceComments "replacecomments", ByteSet::from_const(b"/"), text::replace_comments;
     RemoveComments "removecomments", ByteSet::from_const(b"/<-#"), text::remove_comments;
-    RemoveCommentsChar "removecommentschar", ByteSet::from_const(b"/*<-#"), text::remove_comment_delimiters;
+    RemoveCommentsChar "removecommentschar", ByteSet::from_const(b"/*<-#"),
+        text::remove_comment_delimiters;
     CommandLine "cmdline", text::COMMAND_LINE_TRIGGERS, text::command_line;
-    NormalizePath "normalizepath" | "normalisepath", ByteSet::from_const(b"/."), text::normalize_path::<false>;
-    NormalizePathWin "normalizepathwin" | "normalisepathwin", ByteSet::from_const(b"/.\\"), text::normalize_path::<true>;
+    NormalizePath "normalizepath" | "normalisepath", ByteSet::from_const(b"/."),
+        text::normalize_path::<false>;
+    NormalizePathWin "normalizepathwin" | "normalisepathwin", ByteSet::from_const(b"/.\\"),
+        text::normalize_path::<true>;
 }
 
 impl Transform {
@@ -124,6 +129,7 @@ impl Transform {
         if value.len() < COUNTED_BYTES_MIN {
             return FIXED_COST + value.len() * SIGN_COST / 4;
         }
+
         let signs: &[u8] = match self {
             Self::UrlDecode | Self::UrlDecodeUni => b"%",
             Self::HtmlEntityDecode => b"&",
@@ -137,6 +143,7 @@ impl Transform {
             .iter()
             .map(|sign| memchr::memchr_iter(*sign, value).count())
             .sum();
+
         let byte_cost = match self {
             Self::Utf8ToUnicode => 5,
             Self::RemoveComments
@@ -175,22 +182,20 @@ fn map<R: IntoIterator<Item = u8>>(
     output: &mut Vec<u8>,
     change: impl Fn(u8) -> R,
 ) -> usize {
-    output.extend(
-        slice(value, chunk.clone())
-            .iter()
-            .flat_map(|byte| change(*byte)),
-    );
+    let text = slice(value, chunk.clone());
+    output.extend(text.iter().flat_map(|byte| change(*byte)));
     chunk.end
 }
 
 /// True if a byte occurs twice in a row.
 fn has_pair(value: &[u8], byte: u8) -> bool {
-    value
-        .iter()
-        .zip(value.iter().skip(1))
-        .fold(false, |found, pair| {
-            found | ((*pair.0 == byte) & (*pair.1 == byte))
-        })
+    // Without branches, the compiler can vectorize the loop.
+    let shifted = value.get(1..).unwrap_or_default();
+    let mut has_pair = false;
+    for (first, second) in value.iter().zip(shifted) {
+        has_pair |= (*first == byte) & (*second == byte);
+    }
+    has_pair
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     escapes::decode_path,
-    request::{Field, Fields, Request, Syntax},
+    request::{Body, Field, Fields, Request, Syntax},
     work::{WorkMeter, Yielded},
 };
 
@@ -24,16 +24,36 @@ const SHORTENED_BYTES_MAX: usize = 16 << 10;
 const COMPACT_VALUES_MIN: usize = 512;
 
 /// The lists that the phases add. Names come after their values, and segments after their path.
-#[rustfmt::skip]
 const HEAD: &[List] = &[
-    List::RequestLine, List::Method, List::Protocol, List::Uri, List::Path, List::LastSegment, List::Query,
-    List::ClientAddress, List::RequestId, List::BodySyntax, List::Headers, List::HeaderNames, List::Cookies,
-    List::CookieNames, List::QueryArguments, List::QueryNames,
+    List::RequestLine,
+    List::Method,
+    List::Protocol,
+    List::Uri,
+    List::Path,
+    List::LastSegment,
+    List::Query,
+    List::ClientAddress,
+    List::RequestId,
+    List::BodySyntax,
+    List::Headers,
+    List::HeaderNames,
+    List::Cookies,
+    List::CookieNames,
+    List::QueryArguments,
+    List::QueryNames,
 ];
-#[rustfmt::skip]
 const BODY: &[List] = &[
-    List::BodyArguments, List::BodyNames, List::ArgumentsSize, List::Files, List::FileFields, List::FilesSize,
-    List::PartHeaders, List::XmlTexts, List::XmlAttributes, List::Body, List::BodySize,
+    List::BodyArguments,
+    List::BodyNames,
+    List::ArgumentsSize,
+    List::Files,
+    List::FileFields,
+    List::FilesSize,
+    List::PartHeaders,
+    List::XmlTexts,
+    List::XmlAttributes,
+    List::Body,
+    List::BodySize,
 ];
 const RESPONSE_HEAD: &[List] = &[
     List::ResponseStatus,
@@ -93,8 +113,9 @@ impl Values {
     }
 
     fn begin_lists(&mut self, lists: &'static [List]) {
-        (self.missing, self.start, self.read) =
-            (lists, u32::try_from(self.len()).unwrap_or(u32::MAX), 0);
+        self.missing = lists;
+        self.start = u32::try_from(self.len()).unwrap_or(u32::MAX);
+        self.read = 0;
         if !self.known_names.is_empty() {
             self.known_names = AHashMap::new();
         }
@@ -126,73 +147,50 @@ impl Values {
         texts: &mut Texts,
     ) -> Result<(), Yielded> {
         let Request { body, response, .. } = request;
-        let mut adder = ListBuilder {
+        let mut builder = ListBuilder {
             values: self,
             texts,
             list,
         };
         match list {
-            List::RequestLine => adder.add_computed(
-                &[
-                    &request.method,
-                    &request.target,
-                    request.protocol.as_bytes(),
-                ]
-                .join(&b' '),
-            ),
-            List::Method => adder.add_one(&request.method),
-            List::Protocol => adder.add_one(request.protocol.as_bytes()),
-            List::Uri => adder.add_one(&request.target),
-            List::Path => adder.add_computed(&decode_path(request.path())),
-            List::LastSegment => adder.add_segments(),
-            List::Query => adder.add_one(request.raw_query()),
-            List::ClientAddress => adder.add_one(request.client_address.as_bytes()),
-            List::RequestId => adder.add_one(request.id.as_bytes()),
-            List::BodySyntax => adder.add_one(syntax_name(request).as_bytes()),
-            List::Headers => adder.add_fields(&request.headers),
-            List::HeaderNames => adder.add_names(List::Headers),
-            List::Cookies => adder.add_fields(&request.cookies),
-            List::CookieNames => adder.add_names(List::Cookies),
-            List::QueryArguments => adder.add_fields(&request.query),
-            List::QueryNames => adder.add_names(List::QueryArguments),
+            List::RequestLine => builder.add_computed(&request_line(request)),
+            List::Method => builder.add_one(&request.method),
+            List::Protocol => builder.add_one(request.protocol.as_bytes()),
+            List::Uri => builder.add_one(&request.target),
+            List::Path => builder.add_computed(&decode_path(request.path())),
+            List::LastSegment => builder.add_segments(),
+            List::Query => builder.add_one(request.raw_query()),
+            List::ClientAddress => builder.add_one(request.client_address.as_bytes()),
+            List::RequestId => builder.add_one(request.id.as_bytes()),
+            List::BodySyntax => builder.add_one(syntax_name(request).as_bytes()),
+            List::Headers => builder.add_fields(&request.headers),
+            List::HeaderNames => builder.add_names(List::Headers),
+            List::Cookies => builder.add_fields(&request.cookies),
+            List::CookieNames => builder.add_names(List::Cookies),
+            List::QueryArguments => builder.add_fields(&request.query),
+            List::QueryNames => builder.add_names(List::QueryArguments),
             List::BodyArguments => {
-                // Each argument adds two values: its name and its value.
-                let count = 2 * body.arguments.len()
-                    + body.part_headers.len()
-                    + body.xml_texts.len()
-                    + body.xml_attributes.len();
-                if adder.values.read == 0 {
-                    adder.values.values.reserve(count + BODY.len());
-                }
-                adder.add_arguments(&body.arguments)
+                builder.reserve_for_body(body);
+                builder.add_arguments(&body.arguments)
             }
-            List::BodyNames => adder.add_names(List::BodyArguments),
-            List::ArgumentsSize => {
-                let query: usize = request
-                    .query
-                    .iter()
-                    .map(|field| field.name.len() + field.value.len())
-                    .sum();
-                adder.add_number(query + body.arguments.bytes().len())
-            }
-            List::Files => adder.add_all(&body.files, |file| (&file.field, &file.name)),
-            List::FileFields => adder.add_all(&body.files, |file| (&file.field, &file.field)),
-            List::FilesSize => adder.add_number(body.files.iter().map(|file| file.len).sum()),
-            List::PartHeaders => adder.add_each(|index| body.part_headers.get(index)),
-            List::XmlTexts => adder.add_all(&body.xml_texts, |text| (b"", text)),
-            List::XmlAttributes => adder.add_all(&body.xml_attributes, |text| (b"", text)),
+            List::BodyNames => builder.add_names(List::BodyArguments),
+            List::ArgumentsSize => builder.add_number(arguments_size(request)),
+            List::Files => builder.add_all(&body.files, |file| (&file.field, &file.name)),
+            List::FileFields => builder.add_all(&body.files, |file| (&file.field, &file.field)),
+            List::FilesSize => builder.add_number(body.files.iter().map(|file| file.len).sum()),
+            List::PartHeaders => builder.add_each(|index| body.part_headers.get(index)),
+            List::XmlTexts => builder.add_all(&body.xml_texts, |text| (b"", text)),
+            List::XmlAttributes => builder.add_all(&body.xml_attributes, |text| (b"", text)),
             // As in ModSecurity 2, a parsed body is not inspected again as raw bytes.
-            List::Body
-                if body.raw.is_empty() || !matches!(body.syntax, Syntax::None | Syntax::Form) =>
-            {
-                Ok(())
-            }
-            List::Body => adder.add_one(&body.raw),
-            List::BodySize => adder.add_number(body.raw.len() + body.multipart_len),
-            List::ResponseStatus => adder.add_number(response.status.into()),
-            List::ResponseHeaders => adder.add_fields(&response.headers),
-            List::ResponseHeaderNames => adder.add_names(List::ResponseHeaders),
-            List::ResponseBody => adder.add_one(&response.body),
+            List::Body => match body.syntax {
+                Syntax::None | Syntax::Form if !body.raw.is_empty() => builder.add_one(&body.raw),
+                _ => Ok(()),
+            },
+            List::BodySize => builder.add_number(body.raw.len() + body.multipart_len),
+            List::ResponseStatus => builder.add_number(response.status.into()),
+            List::ResponseHeaders => builder.add_fields(&response.headers),
+            List::ResponseHeaderNames => builder.add_names(List::ResponseHeaders),
+            List::ResponseBody => builder.add_one(&response.body),
         }
     }
 }
@@ -205,12 +203,29 @@ struct ListBuilder<'a> {
 }
 
 impl ListBuilder<'_> {
+    /// Reserves capacity for all values of a body, unless the list is resumed.
+    fn reserve_for_body(&mut self, body: &Body) {
+        if self.values.read > 0 {
+            return;
+        }
+        // Each argument adds two values: its name and its value.
+        let count = 2 * body.arguments.len()
+            + body.part_headers.len()
+            + body.xml_texts.len()
+            + body.xml_attributes.len();
+        self.values.values.reserve(count + BODY.len());
+    }
+
     fn push(&mut self, name: Span, value: Span) {
         let content = if self.values.len() < COMPACT_VALUES_MIN {
             ValueContent::Text(self.texts.add(value))
         } else {
             self.texts.add_compactly(value)
         };
+        self.push_content(name, content);
+    }
+
+    fn push_content(&mut self, name: Span, content: ValueContent) {
         self.values.values.push(Value {
             list: self.list,
             name,
@@ -232,12 +247,10 @@ impl ListBuilder<'_> {
 
     fn add_named(&mut self, name: &[u8], value: &[u8]) -> Result<(), Yielded> {
         if value.len() > STORED_BYTES_MAX {
-            let content = ValueContent::Text(self.texts.insert(value)?);
-            self.values.values.push(Value {
-                list: self.list,
-                name: self.texts.store(name),
-                content,
-            });
+            // Nothing else may be stored until `insert` is complete, so the name comes second.
+            let text = self.texts.insert(value)?;
+            let name = self.texts.store(name);
+            self.push_content(name, ValueContent::Text(text));
         } else {
             let name = self.texts.store(name);
             let value = self.texts.store(value);
@@ -283,15 +296,9 @@ impl ListBuilder<'_> {
             self.texts.work.check()?;
             let name = Span::in_arguments(&name);
             if value.len() > STORED_BYTES_MAX {
-                let content = ValueContent::Text(
-                    self.texts
-                        .insert(fields.bytes().get(value).unwrap_or_default())?,
-                );
-                self.values.values.push(Value {
-                    list: self.list,
-                    name,
-                    content,
-                });
+                let bytes = fields.bytes().get(value).unwrap_or_default();
+                let text = self.texts.insert(bytes)?;
+                self.push_content(name, ValueContent::Text(text));
             } else {
                 self.push(name, Span::in_arguments(&value));
             }
@@ -322,17 +329,7 @@ impl ListBuilder<'_> {
                 continue;
             };
 
-            let texts = &*self.texts;
-            let known = |key: u32| {
-                let value = values.get(*known_names.get(&key)? as usize)?;
-                Some(texts.bytes(texts.value_span(value.content)))
-            };
-            let mut key =
-                u32::try_from(known_names.hasher().hash_one(short) >> 32).unwrap_or_default();
-            while known(key).is_some_and(|other| other != short) {
-                key = key.wrapping_add(1);
-            }
-            if known(key).is_none() {
+            if let Some(key) = free_key(short, known_names, values, self.texts) {
                 known_names.insert(key, u32::try_from(values.len()).unwrap_or(u32::MAX));
                 let short = self.texts.store(short);
                 self.push(name, short);
@@ -369,6 +366,45 @@ impl ListBuilder<'_> {
         }
         Ok(())
     }
+}
+
+/// Returns the key under which a shortened name is to be added, or `None` if it is already known.
+fn free_key(
+    name: &[u8],
+    known_names: &AHashMap<u32, u32>,
+    values: &[Value],
+    texts: &Texts,
+) -> Option<u32> {
+    let hash = known_names.hasher().hash_one(name);
+    let mut key = u32::try_from(hash >> 32).unwrap_or_default();
+    while let Some(index) = known_names.get(&key)
+        && let Some(value) = values.get(*index as usize)
+    {
+        if texts.bytes(texts.value_span(value.content)) == name {
+            return None;
+        }
+        key = key.wrapping_add(1);
+    }
+    Some(key)
+}
+
+fn request_line(request: &Request) -> Vec<u8> {
+    let parts: [&[u8]; 3] = [
+        &request.method,
+        &request.target,
+        request.protocol.as_bytes(),
+    ];
+    parts.join(&b' ')
+}
+
+/// Returns the total size of the names and values of all arguments, in bytes.
+fn arguments_size(request: &Request) -> usize {
+    let in_query: usize = request
+        .query
+        .iter()
+        .map(|field| field.name.len() + field.value.len())
+        .sum();
+    in_query + request.body.arguments.bytes().len()
 }
 
 /// Returns ModSecurity's name for the body processor. The body may not have been read yet.
@@ -408,6 +444,7 @@ impl NameShortener {
         if !name.starts_with(b"json.") || name.len() > SHORTENED_BYTES_MAX {
             return None;
         }
+
         // A part is shared only if the dot after it is shared too.
         let same = self.ends.partition_point(|(end, _)| {
             name.get(..=*end)
@@ -422,12 +459,11 @@ impl NameShortener {
         if short_end == 0 {
             self.short.extend(b"json");
         }
-        for part in name
-            .get(end + 1..)
-            .unwrap_or_default()
-            .split(|byte| *byte == b'.')
-        {
-            if part.is_empty() || !part.iter().all(u8::is_ascii_digit) {
+
+        let rest = name.get(end + 1..).unwrap_or_default();
+        for part in rest.split(|byte| *byte == b'.') {
+            let is_index = !part.is_empty() && part.iter().all(u8::is_ascii_digit);
+            if !is_index {
                 self.short.push(b'.');
                 self.short.extend(part);
             }

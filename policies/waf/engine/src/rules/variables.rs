@@ -23,8 +23,26 @@ pub(super) struct Variables {
     /// Indexed by id. `None` for a variable that no rule has changed.
     fixed: Vec<Option<(Content, Origin)>>,
     /// The variables whose names are built at run time, in the order of their first change.
-    others: Vec<(Box<[u8]>, Content, Origin)>,
+    others: Vec<OtherVariable>,
+    /// The indexes in `others`, by name.
     indexes: AHashMap<Box<[u8]>, usize>,
+}
+
+#[derive(Debug)]
+struct OtherVariable {
+    name: Box<[u8]>,
+    content: Content,
+    origin: Origin,
+}
+
+/// A variable that a rule has set.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ChangedVariable<'a> {
+    /// The index from which [`Variables::changed`] resumes with this variable.
+    pub index: usize,
+    pub name: &'a [u8],
+    pub content: Content,
+    pub origin: Origin,
 }
 
 impl Variables {
@@ -48,44 +66,60 @@ impl Variables {
             .indexes
             .get(name)
             .and_then(|index| self.others.get(*index));
-        variable.map_or(Content::Absent, |(_, content, _)| *content)
+        variable.map_or(Content::Absent, |variable| variable.content)
     }
 
     pub(super) fn set_other(&mut self, name: &[u8], content: Content, origin: Origin) {
-        if let Some(variable) = self
-            .indexes
-            .get(name)
-            .and_then(|index| self.others.get_mut(*index))
+        if let Some(index) = self.indexes.get(name)
+            && let Some(variable) = self.others.get_mut(*index)
         {
-            variable.1 = content;
-            variable.2 = origin;
+            variable.content = content;
+            variable.origin = origin;
             return;
         }
         self.indexes.insert(name.into(), self.others.len());
-        self.others.push((name.into(), content, origin));
+        self.others.push(OtherVariable {
+            name: name.into(),
+            content,
+            origin,
+        });
     }
 
-    /// Returns the variables that rules have set, with their indexes and names, from an index on.
+    /// Returns the variables that rules have set, from the index `first` on.
     pub(super) fn changed<'a>(
         &'a self,
         names: &'a Names,
         first: usize,
-    ) -> impl Iterator<Item = (usize, &'a [u8], Content, Origin)> {
-        let fixed = names.all().zip(&self.fixed).enumerate().skip(first);
-        let fixed = fixed.filter_map(|(index, ((_, name), variable))| {
-            variable.map(|(content, origin)| (index, name, content, origin))
-        });
+    ) -> impl Iterator<Item = ChangedVariable<'a>> {
+        let fixed_len = self.fixed.len();
+        let fixed = names
+            .all()
+            .take(fixed_len)
+            .skip(first)
+            .filter_map(move |(id, name)| {
+                let (content, origin) = self.get(id)?;
+                Some(ChangedVariable {
+                    index: id.index(),
+                    name,
+                    content,
+                    origin,
+                })
+            });
         let others = self
             .others
             .iter()
             .enumerate()
-            .skip(first.saturating_sub(self.fixed.len()));
-        let others = others.map(|(index, (name, content, origin))| {
-            (self.fixed.len() + index, &**name, *content, *origin)
-        });
+            .skip(first.saturating_sub(fixed_len))
+            .map(move |(index, variable)| ChangedVariable {
+                index: fixed_len + index,
+                name: &variable.name,
+                content: variable.content,
+                origin: variable.origin,
+            });
+
         fixed
             .chain(others)
-            .filter(|(_, _, content, _)| *content != Content::Absent)
+            .filter(|variable| variable.content != Content::Absent)
     }
 }
 

@@ -119,7 +119,7 @@ impl Scan {
             .checked_sub(1)
             .and_then(|previous| byte_at(automaton, text, previous))
             .map_or(PreviousByte::Nothing, |byte| automaton.before(byte));
-        tables.first(automaton, before, work)
+        tables.start_state(automaton, before, work)
     }
 }
 

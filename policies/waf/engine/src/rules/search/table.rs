@@ -46,7 +46,7 @@ struct Table {
     /// The states by the hashes of their keys.
     states: AHashMap<u64, u32>,
     /// The start state for each [`PreviousByte`].
-    first: [Option<u32>; PreviousByte::ALL.len()],
+    start_states: [Option<u32>; PreviousByte::ALL.len()],
 }
 
 impl Table {
@@ -55,13 +55,11 @@ impl Table {
     }
 
     fn key(&self, automaton: &Automaton, state: u32) -> &[u32] {
-        let rest = self
-            .words
-            .get(state as usize + automaton.class_count + 1..)
-            .unwrap_or_default();
-        rest.split_first()
-            .and_then(|(len, rest)| rest.get(..*len as usize))
-            .unwrap_or_default()
+        let len_index = state as usize + automaton.class_count + 1;
+        let Some([len, rest @ ..]) = self.words.get(len_index..) else {
+            return &[];
+        };
+        rest.get(..*len as usize).unwrap_or_default()
     }
 }
 
@@ -94,35 +92,33 @@ impl DfaCache {
         automaton: &Automaton,
         before: PreviousByte,
     ) -> Option<u32> {
-        *self
-            .tables
-            .get(automaton.number)?
-            .first
-            .get(before as usize)?
+        let table = self.tables.get(automaton.number)?;
+        *table.start_states.get(before as usize)?
     }
 
-    /// Returns the start state.
-    pub(super) fn first(
+    /// Returns the start state, and adds it if it is new.
+    pub(super) fn start_state(
         &mut self,
         automaton: &Automaton,
         before: PreviousByte,
         work: &mut WorkMeter,
     ) -> u32 {
-        self.cached_start_state(automaton, before)
-            .unwrap_or_else(|| {
-                let key: &[u32] = if automaton.is_anchored {
-                    &[before as u32, automaton.nfa.start_anchored().as_u32()]
-                } else {
-                    &[before as u32 | MAY_BEGIN]
-                };
-                let state = self.state(automaton, key, work);
-                let table = self.tables.get_mut(automaton.number);
-                let slot = table.and_then(|table| table.first.get_mut(before as usize));
-                for slot in slot {
-                    *slot = Some(state);
-                }
-                state
-            })
+        if let Some(state) = self.cached_start_state(automaton, before) {
+            return state;
+        }
+
+        let key: &[u32] = if automaton.is_anchored {
+            &[before as u32, automaton.nfa.start_anchored().as_u32()]
+        } else {
+            &[before as u32 | MAY_BEGIN]
+        };
+        let state = self.state(automaton, key, work);
+        if let Some(table) = self.tables.get_mut(automaton.number)
+            && let Some(slot) = table.start_states.get_mut(before as usize)
+        {
+            *slot = Some(state);
+        }
+        state
     }
 
     /// Returns the state with this key, and adds it if it is new.
@@ -141,23 +137,21 @@ impl DfaCache {
             return 0;
         };
         let hash = self.hasher.hash_one(key);
-        if let Some(state) = table
-            .states
-            .get(&hash)
-            .filter(|state| table.key(automaton, **state) == key)
+        if let Some(state) = table.states.get(&hash)
+            && table.key(automaton, *state) == key
         {
             return *state;
         }
 
         let state = word(table.words.len());
-        let bytes = table.bytes();
-        table
-            .words
-            .extend(std::iter::repeat_n(UNKNOWN, automaton.class_count + 1));
+        let bytes_before = table.bytes();
+        let transitions = std::iter::repeat_n(UNKNOWN, automaton.class_count + 1);
+        table.words.extend(transitions);
         table.words.push(word(key.len()));
         table.words.extend(key);
         table.states.insert(hash, state);
-        self.bytes += table.bytes() - bytes;
+
+        self.bytes += table.bytes() - bytes_before;
         work.add(STATE_COST);
         state
     }
@@ -185,7 +179,8 @@ impl DfaCache {
         while self.bytes > BYTES_MAX / 4 * 3
             && let Some(largest) = self.tables.iter_mut().max_by_key(|table| table.bytes())
         {
-            self.bytes -= std::mem::take(largest).bytes();
+            self.bytes -= largest.bytes();
+            *largest = Table::default();
         }
     }
 
@@ -197,16 +192,31 @@ impl DfaCache {
         byte: Option<u8>,
         work: &mut WorkMeter,
     ) -> u32 {
-        let index =
-            state as usize + byte.map_or(automaton.class_count, |byte| automaton.class(byte));
-        if let Some(known) = self
-            .transitions(automaton)
-            .get(index)
-            .filter(|known| **known != UNKNOWN)
+        let class = byte.map_or(automaton.class_count, |byte| automaton.class(byte));
+        let index = state as usize + class;
+        if let Some(cached) = self.transitions(automaton).get(index)
+            && *cached != UNKNOWN
         {
-            return *known;
+            return *cached;
         }
 
+        let transition = self.determinize(automaton, state, byte, work);
+        if let Some(table) = self.tables.get_mut(automaton.number)
+            && let Some(slot) = table.words.get_mut(index)
+        {
+            *slot = transition;
+        }
+        transition
+    }
+
+    /// Computes a transition by advancing the NFA states of a DFA state.
+    fn determinize(
+        &mut self,
+        automaton: &Automaton,
+        state: u32,
+        byte: Option<u8>,
+        work: &mut WorkMeter,
+    ) -> u32 {
         let key = self.key(automaton, state);
         let flags = key.first().copied().unwrap_or_default();
         let before = PreviousByte::ALL
@@ -216,21 +226,23 @@ impl DfaCache {
 
         // Matches that start at this byte are the same for all states, and are most of the work. So
         // they are reused from the state that has no partial match.
-        let beginning = (flags & MAY_BEGIN != 0 && key.len() > 1).then(|| {
-            let first = self.first(automaton, before, work);
-            self.transition(automaton, first, byte, work)
-        });
+        let beginning = if flags & MAY_BEGIN != 0 && key.len() > 1 {
+            let start = self.start_state(automaton, before, work);
+            Some(self.transition(automaton, start, byte, work))
+        } else {
+            None
+        };
         let Some(table) = self.tables.get(automaton.number) else {
             return ENDS;
         };
 
         let start = [automaton.nfa.start_anchored().as_u32()];
-        let states = table
-            .key(automaton, state)
-            .get(1..)
-            .filter(|states| !states.is_empty());
-        let mut is_match = automaton.step(states.unwrap_or(&start), before, byte, &mut self.step);
-        if let Some(beginning) = beginning.filter(|_| !is_match) {
+        let states = match table.key(automaton, state) {
+            [_flags, states @ ..] if !states.is_empty() => states,
+            _ => start.as_slice(),
+        };
+        let mut is_match = automaton.step(states, before, byte, &mut self.step);
+        if !is_match && let Some(beginning) = beginning {
             is_match = beginning & MATCHES != 0;
             if beginning & ENDS == 0 {
                 let begun = table.key(automaton, beginning & !MATCHES).iter().skip(1);
@@ -239,8 +251,8 @@ impl DfaCache {
                 }
             }
         }
-
         work.add(TRANSITION_COST + self.step.visits * VISIT_COST + self.step.reached.len());
+
         // A match that begins later is never preferred.
         let may_begin = if is_match { 0 } else { flags & MAY_BEGIN };
         let next = match byte {
@@ -249,15 +261,7 @@ impl DfaCache {
             }
             _ => ENDS,
         };
-        let transition = if is_match { next | MATCHES } else { next };
-        let slot = self
-            .tables
-            .get_mut(automaton.number)
-            .and_then(|table| table.words.get_mut(index));
-        for slot in slot {
-            *slot = transition;
-        }
-        transition
+        if is_match { next | MATCHES } else { next }
     }
 
     /// Returns the state for the result of the last step.

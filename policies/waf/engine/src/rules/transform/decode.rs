@@ -12,24 +12,49 @@ use crate::{
     escapes::lenient_utf8,
 };
 
-/// Replaces the escapes that begin in a chunk. `decode` gets the text after an escape character. It
-/// returns the byte for the escape, if any, and how many bytes of that text the escape takes.
+/// A decoded escape.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Escape {
+    /// `None` if the escape is removed.
+    pub byte: Option<u8>,
+    /// The length of the escape, without the escape character.
+    pub len: usize,
+}
+
+impl Escape {
+    #[inline]
+    pub(super) fn new(byte: u8, len: usize) -> Self {
+        Self {
+            byte: Some(byte),
+            len,
+        }
+    }
+
+    /// An escape character that begins no valid escape, and so is kept.
+    #[inline]
+    pub(super) fn literal(sign: u8) -> Self {
+        Self::new(sign, 0)
+    }
+}
+
+/// Replaces the escapes that begin in a chunk. `decode` gets the text after the escape character
+/// `sign`.
 #[inline]
 pub(super) fn replace(
     sign: u8,
     value: &[u8],
     chunk: Range<usize>,
     output: &mut Vec<u8>,
-    decode: impl Fn(&[u8]) -> (Option<u8>, usize),
+    decode: impl Fn(&[u8]) -> Escape,
 ) -> usize {
-    let mut at = chunk.start;
-    while let Some(after) = copy_until(sign, slice(value, at..chunk.end), output) {
-        at = chunk.end - after.len();
-        let (byte, len) = decode(value.get(at..).unwrap_or_default());
-        output.extend(byte);
-        at += len;
+    let mut position = chunk.start;
+    while let Some(after) = copy_until(sign, slice(value, position..chunk.end), output) {
+        position = chunk.end - after.len();
+        let escape = decode(value.get(position..).unwrap_or_default());
+        output.extend(escape.byte);
+        position += escape.len;
     }
-    at.max(chunk.end)
+    position.max(chunk.end)
 }
 
 /// Copies up to the byte `sign`, and returns the text after it. Copies everything if the byte does
@@ -83,6 +108,7 @@ pub(super) fn four_digits(text: &[u8]) -> Option<u8> {
     Some(narrow(high, low))
 }
 
+/// Maps a fullwidth form to ASCII, and truncates any other code point to its low byte.
 pub(super) fn narrow(high: u8, low: u8) -> u8 {
     if high == 0xff && (1..0x5f).contains(&low) {
         low + 0x20
@@ -97,21 +123,21 @@ pub(super) fn url<const UNICODE: bool>(
     chunk: Range<usize>,
     output: &mut Vec<u8>,
 ) -> usize {
-    let with_last_escape = slice(
-        value,
-        chunk.start..value.len().min(chunk.end + "u002f".len()),
-    );
-    let spaced: Vec<u8> = with_last_escape
+    // The last escape may reach beyond the chunk.
+    let end = value.len().min(chunk.end + "u002f".len());
+    let spaced: Vec<u8> = slice(value, chunk.start..end)
         .iter()
         .map(|byte| if *byte == b'+' { b' ' } else { *byte })
         .collect();
+
     let read = replace(b'%', &spaced, 0..chunk.len(), output, |text| {
         let escape = match text {
-            [b'u' | b'U', digits @ ..] if UNICODE => four_digits(digits).map(|byte| (byte, 5)),
-            _ => two_digits(text).map(|byte| (byte, 2)),
+            [b'u' | b'U', digits @ ..] if UNICODE => {
+                four_digits(digits).map(|byte| Escape::new(byte, 5))
+            }
+            _ => two_digits(text).map(|byte| Escape::new(byte, 2)),
         };
-        let (byte, len) = escape.unwrap_or((b'%', 0));
-        (Some(byte), len)
+        escape.unwrap_or(Escape::literal(b'%'))
     });
     chunk.start + read
 }
@@ -133,8 +159,9 @@ pub(super) fn url_encode(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>
 /// Decodes `&lt;`, `&#60;` and `&#x3c;`, also without the semicolon.
 pub(super) fn html(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     replace(b'&', value, chunk, output, |text| match entity(text) {
-        Some((byte, len)) => (Some(byte), len + usize::from(text.get(len) == Some(&b';'))),
-        None => (Some(b'&'), 0),
+        Some((byte, len)) if text.get(len) == Some(&b';') => Escape::new(byte, len + 1),
+        Some((byte, len)) => Escape::new(byte, len),
+        None => Escape::literal(b'&'),
     })
 }
 
@@ -143,27 +170,9 @@ fn entity(text: &[u8]) -> Option<(u8, usize)> {
     let (start, radix) = match text {
         [b'#', b'x' | b'X', ..] => (2, 16),
         [b'#', ..] => (1, 10),
-        _ => {
-            // One byte more than the longest entity name.
-            let len = text
-                .iter()
-                .take(5)
-                .take_while(|byte| byte.is_ascii_alphanumeric())
-                .count();
-            let name = text.get(..len)?;
-            let known = [
-                (&b"quot"[..], b'"'),
-                (b"amp", b'&'),
-                (b"lt", b'<'),
-                (b"gt", b'>'),
-                (b"nbsp", 0xa0),
-            ];
-            return known
-                .iter()
-                .find(|(known, _)| name.eq_ignore_ascii_case(known))
-                .map(|(_, byte)| (*byte, len));
-        }
+        _ => return named_entity(text),
     };
+
     let digits = text
         .get(start..)?
         .iter()
@@ -175,6 +184,28 @@ fn entity(text: &[u8]) -> Option<(u8, usize)> {
         len += 1;
     }
     (len > 0).then_some((number.to_le_bytes()[0], start + len))
+}
+
+fn named_entity(text: &[u8]) -> Option<(u8, usize)> {
+    const ENTITIES: [(&[u8], u8); 5] = [
+        (b"quot", b'"'),
+        (b"amp", b'&'),
+        (b"lt", b'<'),
+        (b"gt", b'>'),
+        (b"nbsp", 0xa0),
+    ];
+    const NAME_BYTES_MAX: usize = 4;
+
+    let len = text
+        .iter()
+        .take(NAME_BYTES_MAX + 1)
+        .take_while(|byte| byte.is_ascii_alphanumeric())
+        .count();
+    let name = text.get(..len)?;
+    let (_, byte) = ENTITIES
+        .iter()
+        .find(|(entity, _)| name.eq_ignore_ascii_case(entity))?;
+    Some((*byte, len))
 }
 
 /// Appends `%u` and a hexadecimal number with four digits or more.
@@ -193,13 +224,14 @@ fn push_escape(code: u32, output: &mut Vec<u8>) {
 /// Replaces non-ASCII characters with escapes such as `%u00e9`, also overlong forms and
 /// surrogates. Leaves other invalid UTF-8 unchanged.
 pub(super) fn utf8(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    // The last character may reach beyond the chunk. An overlong form has up to six bytes.
     let after = value.get(chunk.end..).unwrap_or_default();
-    let end = chunk.end
-        + after
-            .iter()
-            .take(5)
-            .take_while(|byte| matches!(byte, 0x80..0xc0))
-            .count();
+    let continuations = after
+        .iter()
+        .take(5)
+        .take_while(|byte| matches!(byte, 0x80..0xc0))
+        .count();
+    let end = chunk.end + continuations;
     output.reserve((value.len() - chunk.start) * 3);
 
     let mut rest = slice(value, chunk.start..end);
@@ -211,6 +243,7 @@ pub(super) fn utf8(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> u
                 push_escape(character.into(), output);
             }
         }
+
         let Some((&first, after)) = rest.get(run.valid().len()..).and_then(<[u8]>::split_first)
         else {
             break;
@@ -244,13 +277,8 @@ fn is_base64(byte: &u8) -> bool {
 
 /// Extends a chunk to a multiple of `unit`, up to the end of the value.
 fn round_up<'v>(value: &'v [u8], chunk: &Range<usize>, unit: usize) -> &'v [u8] {
-    slice(
-        value,
-        chunk.start
-            ..value
-                .len()
-                .min(chunk.start + chunk.len().next_multiple_of(unit)),
-    )
+    let end = chunk.start + chunk.len().next_multiple_of(unit);
+    slice(value, chunk.start..end.min(value.len()))
 }
 
 /// Decodes base64 up to the first invalid character.
@@ -279,19 +307,22 @@ pub(super) fn base64_skipping_invalid(
         .copied()
         .filter(is_base64)
         .collect();
+
+    // Complete the last group of four digits from the text after the chunk.
+    let missing = digits.len().next_multiple_of(4) - digits.len();
     let mut rest = value.get(chunk.end..).unwrap_or_default().iter();
-    digits.extend(
-        rest.by_ref()
-            .filter(|byte| is_base64(byte))
-            .take(digits.len().wrapping_neg() % 4),
-    );
+    digits.extend(rest.by_ref().filter(|byte| is_base64(byte)).take(missing));
+
     append_base64(&digits, output);
     value.len() - rest.len()
 }
 
 fn append_base64(digits: &[u8], output: &mut Vec<u8>) {
     // A single trailing digit encodes no byte. Without it, decoding can't fail.
-    let len = digits.len() - usize::from(digits.len() % 4 == 1);
+    let mut len = digits.len();
+    if len % 4 == 1 {
+        len -= 1;
+    }
     let _ = BASE64.decode_vec(slice(digits, 0..len), output);
 }
 
@@ -305,10 +336,9 @@ pub(super) fn base64_encode(value: &[u8], chunk: Range<usize>, output: &mut Vec<
 pub(super) fn hex(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     let digits = round_up(value, &chunk, 2);
     let digit = |byte: &u8| digit(Some(byte)).unwrap_or_default();
+    let (pairs, _) = digits.as_chunks::<2>();
     output.extend(
-        digits
-            .as_chunks()
-            .0
+        pairs
             .iter()
             .map(|[high, low]| digit(high) << 4 | digit(low)),
     );
@@ -335,9 +365,8 @@ pub(super) fn sql_hex(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -
         (b'0', [b'x' | b'X', digits @ ..]) if two_digits(digits).is_some() => {
             let before = output.len();
             output.extend(digits.chunks(2).map_while(two_digits));
-            digits
-                .get((output.len() - before) * 2..)
-                .unwrap_or_default()
+            let decoded_len = output.len() - before;
+            digits.get(decoded_len * 2..).unwrap_or_default()
         }
         _ => {
             output.push(first);

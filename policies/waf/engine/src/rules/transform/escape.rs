@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::decode::{four_digits, narrow, replace, two_digits};
+use super::decode::{Escape, four_digits, narrow, replace, two_digits};
 
 /// Returns the byte for the letter of an escape such as `\n`.
 fn letter(byte: u8) -> Option<u8> {
@@ -18,67 +18,62 @@ fn letter(byte: u8) -> Option<u8> {
     })
 }
 
-/// Decodes up to three octal digits. Returns the byte and the digit count.
-fn octal(text: &[u8], fits: bool) -> Option<(u8, usize)> {
-    let digits = text
-        .iter()
-        .take(3)
-        .take_while(|byte| matches!(byte, b'0'..=b'7'))
-        .count();
-    let digits = if fits && digits == 3 && text.first() > Some(&b'3') {
-        2
-    } else {
-        digits
-    };
-    let number = text
-        .iter()
-        .take(digits)
-        .fold(0_u32, |number, digit| number << 3 | u32::from(digit - b'0'));
-    (digits > 0).then_some((number.to_le_bytes()[0], digits))
+/// Reads a number of up to `len_max` digits. Returns the number and its length.
+#[inline]
+fn read_number(text: &[u8], radix: u32, len_max: usize) -> (u32, usize) {
+    let mut number = 0;
+    let mut len = 0;
+    for byte in text.iter().take(len_max) {
+        let Some(digit) = char::from(*byte).to_digit(radix) else {
+            break;
+        };
+        number = number * radix + digit;
+        len += 1;
+    }
+    (number, len)
+}
+
+/// Decodes up to `len_max` octal digits, and truncates the number to a byte.
+fn octal(text: &[u8], len_max: usize) -> Option<Escape> {
+    let (number, len) = read_number(text, 8, len_max);
+    (len > 0).then_some(Escape::new(number.to_le_bytes()[0], len))
 }
 
 /// Decodes `\u003c`, `\x3c`, `\74`, `\n`, and removes the backslash of other escapes.
 pub(super) fn javascript(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     replace(b'\\', value, chunk, output, |text| {
         let Some((first, digits)) = text.split_first() else {
-            return (Some(b'\\'), 0);
+            return Escape::literal(b'\\');
         };
         let number = match first {
-            b'u' => four_digits(digits).map(|byte| (byte, 5)),
-            b'x' => two_digits(digits).map(|byte| (byte, 3)),
-            _ => octal(text, true),
+            b'u' => four_digits(digits).map(|byte| Escape::new(byte, 5)),
+            b'x' => two_digits(digits).map(|byte| Escape::new(byte, 3)),
+            // A third digit would not fit into a byte.
+            b'4'..=b'7' => octal(text, 2),
+            _ => octal(text, 3),
         };
-        let (byte, len) = number.unwrap_or((letter(*first).unwrap_or(*first), 1));
-        (Some(byte), len)
+        number.unwrap_or(Escape::new(letter(*first).unwrap_or(*first), 1))
     })
 }
 
 /// Decodes `\3c` and `\00003c`, and removes the backslash of other escapes.
 pub(super) fn css(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     replace(b'\\', value, chunk, output, |text| {
-        let len = text
-            .iter()
-            .take(6)
-            .take_while(|byte| byte.is_ascii_hexdigit())
-            .count();
-        let digits = text.get(..len).unwrap_or_default();
+        let (number, len) = read_number(text, 16, 6);
         if len == 0 {
             // A line break continues the line.
-            return (text.first().copied().filter(|byte| *byte != b'\n'), 1);
+            let byte = text.first().copied().filter(|byte| *byte != b'\n');
+            return Escape { byte, len: 1 };
         }
 
-        let number = digits
-            .iter()
-            .filter_map(|digit| char::from(*digit).to_digit(16));
-        let number = number.fold(0_u32, |number, digit| number << 4 | digit);
         let [low, high, above, _] = number.to_le_bytes();
         let byte = if above == 0 { narrow(high, low) } else { low };
 
         // One space ends the digits.
-        let has_space = text
-            .get(len)
-            .is_some_and(|byte| matches!(byte, b' ' | b'\t'..=b'\r'));
-        (Some(byte), len + usize::from(has_space))
+        match text.get(len) {
+            Some(b' ' | b'\t'..=b'\r') => Escape::new(byte, len + 1),
+            _ => Escape::new(byte, len),
+        }
     })
 }
 
@@ -86,13 +81,14 @@ pub(super) fn css(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> us
 pub(super) fn c(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     replace(b'\\', value, chunk, output, |text| {
         let Some((first, digits)) = text.split_first() else {
-            return (Some(b'\\'), 0);
+            return Escape::literal(b'\\');
         };
         let escape = match first {
-            b'x' | b'X' => two_digits(digits).map(|byte| (byte, 3)),
-            b'\\' | b'?' | b'\'' | b'"' => Some((*first, 1)),
-            _ => octal(text, false).or_else(|| letter(*first).map(|byte| (byte, 1))),
+            b'x' | b'X' => two_digits(digits).map(|byte| Escape::new(byte, 3)),
+            b'\\' | b'?' | b'\'' | b'"' => Some(Escape::new(*first, 1)),
+            b'0'..=b'7' => octal(text, 3),
+            _ => letter(*first).map(|byte| Escape::new(byte, 1)),
         };
-        escape.map_or((Some(b'\\'), 0), |(byte, len)| (Some(byte), len))
+        escape.unwrap_or(Escape::literal(b'\\'))
     })
 }

@@ -8,37 +8,47 @@ use super::{ByteSet, Transform};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(in crate::rules) struct TransformSet(u32);
 
-/// The transformations that can change any value, and the transformations that each byte triggers.
-static TRIGGERED: LazyLock<(TransformSet, [TransformSet; 256])> = LazyLock::new(|| {
-    let select = |is_wanted: &dyn Fn(ByteSet) -> bool| {
-        let wanted = Transform::TRIGGERS
-            .iter()
-            .zip(0..)
-            .filter(|(triggers, _)| is_wanted(**triggers));
-        TransformSet(wanted.fold(0, |bits, (_, bit)| bits | 1 << bit))
-    };
-    let by_byte =
-        |byte| select(&|triggers| u8::try_from(byte).is_ok_and(|byte| triggers.contains(byte)));
-    (
-        select(&|triggers| triggers == ByteSet::ALL),
-        std::array::from_fn(by_byte),
-    )
+/// The transformations by their trigger bytes.
+struct TriggerTable {
+    /// The transformations that can change any value.
+    always: TransformSet,
+    by_byte: [TransformSet; 256],
+}
+
+static TRIGGERED: LazyLock<TriggerTable> = LazyLock::new(|| {
+    let always = TransformSet::with_triggers(|triggers| triggers == ByteSet::ALL);
+    let mut by_byte = [TransformSet::default(); 256];
+    for (byte, set) in (0..=u8::MAX).zip(&mut by_byte) {
+        *set = TransformSet::with_triggers(|triggers| triggers.contains(byte));
+    }
+    TriggerTable { always, by_byte }
 });
 
 impl TransformSet {
+    /// Selects transformations by their trigger bytes.
+    fn with_triggers(is_wanted: impl Fn(ByteSet) -> bool) -> Self {
+        let mut bits = 0_u32;
+        for (bit, triggers) in Transform::TRIGGERS.into_iter().enumerate() {
+            if is_wanted(triggers) {
+                bits |= 1 << bit;
+            }
+        }
+        Self(bits)
+    }
+
     #[inline]
     pub(in crate::rules) fn from_transforms(transforms: &[Transform]) -> Self {
         const { assert!(Transform::COUNT <= 32) };
-        Self(
-            transforms
-                .iter()
-                .fold(0, |bits, transform| bits | 1 << *transform as u32),
-        )
+        let mut bits = 0_u32;
+        for transform in transforms {
+            bits |= 1 << (*transform as u32);
+        }
+        Self(bits)
     }
 
     /// Returns the transformations that can change a value with these bytes.
     pub(in crate::rules) fn triggered_by(bytes: ByteSet) -> Self {
-        let (always, by_byte) = &*TRIGGERED;
+        let TriggerTable { always, by_byte } = &*TRIGGERED;
         let mut set = *always;
         bytes.for_each_byte(|byte| {
             set.0 |= by_byte.get(usize::from(byte)).map_or(0, |more| more.0);

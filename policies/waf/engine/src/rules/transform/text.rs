@@ -4,7 +4,11 @@ use std::ops::Range;
 
 use memchr::memmem;
 
-use super::{ByteSet, decode::replace, map};
+use super::{
+    ByteSet, append_whole,
+    decode::{Escape, replace},
+    map,
+};
 use crate::{
     byte_table::byte_table,
     conversion::{for_each_token, slice},
@@ -23,6 +27,23 @@ pub(super) fn lowercase(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>)
 
 pub(super) fn uppercase(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     map(value, chunk, output, |byte| [byte.to_ascii_uppercase()])
+}
+
+/// Replaces a value with its length in decimal digits.
+pub(super) fn length(value: &[u8], _: Range<usize>, output: &mut Vec<u8>) -> usize {
+    append_whole(value, value.len().to_string().as_bytes(), output)
+}
+
+pub(super) fn trim(value: &[u8], _: Range<usize>, output: &mut Vec<u8>) -> usize {
+    append_whole(value, value.trim_ascii(), output)
+}
+
+pub(super) fn trim_start(value: &[u8], _: Range<usize>, output: &mut Vec<u8>) -> usize {
+    append_whole(value, value.trim_ascii_start(), output)
+}
+
+pub(super) fn trim_end(value: &[u8], _: Range<usize>, output: &mut Vec<u8>) -> usize {
+    append_whole(value, value.trim_ascii_end(), output)
 }
 
 pub(super) fn remove_nulls(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
@@ -44,6 +65,7 @@ fn map_and_filter(
     let text = slice(value, chunk.clone());
     let mut len = output.len();
     output.extend(text);
+
     let slots = output.as_mut_slice();
     for byte in text {
         let (changed, is_kept) = change(*byte);
@@ -67,7 +89,8 @@ pub(super) fn compress_spaces(value: &[u8], chunk: Range<usize>, output: &mut Ve
     let mut after_space = output.ends_with(b" ");
     map_and_filter(value, chunk, output, |byte| {
         let is_space = is_space(byte);
-        let is_repeated = std::mem::replace(&mut after_space, is_space) & is_space;
+        let is_repeated = after_space & is_space;
+        after_space = is_space;
         (if is_space { b' ' } else { byte }, !is_repeated)
     })
 }
@@ -76,8 +99,8 @@ pub(super) fn compress_spaces(value: &[u8], chunk: Range<usize>, output: &mut Ve
 pub(super) fn replace_comments(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     replace(b'/', value, chunk, output, |text| {
         match text.strip_prefix(b"*") {
-            Some(comment) => (Some(b' '), text.len() - after_end(comment, b"*/").len()),
-            None => (Some(b'/'), 0),
+            Some(comment) => Escape::new(b' ', text.len() - after_end(comment, b"*/").len()),
+            None => Escape::literal(b'/'),
         }
     })
 }
@@ -85,7 +108,7 @@ pub(super) fn replace_comments(value: &[u8], chunk: Range<usize>, output: &mut V
 /// Returns the text after the end of a comment.
 fn after_end<'t>(comment: &'t [u8], end: &[u8]) -> &'t [u8] {
     memmem::find(comment, end)
-        .and_then(|at| comment.get(at + end.len()..))
+        .and_then(|start| comment.get(start + end.len()..))
         .unwrap_or_default()
 }
 
@@ -160,10 +183,9 @@ pub(super) fn command_line(value: &[u8], chunk: Range<usize>, output: &mut Vec<u
     for byte in text {
         let sign = SIGNS.get(usize::from(*byte)).copied().unwrap_or_default();
         len -= usize::from(sign.is_attached & after_space);
-        slots
-            .get_mut(len)
-            .into_iter()
-            .for_each(|slot| *slot = sign.replacement);
+        if let Some(slot) = slots.get_mut(len) {
+            *slot = sign.replacement;
+        }
         len += usize::from(!(sign.is_ignored | (sign.is_space & after_space)));
         after_space = sign.is_space | (sign.is_ignored & after_space);
     }
@@ -178,28 +200,26 @@ pub(super) fn normalize_path<const WINDOWS: bool>(
     output: &mut Vec<u8>,
 ) -> usize {
     let is_slash = |byte: &u8| *byte == b'/' || (WINDOWS && *byte == b'\\');
-    let root = usize::from(value.first().is_some_and(is_slash));
-    output.resize(output.len().max(root), b'/');
-    let mut read = chunk.start;
+    let is_absolute = value.first().is_some_and(is_slash);
+    let root_len = if is_absolute { "/".len() } else { 0 };
+    if is_absolute && output.is_empty() {
+        output.push(b'/');
+    }
 
     // Until the end of the value, each segment in the output has a slash after it.
+    let mut read = chunk.start;
     while read < chunk.end {
         let rest = value.get(read..).unwrap_or_default();
         let segment = rest.split(is_slash).next().unwrap_or_default();
         read += segment.len() + 1;
         match segment {
             b"" | b"." => {}
-            b".."
-                if output.len() > root
-                    && !matches!(
-                        output[..],
-                        [b'.', b'.', b'/'] | [.., b'/', b'.', b'.', b'/']
-                    ) =>
-            {
+            b".." if output.len() > root_len && !ends_with_parent(output) => {
                 output.pop();
-                output.truncate(memchr::memrchr(b'/', output).map_or(0, |slash| slash + 1));
+                let parent_len = memchr::memrchr(b'/', output).map_or(0, |slash| slash + 1);
+                output.truncate(parent_len);
             }
-            b".." if root > 0 => {}
+            b".." if is_absolute => {}
             _ => {
                 output.extend_from_slice(segment);
                 output.push(b'/');
@@ -207,8 +227,13 @@ pub(super) fn normalize_path<const WINDOWS: bool>(
         }
     }
 
-    if read > value.len() && output.len() > root {
+    if read > value.len() && output.len() > root_len {
         output.pop();
     }
     read
+}
+
+/// True if the last segment of a path is `..`, which another `..` can't remove.
+fn ends_with_parent(path: &[u8]) -> bool {
+    path == b"../" || path.ends_with(b"/../")
 }
