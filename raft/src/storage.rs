@@ -100,6 +100,7 @@ impl Storage {
         if !dir.join("log").is_dir() || Self::salvage(data)?.applied.is_some() {
             return Ok(false);
         }
+
         let paths =
             ["store", "store-boot", "snapshots", "high-water", "log"].map(|name| dir.join(name));
         for path in paths.iter().filter(|path| path.exists()) {
@@ -192,19 +193,21 @@ impl Storage {
     fn read(data: &DataDir, upto: impl Fn(&Journal, &Mark) -> Option<u64>) -> Result<State, Error> {
         let dir = data.path();
         Self::check_log_exists(dir)?;
+
         let files = data.files();
         let snapshots = Snapshots::open(files.clone(), dir.join("snapshots"))?;
         let journal = Journal::open(files, dir.join("log"), SEGMENT_BYTES)?;
         let high_water =
             HighWater::open(&SystemFiles, &dir.join("high-water"), journal.is_empty())?;
         check_end(&journal, high_water.mark())?;
+
         let upto = upto(&journal, high_water.mark());
-        let current = StateLoader {
+        let loader = StateLoader {
             journal: &journal,
             snapshots: &snapshots,
             upto,
         };
-        current.replay(current.load_from_snapshot()?, None)
+        loader.replay(loader.load_from_snapshot()?, None)
     }
 
     /// Opens the storage like [`Storage::open`], on this `backend`. Also returns the worker that
@@ -233,7 +236,7 @@ impl Storage {
             boot,
             store_limits,
         );
-        let current = StateLoader {
+        let loader = StateLoader {
             journal: &journal,
             snapshots: &snapshots,
             upto: mark.applied,
@@ -242,10 +245,10 @@ impl Storage {
             Some(state) => {
                 journal.begin()?;
                 abstain_from_reserved_terms(&journal, &mark)?;
-                current.replay(state, Some(&store))?
+                loader.replay(state, Some(&store))?
             }
             None => {
-                let state = current.replay(current.load_from_snapshot()?, None)?;
+                let state = loader.replay(loader.load_from_snapshot()?, None)?;
                 // This is the first write: only now are the log and the snapshot known to be
                 // complete.
                 journal.begin()?;
@@ -268,16 +271,14 @@ impl Storage {
         let log = Log::new(journal.clone(), syncer.clone());
         cover_purged_entries(&journal, &state, &snapshots)?;
         let state_machine = StateMachine::new(store, syncer.clone(), snapshots.clone(), state);
-        Ok((
-            Self {
-                log,
-                state_machine,
-                snapshots,
-                syncer,
-                disk: DiskWatch::default(),
-            },
-            worker,
-        ))
+        let storage = Self {
+            log,
+            state_machine,
+            snapshots,
+            syncer,
+            disk: DiskWatch::default(),
+        };
+        Ok((storage, worker))
     }
 
     /// The applied config, from the moment of opening on.
@@ -317,9 +318,10 @@ struct StateLoader<'a> {
 
 impl StateLoader<'_> {
     fn load_from_snapshot(&self) -> Result<State, Error> {
-        self.snapshots
-            .current()
-            .map_or_else(|| Ok(State::default()), |snapshot| snapshot.read())
+        match self.snapshots.current() {
+            Some(snapshot) => snapshot.read(),
+            None => Ok(State::default()),
+        }
     }
 
     /// Applies the missing entries of the log to this state, and to the store if there is one.
@@ -327,6 +329,7 @@ impl StateLoader<'_> {
         let Some(upto) = self.upto else {
             return Ok(state);
         };
+
         let mut next = state
             .applied
             .as_ref()
@@ -334,6 +337,7 @@ impl StateLoader<'_> {
         let mut steps = Vec::new();
         log::read(self.journal, next, upto.saturating_add(1), |entry| {
             if entry.log_id.index != next {
+                // A gap in the log, which is reported below.
                 return Ok(());
             }
             state.apply(&entry, &mut steps);
@@ -383,13 +387,13 @@ fn cover_purged_entries(
     state: &State,
     snapshots: &Snapshots,
 ) -> Result<(), Error> {
-    let id = |record: Option<_>| record.map(wire::read_log_id);
-    let lacked = if state.applied > id(journal.last()) {
+    let last_in_log = journal.last().map(wire::read_log_id);
+    let last_missing = if state.applied > last_in_log {
         state.applied
     } else {
-        id(journal.purged())
+        journal.purged().map(wire::read_log_id)
     };
-    if lacked > snapshots.last() {
+    if last_missing > snapshots.last() {
         snapshots.write(state)?;
     }
     Ok(())
@@ -405,25 +409,24 @@ fn check_end(journal: &Journal, mark: &Mark) -> Result<(), Error> {
         );
         Err(Error::damaged(end.file, end.location, reason))
     };
-    if let Some(want) = &mark.vote {
-        let have = journal.vote().unwrap_or_default();
-        if (have.term, have.committed) < (want.term, want.committed) {
+
+    if let Some(marked) = &mark.vote {
+        let vote = journal.vote().unwrap_or_default();
+        if (vote.term, vote.committed) < (marked.term, marked.committed) {
             return behind(format!(
                 "the vote is of term {}, and was of term {}",
-                have.term, want.term
+                vote.term, marked.term
             ));
         }
     }
 
-    if let Some(want) = &mark.last {
-        let last = journal.last();
-        let (have_term, have) = last.map_or((0, None), |last| (last.term, Some(last.index)));
-        if have < Some(want.index) || have_term < want.term {
-            let have = have.map_or("is empty".to_owned(), |index| {
-                format!("ends at entry {index}")
-            });
-            return behind(format!("the log {have}, and ended at {}", want.index));
-        }
-    }
-    Ok(())
+    let Some(marked) = &mark.last else {
+        return Ok(());
+    };
+    let log_end = match journal.last() {
+        Some(last) if last.index >= marked.index && last.term >= marked.term => return Ok(()),
+        Some(last) => format!("ends at entry {}", last.index),
+        None => "is empty".to_owned(),
+    };
+    behind(format!("the log {log_end}, and ended at {}", marked.index))
 }

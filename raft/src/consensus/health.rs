@@ -67,6 +67,7 @@ pub(super) struct Health {
     known: Mutex<Known>,
 }
 
+/// This node's knowledge of the other members, and of its own lag.
 #[derive(Default)]
 struct Known {
     reports: BTreeMap<NodeId, Report>,
@@ -97,6 +98,7 @@ impl Health {
         }
     }
 
+    /// Takes the lock, and removes the reports that have expired.
     fn lock(&self) -> MutexGuard<'_, Known> {
         let mut known = self.known.lock();
         known
@@ -126,7 +128,8 @@ impl Health {
     /// Writes to the disk if it has been idle for this long, or if the last probe has failed.
     fn probe_if_idle(&self, idle_for: Duration) {
         let state = self.disk.state();
-        if state.idle_for >= idle_for || state.failure.is_some() && !state.idle_for.is_zero() {
+        let must_retry = state.failure.is_some() && !state.idle_for.is_zero();
+        if state.idle_for >= idle_for || must_retry {
             let disk = self.disk.clone();
             self.syncer.submit(MarkUpdate::Probe, move |result| {
                 disk.set_failure(result.err().map(|error| error.to_string()));
@@ -145,11 +148,8 @@ impl Consensus {
     /// Records the revision that another member serves according to gossip, which was last `heard`
     /// at that time. Gossip may still arrive while the calls between members fail.
     pub fn record_gossip(&self, node: NodeId, installed: Revision, heard: std::time::Instant) {
-        self.inner
-            .health
-            .lock()
-            .gossiped
-            .insert(node, (installed, heard.into()));
+        let mut known = self.inner.health.lock();
+        known.gossiped.insert(node, (installed, heard.into()));
     }
 
     /// Returns why a member, which may be this node, can't store changes although it runs. Returns
@@ -190,6 +190,24 @@ impl Consensus {
         self.inner.health.disk.state().delay
     }
 
+    /// Returns how far this node has applied and installed the `committed` log.
+    fn own_position(&self, committed: Option<u64>) -> Position {
+        // The index is published last, so the config is at least as new.
+        let applied = *self.inner.state_machine.applied().borrow();
+        let revision = self.config().borrow().revision;
+        let installed = match self.inner.health.installed.get() {
+            Some(installed) => *installed.borrow(),
+            None => revision,
+        };
+        Position {
+            committed,
+            applied,
+            revision,
+            installed,
+        }
+    }
+
+    /// Updates the backlog, and decides whether this node has a fault or is outdated.
     fn assess(&self) -> Assessment {
         let health = &self.inner.health;
         let me = self.identity().node_id;
@@ -198,60 +216,51 @@ impl Consensus {
             let metrics = self.inner.raft.metrics();
             let metrics = metrics.borrow_watched();
             let is_informed = metrics.last_leader_contact.is_some() || status.role == Role::Leader;
-            (
-                metrics
-                    .cluster_committed
-                    .filter(|_| is_informed)
-                    .map(|id| id.index),
-                metrics.last_applied,
-            )
+            let committed = match metrics.cluster_committed {
+                Some(id) if is_informed => Some(id.index),
+                _ => None,
+            };
+            (committed, metrics.last_applied)
         };
 
-        // The index is published last, so the config is at least as new.
-        let applied = *self.inner.state_machine.applied().borrow();
-        let revision = self.config().borrow().revision;
-        let installed = health
-            .installed
-            .get()
-            .map_or(revision, |installed| *installed.borrow());
-        let position = Position {
-            committed,
-            applied,
-            revision,
-            installed,
-        };
+        let position = self.own_position(committed);
         let is_admitted = self.cluster().borrow().nodes.contains_key(&me);
         let disk = health.disk.state();
         let fatal = self.inner.fatal.borrow().clone();
 
         let mut known = health.lock();
         let newest = newest_served(&known, &status);
-        known.backlog.update(installed, newest);
+        known.backlog.update(position.installed, newest);
         known.start = known.start.advance(position);
 
-        let missing = known.backlog.missing();
+        let lags = known.backlog.missing().is_some();
         let overdue = known.backlog.overdue();
         let fault = match fatal.or(disk.failure) {
             Some(error) => Some(Fault::Failed(error)),
             None if disk.delay >= STALLED_AFTER => Some(Fault::Stalled(disk.operation)),
             None if known.lost > last_applied => Some(Fault::RolledBack),
-            None => (overdue > Some(revision)).then_some(Fault::Behind),
+            None if overdue > Some(position.revision) => Some(Fault::Behind),
+            None => None,
         };
+
         let follows = status.quorum && status.role != Role::Leader;
-        let outdated = match (missing, &fault) {
-            _ if !is_admitted => Some(Outdated::New),
-            (Some(_), Some(fault)) if *fault != Fault::Behind => {
-                Some(Outdated::Faulty(newest, fault.clone()))
-            }
-            _ if known.start != Start::CaughtUp && (follows || missing.is_some()) => {
-                Some(Outdated::CatchingUp)
-            }
-            _ => overdue.map(|_| Outdated::Behind(newest)),
+        let disk_fault = fault.as_ref().filter(|fault| **fault != Fault::Behind);
+        let outdated = if !is_admitted {
+            Some(Outdated::New)
+        } else if lags && let Some(fault) = disk_fault {
+            Some(Outdated::Faulty(newest, fault.clone()))
+        } else if known.start != Start::CaughtUp && (follows || lags) {
+            Some(Outdated::CatchingUp)
+        } else if overdue.is_some() {
+            Some(Outdated::Behind(newest))
+        } else {
+            None
         };
+
         Assessment {
             position,
             fault,
-            lags: missing.is_some(),
+            lags,
             outdated,
         }
     }
@@ -282,6 +291,7 @@ impl Consensus {
         let health = &self.inner.health;
         let vote = self.inner.raft.metrics().borrow_watched().vote;
         let is_leader = vote.committed && vote.leader_id.voted_for == from.0;
+
         // The leader compares its disk with this one. An old measurement could hide that all disks
         // have become slow.
         if is_leader
@@ -291,6 +301,7 @@ impl Consensus {
             health.probe_if_idle(SLOW_AFTER);
         }
         health.record(from, report);
+
         if let Some(lost) = lost {
             if !is_leader {
                 return Err(Status::failed_precondition(
@@ -322,7 +333,8 @@ impl Consensus {
     fn end_abstention(&self) {
         let applied = self.inner.raft.metrics().borrow_watched().last_applied;
         let mut known = self.inner.health.lock();
-        if known.lost.take_if(|lost| Some(*lost) <= applied).is_some() {
+        if known.lost.is_some() && known.lost <= applied {
+            known.lost = None;
             self.inner.raft.runtime_config().elect(true);
         }
     }
@@ -356,7 +368,8 @@ fn newest_served(known: &Known, status: &super::Status) -> Revision {
     let mut revisions: Vec<Revision> = members.into_iter().filter_map(served).collect();
     revisions.sort_unstable();
 
-    let confirmed = revisions.into_iter().nth_back(usize::from(status.quorum));
+    let members_needed = if status.quorum { 2 } else { 1 };
+    let confirmed = revisions.into_iter().nth_back(members_needed - 1);
     confirmed
         .max(status.leader.and_then(served))
         .unwrap_or_default()

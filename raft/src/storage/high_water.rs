@@ -74,6 +74,7 @@ impl HighWater {
         files.sync_folder(folder(path)).map_err(io)?;
         let file = files.open(path).map_err(io)?;
         file.sync().map_err(io)?;
+
         let mut bytes = vec![0; 2 * SLOT_BYTES];
         let length = file.read_at(&mut bytes, 0).map_err(io)?;
         if length < bytes.len() {
@@ -117,6 +118,7 @@ impl HighWater {
         if mark == self.mark {
             return Ok(());
         }
+
         mark.sequence += 1;
         self.write_both(&slot(&mark))
             .map_err(|error| Error::io(&self.path, &error))?;
@@ -127,21 +129,27 @@ impl HighWater {
     /// Writes the newest mark again, to test the disk. A failure loses nothing, because the durable
     /// slot is not touched.
     pub(crate) fn probe(&self) -> Result<(), Error> {
-        let written = self
-            .file
-            .write_at(&slot(&self.mark), ((1 - self.durable) * SLOT_BYTES) as u64);
-        written
+        self.write_slot(self.spare_slot(), &slot(&self.mark))
             .and_then(|()| self.file.sync())
             .map_err(|error| Error::io(&self.path, &error))
     }
 
-    fn write_both(&mut self, slot: &[u8]) -> io::Result<()> {
-        let other = 1 - self.durable;
-        self.file.write_at(slot, (other * SLOT_BYTES) as u64)?;
+    fn write_both(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.write_slot(self.spare_slot(), bytes)?;
         self.file.sync()?;
-        let before = std::mem::replace(&mut self.durable, other);
+        self.durable = self.spare_slot();
+
         // Not synced: the next mark replaces this slot.
-        self.file.write_at(slot, (before * SLOT_BYTES) as u64)
+        self.write_slot(self.spare_slot(), bytes)
+    }
+
+    /// Returns the slot that may be overwritten, because the other one is durable.
+    fn spare_slot(&self) -> usize {
+        1 - self.durable
+    }
+
+    fn write_slot(&self, slot: usize, bytes: &[u8]) -> io::Result<()> {
+        self.file.write_at(bytes, (slot * SLOT_BYTES) as u64)
     }
 }
 
@@ -150,6 +158,7 @@ fn create(files: &dyn Files, path: &Path) -> io::Result<()> {
     let new = path.with_extension("new");
     let mut bytes = slot(&Mark::default());
     bytes.resize(2 * SLOT_BYTES, 0);
+
     let file = files.create(&new)?;
     file.write_at(&bytes, 0)?;
     file.sync()?;
@@ -160,6 +169,7 @@ fn folder(path: &Path) -> &Path {
     path.parent().unwrap_or(Path::new("."))
 }
 
+/// Encodes a mark as `[length u16][record]`, padded to the size of a slot.
 fn slot(mark: &Mark) -> Vec<u8> {
     let mut slot = record::seal_message(KEY, mark);
     let record_bytes = u16::try_from(slot.len())

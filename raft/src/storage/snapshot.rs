@@ -136,14 +136,12 @@ pub(crate) struct Snapshots {
 impl Snapshots {
     /// Opens the folder, and removes files that an earlier process left behind.
     pub(crate) fn open(files: Arc<dyn Files>, folder: PathBuf) -> Result<Self, Error> {
-        for file in files
+        let paths = files
             .list(&folder)
-            .map_err(|error| Error::io(&folder, &error))?
-        {
-            if file
-                .file_name()
-                .is_some_and(|name| name.to_string_lossy().starts_with(TEMPORARY))
-            {
+            .map_err(|error| Error::io(&folder, &error))?;
+        for file in paths {
+            let name = file.file_name().unwrap_or_default();
+            if name.to_string_lossy().starts_with(TEMPORARY) {
                 files
                     .remove(&file)
                     .map_err(|error| Error::io(&file, &error))?;
@@ -155,6 +153,7 @@ impl Snapshots {
         files
             .sync_folder(&folder)
             .map_err(|error| Error::io(&folder, &error))?;
+
         let bytes = files
             .open(&folder.join("current"))
             .and_then(|file| file.length())
@@ -232,28 +231,27 @@ impl Snapshots {
             .and_then(|()| self.files.rename(file.path(), current.path()))
             .and_then(|()| self.files.sync_folder(&self.folder))
             .map_err(|error| Error::io(current.path(), &error))?;
-        self.bytes.store(
-            current.open().and_then(|file| file.length()).unwrap_or(0),
-            Ordering::Relaxed,
-        );
+
+        let bytes = current.open().and_then(|file| file.length()).unwrap_or(0);
+        self.bytes.store(bytes, Ordering::Relaxed);
         Ok(current)
     }
 }
 
 fn write_frames(file: Arc<dyn OpenFile>, state: &State) -> std::io::Result<()> {
-    let mut out = Writer {
+    let mut writer = Writer {
         out: BufWriter::new(Sequential::new(file)),
         frames: 0,
     };
-    out.out.write_all(MAGIC)?;
-    out.frame(&state.applied_payload())?;
+    writer.out.write_all(MAGIC)?;
+    writer.frame(&state.applied_payload())?;
     state.records(|space, rest, payload| {
         let length = u16::try_from(rest.len()).map_err(std::io::Error::other)?;
-        out.frame(&[&[space][..], &length.to_le_bytes(), rest, payload].concat())
+        writer.frame(&[&[space][..], &length.to_le_bytes(), rest, payload].concat())
     })?;
-    let count = out.frames.to_le_bytes();
-    out.frame(&[TRAILER, &count].concat())?;
-    out.out.flush()
+    let count = writer.frames.to_le_bytes();
+    writer.frame(&[TRAILER, &count].concat())?;
+    writer.out.flush()
 }
 
 struct Writer {
@@ -272,6 +270,7 @@ impl Writer {
     }
 }
 
+/// Reads a whole snapshot. After an error, `frames` is the number of the bad frame.
 fn read_frames(
     input: &mut impl Read,
     frames: &mut u64,
@@ -292,11 +291,13 @@ fn read_frames(
         *frames += 1;
         let frame = read_frame(input, *frames, frame_bytes_max)?;
         if let Some(count) = frame.strip_prefix(TRAILER) {
-            let whole = count == frames.to_le_bytes()
-                && input.read(&mut [0; 1]).is_ok_and(|read| read == 0);
-            return whole.then_some(state).ok_or_else(|| {
-                BadRecord::payload("the trailer does not match the rest of the file")
-            });
+            let is_complete = count == frames.to_le_bytes() && is_at_end(input);
+            if !is_complete {
+                return Err(BadRecord::payload(
+                    "the trailer does not match the rest of the file",
+                ));
+            }
+            return Ok(state);
         }
 
         let (space, frame) = frame.split_first().ok_or(journal::BadRecord::Short)?;
@@ -308,6 +309,10 @@ fn read_frames(
             .ok_or(journal::BadRecord::Short)?;
         each(&mut state, *space, rest, payload)?;
     }
+}
+
+fn is_at_end(input: &mut impl Read) -> bool {
+    input.read(&mut [0; 1]).is_ok_and(|read| read == 0)
 }
 
 fn unreadable(error: std::io::Error) -> BadRecord {
@@ -324,6 +329,7 @@ fn read_frame(input: &mut impl Read, number: u64, bytes_max: usize) -> Result<Ve
     if length > bytes_max {
         return Err(BadRecord::Payload(format!("a frame of {length} bytes")));
     }
+
     let mut record = vec![0; length];
     input.read_exact(&mut record).map_err(unreadable)?;
     record::open(&number.to_le_bytes(), &record).map(<[u8]>::to_vec)

@@ -81,15 +81,14 @@ impl StoreWriter {
         boot_id: Option<String>,
         limits: StoreLimits,
     ) -> Self {
-        let (open, backlog, bytes) = Default::default();
         Self {
             stores,
             boot,
             boot_id,
             limits,
-            open,
-            backlog,
-            bytes,
+            open: Mutex::new(None),
+            backlog: Mutex::new(None),
+            bytes: AtomicU64::new(0),
         }
     }
 
@@ -104,11 +103,12 @@ impl StoreWriter {
         if !self.boot.is(self.boot_id.as_deref())? {
             return Ok(None);
         }
-        match self
-            .stores
-            .open()
-            .and_then(|store| Ok((load(&*store)?, store)))
-        {
+
+        let loaded = self.stores.open().and_then(|store| {
+            let state = load(&*store)?;
+            Ok((state, store))
+        });
+        match loaded {
             Ok((state, store)) if state.applied.is_some() && state.applied >= snapshot => {
                 self.measure(&*store);
                 *self.open.lock() = Some(OpenStore {
@@ -155,6 +155,7 @@ impl StoreWriter {
             backlog.state = state.clone();
             return Ok(());
         }
+
         let mut open = self.open.lock();
         let open = open
             .as_mut()
@@ -174,9 +175,9 @@ impl StoreWriter {
             open.store.apply(steps)?;
         } else {
             open.store.write(Step::Delete(APPLIED.to_vec()))?;
-            steps
-                .into_iter()
-                .try_for_each(|step| open.store.write(step))?;
+            for step in steps {
+                open.store.write(step)?;
+            }
             open.store.flush()?;
         }
 
@@ -206,6 +207,7 @@ impl StoreWriter {
         let Some(OpenStore { store, state, .. }) = open.take_if(is_too_large) else {
             return Ok(());
         };
+
         *self.backlog.lock() = Some(Backlog {
             steps: Vec::new(),
             bytes: 0,
@@ -216,9 +218,11 @@ impl StoreWriter {
         let built = self.build(state);
         let backlog = self.backlog.lock().take();
         let open = open.insert(built?);
-        match backlog.filter(|backlog| backlog.state.applied != open.state.applied) {
-            Some(backlog) => self.write_to(open, backlog.steps, &backlog.state),
-            None => Ok(()),
+        match backlog {
+            Some(backlog) if backlog.state.applied != open.state.applied => {
+                self.write_to(open, backlog.steps, &backlog.state)
+            }
+            _ => Ok(()),
         }
     }
 
@@ -230,6 +234,7 @@ impl StoreWriter {
         })?;
         store.write(state.applied_step())?;
         store.flush()?;
+
         self.boot.remember(self.boot_id.as_deref())?;
         self.measure(&*store);
         Ok(OpenStore {
