@@ -49,24 +49,18 @@ pub(crate) fn check_edit(
     let before = LazyCell::new(before);
     let now = now();
     let is_allowed = |op: &Op| {
-        let is_urgent = config.only_revokes_access(op, catalog, now)
-            || config.is_sign_up(op)
-            || matches!(
-                op,
-                Op::Put {
-                    kind: Kind::Key,
-                    ..
-                }
-            );
+        let puts_key = matches!(op, Op::Put { kind, .. } if *kind == Kind::Key);
+        let is_urgent =
+            config.only_revokes_access(op, catalog, now) || config.is_sign_up(op) || puts_key;
         is_urgent && survives_revert(op, *revision, config, &before)
     };
 
     // While a revert is on one node first, the other nodes would serve the reverted change.
-    if (edit.reverts_unconfirmed == Some(*revision) && edit.guard.is_none())
-        || (!edit.is_tentative() && edit.ops.iter().all(is_allowed))
-    {
+    let is_plain_revert = edit.reverts_unconfirmed == Some(*revision) && edit.guard.is_none();
+    if is_plain_revert || (!edit.is_tentative() && edit.ops.iter().all(is_allowed)) {
         return Ok(());
     }
+
     let left = model::duration::format(Duration::from_secs(waiting.left().as_secs()));
     let state = match guard {
         Some(_) => "is guarded, and has no verdict yet: see `gwctl rollout status`".to_owned(),
@@ -90,7 +84,7 @@ fn survives_revert(
         config
             .consumers
             .get(consumer)
-            .is_some_and(|one| one.changed != open)
+            .is_some_and(|consumer| consumer.changed != open)
     };
     match op {
         Op::Put {
@@ -161,12 +155,12 @@ impl Consensus {
             action: Some(action),
             ..Request::new(AUTHOR, Command::Cluster(change))
         };
-        match self
+        let response = self
             .proposer()
             .request(request, Conditions::default(), TIMEOUT)
             .await
-            .map_err(to_error)?
-        {
+            .map_err(to_error)?;
+        match response {
             Response::Cluster(ClusterOutcome::Refused { code, reason }) => {
                 Err(Error::Refused { code, reason })
             }
@@ -210,18 +204,19 @@ fn to_error(error: ForwardError) -> Error {
     }
 }
 
+/// Ends each open change without a guard when its deadline has passed.
 async fn watch_deadline<F: Future<Output = Option<String>>>(
     consensus: &Consensus,
     find_obstacle: impl Fn() -> F,
 ) {
     let mut waiting = consensus.inner.state_machine.waiting();
     loop {
-        let now = waiting
+        let unguarded = waiting
             .borrow_and_update()
             .clone()
             .filter(|waiting| waiting.change.guard.is_none());
         let expiry = async {
-            match &now {
+            match &unguarded {
                 Some(waiting) => tokio::time::sleep_until(waiting.until).await,
                 None => std::future::pending().await,
             }
@@ -235,7 +230,7 @@ async fn watch_deadline<F: Future<Output = Option<String>>>(
             () = expiry => {}
         }
 
-        let Some(PendingConfirmation { change, .. }) = now else {
+        let Some(PendingConfirmation { change, .. }) = unguarded else {
             continue;
         };
         let backoff = match consensus.status().role {
@@ -265,15 +260,10 @@ async fn end_expired(
         // An open change would block the repair, and could be reverted at any later time.
         message = format!("{message}, but it stays: {obstacle}");
         let action = Action::of_cluster("POST /v1/confirm", message.clone());
-        consensus
-            .decide(
-                ClusterChange::Confirm {
-                    revision: *revision,
-                },
-                action,
-            )
-            .await
-            .map(|()| "kept")
+        let confirm = ClusterChange::Confirm {
+            revision: *revision,
+        };
+        consensus.decide(confirm, action).await.map(|()| "kept")
     } else {
         let action = Action::of_cluster("POST /v1/revert", message.clone());
         consensus

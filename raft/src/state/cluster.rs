@@ -56,6 +56,7 @@ pub(super) fn cluster_parts(cluster: &Cluster) -> BTreeMap<Vec<u8>, Vec<u8>> {
     if let Some(founding) = &cluster.founding {
         parts.insert(b"f".to_vec(), json(founding));
     }
+
     for (id, node) in &cluster.nodes {
         parts.insert([b"n".as_slice(), &id.0.to_be_bytes()].concat(), json(node));
     }
@@ -65,12 +66,14 @@ pub(super) fn cluster_parts(cluster: &Cluster) -> BTreeMap<Vec<u8>, Vec<u8>> {
     for (id, token) in &cluster.admin_tokens {
         parts.insert([b"t", id.as_bytes()].concat(), json(token));
     }
+
     for (name, order) in &cluster.orders.pending {
         parts.insert([b"o", name.as_str().as_bytes()].concat(), json(order));
     }
     for (key, until_s) in &cluster.orders.waits {
         parts.insert([b"w", key.as_bytes()].concat(), json(until_s));
     }
+
     for drain @ (upstream, address) in cluster.drains.iter() {
         parts.insert(format!("d{upstream}/{address}").into_bytes(), json(&drain));
     }
@@ -80,6 +83,7 @@ pub(super) fn cluster_parts(cluster: &Cluster) -> BTreeMap<Vec<u8>, Vec<u8>> {
     for canary @ (route, _) in cluster.canaries.iter() {
         parts.insert(format!("c{route}").into_bytes(), json(&canary));
     }
+
     if !cluster.gossip_keys.is_empty() {
         parts.insert(b"g".to_vec(), json(&cluster.gossip_keys));
     }
@@ -98,6 +102,7 @@ pub(super) fn cluster_parts(cluster: &Cluster) -> BTreeMap<Vec<u8>, Vec<u8>> {
     parts
 }
 
+/// Reads one record into the cluster state. `part` is its key suffix.
 pub(super) fn insert_cluster_part(
     cluster: &mut Cluster,
     part: &[u8],
@@ -106,6 +111,7 @@ pub(super) fn insert_cluster_part(
     let bad = |what: &str| BadRecord::Payload(what.to_owned());
     let text =
         |bytes: &[u8]| String::from_utf8(bytes.to_vec()).map_err(|_| bad("an id is not UTF-8"));
+
     match part.split_first() {
         _ if part == FEATURE_LEVEL => {
             let needed: FeatureLevel = read_json(value)?;

@@ -47,17 +47,21 @@ impl State {
         self.object_bytes = self
             .object_bytes
             .saturating_sub(object_bytes(name, old.as_ref()));
+
         if kind.is_stored_in_parts() {
             let part_at = |number| key(PART, &part_key(&object, number));
-            let old = old.iter().flat_map(|old| further_parts(kind, &old.doc));
-            steps.extend(old.map(|(number, _)| Step::Delete(part_at(number))));
-            for (number, part) in stored
-                .iter()
-                .flat_map(|stored| further_parts(kind, &stored.doc))
-            {
-                steps.push(Step::set(part_at(number), Some(part)));
+            if let Some(old) = &old {
+                for (number, _) in further_parts(kind, &old.doc) {
+                    steps.push(Step::Delete(part_at(number)));
+                }
+            }
+            if let Some(stored) = &stored {
+                for (number, part) in further_parts(kind, &stored.doc) {
+                    steps.push(Step::set(part_at(number), Some(part)));
+                }
             }
         }
+
         let payload = stored.map(|stored| object_record(kind, &stored).encode_to_vec());
         steps.push(Step::set(key(OBJECT, &object), payload));
     }
@@ -71,10 +75,10 @@ impl State {
         let mut doc = record.doc.clone();
         let mut number = 1;
         while (doc.len() as u64) < record.bytes {
-            let part = self.parts.remove(&part_key(object, number));
-            doc.extend(
-                part.ok_or_else(|| BadRecord::payload("a part of a large object is missing"))?,
-            );
+            let Some(part) = self.parts.remove(&part_key(object, number)) else {
+                return Err(BadRecord::payload("a part of a large object is missing"));
+            };
+            doc.extend(part);
             number += 1;
         }
         Ok(doc)
@@ -169,24 +173,22 @@ impl State {
         mut each: impl FnMut(u8, &[u8], &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         let mut parts = cluster_parts(&self.cluster);
-        parts.extend(
-            self.cluster
-                .logins
-                .iter()
-                .map(|(id, login)| (login_part(id), json(login))),
-        );
+        for (id, login) in self.cluster.logins.iter() {
+            parts.insert(login_part(id), json(login));
+        }
         for lease @ (upstream, address, _) in self.cluster.leases.iter() {
             parts.insert(lease_part(upstream, address), json(&lease));
         }
         for (part, value) in parts {
             each(CLUSTER, &part, &value)?;
         }
+
         for kind in Kind::ALL {
             let unreadable = self
                 .config
                 .unreadable
                 .keys()
-                .filter(|(of, _)| *of == kind)
+                .filter(|(object_kind, _)| *object_kind == kind)
                 .map(|(_, name)| name.clone());
             for name in self.config.names_after(kind, "").chain(unreadable) {
                 let Some(stored) = self.config.get(kind, &name) else {
@@ -196,27 +198,18 @@ impl State {
                 for (number, part) in further_parts(kind, &stored.doc) {
                     each(PART, &part_key(&object, number), part)?;
                 }
-                each(
-                    OBJECT,
-                    &object,
-                    &object_record(kind, &stored).encode_to_vec(),
-                )?;
+                let payload = object_record(kind, &stored).encode_to_vec();
+                each(OBJECT, &object, &payload)?;
             }
         }
 
         for (index, outcome) in self.outcomes.iter() {
-            each(
-                OUTCOME,
-                &index.to_be_bytes(),
-                &OutcomeRecord::from(outcome).encode_to_vec(),
-            )?;
+            let payload = OutcomeRecord::from(outcome).encode_to_vec();
+            each(OUTCOME, &index.to_be_bytes(), &payload)?;
         }
         for used in self.usage.iter() {
-            each(
-                USAGE,
-                &used.key.to_be_bytes(),
-                &command::QuotaUsage::from(&**used).encode_to_vec(),
-            )?;
+            let payload = command::QuotaUsage::from(&**used).encode_to_vec();
+            each(USAGE, &used.key.to_be_bytes(), &payload)?;
         }
         for (number, purge) in self.purges.iter() {
             each(PURGE, &number.to_be_bytes(), &json(purge))?;

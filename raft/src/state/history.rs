@@ -89,16 +89,15 @@ fn event_size(event: &Event) -> u64 {
         .iter()
         .map(|object| OVERHEAD_BYTES + object.name.len() as u64)
         .sum();
-    let judged = event
+    let guarded_routes: u64 = event
         .action
         .guard
         .iter()
         .flat_map(|report| &report.rows)
-        .flat_map(|row| &row.routes);
-    let judged: u64 = judged
+        .flat_map(|row| &row.routes)
         .map(|route| OVERHEAD_BYTES + route.len() as u64)
         .sum();
-    4 * OVERHEAD_BYTES + texts as u64 + objects + judged
+    4 * OVERHEAD_BYTES + texts as u64 + objects + guarded_routes
 }
 
 /// An action that was applied, for a new event.
@@ -184,9 +183,9 @@ impl History {
         if applied.action.is_none() && changed.is_empty() {
             return;
         }
-        if applied
-            .action
-            .is_some_and(|action| action.controller(applied.author).is_some())
+
+        if let Some(action) = applied.action
+            && action.controller(applied.author).is_some()
         {
             self.begin_controller_revision(before.revision, revision, touched);
         }
@@ -225,6 +224,7 @@ impl History {
         };
         self.insert_event(event);
         touched.push(HistoryKey::Event(number));
+
         self.drop_changes(touched);
         self.drop_controller_revisions(touched);
         self.drop_excess_events(pool, touched);
@@ -234,9 +234,11 @@ impl History {
         if let Some(revision) = event.revision {
             self.event_of.insert(revision, event.number);
         }
-        match event.revision.filter(|_| event.is_by_controller()) {
-            Some(revision) => self.by_controllers.add(revision, event_size(&event)),
-            None => self.pools.insert(&event),
+        match event.revision {
+            Some(revision) if event.is_by_controller() => {
+                self.by_controllers.add(revision, event_size(&event))
+            }
+            _ => self.pools.insert(&event),
         }
         self.events.insert(event.number, Arc::new(event));
     }
@@ -268,12 +270,12 @@ impl History {
                 return;
             };
             // The open change must stay revertible.
-            if self
-                .unconfirmed()
-                .is_some_and(|open| open.revision == revision)
+            if let Some(open) = self.unconfirmed()
+                && open.revision == revision
             {
                 return;
             }
+
             self.changes.remove(&revision);
             self.bytes -= bytes;
             self.drop_old_versions(revision, touched);

@@ -3,8 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_proto::{convert::Error, raft as proto};
-
+use cluster_proto::{codec, command, convert::Error, raft as proto};
 use openraft::EntryPayload;
 use prost::Message;
 
@@ -34,12 +33,8 @@ pub(crate) fn membership(membership: &Membership) -> proto::Membership {
             .collect(),
         nodes: nodes
             .map(|(id, node)| {
-                (
-                    *id,
-                    proto::Member {
-                        address: node.address.clone(),
-                    },
-                )
+                let address = node.address.clone();
+                (*id, proto::Member { address })
             })
             .collect(),
     }
@@ -54,14 +49,7 @@ pub(crate) fn read_membership(message: proto::Membership) -> Result<Membership, 
     let nodes: BTreeMap<u64, PeerNode> = message
         .nodes
         .into_iter()
-        .map(|(id, node)| {
-            (
-                id,
-                PeerNode {
-                    address: node.address,
-                },
-            )
-        })
+        .map(|(id, proto::Member { address })| (id, PeerNode { address }))
         .collect();
     if configs.is_empty() && nodes.is_empty() {
         return Ok(Membership::default());
@@ -110,15 +98,13 @@ pub(crate) fn read_vote(vote: proto::Vote) -> Vote {
 }
 
 pub(crate) fn entry(entry: &Entry) -> proto::Entry {
-    use proto::entry::Payload as To;
+    use proto::entry::Payload;
     let payload = match &entry.payload {
-        EntryPayload::Blank => To::Blank(true),
-        EntryPayload::Normal(request) => To::Request(
-            cluster_proto::command::Request::from(request)
-                .encode_to_vec()
-                .into(),
-        ),
-        EntryPayload::Membership(of) => To::Membership(membership(of)),
+        EntryPayload::Blank => Payload::Blank(true),
+        EntryPayload::Normal(request) => {
+            Payload::Request(command::Request::from(request).encode_to_vec().into())
+        }
+        EntryPayload::Membership(members) => Payload::Membership(membership(members)),
     };
     proto::Entry {
         log_id: Some(log_id_message(&entry.log_id)),
@@ -127,19 +113,19 @@ pub(crate) fn entry(entry: &Entry) -> proto::Entry {
 }
 
 pub(crate) fn read_entry(entry: proto::Entry) -> Result<Entry, Error> {
-    use proto::entry::Payload as From;
+    use proto::entry::Payload;
     let log_id = read_log_id(entry.log_id.ok_or(Error::Missing("an entry's log id"))?);
     let payload = match entry.payload.ok_or(Error::Missing("an entry's payload"))? {
-        From::Blank(_) => EntryPayload::Blank,
-        From::Request(bytes) => {
-            let request = cluster_proto::codec::decode::<cluster_proto::command::Request>(&bytes)
-                .map_err(|error| Error::Unknown {
-                what: "a request",
-                value: error.to_string(),
-            })?;
+        Payload::Blank(_) => EntryPayload::Blank,
+        Payload::Request(bytes) => {
+            let request =
+                codec::decode::<command::Request>(&bytes).map_err(|error| Error::Unknown {
+                    what: "a request",
+                    value: error.to_string(),
+                })?;
             EntryPayload::Normal(request.try_into()?)
         }
-        From::Membership(message) => EntryPayload::Membership(read_membership(message)?),
+        Payload::Membership(message) => EntryPayload::Membership(read_membership(message)?),
     };
     Ok(Entry { log_id, payload })
 }

@@ -49,11 +49,11 @@ impl Source {
         let source = self.clone();
         let hashing = move || -> io::Result<Upload> {
             let mut context = digest::Context::new(&digest::SHA256);
-            let mut at = 0;
-            while at < bytes {
-                let end = bytes.min(at + DIGEST_CHUNK_BYTES);
-                context.update(&source.read_blocking(at, end)?);
-                at = end;
+            let mut offset = 0;
+            while offset < bytes {
+                let end = bytes.min(offset + DIGEST_CHUNK_BYTES);
+                context.update(&source.read_blocking(offset, end)?);
+                offset = end;
             }
             Ok(Upload {
                 key: Bytes::copy_from_slice(context.finish().as_ref()),
@@ -144,13 +144,10 @@ impl Uploader {
         let reply = timeout(STALL_TIMEOUT, client.begin_upload(request))
             .await
             .map_err(|_| stalled())??;
-        self.send_rest(
-            kind,
-            &upload,
-            Source::Memory(data),
-            reply.into_inner().received,
-        )
-        .await?;
+
+        let received = reply.into_inner().received;
+        self.send_rest(kind, &upload, Source::Memory(data), received)
+            .await?;
         Ok(upload)
     }
 
@@ -162,27 +159,29 @@ impl Uploader {
         source: Source,
         received: u64,
     ) -> Result<(), Status> {
-        let node = self.header.to;
         let total_bytes = upload.bytes;
-        let began = Instant::now();
+        let mut progress = ProgressLog {
+            node: self.header.to,
+            kind,
+            total_bytes,
+            resumed_from: received,
+            done_bytes: received,
+            began: Instant::now(),
+            next_log_after: SLOW_AFTER,
+        };
         let mut next = received;
-        let mut done_bytes = received;
-        let mut log_at = SLOW_AFTER;
         let mut window = Window::new();
         let mut in_flight = 0;
         let mut parts = FuturesUnordered::new();
+
         let result = loop {
             while next < total_bytes
                 && let Some(room) = window.next_part(in_flight)
             {
                 let bytes = usize::try_from(total_bytes - next).map_or(room, |left| left.min(room));
-                let sending = self.send_part(
-                    upload.key.clone(),
-                    source.clone(),
-                    next,
-                    next + bytes as u64,
-                );
-                next += bytes as u64;
+                let end = next + bytes as u64;
+                let sending = self.send_part(upload.key.clone(), source.clone(), next, end);
+                next = end;
                 in_flight += bytes;
                 parts.push(async move { (bytes, in_flight, sending.await) });
             }
@@ -197,44 +196,11 @@ impl Uploader {
                 Err(_) => break Err(stalled()),
             };
             in_flight -= bytes;
-            done_bytes += bytes as u64;
             self.sent.fetch_add(bytes as u64, Ordering::Relaxed);
-            if began.elapsed() >= log_at {
-                log_at = began.elapsed() + LOG_INTERVAL;
-                let bytes_per_s = (done_bytes - received) * 1_000 / millis(began.elapsed()).max(1);
-                tracing::warn!(
-                    node,
-                    ?kind,
-                    done_bytes,
-                    total_bytes,
-                    bytes_per_s,
-                    "a transfer to a member is slow"
-                );
-            }
+            progress.advance(bytes as u64);
         };
-        if log_at > SLOW_AFTER {
-            let seconds = began.elapsed().as_secs();
-            match &result {
-                Ok(()) => tracing::info!(
-                    node,
-                    ?kind,
-                    total_bytes,
-                    seconds,
-                    "a slow transfer is complete"
-                ),
-                Err(status) => {
-                    let error = status.message();
-                    tracing::warn!(
-                        node,
-                        ?kind,
-                        done_bytes,
-                        total_bytes,
-                        error,
-                        "a slow transfer was interrupted"
-                    );
-                }
-            }
-        }
+
+        progress.finish(&result);
         result
     }
 
@@ -258,5 +224,66 @@ impl Uploader {
         let sent = Instant::now();
         client.send_part(request).await?;
         Ok(sent.elapsed())
+    }
+}
+
+/// Logs the progress of an upload, if the upload is slow.
+struct ProgressLog {
+    node: u64,
+    kind: UploadKind,
+    total_bytes: u64,
+    /// The number of bytes that the receiver had at the beginning.
+    resumed_from: u64,
+    done_bytes: u64,
+    began: Instant,
+    /// When the next log record is due, as the time since `began`.
+    next_log_after: Duration,
+}
+
+impl ProgressLog {
+    /// Records that the receiver has acknowledged `bytes` more bytes.
+    fn advance(&mut self, bytes: u64) {
+        self.done_bytes += bytes;
+        let elapsed = self.began.elapsed();
+        if elapsed < self.next_log_after {
+            return;
+        }
+
+        self.next_log_after = elapsed + LOG_INTERVAL;
+        let bytes_per_s = (self.done_bytes - self.resumed_from) * 1_000 / millis(elapsed).max(1);
+        tracing::warn!(
+            node = self.node,
+            kind = ?self.kind,
+            done_bytes = self.done_bytes,
+            total_bytes = self.total_bytes,
+            bytes_per_s,
+            "a transfer to a member is slow"
+        );
+    }
+
+    /// Logs the end of an upload that was logged as slow.
+    fn finish(&self, result: &Result<(), Status>) {
+        let was_logged = self.next_log_after > SLOW_AFTER;
+        if !was_logged {
+            return;
+        }
+
+        match result {
+            Ok(()) => tracing::info!(
+                node = self.node,
+                kind = ?self.kind,
+                total_bytes = self.total_bytes,
+                seconds = self.began.elapsed().as_secs(),
+                "a slow transfer is complete"
+            ),
+            Err(status) => tracing::warn!(
+                node = self.node,
+                kind = ?self.kind,
+                done_bytes = self.done_bytes,
+                total_bytes = self.total_bytes,
+                error = status.message(),
+                "a slow transfer was interrupted"
+            ),
+        }
     }
 }

@@ -47,6 +47,11 @@ fn put_back(config: &mut Config, kind: Kind, name: Name, old: Option<StoredObjec
     }
 }
 
+/// True if two versions of an object have the same document, or if both don't exist.
+fn has_same_doc(a: Option<&StoredObject>, b: Option<&StoredObject>) -> bool {
+    a.map(|stored| &stored.doc) == b.map(|stored| &stored.doc)
+}
+
 fn unknown(reason: String) -> Error {
     Error::Refused {
         code: Code::NotFound,
@@ -79,17 +84,20 @@ impl Past {
             return Ok(());
         }
         self.check(revision)?;
-        Err(unknown(match revision == self.history.since() {
-            true => format!(
+
+        let reason = if revision == self.history.since() {
+            format!(
                 "the change that made revision {revision} is not known: the history begins with \
                  that revision"
-            ),
-            false => format!(
+            )
+        } else {
+            format!(
                 "revision {revision} has changed no object of a document. Changes of keys, \
                  certificates, secrets and files can't be undone, and of controllers only the \
                  last {CHANGES_MAX} revisions are known"
-            ),
-        }))
+            )
+        };
+        Err(unknown(reason))
     }
 
     /// Returns the version at `revision` of each object that was changed later.
@@ -124,9 +132,8 @@ impl Past {
     /// the revision is the newest. `None` stands for a process that is not the first node.
     pub fn served_by(&self, process: Option<NodeProcess>) -> Config {
         if let Some(open) = self.history.unconfirmed()
-            && open
-                .first_node()
-                .is_some_and(|first| Some(first) != process)
+            && let Some(first) = open.first_node()
+            && Some(first) != process
         {
             return self.without_open_change();
         }
@@ -155,7 +162,7 @@ impl Past {
         self.check(from)?;
         self.check(to)?;
         let mut differences = self.differences(from, to);
-        differences.retain(|one| !one.name.belongs_to_controller());
+        differences.retain(|difference| !difference.name.belongs_to_controller());
         Ok(differences)
     }
 
@@ -164,21 +171,26 @@ impl Past {
         let mut afters = self.versions_at(to);
         let objects: BTreeSet<(Kind, Name)> =
             befores.keys().chain(afters.keys()).cloned().collect();
-        let differences = objects.into_iter().map(|object| {
-            let now = || self.config.get(object.0, &object.1);
-            let before = befores.remove(&object).unwrap_or_else(now);
-            let after = afters.remove(&object).unwrap_or_else(now);
-            Difference {
-                kind: object.0,
-                name: object.1,
-                before,
-                after,
+
+        let mut differences = Vec::new();
+        for object in objects {
+            let before = befores.remove(&object);
+            let after = afters.remove(&object);
+
+            // An object without a later change still has its current version.
+            let (kind, name) = object;
+            let before = before.unwrap_or_else(|| self.config.get(kind, &name));
+            let after = after.unwrap_or_else(|| self.config.get(kind, &name));
+            if !has_same_doc(before.as_ref(), after.as_ref()) {
+                differences.push(Difference {
+                    kind,
+                    name,
+                    before,
+                    after,
+                });
             }
-        });
-        let doc = |stored: &Option<StoredObject>| stored.as_ref().map(|stored| stored.doc.clone());
+        }
         differences
-            .filter(|one| doc(&one.before) != doc(&one.after))
-            .collect()
     }
 
     /// Returns the objects that this revision has changed.
@@ -209,10 +221,8 @@ impl Past {
     /// change that is not undone. The revision of a controller is refused.
     pub fn revert(&self, revision: Revision) -> Result<Vec<Op>, Error> {
         self.check_change(revision)?;
-        if let Some(event) = self
-            .history
-            .event_of(revision)
-            .filter(|event| event.is_by_controller())
+        if let Some(event) = self.history.event_of(revision)
+            && event.is_by_controller()
         {
             let reason = format!(
                 "revision {revision} is by the controller {}, which owns its objects: undo the \
@@ -233,32 +243,32 @@ impl Past {
 
         // The changes of each object from this revision on, with the version before each change.
         let mut changes = BTreeMap::<(Kind, Name), Vec<(Revision, Option<&StoredObject>)>>::new();
-        for ((at, kind, name), old) in self.history.old.range(first..) {
+        for ((changed_in, kind, name), old) in self.history.old.range(first..) {
             let object = (*kind, name.clone());
-            if *at == revision || changes.contains_key(&object) {
-                changes.entry(object).or_default().push((*at, old.as_ref()));
+            if *changed_in == revision || changes.contains_key(&object) {
+                changes
+                    .entry(object)
+                    .or_default()
+                    .push((*changed_in, old.as_ref()));
             }
         }
 
         let mut versions = Versions::new();
         let mut undone_by = None;
         for ((kind, name), changes) in changes {
-            let now = self.config.get(kind, &name);
-            let is_present = |version: Option<&StoredObject>| {
-                version.map(|stored| &stored.doc) == now.as_ref().map(|stored| &stored.doc)
-            };
+            let current = self.config.get(kind, &name);
 
             // Find the first change that gave the object its current content. Later ones cancel
             // out.
-            let at = changes
+            let source_index = changes
                 .iter()
                 .skip(1)
-                .take_while(|(_, old)| !is_present(*old))
+                .take_while(|(_, old)| !has_same_doc(*old, current.as_ref()))
                 .count();
             let (_, before) = changes[0];
-            let (source, _) = changes[at];
+            let (source, _) = changes[source_index];
             if source != revision {
-                if !is_present(before) {
+                if !has_same_doc(before, current.as_ref()) {
                     return Err(conflict(format!(
                         "{kind} {name} was changed again in revision {source}, so nothing was \
                          reverted. Revert revision {source} first, or see `gwctl diff {revision}`"
@@ -270,31 +280,36 @@ impl Past {
         }
 
         let ops = self.restore(versions);
-        match undone_by.filter(|_| ops.is_empty()) {
-            Some(later) => Err(conflict(format!(
+        if let Some(later) = undone_by
+            && ops.is_empty()
+        {
+            return Err(conflict(format!(
                 "revision {revision} is already undone, by revision {later}"
-            ))),
-            None => Ok(ops),
+            )));
         }
+        Ok(ops)
     }
 
     /// Returns the operations that restore these versions, with the ages of the objects.
     fn restore(&self, versions: Versions) -> Vec<Op> {
         let mut ops = Vec::new();
         for ((kind, name), version) in versions {
-            let now = self.config.get(kind, &name);
-            match (version, now) {
+            let current = self.config.get(kind, &name);
+            match (version, current) {
                 (None, None) => {}
                 (None, Some(_)) => ops.push(Op::Delete { kind, name }),
-                (Some(version), now) => {
-                    if now.as_ref().is_none_or(|now| now.doc != version.doc) {
+                (Some(version), current) => {
+                    if current
+                        .as_ref()
+                        .is_none_or(|current| current.doc != version.doc)
+                    {
                         ops.push(Op::Put {
                             kind,
                             name: name.clone(),
                             doc: version.doc,
                         });
                     }
-                    if now.is_none_or(|now| now.created != version.created) {
+                    if current.is_none_or(|current| current.created != version.created) {
                         ops.push(Op::SetCreated {
                             kind,
                             name,
