@@ -38,7 +38,7 @@ impl Form {
     ///
     /// If the name is malformed. A name with special characters is written as `['e.mail']`.
     pub fn list(&mut self, name: &str) -> Result<(), Problem> {
-        self.shape.at(name)?.is_list = true;
+        self.shape.at_path_mut(name)?.is_list = true;
         Ok(())
     }
 

@@ -34,27 +34,32 @@ impl<'a, V> Members<'a, V> {
     /// Adds a value at the end of the list of its name.
     pub(crate) fn add(&mut self, name: Cow<'a, str>, value: V) {
         if let Some(index) = self.find(&name) {
-            self.groups[index].1.push(value);
+            let (_, values) = &mut self.groups[index];
+            values.push(value);
             return;
         }
-        let new = self.groups.len();
+
         self.groups.push((name, smallvec![value]));
-        if new >= LINEAR_SEARCH_MAX {
-            let first = if new == LINEAR_SEARCH_MAX { 0 } else { new };
-            let names = self.groups[first..].iter().zip(first..);
+        if self.groups.len() > LINEAR_SEARCH_MAX {
+            let indexed_count = self.indexes.len();
+            let unindexed = self.groups.iter().enumerate().skip(indexed_count);
             self.indexes
-                .extend(names.map(|((name, _), index)| (name.clone(), index)));
+                .extend(unindexed.map(|(index, (name, _))| (name.clone(), index)));
         }
     }
 
     fn find(&self, name: &str) -> Option<usize> {
         // Fast path: values with the same name are usually adjacent.
-        let last = self.groups.len().checked_sub(1)?;
-        if self.groups[last].0 == name {
-            return Some(last);
+        let (last_name, _) = self.groups.last()?;
+        if last_name == name {
+            return Some(self.groups.len() - 1);
         }
+
         if self.groups.len() <= LINEAR_SEARCH_MAX {
-            return self.groups.iter().position(|(own, _)| own == name);
+            return self
+                .groups
+                .iter()
+                .position(|(candidate, _)| candidate == name);
         }
         self.indexes.get(name).copied()
     }
@@ -64,7 +69,7 @@ impl<'a, V> Members<'a, V> {
         self.groups.into_iter()
     }
 
-    /// Appends a JSON object. `write` appends one value, and is told whether that is in a list.
+    /// Appends a JSON object. `write` appends one value. Its flag is true for a list element.
     pub(crate) fn write<E>(
         self,
         shape: &Shape,

@@ -1,6 +1,6 @@
 //! Names the values that are lists, numbers or booleans. All other values are strings.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::LazyLock};
 
 use expression::{Problem, Step, parse_path, write_json_text};
 
@@ -22,7 +22,7 @@ pub(crate) enum Scalar {
 }
 
 /// The shape of values that the config does not name.
-pub(crate) static PLAIN: std::sync::LazyLock<Shape> = std::sync::LazyLock::new(Shape::default);
+pub(crate) static PLAIN: LazyLock<Shape> = LazyLock::new(Shape::default);
 
 impl Shape {
     /// Returns the shape of a member.
@@ -32,7 +32,7 @@ impl Shape {
 
     /// Returns the mutable shape at a path such as `items.price`, which is equivalent to
     /// `items[].price`.
-    pub(crate) fn at(&mut self, path: &str) -> Result<&mut Self, Problem> {
+    pub(crate) fn at_path_mut(&mut self, path: &str) -> Result<&mut Self, Problem> {
         let mut shape = self;
         for step in parse_path(path)? {
             if let Step::Member(name) = step {
@@ -44,7 +44,7 @@ impl Shape {
 
     /// Sets the type of the value at a path.
     pub(crate) fn set_scalar(&mut self, path: &str, scalar: Scalar) -> Result<(), Problem> {
-        let shape = self.at(path)?;
+        let shape = self.at_path_mut(path)?;
         if shape.scalar != Scalar::Text && shape.scalar != scalar {
             let message = "the value can't be both a number and a boolean".to_owned();
             return Err(Problem { column: 1, message });
@@ -62,7 +62,12 @@ impl Scalar {
         match (self, trimmed) {
             (Self::Boolean, "true" | "1") => json.extend_from_slice(b"true"),
             (Self::Boolean, "false" | "0") => json.extend_from_slice(b"false"),
-            (Self::Number, _) if write_number(trimmed, json) => {}
+            (Self::Number, _) => {
+                let is_written = write_number(trimmed, json);
+                if !is_written {
+                    write_json_text(text, json);
+                }
+            }
             _ => write_json_text(text, json),
         }
     }
@@ -72,21 +77,18 @@ impl Scalar {
 /// `1.50`, and `.5` becomes `0.5`. Returns false, and appends nothing, if the text is not a number.
 fn write_number(text: &str, json: &mut Vec<u8>) -> bool {
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
-    let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unzip();
-    let mantissa = mantissa.unwrap_or(unsigned);
-    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let are_digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-    let is_exponent = |text: &str| {
-        let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
-        !digits.is_empty() && are_digits(digits)
+    let (mantissa, exponent) = match unsigned.split_once(['e', 'E']) {
+        Some((mantissa, exponent)) => (mantissa, Some(exponent)),
+        None => (unsigned, None),
     };
-    if whole.is_empty() && fraction.is_empty()
-        || !are_digits(whole)
-        || !are_digits(fraction)
-        || !exponent.is_none_or(is_exponent)
-    {
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+
+    let is_empty = whole.is_empty() && fraction.is_empty();
+    let is_mantissa = !is_empty && has_only_digits(whole) && has_only_digits(fraction);
+    if !is_mantissa || !exponent.is_none_or(is_integer) {
         return false;
     }
+
     if text.starts_with('-') {
         json.push(b'-');
     }
@@ -103,6 +105,16 @@ fn write_number(text: &str, json: &mut Vec<u8>) -> bool {
         json.extend_from_slice(exponent.as_bytes());
     }
     true
+}
+
+fn has_only_digits(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// True for at least one digit after an optional sign.
+fn is_integer(text: &str) -> bool {
+    let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
+    !digits.is_empty() && has_only_digits(digits)
 }
 
 #[cfg(test)]
@@ -152,13 +164,13 @@ mod tests {
     #[test]
     fn a_path_names_a_value_with_or_without_brackets() {
         let mut shape = Shape::default();
-        shape.at("items[].tags").unwrap().is_list = true;
+        shape.at_path_mut("items[].tags").unwrap().is_list = true;
         shape.set_scalar("items.count", Scalar::Number).unwrap();
         let items = shape.member("items");
         assert!(items.member("tags").is_list && !items.is_list);
         assert_eq!(items.member("count").scalar, Scalar::Number);
         assert_eq!(shape.member("count").scalar, Scalar::Text);
         assert!(shape.set_scalar("items.count", Scalar::Boolean).is_err());
-        assert!(shape.at("a..b").is_err());
+        assert!(shape.at_path_mut("a..b").is_err());
     }
 }

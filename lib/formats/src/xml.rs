@@ -44,9 +44,16 @@ const LEVELS_MAX: usize = expression::JSON_LEVELS_MAX;
 #[derive(Debug, Clone)]
 pub struct Xml {
     root: Box<str>,
-    /// Prefixes with their namespaces. Each of them occurs once.
-    namespaces: Vec<(Box<str>, Box<str>)>,
+    /// Each prefix and each URI occurs once.
+    namespaces: Vec<Namespace>,
     shape: Shape,
+}
+
+/// A namespace with its configured prefix.
+#[derive(Debug, Clone)]
+struct Namespace {
+    prefix: Box<str>,
+    uri: Box<str>,
 }
 
 impl Default for Xml {
@@ -86,29 +93,34 @@ impl Xml {
     ///
     /// If the prefix is malformed or reserved, or the namespace has another prefix already.
     pub fn namespace(&mut self, prefix: &str, namespace: &str) -> Result<(), Problem> {
-        let wrong = |message: String| Err(Problem { column: 1, message });
+        let error = |message: String| Err(Problem { column: 1, message });
         if namespace.is_empty() {
-            return wrong("the namespace is empty".to_owned());
+            return error("the namespace is empty".to_owned());
         }
         if namespace == XML || namespace == XMLNS || matches!(prefix, "xml" | "xmlns") {
-            return wrong("XML defines the prefixes xml and xmlns itself".to_owned());
+            return error("XML defines the prefixes xml and xmlns itself".to_owned());
         }
         if prefix == "xsi" && namespace != XSI {
-            return wrong(format!("the prefix xsi belongs to the namespace {XSI}"));
+            return error(format!("the prefix xsi belongs to the namespace {XSI}"));
         }
         if !prefix.is_empty() && !name::is_valid(prefix) {
-            return wrong("the prefix may only have letters, digits, `-`, `_` and `.`".to_owned());
+            return error("the prefix may only have letters, digits, `-`, `_` and `.`".to_owned());
         }
-        if let Some((other, _)) = self
+
+        let conflict = self
             .namespaces
             .iter()
-            .find(|(other, own)| **other == *prefix || **own == *namespace)
-        {
-            return wrong(format!(
-                "the prefix `{other}` is defined already, or has the same namespace"
+            .find(|defined| *defined.prefix == *prefix || *defined.uri == *namespace);
+        if let Some(Namespace { prefix, .. }) = conflict {
+            return error(format!(
+                "the prefix `{prefix}` is defined already, or has the same namespace"
             ));
         }
-        self.namespaces.push((prefix.into(), namespace.into()));
+
+        self.namespaces.push(Namespace {
+            prefix: prefix.into(),
+            uri: namespace.into(),
+        });
         Ok(())
     }
 
@@ -119,7 +131,7 @@ impl Xml {
     ///
     /// If the path is malformed.
     pub fn list(&mut self, path: &str) -> Result<(), Problem> {
-        self.shape.at(path)?.is_list = true;
+        self.shape.at_path_mut(path)?.is_list = true;
         Ok(())
     }
 
@@ -149,12 +161,16 @@ impl Xml {
         }
         self.namespaces
             .iter()
-            .find(|(_, own)| **own == *namespace)
-            .map_or("", |(prefix, _)| prefix)
+            .find(|defined| *defined.uri == *namespace)
+            .map_or("", |defined| &defined.prefix)
     }
 
     fn has_prefix(&self, prefix: &str) -> bool {
-        prefix == "xml" || self.namespaces.iter().any(|(own, _)| **own == *prefix)
+        prefix == "xml"
+            || self
+                .namespaces
+                .iter()
+                .any(|defined| *defined.prefix == *prefix)
     }
 }
 

@@ -31,11 +31,12 @@ pub fn declared_encoding(xml: &[u8]) -> Result<Option<&'static Encoding>, super:
 /// Returns the value of a name in an XML declaration.
 fn pseudo_attribute<'d>(declaration: &'d [u8], name: &[u8]) -> Option<&'d [u8]> {
     let end = memchr::memmem::find(declaration, b"?>")?;
-    let at = memchr::memmem::find(&declaration[..end], name)? + name.len();
-    let value = declaration[at..end]
+    let name_end = memchr::memmem::find(&declaration[..end], name)? + name.len();
+    let value = declaration[name_end..end]
         .trim_ascii_start()
         .strip_prefix(b"=")?
         .trim_ascii_start();
+
     let (quote, value) = value.split_first()?;
     let end = value.iter().position(|byte| byte == quote)?;
     matches!(quote, b'"' | b'\'').then(|| &value[..end])

@@ -34,10 +34,10 @@ impl InvalidXml {
 impl fmt::Display for InvalidXml {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.message)?;
-        self.position
-            .map_or(Ok(()), |TextPosition { line, column }| {
-                write!(f, " at line {line}, column {column}")
-            })
+        if let Some(TextPosition { line, column }) = self.position {
+            write!(f, " at line {line}, column {column}")?;
+        }
+        Ok(())
     }
 }
 

@@ -50,74 +50,121 @@ impl<'x> OpenElement<'x> {
 /// Checks a document against the limits, and returns the memory for its tree and its conversion, in
 /// bytes. This covers only the part before the first syntax error, which `roxmltree` reports.
 pub(super) fn check(xml: &[u8]) -> Result<usize, InvalidXml> {
-    let mut current = OpenElement::default();
-    let mut outer = Vec::<OpenElement<'_>>::new();
-    let mut at = 0;
-    let mut copies = 0;
-    let mut markups = 0;
-    let mut nodes = 0;
-    let mut attributes = 0;
-    while let Some(found) = memchr(b'<', &xml[at..]) {
-        let markup = &xml[at + found..];
-        markups += 1;
-        nodes += usize::from(found > 0) + usize::from(!markup.starts_with(b"</"));
-        let length = match markup {
-            [b'<', b'!', b'-', b'-', ..] => markup_length(markup, 4, b"-->"),
-            [b'<', b'!', ..] => markup_length(markup, 9, b"]]>"),
-            [b'<', b'?', ..] => markup_length(markup, 2, b"?>"),
-            [b'<', b'/', ..] => {
-                if let Some(mut parent) = outer.pop() {
-                    parent.close_child(&current);
-                    current = parent;
-                }
-                Some(end_tag_length(markup))
-            }
-            _ => {
-                let tag = Tag::scan(markup);
-                let declared = current.namespaces + tag.namespaces;
-                if tag.namespaces > 0 {
-                    copies += declared;
-                }
-                if tag.attributes > ATTRIBUTES_MAX {
-                    return Err(InvalidXml::new("an element has too many attributes"));
-                }
-                if declared > NAMESPACES_MAX || copies > COPIES_MAX {
-                    return Err(InvalidXml::new("it has too many namespaces"));
-                }
-                attributes += tag.attributes + tag.namespaces;
-
-                let mut words =
-                    markup[..tag.length].split(|byte| matches!(byte, 0..=b' ' | b'/' | b'>'));
-                current.add_child(words.next().unwrap_or_default());
-                let child = OpenElement {
-                    namespaces: declared,
-                    bytes: tag.attributes * NAME_BYTES,
-                    ..OpenElement::default()
-                };
-                if tag.is_empty {
-                    current.close_child(&child);
-                } else if outer.len() < LEVELS_MAX {
-                    outer.push(std::mem::replace(&mut current, child));
-                } else {
-                    return Err(InvalidXml::new("it has too many levels of elements"));
-                }
-                Some(tag.length)
-            }
+    let mut usage = Usage::default();
+    let mut rest = xml;
+    while let Some(text_length) = memchr(b'<', rest) {
+        if text_length > 0 {
+            usage.nodes += 1;
+        }
+        let markup = &rest[text_length..];
+        let Some(length) = usage.add_markup(markup)? else {
+            break;
         };
-        let Some(length) = length else { break };
-        at += found + length;
+        rest = &markup[length..];
+    }
+    Ok(usage.bytes())
+}
+
+/// The resources that the scanned part of a document needs.
+#[derive(Default)]
+struct Usage<'x> {
+    current: OpenElement<'x>,
+    /// The elements around `current`, from the outermost to the innermost.
+    ancestors: Vec<OpenElement<'x>>,
+    /// The number of namespace declarations that the parser copies.
+    copies: usize,
+    /// The number of tags, comments and other parts that begin with `<`.
+    markups: usize,
+    nodes: usize,
+    attributes: usize,
+}
+
+impl<'x> Usage<'x> {
+    /// Counts the part that begins with `<`. Returns its length, or `None` if it is unterminated.
+    fn add_markup(&mut self, markup: &'x [u8]) -> Result<Option<usize>, InvalidXml> {
+        self.markups += 1;
+        if markup.starts_with(b"</") {
+            self.close_element();
+            return Ok(Some(end_tag_length(markup)));
+        }
+
+        self.nodes += 1;
+        Ok(match markup {
+            [b'<', b'!', b'-', b'-', ..] => markup_length(markup, "<!--".len(), b"-->"),
+            [b'<', b'!', ..] => markup_length(markup, "<![CDATA[".len(), b"]]>"),
+            [b'<', b'?', ..] => markup_length(markup, "<?".len(), b"?>"),
+            _ => Some(self.open_element(markup)?),
+        })
     }
 
-    // The parser preallocates one node for each `<`. With more nodes, it copies them to a larger
-    // list.
-    let copied_nodes = if nodes > markups { markups } else { 0 };
-    let tree_bytes = (nodes + copied_nodes + attributes) * NODE_BYTES + copies * 4;
-    Ok(tree_bytes + current.bytes + current.inner_bytes)
+    /// Counts a start tag, and returns its length.
+    fn open_element(&mut self, markup: &'x [u8]) -> Result<usize, InvalidXml> {
+        let tag = Tag::scan(markup);
+        let declared = self.current.namespaces + tag.namespaces;
+        if tag.namespaces > 0 {
+            self.copies += declared;
+        }
+        if tag.attributes > ATTRIBUTES_MAX {
+            return Err(InvalidXml::new("an element has too many attributes"));
+        }
+        if declared > NAMESPACES_MAX || self.copies > COPIES_MAX {
+            return Err(InvalidXml::new("it has too many namespaces"));
+        }
+        self.attributes += tag.attributes + tag.namespaces;
+
+        let mut words = markup[..tag.length].split(|byte| matches!(byte, 0..=b' ' | b'/' | b'>'));
+        self.current.add_child(words.next().unwrap_or_default());
+
+        let child = OpenElement {
+            namespaces: declared,
+            bytes: tag.attributes * NAME_BYTES,
+            ..OpenElement::default()
+        };
+        if tag.is_empty {
+            self.current.close_child(&child);
+        } else if self.ancestors.len() < LEVELS_MAX {
+            let parent = std::mem::replace(&mut self.current, child);
+            self.ancestors.push(parent);
+        } else {
+            return Err(InvalidXml::new("it has too many levels of elements"));
+        }
+        Ok(tag.length)
+    }
+
+    fn close_element(&mut self) {
+        if let Some(mut parent) = self.ancestors.pop() {
+            parent.close_child(&self.current);
+            self.current = parent;
+        }
+    }
+
+    /// Returns the memory for the tree and its conversion.
+    fn bytes(&self) -> usize {
+        // The parser preallocates one node for each `<`. With more nodes, it copies them to a
+        // larger list.
+        let copied_nodes = if self.nodes > self.markups {
+            self.markups
+        } else {
+            0
+        };
+        let tree_bytes =
+            (self.nodes + copied_nodes + self.attributes) * NODE_BYTES + self.copies * 4;
+        tree_bytes + self.current.bytes + self.current.inner_bytes
+    }
 }
 
 /// Returns the length of an end tag. A malformed one ends before the next `<`.
 fn end_tag_length(markup: &[u8]) -> usize {
-    memchr2(b'>', b'<', &markup[2..]).map_or(2, |at| 2 + at + usize::from(markup[2 + at] == b'>'))
+    let name_start = "</".len();
+    let Some(name_length) = memchr2(b'>', b'<', &markup[name_start..]) else {
+        return name_start;
+    };
+    let name_end = name_start + name_length;
+    if markup[name_end] == b'>' {
+        name_end + 1
+    } else {
+        name_end
+    }
 }
 
 /// Returns the length of a comment, a processing instruction or a CDATA section.
@@ -146,30 +193,32 @@ impl Tag {
 
         // The part of the tag before the next quote.
         let mut start = 0;
-        let mut at = 1;
-        while let Some(byte) = markup.get(at) {
+        let mut offset = 1;
+        while let Some(byte) = markup.get(offset) {
             match byte {
                 b'>' => {
-                    tag.is_empty = markup[at - 1] == b'/';
-                    tag.length = at + 1;
+                    tag.is_empty = markup[offset - 1] == b'/';
+                    tag.length = offset + 1;
                     return tag;
                 }
                 b'"' | b'\'' => {
                     tag.attributes += 1;
                     // The first attribute follows the name of the element.
-                    let mut words = markup[start..at].split(u8::is_ascii_whitespace);
+                    let mut words = markup[start..offset].split(u8::is_ascii_whitespace);
                     let name = words.find(|word| !word.is_empty() && !word.starts_with(b"<"));
-                    tag.namespaces +=
-                        usize::from(name.is_some_and(|name| name.starts_with(b"xmlns")));
-                    let Some(length) = memchr(*byte, &markup[at + 1..]) else {
+                    if name.is_some_and(|name| name.starts_with(b"xmlns")) {
+                        tag.namespaces += 1;
+                    }
+
+                    let Some(length) = memchr(*byte, &markup[offset + 1..]) else {
                         return tag;
                     };
-                    at += length + 1;
-                    start = at + 1;
+                    offset += length + 1;
+                    start = offset + 1;
                 }
                 _ => {}
             }
-            at += 1;
+            offset += 1;
         }
         tag
     }

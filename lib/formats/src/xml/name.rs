@@ -9,10 +9,11 @@ use super::Xml;
 /// True for the first character of a name without a prefix (Namespaces in XML 1.0, section 3).
 fn is_start(character: char) -> bool {
     matches!(character,
-        'a'..='z' | 'A'..='Z' | '_' | '\u{c0}'..='\u{d6}' | '\u{d8}'..='\u{f6}' | '\u{f8}'..='\u{2ff}'
-        | '\u{370}'..='\u{37d}' | '\u{37f}'..='\u{1fff}' | '\u{200c}'..='\u{200d}' | '\u{2070}'..='\u{218f}'
-        | '\u{2c00}'..='\u{2fef}' | '\u{3001}'..='\u{d7ff}' | '\u{f900}'..='\u{fdcf}' | '\u{fdf0}'..='\u{fffd}'
-        | '\u{10000}'..='\u{effff}')
+        'a'..='z' | 'A'..='Z' | '_'
+        | '\u{c0}'..='\u{d6}' | '\u{d8}'..='\u{f6}' | '\u{f8}'..='\u{2ff}'
+        | '\u{370}'..='\u{37d}' | '\u{37f}'..='\u{1fff}' | '\u{200c}'..='\u{200d}'
+        | '\u{2070}'..='\u{218f}' | '\u{2c00}'..='\u{2fef}' | '\u{3001}'..='\u{d7ff}'
+        | '\u{f900}'..='\u{fdcf}' | '\u{fdf0}'..='\u{fffd}' | '\u{10000}'..='\u{effff}')
 }
 
 /// True for a later character of a name.
@@ -29,11 +30,13 @@ pub(super) fn is_valid(name: &str) -> bool {
 
 /// Decodes a leading escape such as `_x0020_`. Returns its character and length.
 fn escape(text: &str) -> Option<(char, usize)> {
-    let rest = text.strip_prefix("_x")?;
-    let length = rest.find('_').filter(|length| matches!(length, 4 | 8))?;
-    let digits = rest[..length].bytes().all(|byte| byte.is_ascii_hexdigit());
-    let code = digits.then(|| u32::from_str_radix(&rest[..length], 16).ok())??;
-    Some((char::from_u32(code)?, length + 3))
+    let (digits, _) = text.strip_prefix("_x")?.split_once('_')?;
+    if !matches!(digits.len(), 4 | 8) || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return None;
+    }
+
+    let code = u32::from_str_radix(digits, 16).ok()?;
+    Some((char::from_u32(code)?, "_x_".len() + digits.len()))
 }
 
 /// Decodes an XML name to a JSON member name.
@@ -42,6 +45,7 @@ pub(super) fn decode(name: &str) -> Cow<'_, str> {
     let Some(first) = memchr(b'_', name.as_bytes()) else {
         return Cow::Borrowed(name);
     };
+
     let mut decoded = String::with_capacity(name.len());
     decoded.push_str(&name[..first]);
     let mut rest = &name[first..];
@@ -59,13 +63,14 @@ fn encode(name: &str, xml: &mut Vec<u8>) {
         xml.push(b'_');
         return;
     }
-    for (at, character) in name.char_indices() {
-        let is_allowed = if at == 0 {
+
+    for (offset, character) in name.char_indices() {
+        let is_allowed = if offset == 0 {
             is_start(character)
         } else {
             is_inner(character)
         };
-        if is_allowed && (character != '_' || escape(&name[at..]).is_none()) {
+        if is_allowed && (character != '_' || escape(&name[offset..]).is_none()) {
             xml.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
         } else if u32::from(character) > 0xffff {
             xml.extend_from_slice(format!("_x{:08X}_", u32::from(character)).as_bytes());

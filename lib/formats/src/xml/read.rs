@@ -80,11 +80,11 @@ impl Xml {
     /// Returns the content of an element as JSON.
     pub(super) fn convert(&self, element: Node<'_, '_>) -> Result<Vec<u8>, InvalidXml> {
         let mut json = Vec::with_capacity(512);
-        Converter {
+        let mut converter = Converter {
             xml: self,
             levels: 0,
-        }
-        .write_element(element, &self.shape, &mut json)?;
+        };
+        converter.write_element(element, &self.shape, &mut json)?;
         Ok(json)
     }
 }
@@ -114,16 +114,18 @@ impl Converter<'_> {
                 return Ok(());
             }
         };
+
         self.open(1)?;
-        members.write(shape, json, |part, own, is_in_list, json| {
+        members.write(shape, json, |part, member_shape, is_in_list, json| {
             match part {
-                Part::Attribute(value) => own.scalar.write(value, json),
+                Part::Attribute(value) => member_shape.scalar.write(value, json),
                 // `price` is a number, whether or not `<price>` has attributes.
                 Part::Text(text) => shape.scalar.write(&text, json),
                 Part::Element(element) => {
+                    // A list is a level of the JSON, although it has no element of its own.
                     let levels = usize::from(is_in_list);
                     self.open(levels)?;
-                    self.write_element(element, own, json)?;
+                    self.write_element(element, member_shape, json)?;
                     self.levels -= levels;
                 }
             }
@@ -145,6 +147,7 @@ impl Converter<'_> {
     fn content<'x>(&self, element: Node<'x, 'x>) -> Content<'x> {
         let has_elements = element.first_element_child().is_some();
         let mut text = text(element, has_elements);
+
         // `xsi` attributes, such as types and schema locations, are not content.
         let is_kept =
             |namespace: Option<&str>| namespace != Some(XSI) || self.xml.has_prefix("xsi");
@@ -187,10 +190,10 @@ impl Converter<'_> {
 
 /// Returns the text of an element without its children.
 fn text<'x>(element: Node<'x, 'x>, has_elements: bool) -> Cow<'x, str> {
-    let texts = element
+    let mut texts = element
         .children()
-        .filter(|child| is_text(*child, has_elements));
-    let mut texts = texts.filter_map(|child| child.text());
+        .filter(|child| is_text(*child, has_elements))
+        .filter_map(|child| child.text());
     let first = texts.next().unwrap_or_default();
     match texts.next() {
         None => Cow::Borrowed(first),

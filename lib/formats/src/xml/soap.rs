@@ -78,6 +78,7 @@ impl Xml {
         while self.has_prefix(&prefix) {
             prefix.push('-');
         }
+
         let mut writer = Writer::new(self, bytes_max);
         writer.start(|bytes| bytes.extend_from_slice(format!("{prefix}:Envelope").as_bytes()));
         writer.push(&format!(
@@ -97,13 +98,15 @@ impl Xml {
     pub fn read_envelope(&self, xml: &[u8]) -> Result<Envelope, InvalidXml> {
         let document = parse(xml)?;
         let envelope = document.root_element();
-        let version = SoapVersion::from_namespace(envelope.tag_name().namespace());
-        let Some(version) = version.filter(|_| envelope.tag_name().name() == "Envelope") else {
-            return Err(InvalidXml::new("it is no SOAP envelope"));
+        let name = envelope.tag_name();
+        let version = match SoapVersion::from_namespace(name.namespace()) {
+            Some(version) if name.name() == "Envelope" => version,
+            _ => return Err(InvalidXml::new("it is no SOAP envelope")),
         };
         let Some(body) = child(envelope, version, "Body") else {
             return Err(InvalidXml::new("the SOAP envelope has no body"));
         };
+
         match child(body, version, "Fault") {
             Some(fault) => self.read_fault(fault, version).map(Envelope::Fault),
             None => self.convert(body).map(Envelope::Body),
@@ -111,8 +114,7 @@ impl Xml {
     }
 
     fn read_fault(&self, fault: Node<'_, '_>, version: SoapVersion) -> Result<Fault, InvalidXml> {
-        let is_named = |node: &Node<'_, '_>, name: &str| node.tag_name().name() == name;
-        let find = |name: &str| fault.children().find(|node| is_named(node, name));
+        let find = |name: &str| fault.children().find(|node| node.tag_name().name() == name);
         let (code, reason, detail) = match version {
             SoapVersion::V1_1 => (find("faultcode"), find("faultstring"), find("detail")),
             SoapVersion::V1_2 => (
@@ -121,18 +123,10 @@ impl Xml {
                 find("Detail"),
             ),
         };
-        let text = |node: Option<Node<'_, '_>>| {
-            node.and_then(|node| node.text())
-                .unwrap_or_default()
-                .trim()
-                .to_owned()
-        };
-        let full_code = text(code);
-        let (prefix, local) = full_code.split_once(':').unwrap_or(("", &full_code));
-        let namespace = code.and_then(|code| {
-            code.lookup_namespace_uri(Some(prefix).filter(|prefix| !prefix.is_empty()))
-        });
 
+        let full_code = trimmed_text(code);
+        let (prefix, local) = full_code.split_once(':').unwrap_or(("", full_code));
+        let namespace = code.and_then(|code| code.lookup_namespace_uri(Some(prefix)));
         // Many services forget the prefix of a standard code.
         let is_standard = prefix.is_empty() || namespace == Some(version.namespace());
         // In version 1.1, a code can have several parts: `Client.Authentication`.
@@ -140,10 +134,18 @@ impl Xml {
         Ok(Fault {
             blames_client: is_standard && matches!(first, "Client" | "Sender"),
             code: local.to_owned(),
-            reason: text(reason),
+            reason: trimmed_text(reason).to_owned(),
             detail: detail.map(|detail| self.convert(detail)).transpose()?,
         })
     }
+}
+
+/// Returns the text of an element without surrounding white space, or "" if it is missing.
+fn trimmed_text<'x>(element: Option<Node<'x, 'x>>) -> &'x str {
+    element
+        .and_then(|element| element.text())
+        .unwrap_or_default()
+        .trim()
 }
 
 /// Returns the first child element of SOAP with this name.

@@ -88,10 +88,10 @@ impl<'w> Writer<'w> {
         self.write_attributes(value)?;
         self.push(">");
 
-        let inside = self.bytes.len();
+        let content_start = self.bytes.len();
         self.write_content(value)?;
-        if self.bytes.len() == inside {
-            self.bytes.truncate(inside - 1);
+        if self.bytes.len() == content_start {
+            self.bytes.truncate(content_start - 1);
             self.push("/>");
         } else {
             self.push("</");
@@ -105,6 +105,7 @@ impl<'w> Writer<'w> {
         let Some(members) = value.iter_members() else {
             return Ok(());
         };
+
         let mut attributes = Members::new();
         let mut left = ATTRIBUTES_MAX;
         for (name, value) in members {
@@ -114,13 +115,15 @@ impl<'w> Writer<'w> {
                 attributes.add(name.to_owned().into(), value);
             }
         }
+
         for (name, mut values) in attributes.into_groups() {
             // If a JSON member is repeated, the last one wins.
             let Some(value) = values.pop() else { continue };
             self.push(" ");
             self.xml.write_name(&name, &mut self.bytes);
             self.push("=\"");
-            escape(&value.to_text().unwrap_or_default(), true, &mut self.bytes);
+            let text = value.to_text().unwrap_or_default();
+            escape(&text, Context::Attribute, &mut self.bytes);
             self.push("\"");
         }
         Ok(())
@@ -132,6 +135,7 @@ impl<'w> Writer<'w> {
         if self.bytes.len() > self.bytes_max {
             return Err(TooLarge);
         }
+
         if let Some(elements) = value.iter_elements() {
             for element in elements {
                 self.write_element(ITEM, &element)?;
@@ -145,7 +149,7 @@ impl<'w> Writer<'w> {
                 if name == "#text"
                     && let Some(text) = value.to_text()
                 {
-                    escape(&text, false, &mut self.bytes);
+                    escape(&text, Context::Content, &mut self.bytes);
                 } else if let Some(elements) = value.iter_elements() {
                     for element in elements {
                         self.write_element(&name, &element)?;
@@ -155,7 +159,7 @@ impl<'w> Writer<'w> {
                 }
             }
         } else if let Some(text) = value.to_text() {
-            escape(&text, false, &mut self.bytes);
+            escape(&text, Context::Content, &mut self.bytes);
         }
         Ok(())
     }
@@ -163,32 +167,33 @@ impl<'w> Writer<'w> {
     /// Declares the namespaces at the root element, and returns the document.
     pub(super) fn finish(mut self) -> Result<Vec<u8>, TooLarge> {
         let mut declarations = Vec::new();
-        let mut declare = |prefix: &str, namespace: &str| {
-            declarations.extend_from_slice(if prefix.is_empty() {
-                b" xmlns"
-            } else {
-                b" xmlns:"
-            });
-            declarations.extend_from_slice(prefix.as_bytes());
-            declarations.extend_from_slice(b"=\"");
-            escape(namespace, true, &mut declarations);
-            declarations.push(b'"');
-        };
-        for (prefix, namespace) in &self.xml.namespaces {
-            declare(prefix, namespace);
+        for namespace in &self.xml.namespaces {
+            declare_namespace(&namespace.prefix, &namespace.uri, &mut declarations);
         }
         if self.has_null && !self.xml.has_prefix("xsi") {
-            declare("xsi", XSI);
+            declare_namespace("xsi", XSI, &mut declarations);
         }
 
-        let at = self.root_end.unwrap_or(self.bytes.len());
-        self.bytes.splice(at..at, declarations);
+        let offset = self.root_end.unwrap_or(self.bytes.len());
+        self.bytes.splice(offset..offset, declarations);
         if self.bytes.len() > self.bytes_max {
             Err(TooLarge)
         } else {
             Ok(self.bytes)
         }
     }
+}
+
+/// Appends the attribute `xmlns:prefix="uri"`. An empty prefix declares the default namespace.
+fn declare_namespace(prefix: &str, uri: &str, xml: &mut Vec<u8>) {
+    xml.extend_from_slice(b" xmlns");
+    if !prefix.is_empty() {
+        xml.push(b':');
+        xml.extend_from_slice(prefix.as_bytes());
+    }
+    xml.extend_from_slice(b"=\"");
+    escape(uri, Context::Attribute, xml);
+    xml.push(b'"');
 }
 
 /// Returns the name of the attribute that a member becomes, or `None` if it becomes an element.
@@ -202,17 +207,25 @@ fn attribute_name<'n>(name: &'n str, value: &Value) -> Option<&'n str> {
     is_scalar.then_some(name)
 }
 
+/// The part of a document that contains a text. Attribute values need more escapes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Context {
+    Attribute,
+    Content,
+}
+
 /// Appends a text. Characters that XML can't have become U+FFFD.
-fn escape(text: &str, is_attribute: bool, xml: &mut Vec<u8>) {
+fn escape(text: &str, context: Context, xml: &mut Vec<u8>) {
     let is_special = |character: char| match character {
         '&' | '<' | '>' | '\r' | '\u{fffe}' | '\u{ffff}' => true,
-        '"' | '\n' | '\t' => is_attribute,
+        '"' | '\n' | '\t' => context == Context::Attribute,
         _ => character < ' ',
     };
+
     let mut rest = text;
-    while let Some(at) = rest.find(is_special) {
-        xml.extend_from_slice(&rest.as_bytes()[..at]);
-        let special = rest[at..].chars().next().unwrap_or_default();
+    while let Some(offset) = rest.find(is_special) {
+        xml.extend_from_slice(&rest.as_bytes()[..offset]);
+        let special = rest[offset..].chars().next().unwrap_or_default();
         let escaped = match special {
             '&' => "&amp;",
             '<' => "&lt;",
@@ -224,7 +237,7 @@ fn escape(text: &str, is_attribute: bool, xml: &mut Vec<u8>) {
             _ => "\u{fffd}",
         };
         xml.extend_from_slice(escaped.as_bytes());
-        rest = &rest[at + special.len_utf8()..];
+        rest = &rest[offset + special.len_utf8()..];
     }
     xml.extend_from_slice(rest.as_bytes());
 }
