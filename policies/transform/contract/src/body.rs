@@ -37,6 +37,33 @@ pub(crate) struct MediaType {
     pub(crate) shape: Shape,
 }
 
+/// How specific a media range is, in ascending order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Specificity {
+    AnyType,
+    AnySubtype,
+    Exact,
+}
+
+impl MediaType {
+    /// True if the range includes a lowercase media type without parameters.
+    fn matches(&self, essence: &str) -> bool {
+        match self.range.strip_suffix('*') {
+            Some("*/") => true,
+            Some(prefix) => essence.starts_with(prefix),
+            None => essence == self.range,
+        }
+    }
+
+    fn specificity(&self) -> Specificity {
+        match self.range.strip_suffix('*') {
+            Some("*/") => Specificity::AnyType,
+            Some(_) => Specificity::AnySubtype,
+            None => Specificity::Exact,
+        }
+    }
+}
+
 /// How a body is parsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Format {
@@ -63,46 +90,34 @@ impl Body {
 
     /// Returns the matching media type and its format. The error lists the allowed types.
     fn find(&self, content_type: Option<&str>) -> Result<(&MediaType, Format), String> {
-        let own = media_type::lowercase_essence(content_type.unwrap_or_default());
-        let matches = |range: &str| match range.strip_suffix('*') {
-            Some("*/") => true,
-            Some(start) => own.starts_with(start),
-            None => own == range,
-        };
-
-        // The most specific media range wins.
-        let precision = |range: &str| {
-            if range == "*/*" {
-                0
-            } else {
-                1 + usize::from(!range.ends_with('*'))
-            }
-        };
-        let found = self
+        let essence = media_type::lowercase_essence(content_type.unwrap_or_default());
+        let best_match = self
             .types
             .iter()
-            .filter(|own| matches(&own.range))
-            .max_by_key(|own| precision(&own.range));
-        let Some(found) = found else {
-            let ranges: Vec<&str> = self.types.iter().map(|own| &*own.range).collect();
+            .filter(|allowed| allowed.matches(&essence))
+            .max_by_key(|allowed| allowed.specificity());
+        let Some(best_match) = best_match else {
+            let ranges: Vec<&str> = self.types.iter().map(|allowed| &*allowed.range).collect();
             return Err(format!("must be {}", ranges.join(" or ")));
         };
 
-        let format = match &found.schema {
+        let format = match &best_match.schema {
             None => Format::Other,
             Some(_) if self.is_always_json => Format::Json,
-            Some(_) if own.ends_with("/json") || own.ends_with("+json") => Format::Json,
-            Some(_) if own == "application/x-www-form-urlencoded" => Format::Form,
+            Some(_) if essence.ends_with("/json") || essence.ends_with("+json") => Format::Json,
+            Some(_) if essence == "application/x-www-form-urlencoded" => Format::Form,
             Some(_) => Format::Other,
         };
-        Ok((found, format))
+        Ok((best_match, format))
     }
 
     /// True if validation needs the body's content.
     pub(crate) fn needs_content(&self, content_type: Option<&str>) -> bool {
-        // A type that is not allowed is a violation only if the body is not empty.
-        self.find(content_type)
-            .map_or(true, |(_, format)| format != Format::Other)
+        match self.find(content_type) {
+            Ok((_, format)) => format != Format::Other,
+            // A type that is not allowed is a violation only if the body is not empty.
+            Err(_) => true,
+        }
     }
 
     /// True if the content of at least one allowed type is validated.
@@ -110,10 +125,10 @@ impl Body {
         let types = self
             .types
             .iter()
-            .map(|own| own.range.as_str())
+            .map(|allowed| allowed.range.as_str())
             .chain(["application/json"]);
         types
-            .filter_map(|own| self.find(Some(own)).ok())
+            .filter_map(|allowed| self.find(Some(allowed)).ok())
             .any(|(_, format)| format != Format::Other)
     }
 
@@ -127,7 +142,7 @@ impl Body {
         meter: &Meter<'_>,
     ) -> Vec<Violation> {
         if body.is_empty() {
-            let is_missing = self.is_required || is_expected && self.is_always_json;
+            let is_missing = self.is_required || (is_expected && self.is_always_json);
             return if is_missing {
                 vec![Violation::new("body", "is required")]
             } else {
@@ -135,18 +150,19 @@ impl Body {
             };
         }
 
-        let (own, format) = match self.find(content_type) {
-            Ok(found) => found,
+        let (allowed, format) = match self.find(content_type) {
+            Ok(best_match) => best_match,
             Err(expected) => return vec![Violation::new("headers.content-type", expected)],
         };
+
         let mut violations = Vec::new();
         let mut values = Values::default();
-        let schema = own.schema.as_deref().unwrap_or_default();
+        let schema = allowed.schema.as_deref().unwrap_or_default();
         let added = match format {
             Format::Other => return Vec::new(),
             Format::Json => values.add_json(schema, "body", body, meter),
             Format::Form => {
-                read_form(body, &own.shape, meter).map(|form| values.add(schema, "body", &form))
+                read_form(body, &allowed.shape, meter).map(|form| values.add(schema, "body", &form))
             }
         };
         match added {
@@ -168,16 +184,15 @@ fn read_form(body: &[u8], shape: &Shape, meter: &Meter<'_>) -> Result<Value, Vio
         ));
     }
 
+    // `%5B` and `%5b` are encoded brackets.
     let brackets =
         (form.matches('[').count() + form.matches("%5").count()).min(fields::BRACKETS_MAX);
     let bytes = count * FIELD_BYTES + brackets * BRACKET_BYTES;
     meter.spend(bytes / 8);
-
     // Decoding copies each string.
     meter.reserve(bytes + 3 * form.len());
-    fields::object(
-        pairs(&form).iter().map(|(name, text)| (&**name, *text)),
-        shape,
-        "body",
-    )
+
+    let pairs = pairs(&form);
+    let pairs = pairs.iter().map(|(name, text)| (&**name, *text));
+    fields::object(pairs, shape, "body")
 }

@@ -56,13 +56,11 @@ pub(crate) struct Meter<'b> {
 
 impl<'b> Meter<'b> {
     pub(crate) fn new(budget: &'b dyn Budget, message_bytes: usize) -> Self {
-        let steps = Cell::new(0);
-        let next_query = Cell::new(STEPS_BETWEEN_QUERIES);
         Self {
             budget,
             message_bytes,
-            steps,
-            next_query,
+            steps: Cell::new(0),
+            next_query: Cell::new(STEPS_BETWEEN_QUERIES),
             stack_start: stack_position(),
         }
     }
@@ -82,9 +80,8 @@ impl<'b> Meter<'b> {
     #[cold]
     fn query_budget(&self) {
         let steps = self.steps.get();
-        if steps > STEPS_MAX + STEPS_FOR_EACH_BYTE * self.message_bytes
-            || !self.budget.may_continue(steps)
-        {
+        let steps_max = STEPS_MAX + STEPS_FOR_EACH_BYTE * self.message_bytes;
+        if steps > steps_max || !self.budget.may_continue(steps) {
             stop();
         }
         self.next_query.set(steps + STEPS_BETWEEN_QUERIES);

@@ -6,7 +6,7 @@ use std::collections::{HashMap, HashSet};
 use serde_json::{Map, Value, json};
 
 use crate::{
-    document::Document,
+    document::{Document, elements},
     memory::{MemoryBudget, VALUE_BYTES, value_bytes},
 };
 
@@ -97,12 +97,10 @@ impl<'d> Bundle<'d> {
 
     /// Converts a schema.
     pub(crate) fn convert(&mut self, schema: &Value) -> Value {
-        let is_allowed = self.memory.spend(0) && self.memory.spend(value_bytes(schema));
-        if is_allowed {
-            self.convert_part(schema, schema)
-        } else {
-            Value::Bool(true)
+        if self.memory.is_exceeded() || !self.memory.spend(value_bytes(schema)) {
+            return Value::Bool(true);
         }
+        self.convert_inner(schema)
     }
 
     /// Converts a subschema.
@@ -115,6 +113,7 @@ impl<'d> Bundle<'d> {
         let Some(schema) = schema.as_object() else {
             return schema.clone();
         };
+
         let mut converted = Map::new();
         if let Some(reference) = schema.get("$ref").and_then(Value::as_str) {
             converted.insert("$ref".to_owned(), self.refer(reference));
@@ -123,6 +122,7 @@ impl<'d> Bundle<'d> {
                 return converted.into();
             }
         }
+
         for (keyword, value) in schema {
             let value = match (&**keyword, value) {
                 ("required", _) => self.required_members(whole, value),
@@ -130,17 +130,21 @@ impl<'d> Bundle<'d> {
                     .iter()
                     .map(|part| self.convert_part(part, whole))
                     .collect(),
-                (own, _) if COPIED_KEYWORDS.contains(&own) => value.clone(),
-                (own, Value::Object(schemas)) if SCHEMA_MAP_KEYWORDS.contains(&own) => schemas
-                    .iter()
-                    .map(|(name, schema)| (name.clone(), self.convert_inner(schema)))
-                    .collect(),
-                (own, _) if SCHEMA_MAP_KEYWORDS.contains(&own) => value.clone(),
-                (own, Value::Array(schemas)) if SUBSCHEMA_KEYWORDS.contains(&own) => schemas
-                    .iter()
-                    .map(|schema| self.convert_inner(schema))
-                    .collect(),
-                (own, _) if SUBSCHEMA_KEYWORDS.contains(&own) => self.convert_inner(value),
+                (keyword, _) if COPIED_KEYWORDS.contains(&keyword) => value.clone(),
+                (keyword, Value::Object(schemas)) if SCHEMA_MAP_KEYWORDS.contains(&keyword) => {
+                    schemas
+                        .iter()
+                        .map(|(name, schema)| (name.clone(), self.convert_inner(schema)))
+                        .collect()
+                }
+                (keyword, _) if SCHEMA_MAP_KEYWORDS.contains(&keyword) => value.clone(),
+                (keyword, Value::Array(schemas)) if SUBSCHEMA_KEYWORDS.contains(&keyword) => {
+                    schemas
+                        .iter()
+                        .map(|schema| self.convert_inner(schema))
+                        .collect()
+                }
+                (keyword, _) if SUBSCHEMA_KEYWORDS.contains(&keyword) => self.convert_inner(value),
                 _ => continue,
             };
             converted.insert(keyword.clone(), value);
@@ -158,11 +162,11 @@ impl<'d> Bundle<'d> {
     /// Returns a reference to the converted schema.
     fn refer(&mut self, reference: &str) -> Value {
         let next = self.references.len();
-        let number = *self.numbers.entry(reference.to_owned()).or_insert(next);
-        if number == next {
+        let index = *self.numbers.entry(reference.to_owned()).or_insert(next);
+        if index == next {
             self.references.push(reference.to_owned());
         }
-        format!("#/$defs/{number}").into()
+        format!("#/$defs/{index}").into()
     }
 
     /// Returns the required members that belong to this direction.
@@ -170,20 +174,21 @@ impl<'d> Bundle<'d> {
         let Some(names) = required.as_array() else {
             return required.clone();
         };
-        let is_needed = |name: &&Value| {
-            !name
-                .as_str()
-                .is_some_and(|name| self.is_excluded(schema, name, ALL_OF_DEPTH_MAX))
-        };
 
         // Real documents repeat names, which JSON Schema does not allow.
         let mut seen = HashSet::new();
-        names
-            .iter()
-            .filter(is_needed)
-            .filter(|name| seen.insert(name.as_str()))
-            .cloned()
-            .collect()
+        let mut members = Vec::new();
+        for name in names {
+            if let Some(name) = name.as_str()
+                && self.is_excluded(schema, name, ALL_OF_DEPTH_MAX)
+            {
+                continue;
+            }
+            if seen.insert(name.as_str()) {
+                members.push(name.clone());
+            }
+        }
+        Value::Array(members)
     }
 
     /// True if a schema, or a part of its `allOf`, excludes a member in this direction (`readOnly`
@@ -193,26 +198,36 @@ impl<'d> Bundle<'d> {
         if !self.memory.spend(VALUE_BYTES) {
             return false;
         }
-        let other = if self.direction == Direction::Request {
-            "readOnly"
-        } else {
-            "writeOnly"
+        if let Some(property) = schema["properties"].get(member)
+            && self.is_for_other_direction(property)
+        {
+            return true;
+        }
+        if depth == 0 {
+            return false;
+        }
+
+        for part in elements(schema, "allOf") {
+            if !self.memory.spend(VALUE_BYTES) {
+                break;
+            }
+            if let Ok(part) = self.document.follow(part)
+                && self.is_excluded(part, member, depth - 1)
+            {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// True if a property, or the target of its `$ref`, belongs only to the other direction.
+    fn is_for_other_direction(&self, property: &Value) -> bool {
+        let keyword = match self.direction {
+            Direction::Request => "readOnly",
+            Direction::Response => "writeOnly",
         };
-        let is_marked = |property: &Value| property.get(other) == Some(&Value::Bool(true));
-        let property = schema
-            .get("properties")
-            .and_then(|properties| properties.get(member));
-        let parts = schema
-            .get("allOf")
-            .and_then(Value::as_array)
-            .filter(|_| depth > 0)
-            .into_iter()
-            .flatten();
-        property.is_some_and(|own| is_marked(own) || self.document.follow(own).is_ok_and(is_marked))
-            || parts
-                .take_while(|_| self.memory.spend(VALUE_BYTES))
-                .filter_map(|part| self.document.follow(part).ok())
-                .any(|part| self.is_excluded(part, member, depth - 1))
+        let is_marked = |schema: &Value| schema.get(keyword) == Some(&Value::Bool(true));
+        is_marked(property) || self.document.follow(property).is_ok_and(is_marked)
     }
 
     /// Converts all referenced schemas, and returns one object schema with `members` as its
@@ -220,36 +235,40 @@ impl<'d> Bundle<'d> {
     pub(crate) fn finish(&mut self, members: Map<String, Value>) -> Value {
         let mut definitions = Map::new();
         // Converting a schema can add further references.
-        let mut number = 0;
-        while let Some(reference) = self.references.get(number).cloned() {
+        let mut index = 0;
+        while let Some(reference) = self.references.get(index).cloned() {
             let schema = match self.document.resolve(&reference) {
                 Ok(schema) => self.convert(schema),
                 Err(problem) => {
-                    self.missing.insert(number.to_string(), problem);
+                    self.missing.insert(index.to_string(), problem);
                     Value::Bool(true)
                 }
             };
-            definitions.insert(number.to_string(), schema);
-            number += 1;
+            definitions.insert(index.to_string(), schema);
+            index += 1;
         }
         json!({ "properties": members, "$defs": definitions })
     }
 
     /// Maps a JSON pointer into the result of `finish` to a location in the document.
-    pub(crate) fn place(&self, pointer: &str) -> String {
+    pub(crate) fn locate(&self, pointer: &str) -> String {
         let mut parts = pointer.splitn(4, '/').skip(1);
         let kind = parts.next();
         let name = parts.next().unwrap_or_default();
         let rest = parts.next();
-        let place = match kind {
-            Some("$defs") => name
-                .parse()
-                .ok()
-                .and_then(|number: usize| self.references.get(number).cloned()),
-            _ => None,
+
+        let schema = if kind == Some("$defs")
+            && let Ok(index) = name.parse::<usize>()
+            && let Some(reference) = self.references.get(index)
+        {
+            reference.clone()
+        } else {
+            name.replace("~1", "/").replace("~0", "~")
         };
-        let place = place.unwrap_or_else(|| name.replace("~1", "/").replace("~0", "~"));
-        rest.map_or(place.clone(), |rest| format!("{place}/{rest}"))
+        match rest {
+            Some(rest) => format!("{schema}/{rest}"),
+            None => schema,
+        }
     }
 }
 
@@ -272,8 +291,8 @@ fn convert_limit(schema: &mut Map<String, Value>, limit: &str, exclusive: &str) 
 /// Returns a schema that also allows null.
 fn nullable(mut schema: Map<String, Value>) -> Value {
     match schema.get("type") {
-        Some(Value::String(own)) if !schema.contains_key("enum") => {
-            let types = json!([own, "null"]);
+        Some(Value::String(type_name)) if !schema.contains_key("enum") => {
+            let types = json!([type_name, "null"]);
             schema.insert("type".to_owned(), types);
             schema.into()
         }

@@ -27,6 +27,8 @@ const CACHED_MAX: usize = 10_000;
 const BYTES_FOR_EACH_CACHED: usize = 12;
 /// The memory of a cached result while its table grows, in bytes.
 const CACHED_BYTES: usize = 100;
+/// Sorting a longer list reserves its memory first.
+const UNRESERVED_ELEMENTS_MAX: usize = 1_000;
 
 /// One check of a tree.
 pub(crate) struct Check<'c> {
@@ -49,17 +51,14 @@ impl<'c> Check<'c> {
         spelling: Spelling,
         error_bytes: usize,
     ) -> Self {
-        let has_variants = Cell::new(false);
-        let has_cache = Cell::new(false);
-        let errors_bytes_left = Cell::new(ERRORS_BYTES_MAX);
         Self {
             tree,
             meter,
             spelling,
-            has_variants,
+            has_variants: Cell::new(false),
             error_bytes,
-            errors_bytes_left,
-            has_cache,
+            errors_bytes_left: Cell::new(ERRORS_BYTES_MAX),
+            has_cache: Cell::new(false),
         }
     }
 
@@ -80,51 +79,75 @@ impl<'c> Check<'c> {
     }
 
     /// Orders two values. Equality is as in JSON Schema (2020-12, section 4.2.2).
-    fn compare(&self, one: u32, other: u32) -> Ordering {
+    fn compare(&self, left: u32, right: u32) -> Ordering {
         self.meter.spend(1);
         let tree = self.tree;
-        let first = |order: &Ordering| order.is_ne();
-        match (tree.item(one), tree.item(other)) {
-            (Item::Text { .. }, Item::Text { .. }) => self.text(one).cmp(tree.text(other)),
-            (Item::List { length, .. }, Item::List { length: others, .. }) if length == others => {
-                let pairs = tree.elements(one).zip(tree.elements(other));
-                pairs
-                    .map(|(one, other)| self.compare(one, other))
-                    .find(first)
-                    .unwrap_or(Ordering::Equal)
+        match (sort_key(tree.item(left)), sort_key(tree.item(right))) {
+            (SortKey::Text, SortKey::Text) => self.text(left).cmp(tree.text(right)),
+            (SortKey::List(a), SortKey::List(b)) if a == b => {
+                self.compare_pairs(tree.elements(left).zip(tree.elements(right)))
             }
-            (Item::Object { length, .. }, Item::Object { length: others, .. })
-                if length == others =>
-            {
-                let pairs = tree.names(one).iter().zip(tree.names(other));
-                let pairs = pairs.flat_map(|(one, other)| [(*one, *other), (one + 1, other + 1)]);
-                pairs
-                    .map(|(one, other)| self.compare(one, other))
-                    .find(first)
-                    .unwrap_or(Ordering::Equal)
+            (SortKey::Object(a), SortKey::Object(b)) if a == b => {
+                let names = tree.names(left).iter().zip(tree.names(right));
+                // A value follows its name.
+                self.compare_pairs(names.flat_map(|(a, b)| [(*a, *b), (a + 1, b + 1)]))
             }
-            (one, other) => rank(one).cmp(&rank(other)),
+            (a, b) => a.cmp(&b),
         }
+    }
+
+    /// Returns the order of the first pair of values that differ.
+    fn compare_pairs(&self, pairs: impl Iterator<Item = (u32, u32)>) -> Ordering {
+        for (left, right) in pairs {
+            let order = self.compare(left, right);
+            if order.is_ne() {
+                return order;
+            }
+        }
+        Ordering::Equal
     }
 }
 
-/// Returns a sort key that is the same for equal numbers, such as `1` and `1.0`. For lists and
-/// objects, the key has only the length.
-fn rank(item: &Item) -> (u8, i128) {
+/// Orders values without reading their content. Equal numbers, such as `1` and `1.0`, have the same
+/// key.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum SortKey {
+    Null,
+    Boolean(bool),
+    Integer(i128),
+    /// The bits of any other number.
+    Float(u64),
+    Text,
+    /// The number of elements.
+    List(u32),
+    /// The number of members.
+    Object(u32),
+}
+
+fn sort_key(item: &Item) -> SortKey {
     match *item {
-        Item::Null => (0, 0),
-        Item::Boolean(value) => (1, value.into()),
-        Item::Unsigned(number) => (2, number.into()),
-        Item::Signed(number) => (2, number.into()),
+        Item::Null => SortKey::Null,
+        Item::Boolean(value) => SortKey::Boolean(value),
+        Item::Unsigned(number) => SortKey::Integer(number.into()),
+        Item::Signed(number) => SortKey::Integer(number.into()),
         #[expect(
             clippy::cast_possible_truncation,
             reason = "the number is whole, and fits"
         )]
-        Item::Float(number) if number.fract() == 0.0 && number.abs() < 1e30 => (2, number as i128),
-        Item::Float(number) => (3, number.to_bits().into()),
-        Item::Text { .. } => (4, 0),
-        Item::List { length, .. } => (5, length.into()),
-        Item::Object { length, .. } => (6, length.into()),
+        Item::Float(number) if number.fract() == 0.0 && number.abs() < 1e30 => {
+            SortKey::Integer(number as i128)
+        }
+        Item::Float(number) => SortKey::Float(number.to_bits()),
+        Item::Text { .. } => SortKey::Text,
+        Item::List { length, .. } => SortKey::List(length),
+        Item::Object { length, .. } => SortKey::Object(length),
+    }
+}
+
+fn number_sort_key(number: &Number) -> Option<SortKey> {
+    match number.as_i128() {
+        Some(integer) => Some(SortKey::Integer(integer)),
+        None => Some(sort_key(&Item::Float(number.as_f64()?))),
     }
 }
 
@@ -186,10 +209,10 @@ impl<'c> Cursor<'c> {
     fn member(self, name: &str) -> Option<Self> {
         let names = self.check.tree.names(self.index);
         self.check.meter.spend(2 + name.len() / BYTES_IN_STEP);
-        let found = names
-            .binary_search_by_key(&name, |own| self.check.tree.text(*own))
+        let position = names
+            .binary_search_by_key(&name, |index| self.check.tree.text(*index))
             .ok()?;
-        Some(self.inner(names[found] + 1, name))
+        Some(self.inner(names[position] + 1, name))
     }
 }
 
@@ -207,16 +230,21 @@ impl<'c> Node<'c, Metered> for Cursor<'c> {
     }
 
     fn as_string(&self) -> Option<Cow<'c, str>> {
-        let text =
-            matches!(self.item(), Item::Text { .. }).then(|| self.check.tree.text(self.index))?;
+        let Item::Text { .. } = self.item() else {
+            return None;
+        };
+
+        let text = self.check.tree.text(self.index);
         // Charges for the pattern or format check that reads the string.
         self.check.meter.spend(text.len());
         Some(text.into())
     }
 
     fn string_length(&self) -> Option<u64> {
-        matches!(self.item(), Item::Text { .. })
-            .then(|| self.check.text(self.index).chars().count() as u64)
+        let Item::Text { .. } = self.item() else {
+            return None;
+        };
+        Some(self.check.text(self.index).chars().count() as u64)
     }
 
     fn as_number(&self) -> Option<Number> {
@@ -254,7 +282,7 @@ impl<'c> Node<'c, Metered> for Cursor<'c> {
     fn equals_value(&self, expected: &Value) -> bool {
         match (self.item(), expected) {
             (Item::Null, Value::Null) => true,
-            (Item::Boolean(own), Value::Bool(expected)) => own == expected,
+            (Item::Boolean(actual), Value::Bool(expected)) => actual == expected,
             (Item::Text { .. }, Value::String(expected)) => {
                 self.check.tree.text(self.index) == expected
             }
@@ -263,18 +291,16 @@ impl<'c> Node<'c, Metered> for Cursor<'c> {
                     && self
                         .elements()
                         .zip(expected)
-                        .all(|(own, expected)| own.equals_value(expected))
+                        .all(|(actual, expected)| actual.equals_value(expected))
             }
             (Item::Object { length, .. }, Value::Object(expected)) => {
                 *length as usize == expected.len()
                     && expected.iter().all(|(name, value)| {
-                        self.member(name).is_some_and(|own| own.equals_value(value))
+                        self.member(name)
+                            .is_some_and(|actual| actual.equals_value(value))
                     })
             }
-            (own, Value::Number(expected)) => {
-                let whole = expected.as_i128().map(|number| (2, number));
-                whole.or_else(|| Some(rank(&Item::Float(expected.as_f64()?)))) == Some(rank(own))
-            }
+            (item, Value::Number(expected)) => number_sort_key(expected) == Some(sort_key(item)),
             _ => false,
         }
     }
@@ -294,12 +320,11 @@ impl<'c> Node<'c, Metered> for Cursor<'c> {
             .iter()
             .map(|name| NAME_BYTES as usize + tree.text(*name).len());
         let bytes = error_bytes + self.path_bytes as usize + names.sum::<usize>();
-        errors_bytes_left.set(
-            errors_bytes_left
-                .get()
-                .checked_sub(bytes)
-                .unwrap_or_else(|| budget::stop()),
-        );
+
+        let Some(bytes_left) = errors_bytes_left.get().checked_sub(bytes) else {
+            budget::stop();
+        };
+        errors_bytes_left.set(bytes_left);
         meter.spend(bytes / 8);
         meter.reserve(bytes);
         Cow::Owned(Value::Null)
@@ -317,14 +342,17 @@ impl<'c> Node<'c, Metered> for Cursor<'c> {
             has_cache,
             ..
         } = self.check;
-        if !has_cache.replace(true) {
+        if !has_cache.get() {
+            has_cache.set(true);
             if tree.large_count > CACHED_MAX + meter.message_bytes / BYTES_FOR_EACH_CACHED {
                 budget::stop();
             }
             meter.reserve(tree.large_count * CACHED_BYTES);
         }
-        self.identity()
-            .filter(|_| matches!(self.item(), Item::List { .. } | Item::Object { .. }))
+
+        let identity = self.identity()?;
+        let is_container = matches!(self.item(), Item::List { .. } | Item::Object { .. });
+        is_container.then_some(identity)
     }
 }
 
@@ -402,12 +430,13 @@ impl<'c> Array<'c, Metered> for Cursor<'c> {
         let check = self.check;
         let length = Array::len(self);
         check.meter.spend(length);
-        if length > 1_000 {
+        if length > UNRESERVED_ELEMENTS_MAX {
             check.meter.reserve(length * size_of::<u32>());
         }
+
         let mut elements = Vec::with_capacity(length);
         elements.extend(check.tree.elements(self.index));
-        elements.sort_unstable_by(|one, other| check.compare(*one, *other));
+        elements.sort_unstable_by(|left, right| check.compare(*left, *right));
         elements
             .windows(2)
             .all(|pair| check.compare(pair[0], pair[1]).is_ne())
@@ -424,7 +453,11 @@ impl<'c> Iterator for Elements<'c> {
     type Item = Cursor<'c>;
 
     fn next(&mut self) -> Option<Cursor<'c>> {
-        let element = Some(self.next).filter(|next| next.index < self.end)?;
+        let element = self.next;
+        if element.index >= self.end {
+            return None;
+        }
+
         element.check.meter.spend(1);
         self.next.index = element.check.tree.after(element.index);
         Some(element)

@@ -56,8 +56,10 @@ impl Document {
             ));
         };
         let pointer = percent_encoding::percent_decode_str(pointer).decode_utf8_lossy();
-        let found = self.root.pointer(&pointer).filter(|_| !pointer.is_empty());
-        found.ok_or_else(|| format!("`{reference}` is missing in the document"))
+        match self.root.pointer(&pointer) {
+            Some(target) if !pointer.is_empty() => Ok(target),
+            _ => Err(format!("`{reference}` is missing in the document")),
+        }
     }
 
     /// Returns the object itself, or its target if it is a `$ref`.
@@ -72,15 +74,27 @@ impl Document {
     }
 }
 
+/// Returns the elements of the list `owner[key]`. There are none if it is missing or not a list.
+pub(crate) fn elements<'v>(owner: &'v Value, key: &str) -> &'v [Value] {
+    match owner.get(key) {
+        Some(Value::Array(elements)) => elements,
+        _ => &[],
+    }
+}
+
+/// Returns the members of the object `owner[key]`. There are none if it is missing or not an
+/// object.
+pub(crate) fn members<'v>(
+    owner: &'v Value,
+    key: &'static str,
+) -> impl Iterator<Item = (&'v String, &'v Value)> {
+    owner[key].as_object().into_iter().flatten()
+}
+
 /// Returns the paths of the `servers` of a document, a path item or an operation. Returns `None` if
 /// it names none.
 pub(crate) fn bases(owner: &Value) -> Option<BTreeSet<String>> {
-    let bases: BTreeSet<String> = owner
-        .get("servers")?
-        .as_array()?
-        .iter()
-        .filter_map(base)
-        .collect();
+    let bases: BTreeSet<String> = elements(owner, "servers").iter().filter_map(base).collect();
     (!bases.is_empty()).then_some(bases)
 }
 
@@ -90,10 +104,7 @@ fn base(server: &Value) -> Option<String> {
     let mut url = parts.next()?.to_owned();
     for part in parts {
         let (name, after) = part.split_once('}').unwrap_or((part, ""));
-        match server
-            .get("variables")
-            .and_then(|variables| variables.get(name))
-        {
+        match server["variables"].get(name) {
             Some(variable) => url.extend([variable["default"].as_str().unwrap_or_default(), after]),
             None => url.extend(["{", part]),
         }
@@ -103,7 +114,7 @@ fn base(server: &Value) -> Option<String> {
     }
 
     let path = match url.split_once("://") {
-        Some((_, after)) => after.find('/').map_or("", |at| &after[at..]),
+        Some((_, after)) => after.find('/').map_or("", |slash| &after[slash..]),
         None => &url,
     };
     let path = path.trim_end_matches('/');

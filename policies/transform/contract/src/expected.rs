@@ -15,99 +15,100 @@ use crate::{VIOLATIONS_MAX, Violation};
 const TEXT_MAX: usize = 100;
 /// The maximum length of a path, in bytes.
 const LOCATION_BYTES_MAX: usize = 500;
+/// The maximum number of `enum` values that a description lists.
+const LISTED_OPTIONS_MAX: usize = 20;
 
 /// Returns the path of a value within another one, such as `body.items[0].price`.
-pub(crate) fn place<'s>(
+pub(crate) fn format_path<'s>(
     outer: &str,
     segments: impl Iterator<Item = LocationSegment<'s>>,
 ) -> String {
-    let mut place = outer.to_owned();
+    let mut path = outer.to_owned();
     for segment in segments {
-        if place.len() > LOCATION_BYTES_MAX {
-            place.push('…');
+        if path.len() > LOCATION_BYTES_MAX {
+            path.push('…');
             break;
         }
         match segment {
-            LocationSegment::Property(name) => push_name(&name, &mut place),
-            LocationSegment::Index(index) => place.push_str(&format!("[{index}]")),
+            LocationSegment::Property(name) => push_name(&name, &mut path),
+            LocationSegment::Index(index) => path.push_str(&format!("[{index}]")),
         }
     }
-    place
+    path
 }
 
 /// Appends a member name to a path, in the syntax of expressions.
-fn push_name(name: &str, place: &mut String) {
+fn push_name(name: &str, path: &mut String) {
     let is_plain =
         |character: char| character.is_alphanumeric() || matches!(character, '_' | '-' | '@' | '$');
     if !name.is_empty() && name.chars().all(is_plain) {
-        place.push('.');
-        place.push_str(&shorten(name, TEXT_MAX));
+        path.push('.');
+        path.push_str(&shorten(name, TEXT_MAX));
     } else {
-        place.push_str(&format!("['{}']", shorten(name, TEXT_MAX)));
+        path.push_str(&format!("['{}']", shorten(name, TEXT_MAX)));
     }
 }
 
-/// Adds the violations that an error describes. `place` returns the path for a location.
+/// Adds the violations that an error describes. `locate` returns the path for a location.
 pub(crate) fn add(
     error: &ValidationError<'_>,
-    place: &dyn Fn(&Location) -> String,
+    locate: &dyn Fn(&Location) -> String,
     violations: &mut Vec<Violation>,
 ) {
     if violations.len() >= VIOLATIONS_MAX {
         return;
     }
-    let own = place(error.instance_path());
-    let member = |name: &str, expected: &str| {
-        let mut place = own.clone();
-        push_name(name, &mut place);
-        Violation::new(place, expected)
-    };
+
+    let path = locate(error.instance_path());
     match error.kind() {
         ValidationErrorKind::Required { property } => {
-            violations.push(member(property.as_str().unwrap_or_default(), "is required"));
+            let name = property.as_str().unwrap_or_default();
+            violations.push(member_violation(&path, name, "is required"));
         }
         ValidationErrorKind::AdditionalProperties { unexpected }
         | ValidationErrorKind::UnevaluatedProperties { unexpected } => {
-            let left = VIOLATIONS_MAX - violations.len();
-            violations.extend(
-                unexpected
-                    .iter()
-                    .take(left)
-                    .map(|name| member(name, "is not allowed")),
-            );
-        }
-        ValidationErrorKind::AnyOf { context } | ValidationErrorKind::OneOfNotValid { context } => {
-            match intended_alternative(context, error.instance_path()) {
-                Some(errors) => errors
-                    .iter()
-                    .for_each(|error| add(error, place, violations)),
-                None => violations.push(Violation::new(own, "must have one of the allowed forms")),
+            let room = VIOLATIONS_MAX - violations.len();
+            for name in unexpected.iter().take(room) {
+                violations.push(member_violation(&path, name, "is not allowed"));
             }
         }
-        kind => violations.push(Violation {
-            location: own,
-            expected: describe(kind),
-        }),
+        ValidationErrorKind::AnyOf { context } | ValidationErrorKind::OneOfNotValid { context } => {
+            let Some(errors) = intended_alternative(context, error.instance_path()) else {
+                violations.push(Violation::new(path, "must have one of the allowed forms"));
+                return;
+            };
+            for error in errors {
+                add(error, locate, violations);
+            }
+        }
+        kind => violations.push(Violation::new(path, describe(kind))),
     }
+}
+
+fn member_violation(object_path: &str, name: &str, expected: &str) -> Violation {
+    let mut path = object_path.to_owned();
+    push_name(name, &mut path);
+    Violation::new(path, expected)
 }
 
 /// Returns the errors of the alternative that was probably meant, because no other alternative
 /// allows the type of the value.
 fn intended_alternative<'e>(
     alternatives: &'e [Vec<ValidationError<'static>>],
-    place: &Location,
+    location: &Location,
 ) -> Option<&'e [ValidationError<'static>]> {
-    let is_other = |error: &ValidationError<'_>| {
+    let rejects_type = |error: &ValidationError<'_>| {
         let kind = error.kind();
-        error.instance_path().as_str() == place.as_str()
+        error.instance_path().as_str() == location.as_str()
             && matches!(
                 kind,
                 ValidationErrorKind::Type { .. } | ValidationErrorKind::Constant { .. }
             )
     };
+
     let mut possible = alternatives
         .iter()
-        .filter(|errors| !errors.iter().any(is_other));
+        .filter(|errors| !errors.iter().any(rejects_type));
     let first = possible.next().filter(|errors| !errors.is_empty())?;
     possible.next().is_none().then_some(first)
 }
@@ -118,14 +119,18 @@ fn describe(kind: &ValidationErrorKind) -> String {
     match kind {
         ValidationErrorKind::Type { kind } => {
             let types: Vec<&str> = match kind {
-                TypeKind::Single(own) => vec![name(*own)],
-                TypeKind::Multiple(all) => all.iter().map(name).collect(),
+                TypeKind::Single(json_type) => vec![describe_type(*json_type)],
+                TypeKind::Multiple(all) => all.iter().map(describe_type).collect(),
             };
             format!("must be {}", types.join(" or "))
         }
         ValidationErrorKind::Enum { options } => {
             let options = options.as_array().map_or(&[][..], Vec::as_slice);
-            let shown: Vec<String> = options.iter().take(20).map(constant).collect();
+            let shown: Vec<String> = options
+                .iter()
+                .take(LISTED_OPTIONS_MAX)
+                .map(constant)
+                .collect();
             let more = if options.len() > shown.len() {
                 ", …"
             } else {
@@ -179,8 +184,8 @@ fn describe(kind: &ValidationErrorKind) -> String {
     }
 }
 
-fn name(own: JsonType) -> &'static str {
-    match own {
+fn describe_type(json_type: JsonType) -> &'static str {
+    match json_type {
         JsonType::Null => "null",
         JsonType::Boolean => "true or false",
         JsonType::Integer => "an integer",

@@ -5,10 +5,20 @@ use std::{collections::HashMap, sync::Arc};
 
 use serde_json::{Map, Value, json};
 
-/// The members of a bundle with the schemas of operations, and with the schemas that these refer
-/// to.
+use crate::document::members;
+
+/// The section of a bundle with the schemas of operations.
 const NAMED: &str = "properties";
+/// The section of a bundle with the targets of references.
 const REFERRED: &str = "$defs";
+
+/// Identifies a schema in a bundle.
+#[derive(Clone)]
+struct SchemaId {
+    /// [`NAMED`] or [`REFERRED`].
+    section: &'static str,
+    name: String,
+}
 
 /// Why a schema can't be compiled.
 #[derive(Debug)]
@@ -28,69 +38,91 @@ pub(crate) fn remove(
     missing: &HashMap<String, String>,
     check: impl Fn(&Value) -> Result<(), Flaw>,
 ) -> Flaws {
-    let mut users = HashMap::<String, Vec<(&str, String)>>::new();
-    let mut open = Vec::<(&str, String, Arc<Flaw>)>::new();
-    for part in [NAMED, REFERRED] {
-        for (name, schema) in bundle[part].as_object().into_iter().flatten() {
+    // For each target of a reference, the schemas that refer to it.
+    let mut referrers = HashMap::<String, Vec<SchemaId>>::new();
+    let mut flawed = Vec::new();
+    for section in [NAMED, REFERRED] {
+        for (name, schema) in members(bundle, section) {
+            let id = SchemaId {
+                section,
+                name: name.clone(),
+            };
             let mut targets = Map::new();
             add_targets(schema, &mut targets);
             for target in targets.keys() {
-                users
+                referrers
                     .entry(target.clone())
                     .or_default()
-                    .push((part, name.clone()));
+                    .push(id.clone());
             }
 
-            let flaw = match missing.get(name).filter(|_| part == REFERRED) {
-                Some(problem) => Some(Flaw {
+            if section == REFERRED
+                && let Some(problem) = missing.get(name)
+            {
+                let flaw = Flaw {
                     pointer: String::new(),
                     problem: problem.clone(),
-                }),
-                None => check(&json!({NAMED: {"one": schema}, REFERRED: targets}))
-                    .err()
-                    .map(|flaw| {
-                        let inner = flaw
-                            .pointer
-                            .strip_prefix("/properties/one")
-                            .unwrap_or_default();
-                        let name = name.replace('~', "~0").replace('/', "~1");
-                        Flaw {
-                            pointer: format!("/{part}/{name}{inner}"),
-                            problem: flaw.problem,
-                        }
-                    }),
-            };
-            open.extend(flaw.map(|flaw| (part, name.clone(), Arc::new(flaw))));
+                };
+                flawed.push((id, Arc::new(flaw)));
+            } else if let Err(flaw) = check_alone(&id, schema, &targets, &check) {
+                flawed.push((id, Arc::new(flaw)));
+            }
         }
     }
 
     let mut flaws = Flaws::new();
-    while let Some((part, name, flaw)) = open.pop() {
-        bundle[part][&name] = Value::Bool(false);
-        if part == NAMED {
-            flaws.insert(name, flaw);
-        } else {
-            let users = users.remove(&name).into_iter().flatten();
-            open.extend(users.map(|(part, user)| (part, user, flaw.clone())));
+    while let Some((id, flaw)) = flawed.pop() {
+        bundle[id.section][&id.name] = Value::Bool(false);
+        if id.section == NAMED {
+            flaws.insert(id.name, flaw);
+            continue;
+        }
+        for referrer in referrers.remove(&id.name).unwrap_or_default() {
+            flawed.push((referrer, flaw.clone()));
         }
     }
     flaws
 }
 
+/// Compiles one schema with stubs for its `targets`. The flaw points into the original bundle.
+fn check_alone(
+    id: &SchemaId,
+    schema: &Value,
+    targets: &Map<String, Value>,
+    check: impl Fn(&Value) -> Result<(), Flaw>,
+) -> Result<(), Flaw> {
+    let Err(flaw) = check(&json!({NAMED: {"one": schema}, REFERRED: targets})) else {
+        return Ok(());
+    };
+
+    let inner = flaw
+        .pointer
+        .strip_prefix("/properties/one")
+        .unwrap_or_default();
+    let name = id.name.replace('~', "~0").replace('/', "~1");
+    Err(Flaw {
+        pointer: format!("/{}/{name}{inner}", id.section),
+        problem: flaw.problem,
+    })
+}
+
 /// Adds the schema `true` for each index that a schema refers to.
 fn add_targets(schema: &Value, targets: &mut Map<String, Value>) {
     match schema {
-        Value::Array(elements) => elements
-            .iter()
-            .for_each(|element| add_targets(element, targets)),
+        Value::Array(elements) => {
+            for element in elements {
+                add_targets(element, targets);
+            }
+        }
         Value::Object(members) => {
-            let target = members
-                .get("$ref")
-                .and_then(|target| target.as_str()?.strip_prefix("#/$defs/"));
-            targets.extend(target.map(|target| (target.to_owned(), Value::Bool(true))));
-            members
-                .values()
-                .for_each(|member| add_targets(member, targets));
+            if let Some(Value::String(reference)) = members.get("$ref")
+                && let Some(target) = reference.strip_prefix("#/$defs/")
+            {
+                targets.insert(target.to_owned(), Value::Bool(true));
+            }
+            for member in members.values() {
+                add_targets(member, targets);
+            }
         }
         _ => {}
     }

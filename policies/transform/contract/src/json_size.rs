@@ -40,14 +40,14 @@ impl JsonSize {
 /// Returns the offset of a string's closing quote, or its length if it is unterminated.
 fn string_length(text: &[u8]) -> usize {
     let mut length = 0;
-    while let Some(offset) = text
-        .get(length..)
-        .and_then(|rest| memchr::memchr2(b'"', b'\\', rest))
+    while let Some(rest) = text.get(length..)
+        && let Some(offset) = memchr::memchr2(b'"', b'\\', rest)
     {
         length += offset;
         if text[length] == b'"' {
             return length;
         }
+        // Skips the backslash and the byte that it escapes.
         length += 2;
     }
     text.len()

@@ -40,7 +40,7 @@ mod table;
 mod tree;
 mod validators;
 
-use std::{fmt, sync::Arc};
+use std::{collections::BTreeSet, fmt, sync::Arc};
 
 pub use budget::{Budget, Unlimited};
 pub use operation::Operation;
@@ -124,10 +124,10 @@ impl Contract {
         let document = Document::parse(document).map_err(CompileError::Document)?;
         if !document.is_open_api() {
             let validators = Validators::for_schema(document.root).map_err(CompileError::Schema)?;
-            return Ok(Self(Kind::Schema(Arc::new(operation::Rules::for_schema(
-                validators,
-            )))));
+            let rules = operation::Rules::for_schema(validators);
+            return Ok(Self(Kind::Schema(Arc::new(rules))));
         }
+
         let compiled = operation::compile(&document, options).map_err(CompileError::OpenApi)?;
         Ok(Self(Kind::OpenApi(compiled)))
     }
@@ -142,9 +142,9 @@ impl Contract {
     }
 
     /// Returns the names of the request headers that any operation describes.
-    pub fn header_names(&self) -> std::collections::BTreeSet<&str> {
+    pub fn header_names(&self) -> BTreeSet<&str> {
         let Kind::OpenApi(Compiled { operations, .. }) = &self.0 else {
-            return Default::default();
+            return BTreeSet::new();
         };
         operations
             .iter()
@@ -157,22 +157,7 @@ impl Contract {
     pub fn find(&self, method: &str, path: &str) -> Option<Operation> {
         match &self.0 {
             Kind::Schema(rules) => Some(Operation::new(rules, method, Vec::new())),
-            // The longest base is tried first.
-            Kind::OpenApi(Compiled {
-                tables, operations, ..
-            }) => {
-                tables.iter().rev().find_map(|(base, table)| {
-                    let path = path
-                        .strip_prefix(base.as_str())
-                        .filter(|path| path.starts_with('/'))?;
-                    // Each GET can also be a HEAD (RFC 9110, section 9.3.2).
-                    let found = table
-                        .find(method, path)
-                        .or_else(|| (method == "HEAD").then(|| table.find("GET", path))?);
-                    let (number, values) = found?;
-                    Some(Operation::new(&operations[number], method, values))
-                })
-            }
+            Kind::OpenApi(compiled) => compiled.find(method, path),
         }
     }
 }

@@ -24,20 +24,24 @@ impl Default for MemoryBudget {
 impl MemoryBudget {
     /// Charges memory. Returns `false` if the budget is exceeded: the stage should skip its work.
     pub(crate) fn spend(&self, bytes: usize) -> bool {
-        self.0
-            .set(self.0.get().and_then(|left| left.checked_sub(bytes)));
-        self.0.get().is_some()
+        let left = self.0.get().and_then(|left| left.checked_sub(bytes));
+        self.0.set(left);
+        left.is_some()
+    }
+
+    pub(crate) fn is_exceeded(&self) -> bool {
+        self.0.get().is_none()
     }
 
     /// Returns an error if the budget is exceeded.
     pub(crate) fn check(&self) -> Result<(), String> {
-        self.0.get().map(drop).ok_or_else(|| {
-            let size = BYTES_MAX >> 20;
-            format!(
-                "with all its aliases and references, the document needs more than {size} MiB: \
-                 split it"
-            )
-        })
+        if !self.is_exceeded() {
+            return Ok(());
+        }
+        let size = BYTES_MAX >> 20;
+        Err(format!(
+            "with all its aliases and references, the document needs more than {size} MiB: split it"
+        ))
     }
 }
 
@@ -47,11 +51,10 @@ pub(crate) fn value_bytes(value: &Value) -> usize {
         Value::String(text) => text.len(),
         Value::Array(elements) => elements.iter().map(value_bytes).sum(),
         Value::Object(members) => {
-            OBJECT_BYTES
-                + members
-                    .iter()
-                    .map(|(name, member)| name.len() + value_bytes(member))
-                    .sum::<usize>()
+            let sizes = members
+                .iter()
+                .map(|(name, member)| name.len() + value_bytes(member));
+            OBJECT_BYTES + sizes.sum::<usize>()
         }
         _ => 0,
     };

@@ -1,11 +1,12 @@
 //! The rules for one operation, and how they are applied.
 
+mod collect;
 mod compile;
 mod variants;
 
 use std::{collections::HashMap, sync::Arc};
 
-use http::HeaderMap;
+use http::{HeaderMap, header::CONTENT_TYPE};
 use jsonschema::paths::LocationSegment;
 
 pub(crate) use compile::{Compiled, compile};
@@ -66,10 +67,10 @@ pub struct Operation {
 impl Rules {
     /// Returns the names of the parameters at this location.
     pub(crate) fn names(&self, location: Location) -> impl Iterator<Item = &str> {
-        let parameters = self.parameters.iter();
-        parameters
-            .filter(move |own| own.location == location)
-            .map(|own| own.name.as_str())
+        self.parameters
+            .iter()
+            .filter(move |parameter| parameter.location == location)
+            .map(|parameter| parameter.name.as_str())
     }
 
     /// Returns the rules for bodies that all must match one schema.
@@ -114,13 +115,7 @@ impl Operation {
         let head = Head::new(&self.path, query.unwrap_or_default(), headers);
         let mut violations = Vec::new();
         // Upstream targets disagree on which of several `Content-Type` headers wins.
-        if self.rules.body.is_some()
-            && headers
-                .get_all(http::header::CONTENT_TYPE)
-                .iter()
-                .nth(1)
-                .is_some()
-        {
+        if self.rules.body.is_some() && headers.get_all(CONTENT_TYPE).iter().count() > 1 {
             violations.push(Violation::new(
                 "headers.content-type",
                 "may occur only once",
@@ -171,39 +166,30 @@ impl Operation {
         body: &[u8],
         budget: &dyn Budget,
     ) -> Vec<Violation> {
-        match &self.rules.body {
-            Some(rules) => check_metered("body", body.len(), budget, |meter| {
-                rules.check(
-                    content_type,
-                    body,
-                    &self.rules.requests,
-                    self.has_body,
-                    meter,
-                )
-            }),
-            None => Vec::new(),
-        }
+        let Some(rules) = &self.rules.body else {
+            return Vec::new();
+        };
+        let validators = &self.rules.requests;
+        check_metered("body", body.len(), budget, |meter| {
+            rules.check(content_type, body, validators, self.has_body, meter)
+        })
     }
 
     /// True if [`check_response`](Self::check_response) needs the body of a response.
     pub fn reads_response(&self, status: u16, content_type: Option<&str>) -> bool {
-        let body = self
-            .rules
-            .responses
-            .as_ref()
-            .and_then(|responses| responses.body(status));
-        body.is_some_and(|body| body.needs_content(content_type))
+        self.response_body(status)
+            .is_some_and(|body| body.needs_content(content_type))
     }
 
     /// True if the target must not answer with a byte range, because only a whole body can be
     /// checked.
     pub fn needs_whole_response(&self) -> bool {
-        let body = self
-            .rules
-            .responses
-            .as_ref()
-            .and_then(|responses| responses.body(PARTIAL));
-        body.is_some_and(Body::checks_any_content)
+        self.response_body(PARTIAL)
+            .is_some_and(Body::checks_any_content)
+    }
+
+    fn response_body(&self, status: u16) -> Option<&Body> {
+        self.rules.responses.as_ref()?.body(status)
     }
 
     /// Returns the violations of a response. Responses to HEAD have no `body`. A status that the
@@ -231,10 +217,12 @@ impl Operation {
 
         let head = Head::new(&[], "", headers);
         let mut violations = check_parameters(&rules.headers, &head, &responses.validators, budget);
-        if let (Some(rules), Some(body)) = (responses.body(status), body) {
+        if let Some(rules) = responses.body(status)
+            && let Some(body) = body
+        {
             let content_type = headers
-                .get(http::header::CONTENT_TYPE)
-                .and_then(|own| own.to_str().ok());
+                .get(CONTENT_TYPE)
+                .and_then(|value| value.to_str().ok());
             violations.extend(check_metered("body", body.len(), budget, |meter| {
                 rules.check(content_type, body, &responses.validators, false, meter)
             }));
@@ -253,33 +241,32 @@ impl Responses {
         if PROTOCOL_STATUSES.contains(&status) {
             return exact;
         }
-        let class = || self.statuses.get(&format!("{}XX", status / 100));
         exact
-            .or_else(class)
+            .or_else(|| self.statuses.get(&format!("{}XX", status / 100)))
             .or_else(|| self.statuses.get("default"))
     }
 
     /// Returns the rules for the body of a status. Documents often list 206 without repeating the
     /// body of 200.
     fn body(&self, status: u16) -> Option<&Body> {
-        let own = self.find(status)?.body.as_ref();
+        let body = self.find(status)?.body.as_ref();
         if status == PARTIAL {
-            own.or_else(|| self.body(200))
+            body.or_else(|| self.body(200))
         } else {
-            own
+            body
         }
     }
 }
 
 /// Runs a metered check on one part of a message, given its location and size.
 fn check_metered(
-    place: &str,
+    location: &str,
     bytes: usize,
     budget: &dyn Budget,
     check: impl FnOnce(&Meter<'_>) -> Vec<Violation>,
 ) -> Vec<Violation> {
     let checked = budget::attempt(|| check(&Meter::new(budget, bytes)));
-    checked.unwrap_or_else(|| vec![Violation::new(place, "is too complex to check")])
+    checked.unwrap_or_else(|| vec![Violation::new(location, "is too complex to check")])
 }
 
 fn check_parameters(
@@ -291,39 +278,54 @@ fn check_parameters(
     if parameters.is_empty() {
         return Vec::new();
     }
+
     let name_bytes: usize = head.query.iter().map(|(name, _)| name.len()).sum();
     let value_bytes: usize = head.query.iter().map(|(_, value)| value.len()).sum();
     check_metered("a parameter", name_bytes + value_bytes, budget, |meter| {
         // Each name in the query is compared with each name in the document.
         let names = parameters.len() + parameters.iter().flat_map(Parameter::query_names).count();
-        meter.spend(
-            names * (head.query.len() + head.hidden_names.len() + name_bytes / 16) + value_bytes,
-        );
+        let steps_per_name = head.query.len() + head.hidden_names.len() + name_bytes / 16;
+        meter.spend(names * steps_per_name + value_bytes);
 
         let mut values = Values::default();
-        let added = parameters
-            .iter()
-            .map(|parameter| parameter.add_to(&mut values, head, meter));
-        let mut violations: Vec<Violation> = added.filter_map(Result::err).collect();
-        let is_variant = |sent: &&str| {
-            !parameters.iter().any(|parameter| parameter.checks(sent))
-                && parameters.iter().any(|parameter| parameter.resembles(sent))
-        };
-        if let Some(sent) = head.query.iter().map(|(name, _)| &**name).find(is_variant) {
-            let name = std::iter::once(LocationSegment::Property(sent.into()));
-            violations.push(Violation::misspelled(expected::place("query", name)));
+        let mut violations = Vec::new();
+        for parameter in parameters {
+            if let Err(violation) = parameter.add_to(&mut values, head, meter) {
+                violations.push(violation);
+            }
         }
-        if head
-            .hidden_names
-            .iter()
-            .any(|sent| parameters.iter().any(|parameter| parameter.resembles(sent)))
-        {
-            let expected = "must have `&` before each parameter, and `%3B` for `;` in a value";
-            violations.push(Violation::new("query", expected));
-        }
+        check_query_names(parameters, head, &mut violations);
 
         violations.truncate(VIOLATIONS_MAX);
         validators.check(values, meter, &mut violations);
         violations
     })
+}
+
+/// Reports names in the query that bypass validation, although a target could read them as a
+/// parameter.
+fn check_query_names(parameters: &[Parameter], head: &Head<'_>, violations: &mut Vec<Violation>) {
+    for (sent, _) in &head.query {
+        let is_checked = parameters.iter().any(|parameter| parameter.checks(sent));
+        if !is_checked && resembles_any(parameters, sent) {
+            let name: &str = sent;
+            let segments = std::iter::once(LocationSegment::Property(name.into()));
+            let location = expected::format_path("query", segments);
+            violations.push(Violation::misspelled(location));
+            break;
+        }
+    }
+
+    let has_hidden_parameter = head
+        .hidden_names
+        .iter()
+        .any(|sent| resembles_any(parameters, sent));
+    if has_hidden_parameter {
+        let expected = "must have `&` before each parameter, and `%3B` for `;` in a value";
+        violations.push(Violation::new("query", expected));
+    }
+}
+
+fn resembles_any(parameters: &[Parameter], sent: &str) -> bool {
+    parameters.iter().any(|parameter| parameter.resembles(sent))
 }

@@ -1,6 +1,6 @@
 //! Parses path, query, header and cookie parameters into JSON values.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, collections::hash_map::Keys};
 
 use base::cookie;
 use expression::Spelling;
@@ -22,7 +22,7 @@ pub(crate) struct Parameter {
     pub(crate) name: String,
     pub(crate) location: Location,
     /// The path in violations, such as `query.limit`.
-    pub(crate) place: String,
+    pub(crate) label: String,
     /// The name of its schema.
     pub(crate) schema: String,
     pub(crate) shape: Shape,
@@ -85,8 +85,9 @@ impl<'h> Head<'h> {
 
 /// Splits a query or a form.
 pub(crate) fn pairs(query: &str) -> Vec<(Cow<'_, str>, &str)> {
-    let pairs = query.split('&').filter(|pair| !pair.is_empty());
-    pairs
+    query
+        .split('&')
+        .filter(|pair| !pair.is_empty())
         .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
         .map(|(name, value)| (form_decode(name), value))
         .collect()
@@ -103,16 +104,13 @@ impl Parameter {
         if self.style == Style::Json
             && let [json] = *self.texts(head)
         {
-            return values.add_json(
-                &self.schema,
-                &self.place,
-                self.decode(json).as_bytes(),
-                meter,
-            );
+            let json = self.decode(json);
+            return values.add_json(&self.schema, &self.label, json.as_bytes(), meter);
         }
+
         match self.value(head)? {
-            Some(value) => values.add(&self.schema, &self.place, &value),
-            None if self.is_required => return Err(Violation::new(&self.place, "is required")),
+            Some(value) => values.add(&self.schema, &self.label, &value),
+            None if self.is_required => return Err(Violation::new(&self.label, "is required")),
             None => {}
         }
         Ok(())
@@ -120,13 +118,17 @@ impl Parameter {
 
     /// Returns the query names that carry this parameter's value.
     pub(crate) fn query_names(&self) -> impl Iterator<Item = &str> {
-        let is_query = self.location == Location::Query;
-        let own = (is_query && (!self.is_exploded_object() || self.shape.allows_scalar()))
-            .then_some(&self.name);
-        let members = self.is_exploded_object().then(|| self.shape.members.keys());
-        own.into_iter()
-            .chain(members.into_iter().flatten())
-            .map(String::as_str)
+        let uses_members = self.is_exploded_object();
+        let uses_name =
+            self.location == Location::Query && (!uses_members || self.shape.allows_scalar());
+
+        let name = uses_name.then_some(&self.name);
+        let members = if uses_members {
+            self.shape.members.keys()
+        } else {
+            Keys::default()
+        };
+        name.into_iter().chain(members).map(String::as_str)
     }
 
     /// True if this parameter validates the query field with this name.
@@ -142,19 +144,25 @@ impl Parameter {
 
     /// True if a name in a query is for an element or member, such as `ids[]` or `filter[min]`.
     fn has_part(&self, sent: &str) -> bool {
+        if self.location != Location::Query {
+            return false;
+        }
         let key = sent
             .strip_prefix(&*self.name)
             .and_then(|rest| rest.strip_prefix('[')?.strip_suffix(']'));
-        key.filter(|_| self.location == Location::Query)
-            .is_some_and(|key| match self.style {
-                Style::DeepObject => true,
-                Style::Json => false,
-                _ => {
-                    self.shape.is_list
-                        && !self.is_exploded_object()
-                        && key.bytes().all(|byte| byte.is_ascii_digit())
-                }
-            })
+        let Some(key) = key else {
+            return false;
+        };
+
+        match self.style {
+            Style::DeepObject => true,
+            Style::Json => false,
+            _ => {
+                self.shape.is_list
+                    && !self.is_exploded_object()
+                    && key.bytes().all(|byte| byte.is_ascii_digit())
+            }
+        }
     }
 
     /// True for an exploded object, whose members are separate query parameters.
@@ -169,24 +177,26 @@ impl Parameter {
     fn value(&self, head: &Head<'_>) -> Result<Option<Value>, Violation> {
         let pairs = head.query.iter().map(|(name, text)| (&**name, *text));
         if self.location == Location::Query && self.style == Style::DeepObject {
-            return fields::parameter(pairs, &self.name, &self.shape, &self.place);
+            return fields::parameter(pairs, &self.name, &self.shape, &self.label);
         }
+
         if self.is_exploded_object() {
             let mut members = pairs
                 .filter(|(name, _)| self.shape.members.contains_key(*name))
                 .peekable();
             if members.peek().is_some() {
-                return fields::object(members, &self.shape, &self.place).map(Some);
+                return fields::object(members, &self.shape, &self.label).map(Some);
             }
             if !self.shape.allows_scalar() {
                 return Ok(None);
             }
         }
+
         self.read(head)
-            .map_err(|expected| Violation::new(&self.place, expected))
+            .map_err(|expected| Violation::new(&self.label, expected))
     }
 
-    /// Parses the raw values sent under the parameter's name. The error says what was expected.
+    /// Parses the raw values sent under the parameter's name. The error is the unmet expectation.
     fn read(&self, head: &Head<'_>) -> Result<Option<Value>, String> {
         let texts = self.texts(head);
         let Some(first) = texts.first() else {
@@ -194,8 +204,8 @@ impl Parameter {
         };
 
         let parts = self.split(first);
-        let is_list = self.shape.is_list
-            && (texts.len() > 1 || parts.len() > 1 || !self.shape.allows_scalar());
+        let has_several_values = texts.len() > 1 || parts.len() > 1;
+        let is_list = self.shape.is_list && (has_several_values || !self.shape.allows_scalar());
         if is_list && self.style != Style::Json {
             let parts: Vec<&str> = match self.location {
                 Location::Query | Location::Cookie if self.is_exploded => texts,
@@ -213,30 +223,27 @@ impl Parameter {
         if self.shape.is_object && !self.shape.allows_scalar() {
             return self.object(&parts).map(Some);
         }
-        Ok(Some(
-            self.shape
-                .value(&self.decode(self.strip_style_prefix(first))),
-        ))
+        let text = self.decode(self.strip_style_prefix(first));
+        Ok(Some(self.shape.value(&text)))
     }
 
+    /// Returns the values that a request has for the parameter, still encoded.
     fn texts<'h>(&self, head: &Head<'h>) -> Vec<&'h str> {
         match self.location {
-            Location::Path(number) => head
-                .path
-                .get(number)
-                .map(String::as_str)
-                .into_iter()
-                .collect(),
+            Location::Path(index) => match head.path.get(index) {
+                Some(variable) => vec![variable.as_str()],
+                None => Vec::new(),
+            },
             Location::Query => {
                 // Only some targets read `ids[]` as `ids`, so it can't satisfy `required`.
                 if self.is_required && !head.query.iter().any(|(name, _)| *name == self.name) {
                     return Vec::new();
                 }
-                let own = head
-                    .query
+                head.query
                     .iter()
-                    .filter(|(name, _)| *name == self.name || self.has_part(name));
-                own.map(|(_, value)| *value).collect()
+                    .filter(|(name, _)| *name == self.name || self.has_part(name))
+                    .map(|(_, value)| *value)
+                    .collect()
             }
             Location::Header => {
                 let values = head.headers.get_all(&self.name).iter();
@@ -275,6 +282,7 @@ impl Parameter {
         if bare.is_empty() {
             return Vec::new();
         }
+
         match self.style {
             Style::Separated(' ') => bare
                 .split("%20")
@@ -315,6 +323,7 @@ impl Parameter {
                 .map(|pair| (pair[0], pair.get(1).copied().unwrap_or_default()))
                 .collect()
         };
+
         let mut members = Map::new();
         for (name, value) in pairs {
             let name = self.decode(name).into_owned();

@@ -6,14 +6,22 @@ use std::{
     ptr,
 };
 
-use jsonschema::{Draft, ReferencingError, Registry, uri};
+use jsonschema::{Draft, Registry, uri};
 use serde_json::Value;
 
 /// The maximum number of schemas in a chain.
 const CHAIN_MAX: usize = 100;
 
 /// Maps each schema, by address, to the subschemas that apply to the same value.
-type Graph = HashMap<*const Value, Vec<*const Value>>;
+type Edges = HashMap<*const Value, Vec<*const Value>>;
+
+/// The schemas of a document. Their addresses are only keys, and are never dereferenced.
+struct Graph {
+    edges: Edges,
+    /// The schemas in the order of their discovery. All cluster nodes must get the same result, so
+    /// it must not depend on hash order.
+    order: Vec<*const Value>,
+}
 
 /// Returns the schemas within a schema that apply to the same value.
 pub(crate) fn parts(schema: &Value) -> impl Iterator<Item = &Value> {
@@ -31,28 +39,37 @@ pub(crate) fn parts(schema: &Value) -> impl Iterator<Item = &Value> {
 
 /// Checks that no chain is too long. A cycle counts once: the validator does not repeat it.
 pub(crate) fn check_chains(root: &Value, draft: Draft) -> Result<(), String> {
-    let failed = |error: ReferencingError| error.to_string();
+    let Graph { edges, order } = build_graph(root, draft)?;
+
+    let mut lengths = HashMap::new();
+    for schema in order {
+        if chain_length(&edges, schema, CHAIN_MAX, &mut lengths).is_none() {
+            return Err(format!(
+                "more than {CHAIN_MAX} schemas lead to each other by `$ref`, `allOf` and the like: \
+                 shorten the chain"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Finds all schemas that are reachable from the root, and resolves their references.
+fn build_graph(root: &Value, draft: Draft) -> Result<Graph, String> {
     let resource = draft.create_resource_ref(root);
-    let base = uri::from_str(
-        resource
-            .id()
-            .unwrap_or("json-schema:///")
-            .trim_end_matches('#'),
-    )
-    .map_err(failed)?;
+    let id = resource.id().unwrap_or("json-schema:///");
+    let base = uri::from_str(id.trim_end_matches('#')).map_err(|error| error.to_string())?;
     let registry = Registry::new()
         .draft(draft)
-        .retrieve_known_draft_meta_schemas(true);
-    let registry = registry
+        .retrieve_known_draft_meta_schemas(true)
         .add(base.as_str(), root)
-        .and_then(|added| added.prepare())
-        .map_err(failed)?;
+        .and_then(|builder| builder.prepare())
+        .map_err(|error| error.to_string())?;
 
-    let mut graph = Graph::new();
+    let mut edges = Edges::new();
     let mut order = Vec::new();
-    let mut open = vec![(root, registry.resolver(base.clone()), draft)];
-    while let Some((schema, resolver, draft)) = open.pop() {
-        let Entry::Vacant(entry) = graph.entry(ptr::from_ref(schema)) else {
+    let mut pending = vec![(root, registry.resolver(base.clone()), draft)];
+    while let Some((schema, resolver, draft)) = pending.pop() {
+        let Entry::Vacant(entry) = edges.entry(ptr::from_ref(schema)) else {
             continue;
         };
         order.push(ptr::from_ref(schema));
@@ -60,8 +77,9 @@ pub(crate) fn check_chains(root: &Value, draft: Draft) -> Result<(), String> {
         let next = entry.insert(parts(schema).map(ptr::from_ref).collect());
         for inner in draft.subresources_of(schema).chain(parts(schema)) {
             let draft = draft.detect(inner);
-            let inside = resolver.in_subresource(draft.create_resource_ref(inner));
-            open.extend(inside.ok().map(|resolver| (inner, resolver, draft)));
+            if let Ok(resolver) = resolver.in_subresource(draft.create_resource_ref(inner)) {
+                pending.push((inner, resolver, draft));
+            }
         }
 
         let text = |keyword: &str| schema.get(keyword).and_then(Value::as_str);
@@ -70,43 +88,33 @@ pub(crate) fn check_chains(root: &Value, draft: Draft) -> Result<(), String> {
             text("$dynamicRef").map(|reference| resolver.lookup_dynamic_ref(reference)),
             text("$recursiveRef").map(|_| resolver.lookup_recursive_ref()),
         ];
-
         // A broken reference can only be in an unused schema, or compiling would have failed.
         for target in targets.into_iter().flatten().flatten() {
             next.push(ptr::from_ref(target.contents()));
-            open.push(target.into_inner());
+            pending.push(target.into_inner());
         }
     }
 
-    // All cluster nodes must get the same result, so it must not depend on hash order.
-    let mut lengths = HashMap::new();
-    if order
-        .into_iter()
-        .all(|schema| chain_length(&graph, schema, CHAIN_MAX, &mut lengths).is_some())
-    {
-        return Ok(());
-    }
-    Err(format!(
-        "more than {CHAIN_MAX} schemas lead to each other by `$ref`, `allOf` and the like: \
-         shorten the chain"
-    ))
+    Ok(Graph { edges, order })
 }
 
 /// Returns the length of the longest chain that begins at a schema, or `None` if it exceeds `max`.
 fn chain_length(
-    graph: &Graph,
+    edges: &Edges,
     schema: *const Value,
     max: usize,
     lengths: &mut HashMap<*const Value, usize>,
 ) -> Option<usize> {
-    if let Some(length) = lengths.get(&schema) {
-        return Some(*length).filter(|length| *length <= max);
+    if let Some(&length) = lengths.get(&schema) {
+        return (length <= max).then_some(length);
     }
     let rest_max = max.checked_sub(1)?;
-    let mut longest = 0;
+
+    // A cycle ends when it returns to this entry.
     lengths.insert(schema, 0);
-    for next in graph.get(&schema).into_iter().flatten() {
-        longest = longest.max(chain_length(graph, *next, rest_max, lengths)?);
+    let mut longest = 0;
+    for next in edges.get(&schema).into_iter().flatten() {
+        longest = longest.max(chain_length(edges, *next, rest_max, lengths)?);
     }
     lengths.insert(schema, longest + 1);
     Some(longest + 1)

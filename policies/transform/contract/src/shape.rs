@@ -5,6 +5,8 @@ use std::collections::HashMap;
 
 use serde_json::{Number, Value};
 
+use crate::document::{elements, members};
+
 /// The maximum number of schemas that are read for one parameter, and their maximum depth.
 const SCHEMAS_MAX: usize = 5_000;
 const DEPTH_MAX: usize = 64;
@@ -28,55 +30,92 @@ pub(crate) struct Shape {
     other: Option<Box<Shape>>,
 }
 
+/// Reads schemas into a shape. References can form cycles, so the work is bounded.
+struct SchemaReader<'b> {
+    bundle: &'b Value,
+    schemas_left: usize,
+}
+
+impl SchemaReader<'_> {
+    /// Adds a schema to a shape. `levels` limits the nesting of values, and `depth` the recursion.
+    fn read(&mut self, shape: &mut Shape, schema: &Value, levels: usize, depth: usize) {
+        if depth == 0 || self.schemas_left == 0 {
+            return;
+        }
+        self.schemas_left -= 1;
+        let depth = depth - 1;
+
+        if let Some(reference) = schema["$ref"].as_str()
+            && let Some(pointer) = reference.strip_prefix('#')
+            && let Some(target) = self.bundle.pointer(pointer)
+        {
+            self.read(shape, target, levels, depth);
+        }
+        shape.add_types(schema);
+
+        for keyword in ["allOf", "anyOf", "oneOf"] {
+            for part in elements(schema, keyword) {
+                self.read(shape, part, levels, depth);
+            }
+        }
+        for keyword in ["then", "else"] {
+            if let Some(branch) = schema.get(keyword) {
+                self.read(shape, branch, levels, depth);
+            }
+        }
+
+        if levels > 0 {
+            self.read_children(shape, schema, levels - 1, depth);
+        }
+    }
+
+    /// Adds the schemas of elements and members.
+    fn read_children(&mut self, shape: &mut Shape, schema: &Value, levels: usize, depth: usize) {
+        if let Some(items) = schema.get("items") {
+            self.read(shape.element.get_or_insert_default(), items, levels, depth);
+        }
+
+        let additional = &schema["additionalProperties"];
+        if additional.is_object() {
+            let other_members = shape.other.get_or_insert_default();
+            self.read(other_members, additional, levels, depth);
+        }
+
+        for (name, property) in members(schema, "properties") {
+            let member = shape.members.entry(name.clone()).or_default();
+            self.read(member, property, levels, depth);
+        }
+    }
+}
+
 impl Shape {
     /// Returns the shape of a schema in a bundle.
     pub(crate) fn new(schema: &Value, bundle: &Value) -> Self {
         let mut shape = Self::default();
         for levels in LEVELS {
-            let mut left = SCHEMAS_MAX;
+            let mut reader = SchemaReader {
+                bundle,
+                schemas_left: SCHEMAS_MAX,
+            };
             shape = Self::default();
-            shape.add(schema, bundle, (levels, DEPTH_MAX), &mut left);
-            if left > 0 {
+            reader.read(&mut shape, schema, levels, DEPTH_MAX);
+            if reader.schemas_left > 0 {
                 break;
             }
         }
         shape
     }
 
-    /// Adds a schema. References can form cycles, so `depth` and `left` bound the recursion.
-    fn add(
-        &mut self,
-        schema: &Value,
-        bundle: &Value,
-        (levels, depth): (usize, usize),
-        left: &mut usize,
-    ) {
-        let (Some(depth), Some(fewer)) = (depth.checked_sub(1), left.checked_sub(1)) else {
-            return;
-        };
-        *left = fewer;
-        if let Some(reference) = schema.get("$ref").and_then(Value::as_str)
-            && let Some(target) = reference
-                .strip_prefix('#')
-                .and_then(|pointer| bundle.pointer(pointer))
-        {
-            self.add(target, bundle, (levels, depth), left);
+    /// Adds the types that a schema names in `type`, and the types of its constants.
+    fn add_types(&mut self, schema: &Value) {
+        if let Some(name) = schema["type"].as_str() {
+            self.add_type(name);
         }
-        match schema.get("type") {
-            Some(Value::String(own)) => self.add_type(own),
-            Some(Value::Array(all)) => all
-                .iter()
-                .filter_map(Value::as_str)
-                .for_each(|own| self.add_type(own)),
-            _ => {}
+        for name in elements(schema, "type").iter().filter_map(Value::as_str) {
+            self.add_type(name);
         }
 
-        let constants = schema
-            .get("enum")
-            .and_then(Value::as_array)
-            .into_iter()
-            .flatten();
-        for constant in constants.chain(schema.get("const")) {
+        for constant in elements(schema, "enum").iter().chain(schema.get("const")) {
             self.add_type(match constant {
                 Value::Null => "null",
                 Value::Bool(_) => "boolean",
@@ -86,59 +125,10 @@ impl Shape {
                 Value::Object(_) => "object",
             });
         }
-
-        for combined in ["allOf", "anyOf", "oneOf"] {
-            let schemas = schema
-                .get(combined)
-                .and_then(Value::as_array)
-                .into_iter()
-                .flatten();
-            for schema in schemas {
-                self.add(schema, bundle, (levels, depth), left);
-            }
-        }
-
-        for branch in ["then", "else"]
-            .into_iter()
-            .filter_map(|branch| schema.get(branch))
-        {
-            self.add(branch, bundle, (levels, depth), left);
-        }
-
-        let Some(levels) = levels.checked_sub(1) else {
-            return;
-        };
-        if let Some(items) = schema.get("items") {
-            self.element
-                .get_or_insert_default()
-                .add(items, bundle, (levels, depth), left);
-        }
-        if let Some(other) = schema
-            .get("additionalProperties")
-            .filter(|other| other.is_object())
-        {
-            self.other
-                .get_or_insert_default()
-                .add(other, bundle, (levels, depth), left);
-        }
-
-        for (name, property) in schema
-            .get("properties")
-            .and_then(Value::as_object)
-            .into_iter()
-            .flatten()
-        {
-            self.members.entry(name.clone()).or_default().add(
-                property,
-                bundle,
-                (levels, depth),
-                left,
-            );
-        }
     }
 
-    fn add_type(&mut self, own: &str) {
-        match own {
+    fn add_type(&mut self, name: &str) {
+        match name {
             "null" => self.has_null = true,
             "boolean" => self.has_boolean = true,
             "number" | "integer" => self.has_number = true,
@@ -198,15 +188,18 @@ impl Shape {
 
     /// Coerces a list element.
     pub(crate) fn element_value(&self, text: &str) -> Value {
-        self.element
-            .as_ref()
-            .map_or_else(|| text.into(), |element| element.value(text))
+        match &self.element {
+            Some(element) => element.value(text),
+            None => text.into(),
+        }
     }
 
     /// Coerces the value of an object member.
     pub(crate) fn member_value(&self, name: &str, text: &str) -> Value {
-        self.member(name)
-            .map_or_else(|| text.into(), |member| member.value(text))
+        match self.member(name) {
+            Some(member) => member.value(text),
+            None => text.into(),
+        }
     }
 }
 

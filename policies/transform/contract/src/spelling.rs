@@ -26,14 +26,14 @@ pub(crate) fn add_keyword(schema: &mut Map<String, Value>) {
         return;
     }
 
-    let mut names: BTreeSet<&str> = own_names(schema).collect();
+    let mut names: BTreeSet<&str> = declared_names(schema).collect();
     // A failing `if` or `not` stops before its own keyword, so its names are added here.
     let mut conditions: Vec<&Value> = ["if", "not"]
         .iter()
         .filter_map(|name| schema.get(*name))
         .collect();
     while let Some(condition) = conditions.pop() {
-        names.extend(condition.as_object().into_iter().flat_map(own_names));
+        names.extend(condition.as_object().into_iter().flat_map(declared_names));
         conditions.extend(references::parts(condition));
     }
     if !names.is_empty() {
@@ -42,15 +42,16 @@ pub(crate) fn add_keyword(schema: &mut Map<String, Value>) {
     }
 }
 
-fn own_names(schema: &Map<String, Value>) -> impl Iterator<Item = &str> {
+/// Returns the member names that a schema itself mentions, without its subschemas.
+fn declared_names(schema: &Map<String, Value>) -> impl Iterator<Item = &str> {
     let keywords = [
         "properties",
         "dependentRequired",
         "dependentSchemas",
         "dependencies",
-    ]
-    .into_iter();
+    ];
     let keys = keywords
+        .into_iter()
         .filter_map(|keyword| schema.get(keyword)?.as_object())
         .flat_map(Map::keys);
     let required = schema
@@ -67,15 +68,12 @@ pub(crate) struct Names(Vec<String>);
 
 impl Names {
     pub(crate) fn new(names: &Value) -> Self {
-        Self(
-            names
-                .as_array()
-                .into_iter()
-                .flatten()
-                .filter_map(Value::as_str)
-                .map(str::to_owned)
-                .collect(),
-        )
+        let names = names
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str);
+        Self(names.map(str::to_owned).collect())
     }
 }
 
@@ -86,10 +84,10 @@ impl<'i> Keyword<'i, Metered> for Names {
 
     fn is_valid(&self, Cursor { check, index, .. }: Cursor<'i>) -> bool {
         for name in check.tree.names(index) {
-            let (sent, Item::Text { mark, .. }) = (check.tree.text(*name), check.tree.item(*name))
-            else {
+            let Item::Text { mark, .. } = check.tree.item(*name) else {
                 continue;
             };
+            let sent = check.tree.text(*name);
             check.meter.spend(1);
             if mark.get() == Mark::Declared
                 || self.0.binary_search_by_key(&sent, String::as_str).is_ok()
@@ -103,9 +101,8 @@ impl<'i> Keyword<'i, Metered> for Names {
                 .bytes()
                 .filter(|byte| !byte.is_ascii_alphanumeric())
                 .count();
-            check
-                .meter
-                .spend(sent.len() / 8 + self.0.len() * (1 + separators / 8));
+            let steps = sent.len() / 8 + self.0.len() * (1 + separators / 8);
+            check.meter.spend(steps);
             if self.0.iter().any(|name| check.spelling.matches(sent, name)) {
                 mark.set(Mark::Variant);
                 check.has_variants.set(true);
@@ -117,24 +114,27 @@ impl<'i> Keyword<'i, Metered> for Names {
 
 /// Returns the reversed path to the first member whose name is a variant spelling.
 pub(crate) fn find_variant(tree: &Tree, index: u32) -> Option<Vec<LocationSegment<'_>>> {
-    let (mut path, segment) = match tree.item(index) {
-        Item::List { .. } => tree
-            .elements(index)
-            .enumerate()
-            .find_map(|(number, element)| {
-                Some((find_variant(tree, element)?, LocationSegment::Index(number)))
-            })?,
-        _ => tree.names(index).iter().find_map(|name| {
-            let is_variant =
-                matches!(tree.item(*name), Item::Text { mark, .. } if mark.get() == Mark::Variant);
-            let path = if is_variant {
-                Vec::new()
-            } else {
-                find_variant(tree, name + 1)?
-            };
-            Some((path, LocationSegment::Property(tree.text(*name).into())))
-        })?,
-    };
-    path.push(segment);
-    Some(path)
+    if let Item::List { .. } = tree.item(index) {
+        for (position, element) in tree.elements(index).enumerate() {
+            if let Some(mut path) = find_variant(tree, element) {
+                path.push(LocationSegment::Index(position));
+                return Some(path);
+            }
+        }
+        return None;
+    }
+
+    for &name in tree.names(index) {
+        let segment = LocationSegment::Property(tree.text(name).into());
+        if let Item::Text { mark, .. } = tree.item(name)
+            && mark.get() == Mark::Variant
+        {
+            return Some(vec![segment]);
+        }
+        if let Some(mut path) = find_variant(tree, name + 1) {
+            path.push(segment);
+            return Some(path);
+        }
+    }
+    None
 }

@@ -32,47 +32,50 @@ impl Table {
         method: &str,
         template: &str,
         multi_segment: Option<&str>,
-        number: usize,
+        operation: usize,
     ) {
-        // With two such variables, the time of a search would be quadratic.
         let mut table = self;
         let mut has_multi_segment = false;
         for segment in template.trim_start_matches('/').split('/') {
             let pattern = Pattern::parse(segment);
-            let is_multi_segment = !has_multi_segment
-                && pattern.0.len() == 2
-                && pattern.length() == 0
+            let spans_segments = pattern.is_sole_variable()
                 && (segment.contains('+') || variables(segment).next() == multi_segment);
-            has_multi_segment |= is_multi_segment;
-            table = if is_multi_segment {
-                table.multi_segment.get_or_insert_default()
-            } else if pattern.0.len() == 1 {
-                table.texts.entry(segment.into()).or_default()
+
+            // With two such variables, the time of a search would be quadratic.
+            if spans_segments && !has_multi_segment {
+                has_multi_segment = true;
+                table = table.multi_segment.get_or_insert_default();
+            } else if pattern.is_literal() {
+                table = table.texts.entry(segment.into()).or_default();
             } else {
-                let place = table
-                    .patterns
-                    .iter()
-                    .position(|(own, _)| *own == pattern)
-                    .unwrap_or_else(|| {
-                        let length = pattern.length();
-                        let place = table
-                            .patterns
-                            .partition_point(|(own, _)| own.length() >= length);
-                        table.patterns.insert(place, (pattern, Table::default()));
-                        place
-                    });
-                &mut table.patterns[place].1
-            };
+                table = table.pattern_child(pattern);
+            }
         }
-        table.operations_by_method.insert(method.into(), number);
+        table.operations_by_method.insert(method.into(), operation);
+    }
+
+    /// Returns the child for a segment with variables. Adds the child if it is missing.
+    fn pattern_child(&mut self, pattern: Pattern) -> &mut Self {
+        let patterns = &mut self.patterns;
+        let index = match patterns.iter().position(|(key, _)| *key == pattern) {
+            Some(index) => index,
+            None => {
+                let length = pattern.length();
+                let index = patterns.partition_point(|(key, _)| key.length() >= length);
+                patterns.insert(index, (pattern, Self::default()));
+                index
+            }
+        };
+        let (_, child) = &mut patterns[index];
+        child
     }
 
     /// Returns the index of the matching operation, and its path variables, still percent-encoded.
     pub(crate) fn find(&self, method: &str, path: &str) -> Option<(usize, Vec<String>)> {
         let segments: Vec<&str> = path.trim_start_matches('/').split('/').collect();
         let mut values = Vec::new();
-        let number = self.search(method, &segments, &mut values)?;
-        Some((number, values))
+        let operation = self.search(method, &segments, &mut values)?;
+        Some((operation, values))
     }
 
     fn search(&self, method: &str, path: &[&str], values: &mut Vec<String>) -> Option<usize> {
@@ -80,30 +83,29 @@ impl Table {
             return self.operations_by_method.get(method).copied();
         };
         if let Some(table) = self.texts.get(&*decode(segment))
-            && let Some(number) = table.search(method, after, values)
+            && let Some(operation) = table.search(method, after, values)
         {
-            return Some(number);
+            return Some(operation);
         }
 
         let count = values.len();
-        let number = self.patterns.iter().find_map(|(pattern, table)| {
-            let found = pattern.read(segment, values) && !segment.is_empty();
-            let number = found.then(|| table.search(method, after, values)).flatten();
-            if number.is_none() {
-                values.truncate(count);
+        for (pattern, table) in &self.patterns {
+            let is_match = pattern.read(segment, values) && !segment.is_empty();
+            if is_match && let Some(operation) = table.search(method, after, values) {
+                return Some(operation);
             }
-            number
-        });
+            values.truncate(count);
+        }
 
         // The shortest value wins, so `/branches/{name+}/lock` comes before `/branches/{name+}`.
-        number.or_else(|| {
-            let table = self.multi_segment.as_ref()?;
-            let (length, number) = (1..=path.len()).find_map(|length| {
-                Some((length, table.search(method, &path[length..], values)?))
-            })?;
-            values.insert(count, path[..length].join("/"));
-            Some(number)
-        })
+        let table = self.multi_segment.as_ref()?;
+        for length in 1..=path.len() {
+            if let Some(operation) = table.search(method, &path[length..], values) {
+                values.insert(count, path[..length].join("/"));
+                return Some(operation);
+            }
+        }
+        None
     }
 }
 
@@ -111,9 +113,8 @@ impl Pattern {
     fn parse(segment: &str) -> Self {
         let mut texts = Vec::new();
         let mut rest = segment;
-        while let Some((text, (_, after))) = rest
-            .split_once('{')
-            .and_then(|(text, variable)| Some((text, variable.split_once('}')?)))
+        while let Some((text, variable)) = rest.split_once('{')
+            && let Some((_, after)) = variable.split_once('}')
         {
             texts.push(text.into());
             rest = after;
@@ -122,6 +123,16 @@ impl Pattern {
         Self(texts)
     }
 
+    fn is_literal(&self) -> bool {
+        self.0.len() == 1
+    }
+
+    /// True for a segment such as `{id}`.
+    fn is_sole_variable(&self) -> bool {
+        self.0.len() == 2 && self.length() == 0
+    }
+
+    /// Returns the total length of the literals.
     fn length(&self) -> usize {
         self.0.iter().map(|text| text.len()).sum()
     }
@@ -131,12 +142,13 @@ impl Pattern {
         let [first, between @ .., last] = &*self.0 else {
             return false;
         };
-        let Some(mut rest) = segment
-            .strip_prefix(&**first)
-            .and_then(|rest| rest.strip_suffix(&**last))
-        else {
+        let Some(rest) = segment.strip_prefix(&**first) else {
             return false;
         };
+        let Some(mut rest) = rest.strip_suffix(&**last) else {
+            return false;
+        };
+
         for text in between {
             let Some((value, after)) = rest.split_once(&**text) else {
                 return false;

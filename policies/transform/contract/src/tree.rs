@@ -74,7 +74,7 @@ impl Default for Tree {
 }
 
 impl Tree {
-    /// Adds a JSON document. The error says what was expected.
+    /// Adds a JSON document. The error is the unmet expectation.
     pub(crate) fn add_json(
         &mut self,
         name: &str,
@@ -86,31 +86,23 @@ impl Tree {
         let items = (size.values + size.members).min(json.len() / 2 + 1) + 1;
         let members = size.members.min(items);
         let text_bytes = size.text_bytes + name.len();
+
         meter.reserve(items * size_of::<Item>() + members * size_of::<u32>() + text_bytes);
         self.items.reserve_exact(items);
         self.names.reserve_exact(members + 1);
         self.texts.reserve_exact(text_bytes);
 
-        let before = self.items.len();
+        let item_count = self.items.len();
         self.push_text(name);
         let mut reader = serde_json::Deserializer::from_slice(json);
-        Builder(self)
+        let parsed = Builder(self)
             .deserialize(&mut reader)
-            .and_then(|()| reader.end())
-            .map_err(|error| {
-                self.items.truncate(before);
-                let line = error.line();
-                let column = error.column();
-                if error.is_data() {
-                    // Duplicate members are the only data error that `Builder` raises.
-                    format!(
-                        "must not have a member twice in an object: see line {line}, column \
-                         {column}"
-                    )
-                } else {
-                    format!("must be valid JSON: see line {line}, column {column}")
-                }
-            })
+            .and_then(|()| reader.end());
+        if let Err(error) = parsed {
+            self.items.truncate(item_count);
+            return Err(describe_parse_error(&error));
+        }
+        Ok(())
     }
 
     /// Adds a value.
@@ -179,22 +171,24 @@ impl Tree {
     /// Closes the list or object at `index` around all later items, and returns its end.
     fn close(&mut self, index: u32) -> u32 {
         let end = position(self.items.len());
-        self.large_count += usize::from(end - index >= LARGE_ITEMS);
+        if end - index >= LARGE_ITEMS {
+            self.large_count += 1;
+        }
         end
     }
 
     /// Closes the object at `index`. Returns `false` if it has a duplicate member.
     fn close_object(&mut self, index: u32) -> bool {
         let end = self.close(index);
-        let mut all = std::mem::take(&mut self.names);
-        let first = all.len();
+        let mut all_names = std::mem::take(&mut self.names);
+        let first = all_names.len();
         let mut name = index + 1;
         while name < end {
-            all.push(name);
+            all_names.push(name);
             name = self.after(name + 1);
         }
 
-        let names = &mut all[first..];
+        let names = &mut all_names[first..];
         names.sort_unstable_by_key(|name| self.text(*name));
         let is_unique = names
             .windows(2)
@@ -204,8 +198,19 @@ impl Tree {
             end,
             names: position(first),
         };
-        self.names = all;
+        self.names = all_names;
         is_unique
+    }
+}
+
+fn describe_parse_error(error: &serde_json::Error) -> String {
+    let line = error.line();
+    let column = error.column();
+    if error.is_data() {
+        // Duplicate members are the only data error that `Builder` raises.
+        format!("must not have a member twice in an object: see line {line}, column {column}")
+    } else {
+        format!("must be valid JSON: see line {line}, column {column}")
     }
 }
 

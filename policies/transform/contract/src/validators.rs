@@ -2,7 +2,7 @@
 
 use expression::Spelling;
 use jsonschema::{
-    Draft, PatternOptions, ValidationOptions, Validator,
+    Draft, PatternOptions, ValidationError, ValidationOptions, Validator,
     paths::{Location, LocationSegment},
 };
 use serde::de::IgnoredAny;
@@ -12,7 +12,7 @@ use crate::{
     VIOLATIONS_MAX, Violation,
     budget::{Meter, attempt},
     bundle::{Bundle, Direction},
-    cursor::{Check, ERRORS_BYTES_MAX, Metered},
+    cursor::{Check, Cursor, ERRORS_BYTES_MAX, Metered},
     expected,
     flaws::{self, Flaw, Flaws},
     memory::{MemoryBudget, OBJECT_BYTES, value_bytes},
@@ -58,6 +58,7 @@ struct SchemaSize {
     schemas: usize,
     /// The size of the largest schema fragment that an error copies, in bytes.
     copied_bytes: usize,
+    /// The estimated memory of the compiled schemas, in bytes.
     allowance_bytes: usize,
 }
 
@@ -65,17 +66,25 @@ struct SchemaSize {
 #[derive(Debug, Default)]
 pub(crate) struct Values<'v> {
     tree: Tree,
-    /// The schema name and the location of each value, such as `query.limit`.
-    places: Vec<(&'v str, &'v str)>,
+    sources: Vec<ValueSource<'v>>,
     /// True if the values come from a query or a form.
     has_fields: bool,
 }
 
+/// The origin of a value.
+#[derive(Debug)]
+struct ValueSource<'v> {
+    /// The name of its schema.
+    schema: &'v str,
+    /// Its path in violations, such as `query.limit`.
+    location: &'v str,
+}
+
 impl<'v> Values<'v> {
     /// Adds the value of a parameter or a form.
-    pub(crate) fn add(&mut self, schema: &'v str, place: &'v str, value: &Value) {
+    pub(crate) fn add(&mut self, schema: &'v str, location: &'v str, value: &Value) {
         self.tree.add_value(schema, value);
-        self.places.push((schema, place));
+        self.sources.push(ValueSource { schema, location });
         self.has_fields = true;
     }
 
@@ -83,14 +92,14 @@ impl<'v> Values<'v> {
     pub(crate) fn add_json(
         &mut self,
         schema: &'v str,
-        place: &'v str,
+        location: &'v str,
         json: &[u8],
         meter: &Meter<'_>,
     ) -> Result<(), Violation> {
         self.tree
             .add_json(schema, json, meter)
-            .map_err(|expected| Violation::new(place, expected))?;
-        self.places.push((schema, place));
+            .map_err(|expected| Violation::new(location, expected))?;
+        self.sources.push(ValueSource { schema, location });
         Ok(())
     }
 }
@@ -99,8 +108,9 @@ impl Validators {
     /// Compiles a JSON Schema. Its `$schema` names the version.
     pub(crate) fn for_schema(mut schema: Value) -> Result<Self, String> {
         let size = SchemaSize::prepare(&mut schema, Direction::Request)?;
-        let validator = size.with_stack(|| build(&schema, options()));
-        let validator = validator.map_err(|flaw| with_location(&flaw.pointer, &flaw.problem))?;
+        let validator = size
+            .with_stack(|| build(&schema, options()))
+            .map_err(|flaw| with_location(&flaw.pointer, &flaw.problem))?;
         Ok(Self {
             validator: Some(validator),
             size,
@@ -123,18 +133,17 @@ impl Validators {
             {
                 return (Ok(validator), Flaws::new());
             }
-            let flaws = flaws::remove(schema, missing, |one| compile(one).map(drop));
+            let flaws = flaws::remove(schema, missing, |part| compile(part).map(drop));
             (compile(schema), flaws)
         });
         let validator = validator.map_err(|flaw| describe(bundle, &flaw))?;
-        Ok((
-            Self {
-                validator: Some(validator),
-                size,
-                is_whole: false,
-            },
-            flaws,
-        ))
+
+        let validators = Self {
+            validator: Some(validator),
+            size,
+            is_whole: false,
+        };
+        Ok((validators, flaws))
     }
 
     /// Adds the violations of all values, up to [`VIOLATIONS_MAX`].
@@ -146,12 +155,15 @@ impl Validators {
     ) {
         let Values {
             mut tree,
-            places,
+            sources,
             has_fields,
         } = values;
-        let Some(validator) = self.validator.as_ref().filter(|_| !places.is_empty()) else {
+        let Some(validator) = &self.validator else {
             return;
         };
+        if sources.is_empty() {
+            return;
+        }
         tree.finish();
 
         let spelling = if has_fields {
@@ -167,57 +179,77 @@ impl Validators {
             if check.has_variants.get()
                 && let Some(path) = spelling::find_variant(&tree, root.index)
             {
-                violations.push(Violation::misspelled(
-                    self.place(&places, path.into_iter().rev()),
-                ));
+                let location = self.locate(&sources, path.into_iter().rev());
+                violations.push(Violation::misspelled(location));
             }
         } else {
-            let place = |path: &Location| self.place(&places, path.segments());
-            // For an explanation, the validator collects the errors of all alternatives (`anyOf`,
-            // `oneOf`). If alternatives contain each other, a body of 100 bytes can have billions.
-            let errors = attempt(|| validator.iter_errors(root).take(VIOLATIONS_MAX).collect())
-                .or_else(|| {
-                    check.errors_bytes_left.set(ERRORS_BYTES_MAX);
-                    attempt(|| Vec::from_iter(validator.validate(root).err()))
-                });
-            let before = violations.len();
-            errors
-                .iter()
-                .flatten()
-                .for_each(|error| expected::add(error, &place, violations));
-            if violations.len() == before {
-                let place = if let [(_, only)] = &*places {
-                    *only
-                } else {
-                    "a parameter"
-                };
-                violations.push(Violation::new(place, "must match its schema"));
-            }
+            let errors = collect_errors(validator, root);
+            self.report_errors(&errors, &sources, violations);
         }
         violations.truncate(VIOLATIONS_MAX);
     }
 
-    /// Returns the reported path for a path in the checked tree.
-    fn place<'s>(
+    /// Adds at least one violation for invalid values, even if no error explains them.
+    fn report_errors(
         &self,
-        places: &[(&str, &str)],
+        errors: &[ValidationError<'_>],
+        sources: &[ValueSource<'_>],
+        violations: &mut Vec<Violation>,
+    ) {
+        let count_before = violations.len();
+        let locate = |path: &Location| self.locate(sources, path.segments());
+        for error in errors {
+            expected::add(error, &locate, violations);
+        }
+
+        if violations.len() == count_before {
+            let location = match sources {
+                [source] => source.location,
+                _ => "a parameter",
+            };
+            violations.push(Violation::new(location, "must match its schema"));
+        }
+    }
+
+    /// Returns the reported path for a path in the checked tree.
+    fn locate<'s>(
+        &self,
+        sources: &[ValueSource<'_>],
         mut path: impl Iterator<Item = LocationSegment<'s>>,
     ) -> String {
         let schema = if self.is_whole { None } else { path.next() };
         let name = schema.as_ref().map(ToString::to_string).unwrap_or_default();
-        let place = places
+        let source = sources
             .iter()
-            .find(|(own, _)| *own == name)
-            .or(places.first());
-        expected::place(place.map_or("", |(_, place)| place), path)
+            .find(|source| source.schema == name)
+            .or(sources.first());
+        expected::format_path(source.map_or("", |source| source.location), path)
     }
+}
+
+/// Returns the errors of an invalid value. If they cost too much, returns only the first, or none.
+///
+/// For an explanation, the validator collects the errors of all alternatives (`anyOf`, `oneOf`). If
+/// alternatives contain each other, a body of 100 bytes can have billions.
+fn collect_errors<'c>(
+    validator: &'c Validator<Metered>,
+    root: Cursor<'c>,
+) -> Vec<ValidationError<'c>> {
+    if let Some(errors) = attempt(|| validator.iter_errors(root).take(VIOLATIONS_MAX).collect()) {
+        return errors;
+    }
+
+    root.check.errors_bytes_left.set(ERRORS_BYTES_MAX);
+    attempt(|| Vec::from_iter(validator.validate(root).err())).unwrap_or_default()
 }
 
 impl Drop for Validators {
     fn drop(&mut self) {
         if self.size.schemas > FEW_SCHEMAS {
             let validator = self.validator.take();
-            self.size.with_stack(|| drop(validator));
+            self.size.with_stack(|| {
+                drop(validator);
+            });
         }
     }
 }
@@ -226,10 +258,12 @@ impl SchemaSize {
     /// Measures a schema. For requests, it adds the keyword that finds other spellings of names.
     fn prepare(schema: &mut Value, direction: Direction) -> Result<Self, String> {
         let mut size = Self::default();
-        let memory = MemoryBudget::default();
         size.add(schema, direction, 0);
+
+        let memory = MemoryBudget::default();
         memory.spend(size.allowance_bytes);
-        memory.check().map(|()| size)
+        memory.check()?;
+        Ok(size)
     }
 
     /// Adds a schema or a list of schemas. Counts `path_bytes`, as the validator stores each path.
@@ -237,13 +271,15 @@ impl SchemaSize {
         self.allowance_bytes += path_bytes;
         let keywords = match schema {
             Value::Array(schemas) => {
-                return schemas
-                    .iter_mut()
-                    .for_each(|one| self.add(one, direction, path_bytes));
+                for schema in schemas {
+                    self.add(schema, direction, path_bytes);
+                }
+                return;
             }
             Value::Object(keywords) => keywords,
             _ => return,
         };
+
         self.schemas += 1;
         self.allowance_bytes += OBJECT_BYTES;
         for (keyword, value) in keywords.iter_mut() {
@@ -267,6 +303,7 @@ impl SchemaSize {
         }
     }
 
+    /// Runs `work` on a thread whose stack is large enough for these schemas.
     fn with_stack<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         panics::with_stack(
             "schemas",
@@ -293,37 +330,43 @@ fn build(schema: &Value, options: Options) -> Result<Validator<Metered>, Flaw> {
 
 /// Returns the problem of a bundled schema, with its location in the document.
 pub(crate) fn describe(bundle: &Bundle<'_>, flaw: &Flaw) -> String {
-    with_location(&bundle.place(&flaw.pointer), &flaw.problem)
+    with_location(&bundle.locate(&flaw.pointer), &flaw.problem)
 }
 
 /// Shortens both texts, because a problem can quote a large schema, and many operations can share
 /// it.
-fn with_location(place: &str, problem: &str) -> String {
-    if place.is_empty() {
+fn with_location(location: &str, problem: &str) -> String {
+    if location.is_empty() {
         format!("{problem:.500}")
     } else {
-        format!("{place:.500}: {problem:.500}")
+        format!("{location:.500}: {problem:.500}")
     }
+}
+
+fn is_int32(number: &Number) -> bool {
+    let range = f64::from(i32::MIN)..=f64::from(i32::MAX);
+    number
+        .as_f64()
+        .is_some_and(|number| range.contains(&number))
+}
+
+fn is_int64(number: &Number) -> bool {
+    // Integers just outside of 64 bits are read as floats, and rounded to its limits.
+    number.is_i64()
+        || number
+            .as_f64()
+            .is_some_and(|number| number.abs() < 2_f64.powi(63))
 }
 
 /// Returns the options for all schemas. References can't leave the document.
 fn options() -> Options {
-    let is_int = |number: &Number, bits: u32| match (number.as_i64(), number.as_u64()) {
-        (Some(number), _) => bits == 64 || i32::try_from(number).is_ok(),
-        (None, Some(_)) => false,
-        // Integers just outside of 64 bits are read as floats, and rounded to its limits.
-        (None, None) => number.as_f64().is_some_and(|number| match bits {
-            64 => number.abs() < 2_f64.powi(63),
-            _ => (f64::from(i32::MIN)..=f64::from(i32::MAX)).contains(&number),
-        }),
-    };
     jsonschema::options_for::<Metered>()
         .offline()
         // The default engine backtracks, which can take exponential time.
         .with_pattern_options(PatternOptions::regex())
         .should_validate_formats(true)
-        .with_number_format("int32", move |number| is_int(number, 32))
-        .with_number_format("int64", move |number| is_int(number, 64))
+        .with_number_format("int32", is_int32)
+        .with_number_format("int64", is_int64)
         // Compiling a pattern from a client could take too long.
         .with_format("regex", |_| true)
         // The default check would build a `Value` tree.

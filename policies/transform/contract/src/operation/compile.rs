@@ -5,40 +5,59 @@ use std::{
     sync::Arc,
 };
 
-use base::media_type;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use super::{
-    Response, Responses, Rules,
-    variants::{self, SUFFIX_STARTS},
+    Operation, Response, Responses, Rules,
+    collect::{Collector, Schemas},
+    variants::{self, OperationBody, SUFFIX_STARTS},
 };
 use crate::{
     Options,
-    body::{Body, MediaType},
-    bundle::{Bundle, Direction},
-    document::{Document, bases},
-    flaws::Flaws,
+    body::Body,
+    bundle::Direction,
+    document::{Document, bases, members},
     memory::{MemoryBudget, OBJECT_BYTES},
-    parameter::{Location, Parameter, Style},
-    shape::Shape,
-    table::{SEGMENTS_MAX, Table, variables},
-    validators::{Validators, describe},
+    parameter::Parameter,
+    table::{SEGMENTS_MAX, Table},
 };
 
 const METHODS: [&str; 8] = [
     "get", "put", "post", "delete", "options", "head", "patch", "trace",
 ];
-/// Headers that OpenAPI describes elsewhere, and not as parameters.
-const RESERVED_HEADERS: [&str; 3] = ["accept", "content-type", "authorization"];
 
 /// The compiled operations of a document.
 #[derive(Debug)]
 pub(crate) struct Compiled {
     /// The operations below each base path. A base comes after the bases that it begins with.
-    pub(crate) tables: BTreeMap<String, Table>,
+    tables: BTreeMap<String, Table>,
     pub(crate) operations: Vec<Arc<Rules>>,
     /// The problem of each operation or path that is left out.
     pub(crate) unsupported: Vec<String>,
+}
+
+impl Compiled {
+    /// Returns the operation for a method and a path. The longest base is tried first.
+    pub(crate) fn find(&self, method: &str, path: &str) -> Option<Operation> {
+        for (base, table) in self.tables.iter().rev() {
+            let Some(path) = path.strip_prefix(base.as_str()) else {
+                continue;
+            };
+            if !path.starts_with('/') {
+                continue;
+            }
+
+            let mut matched = table.find(method, path);
+            // Each GET can also be a HEAD (RFC 9110, section 9.3.2).
+            if matched.is_none() && method == "HEAD" {
+                matched = table.find("GET", path);
+            }
+            if let Some((index, variables)) = matched {
+                return Some(Operation::new(&self.operations[index], method, variables));
+            }
+        }
+        None
+    }
 }
 
 /// An operation whose schemas are not compiled yet.
@@ -54,146 +73,201 @@ struct Draft {
 
 /// Compiles all operations. Fails only for a problem of the whole document.
 pub(crate) fn compile(document: &Document, options: &Options) -> Result<Compiled, String> {
-    let mut requests = Compiler::new(document, Direction::Request);
-    let mut responses = options
-        .has_responses
-        .then(|| Compiler::new(document, Direction::Response));
-    let mut tables = BTreeMap::<String, Table>::new();
-    let mut drafts = Vec::<Draft>::new();
-    let fixed_base = options
-        .base
-        .as_ref()
-        .map(|base| BTreeSet::from([base.trim_end_matches('/').to_owned()]));
-    let root_bases = bases(&document.root).unwrap_or_else(|| BTreeSet::from([String::new()]));
-    let items = document.root.get("paths").and_then(Value::as_object);
-    let mut items: Vec<_> = items
-        .into_iter()
-        .flatten()
+    let mut items: Vec<_> = members(&document.root, "paths")
         .filter(|(path, _)| path.starts_with('/'))
         .collect();
-
     // Vendors describe a path twice by adding a suffix. The path without one comes last, and wins.
     items.sort_by_key(|(path, _)| !path.contains(SUFFIX_STARTS));
+
+    let mut compiler = Compiler::new(document, options);
     for (path, item) in items {
-        let flawed_path = |problem| Draft {
-            name: path.clone(),
-            problem,
-            ..Draft::default()
-        };
-        if path.split('/').count() > SEGMENTS_MAX {
-            drafts.push(flawed_path(Some(
-                "the path has too many segments".to_owned(),
-            )));
-            continue;
+        compiler.add_path(path, item);
+    }
+    compiler.merge_variants();
+    compiler.finish()
+}
+
+/// The operations of a document that are read so far.
+struct Compiler<'d> {
+    requests: Collector<'d>,
+    /// `None` if responses are not checked.
+    responses: Option<Collector<'d>>,
+    /// The base path from the options. It overrides all `servers`.
+    fixed_base: Option<BTreeSet<String>>,
+    /// The base paths from the `servers` of the document.
+    root_bases: BTreeSet<String>,
+    /// For each base path, the indexes into `drafts`.
+    tables: BTreeMap<String, Table>,
+    drafts: Vec<Draft>,
+}
+
+impl<'d> Compiler<'d> {
+    fn new(document: &'d Document, options: &Options) -> Self {
+        let responses = options
+            .has_responses
+            .then(|| Collector::new(document, Direction::Response));
+        let fixed_base = options
+            .base
+            .as_ref()
+            .map(|base| BTreeSet::from([base.trim_end_matches('/').to_owned()]));
+        Self {
+            requests: Collector::new(document, Direction::Request),
+            responses,
+            fixed_base,
+            root_bases: bases(&document.root).unwrap_or_else(|| BTreeSet::from([String::new()])),
+            tables: BTreeMap::new(),
+            drafts: Vec::new(),
         }
+    }
 
-        let template = path.split(SUFFIX_STARTS).next().unwrap_or_default();
-        let Some(item) = requests.follow(path, item) else {
-            // The methods are unknown. No request may pass as an operation with a less specific
-            // path.
-            for base in fixed_base.as_ref().unwrap_or(&root_bases) {
-                if !requests
-                    .bundle
-                    .memory
-                    .spend(METHODS.len() * (OBJECT_BYTES + path.len()) + base.len())
-                {
-                    break;
-                }
-                let table = tables.entry(base.clone()).or_default();
-                for method in METHODS {
-                    table.add(&method.to_uppercase(), template, None, drafts.len());
-                }
-            }
-            drafts.push(flawed_path(requests.problem.take()));
-            continue;
+    /// Adds the operations of a path item.
+    fn add_path(&mut self, path: &str, item: &'d Value) {
+        if path.split('/').count() > SEGMENTS_MAX {
+            let problem = "the path has too many segments".to_owned();
+            self.drafts
+                .push(Draft::for_flawed_path(path, Some(problem)));
+            return;
+        }
+        let Some(item) = self.requests.follow(path, item) else {
+            self.add_unresolved_path(path);
+            return;
         };
-        for method in METHODS {
-            let Some(operation) = item.get(method) else {
-                continue;
-            };
-            let method = method.to_uppercase();
-            let name = format!("{method} {path}");
-            let (parameters, multi_segment) =
-                requests.parameters(&name, template, [item, operation]);
-            let body = operation
-                .get("requestBody")
-                .and_then(|body| requests.body(&name, body));
-            let statuses = responses
-                .as_mut()
-                .map(|own| own.responses(&name, operation))
-                .unwrap_or_default();
 
-            // OpenAPI 3.0.3, "Operation Object": the innermost `servers` replace the others.
-            let own_bases = requests.bases(operation).or_else(|| requests.bases(item));
-            for base in fixed_base
-                .as_ref()
-                .or(own_bases.as_ref())
-                .unwrap_or(&root_bases)
-            {
-                if !requests
-                    .bundle
-                    .memory
-                    .spend(OBJECT_BYTES + name.len() + base.len())
-                {
-                    break;
-                }
-                tables.entry(base.clone()).or_default().add(
-                    &method,
-                    template,
-                    multi_segment,
-                    drafts.len(),
+        for method in METHODS {
+            if let Some(operation) = item.get(method) {
+                self.add_operation(&method.to_uppercase(), path, item, operation);
+            }
+        }
+    }
+
+    /// Adds a path whose methods are unknown. It matches all methods, so that no request passes as
+    /// an operation with a less specific path.
+    fn add_unresolved_path(&mut self, path: &str) {
+        let index = self.drafts.len();
+        for base in self.fixed_base.as_ref().unwrap_or(&self.root_bases) {
+            let bytes = METHODS.len() * (OBJECT_BYTES + path.len()) + base.len();
+            if !self.requests.spend(bytes) {
+                break;
+            }
+            let table = self.tables.entry(base.clone()).or_default();
+            for method in METHODS {
+                table.add(
+                    &method.to_uppercase(),
+                    variants::strip_suffix(path),
+                    None,
+                    index,
                 );
             }
+        }
 
-            let response_problem = responses.as_mut().and_then(|own| own.problem.take());
-            let problem = requests.problem.take().or(response_problem);
-            drafts.push(Draft {
-                name,
-                parameters,
-                body,
-                statuses,
-                problem,
-            });
+        let problem = self.requests.take_problem();
+        self.drafts.push(Draft::for_flawed_path(path, problem));
+    }
+
+    fn add_operation(&mut self, method: &str, path: &str, item: &'d Value, operation: &'d Value) {
+        let name = format!("{method} {path}");
+        let template = variants::strip_suffix(path);
+        let requests = &mut self.requests;
+        let declared = requests.parameters(&name, template, [item, operation]);
+        let body = operation
+            .get("requestBody")
+            .and_then(|body| requests.body(&name, body));
+        let statuses = match &mut self.responses {
+            Some(collector) => collector.responses(&name, operation),
+            None => HashMap::new(),
+        };
+
+        // OpenAPI 3.0.3, "Operation Object": the innermost `servers` replace the others.
+        let inner_bases = requests.bases(operation).or_else(|| requests.bases(item));
+        let bases = self.fixed_base.as_ref().or(inner_bases.as_ref());
+        for base in bases.unwrap_or(&self.root_bases) {
+            if !requests.spend(OBJECT_BYTES + name.len() + base.len()) {
+                break;
+            }
+            let table = self.tables.entry(base.clone()).or_default();
+            table.add(method, template, declared.multi_segment, self.drafts.len());
+        }
+
+        let request_problem = requests.take_problem();
+        let response_problem = self.responses.as_mut().and_then(Collector::take_problem);
+        self.drafts.push(Draft {
+            name,
+            parameters: declared.parameters,
+            body,
+            statuses,
+            problem: request_problem.or(response_problem),
+        });
+    }
+
+    fn merge_variants(&mut self) {
+        let bodies = self.drafts.iter().filter_map(Draft::request_body);
+        variants::merge(&mut self.requests.schemas, bodies);
+
+        if let Some(responses) = &mut self.responses {
+            let bodies = self.drafts.iter().flat_map(Draft::response_bodies);
+            variants::merge(&mut responses.schemas, bodies);
         }
     }
 
-    let bodies = drafts
-        .iter()
-        .filter_map(|draft| Some((&*draft.name, None, draft.body.as_ref()?)));
-    variants::merge(&mut requests.schemas, bodies);
-    if let Some(responses) = &mut responses {
-        variants::merge(
-            &mut responses.schemas,
-            drafts.iter().flat_map(Draft::response_bodies),
-        );
-    }
+    /// Compiles the schemas, and completes the operations with them.
+    fn finish(self) -> Result<Compiled, String> {
+        let requests = self.requests.finish()?;
+        let responses = self.responses.map(Collector::finish).transpose()?;
 
-    let requests = requests.finish()?;
-    let responses = responses.map(Compiler::finish).transpose()?;
-    let unsupported = drafts
-        .iter_mut()
-        .filter_map(|draft| draft.find_problem(&requests, responses.as_ref()));
-    let unsupported = unsupported.collect();
-    let memory = MemoryBudget::default();
-    let operations = drafts
-        .into_iter()
-        .map(|draft| draft.finish(&requests, responses.as_ref(), &memory));
-    let operations = operations.map(Arc::new).collect();
-    memory.check()?;
-    Ok(Compiled {
-        tables,
-        operations,
-        unsupported,
-    })
+        let memory = MemoryBudget::default();
+        let mut operations = Vec::with_capacity(self.drafts.len());
+        let mut unsupported = Vec::new();
+        for mut draft in self.drafts {
+            if let Some(problem) = draft.find_problem(&requests, responses.as_ref()) {
+                unsupported.push(problem);
+            }
+            let rules = draft.finish(&requests, responses.as_ref(), &memory);
+            operations.push(Arc::new(rules));
+        }
+        memory.check()?;
+
+        Ok(Compiled {
+            tables: self.tables,
+            operations,
+            unsupported,
+        })
+    }
 }
 
 impl Draft {
-    /// Returns the bodies of the responses, each with the operation's name and its status.
-    fn response_bodies(&self) -> impl Iterator<Item = (&str, Option<&str>, &Body)> {
-        let statuses = self.statuses.iter();
-        statuses.filter_map(|(status, own)| {
-            Some((&*self.name, Some(status.as_str()), own.body.as_ref()?))
+    fn for_flawed_path(path: &str, problem: Option<String>) -> Self {
+        Self {
+            name: path.to_owned(),
+            problem,
+            ..Self::default()
+        }
+    }
+
+    fn request_body(&self) -> Option<OperationBody<'_>> {
+        Some(OperationBody {
+            operation: &self.name,
+            status: None,
+            body: self.body.as_ref()?,
         })
+    }
+
+    fn response_bodies(&self) -> impl Iterator<Item = OperationBody<'_>> {
+        self.statuses.iter().filter_map(|(status, response)| {
+            Some(OperationBody {
+                operation: &self.name,
+                status: Some(status.as_str()),
+                body: response.body.as_ref()?,
+            })
+        })
+    }
+
+    /// Returns a problem in the schemas of the responses. All cluster nodes must report the same
+    /// problem, so the choice must not depend on hash order.
+    fn response_problem(&self, schemas: &Schemas<'_>) -> Option<String> {
+        self.statuses
+            .values()
+            .filter_map(|response| schemas.problem(&response.headers, response.body.as_ref()))
+            .min()
     }
 
     /// Records the first problem of the operation, also in its schemas. Returns the problem with
@@ -203,19 +277,12 @@ impl Draft {
         requests: &Schemas<'_>,
         responses: Option<&Schemas<'_>>,
     ) -> Option<String> {
-        let in_request = || requests.problem(&self.parameters, self.body.as_ref());
-        // All cluster nodes must report the same problem, so it must not depend on hash order.
-        let in_responses = || {
-            self.statuses
-                .values()
-                .filter_map(|own| responses?.problem(&own.headers, own.body.as_ref()))
-                .min()
-        };
         let problem = self
             .problem
             .take()
-            .or_else(in_request)
-            .or_else(in_responses)?;
+            .or_else(|| requests.problem(&self.parameters, self.body.as_ref()))
+            .or_else(|| self.response_problem(responses?))?;
+
         let name = &self.name;
         self.problem = Some(if problem.starts_with(name) {
             problem
@@ -256,321 +323,5 @@ impl Draft {
             responses,
             is_left_out: problem.is_some(),
         }
-    }
-}
-
-/// Collects the schemas of all operations for one direction.
-struct Compiler<'d> {
-    document: &'d Document,
-    bundle: Bundle<'d>,
-    /// The schemas by their names, such as `POST /orders body application/json`.
-    schemas: Map<String, Value>,
-    /// The first problem of the current path item or operation.
-    problem: Option<String>,
-}
-
-/// The compiled schemas of one direction.
-struct Schemas<'d> {
-    bundle: Bundle<'d>,
-    /// The bundled schemas, which supply the value types of parameters and form fields.
-    whole: Value,
-    validators: Arc<Validators>,
-    flaws: Flaws,
-}
-
-impl Schemas<'_> {
-    /// Returns the problem of the first schema of a message that can't be compiled.
-    fn problem(&self, parameters: &[Parameter], body: Option<&Body>) -> Option<String> {
-        let bodies = body
-            .into_iter()
-            .flat_map(|body| &body.types)
-            .filter_map(|own| own.schema.as_ref());
-        let mut names = parameters
-            .iter()
-            .map(|parameter| &parameter.schema)
-            .chain(bodies);
-        names
-            .find_map(|name| self.flaws.get(name))
-            .map(|flaw| describe(&self.bundle, flaw))
-    }
-
-    /// Adds the value types to the parameters and form fields of a message.
-    fn complete(
-        &self,
-        parameters: &mut [Parameter],
-        body: Option<&mut Body>,
-        memory: &MemoryBudget,
-    ) {
-        let shape = |name: &str| {
-            let shape = memory
-                .spend(0)
-                .then(|| Shape::new(&self.whole["properties"][name], &self.whole));
-            shape
-                .filter(|shape| memory.spend(shape.bytes()))
-                .unwrap_or_default()
-        };
-        for parameter in parameters {
-            parameter.shape = shape(&parameter.schema);
-        }
-        for own in body.into_iter().flat_map(|body| &mut body.types) {
-            if let Some(schema) = own
-                .schema
-                .as_ref()
-                .filter(|_| own.range.ends_with("form-urlencoded"))
-            {
-                own.shape = shape(schema);
-            }
-        }
-    }
-}
-
-impl<'d> Compiler<'d> {
-    fn new(document: &'d Document, direction: Direction) -> Self {
-        let bundle = Bundle::new(document, direction);
-        Self {
-            document,
-            bundle,
-            schemas: Map::new(),
-            problem: None,
-        }
-    }
-
-    /// Compiles all collected schemas.
-    fn finish(self) -> Result<Schemas<'d>, String> {
-        let Self {
-            mut bundle,
-            schemas,
-            ..
-        } = self;
-        let mut whole = bundle.finish(schemas);
-        bundle.memory.check()?;
-        let (validators, flaws) = Validators::for_bundle(&bundle, &mut whole)?;
-        Ok(Schemas {
-            bundle,
-            whole,
-            validators: Arc::new(validators),
-            flaws,
-        })
-    }
-
-    /// Returns the object itself, or its `$ref` target. On error, records it and returns `None`.
-    fn follow(&mut self, name: &str, value: &'d Value) -> Option<&'d Value> {
-        // Charges for compiling the object again, or for recording its error.
-        let reference = value["$ref"].as_str().unwrap_or_default();
-        self.bundle
-            .memory
-            .spend(OBJECT_BYTES + name.len() + reference.len())
-            .then_some(())?;
-        let found = self.document.follow(value);
-        if let Err(problem) = &found {
-            self.problem
-                .get_or_insert_with(|| format!("{name}: {problem}"));
-        }
-        found.ok()
-    }
-
-    /// Returns the base paths of a path item or an operation, if it has `servers` of its own.
-    fn bases(&self, owner: &Value) -> Option<BTreeSet<String>> {
-        // References can repeat the same long list for each path.
-        let count = owner.get("servers")?.as_array()?.len();
-        self.bundle
-            .memory
-            .spend(count * OBJECT_BYTES)
-            .then(|| bases(owner))?
-    }
-
-    /// Returns an operation's parameters. They override the same parameters of the path item. Also
-    /// returns the name of the path parameter that has GitHub's `x-multi-segment`.
-    fn parameters(
-        &mut self,
-        name: &str,
-        path: &str,
-        owners: [&'d Value; 2],
-    ) -> (Vec<Parameter>, Option<&'d str>) {
-        let mut parameters = Vec::<Parameter>::new();
-        let mut multi_segment = None;
-        for owner in owners {
-            for parameter in owner
-                .get("parameters")
-                .and_then(Value::as_array)
-                .into_iter()
-                .flatten()
-            {
-                let Some(parameter) = self.follow(name, parameter) else {
-                    break;
-                };
-                let text = |name: &str| {
-                    parameter
-                        .get(name)
-                        .and_then(Value::as_str)
-                        .unwrap_or_default()
-                };
-                let own = text("name");
-
-                // The parameter is also compared with all earlier ones.
-                self.bundle
-                    .memory
-                    .spend(3 * own.len() + text("in").len() + parameters.len());
-                let location = match text("in") {
-                    "path" => {
-                        // No request can have a parameter that the path lacks, so there is nothing
-                        // to check.
-                        let Some(number) = variables(path).position(|variable| variable == own)
-                        else {
-                            continue;
-                        };
-                        if parameter["x-multi-segment"] == true {
-                            multi_segment = Some(own);
-                        }
-                        Location::Path(number)
-                    }
-                    "query" => Location::Query,
-                    "cookie" => Location::Cookie,
-                    "header"
-                        if RESERVED_HEADERS
-                            .iter()
-                            .any(|other| own.eq_ignore_ascii_case(other)) =>
-                    {
-                        continue;
-                    }
-                    "header" => Location::Header,
-                    other => {
-                        self.problem.get_or_insert_with(|| {
-                            format!("{name}: `in` of a parameter is `{other}`")
-                        });
-                        continue;
-                    }
-                };
-                let parameter = self.parameter(name, own, location, parameter);
-                parameters.retain(|other| other.place != parameter.place);
-                parameters.push(parameter);
-            }
-        }
-        (parameters, multi_segment)
-    }
-
-    fn parameter(
-        &mut self,
-        owner: &str,
-        name: &str,
-        location: Location,
-        parameter: &'d Value,
-    ) -> Parameter {
-        let text = |name: &str| parameter.get(name).and_then(Value::as_str);
-        let content = parameter
-            .get("content")
-            .and_then(Value::as_object)
-            .and_then(|content| content.values().next());
-        let (style, is_exploded) = match (text("style"), location) {
-            _ if content.is_some() => (Style::Json, false),
-            (Some("spaceDelimited"), _) => (Style::Separated(' '), false),
-            (Some("pipeDelimited"), _) => (Style::Separated('|'), false),
-            (Some("deepObject"), _) => (Style::DeepObject, true),
-            (Some("label"), _) => (Style::Label, false),
-            (Some("matrix"), _) => (Style::Matrix, false),
-            (_, Location::Query | Location::Cookie) => (Style::Separated(','), true),
-            (_, Location::Path(_) | Location::Header) => (Style::Separated(','), false),
-        };
-        let (name, part) = match location {
-            Location::Path(_) => (name.to_owned(), "path"),
-            Location::Query => (name.to_owned(), "query"),
-            Location::Header => (name.to_ascii_lowercase(), "headers"),
-            Location::Cookie => (name.to_owned(), "cookies"),
-        };
-        let place = format!("{part}.{name}");
-        let schema = format!("{owner} {place}");
-        let found = content
-            .unwrap_or(parameter)
-            .get("schema")
-            .map(|schema| self.bundle.convert(schema));
-        self.schemas
-            .insert(schema.clone(), found.unwrap_or(Value::Bool(true)));
-
-        let is_true = |name: &str| parameter.get(name).and_then(Value::as_bool);
-        Parameter {
-            name,
-            location,
-            place,
-            schema,
-            shape: Shape::default(),
-            is_required: is_true("required").unwrap_or_default(),
-            style,
-            is_exploded: is_true("explode").unwrap_or(is_exploded),
-        }
-    }
-
-    fn body(&mut self, name: &str, body: &'d Value) -> Option<Body> {
-        let body = self.follow(name, body)?;
-        let mut types = Vec::new();
-        for (range, content) in body
-            .get("content")
-            .and_then(Value::as_object)
-            .into_iter()
-            .flatten()
-        {
-            self.bundle
-                .memory
-                .spend(OBJECT_BYTES + 2 * name.len() + 3 * range.len())
-                .then_some(())?;
-
-            let schema = content.get("schema").map(|schema| {
-                let name = format!("{name} body {range}");
-                let schema = self.bundle.convert(schema);
-                self.schemas.insert(name.clone(), schema);
-                name
-            });
-            let range = media_type::lowercase_essence(range);
-            types.push(MediaType {
-                range,
-                schema,
-                shape: Shape::default(),
-            });
-        }
-
-        let is_required = body
-            .get("required")
-            .and_then(Value::as_bool)
-            .unwrap_or_default();
-        (!types.is_empty()).then_some(Body {
-            types,
-            is_required,
-            is_always_json: false,
-        })
-    }
-
-    fn responses(&mut self, name: &str, operation: &'d Value) -> HashMap<String, Response> {
-        let mut statuses = HashMap::new();
-        for (status, response) in operation
-            .get("responses")
-            .and_then(Value::as_object)
-            .into_iter()
-            .flatten()
-        {
-            let name = format!("{name} {status}");
-            let Some(response) = self.follow(&name, response) else {
-                break;
-            };
-
-            let mut headers = Vec::new();
-            for (header, rules) in response
-                .get("headers")
-                .and_then(Value::as_object)
-                .into_iter()
-                .flatten()
-            {
-                let Some(rules) = self.follow(&name, rules) else {
-                    break;
-                };
-                self.bundle.memory.spend(3 * header.len());
-                if !header.eq_ignore_ascii_case("content-type") {
-                    headers.push(self.parameter(&name, header, Location::Header, rules));
-                }
-            }
-
-            let body = self.body(&name, response);
-            let status = status.to_ascii_uppercase().replace("DEFAULT", "default");
-            statuses.insert(status, Response { headers, body });
-        }
-        statuses
     }
 }

@@ -11,36 +11,49 @@ use crate::body::Body;
 /// These characters end the template in a key of `paths`.
 pub(super) const SUFFIX_STARTS: [char; 2] = ['#', '?'];
 
-/// Makes the last variant of each operation accept the bodies of all its variants. Each body comes
-/// with the name of its operation, and with its status if it belongs to a response.
+/// The body of a request or response.
+pub(super) struct OperationBody<'b> {
+    /// The method and the path, with the suffix of the variant.
+    pub(super) operation: &'b str,
+    /// `None` for a request.
+    pub(super) status: Option<&'b str>,
+    pub(super) body: &'b Body,
+}
+
+/// Returns a path or the name of an operation without the suffix of its variant.
+pub(super) fn strip_suffix(name: &str) -> &str {
+    name.split(SUFFIX_STARTS).next().unwrap_or_default()
+}
+
+/// Makes the last variant of each operation accept the bodies of all its variants.
 pub(super) fn merge<'b>(
     schemas: &mut Map<String, Value>,
-    bodies: impl Iterator<Item = (&'b str, Option<&'b str>, &'b Body)>,
+    bodies: impl Iterator<Item = OperationBody<'b>>,
 ) {
+    // The names of the schemas, by operation, status and media type.
     let mut groups = HashMap::<_, Vec<&String>>::new();
-    for (name, status, body) in bodies {
-        let operation = name.split(SUFFIX_STARTS).next();
-        for own in &body.types {
-            groups
-                .entry((operation, status, &own.range))
-                .or_default()
-                .extend(&own.schema);
+    for variant in bodies {
+        let operation = strip_suffix(variant.operation);
+        for media_type in &variant.body.types {
+            let key = (operation, variant.status, &media_type.range);
+            groups.entry(key).or_default().extend(&media_type.schema);
         }
     }
+
     for ((_, status, _), names) in groups {
         let Some((last, others @ [_, ..])) = names.split_last() else {
             continue;
         };
         let variants = others.iter().filter_map(|name| schemas.get(*name));
-        let own = schemas.get(*last);
+        let last_schema = schemas.get(*last);
         let merged = if status.is_none() && !last.contains(SUFFIX_STARTS) {
             // Variants of a general operation describe only a few members. The others need checks
             // too.
             let closed =
                 variants.map(|variant| json!({"allOf": [variant], "unevaluatedProperties": false}));
-            json!({"if": {"anyOf": Vec::from_iter(closed)}, "else": own})
+            json!({"if": {"anyOf": Vec::from_iter(closed)}, "else": last_schema})
         } else {
-            json!({"anyOf": Vec::from_iter(variants.chain(own))})
+            json!({"anyOf": Vec::from_iter(variants.chain(last_schema))})
         };
         schemas.insert((*last).clone(), merged);
     }

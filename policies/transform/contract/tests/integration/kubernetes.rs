@@ -35,7 +35,9 @@ fn requests_to_kubernetes_are_checked() {
     document["openapi"] = "3.0.3".into();
     for path in document["paths"].as_object_mut().unwrap().values_mut() {
         convert(path);
-        path.as_object_mut().unwrap().values_mut().for_each(convert);
+        for operation in path.as_object_mut().unwrap().values_mut() {
+            convert(operation);
+        }
     }
     let contract = Contract::compile(document.to_string().as_bytes(), &Options::default()).unwrap();
 
