@@ -25,6 +25,10 @@ const SMOOTHING: f64 = 0.2;
 const AVERAGE_SAMPLES: f64 = 100.0;
 /// The limit can at most be halved by one measurement.
 const GRADIENT_MIN: f64 = 0.5;
+/// The factor by which the average falls in addition, once the target has recovered.
+const RECOVERY_DECAY: f64 = 0.95;
+/// The minimum headroom for bursts, in requests.
+const HEADROOM_MIN: f64 = 4.0;
 
 /// The range of the limit, and its tolerance for slower responses.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -75,25 +79,28 @@ impl Gradient {
         self.sum_us.fetch_add(clock::micros(latency), Relaxed);
         self.peak.fetch_max(in_flight, Relaxed);
         let samples = self.samples.fetch_add(1, AcqRel) + 1;
+
         let started_us = self.started_us.load(Acquire);
         let now_us = now.as_micros();
         let age_us = now_us.abs_diff(started_us);
-        let is_over =
-            age_us >= MEASUREMENT_US && samples >= SAMPLES_MIN || age_us >= MEASUREMENT_MAX_US;
+        let has_enough_samples = age_us >= MEASUREMENT_US && samples >= SAMPLES_MIN;
+        if !has_enough_samples && age_us < MEASUREMENT_MAX_US {
+            return;
+        }
 
         // Only one thread ends the measurement.
-        if is_over
-            && self
-                .started_us
-                .compare_exchange(started_us, now_us, AcqRel, Relaxed)
-                .is_ok()
-        {
-            let samples = self.samples.swap(0, AcqRel);
-            let sum_us = self.sum_us.swap(0, AcqRel);
-            let peak = self.peak.swap(0, Relaxed);
-            if samples > 0 {
-                self.end_measurement(bounds, sum_us as f64 / samples as f64, peak);
-            }
+        let claim = self
+            .started_us
+            .compare_exchange(started_us, now_us, AcqRel, Relaxed);
+        if claim.is_err() {
+            return;
+        }
+
+        let samples = self.samples.swap(0, AcqRel);
+        let sum_us = self.sum_us.swap(0, AcqRel);
+        let peak = self.peak.swap(0, Relaxed);
+        if samples > 0 {
+            self.end_measurement(bounds, sum_us as f64 / samples as f64, peak);
         }
     }
 
@@ -107,21 +114,20 @@ impl Gradient {
         };
         if average_us > 2.0 * latest_us {
             // The target has recovered. Let the average follow faster.
-            average_us *= 0.95;
+            average_us *= RECOVERY_DECAY;
         }
         self.average_us.store(average_us.to_bits(), Relaxed);
 
         let limit = self.current(bounds);
         let gradient =
             (bounds.tolerance.max(1.0) * average_us / latest_us).clamp(GRADIENT_MIN, 1.0);
-        // Headroom for bursts.
-        let room = limit.sqrt().max(4.0);
         if gradient >= 1.0 && f64::from(peak) < limit / 2.0 {
             // The limit was not used, so the measurement says nothing about a higher limit.
             return;
         }
 
-        let target = limit * gradient + room;
+        let headroom = limit.sqrt().max(HEADROOM_MIN);
+        let target = limit * gradient + headroom;
         // Raise the limit at once, because only more requests can show whether the target handles
         // them. Lower it gradually.
         let next = if target > limit {
@@ -131,10 +137,8 @@ impl Gradient {
         };
 
         // `limit()` applies the bounds. This only prevents unbounded growth.
-        self.limit.store(
-            next.clamp(1.0, f64::from(bounds.max.max(1))).to_bits(),
-            Relaxed,
-        );
+        let bounded = next.clamp(1.0, f64::from(bounds.max.max(1)));
+        self.limit.store(bounded.to_bits(), Relaxed);
     }
 }
 

@@ -24,7 +24,8 @@ impl Limiter {
 
         for wants_much_used in [true, false] {
             for shard in self.table.shards() {
-                for (key, counter) in &mut shard.lock().counters {
+                let mut shard = shard.lock();
+                for (key, counter) in &mut shard.counters {
                     counter.expire(context.now);
                     let is_much_used = counter.remaining() <= counter.rule().limit() / 2;
                     if is_much_used != wants_much_used {
@@ -53,7 +54,8 @@ impl Limiter {
         let mut rest = snapshot.strip_prefix(&HEADER).ok_or(Malformed)?;
         let taken_at = wire::take(&mut rest)?;
         while !rest.is_empty() {
-            self.restore_record(node, &wire::take(&mut rest)?, taken_at, context);
+            let record = wire::take(&mut rest)?;
+            self.restore_record(node, &record, taken_at, context);
         }
         Ok(())
     }

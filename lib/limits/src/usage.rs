@@ -50,7 +50,8 @@ impl Limiter {
     pub fn for_each_key(&self, now: Timestamp, mut visit: impl FnMut(Usage, Option<&KeyName>)) {
         let context = self.context(now);
         for shard in self.table.shards() {
-            for (key, counter) in &mut shard.lock().counters {
+            let mut shard = shard.lock();
+            for (key, counter) in &mut shard.counters {
                 counter.expire(context.now);
                 if counter.log.used() > 0 || counter.is_contended(context.now) {
                     visit(Usage::new(*key, counter), counter.name.as_ref());
@@ -75,7 +76,8 @@ impl Limiter {
     /// Returns the part of each node in the usage of a key. This node is [`Node::LOCAL`].
     pub fn usage_by_node(&self, key: Key) -> BTreeMap<Node, u64> {
         let mut by_node = BTreeMap::from([(Node::LOCAL, 0)]);
-        if let Some(counter) = self.table.lock(key).counters.get(&key) {
+        let shard = self.table.lock(key);
+        if let Some(counter) = shard.counters.get(&key) {
             for entry in counter.log.entries().iter().filter(|entry| entry.cost > 0) {
                 *by_node.entry(entry.node).or_default() += u64::from(entry.cost);
             }

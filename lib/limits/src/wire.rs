@@ -139,29 +139,25 @@ impl Record {
     ) -> Vec<Entry> {
         let delay = context.clock.since(sent_at);
         let mut entries = Vec::with_capacity(self.entries.len());
-        for &SentEntry {
-            id,
-            age_us,
-            cost,
-            refunds,
-        } in &self.entries
-        {
-            let age = delay.saturating_add(Duration::from_micros(age_us));
-            if self.rule.period().is_some() && id.kind() == Kind::Charge {
-                entries.push(Entry {
-                    cost,
-                    refunds,
+        for sent in &self.entries {
+            let entry = if self.rule.period().is_some() && sent.id.kind() == Kind::Charge {
+                // The charges of a quota have one entry for each process.
+                Entry {
+                    cost: sent.cost,
+                    refunds: sent.refunds,
                     ..Entry::for_process(from)
-                });
+                }
             } else {
-                entries.push(Entry {
+                let age = delay.saturating_add(Duration::from_micros(sent.age_us));
+                Entry {
                     at: context.now - age,
                     node: from.node,
-                    id,
-                    cost,
-                    refunds,
-                });
-            }
+                    id: sent.id,
+                    cost: sent.cost,
+                    refunds: sent.refunds,
+                }
+            };
+            entries.push(entry);
         }
         entries
     }
