@@ -74,6 +74,21 @@ impl Sizes {
     }
 }
 
+/// The measurements of the log that compaction needs.
+struct LogExtent {
+    /// The size of the applied entries after the snapshot.
+    new_bytes: u64,
+    /// The last entry to purge, if the log is too large.
+    purge_upto: Option<u64>,
+    /// The index for the [`Cutoff`].
+    first_sent: u64,
+}
+
+/// Returns the index that follows an entry, or 0 if there is no entry.
+fn index_after(index: Option<u64>) -> u64 {
+    index.map_or(0, |index| index + 1)
+}
+
 /// Requests snapshots and purges after changes, until Raft ends.
 pub(super) async fn run(consensus: Consensus, cutoff: Cutoff) -> Option<()> {
     let inner = &*consensus.inner;
@@ -98,37 +113,38 @@ pub(super) async fn run(consensus: Consensus, cutoff: Cutoff) -> Option<()> {
         let snapshot_bytes = inner.snapshots.bytes();
         // On a blocking thread, because the journal is locked while a write waits for the disk.
         let reading = blocking::run(move || {
-            let end = |index: Option<u64>| index.map_or(0, |index| index + 1);
-            let snapshot_end = end(newest.map(|id| id.index));
-            let excess = |bytes_max| journal.last_excess(snapshot_end, bytes_max);
-            let new_entries = journal.entry_bytes(snapshot_end, end(applied_index));
-            (
-                new_entries,
-                excess(kept_bytes),
-                end(excess(kept_bytes.max(snapshot_bytes))),
-            )
+            let snapshot_end = index_after(newest.map(|id| id.index));
+            let sent_bytes_max = kept_bytes.max(snapshot_bytes);
+            LogExtent {
+                new_bytes: journal.entry_bytes(snapshot_end, index_after(applied_index)),
+                purge_upto: journal.last_excess(snapshot_end, kept_bytes),
+                first_sent: index_after(journal.last_excess(snapshot_end, sent_bytes_max)),
+            }
         });
-        let (new_entries, excess, first_sent) = reading.await.ok()?;
-        if let Some(upto) = excess.filter(|_| excess > requested_purge) {
-            requested_purge = excess;
+        let log = reading.await.ok()?;
+
+        if let Some(upto) = log.purge_upto
+            && Some(upto) > requested_purge
+        {
+            requested_purge = Some(upto);
             inner.raft.trigger().purge_log(upto).await.ok()?;
         }
-
         // Only after the request for the purge, without which openraft would try the same entries.
-        cutoff.0.fetch_max(first_sent, Ordering::Relaxed);
+        cutoff.0.fetch_max(log.first_sent, Ordering::Relaxed);
+
         let sizes = Sizes {
             snapshot: snapshot_bytes,
-            new_entries,
+            new_entries: log.new_bytes,
             state,
             state_peak,
         };
         if sizes.is_snapshot_due(&inner.settings) {
             inner.raft.trigger().snapshot().await.ok()?;
             let wait = inner.raft.wait(Some(REQUEST_INTERVAL));
-            drop(
-                wait.metrics(move |metrics| metrics.snapshot != newest, "a new snapshot")
-                    .await,
-            );
+            // After a timeout, the next round repeats the request.
+            let _ = wait
+                .metrics(move |metrics| metrics.snapshot != newest, "a new snapshot")
+                .await;
         } else {
             applied.changed().await.ok()?;
         }

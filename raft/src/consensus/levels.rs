@@ -59,6 +59,7 @@ impl Levels {
         if needed.level <= cluster.feature_level.level {
             return Ok(());
         }
+
         let mut old = Vec::new();
         let mut silent = Vec::new();
         for id in cluster.nodes.keys() {
@@ -71,11 +72,13 @@ impl Levels {
 
         // The Raft group may still need the votes of removed nodes, so they must be able to read
         // its log.
-        let leaving = cluster
+        let leaving: Vec<String> = cluster
             .leaving
             .keys()
-            .filter(|id| self.get(**id) < Some(needed.level));
-        let leaving: Vec<String> = leaving.map(|id| format!("node {id}")).collect();
+            .filter(|id| self.get(**id) < Some(needed.level))
+            .map(|id| format!("node {id}"))
+            .collect();
+
         let mut steps = Vec::new();
         if !old.is_empty() {
             steps.push(format!("upgrade {}", old.join(", ")));

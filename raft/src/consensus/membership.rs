@@ -206,9 +206,9 @@ fn decide(
         .map(Step::Remove)
 }
 
-fn has_quorum(voters: &BTreeSet<NodeId>, is_answering: &impl Fn(NodeId) -> bool) -> bool {
-    let answering = voters.iter().filter(|id| is_answering(**id)).count();
-    2 * answering > voters.len()
+fn has_quorum(voters: &BTreeSet<NodeId>, agrees: &impl Fn(NodeId) -> bool) -> bool {
+    let agreeing = voters.iter().filter(|id| agrees(**id)).count();
+    2 * agreeing > voters.len()
 }
 
 /// Returns the presence of a node, or `None` if the node is not a member.

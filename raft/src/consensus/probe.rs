@@ -30,16 +30,12 @@ impl Consensus {
         detail: ProbeDetail,
         lost: Option<LogId>,
     ) -> Result<ProbeReply, Status> {
-        let lost = lost.as_ref().map(wire::log_id_message);
-        self.send_probe(
-            node,
-            ProbeRequest {
-                detail: detail.into(),
-                lost,
-                ..ProbeRequest::default()
-            },
-        )
-        .await
+        let request = ProbeRequest {
+            detail: detail.into(),
+            lost: lost.as_ref().map(wire::log_id_message),
+            ..ProbeRequest::default()
+        };
+        self.send_probe(node, request).await
     }
 
     /// Like [`Self::probe`]. Adds the fields that all probes have to `request`.
@@ -59,6 +55,7 @@ impl Consensus {
             ..request
         };
         let reply = Box::pin(client.probe(request)).await?.into_inner();
+
         self.inner.levels.set(node, reply.feature_level);
         self.inner
             .health
@@ -97,18 +94,15 @@ impl Consensus {
         } else {
             None
         };
-        let follower = |(NodeId(node_id), silent): (_, Option<_>)| Follower {
-            node_id,
-            silent_ms: silent.map(millis),
+        let followers = if detail == ProbeDetail::Members {
+            None
+        } else {
+            self.own_followers().map(followers_message)
         };
-        let followers = self
-            .own_followers()
-            .filter(|_| detail != ProbeDetail::Members);
-        let followers = followers.map(|all| all.into_iter().map(follower).collect());
         Ok(ProbeReply {
             feature_level: self.inner.levels.own(),
             health: Some(self.own_report().into()),
-            followers: followers.map(|followers| proto::Followers { followers }),
+            followers,
             members: (detail == ProbeDetail::Members)
                 .then(|| self.list_members(&request.members_digest)),
             leader_state,
@@ -123,27 +117,12 @@ impl Consensus {
             return self.own_followers();
         }
 
-        let probing = timeout(
-            limit + self.distance_allowance(),
-            self.probe(leader, ProbeDetail::None, None),
-        );
-        let follower = |follower: Follower| {
-            (
-                NodeId(follower.node_id),
-                follower.silent_ms.map(Duration::from_millis),
-            )
-        };
-        Some(
-            probing
-                .await
-                .ok()?
-                .ok()?
-                .followers?
-                .followers
-                .into_iter()
-                .map(follower)
-                .collect(),
-        )
+        let limit = limit + self.distance_allowance();
+        let probing = self.probe(leader, ProbeDetail::None, None);
+        match timeout(limit, probing).await {
+            Ok(Ok(reply)) => reply.followers.map(read_followers),
+            Ok(Err(_)) | Err(_) => None,
+        }
     }
 
     /// Returns how long ago each other member last answered this node, or `None` if it is not the
@@ -151,12 +130,31 @@ impl Consensus {
     pub(super) fn own_followers(&self) -> Option<Followers> {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let answered = metrics.heartbeat.as_ref()?.iter();
-        let others = answered.filter(|(id, _)| **id != metrics.id);
-        Some(
-            others
-                .map(|(id, at)| (NodeId(*id), at.as_ref().map(|at| at.elapsed())))
-                .collect(),
-        )
+        let heartbeats = metrics.heartbeat.as_ref()?;
+        let followers = heartbeats
+            .iter()
+            .filter(|(id, _)| **id != metrics.id)
+            .map(|(id, at)| (NodeId(*id), at.as_ref().map(|at| at.elapsed())))
+            .collect();
+        Some(followers)
     }
+}
+
+fn followers_message(followers: Followers) -> proto::Followers {
+    let followers = followers
+        .into_iter()
+        .map(|(id, silence)| Follower {
+            node_id: id.0,
+            silent_ms: silence.map(millis),
+        })
+        .collect();
+    proto::Followers { followers }
+}
+
+fn read_followers(message: proto::Followers) -> Followers {
+    let mut followers = Followers::new();
+    for Follower { node_id, silent_ms } in message.followers {
+        followers.insert(NodeId(node_id), silent_ms.map(Duration::from_millis));
+    }
+    followers
 }

@@ -93,11 +93,16 @@ impl State {
             ));
         }
 
-        let obstacle = match (&self.cluster.freeze, self.history.unconfirmed()) {
-            _ if progress.failure.is_some() => return Ok(()),
-            (Some(freeze), _) => format!("the config is frozen by {}", freeze.by),
-            (None, Some(open)) => format!("revision {} is open", open.revision),
-            (None, None) => return Ok(()),
+        // A canary can always be aborted.
+        if progress.failure.is_some() {
+            return Ok(());
+        }
+        let obstacle = if let Some(freeze) = &self.cluster.freeze {
+            format!("the config is frozen by {}", freeze.by)
+        } else if let Some(open) = self.history.unconfirmed() {
+            format!("revision {} is open", open.revision)
+        } else {
+            return Ok(());
         };
         Err(format!(
             "the canary of route {route} can only be aborted while {obstacle}"
@@ -126,10 +131,12 @@ impl State {
     /// Deletes the progress of canaries that were changed or removed, and passes the rest on to the
     /// config. An open change keeps all progress for its revert.
     pub(super) fn update_canaries(&mut self, command: &Command, steps: &mut Vec<Step>) {
-        if matches!(
+        let may_outdate_canaries = matches!(
             command,
             Command::Change(_) | Command::Cluster(ClusterChange::Confirm { .. })
-        ) && self.history.unconfirmed().is_none()
+        );
+        if may_outdate_canaries
+            && self.history.unconfirmed().is_none()
             && let Some(rest) = self.cluster.canaries.without_outdated(&self.config.routes)
         {
             self.change_cluster(steps, |cluster| cluster.canaries = rest);

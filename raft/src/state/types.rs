@@ -174,7 +174,7 @@ impl fmt::Display for Request {
 
 impl From<&Request> for command::Request {
     fn from(request: &Request) -> Self {
-        use command::request::Command as To;
+        use command::request::Command as Wire;
         Self {
             idempotency_key: request.idempotency_key.clone().unwrap_or_default(),
             author: request.author.clone(),
@@ -187,9 +187,9 @@ impl From<&Request> for command::Request {
             reverts_unconfirmed: request.reverts_unconfirmed.unwrap_or_default().0,
             feature_level: Some(request.feature_level.clone().into()),
             command: Some(match &request.command {
-                Command::Change(change) => To::Change(change.into()),
-                Command::Cluster(change) => To::Cluster(convert::cluster_change_bytes(change)),
-                Command::Usage(report) => To::Usage(usage_report(report)),
+                Command::Change(change) => Wire::Change(change.into()),
+                Command::Cluster(change) => Wire::Cluster(convert::cluster_change_bytes(change)),
+                Command::Usage(report) => Wire::Usage(usage_report(report)),
             }),
         }
     }
@@ -199,7 +199,6 @@ impl TryFrom<command::Request> for Request {
     type Error = convert::Error;
 
     fn try_from(request: command::Request) -> Result<Self, convert::Error> {
-        use command::request::Command as From;
         // This check comes first, because this build may decode only a part of a newer version's
         // command.
         let feature_level = convert::feature_level(request.feature_level)?;
@@ -214,17 +213,21 @@ impl TryFrom<command::Request> for Request {
             action: convert::action(&request.action)?,
             confirm_within_ms: Some(request.confirm_within_ms).filter(|ms| *ms > 0),
             guard: convert::guard(&request.guard)?,
-            reverts_unconfirmed: Some(Revision(request.reverts_unconfirmed)).filter(|at| at.0 > 0),
+            reverts_unconfirmed: Some(Revision(request.reverts_unconfirmed))
+                .filter(|revision| revision.0 > 0),
             feature_level,
-            command: match request
-                .command
-                .ok_or(convert::Error::Missing("a log entry's command"))?
-            {
-                From::Change(change) => Command::Change(change.try_into()?),
-                From::Cluster(json) => Command::Cluster(convert::cluster_change(&json)?),
-                From::Usage(report) => Command::Usage(read_usage_report(report)),
-            },
+            command: read_command(request.command)?,
         })
+    }
+}
+
+fn read_command(message: Option<command::request::Command>) -> Result<Command, convert::Error> {
+    use command::request::Command as Wire;
+    match message {
+        Some(Wire::Change(change)) => Ok(Command::Change(change.try_into()?)),
+        Some(Wire::Cluster(json)) => Ok(Command::Cluster(convert::cluster_change(&json)?)),
+        Some(Wire::Usage(report)) => Ok(Command::Usage(read_usage_report(report))),
+        None => Err(convert::Error::Missing("a log entry's command")),
     }
 }
 

@@ -67,11 +67,8 @@ impl Monitor<'_> {
         loop {
             for node in nodes {
                 if called.insert(node) {
-                    calls.push(exchange(
-                        self.consensus,
-                        node,
-                        self.rollbacks.lost.get(&node).copied(),
-                    ));
+                    let lost = self.rollbacks.lost.get(&node).copied();
+                    calls.push(exchange(self.consensus, node, lost));
                 }
             }
             nodes = tokio::select! {
@@ -95,6 +92,7 @@ impl Monitor<'_> {
         let consensus = self.consensus;
         consensus.inner.health.probe_if_idle(PROBE_INTERVAL);
         consensus.end_abstention();
+
         let status = consensus.status();
         let Assessment {
             position,
@@ -102,45 +100,51 @@ impl Monitor<'_> {
             lags,
             ..
         } = consensus.assess();
-        let kind = fault.as_ref().map(discriminant);
-        let has_changed = std::mem::replace(&mut self.fault, kind) != kind;
-        match &fault {
-            Some(fault @ Fault::Behind) if has_changed => {
-                tracing::warn!(%fault, "this node is behind")
-            }
-            Some(fault) if has_changed => tracing::error!(%fault, "this node can't store changes"),
-            None if has_changed => tracing::info!("this node is healthy again"),
-            _ => {}
-        }
+        let has_changed = self.record_fault(fault.as_ref());
 
         let is_slow = status.role == Role::Leader
             && (fault.is_some() || consensus.disk_delay() >= SLOW_AFTER);
         self.slow_since = is_slow.then(|| self.slow_since.unwrap_or_else(Instant::now));
+
         let before = std::mem::replace(&mut self.position, position);
-        let may_lag = lags
-            || !status.quorum
-            || position.applied < before.committed
-            || position.installed < before.revision;
-        if (fault.is_some() || has_changed || is_slow || may_lag) && !consensus.was_removed_itself()
-        {
-            // All members show a fault. Without a quorum, only followers may have the newer config.
-            let needs_all = fault.is_some() || has_changed || (lags && !status.quorum);
-            let cluster = consensus.cluster().borrow().clone();
-            let followers = status
-                .learners
-                .into_iter()
-                .filter(|id| needs_all && !cluster.is_stopped(*id));
-            let members = status.voters.into_iter().chain(followers);
-            return members
-                .filter(|node| *node != consensus.identity().node_id)
-                .collect();
+        let is_stuck = position.applied < before.committed || position.installed < before.revision;
+        let may_lag = lags || !status.quorum || is_stuck;
+        let must_announce = fault.is_some() || has_changed;
+        let needs_exchange = must_announce || is_slow || may_lag;
+        if !needs_exchange || consensus.was_removed_itself() {
+            return self.rollbacks.lost.keys().copied().collect();
         }
-        self.rollbacks.lost.keys().copied().collect()
+
+        let mut members = status.voters;
+        // All members show a fault. Without a quorum, only followers may have the newer config.
+        if must_announce || (lags && !status.quorum) {
+            let cluster = consensus.cluster().borrow().clone();
+            let learners = status.learners.into_iter();
+            members.extend(learners.filter(|id| !cluster.is_stopped(*id)));
+        }
+        members.retain(|node| *node != consensus.identity().node_id);
+        members
+    }
+
+    /// Stores the kind of the current fault. If the kind has changed, logs that and returns true.
+    fn record_fault(&mut self, fault: Option<&Fault>) -> bool {
+        let kind = fault.map(discriminant);
+        if kind == self.fault {
+            return false;
+        }
+
+        self.fault = kind;
+        match fault {
+            Some(fault @ Fault::Behind) => tracing::warn!(%fault, "this node is behind"),
+            Some(fault) => tracing::error!(%fault, "this node can't store changes"),
+            None => tracing::info!("this node is healthy again"),
+        }
+        true
     }
 
     /// On the leader: returns the members that have just turned out to be rolled back.
     fn find_rollbacks(&mut self) -> Vec<NodeId> {
-        let found = {
+        let rolled_back = {
             let metrics = self.consensus.inner.raft.metrics();
             let metrics = metrics.borrow_watched();
             let none = BTreeMap::new();
@@ -149,14 +153,14 @@ impl Monitor<'_> {
                 metrics.replication.as_ref().unwrap_or(&none),
             )
         };
-        for node in &found {
+        for node in &rolled_back {
             tracing::warn!(
                 %node,
                 "a member has lost log entries that it had acknowledged: its data directory was \
                  rolled back. It receives them again"
             );
         }
-        found
+        rolled_back
     }
 
     /// Transfers the leadership if a majority without this node has much faster disks. If all disks
@@ -179,13 +183,13 @@ impl Monitor<'_> {
         }
 
         // The first report makes a member probe its disk. Only later ones show the result.
-        let is_fast = |report: &Report| {
+        let shows_fast_disk = |report: &Report| {
             report.at >= since + INTERVAL
                 && report.fault.is_none()
                 && report.disk_delay < delay / SLOWER_FACTOR
         };
         let reports = consensus.inner.health.lock().reports.clone();
-        let is_fast = |node: NodeId| reports.get(&node).is_some_and(is_fast);
+        let is_fast = |node: NodeId| reports.get(&node).is_some_and(shows_fast_disk);
         if !status.has_majority(is_fast) {
             return;
         }
@@ -206,6 +210,7 @@ impl Monitor<'_> {
         let Some(to) = candidates.max_by_key(|voter| matched.get(&voter.0).copied()) else {
             return;
         };
+
         self.stepped_down = Some(status.term);
         tracing::warn!(
             %to,
@@ -232,14 +237,12 @@ async fn exchange(
     node: NodeId,
     lost: Option<LogId>,
 ) -> (NodeId, Option<LogId>) {
-    let reply = timeout(
-        REPORT_LIFETIME,
-        consensus.probe(node, ProbeDetail::None, lost),
-    )
-    .await;
-    let health = reply.ok().and_then(|reply| reply.ok()?.health);
-    (
-        node,
-        lost.filter(|_| health.is_some_and(|health| health.fault.is_none())),
-    )
+    let probing = consensus.probe(node, ProbeDetail::None, lost);
+    let Ok(Ok(reply)) = timeout(REPORT_LIFETIME, probing).await else {
+        return (node, None);
+    };
+
+    let is_healthy = reply.health.is_some_and(|health| health.fault.is_none());
+    let recovered = if is_healthy { lost } else { None };
+    (node, recovered)
 }

@@ -44,17 +44,19 @@ impl Tracker {
 
     /// Notes which members are up to date now.
     pub(super) fn update(&mut self, metrics: &Metrics) {
+        if self.term != metrics.current_term {
+            self.term = metrics.current_term;
+            self.members.clear();
+        }
         let membership = metrics.membership_config.membership();
-        let is_same_term =
-            std::mem::replace(&mut self.term, metrics.current_term) == metrics.current_term;
         self.members
-            .retain(|id, _| is_same_term && membership.get_node(id).is_some());
+            .retain(|id, _| membership.get_node(id).is_some());
 
         let now = Instant::now();
         let last = metrics.last_log_index.unwrap_or_default();
         for (id, _) in membership.nodes() {
             let has_log = *id == metrics.id
-                || matched_index(metrics, *id).is_some_and(|at| at + LAG_MAX >= last);
+                || matched_index(metrics, *id).is_some_and(|index| index + LAG_MAX >= last);
             let is_current = has_log && is_answering(metrics, *id);
             let member = self.members.entry(*id).or_insert(Tracked {
                 since: now,
@@ -116,8 +118,8 @@ pub(super) async fn confirm_storing(
     wait_for(consensus, |metrics| {
         let has_stored = |id: u64| matched_index(metrics, id) >= Some(index);
         let mut learners = metrics.membership_config.membership().non_write_voter_ids();
-        2 * voters.iter().filter(|id| has_stored(id.0)).count() > voters.len()
-            && learners.all(|id| !voters.contains(&NodeId(id)) || has_stored(id))
+        let has_majority = super::has_quorum(voters, &|id: NodeId| has_stored(id.0));
+        has_majority && learners.all(|id| !voters.contains(&NodeId(id)) || has_stored(id))
     })
     .await
 }
@@ -132,11 +134,7 @@ pub(super) async fn answers_heartbeat(consensus: &Consensus, id: NodeId) -> bool
         })
         .await
     };
-    timeout(SILENT_AFTER, waiting)
-        .await
-        .ok()
-        .flatten()
-        .is_some()
+    timeout(SILENT_AFTER, waiting).await == Ok(Some(()))
 }
 
 /// Waits until the metrics meet a condition. Returns `None` if Raft has stopped.
