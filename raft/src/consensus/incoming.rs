@@ -52,10 +52,8 @@ impl Incoming {
         let Some(received) = inbox.keep_only_snapshot(from, upload) else {
             let busy = |_| Status::unavailable("this node is still installing another snapshot");
             let permit = self.lock.clone().try_lock_owned().map_err(busy)?;
-            check_size(
-                upload.bytes,
-                snapshots.free_space().map_err(|error| not_stored(&error))?,
-            )?;
+            let free_bytes = snapshots.free_space().map_err(|error| not_stored(&error))?;
+            check_size(upload.bytes, free_bytes)?;
             inbox.begin_snapshot(from, upload, snapshots.temporary().with_permit(permit))?;
             return Ok(Received::Partly(0));
         };
@@ -65,15 +63,14 @@ impl Incoming {
 
         let snapshot = inbox.take_snapshot(from, &upload.key)?;
         let file = snapshot.open().map_err(|error| not_stored(&error))?;
-        let synced = blocking::run(move || file.sync()).await;
-        synced
+        blocking::run(move || file.sync())
+            .await
             .map_err(|error| internal(&error))?
             .map_err(|error| not_stored(&error))?;
 
         // Verify the snapshot first, because openraft treats a corrupt one as fatal.
-        let checked =
-            blocking::run(move || snapshot.check().map(|_| Received::Whole(snapshot))).await;
-        checked
+        blocking::run(move || snapshot.check().map(|_| Received::Whole(snapshot)))
+            .await
             .map_err(|error| internal(&error))?
             .map_err(|error| Status::data_loss(error.to_string()))
     }

@@ -45,7 +45,8 @@ pub(crate) fn check_snapshot(
     vote: &Vote,
 ) -> Result<(), Status> {
     check_log_id(last, vote)?;
-    if let (Some(last), Some(applied)) = (last, applied)
+    if let Some(last) = last
+        && let Some(applied) = applied
         && last > applied
         && last.index <= applied.index
     {

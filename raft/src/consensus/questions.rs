@@ -37,12 +37,9 @@ impl Consensus {
             self.unpack(to, key, answer)
         };
         let progress = || sent.load(Ordering::Relaxed) + self.inner.inbox.received_of(to, key);
-        let answer = while_progressing(
-            limit + self.distance_allowance(),
-            progress,
-            Box::pin(asking),
-        )
-        .await;
+
+        let limit = limit + self.distance_allowance();
+        let answer = while_progressing(limit, progress, Box::pin(asking)).await;
         self.inner.inbox.remove(to, key);
         answer
     }
@@ -71,13 +68,12 @@ impl Consensus {
         if data.len() <= INLINE_BYTES_MAX {
             return Ok(None);
         }
-        let exhausted =
-            || Status::resource_exhausted("this member has too many large questions open");
-        self.inner
-            .questions
-            .try_reserve(from, data.len())
-            .map(Some)
-            .ok_or_else(exhausted)
+        match self.inner.questions.try_reserve(from, data.len()) {
+            Some(permit) => Ok(Some(permit)),
+            None => Err(Status::resource_exhausted(
+                "this member has too many large questions open",
+            )),
+        }
     }
 
     /// Returns the bytes that stand for `data` in a call. An upload counts its progress in `sent`.
@@ -91,13 +87,13 @@ impl Consensus {
         if data.len() <= INLINE_BYTES_MAX {
             return Ok(data);
         }
+
         let uploader = self
             .uploader(to)
             .map_err(|error| Status::unavailable(error.to_string()))?;
         let uploader = Uploader { sent, ..uploader };
-        Box::pin(uploader.send(UploadKind::Question, key.clone(), data))
-            .await
-            .map(|_| Bytes::new())
+        Box::pin(uploader.send(UploadKind::Question, key.clone(), data)).await?;
+        Ok(Bytes::new())
     }
 
     /// Returns the data that the member `from` has passed to [`Self::pack`].
@@ -105,14 +101,13 @@ impl Consensus {
         if !packed.is_empty() {
             return Ok(packed);
         }
+
         let inbox = &self.inner.inbox;
-        let data = inbox.read(
-            from,
-            &Upload {
-                key: key.clone(),
-                bytes: inbox.received_of(from, key),
-            },
-        );
+        let upload = Upload {
+            key: key.clone(),
+            bytes: inbox.received_of(from, key),
+        };
+        let data = inbox.read(from, &upload);
         inbox.remove(from, key);
         data
     }

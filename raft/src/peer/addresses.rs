@@ -82,12 +82,12 @@ impl Addresses {
     /// Returns the candidate addresses of a member, the most likely first. `replicated` is its
     /// address in the replicated list.
     pub(crate) fn candidates(&self, node: NodeId, replicated: &str) -> Vec<String> {
-        let mut known = self.0.lock();
+        let mut book = self.0.lock();
         let AddressBook {
             heard,
             suggested,
             listed,
-        } = &mut *known;
+        } = &mut *book;
         let heard = heard.entry(node).or_default();
         let tries_all = heard
             .tried_all_at
@@ -96,15 +96,10 @@ impl Addresses {
             heard.tried_all_at = Some(Instant::now());
         }
 
-        let listed = listed.iter().filter(|_| tries_all);
+        let reported = heard.own.iter().chain(&heard.relayed);
+        let listed = if tries_all { listed.as_slice() } else { &[] };
         let mut addresses = vec![replicated.to_owned()];
-        for address in heard
-            .own
-            .iter()
-            .chain(&heard.relayed)
-            .chain(&*suggested)
-            .chain(listed)
-        {
+        for address in reported.chain(&*suggested).chain(listed) {
             if !addresses.contains(address) {
                 addresses.push(address.clone());
             }
@@ -115,10 +110,11 @@ impl Addresses {
 
 /// True if `address` has the form `host:port` and is not too long.
 pub(crate) fn is_host_port(address: &str) -> bool {
-    let port = address
-        .rsplit_once(':')
-        .and_then(|(host, port)| port.parse().ok().filter(|_| !host.is_empty()));
-    address.len() <= ADDRESS_BYTES_MAX && port.is_some_and(|port: u16| port != 0)
+    let Some((host, port)) = address.rsplit_once(':') else {
+        return false;
+    };
+    let has_valid_port = port.parse::<u16>().is_ok_and(|port| port != 0);
+    address.len() <= ADDRESS_BYTES_MAX && !host.is_empty() && has_valid_port
 }
 
 #[cfg(test)]

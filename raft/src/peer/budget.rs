@@ -24,6 +24,8 @@ const FIELD_BYTES: usize = 100;
 const BUDGET_BYTES: usize = 2 * (MESSAGE_BYTES_MAX + FIELDS_MAX * FIELD_BYTES);
 /// The number of bytes per semaphore permit.
 const UNIT_BYTES: usize = 1 << 10;
+/// The size of the header of a gRPC message: one byte of flags, and four for the length.
+const HEADER_BYTES: usize = 5;
 
 /// An upper bound for the memory that a message of this length takes, encoded and decoded. A field
 /// takes at least two bytes.
@@ -119,10 +121,10 @@ impl<B> Budgeted<B> {
 
     /// Scans the received bytes, and reserves memory for each message that begins in them.
     fn poll_reserve(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        while let rest @ 1.. = self.pending.len() - self.passed {
+        while self.passed < self.pending.len() {
             match &mut self.position {
                 Position::Message(left) => {
-                    let taken = rest.min(*left);
+                    let taken = (self.pending.len() - self.passed).min(*left);
                     self.passed += taken;
                     *left -= taken;
                     if *left == 0 {
@@ -130,23 +132,19 @@ impl<B> Budgeted<B> {
                     }
                 }
                 Position::Header(header) => {
-                    if header.len() < 5 {
+                    if header.len() < HEADER_BYTES {
                         header.push(self.pending[self.passed]);
                         self.passed += 1;
                     }
-
-                    let Some(length) = header
-                        .get(1..)
-                        .and_then(|length| <[u8; 4]>::try_from(length).ok())
+                    let Ok([_flags, length @ ..]) = <[u8; HEADER_BYTES]>::try_from(&header[..])
                     else {
                         continue;
                     };
-
                     let length = u32::from_be_bytes(length) as usize;
+
                     // The previous message has been handled. tonic refuses a message that is too
                     // long.
                     self.reserved.set(None);
-
                     let permit = ready!(self.budget.poll_acquire_many(cx, units(length)));
                     self.reserved.set(permit);
                     self.position = if length == 0 {

@@ -128,10 +128,11 @@ impl Peers {
 
     /// Records that an upload of log entries to this member begins, or has succeeded.
     pub(crate) fn set_uploading(&self, to: NodeId, is_uploading: bool) {
+        let mut uploading = self.uploading.lock();
         if is_uploading {
-            self.uploading.lock().insert(to);
+            uploading.insert(to);
         } else {
-            self.uploading.lock().remove(&to);
+            uploading.remove(&to);
         }
     }
 
@@ -145,6 +146,7 @@ impl Peers {
         if let Some(channel) = channels.get(&(to, address.to_owned())) {
             return Ok(channel.clone());
         }
+
         let channel = self.dial.dial(to, address)?;
         // The channel to the member's former address is no longer needed.
         channels.retain(|(id, _), _| *id != to);

@@ -78,10 +78,9 @@ pub(crate) struct Pending<'a> {
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
         let mut operations = self.watch.0.lock();
-        if let Some(sync) = operations
-            .pending
-            .remove(&self.number)
-            .filter(|it| it.access == Access::Sync)
+        let ended = operations.pending.remove(&self.number);
+        if let Some(sync) = ended
+            && sync.access == Access::Sync
         {
             operations.sync_delays = [sync.due.elapsed(), operations.sync_delays[0]];
             operations.last_sync = Some((sync, Instant::now()));
@@ -93,6 +92,7 @@ impl DiskWatch {
     /// Begins an operation that moves `bytes` bytes.
     pub(crate) fn begin(&self, access: Access, path: Arc<Path>, bytes: usize) -> Pending<'_> {
         let due = Instant::now() + Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND_MIN);
+
         let mut operations = self.0.lock();
         operations.begun += 1;
         let number = operations.begun;
@@ -132,6 +132,7 @@ impl DiskWatch {
             .values()
             .min_by_key(|operation| operation.due);
         let running = oldest.map_or(Duration::ZERO, |operation| operation.due.elapsed());
+
         let [last, before] = operations.sync_delays;
         let last_sync = operations.last_sync.as_ref();
         let operation = if running >= last.min(before) {
@@ -139,6 +140,7 @@ impl DiskWatch {
         } else {
             last_sync.map(|(sync, _)| sync)
         };
+
         DiskState {
             delay: running.max(last.min(before)),
             worst_delay: running.max(last).max(before),
@@ -238,18 +240,18 @@ struct WatchedFile {
 }
 
 impl OpenFile for WatchedFile {
-    fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<usize> {
+    fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
         let length = bytes.len();
         self.watch.run(Access::Read, self.path.clone(), length, || {
-            self.file.read_at(bytes, at)
+            self.file.read_at(bytes, offset)
         })
     }
 
-    fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()> {
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.unsynced.fetch_add(bytes.len(), Ordering::Relaxed);
         self.watch
             .run(Access::Write, self.path.clone(), bytes.len(), || {
-                self.file.write_at(bytes, at)
+                self.file.write_at(bytes, offset)
             })
     }
 

@@ -68,16 +68,16 @@ impl RestoreSource {
 
     fn new(from: &Path, state: State) -> Result<Self, Error> {
         let bad = |reason: &str| Error::damaged(from, "its content", reason);
-        let applied = state.applied.filter(|_| state.cluster.founding.is_some());
-        let applied =
-            applied.ok_or_else(|| bad("it belongs to a node that was never part of a cluster"))?;
-        let index = applied.index.checked_add(EPOCH_STRIDE);
-        let revision = state.config.revision.0.checked_add(EPOCH_STRIDE);
-        let index = index
-            .filter(|_| revision.is_some())
-            .ok_or_else(|| bad("no log index or revision is left for a new cluster"))?;
+        let applied = match state.applied {
+            Some(applied) if state.cluster.founding.is_some() => applied,
+            _ => return Err(bad("it belongs to a node that was never part of a cluster")),
+        };
+        if applied.index.max(state.config.revision.0) > u64::MAX - EPOCH_STRIDE {
+            return Err(bad("no log index or revision is left for a new cluster"));
+        }
+
         Ok(Self {
-            index,
+            index: applied.index + EPOCH_STRIDE,
             term: types::term(&applied),
             state,
         })
@@ -138,14 +138,10 @@ impl RestoreSource {
         } = self;
         state.applied = Some(types::log_id(term, index));
 
-        let peer = BTreeMap::from([(
-            me,
-            PeerNode {
-                address: node.address.clone(),
-            },
-        )]);
-        let membership = Membership::new(vec![BTreeSet::from([me])], peer);
-        let membership = membership.map_err(|error| Error::Fatal(error.to_string()))?;
+        let address = node.address.clone();
+        let nodes = BTreeMap::from([(me, PeerNode { address })]);
+        let membership = Membership::new(vec![BTreeSet::from([me])], nodes)
+            .map_err(|error| Error::Fatal(error.to_string()))?;
         state.membership = StoredMembership::new(state.applied, membership);
 
         let restored_revision = state.config.revision.0;
@@ -162,7 +158,6 @@ impl RestoreSource {
         cluster.leaving.clear();
         cluster.evicted.clear();
         cluster.join_tokens.clear();
-
         // The backup may predate a logout, or the deletion of an `sso`.
         cluster.logins.retain(|_| false);
         // The freeze was meant for the old cluster, for example while this backup was made.

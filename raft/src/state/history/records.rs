@@ -44,8 +44,8 @@ impl HistoryKey {
     }
 
     fn parse(key: &[u8]) -> Result<Self, BadRecord> {
-        let (sort, rest) = key.split_first().ok_or(journal::BadRecord::Short)?;
-        if (*sort, rest) == (HEAD, &[]) {
+        let (tag, rest) = key.split_first().ok_or(journal::BadRecord::Short)?;
+        if *tag == HEAD && rest.is_empty() {
             return Ok(Self::Head);
         }
 
@@ -53,7 +53,7 @@ impl HistoryKey {
             .split_first_chunk::<8>()
             .ok_or(journal::BadRecord::Short)?;
         let number = u64::from_be_bytes(*number);
-        match (*sort, rest) {
+        match (*tag, rest) {
             (EVENT, []) => Ok(Self::Event(number)),
             (OLD, [kind, name @ ..]) => Ok(Self::Old(
                 Revision(number),
@@ -79,12 +79,11 @@ impl History {
             HistoryKey::Head => self.has_head().then(|| json(&self.head)),
             HistoryKey::Event(number) => self.events.get(number).map(|event| json(&**event)),
             HistoryKey::Old(revision, kind, name) => {
-                let old = self.old.get(&(*revision, *kind, name.clone()))?;
-                // An object that did not exist has an empty record.
-                Some(
-                    old.as_ref()
-                        .map_or_else(Vec::new, |old| object_record(*kind, old).encode_to_vec()),
-                )
+                match self.old.get(&(*revision, *kind, name.clone()))? {
+                    Some(old) => Some(object_record(*kind, old).encode_to_vec()),
+                    // An object that did not exist has an empty record.
+                    None => Some(Vec::new()),
+                }
             }
         }
     }

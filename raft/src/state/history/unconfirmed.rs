@@ -64,7 +64,7 @@ impl Unconfirmed {
     /// True if the change still waits for a person after this confirmation by its guard.
     pub(crate) fn outlasts(&self, confirmation: &Request) -> bool {
         self.within_ms.is_some()
-            && report_in(confirmation).is_some_and(|one| one.verdict == Verdict::Undecided)
+            && report_in(confirmation).is_some_and(|report| report.verdict == Verdict::Undecided)
     }
 }
 
@@ -106,25 +106,19 @@ impl History {
 
     /// Ends the first phase of the open change.
     pub(crate) fn serve_on_all_nodes(&mut self, at_ms: u64, touched: &mut Vec<HistoryKey>) {
-        let Some(open) = self.unconfirmed().cloned() else {
+        let Some(mut open) = self.unconfirmed().cloned() else {
             return;
         };
-        let guard = open.guard.map(|guard| Guard {
-            first_node: None,
-            ..guard
-        });
-        self.set_unconfirmed(
-            Some(Unconfirmed {
-                at_ms,
-                guard,
-                ..open
-            }),
-            touched,
-        );
+
+        open.at_ms = at_ms;
+        if let Some(guard) = &mut open.guard {
+            guard.first_node = None;
+        }
+        self.set_unconfirmed(Some(open), touched);
     }
 
     /// Applies the confirmation or the revert of the open change. If its guard has no verdict yet,
-    /// it gets the one in the request, or else the one that `by_person` returns.
+    /// the report comes from the request, or else from `by_person`.
     pub(crate) fn close(
         &mut self,
         request: &Request,
@@ -137,13 +131,13 @@ impl History {
         if open.guard.is_some()
             && let Some(event) = self.event_of(open.revision)
         {
-            let report = report_in(request).cloned();
+            let report = match report_in(request) {
+                Some(report) => report.clone(),
+                None => by_person(&request.author, open.revision),
+            };
             let mut event = Event::clone(event);
             self.pools.remove(&event);
-            event.action.guard =
-                Some(Box::new(report.unwrap_or_else(|| {
-                    by_person(&request.author, open.revision)
-                })));
+            event.action.guard = Some(Box::new(report));
             touched.push(HistoryKey::Event(event.number));
             self.insert_event(event);
         }

@@ -90,24 +90,25 @@ impl Index {
                 });
             }
             Record::Vote(vote) => self.vote = Some(*vote),
-            Record::Truncated(last) => {
-                let kept = |entry: &Entry| {
-                    last.as_ref()
-                        .is_some_and(|last| entry.id.index <= last.index)
-                };
-                while self.entries.pop_back_if(|entry| !kept(entry)).is_some() {}
+            Record::Truncated(None) => self.entries.clear(),
+            Record::Truncated(Some(last)) => {
+                let kept = self.count_up_to(last.index);
+                self.entries.truncate(kept);
             }
             Record::Purged(upto) => {
                 self.purged = Some(*upto);
-                while self
-                    .entries
-                    .pop_front_if(|entry| entry.id.index <= upto.index)
-                    .is_some()
-                {}
+                let purged = self.count_up_to(upto.index);
+                self.entries.drain(..purged);
                 self.highest.retain(|_, highest| *highest > upto.index);
             }
         }
         Ok(())
+    }
+
+    /// Returns the number of entries up to and including this index.
+    fn count_up_to(&self, index: u64) -> usize {
+        self.entries
+            .partition_point(|entry| entry.id.index <= index)
     }
 
     /// True if a segment contains only purged entries.

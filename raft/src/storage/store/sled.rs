@@ -126,12 +126,15 @@ impl SledStore {
                 "an earlier write failed; nothing is written until a restart".to_owned(),
             ));
         }
-        self.watch
-            .run(Access::Write, self.file.clone(), bytes, write)
-            .map_err(|error| {
-                self.poisoned.store(true, Ordering::SeqCst);
-                failed(format!("writing: {error}"))
-            })
+
+        let written = self
+            .watch
+            .run(Access::Write, self.file.clone(), bytes, write);
+        if let Err(error) = written {
+            self.poisoned.store(true, Ordering::SeqCst);
+            return Err(failed(format!("writing: {error}")));
+        }
+        Ok(())
     }
 }
 
@@ -173,9 +176,8 @@ impl Store for SledStore {
     }
 
     fn flush(&self) -> Result<(), Error> {
-        self.run_write(self.unflushed.swap(0, Ordering::Relaxed), || {
-            self.db.flush().map(drop)
-        })
+        let bytes = self.unflushed.swap(0, Ordering::Relaxed);
+        self.run_write(bytes, || self.db.flush().map(drop))
     }
 
     fn bytes(&self) -> Option<u64> {
