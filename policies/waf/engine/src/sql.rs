@@ -177,7 +177,8 @@ fn is_harmless(value: &[u8], tokens: &[Token<'_>], count: usize) -> bool {
             (Text, Logic, Word)
             | (Word | Number, Logic, Number)
             | (Number, Logic, Variable | Text) => count == 3,
-            (_, Keyword, _) => !(middle.text().len() >= 5 && is_into(middle)),
+            // Only `INTO OUTFILE` and `INTO DUMPFILE` are attacks.
+            (_, Keyword, _) => !middle.starts_with("into") || middle.is_word("into"),
             _ => false,
         },
         _ => false,
@@ -209,14 +210,6 @@ fn is_ordinary_text(value: &[u8], tokens: &[Token<'_>]) -> bool {
     !tokens.iter().any(is_specific)
         && !ends_with_quote
         && memchr(b'\n', value.trim_ascii()).is_some()
-}
-
-/// True for `INTO OUTFILE` and `INTO DUMPFILE`.
-fn is_into(token: &Token<'_>) -> bool {
-    token
-        .text()
-        .get(..4)
-        .is_some_and(|text| text.eq_ignore_ascii_case(b"into"))
 }
 
 #[cfg(test)]

@@ -59,10 +59,8 @@ impl AsyncBufRead for YieldingInput<'_> {
     }
 
     fn consume(mut self: Pin<&mut Self>, len: usize) {
-        (self.rest, self.left) = (
-            self.rest.get(len..).unwrap_or_default(),
-            self.left.saturating_sub(len),
-        );
+        self.rest = self.rest.get(len..).unwrap_or_default();
+        self.left = self.left.saturating_sub(len);
     }
 }
 
@@ -89,7 +87,8 @@ pub fn yield_now() -> impl Future<Output = ()> {
 #[inline]
 fn yield_if(mut is_due: bool) -> impl Future<Output = ()> {
     poll_fn(move |context| {
-        if std::mem::take(&mut is_due) {
+        if is_due {
+            is_due = false;
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -100,11 +99,9 @@ fn yield_if(mut is_due: bool) -> impl Future<Output = ()> {
 /// Runs a future to its end. If it waits for anything except [`yield_now`], this function spins.
 pub fn run_to_end<T>(future: impl Future<Output = T>) -> T {
     let mut future = pin!(future);
+    let mut context = Context::from_waker(Waker::noop());
     loop {
-        if let Poll::Ready(output) = future
-            .as_mut()
-            .poll(&mut Context::from_waker(Waker::noop()))
-        {
+        if let Poll::Ready(output) = future.as_mut().poll(&mut context) {
             return output;
         }
     }

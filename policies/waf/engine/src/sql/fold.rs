@@ -132,21 +132,14 @@ impl<'a> Fold<'a> {
         let mut moved = |token: Token<'_>| token.with_text(texts.next().unwrap_or_default());
         let tokens = self.tokens.map(&mut moved);
         let comment = self.comment.map(&mut moved);
-        let Self {
-            stage,
-            len,
-            done,
-            is_at_end,
-            ..
-        } = *self;
         Fold {
-            stage,
+            stage: self.stage,
             lexer: self.lexer.with_value(value),
             tokens,
-            len,
-            done,
+            len: self.len,
+            done: self.done,
             comment,
-            is_at_end,
+            is_at_end: self.is_at_end,
         }
     }
 
@@ -154,9 +147,10 @@ impl<'a> Fold<'a> {
     pub(super) fn advance(&mut self, work: &mut WorkMeter) -> Result<(), Yielded> {
         self.run(work)?;
         self.len = self.len.min(TOKENS_MAX);
+
         // PHP applications often have a trailing backtick, which opens no name.
         if let Some([_, _, .., last]) = self.tokens.get_mut(..self.len)
-            && (last.kind, last.opening, last.closing, last.text()) == (Kind::Word, b'`', 0, b"")
+            && last.is_lone_backtick()
         {
             last.kind = Kind::Comment;
         }
@@ -175,8 +169,7 @@ impl<'a> Fold<'a> {
 
     fn run(&mut self, work: &mut WorkMeter) -> Result<(), Yielded> {
         loop {
-            let stage = self.stage;
-            self.stage = match stage {
+            self.stage = match self.stage {
                 Stage::Beginning => {
                     work.check()?;
                     let Some(token) = self.read(work) else {
@@ -200,23 +193,32 @@ impl<'a> Fold<'a> {
                     }
                     Stage::Pair
                 }
-                Stage::Pair if self.fetch(2, work)? => match self.fold_pair() {
-                    Next::Again => Stage::Round,
-                    Next::Stop => return Ok(()),
-                    Next::Continue => Stage::Triple,
-                },
-                Stage::Triple if self.fetch(3, work)? => {
+                Stage::Pair => {
+                    let has_pair = self.fetch(2, work)?;
+                    if !has_pair {
+                        self.skip_to_next_round();
+                        continue;
+                    }
+                    match self.fold_pair() {
+                        Next::Again => Stage::Round,
+                        Next::Stop => return Ok(()),
+                        Next::Continue => Stage::Triple,
+                    }
+                }
+                Stage::Triple => {
+                    let has_triple = self.fetch(3, work)?;
+                    if !has_triple {
+                        self.skip_to_next_round();
+                        continue;
+                    }
                     if self.fold_triple() == Next::Continue {
                         self.done += 1;
                     }
                     Stage::Round
                 }
-                Stage::Pair | Stage::Triple => {
-                    self.done = self.len;
-                    Stage::Round
-                }
             };
         }
+
         if let Some(comment) = self.comment
             && self.len < TOKENS_MAX
         {
@@ -226,14 +228,21 @@ impl<'a> Fold<'a> {
         Ok(())
     }
 
+    /// Keeps the remaining tokens as they are, because they are too few to fold.
+    fn skip_to_next_round(&mut self) {
+        self.done = self.len;
+        self.stage = Stage::Round;
+    }
+
+    /// Reads the next token, and counts its work.
     #[inline]
     fn read(&mut self, work: &mut WorkMeter) -> Option<Token<'a>> {
         let start = self.lexer.position();
         let token = self.lexer.next();
-        let word = token
-            .filter(|token| token.kind == Kind::Word)
-            .map(|token| token.text())
-            .unwrap_or_default();
+        let word: &[u8] = match token {
+            Some(token) if token.kind == Kind::Word => token.text(),
+            _ => &[],
+        };
         let dots = word
             .iter()
             .filter(|byte| matches!(byte, b'.' | b'`'))
@@ -298,17 +307,14 @@ impl<'a> Fold<'a> {
             (Open, _) if is_unary => return self.drop_right(self.done.saturating_sub(1)),
             _ => {}
         }
-        if self.join_words(left, right) {
+        let is_phrase = self.join_words(left, right);
+        if is_phrase {
             return self.drop_right(self.done.saturating_sub(1));
         }
+
         match (left.kind, right.kind) {
             // `IF` begins a statement in Transact-SQL.
-            (Semicolon, Function)
-                if right
-                    .text()
-                    .get(..2)
-                    .is_some_and(|text| text.eq_ignore_ascii_case(b"if")) =>
-            {
+            (Semicolon, Function) if right.starts_with("if") => {
                 self.set_kind(self.done + 1, Transact)
             }
             (Word | Variable, Open) if left.is_any(&FUNCTIONS) => {
@@ -359,7 +365,9 @@ impl<'a> Fold<'a> {
             Type, Variable, Word,
         };
 
-        let [first, second, third] = [0, 1, 2].map(|index| self.token(self.done + index));
+        let first = self.token(self.done);
+        let second = self.token(self.done + 1);
+        let third = self.token(self.done + 2);
         let is_unary = second.is_unary();
         match (first.kind, second.kind, third.kind) {
             (Number, Operator, Number)
@@ -397,21 +405,11 @@ impl<'a> Fold<'a> {
 
     /// Joins two words that are a phrase, such as `UNION ALL`.
     fn join_words(&mut self, left: Token<'a>, right: Token<'a>) -> bool {
-        use Kind::{Function, Keyword, Logic, Operator, Statement, Transact, Type, Union, Word};
-        let is_joined = |kind| {
-            matches!(
-                kind,
-                Keyword | Word | Operator | Union | Function | Statement | Transact | Type
-            )
-        };
-
+        let kinds_fit = left.kind.may_begin_phrase()
+            && (right.kind.may_begin_phrase() || right.kind == Kind::Logic);
         // No keyword phrase contains symbols.
         let is_word = |token: &Token<'_>| token.first().is_ascii_alphanumeric();
-        if !is_joined(left.kind)
-            || !(is_joined(right.kind) || right.kind == Logic)
-            || !is_word(&left)
-            || !is_word(&right)
-        {
+        if !kinds_fit || !is_word(&left) || !is_word(&right) {
             return false;
         }
 
@@ -429,8 +427,8 @@ impl<'a> Fold<'a> {
     }
 
     fn put(&mut self, index: usize, token: Token<'a>) {
-        if let Some(to) = self.tokens.get_mut(index) {
-            *to = token;
+        if let Some(slot) = self.tokens.get_mut(index) {
+            *slot = token;
         }
     }
 

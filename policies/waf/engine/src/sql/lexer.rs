@@ -17,12 +17,15 @@ pub(super) struct Context {
     pub(super) is_mysql: bool,
 }
 
+/// A token, and the offset at which the lexer continues after it.
+type Lexed<'a> = (Token<'a>, usize);
+
 /// Reads the tokens of a value. Each byte is looked at a few times at most.
 #[derive(Debug)]
 pub(super) struct Lexer<'a> {
     value: &'a [u8],
     context: Context,
-    at: usize,
+    offset: usize,
     /// True if MySQL would see different comments than other databases.
     pub(super) depends_on_dialect: bool,
     /// The number of tokens.
@@ -34,7 +37,7 @@ impl<'a> Lexer<'a> {
         Self {
             value,
             context,
-            at: 0,
+            offset: 0,
             depends_on_dialect: false,
             count: 0,
         }
@@ -42,50 +45,43 @@ impl<'a> Lexer<'a> {
 
     /// Returns a lexer that resumes at the same offset, in another copy of the value.
     pub(super) fn with_value<'b>(&self, value: &'b [u8]) -> Lexer<'b> {
-        let Self {
-            context,
-            at,
-            depends_on_dialect,
-            count,
-            ..
-        } = *self;
         Lexer {
             value,
-            context,
-            at,
-            depends_on_dialect,
-            count,
+            context: self.context,
+            offset: self.offset,
+            depends_on_dialect: self.depends_on_dialect,
+            count: self.count,
         }
     }
 
     /// Returns the number of bytes that were read.
     pub(super) fn position(&self) -> usize {
-        self.at
+        self.offset
     }
 
     /// Returns the next token.
     pub(super) fn next(&mut self) -> Option<Token<'a>> {
-        let token = if self.at == 0 && self.context.quote != 0 {
+        let token = if self.offset == 0 && self.context.quote != 0 {
             let (token, next) = self.quoted(0, self.context.quote, 0);
-            self.at = next.max(1);
+            self.offset = next.max(1);
             token
         } else {
-            while is_skipped(self.byte(self.at)?) {
-                self.at += 1;
+            while is_skipped(self.byte(self.offset)?) {
+                self.offset += 1;
             }
-            let (token, next) = self.token(self.byte(self.at)?);
-            self.at = next.max(self.at + 1);
+            let (token, next) = self.token(self.byte(self.offset)?);
+            self.offset = next.max(self.offset + 1);
             token
         };
         self.count += 1;
         Some(token)
     }
 
-    /// Reads the token that starts with `first`. Also returns the offset after it.
-    fn token(&mut self, first: u8) -> (Token<'a>, usize) {
-        let at = self.at;
+    /// Reads the token that starts with `first`.
+    fn token(&mut self, first: u8) -> Lexed<'a> {
+        let offset = self.offset;
         match first {
-            b'\'' | b'"' => self.quoted(at + 1, first, first),
+            b'\'' | b'"' => self.quoted(offset + 1, first, first),
             b'0'..=b'9' | b'.' => self.number(),
             b'-' => self.dash(),
             b'/' => self.slash(),
@@ -110,46 +106,47 @@ impl<'a> Lexer<'a> {
             b'$' => self.dollar(),
             b'[' => {
                 // A bracketed identifier in SQL Server.
-                let len = memchr(b']', self.rest(at)).map_or(self.value.len() - at, |end| end + 1);
+                let len = memchr(b']', self.rest(offset))
+                    .map_or(self.value.len() - offset, |end| end + 1);
                 self.take(Kind::Word, len)
             }
             // An alias of NULL in MySQL.
-            b'\\' if self.byte(at + 1) == Some(b'N') => self.take(Kind::Number, 2),
+            b'\\' if self.byte(offset + 1) == Some(b'N') => self.take(Kind::Number, 2),
             b'\\' => self.take(Kind::Backslash, 1),
-            b'`' => self.backticks(at),
+            b'`' => self.backticks(offset),
             _ => self.word_or_literal(first),
         }
     }
 
     /// A word, or a literal that begins with a letter: `x'1f'`, `b'01'`, `n'text'`, `q'(text)'`.
-    fn word_or_literal(&mut self, first: u8) -> (Token<'a>, usize) {
-        let at = self.at;
-        let second = self.byte(self.at + 1);
-        let third = self.byte(self.at + 2);
+    fn word_or_literal(&mut self, first: u8) -> Lexed<'a> {
+        let offset = self.offset;
+        let second = self.byte(self.offset + 1);
+        let third = self.byte(self.offset + 2);
         match (first.to_ascii_lowercase(), second, third) {
-            (b'e' | b'n', Some(b'\''), Some(_)) => self.quoted(at + 2, b'\'', b'\''),
+            (b'e' | b'n', Some(b'\''), Some(_)) => self.quoted(offset + 2, b'\'', b'\''),
             (b'b', Some(b'\''), Some(_)) => {
                 self.digits_in_quotes(|byte| matches!(byte, b'0' | b'1'))
             }
             (b'x', Some(b'\''), Some(_)) => self.digits_in_quotes(|byte| byte.is_ascii_hexdigit()),
             (b'u', Some(b'&'), Some(b'\'')) => {
-                let (mut token, next) = self.quoted(at + 3, b'\'', b'u');
+                let (mut token, next) = self.quoted(offset + 3, b'\'', b'u');
                 if token.closing != 0 {
                     token.closing = b'u';
                 }
                 (token, next)
             }
-            (b'q', Some(b'\''), Some(delimiter)) => self.oracle_literal(at + 2, delimiter),
-            (b'n', Some(b'q' | b'Q'), Some(b'\'')) => match self.byte(at + 3) {
-                Some(delimiter) => self.oracle_literal(at + 3, delimiter),
+            (b'q', Some(b'\''), Some(delimiter)) => self.oracle_literal(offset + 2, delimiter),
+            (b'n', Some(b'q' | b'Q'), Some(b'\'')) => match self.byte(offset + 3) {
+                Some(delimiter) => self.oracle_literal(offset + 3, delimiter),
                 None => self.word(),
             },
             _ => self.word(),
         }
     }
 
-    fn word(&self) -> (Token<'a>, usize) {
-        let rest = self.rest(self.at);
+    fn word(&self) -> Lexed<'a> {
+        let rest = self.rest(self.offset);
         let mut len = 0;
         while let Some(byte) = rest.get(len)
             && !ends_word(*byte)
@@ -173,32 +170,33 @@ impl<'a> Lexer<'a> {
     }
 
     /// Reads a string literal up to `quote`. A doubled or backslash-escaped quote doesn't end it.
-    fn quoted(&self, start: usize, quote: u8, opening: u8) -> (Token<'a>, usize) {
-        let mut at = start;
-        while let Some(byte) = self.byte(at) {
-            if byte == b'\\' || (byte == quote && self.byte(at + 1) == Some(quote)) {
-                at += 2;
+    fn quoted(&self, start: usize, quote: u8, opening: u8) -> Lexed<'a> {
+        let mut offset = start;
+        while let Some(byte) = self.byte(offset) {
+            if byte == b'\\' || (byte == quote && self.byte(offset + 1) == Some(quote)) {
+                offset += 2;
             } else if byte == quote {
-                return (
-                    Token::new(Kind::Text, self.value, start, at).with_quotes(opening, quote),
-                    at + 1,
-                );
+                let token = Token::new(Kind::Text, self.value, start, offset);
+                return (token.with_quotes(opening, quote), offset + 1);
             } else {
-                at = memchr2(quote, b'\\', self.rest(at))
-                    .map_or(self.value.len(), |found| at + found);
+                let rest = self.rest(offset);
+                offset += memchr2(quote, b'\\', rest).unwrap_or(rest.len());
             }
         }
 
+        self.unterminated(start, opening)
+    }
+
+    /// Returns a string literal that reaches to the end of the value.
+    fn unterminated(&self, start: usize, opening: u8) -> Lexed<'a> {
         let end = self.value.len();
-        (
-            Token::new(Kind::Text, self.value, start.min(end), end).with_quotes(opening, 0),
-            end,
-        )
+        let token = Token::new(Kind::Text, self.value, start.min(end), end);
+        (token.with_quotes(opening, 0), end)
     }
 
     /// A name in backticks, which can be a function.
-    fn backticks(&self, at: usize) -> (Token<'a>, usize) {
-        let (mut token, next) = self.quoted(at + 1, b'`', b'`');
+    fn backticks(&self, offset: usize) -> Lexed<'a> {
+        let (mut token, next) = self.quoted(offset + 1, b'`', b'`');
         let is_function = words::kind(token.text()) == Some(Kind::Function);
         token.kind = if is_function {
             Kind::Function
@@ -209,8 +207,8 @@ impl<'a> Lexer<'a> {
     }
 
     /// Reads an Oracle quoted literal: `q'[text]'`.
-    fn oracle_literal(&self, delimiter_at: usize, delimiter: u8) -> (Token<'a>, usize) {
-        if !(33..=127).contains(&delimiter) {
+    fn oracle_literal(&self, delimiter_at: usize, delimiter: u8) -> Lexed<'a> {
+        if delimiter <= b' ' || !delimiter.is_ascii() {
             return self.word();
         }
         let closing = match delimiter {
@@ -218,26 +216,24 @@ impl<'a> Lexer<'a> {
             b'[' => b']',
             b'{' => b'}',
             b'<' => b'>',
-            other => other,
+            _ => delimiter,
         };
         self.delimited(delimiter_at + 1, &[closing, b'\''], b'q')
     }
 
     /// Reads a string literal up to this delimiter.
-    fn delimited(&self, start: usize, delimiter: &[u8], mark: u8) -> (Token<'a>, usize) {
-        let (end, closing, next) = match memmem::find(self.rest(start), delimiter) {
-            Some(found) => (start + found, mark, start + found + delimiter.len()),
-            None => (self.value.len(), 0, self.value.len()),
+    fn delimited(&self, start: usize, delimiter: &[u8], mark: u8) -> Lexed<'a> {
+        let Some(len) = memmem::find(self.rest(start), delimiter) else {
+            return self.unterminated(start, mark);
         };
-        (
-            Token::new(Kind::Text, self.value, start.min(end), end).with_quotes(mark, closing),
-            next,
-        )
+        let end = start + len;
+        let token = Token::new(Kind::Text, self.value, start, end);
+        (token.with_quotes(mark, mark), end + delimiter.len())
     }
 
-    fn digits_in_quotes(&self, is_digit: fn(u8) -> bool) -> (Token<'a>, usize) {
-        let digits = self.count_from(self.at + 2, is_digit);
-        if self.byte(self.at + 2 + digits) == Some(b'\'') {
+    fn digits_in_quotes(&self, is_digit: fn(u8) -> bool) -> Lexed<'a> {
+        let digits = self.count_from(self.offset + 2, is_digit);
+        if self.byte(self.offset + 2 + digits) == Some(b'\'') {
             self.take(Kind::Number, digits + 3)
         } else {
             self.word()
@@ -245,78 +241,69 @@ impl<'a> Lexer<'a> {
     }
 
     /// `$1,000.00`, `$$text$$`, `$tag$text$tag$`, or a word.
-    fn dollar(&self) -> (Token<'a>, usize) {
-        let at = self.at;
-        let digits = self.count_from(at + 1, |byte| {
+    fn dollar(&self) -> Lexed<'a> {
+        let offset = self.offset;
+        let digits = self.count_from(offset + 1, |byte| {
             byte.is_ascii_digit() || matches!(byte, b'.' | b',')
         });
-        if digits == 1 && self.byte(at + 1) == Some(b'.') {
+        if digits == 1 && self.byte(offset + 1) == Some(b'.') {
             return self.word();
         }
         if digits > 0 {
             return self.take(Kind::Number, 1 + digits);
         }
 
-        let letters = self.count_from(at + 1, |byte| byte.is_ascii_alphabetic());
-        match (
-            self.byte(at + 1 + letters),
-            self.value.get(at..at + 2 + letters),
-        ) {
-            (Some(b'$'), Some(tag)) => self.delimited(at + 2 + letters, tag, b'$'),
+        let letters = self.count_from(offset + 1, |byte| byte.is_ascii_alphabetic());
+        let tag_end = offset + 2 + letters;
+        match self.value.get(offset..tag_end) {
+            Some(tag @ [.., b'$']) => self.delimited(tag_end, tag, b'$'),
             _ => self.take(Kind::Word, 1),
         }
     }
 
-    fn variable(&self) -> (Token<'a>, usize) {
-        let signs = if self.byte(self.at + 1) == Some(b'@') {
+    fn variable(&self) -> Lexed<'a> {
+        let signs = if self.byte(self.offset + 1) == Some(b'@') {
             2
         } else {
             1
         };
-        let start = self.at + signs;
+        let start = self.offset + signs;
         let (mut token, next) = match self.byte(start) {
             Some(b'`') => self.backticks(start),
             Some(quote @ (b'\'' | b'"')) => self.quoted(start + 1, quote, quote),
             _ => {
-                let len = self.count_from(start, |byte| !ends_variable(byte));
-                (
-                    Token::new(Kind::Variable, self.value, start, start + len),
-                    start + len,
-                )
+                let end = start + self.count_from(start, |byte| !ends_variable(byte));
+                (Token::new(Kind::Variable, self.value, start, end), end)
             }
         };
         token.kind = Kind::Variable;
         (token, next)
     }
 
-    fn number(&self) -> (Token<'a>, usize) {
-        let at = self.at;
-        let prefix = (
-            self.byte(at),
-            self.byte(at + 1).map(|byte| byte.to_ascii_lowercase()),
-        );
-        let is_digit: Option<fn(u8) -> bool> = match prefix {
-            (Some(b'0'), Some(b'x')) => Some(|byte| byte.is_ascii_hexdigit()),
-            (Some(b'0'), Some(b'b')) => Some(|byte| matches!(byte, b'0' | b'1')),
-            _ => None,
-        };
-        if let Some(is_digit) = is_digit {
-            let digits = self.count_from(at + 2, is_digit);
-            return self.take(
-                if digits == 0 {
-                    Kind::Word
-                } else {
-                    Kind::Number
-                },
-                2 + digits,
-            );
+    fn number(&self) -> Lexed<'a> {
+        match self.rest(self.offset) {
+            [b'0', b'x' | b'X', ..] => self.prefixed_number(|byte| byte.is_ascii_hexdigit()),
+            [b'0', b'b' | b'B', ..] => self.prefixed_number(|byte| matches!(byte, b'0' | b'1')),
+            _ => self.decimal_number(),
         }
+    }
 
+    /// Reads `0x1f` or `0b01`. A prefix without digits is a word.
+    fn prefixed_number(&self, is_digit: impl Fn(u8) -> bool) -> Lexed<'a> {
+        match self.count_from(self.offset + 2, is_digit) {
+            0 => self.take(Kind::Word, 2),
+            digits => self.take(Kind::Number, 2 + digits),
+        }
+    }
+
+    /// Reads a number such as `1.5e3`, or a single dot.
+    fn decimal_number(&self) -> Lexed<'a> {
+        let offset = self.offset;
         let digits = |from| self.count_from(from, |byte| byte.is_ascii_digit());
-        let mut end = at + digits(at);
+        let mut end = offset + digits(offset);
         if self.byte(end) == Some(b'.') {
             end += 1 + digits(end + 1);
-            if end == at + 1 {
+            if end == offset + 1 {
                 return self.take(Kind::Dot, 1);
             }
         }
@@ -335,21 +322,20 @@ impl<'a> Lexer<'a> {
         }
 
         // Oracle's float suffixes: `1.5f`. But `1from` is a number and a word.
+        let ends_suffix = |next: u8| is_space(next) || matches!(next, b';' | b'u' | b'U');
         if let Some(b'd' | b'D' | b'f' | b'F') = self.byte(end)
-            && self
-                .byte(end + 1)
-                .is_none_or(|next| is_space(next) || matches!(next, b';' | b'u' | b'U'))
+            && self.byte(end + 1).is_none_or(ends_suffix)
         {
             end += 1;
         }
-        self.take(kind, end - at)
+        self.take(kind, end - offset)
     }
 
-    fn dash(&mut self) -> (Token<'a>, usize) {
-        if self.byte(self.at + 1) != Some(b'-') {
+    fn dash(&mut self) -> Lexed<'a> {
+        if self.byte(self.offset + 1) != Some(b'-') {
             return self.take(Kind::Operator, 1);
         }
-        if self.byte(self.at + 2).is_none_or(is_space) {
+        if self.byte(self.offset + 2).is_none_or(is_space) {
             return self.comment_line();
         }
         if self.context.is_mysql {
@@ -359,20 +345,22 @@ impl<'a> Lexer<'a> {
         self.comment_line()
     }
 
-    fn slash(&self) -> (Token<'a>, usize) {
-        if self.byte(self.at + 1) != Some(b'*') {
+    fn slash(&self) -> Lexed<'a> {
+        if self.byte(self.offset + 1) != Some(b'*') {
             return self.take(Kind::Operator, 1);
         }
-        let rest = self.rest(self.at + 2);
+
+        let rest = self.rest(self.offset + 2);
+        // MySQL runs comments that begin with `!`.
+        let is_code = rest.starts_with(b"!");
         let Some(end) = find_pair(rest, *b"*/") else {
-            let is_code = rest.first() == Some(&b'!');
             let kind = if is_code { Kind::Evil } else { Kind::Comment };
-            return self.take(kind, self.value.len() - self.at);
+            return self.take(kind, self.value.len() - self.offset);
         };
 
-        // PostgreSQL nests comments, and MySQL runs comments that begin with `!`.
+        // PostgreSQL nests comments.
         let is_nested = find_pair(rest.get(..=end).unwrap_or_default(), *b"/*").is_some();
-        let kind = if is_nested || rest.first() == Some(&b'!') {
+        let kind = if is_nested || is_code {
             Kind::Evil
         } else {
             Kind::Comment
@@ -380,16 +368,16 @@ impl<'a> Lexer<'a> {
         self.take(kind, end + 4)
     }
 
-    fn comment_line(&self) -> (Token<'a>, usize) {
-        let rest = self.rest(self.at);
+    fn comment_line(&self) -> Lexed<'a> {
+        let rest = self.rest(self.offset);
         let len = memchr(b'\n', rest).unwrap_or(rest.len());
         let (token, next) = self.take(Kind::Comment, len);
         (token, next + 1)
     }
 
     /// An operator of up to three bytes, or a colon.
-    fn operator(&self, first: u8) -> (Token<'a>, usize) {
-        let rest = self.rest(self.at);
+    fn operator(&self, first: u8) -> Lexed<'a> {
+        let rest = self.rest(self.offset);
         if rest.starts_with(b"<=>") {
             return self.take(Kind::Operator, 3);
         }
@@ -401,15 +389,13 @@ impl<'a> Lexer<'a> {
     }
 
     /// Returns a token that consists of the next bytes.
-    fn take(&self, kind: Kind, len: usize) -> (Token<'a>, usize) {
-        (
-            Token::new(kind, self.value, self.at, self.at + len),
-            self.at + len,
-        )
+    fn take(&self, kind: Kind, len: usize) -> Lexed<'a> {
+        let end = self.offset + len;
+        (Token::new(kind, self.value, self.offset, end), end)
     }
 
-    fn byte(&self, at: usize) -> Option<u8> {
-        self.value.get(at).copied()
+    fn byte(&self, offset: usize) -> Option<u8> {
+        self.value.get(offset).copied()
     }
 
     fn rest(&self, from: usize) -> &'a [u8] {
@@ -426,17 +412,17 @@ impl<'a> Lexer<'a> {
 
 /// Returns the offset of a pair of bytes. For short texts, this is faster than a general search.
 fn find_pair(text: &[u8], [first, second]: [u8; 2]) -> Option<usize> {
-    memchr_iter(first, text).find(|at| text.get(at + 1) == Some(&second))
+    memchr_iter(first, text).find(|offset| text.get(offset + 1) == Some(&second))
 }
 
 /// True for white space in SQL, including the no-break space of Latin-1.
 fn is_space(byte: u8) -> bool {
-    matches!(byte, b' ' | 9..=13 | 0 | 0xa0)
+    matches!(byte, b' ' | b'\t'..=b'\r' | 0 | 0xa0)
 }
 
 /// True for bytes between tokens.
 fn is_skipped(byte: u8) -> bool {
-    matches!(byte, 0..=32 | 127 | 0xa0)
+    matches!(byte, 0..=b' ' | 0x7f | 0xa0)
 }
 
 fn ends_word(byte: u8) -> bool {
@@ -458,5 +444,5 @@ const fn is_separator(byte: u8) -> bool {
         }
         marks = rest;
     }
-    matches!(byte, b' ' | 9..=13 | 0)
+    matches!(byte, b' ' | b'\t'..=b'\r' | 0)
 }

@@ -60,6 +60,15 @@ impl Kind {
             _ => Self::Word,
         }
     }
+
+    /// True if a token of this kind can be the first word of a phrase, such as `UNION ALL`.
+    pub(super) fn may_begin_phrase(self) -> bool {
+        use Kind::{Function, Keyword, Operator, Statement, Transact, Type, Union, Word};
+        matches!(
+            self,
+            Keyword | Word | Operator | Union | Function | Statement | Transact | Type
+        )
+    }
 }
 
 /// The maximum length of the text stored in a token.
@@ -107,20 +116,12 @@ impl<'a> Token<'a> {
 
     /// Returns the same token, borrowing its text from another buffer.
     pub(super) fn with_text(self, text: &[u8]) -> Token<'_> {
-        let Self {
-            kind,
-            start,
-            end,
-            opening,
-            closing,
-            ..
-        } = self;
         Token {
-            kind,
-            start,
-            end,
-            opening,
-            closing,
+            kind: self.kind,
+            start: self.start,
+            end: self.end,
+            opening: self.opening,
+            closing: self.closing,
             text,
         }
     }
@@ -145,11 +146,24 @@ impl<'a> Token<'a> {
         words.iter().any(|word| self.is_word(word))
     }
 
+    /// True if the text begins with this prefix, in any case.
+    pub(super) fn starts_with(&self, prefix: &str) -> bool {
+        let start = self.text.get(..prefix.len());
+        start.is_some_and(|start| start.eq_ignore_ascii_case(prefix.as_bytes()))
+    }
+
+    /// True for an opening backtick at the end of the value.
+    pub(super) fn is_lone_backtick(&self) -> bool {
+        let is_unterminated = self.opening == b'`' && self.closing == 0;
+        self.kind == Kind::Word && is_unterminated && self.text.is_empty()
+    }
+
     /// True for operators with one operand.
     pub(super) fn is_unary(&self) -> bool {
-        self.kind == Kind::Operator
-            && matches!(self.first(), b'+' | b'-' | b'!' | b'~' | b'n' | b'N')
-            && (matches!(self.text(), b"+" | b"-" | b"!" | b"~" | b"!!") || self.is_word("not"))
+        if self.kind != Kind::Operator {
+            return false;
+        }
+        matches!(self.text(), b"+" | b"-" | b"!" | b"~" | b"!!") || self.is_word("not")
     }
 
     /// True for arithmetic operators.

@@ -51,6 +51,7 @@ pub(super) fn phrase(left: &[u8], right: &[u8]) -> Option<(&'static [u8], Kind)>
     if len > TEXT_MAX || !has_length(left, len) {
         return None;
     }
+
     let mut upper = [b' '; TEXT_MAX];
     for (to, from) in upper.iter_mut().zip(left.iter().chain(b" ").chain(right)) {
         *to = from.to_ascii_uppercase();
