@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc};
 
 use model::{
-    Code, Name,
+    Code, Config, Name,
     api::{
         AttackReport, AttackReports, ExplainAttack, ListWafExceptions, ReportedFinding,
         SuggestedException, SuggestedExceptions,
@@ -62,6 +62,7 @@ async fn explain(call: Call<ExplainAttack>) -> Result<AttackReports, Failure> {
         mut answers,
         silent,
     } = call.cluster.ask_all(&question).await;
+
     answers.retain(|_, reports| !reports.is_empty());
     if answers.is_empty() {
         let mut detail = format!(
@@ -76,11 +77,11 @@ async fn explain(call: Call<ExplainAttack>) -> Result<AttackReports, Failure> {
     }
 
     if !call.caller.role().may_see_values() {
-        let findings = answers
-            .values_mut()
-            .flatten()
-            .flat_map(|report| &mut report.findings);
-        findings.for_each(hide_in_finding);
+        for report in answers.values_mut().flatten() {
+            for finding in &mut report.findings {
+                hide_in_finding(finding);
+            }
+        }
     }
     Ok(AttackReports {
         nodes: answers,
@@ -91,23 +92,7 @@ async fn explain(call: Call<ExplainAttack>) -> Result<AttackReports, Failure> {
 async fn exceptions(call: Call<ListWafExceptions>) -> Result<SuggestedExceptions, Failure> {
     let policy = call.parameters.policy.clone();
     if let Some(name) = &policy {
-        let config = call.cluster.config();
-        let firewalls = config
-            .policies
-            .iter()
-            .filter(|(_, policy)| policy.spec.kind == "waf");
-        let names: Vec<&str> = firewalls.map(|(name, _)| name.as_str()).collect();
-        if !names.contains(&name.as_str()) {
-            let advice = if names.is_empty() {
-                "add one first".to_owned()
-            } else {
-                format!("choose one of {}", names.join(", "))
-            };
-            return Err(Failure::new(
-                Code::NotFound,
-                format!("there is no policy {name} of the type waf; {advice}"),
-            ));
-        }
+        check_firewall_exists(&call.cluster.config(), name)?;
     }
 
     let question = SuggestExceptions { policy };
@@ -115,11 +100,11 @@ async fn exceptions(call: Call<ListWafExceptions>) -> Result<SuggestedExceptions
         mut answers,
         silent,
     } = call.cluster.ask_all(&question).await;
+
     if !call.caller.role().may_see_values() {
-        answers
-            .values_mut()
-            .flatten()
-            .for_each(|one| hide_in_target(&mut one.target));
+        for suggestion in answers.values_mut().flatten() {
+            hide_in_target(&mut suggestion.target);
+        }
     }
     Ok(SuggestedExceptions {
         items: merge_suggestions(answers.into_values().flatten()),
@@ -127,17 +112,41 @@ async fn exceptions(call: Call<ListWafExceptions>) -> Result<SuggestedExceptions
     })
 }
 
+/// Fails unless the config has a `waf` policy with this name.
+fn check_firewall_exists(config: &Config, name: &Name) -> Result<(), Failure> {
+    let firewalls: Vec<&str> = config
+        .policies
+        .iter()
+        .filter(|(_, policy)| policy.spec.kind == "waf")
+        .map(|(name, _)| name.as_str())
+        .collect();
+    if firewalls.contains(&name.as_str()) {
+        return Ok(());
+    }
+
+    let advice = if firewalls.is_empty() {
+        "add one first".to_owned()
+    } else {
+        format!("choose one of {}", firewalls.join(", "))
+    };
+    let detail = format!("there is no policy {name} of the type waf; {advice}");
+    Err(Failure::new(Code::NotFound, detail))
+}
+
 /// Redacts the matched value of a finding.
 fn hide_in_finding(finding: &mut ReportedFinding) {
     hide_in_target(&mut finding.target);
-    let message = finding.has_macros.then_some(&mut finding.message);
-    for text in [&mut finding.value, &mut finding.matched]
-        .into_iter()
-        .chain(message)
-    {
-        if !text.is_empty() {
-            HIDDEN.clone_into(text);
-        }
+    hide_text(&mut finding.value);
+    hide_text(&mut finding.matched);
+    // Macros can quote the value.
+    if finding.has_macros {
+        hide_text(&mut finding.message);
+    }
+}
+
+fn hide_text(text: &mut String) {
+    if !text.is_empty() {
+        HIDDEN.clone_into(text);
     }
 }
 
@@ -160,21 +169,19 @@ fn merge_suggestions(
     suggested: impl IntoIterator<Item = SuggestedException>,
 ) -> Vec<SuggestedException> {
     let mut by_target = BTreeMap::<(Name, String), SuggestedException>::new();
-    for one in suggested {
-        match by_target.get_mut(&(one.policy.clone(), one.target.clone())) {
-            Some(known) => {
-                known.rules.extend(one.rules);
-                known.descriptions.extend(one.descriptions);
-                known.requests += one.requests;
-            }
-            None => {
-                by_target.insert((one.policy.clone(), one.target.clone()), one);
-            }
+    for suggestion in suggested {
+        let key = (suggestion.policy.clone(), suggestion.target.clone());
+        if let Some(merged) = by_target.get_mut(&key) {
+            merged.rules.extend(suggestion.rules);
+            merged.descriptions.extend(suggestion.descriptions);
+            merged.requests += suggestion.requests;
+        } else {
+            by_target.insert(key, suggestion);
         }
     }
 
     let mut items: Vec<SuggestedException> = by_target.into_values().collect();
-    items.sort_by_key(|one| std::cmp::Reverse(one.requests));
+    items.sort_by_key(|suggestion| std::cmp::Reverse(suggestion.requests));
     items
 }
 

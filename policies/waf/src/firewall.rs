@@ -19,9 +19,11 @@ pub(crate) struct Waf {
     pub(crate) is_shadow: bool,
     pub(crate) threshold: u32,
     pub(crate) exceptions: Exceptions,
+    /// The maximum size of an inspected body, without its files.
     pub(crate) bytes_max: usize,
     /// The additional size that the files of a multipart body may have.
     pub(crate) file_bytes_max: usize,
+    /// True if a larger body may pass, provided that its beginning is harmless.
     pub(crate) passes_larger: bool,
     pub(crate) inspects_responses: bool,
     pub(crate) stats: Arc<PolicyStats>,

@@ -19,7 +19,7 @@ use policy::{Content, Declaration, Exchange, LogField, Policy, Reason, Refusal, 
 use waf_engine::{Head, Unclear, request::Request};
 
 use self::{
-    body::BodyNeed,
+    body::{BodyNeed, ReceivedBody},
     inspection::{Inspection, Obstacle, Part},
     response::InspectResponse,
     stream::StreamCopy,
@@ -34,6 +34,8 @@ use crate::{
 pub(crate) const RULE: LogField = LogField::Number("waf");
 /// The log field with the score of the request.
 pub(crate) const SCORE: LogField = LogField::Number("score");
+/// The maximum number of findings that an explanation lists.
+const EXPLAINED_FINDINGS_MAX: usize = 10;
 
 impl Policy for Waf {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
@@ -51,33 +53,30 @@ impl Policy for Waf {
 
     fn explain(&self, exchange: &Exchange<'_>, _: Option<Reason>) -> Option<String> {
         let mut inspection = Inspection::new(self, copy_head(exchange));
-        let run = |inspection: &mut Inspection, part| {
-            inspection.begin(self, part);
-            while !inspection.advance(self, Turn::first()) {}
-        };
-        run(&mut inspection, Part::Head);
+        inspection.run_inline(self, Part::Head);
 
-        let body = exchange
-            .raw_body()
-            .filter(|body| !body.is_empty() && inspection.obstacle.is_none());
-        let part = match body {
-            Some(body) => inspection.body_part(
-                self,
-                exchange.headers,
-                (body, true),
-                exchange.memory.clone(),
-            ),
-            None => Part::Rest,
+        let part = match exchange.raw_body() {
+            Some(bytes) if !bytes.is_empty() && inspection.obstacle.is_none() => {
+                let body = ReceivedBody::whole(bytes);
+                inspection.body_part(self, exchange.headers, body, exchange.memory.clone())
+            }
+            _ => Part::Rest,
         };
-        run(&mut inspection, part);
+        inspection.run_inline(self, part);
 
         let (_, findings) = inspection.findings();
-        let found = findings.iter().map(|finding| match &*finding.target {
-            "" => finding.rule.to_string(),
-            target => format!("{} in {target}", finding.rule),
-        });
-        let found: Vec<String> = found.take(10).collect();
-        (!found.is_empty()).then(|| format!("rules have found something: {}", found.join(", ")))
+        if findings.is_empty() {
+            return None;
+        }
+        let summaries: Vec<String> = findings
+            .iter()
+            .take(EXPLAINED_FINDINGS_MAX)
+            .map(summarize)
+            .collect();
+        Some(format!(
+            "rules have found something: {}",
+            summaries.join(", ")
+        ))
     }
 }
 
@@ -94,8 +93,9 @@ impl Waf {
         part: Part,
         next: Next,
     ) -> Result<Verdict, Refusal> {
-        let mut part = Some(part);
-        if let Some(part) = part.take_if(|part| !part.is_long(&inspection.request)) {
+        let pending_part = if part.is_long(&inspection.request) {
+            Some(part)
+        } else {
             let turn = Turn::first();
             inspection.begin(self, part);
             let is_complete = inspection.advance(self, turn);
@@ -103,21 +103,22 @@ impl Waf {
             if is_complete {
                 return next(self, exchange, inspection);
             }
-        }
+            None
+        };
 
         // Cloned, because the inspection may outlive the Plan that owns the policy.
-        let rest = Arc::new(self.clone());
+        let policy = Arc::new(self.clone());
         Ok(Verdict::wait(async move {
-            let outcome = inspection.complete(rest.clone(), part).await;
+            let outcome = inspection.complete(policy.clone(), pending_part).await;
             move |exchange: &mut Exchange<'_>| match outcome {
                 Some((inspection, took)) => {
-                    rest.attacks.add_time(took);
-                    next(&rest, exchange, inspection)
+                    policy.attacks.add_time(took);
+                    next(&policy, exchange, inspection)
                 }
                 None => {
-                    let mut inspection = Inspection::new(&rest, Request::default());
+                    let mut inspection = Inspection::new(&policy, Request::default());
                     inspection.obstacle = Some(Obstacle::Failed);
-                    rest.finish(exchange, inspection)
+                    policy.finish(exchange, inspection)
                 }
             }
         }))
@@ -143,11 +144,12 @@ impl Waf {
 
         // If an exception covers a `Content-Type` that is not valid, the syntax is guessed.
         if let Err(unclear) = inspection.request.body_syntax() {
-            inspection.fail(self, unclear);
+            inspection.record_unclear_body(self, unclear);
             if inspection.obstacle.is_some() {
                 return self.inspect(exchange, inspection, Part::Rest, Self::finish);
             }
         }
+
         let need = BodyNeed::new(self, &inspection.request, exchange.headers);
         self.read_body(exchange, inspection, need)
     }
@@ -165,15 +167,17 @@ impl Waf {
             .as_ref()
             .map(|body| body.beginning().clone())
             .unwrap_or_default();
-        let Some(bytes_max) = need.limit_after(&bytes).filter(|_| !is_whole) else {
-            let part = inspection.body_part(
-                self,
-                exchange.headers,
-                (bytes, is_whole),
-                exchange.memory.clone(),
-            );
+        let limit = if is_whole {
+            None
+        } else {
+            need.limit_after(&bytes)
+        };
+        let Some(bytes_max) = limit else {
+            let body = ReceivedBody { bytes, is_whole };
+            let part = inspection.body_part(self, exchange.headers, body, exchange.memory.clone());
             return self.inspect(exchange, inspection, part, Self::finish);
         };
+
         if self.is_shadow && stream::is_stream(exchange.content_length(), self.bytes_max) {
             self.inspect_later(exchange, inspection, need);
             self.prepare_response(exchange);
@@ -196,33 +200,43 @@ impl Waf {
         exchange.exempt_decision();
         let (score, findings) = inspection.findings();
         add_log_fields(exchange, score, &findings);
+
         let policy = Arc::new(self.clone());
         let record = self.record(exchange, WafOutcome::Passed, 0);
         let headers = exchange.headers.clone();
         let memory = exchange.memory.clone();
         let reserved = memory.reserve_for(exchange.client.single(), exchange.caller.is_some());
-        let copy = StreamCopy::new(need, reserved, move |bytes, is_whole| async move {
-            let part = inspection.body_part(&policy, &headers, (bytes, is_whole), memory);
-            let Some((inspection, took)) = inspection.complete(policy.clone(), Some(part)).await
-            else {
-                return policy.attacks.count_uninspected();
-            };
-            policy.attacks.add_time(took);
 
-            let (score, findings) = inspection.findings();
-            let record = |outcome| log::Inspection {
-                outcome,
-                score,
-                ..record
-            };
-            match policy.conclude(&inspection, findings, record) {
-                Some(_) => policy.stats.refuse(policy.is_shadow),
-                None => policy.stats.admit(),
+        let copy = StreamCopy::new(need, reserved, move |body| async move {
+            let part = inspection.body_part(&policy, &headers, body, memory);
+            match inspection.complete(policy.clone(), Some(part)).await {
+                Some((inspection, took)) => {
+                    policy.attacks.add_time(took);
+                    policy.finish_deferred(&inspection, record);
+                }
+                None => policy.attacks.count_uninspected(),
             }
         });
-        match (copy, exchange.body.as_mut()) {
-            (Some(copy), Some(body)) => body.filter(copy),
-            _ => self.attacks.count_uninspected(),
+        if let Some(copy) = copy
+            && let Some(body) = exchange.body.as_mut()
+        {
+            body.filter(copy);
+        } else {
+            self.attacks.count_uninspected();
+        }
+    }
+
+    /// Records the findings of a request that was already forwarded, and counts the decision.
+    fn finish_deferred(&self, inspection: &Inspection, record: log::Inspection) {
+        let (score, findings) = inspection.findings();
+        let refusal = self.conclude(inspection, findings, |outcome| log::Inspection {
+            outcome,
+            score,
+            ..record
+        });
+        match refusal {
+            Some(_) => self.stats.refuse(self.is_shadow),
+            None => self.stats.admit(),
         }
     }
 
@@ -237,10 +251,14 @@ impl Waf {
         let refusal = self.conclude(&inspection, findings, |outcome| {
             self.record(exchange, outcome, score)
         });
+
         if refusal.is_none() || self.is_shadow {
             self.prepare_response(exchange);
         }
-        refusal.map_or(Ok(Verdict::Pass), Err)
+        match refusal {
+            Some(refusal) => Err(refusal),
+            None => Ok(Verdict::Pass),
+        }
     }
 
     /// Logs the findings of a complete inspection. Returns the refusal, unless the request is
@@ -260,6 +278,7 @@ impl Waf {
             None => None,
         };
         let outcome = self.outcome(refusal.is_some());
+
         self.attacks.count_searches(inspection.searches());
         if inspection.is_partial {
             self.attacks.count_uninspected();
@@ -272,20 +291,23 @@ impl Waf {
 
     /// Arranges the inspection of the response.
     fn prepare_response(&self, exchange: &mut Exchange<'_>) {
-        if let (true, Engine::Rules(program)) = (self.inspects_responses, &self.engine) {
+        if self.inspects_responses
+            && let Engine::Rules(program) = &self.engine
+        {
             response::ask_for_readable_text(exchange.headers);
-            exchange
-                .hooks
-                .on_response(InspectResponse::new(self, program, exchange));
+            let hook = InspectResponse::new(self, program, exchange);
+            exchange.hooks.on_response(hook);
         }
     }
 
     /// Returns the outcome for a message that the inspection denies or accepts.
     fn outcome(&self, is_denied: bool) -> WafOutcome {
-        match (is_denied, self.is_shadow) {
-            (false, _) => WafOutcome::Passed,
-            (true, true) => WafOutcome::WouldRefuse,
-            (true, false) => WafOutcome::Refused,
+        if !is_denied {
+            WafOutcome::Passed
+        } else if self.is_shadow {
+            WafOutcome::WouldRefuse
+        } else {
+            WafOutcome::Refused
         }
     }
 
@@ -300,6 +322,15 @@ impl Waf {
             score,
             threshold: self.threshold,
         }
+    }
+}
+
+/// Returns a text such as `942100 in ARGS:comment`.
+fn summarize(finding: &ReportedFinding) -> String {
+    if finding.target.is_empty() {
+        finding.rule.to_string()
+    } else {
+        format!("{} in {}", finding.rule, finding.target)
     }
 }
 
@@ -322,15 +353,15 @@ fn refusal(obstacle: Obstacle) -> Refusal {
     }
 }
 
-/// Adds the first rule and the score to the access log. If a route has several firewalls, the line
-/// has the highest score.
+/// Adds the first rule and the score to the access log. If a route has several firewalls, the log
+/// record has the highest score.
 fn add_log_fields(exchange: &mut Exchange<'_>, score: u32, findings: &[ReportedFinding]) {
+    let Some(first) = findings.first() else {
+        return;
+    };
     let fields = &mut exchange.hooks.log_fields;
-    if let Some(first) = findings.first()
-        && fields
-            .number(SCORE)
-            .is_none_or(|earlier| earlier < u64::from(score))
-    {
+    let earlier_score = fields.number(SCORE);
+    if earlier_score.is_none_or(|earlier| earlier < u64::from(score)) {
         fields.set_number(RULE, first.rule.into());
         fields.set_number(SCORE, score.into());
     }
@@ -356,10 +387,8 @@ fn copy_head(exchange: &Exchange<'_>) -> Request {
     // The gateway has removed `Transfer-Encoding`, but rules expect it.
     let is_chunked =
         exchange.body.is_some() && !exchange.headers.contains_key(header::CONTENT_LENGTH);
-    Request::copy_head(
-        head,
-        headers.chain(is_chunked.then_some(("transfer-encoding", &b"chunked"[..]))),
-    )
+    let transfer_encoding = is_chunked.then_some(("transfer-encoding", b"chunked".as_slice()));
+    Request::copy_head(head, headers.chain(transfer_encoding))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Policy `waf`: refuses requests that carry attacks. The crate `waf` finds them.
+//! Policy `waf`: refuses requests that carry attacks. The crate `waf-engine` finds them.
 //!
 //! The modules, from top to bottom:
 //!

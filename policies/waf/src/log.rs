@@ -78,10 +78,11 @@ impl AttackLog {
             self.by_rule.add(finding.rule);
             hide_secrets(&mut finding);
             let slot = self.next.fetch_add(1, Relaxed) % FINDINGS_MAX;
-            slots[slot].store(Some(Arc::new(Entry {
+            let entry = Entry {
                 inspection: inspection.clone(),
                 finding,
-            })));
+            };
+            slots[slot].store(Some(Arc::new(entry)));
         }
     }
 
@@ -97,38 +98,36 @@ impl AttackLog {
 
     /// Adds the time of an inspection.
     pub(super) fn add_time(&self, time: Duration) {
-        let time = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-        self.times[stripes::thread_number() % STRIPES]
-            .0
-            .fetch_add(time, Relaxed);
+        let nanoseconds = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
+        let Time(total) = &self.times[stripes::thread_number() % STRIPES];
+        total.fetch_add(nanoseconds, Relaxed);
     }
 
     /// Returns the findings from the oldest to the newest.
     pub(super) fn entries(&self) -> impl Iterator<Item = Arc<Entry>> {
         let slots = self.slots.get();
         let next = self.next.load(Relaxed);
-        (0..FINDINGS_MAX).filter_map(move |at| slots?[(next + at) % FINDINGS_MAX].load_full())
+        (next..next + FINDINGS_MAX)
+            .filter_map(move |index| slots?[index % FINDINGS_MAX].load_full())
     }
 
     /// Returns what each policy has found in the request with this id.
     pub fn explain(&self, request_id: &str) -> Vec<AttackReport> {
         let mut reports: Vec<AttackReport> = Vec::new();
-        for entry in self
-            .entries()
-            .filter(|entry| entry.inspection.id == request_id)
-        {
-            let Entry {
-                inspection,
-                finding,
-            } = &*entry;
-            let at = reports
-                .iter()
-                .position(|report| report.policy == inspection.policy)
-                .unwrap_or_else(|| {
-                    reports.push(inspection.report(request_id));
-                    reports.len() - 1
-                });
-            reports[at].findings.push(finding.clone());
+        for entry in self.entries() {
+            let inspection = &entry.inspection;
+            if inspection.id != request_id {
+                continue;
+            }
+
+            let finding = entry.finding.clone();
+            let existing = reports
+                .iter_mut()
+                .find(|report| report.policy == inspection.policy);
+            match existing {
+                Some(report) => report.findings.push(finding),
+                None => reports.push(inspection.report(request_id, finding)),
+            }
         }
         reports
     }
@@ -145,17 +144,21 @@ fn hide_secrets(finding: &mut ReportedFinding) {
         finding.message = HIDDEN.to_owned();
     }
     for text in [&mut finding.value, &mut finding.matched] {
-        let parts = text.split(['?', '&', ';', ',', '{', ' ', '\n']);
-        let mut names = parts.filter_map(|part| part.split_once(['=', ':']));
-        let is_name = |name: &str| credential::is_credential(name.trim_matches(['"', '\'']));
-        if is_secret || names.any(|(name, _)| is_name(name)) {
+        if is_secret || contains_credential(text) {
             *text = HIDDEN.to_owned();
         }
     }
 }
 
+/// True if the text has the name of a credential before `=` or `:`.
+fn contains_credential(text: &str) -> bool {
+    text.split(['?', '&', ';', ',', '{', ' ', '\n'])
+        .filter_map(|part| part.split_once(['=', ':']))
+        .any(|(name, _)| credential::is_credential(name.trim_matches(['"', '\''])))
+}
+
 impl Inspection {
-    fn report(&self, request_id: &str) -> AttackReport {
+    fn report(&self, request_id: &str, first_finding: ReportedFinding) -> AttackReport {
         AttackReport {
             request_id: request_id.to_owned(),
             policy: self.policy.clone(),
@@ -164,7 +167,7 @@ impl Inspection {
             outcome: self.outcome,
             score: self.score,
             threshold: self.threshold,
-            findings: Vec::new(),
+            findings: vec![first_finding],
         }
     }
 }
@@ -198,26 +201,30 @@ impl AttackLog {
             let log = self.clone();
             registry.add(MetricType::COUNTER, metric, labels, move || read(&log))
         };
-        add(FINDINGS, &["rule"], |log| {
-            log.by_rule
-                .all()
-                .map(|(rule, count)| counter(&[("rule", &rule.to_string())], count))
-                .collect()
-        })?;
-        add(SECONDS, &[], |log| {
-            let nanoseconds: u64 = log.times.iter().map(|time| time.0.load(Relaxed)).sum();
-            let mut seconds = Metric::default();
-            let mut total = Counter::default();
-            total.set_value(nanoseconds as f64 / 1e9);
-            seconds.set_counter(total);
-            vec![seconds]
-        })?;
-
+        add(FINDINGS, &["rule"], Self::findings_metric)?;
+        add(SECONDS, &[], Self::seconds_metric)?;
         add(SEARCHES, &[], |log| {
             vec![counter(&[], log.searches.load(Relaxed))]
         })?;
         add(UNINSPECTED, &[], |log| {
             vec![counter(&[], log.uninspected.load(Relaxed))]
         })
+    }
+
+    fn findings_metric(&self) -> Vec<Metric> {
+        self.by_rule
+            .all()
+            .map(|(rule, count)| counter(&[("rule", &rule.to_string())], count))
+            .collect()
+    }
+
+    fn seconds_metric(&self) -> Vec<Metric> {
+        let nanoseconds: u64 = self.times.iter().map(|time| time.0.load(Relaxed)).sum();
+        let mut total = Counter::default();
+        total.set_value(nanoseconds as f64 / 1e9);
+
+        let mut seconds = Metric::default();
+        seconds.set_counter(total);
+        vec![seconds]
     }
 }

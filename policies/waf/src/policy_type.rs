@@ -47,18 +47,22 @@ impl PolicyType for Waf {
                     return Err(Vec::new());
                 };
 
-                let usage = RuleSetOptions {
+                let options = RuleSetOptions {
                     paranoia: spec.paranoia.unwrap_or(1),
                     has_responses: spec.responses,
                 };
-                Engine::Rules(programs::program(&set.spec, usage).map_err(|problems| {
-                    for problem in problems.iter() {
-                        violations.add("rules", format!("{rules}: {problem}"));
+                match programs::program(&set.spec, options) {
+                    Ok(program) => Engine::Rules(program),
+                    Err(problems) => {
+                        for problem in problems {
+                            violations.add("rules", format!("{rules}: {problem}"));
+                        }
+                        return Err(violations.into_vec());
                     }
-                    violations.into_vec()
-                })?)
+                }
             }
         };
+
         Ok(Arc::new(Waf {
             name: context.name.clone(),
             engine,
@@ -75,13 +79,13 @@ impl PolicyType for Waf {
     }
 
     fn check_object(kind: Kind, name: &Name, config: &Config, violations: &mut Violations) {
-        let set = config.rule_sets.get(name).filter(|_| kind == Kind::RuleSet);
-        for problem in set
-            .and_then(|entry| programs::check(&entry.spec).err())
-            .into_iter()
-            .flatten()
+        if kind == Kind::RuleSet
+            && let Some(set) = config.rule_sets.get(name)
+            && let Err(problems) = programs::check(&set.spec)
         {
-            violations.add(format!("rule_sets.{name}"), problem);
+            for problem in problems {
+                violations.add(format!("rule_sets.{name}"), problem);
+            }
         }
     }
 

@@ -26,7 +26,7 @@ pub(super) struct RuleSetOptions {
 /// A cached program, which a policy may still be using.
 struct CachedProgram {
     set: Arc<FileSet>,
-    usage: RuleSetOptions,
+    options: RuleSetOptions,
     program: Weak<Program>,
 }
 
@@ -36,22 +36,22 @@ static PROGRAMS: Mutex<Vec<CachedProgram>> = Mutex::new(Vec::new());
 /// Returns the cached program for a rule set, or compiles it. Errors are messages for users.
 pub(super) fn program(
     set: &Arc<FileSet>,
-    usage: RuleSetOptions,
+    options: RuleSetOptions,
 ) -> Result<Arc<Program>, Vec<String>> {
     // The lock is held while compiling, so that the same program is not compiled twice.
     let mut programs = PROGRAMS.lock();
-    programs.retain(|known| known.program.strong_count() > 0);
+    programs.retain(|cached| cached.program.strong_count() > 0);
     let mut same = programs
         .iter()
-        .filter(|known| known.usage == usage && known.set.packed == set.packed);
-    if let Some(program) = same.find_map(|known| known.program.upgrade()) {
+        .filter(|cached| cached.options == options && cached.set.packed == set.packed);
+    if let Some(program) = same.find_map(|cached| cached.program.upgrade()) {
         return Ok(program);
     }
 
-    let program = Arc::new(compile(set, usage)?);
+    let program = Arc::new(compile(set, options)?);
     programs.push(CachedProgram {
         set: set.clone(),
-        usage,
+        options,
         program: Arc::downgrade(&program),
     });
     Ok(program)
@@ -59,43 +59,46 @@ pub(super) fn program(
 
 /// Compiles all rules of a set, and returns its error messages.
 pub(super) fn check(set: &FileSet) -> Result<(), Vec<String>> {
-    compile(
-        set,
-        RuleSetOptions {
-            paranoia: PARANOIA_MAX,
-            has_responses: true,
-        },
-    )
-    .map(drop)
+    let options = RuleSetOptions {
+        paranoia: PARANOIA_MAX,
+        has_responses: true,
+    };
+    compile(set, options)?;
+    Ok(())
 }
 
-fn compile(set: &FileSet, usage: RuleSetOptions) -> Result<Program, Vec<String>> {
+fn compile(set: &FileSet, options: RuleSetOptions) -> Result<Program, Vec<String>> {
     let unpacked = unpack(set).map_err(|problem| vec![problem.to_string()])?;
     let mut files = Files::default();
     for (name, text) in unpacked {
         files.insert(name, text);
     }
 
-    let last_phase = if usage.has_responses {
+    let last_phase = if options.has_responses {
         Phase::ResponseBody
     } else {
         Phase::Body
     };
     let settings = Settings {
         last_phase,
-        ..Settings::new(usage.paranoia)
+        ..Settings::new(options.paranoia)
     };
-    let compiled = RuleSet::parse(&files).and_then(|rules| Program::compile(&rules, &settings));
-    compiled.map_err(|problems| {
-        let more = problems.len().saturating_sub(PROBLEMS_MAX);
-        let mut texts: Vec<String> = problems
-            .iter()
-            .take(PROBLEMS_MAX)
-            .map(Problem::to_string)
-            .collect();
-        texts.extend((more > 0).then(|| format!("{more} more errors")));
-        texts
-    })
+    RuleSet::parse(&files)
+        .and_then(|rules| Program::compile(&rules, &settings))
+        .map_err(|problems| format_problems(&problems))
+}
+
+/// Returns the messages of the first problems, and a count of the remaining problems.
+fn format_problems(problems: &[Problem]) -> Vec<String> {
+    let mut messages: Vec<String> = problems
+        .iter()
+        .take(PROBLEMS_MAX)
+        .map(Problem::to_string)
+        .collect();
+    if problems.len() > PROBLEMS_MAX {
+        messages.push(format!("{} more errors", problems.len() - PROBLEMS_MAX));
+    }
+    messages
 }
 
 thread_local! {
@@ -109,17 +112,18 @@ pub(super) fn with_scratch<T>(
     compute: impl FnOnce(&mut Scratch) -> T,
 ) -> T {
     SCRATCHES.with_borrow_mut(|scratches| {
-        scratches.retain(|(known, _)| known.strong_count() > 0);
-        let is_same = |(known, _): &(Weak<Program>, Scratch)| {
-            std::ptr::eq(known.as_ptr(), Arc::as_ptr(program))
-        };
+        scratches.retain(|(owner, _)| owner.strong_count() > 0);
+        let existing = scratches
+            .iter()
+            .position(|(owner, _)| std::ptr::eq(owner.as_ptr(), Arc::as_ptr(program)));
+
         // Remove the scratch while in use, so that a panic can't leave corrupt state in the list.
-        let (known, mut scratch) = match scratches.iter().position(is_same) {
-            Some(at) => scratches.swap_remove(at),
+        let (owner, mut scratch) = match existing {
+            Some(index) => scratches.swap_remove(index),
             None => (Arc::downgrade(program), Scratch::default()),
         };
         let output = compute(&mut scratch);
-        scratches.push((known, scratch));
+        scratches.push((owner, scratch));
         output
     })
 }

@@ -115,14 +115,12 @@ impl Spec {
     /// Checks the fields, and returns the exceptions.
     pub(super) fn check(&self, violations: &mut Violations) -> Exceptions {
         if self.rules.is_none() {
-            let needing = [
-                ("paranoia", self.paranoia.is_some()),
-                ("responses", self.responses),
-            ];
-            for (field, _) in needing.into_iter().filter(|(_, is_set)| *is_set) {
-                let message =
-                    "needs `rules`: the name of a rule set, such as the OWASP Core Rule Set";
-                violations.add(field, message.to_owned());
+            let message = "needs `rules`: the name of a rule set, such as the OWASP Core Rule Set";
+            if self.paranoia.is_some() {
+                violations.add("paranoia", message.to_owned());
+            }
+            if self.responses {
+                violations.add("responses", message.to_owned());
             }
         }
 

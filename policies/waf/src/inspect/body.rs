@@ -22,6 +22,8 @@ use crate::firewall::Waf;
 
 /// The number of bytes from which the syntax of a body is guessed.
 const BEGINNING_MAX: usize = 128;
+/// The content codings that web frameworks decode.
+const COMPRESSIONS: [&[u8]; 4] = [b"gzip", b"deflate", b"br", b"zstd"];
 
 /// How much of a body the inspection needs.
 #[derive(Debug, Clone, Copy)]
@@ -68,7 +70,24 @@ fn beginning(bytes: &[u8]) -> &[u8] {
     bytes.get(..BEGINNING_MAX).unwrap_or(bytes)
 }
 
-/// A body as it has arrived.
+/// The bytes of a body that the gateway has received so far.
+#[derive(Debug)]
+pub(super) struct ReceivedBody {
+    pub bytes: Bytes,
+    /// False if the body continues after `bytes`, or was aborted.
+    pub is_whole: bool,
+}
+
+impl ReceivedBody {
+    pub(super) fn whole(bytes: Bytes) -> Self {
+        Self {
+            bytes,
+            is_whole: true,
+        }
+    }
+}
+
+/// A request body that is not decompressed or parsed yet.
 pub(super) struct RawBody {
     pub encoding: BodyEncoding,
     pub bytes: Bytes,
@@ -125,23 +144,24 @@ impl RawBody {
         }
 
         let is_compressed = decompression.is_needed();
-        let mut bytes =
-            match turns::decompress(decompression, decompression_time_max(bytes_max)).await {
-                Ok(Some(bytes)) => bytes,
-                Ok(None) => return Err(Unreadable::TooSlow),
-                Err(DecodeError::Larger) => return Err(Unreadable::TooLarge),
-                Err(DecodeError::Invalid) => return Err(Unreadable::Encoding),
-            };
+        let time_max = decompression_time_max(bytes_max);
+        let mut bytes = match turns::decompress(decompression, time_max).await {
+            Ok(Some(bytes)) => bytes,
+            Ok(None) => return Err(Unreadable::TooSlow),
+            Err(DecodeError::Larger) => return Err(Unreadable::TooLarge),
+            Err(DecodeError::Invalid) => return Err(Unreadable::Encoding),
+        };
+
         let is_long = bytes.len() > bytes_max;
         let is_cut = is_long && is_compressed;
         if is_cut {
             bytes.truncate(bytes_max);
         }
         request.is_truncated = self.is_truncated || is_cut;
-
         // Large bodies have many values. If such bodies may pass, their number must not refuse
         // them.
         request.is_tolerant |= request.is_truncated || (is_long && passes_larger);
+
         let mut reserved =
             charge(&self.memory, bytes.len().min(bytes_max)).ok_or(Unreadable::NoMemory)?;
         let syntax = request.body_syntax().unwrap_or_default();
@@ -152,6 +172,7 @@ impl RawBody {
             Syntax::None => request.read_hidden_body(bytes.into()).await.map(|()| true),
             _ => request.read_body(bytes.into()).await.map(|()| true),
         };
+
         let body = &request.body;
         let values = body.arguments.len()
             + body.part_headers.len()
@@ -176,9 +197,9 @@ fn is_compressed(headers: &HeaderMap) -> bool {
     let mut names =
         values.flat_map(|value| value.as_bytes().split(|byte| !byte.is_ascii_alphanumeric()));
     names.any(|name| {
-        ["gzip", "deflate", "br", "zstd"]
+        COMPRESSIONS
             .iter()
-            .any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
+            .any(|coding| name.eq_ignore_ascii_case(coding))
     })
 }
 
@@ -191,9 +212,10 @@ pub(super) fn check_compression(
     if headers.get_all(header::CONTENT_ENCODING).iter().count() > 1 {
         return Some(Unclear::Unsupported("it has two Content-Encoding headers"));
     }
-    let encoding = headers
-        .get(header::CONTENT_ENCODING)
-        .filter(|_| is_compressed(headers))?;
+    let encoding = headers.get(header::CONTENT_ENCODING)?;
+    if !is_compressed(headers) {
+        return None;
+    }
 
     // A few bytes of Brotli can take more than 5 ms, in which the decoder can't yield.
     if encoding.as_bytes().trim_ascii().eq_ignore_ascii_case(b"br") {

@@ -37,9 +37,14 @@ pub(super) fn charge_transformations(
     rules: &rules::Inspection,
     body_bytes: usize,
 ) -> bool {
+    let Some(reserved) = reserved else {
+        return true;
+    };
+
     // `rules.memory()` already includes one copy.
     let needed = (COPIES - 1) * body_bytes + rules.memory();
-    reserved.as_mut().is_none_or(|reserved| {
-        needed <= reserved.amount() || reserved.grow(needed - reserved.amount())
-    })
+    if needed <= reserved.amount() {
+        return true;
+    }
+    reserved.grow(needed - reserved.amount())
 }

@@ -34,11 +34,9 @@ pub(super) fn check_body(policy: &Waf, exchange: &mut Exchange<'_>) {
     let Some(finding) = waf_engine::unclear_body(NOT_GRPC, &policy.exceptions.all) else {
         return;
     };
-    let outcome = policy.outcome(true);
-    let report = Some((
-        policy.record(exchange, outcome, waf_engine::CRITICAL),
-        to_reported(&finding),
-    ));
+
+    let record = policy.record(exchange, policy.outcome(true), waf_engine::CRITICAL);
+    let report = Some((record, to_reported(&finding)));
     let attacks = policy.attacks.clone();
     if let Some(body) = exchange.body {
         body.filter(GrpcPrefixCheck {

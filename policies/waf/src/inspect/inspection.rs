@@ -14,7 +14,7 @@ use waf_engine::{
 };
 
 use super::{
-    body::{BodyNeed, ParsedBody, RawBody, Unreadable, check_compression},
+    body::{BodyNeed, ParsedBody, RawBody, ReceivedBody, Unreadable, check_compression},
     cost::{charge_transformations, time_factor},
     turns::{self, Reading, SMALL_BYTES_MAX, Turn},
 };
@@ -80,22 +80,71 @@ enum Search {
     Rules(Box<rules::Inspection>, Arc<Program>),
 }
 
+/// The inspection of one part, while it takes turns on helper threads.
+struct PartJob {
+    inspection: Inspection,
+    policy: Arc<Waf>,
+    /// `None` once the part has begun.
+    part: Option<Part>,
+    is_inspected: bool,
+}
+
+impl PartJob {
+    /// Continues for one turn. Returns true if the job is complete.
+    fn advance(&mut self, turn: Turn) -> bool {
+        if let Some(part) = self.part.take() {
+            self.inspection.begin(&self.policy, part);
+        }
+        if !self.is_inspected {
+            let is_complete = self.inspection.advance(&self.policy, turn);
+            if !is_complete && !self.may_stop_early(turn) {
+                return false;
+            }
+            self.is_inspected = true;
+        }
+
+        if self.inspection.is_last_part {
+            // Freeing the values takes time too, so it may need a turn of its own.
+            if turn.is_over() {
+                return false;
+            }
+            self.inspection.release();
+        }
+        true
+    }
+
+    /// True if the request is certain to be refused, and further findings are not worth the time.
+    fn may_stop_early(&self, turn: Turn) -> bool {
+        turn.earlier_time > EXTRA_FINDINGS_TIME_MAX
+            && !self.policy.is_shadow
+            && self.inspection.is_denied(&self.policy)
+    }
+}
+
 impl Part {
     /// True if this part is too large to start on a worker thread.
     pub(super) fn is_long(&self, request: &Request) -> bool {
-        let headers = request
+        let header_bytes: usize = request
             .headers
             .iter()
-            .map(|header| header.name.len() + header.value.len());
-        request.target.len() + headers.sum::<usize>() > WORKER_HEAD_BYTES_MAX
-            || matches!(self, Self::Body(RawBody { encoding, bytes, .. })
-                if bytes.len() > WORKER_BODY_BYTES_MAX || encoding.is_long(bytes.len()))
+            .map(|header| header.name.len() + header.value.len())
+            .sum();
+        if request.target.len() + header_bytes > WORKER_HEAD_BYTES_MAX {
+            return true;
+        }
+
+        let Self::Body(body) = self else {
+            return false;
+        };
+        body.bytes.len() > WORKER_BODY_BYTES_MAX || body.encoding.is_long(body.bytes.len())
     }
 
     /// True if the inspection of this part can take many milliseconds.
     fn is_large(&self) -> bool {
-        matches!(self, Self::Body(RawBody { encoding, bytes, .. })
-            if bytes.len() > SMALL_BYTES_MAX || encoding.is_long(0))
+        let Self::Body(body) = self else {
+            return false;
+        };
+        body.bytes.len() > SMALL_BYTES_MAX || body.encoding.is_long(0)
     }
 }
 
@@ -107,11 +156,9 @@ impl Inspection {
             Engine::Rules(program) => {
                 let exceptions = policy.exceptions.all.clone();
                 let inspection =
-                    rules::Inspection::new(program.clone(), exceptions, policy.threshold.into());
-                Search::Rules(
-                    Box::new(inspection.with_work_factor(factor)),
-                    program.clone(),
-                )
+                    rules::Inspection::new(program.clone(), exceptions, policy.threshold.into())
+                        .with_work_factor(factor);
+                Search::Rules(Box::new(inspection), program.clone())
             }
         };
         Self {
@@ -126,6 +173,12 @@ impl Inspection {
         }
     }
 
+    /// Inspects a whole part on this thread, without yielding.
+    pub(super) fn run_inline(&mut self, policy: &Waf, part: Part) {
+        self.begin(policy, part);
+        while !self.advance(policy, Turn::first()) {}
+    }
+
     /// Finishes a part on helper threads, and returns the elapsed time. `part` is `None` if the
     /// part has already started. Returns `None` if a helper thread fails.
     pub(super) async fn complete(
@@ -134,29 +187,14 @@ impl Inspection {
         part: Option<Part>,
     ) -> Option<(Self, Duration)> {
         let is_large = part.as_ref().is_some_and(Part::is_large);
-        let turns = turns::take_turns((self, policy, part, false), is_large, |state, turn| {
-            let (inspection, policy, part, is_complete) = state;
-            if !*is_complete {
-                if let Some(part) = part.take() {
-                    inspection.begin(policy, part);
-                }
-                *is_complete = inspection.advance(policy, turn)
-                    || (turn.earlier_time > EXTRA_FINDINGS_TIME_MAX
-                        && !policy.is_shadow
-                        && inspection.is_denied(policy));
-            }
-
-            if *is_complete && inspection.is_last_part {
-                if turn.is_over() {
-                    return false;
-                }
-                inspection.release();
-            }
-            *is_complete
-        });
-        turns
-            .await
-            .map(|((inspection, ..), took)| (inspection, took))
+        let job = PartJob {
+            inspection: self,
+            policy,
+            part,
+            is_inspected: false,
+        };
+        let (job, took) = turns::take_turns(job, is_large, PartJob::advance).await?;
+        Some((job.inspection, took))
     }
 
     /// Frees the values, which can take too long for a worker thread.
@@ -168,15 +206,19 @@ impl Inspection {
         self.reserved = None;
     }
 
-    /// Returns the part to inspect after the head. `bytes` is the body, or as much of it as
-    /// [`BodyNeed`] asks for.
+    /// Returns the part to inspect after the head. `body` has at least as many bytes as
+    /// [`BodyNeed`] asks for, unless it has ended.
     pub(super) fn body_part(
         &mut self,
         policy: &Waf,
         headers: &HeaderMap,
-        (mut bytes, is_whole): (Bytes, bool),
+        body: ReceivedBody,
         memory: Arc<Memory>,
     ) -> Part {
+        let ReceivedBody {
+            mut bytes,
+            is_whole,
+        } = body;
         let need = BodyNeed::new(policy, &self.request, headers);
         if !need.includes(&bytes) {
             return Part::Rest;
@@ -196,7 +238,7 @@ impl Inspection {
         let mut encoding = BodyEncoding::default();
         if !need.is_guessed {
             if let Some(unclear) = check_compression(headers, &bytes, &self.request) {
-                self.fail(policy, unclear);
+                self.record_unclear_body(policy, unclear);
                 // If an exception covers this, there is no obstacle and the content is still
                 // inspected.
                 if self.obstacle.is_some() {
@@ -228,7 +270,7 @@ impl Inspection {
             }
             Part::Rest => {
                 self.request = request;
-                self.begin_body_rules(false);
+                self.begin_rules_without_body();
             }
             Part::Body(body) => {
                 let reading = body.read(policy, request);
@@ -242,43 +284,20 @@ impl Inspection {
 
     /// Begins the rules for the part that was read.
     fn begin_rules(&mut self, policy: &Waf, result: ReadResult) {
-        let ReadResult::Body(result) = result else {
-            return self.begin_head_rules(policy);
-        };
-        let has_body = result.is_ok();
         match result {
-            Ok(ParsedBody {
-                reserved,
-                unclear,
-                is_too_large,
-            }) => {
-                self.reserved = Some(reserved);
-                if let Some(unclear) = unclear {
-                    self.fail(policy, unclear);
-                }
-                if is_too_large {
-                    self.record_too_large(policy, policy.bytes_max);
-                }
+            ReadResult::Head => self.begin_head_rules(policy),
+            ReadResult::Body(Ok(body)) => self.begin_body_rules(policy, body),
+            ReadResult::Body(Err(reason)) => {
+                self.record_unreadable(policy, reason);
+                self.begin_rules_without_body();
             }
-            Err(Unreadable::NoMemory) => self.obstacle = Some(Obstacle::NoMemory),
-            Err(Unreadable::Encoding) => {
-                self.fail(
-                    policy,
-                    Unclear::Unsupported("its Content-Encoding is wrong or not supported"),
-                );
-            }
-            Err(Unreadable::TooLarge) => self.record_too_large(policy, policy.bytes_max),
-            Err(Unreadable::TooSlow) => self.record_too_slow(),
         }
-        self.begin_body_rules(has_body);
     }
 
     fn begin_head_rules(&mut self, policy: &Waf) {
         if let Some(excess) = self.request.excess {
-            self.record_ambiguity(
-                excess,
-                waf_engine::unclear_head(excess, &policy.exceptions.all),
-            );
+            let finding = waf_engine::unclear_head(excess, &policy.exceptions.all);
+            self.record_ambiguity(excess, finding);
         }
         match &mut self.search {
             Search::BuiltIn(detection) => detection.begin_head(&self.request),
@@ -286,11 +305,25 @@ impl Inspection {
         }
     }
 
-    fn begin_body_rules(&mut self, has_body: bool) {
+    fn begin_body_rules(&mut self, policy: &Waf, body: ParsedBody) {
+        self.reserved = Some(body.reserved);
+        if let Some(unclear) = body.unclear {
+            self.record_unclear_body(policy, unclear);
+        }
+        if body.is_too_large {
+            self.record_too_large(policy, policy.bytes_max);
+        }
+
         match &mut self.search {
-            Search::BuiltIn(detection) if has_body => detection.begin_body(),
-            Search::BuiltIn(_) => {}
+            Search::BuiltIn(detection) => detection.begin_body(),
             Search::Rules(rules, _) => rules.begin(Phase::Body),
+        }
+    }
+
+    /// A rule set runs its second phase even without a body, since these rules also read the head.
+    fn begin_rules_without_body(&mut self) {
+        if let Search::Rules(rules, _) = &mut self.search {
+            rules.begin(Phase::Body);
         }
     }
 
@@ -314,7 +347,9 @@ impl Inspection {
             }
             Search::Rules(rules, program) => {
                 let progress = turn.advance_rules(rules, program, &self.request);
-                if !charge_transformations(&mut self.reserved, rules, self.request.body.raw.len()) {
+                let body_bytes = self.request.body.raw.len();
+                let has_memory = charge_transformations(&mut self.reserved, rules, body_bytes);
+                if !has_memory {
                     self.obstacle = Some(Obstacle::NoMemory);
                     return true;
                 }
@@ -327,12 +362,22 @@ impl Inspection {
         progress != Progress::More
     }
 
+    fn record_unreadable(&mut self, policy: &Waf, reason: Unreadable) {
+        match reason {
+            Unreadable::NoMemory => self.obstacle = Some(Obstacle::NoMemory),
+            Unreadable::Encoding => {
+                let text = "its Content-Encoding is wrong or not supported";
+                self.record_unclear_body(policy, Unclear::Unsupported(text));
+            }
+            Unreadable::TooLarge => self.record_too_large(policy, policy.bytes_max),
+            Unreadable::TooSlow => self.record_too_slow(),
+        }
+    }
+
     /// Records that the body is ambiguous.
-    pub(super) fn fail(&mut self, policy: &Waf, unclear: Unclear) {
-        self.record_ambiguity(
-            unclear,
-            waf_engine::unclear_body(unclear, &policy.exceptions.all),
-        );
+    pub(super) fn record_unclear_body(&mut self, policy: &Waf, unclear: Unclear) {
+        let finding = waf_engine::unclear_body(unclear, &policy.exceptions.all);
+        self.record_ambiguity(unclear, finding);
     }
 
     /// Records an ambiguity. `finding` is `None` if an exception covers it.
@@ -351,28 +396,32 @@ impl Inspection {
     /// could then hide attacks behind slow values.
     fn record_too_slow(&mut self) {
         let obstacle = Obstacle::Unclear(Unclear::Malformed("inspecting it would take too long"));
-        if self.obstacle.replace(obstacle) != Some(obstacle) {
-            let message = "Inspecting the request would take too long";
-            self.findings
-                .push(limit_finding("DURATION", String::new(), message));
+        if self.obstacle == Some(obstacle) {
+            return;
         }
+
+        self.obstacle = Some(obstacle);
+        let message = "Inspecting the request would take too long";
+        let finding = limit_finding("DURATION", String::new(), message);
+        self.findings.push(finding);
     }
 
     /// Records that the body has more than `bytes_max` bytes.
     fn record_too_large(&mut self, policy: &Waf, bytes_max: usize) {
         if policy.passes_larger {
             self.is_partial = true;
-        } else {
-            self.obstacle = Some(Obstacle::TooLarge(bytes_max));
-            let size = format!("more than {bytes_max} bytes");
-            let message = "The body is too large to be inspected";
-            let target = if bytes_max > policy.bytes_max {
-                "FILES_COMBINED_SIZE"
-            } else {
-                "REQUEST_BODY_LENGTH"
-            };
-            self.findings.push(limit_finding(target, size, message));
+            return;
         }
+
+        self.obstacle = Some(Obstacle::TooLarge(bytes_max));
+        let size = format!("more than {bytes_max} bytes");
+        let message = "The body is too large to be inspected";
+        let target = if bytes_max > policy.bytes_max {
+            "FILES_COMBINED_SIZE"
+        } else {
+            "REQUEST_BODY_LENGTH"
+        };
+        self.findings.push(limit_finding(target, size, message));
     }
 
     /// True if the findings so far are enough to refuse the request.
@@ -427,11 +476,10 @@ pub(super) fn collect_findings(inspection: &rules::Inspection) -> (u32, Vec<Repo
     let findings = inspection
         .findings()
         .iter()
-        .filter(|finding| !is_sum(finding));
-    (
-        points(inspection.score()),
-        findings.map(to_reported).collect(),
-    )
+        .filter(|finding| !is_sum(finding))
+        .map(to_reported)
+        .collect();
+    (points(inspection.score()), findings)
 }
 
 fn points(score: i64) -> u32 {
@@ -440,17 +488,13 @@ fn points(score: i64) -> u32 {
 
 /// Returns the finding for a request that exceeds a limit of the inspection.
 fn limit_finding(target: &str, value: String, message: &str) -> ReportedFinding {
-    let rule = waf_engine::TOO_LARGE_RULE;
-    let score = waf_engine::CRITICAL;
-    let target = target.to_owned();
-    let message = message.to_owned();
     ReportedFinding {
-        rule,
-        target,
+        rule: waf_engine::TOO_LARGE_RULE,
+        target: target.to_owned(),
         value,
         matched: String::new(),
-        score,
-        message,
+        score: waf_engine::CRITICAL,
+        message: message.to_owned(),
         has_macros: false,
     }
 }

@@ -18,7 +18,7 @@ use waf_engine::{
 };
 
 use super::{
-    body::BodyNeed,
+    body::{BodyNeed, ReceivedBody},
     cost::{charge, charge_transformations, decompression_time_max},
     inspection::collect_findings,
     stream::{self, StreamCopy},
@@ -50,6 +50,12 @@ pub(super) struct InspectResponse {
 enum Failure {
     Leak,
     NoMemory,
+}
+
+/// A copy of the head of a response.
+struct ResponseHead {
+    response: Inspected,
+    encoding: BodyEncoding,
 }
 
 /// The inspection of a response, which can move to helper threads.
@@ -144,20 +150,23 @@ impl InspectResponse {
 impl Job {
     fn new(
         hook: &InspectResponse,
-        (response, encoding): (Inspected, BodyEncoding),
-        (body, is_whole): (Bytes, bool),
+        head: ResponseHead,
+        body: ReceivedBody,
         memory: Arc<Memory>,
     ) -> Self {
-        let exceptions = hook.policy.exceptions.all.clone();
-        let bytes_max = hook.policy.bytes_max;
-        let inspection =
-            rules::Inspection::new(hook.program.clone(), exceptions, hook.threshold.into());
+        let ResponseHead { response, encoding } = head;
+        let ReceivedBody { bytes, is_whole } = body;
 
         // No work limit: `max` bounds the time, and a leak late in the body must still be found.
-        let mut inspection = inspection.with_work_factor(usize::MAX);
+        let exceptions = hook.policy.exceptions.all.clone();
+        let mut inspection =
+            rules::Inspection::new(hook.program.clone(), exceptions, hook.threshold.into())
+                .with_work_factor(usize::MAX);
         inspection.begin(Phase::ResponseHead);
-        let is_large = body.len() > SMALL_BYTES_MAX || encoding.is_long(0);
-        let body = encoding.decompression(body, bytes_max).partial(!is_whole);
+
+        let bytes_max = hook.policy.bytes_max;
+        let is_large = bytes.len() > SMALL_BYTES_MAX || encoding.is_long(0);
+        let decompression = encoding.decompression(bytes, bytes_max).partial(!is_whole);
         let time_max = decompression_time_max(bytes_max);
         Self {
             inspection,
@@ -167,7 +176,7 @@ impl Job {
                 ..Request::default()
             },
             body: Some(Box::pin(async move {
-                turns::decompress(body, time_max).await.ok()?
+                turns::decompress(decompression, time_max).await.ok()?
             })),
             is_large,
             bytes_max,
@@ -182,11 +191,10 @@ impl Job {
     fn advance(&mut self, turn: Turn) -> bool {
         loop {
             let progress = turn.advance_rules(&mut self.inspection, &self.program, &self.request);
-            if !charge_transformations(
-                &mut self.reserved,
-                &self.inspection,
-                self.request.response.body.len(),
-            ) {
+            let body_bytes = self.request.response.body.len();
+            let has_memory =
+                charge_transformations(&mut self.reserved, &self.inspection, body_bytes);
+            if !has_memory {
                 self.lacks_memory = true;
                 return true;
             }
@@ -207,18 +215,27 @@ impl Job {
                 return false;
             };
             self.body = None;
-            self.is_partial |= body.as_ref().is_none_or(|body| body.len() > self.bytes_max);
-            self.request.response.body = body.unwrap_or_default().into();
-            self.reserved = charge(&self.memory, self.request.response.body.len());
-            if self.reserved.is_none() {
-                self.lacks_memory = true;
+            self.begin_body(body);
+            if self.lacks_memory {
                 return true;
             }
-            self.inspection.begin(Phase::ResponseBody);
             if turn.is_over() {
                 return false;
             }
         }
+    }
+
+    /// Begins the rules for the body, which is `None` if it could not be decompressed.
+    fn begin_body(&mut self, body: Option<Bytes>) {
+        self.is_partial |= body.as_ref().is_none_or(|body| body.len() > self.bytes_max);
+        self.request.response.body = body.unwrap_or_default().into();
+
+        self.reserved = charge(&self.memory, self.request.response.body.len());
+        if self.reserved.is_none() {
+            self.lacks_memory = true;
+            return;
+        }
+        self.inspection.begin(Phase::ResponseBody);
     }
 }
 
@@ -241,27 +258,29 @@ fn is_text(headers: &HeaderMap) -> bool {
     let Some(content_type) = content_type else {
         return true;
     };
+
     let essence = media_type::lowercase_essence(content_type);
-    (essence.starts_with("text/") && essence != "text/event-stream")
-        || essence == "application/json"
-        || essence == "application/xml"
-        || (essence.ends_with("+json") && !essence.contains("stream"))
-        || essence.ends_with("+xml")
+    let is_plain = essence.starts_with("text/") && essence != "text/event-stream";
+    let is_json = essence == "application/json"
+        || (essence.ends_with("+json") && !essence.contains("stream"));
+    let is_xml = essence == "application/xml" || essence.ends_with("+xml");
+    is_plain || is_json || is_xml
 }
 
-fn read_head(response: &Response<ResponseBody>) -> (Inspected, BodyEncoding) {
-    let field = |(name, value): (&header::HeaderName, &HeaderValue)| Field {
+fn read_head(response: &Response<ResponseBody>) -> ResponseHead {
+    let headers = response.headers();
+    let fields = headers.iter().map(|(name, value)| Field {
         name: name.as_str().into(),
         value: value.as_bytes().into(),
-    };
-    let status = response.status().as_u16();
-    let headers = response.headers();
-    let head = Inspected {
-        status,
-        headers: headers.iter().map(field).collect(),
-        body: Vec::new(),
-    };
-    (head, BodyEncoding::from_headers(headers))
+    });
+    ResponseHead {
+        response: Inspected {
+            status: response.status().as_u16(),
+            headers: fields.collect(),
+            body: Vec::new(),
+        },
+        encoding: BodyEncoding::from_headers(headers),
+    }
 }
 
 impl ResponseHook for InspectResponse {
@@ -289,29 +308,30 @@ impl ResponseHook for InspectResponse {
             return None;
         }
 
-        let (body, is_whole) = match has_text.then(|| response.body().content()) {
-            None => (Bytes::new(), true),
-            Some(Ok(body)) => (body.clone(), true),
+        let content = has_text.then(|| response.body().content());
+        let body = match content {
+            None => ReceivedBody::whole(Bytes::new()),
+            Some(Ok(bytes)) => ReceivedBody::whole(bytes.clone()),
             Some(Err(Missing::NoMemory)) => {
                 self.failure = (!self.policy.is_shadow).then_some(Failure::NoMemory);
                 return None;
             }
-            Some(Err(Missing::Larger | Missing::Broken)) => (
-                response.body().beginning().cloned().unwrap_or_default(),
-                false,
-            ),
+            Some(Err(Missing::Larger | Missing::Broken)) => ReceivedBody {
+                bytes: response.body().beginning().cloned().unwrap_or_default(),
+                is_whole: false,
+            },
         };
-        let (head, encoding) = read_head(response);
-        let is_long = body.len() > WORKER_BYTES_MAX || encoding.is_long(body.len());
-        let mut job = Box::new(Job::new(
-            self,
-            (head, encoding),
-            (body, is_whole),
-            facts.memory.clone(),
-        ));
+
+        let head = read_head(response);
+        let len = body.bytes.len();
+        let is_long = len > WORKER_BYTES_MAX || head.encoding.is_long(len);
+        let mut job = Box::new(Job::new(self, head, body, facts.memory.clone()));
         let id = facts.id.clone();
         let now = (facts.now)();
-        if !is_long && job.advance(Turn::first()) {
+
+        // A short response usually needs only one turn, which runs inline.
+        let is_complete = !is_long && job.advance(Turn::first());
+        if is_complete {
             self.finish(&job, &id, now);
             return None;
         }
@@ -337,6 +357,7 @@ impl ResponseHook for InspectResponse {
         if !self.is_deferred {
             return;
         }
+
         let head = read_head(response);
         let memory = facts.memory.clone();
         let attacks = self.policy.attacks.clone();
@@ -346,14 +367,12 @@ impl ResponseHook for InspectResponse {
             is_guessed: false,
             bytes_max: self.policy.bytes_max,
         };
-        let copy = StreamCopy::new(
-            need,
-            facts.memory.reserve(None),
-            move |bytes, is_whole| async move {
-                let job = Box::new(Job::new(&self, head, (bytes, is_whole), memory));
-                self.complete(job, id, now).await;
-            },
-        );
+        let reserved = facts.memory.reserve(None);
+
+        let copy = StreamCopy::new(need, reserved, move |body| async move {
+            let job = Box::new(Job::new(&self, head, body, memory));
+            self.complete(job, id, now).await;
+        });
         match copy {
             Some(copy) => copy.attach(response.body_mut()),
             None => attacks.count_uninspected(),

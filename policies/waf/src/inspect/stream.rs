@@ -16,7 +16,7 @@ use policy::{
 };
 use tokio::sync::oneshot;
 
-use super::body::BodyNeed;
+use super::body::{BodyNeed, ReceivedBody};
 
 /// The memory estimate for an inspection that waits for its copy, in bytes.
 const WAITING_BYTES: usize = 16 << 10;
@@ -36,25 +36,25 @@ pub(super) struct StreamCopy {
     receiver: Option<(oneshot::Sender<Copied>, Permit)>,
 }
 
-/// The bytes, whether they are the whole body, and their memory.
-type Copied = (Bytes, bool, Permit);
+/// The copy, and its memory.
+type Copied = (ReceivedBody, Permit);
 
 impl StreamCopy {
     /// Starts a task that calls `inspect` once the copy is long enough, or the body ends or is
-    /// dropped. The flag of `inspect` is true for a whole body. Returns `None` if there is no
-    /// memory left.
+    /// dropped. Returns `None` if there is no memory left.
     pub(super) fn new<F: Future<Output = ()> + 'static>(
         need: BodyNeed,
         mut reserved: Permit,
-        inspect: impl FnOnce(Bytes, bool) -> F + 'static,
+        inspect: impl FnOnce(ReceivedBody) -> F + 'static,
     ) -> Option<Self> {
         if !reserved.grow(WAITING_BYTES) {
             return None;
         }
+
         let (sender, copied) = oneshot::channel::<Copied>();
         spawn(panics::Operation::Background, async move {
-            if let Ok((bytes, is_whole, _reserved)) = copied.await {
-                inspect(bytes, is_whole).await;
+            if let Ok((body, _reserved)) = copied.await {
+                inspect(body).await;
             }
         });
         Some(Self {
@@ -85,12 +85,12 @@ impl StreamCopy {
 
     fn hand_over(&mut self) {
         if let Some((sender, reserved)) = self.receiver.take() {
+            let body = ReceivedBody {
+                bytes: std::mem::take(&mut self.bytes).into(),
+                is_whole: self.has_ended.get(),
+            };
             // The task is gone only if the worker stops.
-            let _ = sender.send((
-                std::mem::take(&mut self.bytes).into(),
-                self.has_ended.get(),
-                reserved,
-            ));
+            let _ = sender.send((body, reserved));
         }
     }
 }
@@ -137,11 +137,13 @@ impl Body for CopiedResponse {
         {
             copy.add(data);
         }
-        copy.has_ended.set(
-            frame
-                .as_ref()
-                .is_none_or(|frame| frame.is_ok() && inner.is_end_stream()),
-        );
+
+        let has_ended = match &frame {
+            None => true,
+            Some(Ok(_)) => inner.is_end_stream(),
+            Some(Err(_)) => false,
+        };
+        copy.has_ended.set(has_ended);
         Poll::Ready(frame)
     }
 

@@ -14,7 +14,7 @@ use policy::{
     message::decoding::{DecodeError, Decompression},
     support::cpu_time,
 };
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use waf_engine::{
     Progress,
     request::Request,
@@ -31,11 +31,14 @@ const LATER_TURN: Duration = Duration::from_micros(200);
 const STEP_WORK: usize = 10_000;
 /// The maximum size of a body in the queue for small bodies, in bytes.
 pub(super) const SMALL_BYTES_MAX: usize = 32 << 10;
+/// The number of inspections of small and of large bodies that take turns on one worker. Others
+/// wait, since a running inspection can need megabytes.
+const SMALL_JOBS_MAX: usize = 4;
+const LARGE_JOBS_MAX: usize = 2;
 
 thread_local! {
-    /// This worker's queues for small and large bodies. A running inspection can need megabytes, so
-    /// only the first few in each queue take turns.
-    static QUEUES: [Arc<Semaphore>; 2] = [Arc::new(Semaphore::new(4)), Arc::new(Semaphore::new(2))];
+    static SMALL_QUEUE: Arc<Semaphore> = Arc::new(Semaphore::new(SMALL_JOBS_MAX));
+    static LARGE_QUEUE: Arc<Semaphore> = Arc::new(Semaphore::new(LARGE_JOBS_MAX));
 }
 
 /// A future that parses a head or body. It does no I/O, but yields often.
@@ -66,21 +69,19 @@ impl Turn {
     }
 
     pub(super) fn is_over(self) -> bool {
-        self.elapsed()
-            >= if self.earlier_time.is_zero() {
-                FIRST_TURN
-            } else {
-                LATER_TURN
-            }
+        let length = if self.earlier_time.is_zero() {
+            FIRST_TURN
+        } else {
+            LATER_TURN
+        };
+        self.elapsed() >= length
     }
 
     /// Polls `reading` until it completes. Returns `None` if the turn ends first.
     pub(super) fn read<T>(self, reading: &mut Reading<T>) -> Option<T> {
+        let mut context = Context::from_waker(Waker::noop());
         loop {
-            match reading
-                .as_mut()
-                .poll(&mut Context::from_waker(Waker::noop()))
-            {
+            match reading.as_mut().poll(&mut context) {
                 Poll::Ready(output) => return Some(output),
                 Poll::Pending if self.is_over() => return None,
                 Poll::Pending => {}
@@ -121,6 +122,7 @@ pub(super) async fn decompress(
     if !decompression.is_needed() {
         return decompression.step();
     }
+
     let mut time = Duration::ZERO;
     while time <= time_max {
         let began = cpu_time();
@@ -133,6 +135,13 @@ pub(super) async fn decompress(
     Ok(None)
 }
 
+/// An inspection that has left its queue.
+struct Admitted<T> {
+    state: T,
+    /// Moves with the state, because a turn keeps running if the client disconnects.
+    _permit: OwnedSemaphorePermit,
+}
+
 /// Calls `advance` on helper threads until it returns true. Returns the state and the time of all
 /// turns, or `None` if the worker stops.
 pub(super) async fn take_turns<T: Send + 'static>(
@@ -140,21 +149,29 @@ pub(super) async fn take_turns<T: Send + 'static>(
     is_large: bool,
     advance: fn(&mut T, Turn) -> bool,
 ) -> Option<(T, Duration)> {
-    let queue = QUEUES.with(|queues| queues[usize::from(is_large)].clone());
-    // The permit moves with the state, because a turn keeps running if the client disconnects.
-    let mut job = Box::new((state, queue.acquire_owned().await.ok()?));
+    let queue = if is_large {
+        LARGE_QUEUE.with(Arc::clone)
+    } else {
+        SMALL_QUEUE.with(Arc::clone)
+    };
+    let permit = queue.acquire_owned().await.ok()?;
+    let mut job = Box::new(Admitted {
+        state,
+        _permit: permit,
+    });
+
     let mut total = Duration::ZERO;
     loop {
         let turn = helper::run_turn(move || {
             let turn = Turn::begin(total);
-            let is_complete = advance(&mut job.0, turn);
+            let is_complete = advance(&mut job.state, turn);
             (job, is_complete, turn.elapsed())
         });
         let (continued, is_complete, took) = turn.await?;
         job = continued;
-        total = total + took;
+        total += took;
         if is_complete {
-            return Some((job.0, total));
+            return Some((job.state, total));
         }
     }
 }

@@ -22,8 +22,8 @@ pub(super) struct RuleCounts {
 
 impl RuleCounts {
     pub(super) fn add(&self, rule: u32) {
-        if let Some(at) = RULES.iter().position(|known| known.id == rule) {
-            self.built_in[at].fetch_add(1, Relaxed);
+        if let Some(index) = RULES.iter().position(|built_in| built_in.id == rule) {
+            self.built_in[index].fetch_add(1, Relaxed);
             return;
         }
 
@@ -33,10 +33,11 @@ impl RuleCounts {
         // Related rules have consecutive ids, so they don't collide.
         let first = rule as usize % RULES_MAX;
         for (id, count) in slots[first..].iter().chain(&slots[..first]) {
-            let known = id
-                .compare_exchange(0, rule, Relaxed, Relaxed)
-                .unwrap_or_else(|known| known);
-            if known == 0 || known == rule {
+            let is_own_slot = match id.compare_exchange(0, rule, Relaxed, Relaxed) {
+                Ok(_) => true,
+                Err(owner) => owner == rule,
+            };
+            if is_own_slot {
                 count.fetch_add(1, Relaxed);
                 return;
             }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use http::HeaderValue;
 use model::{Name, api::SuggestedException, credential::HIDDEN};
 
-use super::AttackLog;
+use super::{AttackLog, Entry};
 
 /// The maximum number of suggestions. They are sorted by the number of requests that they affect.
 const SUGGESTIONS_MAX: usize = 100;
@@ -18,41 +18,46 @@ struct Matches {
     requests: HashSet<HeaderValue>,
 }
 
+impl Matches {
+    fn add(&mut self, entry: &Entry) {
+        let finding = &entry.finding;
+        self.rules.insert(finding.rule);
+        self.requests.insert(entry.inspection.id.clone());
+
+        // A message with macros describes one request, and not the rule.
+        if !finding.has_macros && !finding.message.is_empty() && finding.message != HIDDEN {
+            self.descriptions
+                .entry(finding.rule)
+                .or_insert_with(|| finding.message.clone());
+        }
+    }
+}
+
 impl AttackLog {
     /// Returns the exceptions that would let the recent requests pass, or only those for this
     /// policy.
     pub(crate) fn suggest(&self, policy: Option<&Name>) -> Vec<SuggestedException> {
         let mut by_target = BTreeMap::<(Name, String), Matches>::new();
         for entry in self.entries() {
-            if policy.is_none_or(|policy| entry.inspection.policy == *policy) {
-                let target = (
-                    entry.inspection.policy.clone(),
-                    generalize_array_indexes(&entry.finding.target),
-                );
-                let found = by_target.entry(target).or_default();
-                let finding = &entry.finding;
-                found.rules.insert(finding.rule);
-                if !finding.has_macros && !finding.message.is_empty() && finding.message != HIDDEN {
-                    found
-                        .descriptions
-                        .entry(finding.rule)
-                        .or_insert_with(|| finding.message.clone());
-                }
-                found.requests.insert(entry.inspection.id.clone());
+            if policy.is_some_and(|policy| entry.inspection.policy != *policy) {
+                continue;
             }
+            let target = generalize_array_indexes(&entry.finding.target);
+            let key = (entry.inspection.policy.clone(), target);
+            by_target.entry(key).or_default().add(&entry);
         }
 
         let mut suggested: Vec<SuggestedException> = by_target
             .into_iter()
-            .map(|((policy, target), found)| SuggestedException {
+            .map(|((policy, target), matches)| SuggestedException {
                 policy,
                 target,
-                rules: found.rules,
-                descriptions: found.descriptions,
-                requests: found.requests.len() as u64,
+                rules: matches.rules,
+                descriptions: matches.descriptions,
+                requests: matches.requests.len() as u64,
             })
             .collect();
-        suggested.sort_by_key(|one| std::cmp::Reverse(one.requests));
+        suggested.sort_by_key(|suggestion| std::cmp::Reverse(suggestion.requests));
         suggested.truncate(SUGGESTIONS_MAX);
         suggested
     }
