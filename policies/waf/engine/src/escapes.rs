@@ -237,7 +237,8 @@ mod tests {
         ) {
             for convert in [convert_form as Convert, convert_tolerantly, convert_characters] {
                 let whole = conversion::run(convert, text.as_bytes());
-                proptest::prop_assert_eq!(conversion::run_in_chunks(len, convert, text.as_bytes()), whole);
+                let chunked = conversion::run_in_chunks(len, convert, text.as_bytes());
+                proptest::prop_assert_eq!(chunked, whole);
             }
         }
     }

@@ -746,12 +746,17 @@ fn graphql_queries_become_their_values() {
 
 proptest! {
     #[test]
-    fn json_is_accepted_as_by_serde(json in r#"([\[\]{},: ]|"[a-c\\nu0-9]{0,5}"|-?[0-9]{1,2}|true|null|\.|e|\+){1,8}"#) {
+    fn json_is_accepted_as_by_serde(
+        json in r#"([\[\]{},: ]|"[a-c\\nu0-9]{0,5}"|-?[0-9]{1,2}|true|null|\.|e|\+){1,8}"#,
+    ) {
         let ours = read("application/json", &json);
         match serde_json::from_str::<serde_json::Value>(&json) {
             Ok(_) => prop_assert!(ours.is_ok(), "{json}"),
             // Half characters are accepted.
-            Err(error) => prop_assert!(ours.is_err() || error.to_string().contains("surrogate"), "{json}"),
+            Err(error) => {
+                let has_surrogate = error.to_string().contains("surrogate");
+                prop_assert!(ours.is_err() || has_surrogate, "{json}");
+            }
         }
     }
 
@@ -761,14 +766,20 @@ proptest! {
         let mut expected = Vec::new();
         values(&json, &mut expected);
         let request = read("application/json", json.to_string()).unwrap();
-        let found = request.body.arguments.iter().map(|(_, value)| String::from_utf8(value.to_vec()).unwrap());
+        let arguments = request.body.arguments.iter();
+        let found = arguments.map(|(_, value)| String::from_utf8(value.to_vec()).unwrap());
         prop_assert_eq!(found.collect::<Vec<_>>(), expected);
     }
 
     #[test]
     fn no_body_causes_a_panic(
-        kind in proptest::sample::select(&["", "application/json", "text/xml", MULTIPART, "application/x-www-form-urlencoded"][..]),
-        body in proptest::collection::vec(proptest::sample::select(&b"--x\r\n<>/a='\"!?[]{}:,;&%=\\u0 "[..]), 0..80),
+        kind in proptest::sample::select(&[
+            "", "application/json", "text/xml", MULTIPART, "application/x-www-form-urlencoded",
+        ][..]),
+        body in proptest::collection::vec(
+            proptest::sample::select(&b"--x\r\n<>/a='\"!?[]{}:,;&%=\\u0 "[..]),
+            0..80,
+        ),
     ) {
         let _ = read(kind, body);
     }

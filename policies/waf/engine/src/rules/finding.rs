@@ -103,7 +103,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_exception_for_a_finding_covers_its_value(name in proptest::collection::vec(any::<u8>(), 1..9)) {
+        fn an_exception_for_a_finding_covers_its_value(
+            name in proptest::collection::vec(any::<u8>(), 1..9),
+        ) {
             prop_assert!(covers(&format_target("ARGS", &name), &name));
         }
     }

@@ -184,7 +184,7 @@ impl Literals {
         candidates
     }
 
-    /// Visits the literals that begin at this offset. Returns true if `on_match` has ended the search.
+    /// Reports the literals that begin at `start`. Returns true if `on_match` ends the search.
     fn follow(
         &self,
         text: &[u8],
@@ -303,7 +303,8 @@ mod tests {
             for start in 0..text.len() {
                 for (literal, bytes) in literals.iter().enumerate() {
                     let end = start + bytes.len();
-                    if text.get(start..end).is_some_and(|part| part.eq_ignore_ascii_case(bytes.as_bytes())) {
+                    let part = text.get(start..end);
+                    if part.is_some_and(|part| part.eq_ignore_ascii_case(bytes.as_bytes())) {
                         expected.push(Occurrence { literal, start, end });
                     }
                 }

@@ -494,12 +494,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_short_name_does_not_depend_on_the_names_before(names in vec(r"json(?:\.[a1]{0,2}){0,4}|a\.1", 1..8)) {
+        fn a_short_name_does_not_depend_on_the_names_before(
+            names in vec(r"json(?:\.[a1]{0,2}){0,4}|a\.1", 1..8),
+        ) {
             let mut short = NameShortener::default();
             for name in &names {
                 let parts = name.split('.').filter(|part| part.parse::<u8>().is_err());
-                let expected = Some(parts.collect::<Vec<_>>().join(".")).filter(|short| short != name && name != "a.1");
-                prop_assert_eq!(short.shorten(name.as_bytes(), &mut WorkMeter::unlimited()), expected.as_ref().map(String::as_bytes));
+                let joined = parts.collect::<Vec<_>>().join(".");
+                let is_shortened = joined != *name && name != "a.1";
+                let actual = short.shorten(name.as_bytes(), &mut WorkMeter::unlimited());
+                prop_assert_eq!(actual, is_shortened.then_some(joined.as_bytes()));
             }
         }
     }

@@ -80,14 +80,15 @@ pub(crate) fn parse(content_type: &str, raw: Vec<u8>) -> Body {
 
 fn json(name: &str, value: &Value, fields: &mut Fields) {
     match value {
-        Value::Object(members) => members
-            .iter()
-            .for_each(|(key, value)| json(&format!("{name}.{key}"), value, fields)),
+        Value::Object(members) => {
+            for (key, value) in members {
+                json(&format!("{name}.{key}"), value, fields);
+            }
+        }
         Value::Array(items) => {
-            items
-                .iter()
-                .enumerate()
-                .for_each(|(index, value)| json(&format!("{name}.{index}"), value, fields));
+            for (index, value) in items.iter().enumerate() {
+                json(&format!("{name}.{index}"), value, fields);
+            }
         }
         _ => {
             let text = value
@@ -133,9 +134,9 @@ fn multipart(boundary: &str, body: &mut Body) {
         let disposition = disposition.copied().unwrap_or_default();
         let name = bytes(&parameter(disposition, "name").unwrap_or_default());
         let content = bytes(content.strip_suffix("\r\n").unwrap_or(content));
-        headers
-            .iter()
-            .for_each(|line| body.part_headers.push(&name, &bytes(line)));
+        for line in &headers {
+            body.part_headers.push(&name, &bytes(line));
+        }
         match parameter(disposition, "filename") {
             Some(file) => body.files.push(File {
                 field: name,

@@ -151,7 +151,10 @@ proptest! {
         let rules = rule_set(RULES);
         let settings = Settings::new(level);
         let program = Arc::new(Program::compile(&rules, &settings).unwrap());
-        let query = fields.iter().map(|(name, value)| field(name, &format!("{value}{}", "z".repeat(padding)))).collect();
+        let query = fields
+            .iter()
+            .map(|(name, value)| field(name, &format!("{value}{}", "z".repeat(padding))))
+            .collect();
         let headers = vec![field("referer", &referer), field(&header, "1")];
         let request = Request { method: method.into(), query, headers, ..Request::default() };
         let expected = Oracle::new(&rules, &settings).inspect(&request);

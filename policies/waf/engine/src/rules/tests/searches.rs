@@ -295,7 +295,8 @@ proptest! {
     #[test]
     fn searches_in_long_texts_agree_with_the_crate_regex(
         pattern in proptest::sample::select(&[
-            "abba c", "c.*c.*cab", "^(?:[^c]*c[^c]*c)*[^c]*cbb", "c[ab ]{40}c", r"\bcab\b.*c", "(?:a[ab ]{14})+c$",
+            "abba c", "c.*c.*cab", "^(?:[^c]*c[^c]*c)*[^c]*cbb", "c[ab ]{40}c", r"\bcab\b.*c",
+            "(?:a[ab ]{14})+c$",
         ]),
         texts in proptest::collection::vec("(?:[ab ]{0,120}c?){0,40}", 4),
         turn in proptest::sample::select(&[900, usize::MAX]),
@@ -321,7 +322,10 @@ proptest! {
         let exact = Regex::new(&tree, Detail::Groups, 0).unwrap();
         let rough = Regex::new(&tree, Detail::Existence, 1).unwrap();
         let mut tables = Default::default();
-        for (text, turn) in texts.iter().flat_map(|text| [(text.as_bytes(), 1), (text.as_bytes(), usize::MAX)]) {
+        let cases = texts
+            .iter()
+            .flat_map(|text| [(text.as_bytes(), 1), (text.as_bytes(), usize::MAX)]);
+        for (text, turn) in cases {
             let expected = expected(&other, text);
             prop_assert_eq!(find(&rough, text, turn, &mut tables).is_some(), expected.is_some());
             prop_assert_eq!(find(&exact, text, turn, &mut tables), expected);

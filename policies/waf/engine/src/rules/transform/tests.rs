@@ -78,13 +78,17 @@ fn each_transformation_changes_values() {
 
 proptest::proptest! {
     #[test]
-    fn values_without_triggers_stay_unchanged(value: Vec<u8>, text in "[a0%&\\\\/*+ ;.<!#\t-]{0,6}") {
+    fn values_without_triggers_stay_unchanged(
+        value: Vec<u8>,
+        text in "[a0%&\\\\/*+ ;.<!#\t-]{0,6}",
+    ) {
         for value in [value.as_slice(), text.as_bytes()] {
             for transform in Transform::ALL {
                 let bytes = ByteSet::scan(value);
-                let is_triggered = TransformSet::triggered_by(bytes).intersects(TransformSet::from_transforms(&[transform]));
+                let is_triggered = TransformSet::triggered_by(bytes).contains(transform);
                 let is_changed = transform.apply(value) != value;
-                proptest::prop_assert!((is_triggered && transform.may_change(value, bytes)) || !is_changed);
+                let may_change = is_triggered && transform.may_change(value, bytes);
+                proptest::prop_assert!(may_change || !is_changed);
             }
         }
     }
@@ -103,7 +107,9 @@ proptest::proptest! {
     }
 
     #[test]
-    fn a_text_is_copied_up_to_the_first_sign(text in proptest::collection::vec(proptest::sample::select(&b"aaaa$$&&%\xa5"[..]), 0..30)) {
+    fn a_text_is_copied_up_to_the_first_sign(
+        text in proptest::collection::vec(proptest::sample::select(&b"aaaa$$&&%\xa5"[..]), 0..30),
+    ) {
         let mut output = b"-".to_vec();
         let rest = decode::copy_until(b'%', &text, &mut output);
         let mut parts = text.splitn(2, |byte| *byte == b'%');
@@ -113,7 +119,8 @@ proptest::proptest! {
     #[test]
     fn short_values_have_short_results(value: Vec<u8>) {
         for transform in Transform::ALL {
-            proptest::prop_assert!(value.len() >= transform.shortest_input(transform.apply(&value).len()));
+            let result = transform.apply(&value);
+            proptest::prop_assert!(value.len() >= transform.shortest_input(result.len()));
         }
     }
 }
