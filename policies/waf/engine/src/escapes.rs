@@ -85,7 +85,7 @@ fn convert_tolerantly(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) ->
     for_each_token(text, chunk, |first, after| {
         let escape = match (first, after) {
             (b'%', [b'u' | b'U', digits @ ..]) => {
-                number(digits, 4).map(|(code, after)| (narrow(code), after))
+                read_hex(digits, 4).map(|(code, after)| (narrow(code), after))
             }
             (b'%', digits) => escaped_byte(digits),
             // The UTF-8 encoding of the fullwidth forms U+FF01 to U+FF5E.
@@ -105,7 +105,7 @@ fn convert_tolerantly(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) ->
 fn convert_characters(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     for_each_token(text, chunk, |first, after| {
         let character = match (first, after) {
-            (b'\\', [b'u', digits @ ..]) => number(digits, 4).map(|(code, after)| {
+            (b'\\', [b'u', digits @ ..]) => read_hex(digits, 4).map(|(code, after)| {
                 let character = char::from_u32(code.into()).unwrap_or(char::REPLACEMENT_CHARACTER);
                 (character, after)
             }),
@@ -144,12 +144,12 @@ pub(crate) fn lenient_utf8(first: u8, after: &[u8]) -> Option<(u32, &[u8])> {
 
 /// Reads two hexadecimal digits.
 fn escaped_byte(text: &[u8]) -> Option<(u8, &[u8])> {
-    number(text, 2).map(|(code, after)| (code.to_be_bytes()[1], after))
+    read_hex(text, 2).map(|(code, after)| (code.to_be_bytes()[1], after))
 }
 
-/// Reads a hexadecimal number with up to four digits.
+/// Reads exactly `len` hexadecimal digits, at most four. Returns their value and the rest.
 #[inline]
-pub(crate) fn number(text: &[u8], len: usize) -> Option<(u16, &[u8])> {
+pub(crate) fn read_hex(text: &[u8], len: usize) -> Option<(u16, &[u8])> {
     let (digits, after) = text.split_at_checked(len)?;
     let mut number: u32 = 0;
     for digit in digits {

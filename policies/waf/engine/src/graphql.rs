@@ -2,7 +2,7 @@
 //! to many rules.
 
 use crate::{
-    escapes::number,
+    escapes::read_hex,
     html::ScriptSearch,
     sql::SqlSearch,
     work::{WorkMeter, Yielded},
@@ -205,7 +205,7 @@ impl<'a> Lexer<'a> {
                 code
             }
             b'u' => {
-                let (unit, _) = number(self.rest(), 4)?;
+                let (unit, _) = read_hex(self.rest(), 4)?;
                 self.position += 4;
                 u32::from(unit)
             }

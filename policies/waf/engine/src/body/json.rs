@@ -3,7 +3,7 @@
 use super::{DEPTH_MAX, TOO_DEEP};
 use crate::{
     arguments::Arguments,
-    escapes::number,
+    escapes::read_hex,
     unclear::Unclear,
     yielding::{YieldPoints, yield_now},
 };
@@ -351,7 +351,7 @@ impl<'a> Reader<'a> {
     }
 
     fn code_unit(&mut self) -> Result<u16, Unclear> {
-        let (unit, _) = number(self.rest(), 4).ok_or(INVALID)?;
+        let (unit, _) = read_hex(self.rest(), 4).ok_or(INVALID)?;
         self.position += 4;
         Ok(unit)
     }

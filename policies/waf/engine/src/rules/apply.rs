@@ -6,7 +6,7 @@ use super::{
     effect::{Change, Effect, VariableName},
     finding::{FINDINGS_MAX, Finding, VALUE_MAX, format_target},
     names::{CAPTURES, TxId},
-    operator::number,
+    operator::parse_integer,
     rule::Decision,
     run::{Match, Origin, Run},
     target::{Selector, Source, Target},
@@ -95,7 +95,7 @@ impl Run<'_> {
 
     /// Returns `before + sign * amount`.
     fn sum(&mut self, before: Content, amount: &Template, sign: i64) -> Content {
-        let amount = number(&self.render(amount)).saturating_mul(sign);
+        let amount = parse_integer(&self.render(amount)).saturating_mul(sign);
         Content::Number(before.number(&self.state.texts).saturating_add(amount))
     }
 

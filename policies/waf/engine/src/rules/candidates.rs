@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 use super::{
     effect::Effect,
     exception::Exception,
-    operator::{Operator, number},
+    operator::{Operator, parse_integer},
     rule::Link,
     run::{Origin, Run, State},
     target::{List, Selector, Source, Target, lists_of},
@@ -222,7 +222,7 @@ impl Run<'_> {
     ) -> Option<Candidate> {
         let count = i64::try_from(count).unwrap_or(i64::MAX);
         if let Operator::Number(test, _) = &link.operator
-            && test.is_match(count, number(parameter)) == link.is_negated
+            && test.is_match(count, parse_integer(parameter)) == link.is_negated
         {
             return None;
         }

@@ -7,7 +7,7 @@ use super::{
     budget::{Budget, targets_cost},
     effect::{Change, Effect, RuleFilter, VariableName},
     names::{CAPTURES, Names, TxId},
-    operator::{Operator, number},
+    operator::{Operator, parse_integer},
     rule::{Link, Rule},
     target::{Selector, Source, Target},
 };
@@ -293,9 +293,9 @@ impl Constants {
         let before: i64 = match before {
             TxValue::Unknown | TxValue::Present => return None,
             TxValue::Absent => 0,
-            TxValue::Value(value) => number(value),
+            TxValue::Value(value) => parse_integer(value),
         };
-        let sum = before.saturating_add(sign * number(amount.constant()?));
+        let sum = before.saturating_add(sign * parse_integer(amount.constant()?));
         Some(TxValue::Value(sum.to_string().into_bytes()))
     }
 

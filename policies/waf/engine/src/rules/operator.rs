@@ -188,7 +188,7 @@ impl Operator {
             Self::Regex(_) | Self::Phrases(_) | Self::Sql | Self::Script => None,
             Self::Text(test, _) => test.find(value, parameter),
             Self::Number(test, _) => test
-                .is_match(number(value), number(parameter))
+                .is_match(parse_integer(value), parse_integer(parameter))
                 .then_some(whole),
             Self::ClientIn(networks) => {
                 let address: IpAddr = std::str::from_utf8(value).ok()?.parse().ok()?;
@@ -265,7 +265,7 @@ fn read_phrase_files(
 }
 
 /// Parses the leading integer of a string, or returns 0.
-pub(super) fn number(text: &[u8]) -> i64 {
+pub(super) fn parse_integer(text: &[u8]) -> i64 {
     let text = text.trim_ascii_start();
     let (is_negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),

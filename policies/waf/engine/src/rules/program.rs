@@ -14,7 +14,7 @@ use super::{
     effect::Effect,
     filter::{CONDITIONS_MAX, Filter},
     names::{Names, TxId},
-    operator::{Operator, number},
+    operator::{Operator, parse_integer},
     problem::Problem,
     readers::Readers,
     rule::{Decision, Link, Phase, Rule},
@@ -70,7 +70,7 @@ impl Settings {
 #[derive(Debug)]
 pub struct Program {
     /// An id that is unique within the process.
-    pub(super) number: u64,
+    pub(super) id: u64,
     /// In the order in which they run: by phase, and then as in the files.
     pub(super) steps: Vec<Step>,
     phases: [Range<usize>; Phase::ALL.len()],
@@ -110,7 +110,7 @@ const PARANOIA: [&str; 4] = [
 ];
 
 /// The id of the next program. An unused `Scratch` has the id 0.
-static NEXT_NUMBER: AtomicU64 = AtomicU64::new(1);
+static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 
 impl Program {
     /// Compiles the rules.
@@ -152,7 +152,7 @@ impl Program {
     /// score.
     pub fn response_threshold(&self) -> Option<u32> {
         let text = self.initial(self.names.find(RESPONSE_THRESHOLD.as_bytes())?)?;
-        u32::try_from(number(text)).ok()
+        u32::try_from(parse_integer(text)).ok()
     }
 
     /// Returns the initial value of a TX variable.
@@ -434,7 +434,7 @@ impl Compiler<'_> {
 
         let (names, initial) = self.constants.into_initial();
         Ok(Program {
-            number: NEXT_NUMBER.fetch_add(1, Relaxed),
+            id: NEXT_ID.fetch_add(1, Relaxed),
             steps: self.steps,
             phases,
             paranoia: self.settings.paranoia,

@@ -15,9 +15,9 @@ pub struct Scratch {
 impl Scratch {
     /// Clears the caches if another program has used them.
     pub(super) fn prepare(&mut self, program: &Program) {
-        if self.program != program.number {
+        if self.program != program.id {
             *self = Self {
-                program: program.number,
+                program: program.id,
                 ..Self::default()
             };
         }

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     conversion::{Conversion, for_each_token},
-    escapes::number,
+    escapes::read_hex,
     html,
     work::{WorkMeter, Yielded},
 };
@@ -102,8 +102,8 @@ fn normalize(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
         let widen = |(code, after)| (u32::from(code), after);
         let decoded = match (first, after) {
             (b'&', _) => html::character_reference(after),
-            (b'\\', [b'x', digits @ ..]) => number(digits, 2).map(widen),
-            (b'\\', [b'u', digits @ ..]) => number(digits, 4).map(widen),
+            (b'\\', [b'x', digits @ ..]) => read_hex(digits, 2).map(widen),
+            (b'\\', [b'u', digits @ ..]) => read_hex(digits, 4).map(widen),
             (b'/', [b'*', comment @ ..]) => {
                 skip_comment(comment).map(|after| (u32::from(b' '), after))
             }

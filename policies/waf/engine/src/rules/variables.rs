@@ -4,7 +4,7 @@ use ahash::AHashMap;
 
 use super::{
     names::{Names, TxId},
-    operator::number,
+    operator::parse_integer,
     run::Origin,
     texts::{Span, Texts},
 };
@@ -129,7 +129,7 @@ impl Content {
         match self {
             Self::Absent => 0,
             Self::Number(number) => number,
-            Self::Text(span) => number(texts.bytes(span)),
+            Self::Text(span) => parse_integer(texts.bytes(span)),
         }
     }
 

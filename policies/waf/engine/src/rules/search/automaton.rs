@@ -36,7 +36,7 @@ impl PreviousByte {
 pub(super) struct Automaton {
     pub nfa: NFA,
     /// The index of its DFA table.
-    pub number: usize,
+    pub table_index: usize,
     /// The class of each byte.
     pub classes: [u8; 256],
     pub class_count: usize,
@@ -65,11 +65,11 @@ struct Marks {
 }
 
 impl Automaton {
-    pub(super) fn new(nfa: NFA, number: usize) -> Self {
+    pub(super) fn new(nfa: NFA, table_index: usize) -> Self {
         let is_anchored = nfa.is_reverse() || nfa.is_always_start_anchored();
         let mut automaton = Self {
             nfa,
-            number,
+            table_index,
             classes: [0; 256],
             class_count: 0,
             is_anchored,

@@ -73,14 +73,14 @@ impl DfaCache {
     #[inline]
     pub(super) fn transitions(&self, automaton: &Automaton) -> &[u32] {
         self.tables
-            .get(automaton.number)
+            .get(automaton.table_index)
             .map(|table| table.words.as_slice())
             .unwrap_or_default()
     }
 
     pub(super) fn key(&self, automaton: &Automaton, state: u32) -> &[u32] {
         self.tables
-            .get(automaton.number)
+            .get(automaton.table_index)
             .map(|table| table.key(automaton, state))
             .unwrap_or_default()
     }
@@ -92,7 +92,7 @@ impl DfaCache {
         automaton: &Automaton,
         before: PreviousByte,
     ) -> Option<u32> {
-        let table = self.tables.get(automaton.number)?;
+        let table = self.tables.get(automaton.table_index)?;
         *table.start_states.get(before as usize)?
     }
 
@@ -113,7 +113,7 @@ impl DfaCache {
             &[before as u32 | MAY_BEGIN]
         };
         let state = self.state(automaton, key, work);
-        if let Some(table) = self.tables.get_mut(automaton.number)
+        if let Some(table) = self.tables.get_mut(automaton.table_index)
             && let Some(slot) = table.start_states.get_mut(before as usize)
         {
             *slot = Some(state);
@@ -128,12 +128,12 @@ impl DfaCache {
         key: &[u32],
         work: &mut WorkMeter,
     ) -> u32 {
-        if self.tables.len() <= automaton.number {
+        if self.tables.len() <= automaton.table_index {
             self.tables
-                .resize_with(automaton.number + 1, Table::default);
+                .resize_with(automaton.table_index + 1, Table::default);
         }
 
-        let Some(table) = self.tables.get_mut(automaton.number) else {
+        let Some(table) = self.tables.get_mut(automaton.table_index) else {
             return 0;
         };
         let hash = self.hasher.hash_one(key);
@@ -201,7 +201,7 @@ impl DfaCache {
         }
 
         let transition = self.determinize(automaton, state, byte, work);
-        if let Some(table) = self.tables.get_mut(automaton.number)
+        if let Some(table) = self.tables.get_mut(automaton.table_index)
             && let Some(slot) = table.words.get_mut(index)
         {
             *slot = transition;
@@ -232,7 +232,7 @@ impl DfaCache {
         } else {
             None
         };
-        let Some(table) = self.tables.get(automaton.number) else {
+        let Some(table) = self.tables.get(automaton.table_index) else {
             return ENDS;
         };
 

@@ -10,7 +10,7 @@ use crate::{
     rules::{
         Phase, RuleSet, Settings,
         effect::{Change, Effect, VariableName},
-        operator::{Operator, number},
+        operator::{Operator, parse_integer},
         pattern::Pattern,
         rule::{Decision, Link, Rule},
         rule_set::Item,
@@ -350,13 +350,16 @@ impl<'a> Oracle<'a> {
                     return;
                 }
 
-                let before = self.variables.get(&name).map_or(0, |value| number(value));
+                let before = self
+                    .variables
+                    .get(&name)
+                    .map_or(0, |value| parse_integer(value));
                 let value = match change {
                     Change::Set(value) => self.render(value),
-                    Change::Add(value) => (before + number(&self.render(value)))
+                    Change::Add(value) => (before + parse_integer(&self.render(value)))
                         .to_string()
                         .into_bytes(),
-                    Change::Subtract(value) => (before - number(&self.render(value)))
+                    Change::Subtract(value) => (before - parse_integer(&self.render(value)))
                         .to_string()
                         .into_bytes(),
                     Change::Unset => {
