@@ -56,32 +56,9 @@ impl Request {
             self.json_arguments()
         };
 
-        let read: Result<(), Unclear> = async {
-            match syntax {
-                Syntax::None | Syntax::Multipart => Ok(()),
-                Syntax::Form => {
-                    form::read(&raw, &mut arguments).await?;
-                    form::check_charset(&arguments)?;
-                    // `curl -d` labels any body as a form, so applications accept JSON and XML
-                    // here.
-                    match Syntax::guess(&raw) {
-                        Syntax::Form => Ok(()),
-                        guessed => self.read_as(guessed, &raw, &mut body).await,
-                    }
-                }
-                Syntax::Json if self.is_tolerant => self.read_as(syntax, &raw, &mut body).await,
-                Syntax::Json => json::read(&raw, &mut arguments).await,
-                Syntax::Xml => xml::read(&raw, charset, self, &mut body).await,
-                Syntax::GraphQl => {
-                    arguments.add(b"query", &raw).await?;
-                    match graphql::values(&raw).await {
-                        Some(_) => Ok(()),
-                        None => self.read_as(Syntax::guess(&raw), &raw, &mut body).await,
-                    }
-                }
-            }
-        }
-        .await;
+        let read = self
+            .read_declared(&raw, charset, &mut arguments, &mut body)
+            .await;
 
         if body.arguments.is_empty() {
             body.arguments = arguments.into_fields();
@@ -142,6 +119,39 @@ impl Request {
         };
         let read = self.read_as(syntax, &raw, &mut body).await;
         self.keep(Body { raw, ..body }, read)
+    }
+
+    /// Parses a body in the syntax that its `Content-Type` declares. Values from a tolerant reading
+    /// go to `body`, and not to `arguments`.
+    async fn read_declared(
+        &self,
+        raw: &[u8],
+        charset: Option<&str>,
+        arguments: &mut Arguments,
+        body: &mut Body,
+    ) -> Result<(), Unclear> {
+        match body.syntax {
+            Syntax::None | Syntax::Multipart => Ok(()),
+            Syntax::Form => {
+                form::read(raw, arguments).await?;
+                form::check_charset(arguments)?;
+                // `curl -d` labels any body as a form, so applications accept JSON and XML here.
+                match Syntax::guess(raw) {
+                    Syntax::Form => Ok(()),
+                    guessed => self.read_as(guessed, raw, body).await,
+                }
+            }
+            Syntax::Json if self.is_tolerant => self.read_as(Syntax::Json, raw, body).await,
+            Syntax::Json => json::read(raw, arguments).await,
+            Syntax::Xml => xml::read(raw, charset, self, body).await,
+            Syntax::GraphQl => {
+                arguments.add(b"query", raw).await?;
+                match graphql::values(raw).await {
+                    Some(_) => Ok(()),
+                    None => self.read_as(Syntax::guess(raw), raw, body).await,
+                }
+            }
+        }
     }
 
     /// Parses a body that looks like a form, JSON or XML, and tolerates syntax errors.

@@ -163,9 +163,9 @@ impl Effect {
             target
         };
         // Some rule sets write `!ARGS:x`, as in other directives.
-        let (mut targets, excluded) = parse_targets(target, names)?;
-        targets.extend(excluded);
-        Ok(Self::Exclude(filter, targets.into()))
+        let list = parse_targets(target, names)?;
+        let targets = list.targets.into_iter().chain(list.excluded).collect();
+        Ok(Self::Exclude(filter, targets))
     }
 
     /// Parses `ctl:ruleRemoveById=942100`. Returns `None` for settings that the gateway doesn't

@@ -1,6 +1,6 @@
 //! The prefilter: one literal search finds all rules that can match a value.
 
-use std::fmt;
+use std::{fmt, ops::ControlFlow};
 
 use ahash::AHashMap;
 
@@ -302,8 +302,7 @@ impl Filter {
                 }
                 count += 1;
             }
-            // All literals are needed, so the search never ends early.
-            false
+            ControlFlow::Continue(())
         });
         work.add(count * GROUP_COST);
         searched

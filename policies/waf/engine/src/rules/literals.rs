@@ -4,6 +4,8 @@
 //! finds the literals that begin there. An Aho-Corasick automaton would look at each byte only
 //! once, but with thousands of literals it needs 6 to 15 ns for a byte, and the hashes less than 2.
 
+use std::ops::ControlFlow;
+
 use aho_corasick::{Anchored, BuildError, automaton::Automaton, nfa::contiguous::NFA};
 
 use super::bytes::{ByteSet, bits};
@@ -109,7 +111,7 @@ impl Literals {
     }
 
     /// Calls `on_match` for the literals that begin at `position` or later, in the order of their
-    /// starts, until it returns true. If the search yields, `position` is the offset at which it
+    /// starts, until it breaks. If the search yields, `position` is the offset at which it
     /// resumes.
     #[inline]
     pub(super) fn search(
@@ -117,7 +119,7 @@ impl Literals {
         text: &[u8],
         position: &mut usize,
         work: &mut WorkMeter,
-        mut on_match: impl FnMut(Occurrence) -> bool,
+        mut on_match: impl FnMut(Occurrence) -> ControlFlow<()>,
     ) -> Result<(), Yielded> {
         while let Some(rest) = text.get(*position..).filter(|rest| !rest.is_empty()) {
             work.check()?;
@@ -125,8 +127,8 @@ impl Literals {
             work.add(len * OFFSET_COST);
             for offset in bits(self.offsets(rest, work)) {
                 let start = *position + usize::from(offset);
-                let is_ended = self.follow(text, start, work, &mut on_match);
-                if is_ended {
+                let flow = self.follow(text, start, work, &mut on_match);
+                if flow.is_break() {
                     return Ok(());
                 }
             }
@@ -184,16 +186,16 @@ impl Literals {
         candidates
     }
 
-    /// Reports the literals that begin at `start`. Returns true if `on_match` ends the search.
+    /// Reports the literals that begin at `start`, until `on_match` breaks.
     fn follow(
         &self,
         text: &[u8],
         start: usize,
         work: &mut WorkMeter,
-        on_match: &mut impl FnMut(Occurrence) -> bool,
-    ) -> bool {
+        on_match: &mut impl FnMut(Occurrence) -> ControlFlow<()>,
+    ) -> ControlFlow<()> {
         let Ok(mut state) = self.trie.start_state(Anchored::Yes) else {
-            return false;
+            return ControlFlow::Continue(());
         };
         work.add(TRIE_COST);
         for (byte, len) in text.get(start..).unwrap_or_default().iter().zip(1..) {
@@ -214,17 +216,14 @@ impl Literals {
                     continue;
                 }
 
-                let is_ended = on_match(Occurrence {
+                on_match(Occurrence {
                     literal: literal.as_usize(),
                     start,
                     end: start + len,
-                });
-                if is_ended {
-                    return true;
-                }
+                })?;
             }
         }
-        false
+        ControlFlow::Continue(())
     }
 }
 
@@ -291,7 +290,7 @@ mod tests {
             let mut found = Vec::new();
             let mut on_match = |one| {
                 found.push(one);
-                false
+                ControlFlow::Continue(())
             };
             loop {
                 work.begin_time_slice(turn);
@@ -309,7 +308,7 @@ mod tests {
                     }
                 }
             }
-            found.sort_by_key(|one| (one.start, one.literal));
+            found.sort_by_key(|occurrence| (occurrence.start, occurrence.literal));
             prop_assert_eq!(found, expected);
         }
     }

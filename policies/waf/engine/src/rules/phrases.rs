@@ -1,6 +1,6 @@
 //! Phrase lists for `@pm` and `@pmFromFile`, which match if any phrase occurs, ignoring case.
 
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 
 use super::{literals::Literals, problem::Problem};
 use crate::work::{WorkMeter, Yielded};
@@ -62,7 +62,7 @@ impl Phrases {
         let mut first = None;
         self.searcher.search(value, position, work, |occurrence| {
             first = Some(occurrence.start..occurrence.end);
-            true
+            ControlFlow::Break(())
         })?;
         let Some(mut first) = first else {
             return Ok(None);
@@ -79,7 +79,7 @@ impl Phrases {
                 if occurrence.end < first.end {
                     first = occurrence.start..occurrence.end;
                 }
-                false
+                ControlFlow::Continue(())
             },
         )?;
         Ok(Some(first))

@@ -12,7 +12,7 @@ use super::{
     problem::{Problem, SourceLocation},
     rule::{Decision, Link, Phase, Rule},
     syntax::{Directive, directives},
-    target::{Target, parse_targets},
+    target::{Target, TargetList, parse_targets},
     transform::TransformSet,
 };
 
@@ -201,7 +201,7 @@ impl Parser {
     }
 
     fn update(&mut self, rules: RuleFilter, targets: &str) -> Result<(), Problem> {
-        let (targets, excluded) = parse_targets(targets, &mut self.names)?;
+        let TargetList { targets, excluded } = parse_targets(targets, &mut self.names)?;
         self.updates.push(TargetUpdate {
             rules,
             targets,
@@ -225,7 +225,7 @@ impl Parser {
         };
 
         let parsed = match parse_targets(targets, &mut self.names) {
-            Ok((targets, excluded)) => {
+            Ok(TargetList { targets, excluded }) => {
                 link.targets = targets;
                 link.excluded = excluded;
                 Operator::parse(operator, &self.folder, files, &mut self.names, &self.budget)

@@ -280,12 +280,16 @@ fn with_array_names(name: &[u8]) -> Vec<u8> {
     output
 }
 
-/// Splits a list of targets at `|`, except within quotes and patterns. Returns the targets, and the
-/// excluded targets, which begin with `!`.
-pub(super) fn parse_targets(
-    text: &str,
-    names: &mut Names,
-) -> Result<(Vec<Target>, Vec<Target>), Problem> {
+/// A list such as `ARGS|!ARGS:comment`.
+#[derive(Debug)]
+pub(super) struct TargetList {
+    pub targets: Vec<Target>,
+    /// The targets that begin with `!`.
+    pub excluded: Vec<Target>,
+}
+
+/// Splits a list of targets at `|`, except within quotes and patterns.
+pub(super) fn parse_targets(text: &str, names: &mut Names) -> Result<TargetList, Problem> {
     let mut targets = Vec::new();
     let mut excluded = Vec::new();
     let mut rest = text;
@@ -298,7 +302,7 @@ pub(super) fn parse_targets(
             None => targets.push(Target::parse(target, names)?),
         }
     }
-    Ok((targets, excluded))
+    Ok(TargetList { targets, excluded })
 }
 
 /// Returns the offset at which the first target of a list ends.

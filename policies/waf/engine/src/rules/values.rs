@@ -434,8 +434,14 @@ fn syntax_name(request: &Request) -> &'static str {
 struct NameShortener {
     previous: Vec<u8>,
     short: Vec<u8>,
-    /// For each part of the previous name: its end in that name, and in the short one.
-    ends: Vec<(usize, usize)>,
+    /// The end of each part of the previous name.
+    ends: Vec<PartEnd>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct PartEnd {
+    in_name: usize,
+    in_short: usize,
 }
 
 impl NameShortener {
@@ -446,14 +452,17 @@ impl NameShortener {
         }
 
         // A part is shared only if the dot after it is shared too.
-        let same = self.ends.partition_point(|(end, _)| {
-            name.get(..=*end)
+        let same = self.ends.partition_point(|end| {
+            name.get(..=end.in_name)
                 .is_some_and(|start| self.previous.starts_with(start))
         });
         name.clone_into(&mut self.previous);
         self.ends.truncate(same);
 
-        let (mut end, short_end) = self.ends.last().copied().unwrap_or(("json".len(), 0));
+        let (mut end, short_end) = match self.ends.last() {
+            Some(last) => (last.in_name, last.in_short),
+            None => ("json".len(), 0),
+        };
         work.add(name.len() / 4 + (name.len() - end) * NAME_BYTE_COST);
         self.short.truncate(short_end);
         if short_end == 0 {
@@ -468,7 +477,10 @@ impl NameShortener {
                 self.short.extend(part);
             }
             end += 1 + part.len();
-            self.ends.push((end, self.short.len()));
+            self.ends.push(PartEnd {
+                in_name: end,
+                in_short: self.short.len(),
+            });
         }
         (self.short.len() < name.len()).then_some(&self.short)
     }
