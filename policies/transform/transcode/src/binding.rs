@@ -5,7 +5,7 @@ use std::sync::Arc;
 use prost_reflect::{DynamicMessage, MethodDescriptor};
 
 use crate::{
-    template::Template,
+    template::{Template, Variable},
     types::{Message, Shape, Types},
 };
 
@@ -52,14 +52,13 @@ impl Binding {
 
     /// True if a message, or its field with index `part`, is a single `google.api.HttpBody`.
     pub(crate) fn is_http_body(&self, message: &Message, part: Option<usize>) -> bool {
-        let Some(field) = part.map(|index| &message.fields[index]) else {
+        let Some(index) = part else {
             return message.is_http_body();
         };
-        field.shape == Shape::Single
-            && self
-                .types
-                .message_type(field)
-                .is_some_and(Message::is_http_body)
+        let field = &message.fields[index];
+        self.types
+            .single_message_type(field)
+            .is_some_and(Message::is_http_body)
     }
 }
 
@@ -70,6 +69,16 @@ pub(crate) enum Body {
     Whole,
     /// The field with this index.
     Field(usize),
+}
+
+impl Body {
+    /// Returns the index of the field, if the body is only one field of the message.
+    pub(crate) fn field(&self) -> Option<usize> {
+        match self {
+            Self::Field(index) => Some(*index),
+            Self::None | Self::Whole => None,
+        }
+    }
 }
 
 /// A `google.api.HttpRule`.
@@ -88,54 +97,37 @@ impl Rule {
         let extension = method
             .parent_pool()
             .get_extension_by_name("google.api.http");
-        let option = extension.filter(|extension| options.has_extension(extension));
-        let Some(option) = option.map(|extension| options.get_extension(&extension).into_owned())
-        else {
-            let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
+        let Some(extension) = extension.filter(|extension| options.has_extension(extension)) else {
             return vec![Self {
                 method: "POST".into(),
-                path,
+                path: grpc_path(method),
                 body: "*".into(),
                 ..Self::default()
             }];
         };
+
+        let option = options.get_extension(&extension);
         let Some(rule) = option.as_message() else {
             return Vec::new();
         };
 
-        let more = rule.get_field_by_name("additional_bindings");
-        let more = more
-            .as_deref()
-            .and_then(|more| more.as_list())
-            .unwrap_or_default();
-        let more = more.iter().filter_map(|rule| rule.as_message());
-        std::iter::once(rule).chain(more).map(Self::new).collect()
+        let mut rules = vec![Self::new(rule)];
+        if let Some(additional) = rule.get_field_by_name("additional_bindings")
+            && let Some(values) = additional.as_list()
+        {
+            let messages = values.iter().filter_map(|value| value.as_message());
+            rules.extend(messages.map(Self::new));
+        }
+        rules
     }
 
     fn new(rule: &DynamicMessage) -> Self {
-        let text = |message: &DynamicMessage, name: &str| {
-            let value = message.get_field_by_name(name);
-            value
-                .as_deref()
-                .and_then(|value| value.as_str())
-                .unwrap_or_default()
-                .to_owned()
-        };
-        let standard = ["get", "put", "post", "delete", "patch"].into_iter();
-        let named = standard
-            .map(|name| (name.to_uppercase(), text(rule, name)))
-            .find(|(_, path)| !path.is_empty());
-        let custom = || {
-            let custom = rule.get_field_by_name("custom");
-            let custom = custom.as_deref().and_then(|custom| custom.as_message());
-            custom.map(|custom| (text(custom, "kind"), text(custom, "path")))
-        };
-        let (method, path) = named.or_else(custom).unwrap_or_default();
+        let (method, path) = method_and_path(rule).unwrap_or_default();
         Self {
             method,
             path,
-            body: text(rule, "body"),
-            response_body: text(rule, "response_body"),
+            body: string_field(rule, "body"),
+            response_body: string_field(rule, "response_body"),
         }
     }
 
@@ -145,58 +137,98 @@ impl Rule {
         method: &MethodDescriptor,
         types: &Arc<Types>,
     ) -> Result<Binding, String> {
-        let indexes = types
+        const UNKNOWN_TYPES: &str = "its types are unknown";
+
+        let input = types
             .index(method.input().full_name())
-            .zip(types.index(method.output().full_name()));
-        let (input, output) = indexes.ok_or("its types are unknown")?;
+            .ok_or(UNKNOWN_TYPES)?;
+        let output = types
+            .index(method.output().full_name())
+            .ok_or(UNKNOWN_TYPES)?;
+        let request = &types.messages[input];
+        let response = &types.messages[output];
+
         let template = Template::parse(&self.path)
             .map_err(|error| format!("the path `{}`: {error}", self.path))?;
-        let variables = template.variables.iter().map(|variable| {
-            let fields = types.resolve(&types.messages[input], &variable.field, false);
-            let fields = fields
-                .filter(|(_, last)| last.shape == Shape::Single)
-                .map(|(indexes, _)| indexes);
-            fields.ok_or_else(|| {
-                format!(
-                    "the path `{}` needs a field `{}` with a plain value",
-                    self.path, variable.field
-                )
-            })
-        });
-        let variables = variables.collect::<Result<_, _>>()?;
-        let find = |message: usize, option: &str, name: &str| {
-            let Message {
-                descriptor, fields, ..
-            } = &types.messages[message];
-            let index = fields.iter().position(|field| *field.name == *name);
-            index.ok_or_else(|| {
-                format!(
-                    "`{option}` names `{name}`, which `{}` lacks",
-                    descriptor.full_name()
-                )
-            })
-        };
+        let variables = template
+            .variables
+            .iter()
+            .map(|variable| self.resolve_variable(variable, request, types))
+            .collect::<Result<_, _>>()?;
+
         let body = match &*self.body {
             "" => Body::None,
             "*" => Body::Whole,
-            name => Body::Field(find(input, "body", name)?),
+            name => Body::Field(find_field(request, "body", name)?),
         };
         let reply = match &*self.response_body {
             "" => None,
-            name => Some(find(output, "response_body", name)?),
+            name => Some(find_field(response, "response_body", name)?),
         };
-        let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
+
         Ok(Binding {
             method: method.clone(),
             http_method: self.method.clone(),
             types: types.clone(),
             input,
             output,
-            path,
+            path: grpc_path(method),
             template,
             variables,
             body,
             reply,
         })
     }
+
+    /// Returns the indexes of the fields on the path to a variable's value.
+    fn resolve_variable(
+        &self,
+        variable: &Variable,
+        request: &Message,
+        types: &Types,
+    ) -> Result<Vec<usize>, String> {
+        match types.resolve(request, &variable.field, false) {
+            Some((indexes, field)) if field.shape == Shape::Single => Ok(indexes),
+            _ => Err(format!(
+                "the path `{}` needs a field `{}` with a plain value",
+                self.path, variable.field
+            )),
+        }
+    }
+}
+
+/// Returns `/package.Service/Method`.
+fn grpc_path(method: &MethodDescriptor) -> String {
+    format!("/{}/{}", method.parent_service().full_name(), method.name())
+}
+
+/// Returns the HTTP method and the path template of a `google.api.HttpRule`.
+fn method_and_path(rule: &DynamicMessage) -> Option<(String, String)> {
+    for method in ["get", "put", "post", "delete", "patch"] {
+        let path = string_field(rule, method);
+        if !path.is_empty() {
+            return Some((method.to_uppercase(), path));
+        }
+    }
+
+    let custom = rule.get_field_by_name("custom")?;
+    let pattern = custom.as_message()?;
+    Some((string_field(pattern, "kind"), string_field(pattern, "path")))
+}
+
+/// Returns the string in a field. It is empty if the field is missing or has another type.
+fn string_field(message: &DynamicMessage, name: &str) -> String {
+    match message.get_field_by_name(name) {
+        Some(value) => value.as_str().unwrap_or_default().to_owned(),
+        None => String::new(),
+    }
+}
+
+/// Returns the index of the field that an option of a rule names.
+fn find_field(message: &Message, option: &str, name: &str) -> Result<usize, String> {
+    let index = message.fields.iter().position(|field| *field.name == *name);
+    index.ok_or_else(|| {
+        let type_name = message.descriptor.full_name();
+        format!("`{option}` names `{name}`, which `{type_name}` lacks")
+    })
 }

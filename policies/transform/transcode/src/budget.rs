@@ -9,8 +9,12 @@ use serde::Serialize;
 pub(crate) const DEPTH_MAX: usize = 100;
 /// The work for reading one value.
 pub(crate) const VALUE_WORK: usize = 16;
+/// The work for skipping one token of JSON.
+pub(crate) const SKIPPED_TOKEN_WORK: usize = VALUE_WORK / 2;
 /// The work between two calls of the meter.
 const METER_INTERVAL: usize = 1 << 16;
+/// The size of the first allocation for the output, in bytes.
+const CAPACITY_MIN: usize = 256;
 
 /// The work and memory that one conversion may take.
 pub struct Budget<'b> {
@@ -75,16 +79,21 @@ impl<'b> Output<'b> {
     /// Appends bytes.
     pub(crate) fn push(&mut self, bytes: &[u8]) -> Result<(), Exceeded> {
         self.spend(bytes.len())?;
+
         let length = self.bytes.len() + bytes.len();
         let capacity = self.bytes.capacity();
         if length > self.budget.bytes {
             return Err(Exceeded::Size);
         }
         if length > capacity {
-            let larger = length.max(2 * capacity).max(256).min(self.budget.bytes);
+            let larger = length
+                .max(2 * capacity)
+                .max(CAPACITY_MIN)
+                .min(self.budget.bytes);
             self.meter(larger - capacity)?;
             self.bytes.reserve_exact(larger - self.bytes.len());
         }
+
         self.bytes.extend_from_slice(bytes);
         Ok(())
     }
@@ -132,14 +141,13 @@ impl Deref for Output<'_> {
     }
 }
 
+/// Lets `serde_json` write to an [`Output`]. Its errors wrap [`Exceeded`].
 struct Writer<'w, 'b>(&'w mut Output<'b>);
 
 impl io::Write for Writer<'_, '_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0
-            .push(bytes)
-            .map(|()| bytes.len())
-            .map_err(io::Error::other)
+        self.0.push(bytes).map_err(io::Error::other)?;
+        Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

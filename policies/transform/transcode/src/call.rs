@@ -62,61 +62,80 @@ impl Call {
         let mut output = Output::new(budget);
         output.spend(body.len())?;
         let parameters = self.parameters(query, options, &mut output)?;
-        let part = if let Body::Field(index) = binding.body {
-            Some(index)
-        } else {
-            None
-        };
-        let mut write =
-            |source: Source<'_, '_>, parameters: &Parameters| -> Result<(), InvalidRequest> {
-                let start = output.len();
-                let mut encoder = Encoder::new(&binding.types, &mut output, options);
-                let patch = match &source {
-                    Source::Json(Token::Object, json) if binding.http_method == "PATCH" => {
-                        Some(Tokens::clone(json))
-                    }
-                    _ => None,
-                };
-                encoder.write(binding.input(), part, source, parameters)?;
-                if let Some((part, patch)) = part.zip(patch) {
-                    encoder.update_mask(binding.input(), part, patch, parameters)?;
-                }
-                Ok(frame::insert_header(&mut output, start)?)
-            };
-        let is_stream = binding.method.is_client_streaming();
-        if binding.body == Body::None {
-            write(Source::None, &parameters)?;
-        } else if binding.is_http_body(binding.input(), part) {
-            write(
-                Source::Raw {
-                    content_type,
-                    data: body,
-                },
-                &parameters,
-            )?;
-        } else {
-            let is_list = is_stream && body.trim_ascii_start().starts_with(b"[");
-            let is_empty = body.trim_ascii().is_empty();
-            let mut json = Tokens::new(body, is_empty || is_stream && !is_list)?;
-            if is_list {
-                json.next();
-            }
 
-            // The path and the query belong to the first message of a stream.
-            let mut unused = Some(&parameters);
-            while let Some(token) = json.next() {
-                write(
-                    Source::Json(token, &mut json),
-                    unused.take().unwrap_or(&NONE),
-                )?;
-            }
-            if let Some(parameters) =
-                unused.filter(|parameters| !is_stream || !parameters.is_empty())
-            {
-                write(Source::None, parameters)?;
-            }
+        if binding.body == Body::None {
+            self.write_frame(Source::None, &parameters, options, &mut output)?;
+        } else if binding.is_http_body(binding.input(), binding.body.field()) {
+            let source = Source::Raw {
+                content_type,
+                data: body,
+            };
+            self.write_frame(source, &parameters, options, &mut output)?;
+        } else {
+            self.write_json_frames(body, &parameters, options, &mut output)?;
         }
         Ok(output.into_bytes())
+    }
+
+    /// Appends a frame for each message in a JSON body.
+    fn write_json_frames(
+        &self,
+        body: &[u8],
+        parameters: &Parameters,
+        options: Options,
+        output: &mut Output<'_>,
+    ) -> Result<(), InvalidRequest> {
+        let is_stream = self.binding.method.is_client_streaming();
+        let is_list = is_stream && body.trim_ascii_start().starts_with(b"[");
+        let is_sequence = body.trim_ascii().is_empty() || (is_stream && !is_list);
+        let mut json = Tokens::new(body, is_sequence)?;
+        if is_list {
+            // Skips the opening bracket.
+            json.next();
+        }
+
+        let Some(first) = json.next() else {
+            if is_stream && parameters.is_empty() {
+                return Ok(());
+            }
+            return self.write_frame(Source::None, parameters, options, output);
+        };
+
+        // The path and the query belong to the first message of a stream.
+        self.write_frame(Source::Json(first, &mut json), parameters, options, output)?;
+        while let Some(token) = json.next() {
+            self.write_frame(Source::Json(token, &mut json), &NONE, options, output)?;
+        }
+        Ok(())
+    }
+
+    /// Appends one message with its frame header.
+    fn write_frame(
+        &self,
+        source: Source<'_, '_>,
+        parameters: &Parameters,
+        options: Options,
+        output: &mut Output<'_>,
+    ) -> Result<(), InvalidRequest> {
+        let binding = &*self.binding;
+        let part = binding.body.field();
+        // The object of a PATCH request is read a second time, for its field mask.
+        let patch = match &source {
+            Source::Json(Token::Object, json) if binding.http_method == "PATCH" => {
+                Some(Tokens::clone(json))
+            }
+            _ => None,
+        };
+
+        let start = output.len();
+        let mut encoder = Encoder::new(&binding.types, output, options);
+        encoder.write(binding.input(), part, source, parameters)?;
+        if let Some(part) = part
+            && let Some(patch) = patch
+        {
+            encoder.update_mask(binding.input(), part, patch, parameters)?;
+        }
+        Ok(frame::insert_header(output, start)?)
     }
 
     /// Returns the values in the path and the query.
@@ -130,33 +149,24 @@ impl Call {
         let mut parameters = Parameters::default();
         let variables = binding.variables.iter().zip(&binding.template.variables);
         for ((path, variable), value) in variables.zip(&self.values) {
-            parameters.add(
-                path,
-                false,
-                value.clone(),
-                &format!("`{}` in the path", variable.field),
-            )?;
+            let subject = format!("`{}` in the path", variable.field);
+            parameters.add(path, Shape::Single, value.clone(), &subject)?;
         }
 
         // Each two bytes of a dotted name can add a nested message.
         output.spend(query.len().saturating_mul(VALUE_WORK))?;
         for (name, value) in form_urlencoded::parse(query.as_bytes()) {
             let subject = format!("The query parameter `{}`", shorten(&name));
-            let found = binding
+            let resolved = binding
                 .types
                 .resolve(binding.input(), &name, options.has_strict_names);
-            match found.filter(|(path, _)| self.is_in_query(path)) {
-                Some((path, field)) => {
-                    parameters.add(
-                        &path,
-                        field.shape == Shape::List,
-                        value.into_owned(),
-                        &subject,
-                    )?;
+            match resolved {
+                Some((path, field)) if self.is_in_query(&path) => {
+                    parameters.add(&path, field.shape, value.into_owned(), &subject)?;
                 }
                 // Google's clients send system parameters such as `$alt`. No field has such a name.
-                None if options.unknown_query == UnknownNames::Ignore || name.starts_with('$') => {}
-                None => return Err(InvalidRequest::Content(format!("{subject} is unknown."))),
+                _ if options.unknown_query == UnknownNames::Ignore || name.starts_with('$') => {}
+                _ => return Err(InvalidRequest::Content(format!("{subject} is unknown."))),
             }
         }
         Ok(parameters)
@@ -169,11 +179,7 @@ impl Call {
             Body::Whole => true,
             Body::Field(index) => path.first() == Some(index),
         };
-        !is_in_body
-            && !self
-                .binding
-                .variables
-                .iter()
-                .any(|variable| variable == path)
+        let variables = &self.binding.variables;
+        !is_in_body && !variables.iter().any(|variable| variable == path)
     }
 }

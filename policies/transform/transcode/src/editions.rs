@@ -38,6 +38,7 @@ impl<'s> Rewriter<'s> {
         if token.trim_start_matches('\u{feff}').trim_ascii().is_empty() {
             return Ok(token.into());
         }
+
         let previous = std::mem::replace(&mut self.previous, token);
         self.count += 1;
         self.is_edition |= self.count == 1 && token == "edition";
@@ -45,10 +46,15 @@ impl<'s> Rewriter<'s> {
         let is_name =
             token.starts_with(|letter: char| letter.is_ascii_alphabetic() || letter == '_');
         let is_reserved_name = self.is_in_reserved && is_name;
-        self.is_in_reserved = (self.is_in_reserved && (is_name || token == ","))
-            || (token == "reserved" && matches!(previous, ";" | "{" | "}"));
+        let continues_reserved = self.is_in_reserved && (is_name || token == ",");
+        let begins_reserved = token == "reserved" && matches!(previous, ";" | "{" | "}");
+        self.is_in_reserved = continues_reserved || begins_reserved;
+        if !self.is_edition {
+            return Ok(token.into());
+        }
+
+        // The first three tokens are `edition = "2023"`.
         Ok(match (self.count, token) {
-            _ if !self.is_edition => token.into(),
             (1, _) => "syntax ".into(),
             (3, "\"2023\"" | "'2023'") => "'proto3'".into(),
             (3, _) => {
@@ -81,29 +87,27 @@ impl Features {
     /// Removes the features from `options`, and returns them on top of the inherited ones.
     fn take(mut self, options: Option<&mut Vec<UninterpretedOption>>) -> Self {
         let Some(options) = options else { return self };
-        options.retain(|option| {
-            let [first, inner @ ..] = &*option.name else {
-                return true;
-            };
-            if first.is_extension || first.name_part != "features" {
-                return true;
-            }
-            if let [feature] = inner {
-                self.set(&feature.name_part, option.identifier_value());
-            }
-
-            // The other form is `features = {field_presence: IMPLICIT}`.
-            let is_separator = |letter: char| !letter.is_ascii_alphanumeric() && letter != '_';
-            let words = option
-                .aggregate_value()
-                .split(is_separator)
-                .filter(|word| !word.is_empty());
-            for (feature, value) in words.clone().zip(words.skip(1)) {
-                self.set(feature, value);
-            }
-            false
-        });
+        for option in options.extract_if(.., |option| is_feature(option)) {
+            self.apply(&option);
+        }
         self
+    }
+
+    /// Applies an option such as `features.field_presence = IMPLICIT`.
+    fn apply(&mut self, option: &UninterpretedOption) {
+        if let [_, feature] = &*option.name {
+            self.set(&feature.name_part, option.identifier_value());
+        }
+
+        // The other form is `features = {field_presence: IMPLICIT}`.
+        let is_separator = |letter: char| !letter.is_ascii_alphanumeric() && letter != '_';
+        let words = option
+            .aggregate_value()
+            .split(is_separator)
+            .filter(|word| !word.is_empty());
+        for (feature, value) in words.clone().zip(words.skip(1)) {
+            self.set(feature, value);
+        }
     }
 
     fn set(&mut self, feature: &str, value: &str) {
@@ -114,6 +118,13 @@ impl Features {
             _ => {}
         }
     }
+}
+
+fn is_feature(option: &UninterpretedOption) -> bool {
+    option
+        .name
+        .first()
+        .is_some_and(|first| !first.is_extension && first.name_part == "features")
 }
 
 /// Returns the options of a file, message, field or enum. Each has its own type for options.
@@ -130,13 +141,16 @@ macro_rules! options {
 pub(crate) fn lower(mut file: FileDescriptorProto) -> FileDescriptorProto {
     let features = Features::default().take(options!(file));
     file.syntax = None;
-    file.message_type
-        .iter_mut()
-        .for_each(|message| lower_message(message, features));
-    file.enum_type.iter_mut().for_each(lower_enum);
-    file.extension
-        .iter_mut()
-        .for_each(|field| lower_field(field, features));
+
+    for message in &mut file.message_type {
+        lower_message(message, features);
+    }
+    for enum_type in &mut file.enum_type {
+        lower_enum(enum_type);
+    }
+    for field in &mut file.extension {
+        lower_field(field, features);
+    }
     file
 }
 
@@ -148,26 +162,28 @@ pub(crate) fn is_implicit(field: &FieldDescriptorProto) -> bool {
 
 fn lower_message(message: &mut DescriptorProto, inherited: Features) {
     let features = inherited.take(options!(message));
-    // The keys and values of maps inherit nothing.
-    let is_map_entry =
-        |inner: &DescriptorProto| inner.options.as_ref().is_some_and(|own| own.map_entry());
-    for inner in message
-        .nested_type
-        .iter_mut()
-        .filter(|inner| !is_map_entry(inner))
-    {
-        lower_message(inner, features);
+
+    for nested in &mut message.nested_type {
+        // The keys and values of maps inherit nothing.
+        let is_map_entry = nested
+            .options
+            .as_ref()
+            .is_some_and(|options| options.map_entry());
+        if !is_map_entry {
+            lower_message(nested, features);
+        }
     }
-    message.enum_type.iter_mut().for_each(lower_enum);
-    message
-        .field
-        .iter_mut()
-        .chain(&mut message.extension)
-        .for_each(|field| lower_field(field, features));
+    for enum_type in &mut message.enum_type {
+        lower_enum(enum_type);
+    }
+    for field in message.field.iter_mut().chain(&mut message.extension) {
+        lower_field(field, features);
+    }
 }
 
-fn lower_enum(values: &mut EnumDescriptorProto) {
-    Features::default().take(options!(values));
+/// Removes the features of an enum. They don't change a conversion.
+fn lower_enum(enum_type: &mut EnumDescriptorProto) {
+    Features::default().take(options!(enum_type));
 }
 
 fn lower_field(field: &mut FieldDescriptorProto, inherited: Features) {
@@ -177,6 +193,7 @@ fn lower_field(field: &mut FieldDescriptorProto, inherited: Features) {
     } else if features.is_implicit && field.oneof_index.is_none() && field.extendee.is_none() {
         field.proto3_optional = Some(false);
     }
+
     // Only named types are still unknown. The compiler ignores this type for an enum.
     if features.is_delimited && field.r#type.is_none() {
         field.set_type(Type::Group);

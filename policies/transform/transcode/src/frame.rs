@@ -8,14 +8,15 @@ use crate::{
 };
 
 /// The size of the frame header: the compression flag and the length.
-const HEAD: usize = 5;
+const HEADER_BYTES: usize = 5;
+/// The flag of a message without compression.
+const UNCOMPRESSED: u8 = 0;
 
 /// Turns all bytes from `start` on into a frame.
 pub(crate) fn insert_header(output: &mut Output<'_>, start: usize) -> Result<(), Exceeded> {
-    let [a, b, c, d] = u32::try_from(output.len() - start)
-        .map_err(|_| Exceeded::Size)?
-        .to_be_bytes();
-    output.insert(start, &[0, a, b, c, d])
+    let length = u32::try_from(output.len() - start).map_err(|_| Exceeded::Size)?;
+    let [a, b, c, d] = length.to_be_bytes();
+    output.insert(start, &[UNCOMPRESSED, a, b, c, d])
 }
 
 /// Collects received bytes until messages are complete.
@@ -40,12 +41,13 @@ impl Frames {
 
     /// Returns the next complete message without removing it.
     pub(crate) fn peek(&self) -> Result<Option<&[u8]>, InvalidReply> {
-        let Some((head, _)) = self.pending.split_first_chunk::<HEAD>() else {
+        let Some((head, _)) = self.pending.split_first_chunk::<HEADER_BYTES>() else {
             return Ok(None);
         };
         let [flag, length @ ..] = *head;
         let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
-        if flag != 0 {
+
+        if flag != UNCOMPRESSED {
             return Err(InvalidReply::Frame);
         }
         if length > self.message_max {
@@ -56,7 +58,7 @@ impl Frames {
 
     /// Removes the next message, which has this length.
     pub(crate) fn remove(&mut self, length: usize) {
-        self.pending.advance(HEAD + length);
+        self.pending.advance(HEADER_BYTES + length);
         if self.pending.is_empty() {
             // An idle stream must not hold on to the buffer of its largest message.
             self.pending = BytesMut::new();
@@ -65,7 +67,7 @@ impl Frames {
 
     /// Returns the bytes of the next message that have arrived so far.
     pub(crate) fn beginning(&self) -> &[u8] {
-        self.pending.get(HEAD..).unwrap_or_default()
+        self.pending.get(HEADER_BYTES..).unwrap_or_default()
     }
 
     /// Returns the number of bytes that are not yet removed.

@@ -20,7 +20,8 @@ pub(crate) use self::{
 };
 use crate::{
     Options, UnknownNames,
-    budget::{DEPTH_MAX, Exceeded, Output, VALUE_WORK},
+    budget::{DEPTH_MAX, Exceeded, Output, SKIPPED_TOKEN_WORK, VALUE_WORK},
+    field_number,
     types::{Field, Form, Message, Shape, Types},
     wire::{self, WireType},
 };
@@ -39,8 +40,14 @@ pub(crate) enum Source<'s, 'j> {
     },
 }
 
-/// The fields that the request has named in a message: each index, and whether it has a value.
-type SeenFields = Vec<(usize, bool)>;
+/// A field that the request has named in a message.
+struct SeenField {
+    index: usize,
+    /// False for a `null` that leaves the field unset.
+    has_value: bool,
+}
+
+type SeenFields = Vec<SeenField>;
 
 /// Converts the messages of one request.
 pub(crate) struct Encoder<'e, 'b> {
@@ -69,6 +76,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
         parameters: &Parameters,
     ) -> Result {
         self.output.spend(VALUE_WORK)?;
+
         let mut seen = SeenFields::new();
         match (source, part) {
             (Source::None, _) => {}
@@ -87,10 +95,19 @@ impl<'e, 'b> Encoder<'e, 'b> {
         self.unseen_parameters(message, parameters, &mut seen)
     }
 
+    /// Appends the content of a `google.api.HttpBody`.
     fn raw(&mut self, content_type: &str, data: &[u8]) -> Result {
-        let fields = [(1, content_type.as_bytes()), (2, data)];
-        let mut fields = fields.into_iter().filter(|(_, bytes)| !bytes.is_empty());
-        Ok(fields.try_for_each(|(number, bytes)| wire::write_bytes(self.output, number, bytes))?)
+        if !content_type.is_empty() {
+            wire::write_bytes(
+                self.output,
+                field_number::HTTP_BODY_CONTENT_TYPE,
+                content_type.as_bytes(),
+            )?;
+        }
+        if !data.is_empty() {
+            wire::write_bytes(self.output, field_number::HTTP_BODY_DATA, data)?;
+        }
+        Ok(())
     }
 
     /// Appends the records of the message that begins with this token.
@@ -107,12 +124,10 @@ impl<'e, 'b> Encoder<'e, 'b> {
             }
             (Form::Object | Form::Empty, _) => Err(wrong_form(message)),
             _ if !parameters.is_empty() => Err(Violation::new("also has a value in the path")),
-            (Form::Wrapper, token) => self.field(
-                message.field(1).ok_or_else(|| wrong_form(message))?,
-                token,
-                json,
-                &NONE,
-            ),
+            (Form::Wrapper, token) => {
+                let field = message.wrapped_field().ok_or_else(|| wrong_form(message))?;
+                self.field(field, token, json, &NONE)
+            }
             (Form::Any, Token::Object) => self.any(message, json),
             (Form::Value, token) => self.value(message, token, json),
             (Form::Timestamp | Form::Duration, Token::Text(text)) => self.time(message, &text),
@@ -135,11 +150,14 @@ impl<'e, 'b> Encoder<'e, 'b> {
                 has_type = false;
                 continue;
             }
+
             let written = match message.find(&name, self.options.has_strict_names) {
                 Some(index) => self.member(message, index, token, json, parameters, &mut seen),
-                None if self.options.unknown_members == UnknownNames::Ignore => Ok(self
-                    .output
-                    .spend(json.skip_value(&token) * VALUE_WORK / 2)?),
+                None if self.options.unknown_members == UnknownNames::Ignore => {
+                    let skipped = json.skip_value(&token);
+                    self.output.spend(skipped * SKIPPED_TOKEN_WORK)?;
+                    continue;
+                }
                 None => Err(Violation::new("is unknown")),
             };
             written.map_err(|error| error.in_member(&name))?;
@@ -156,6 +174,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
         let Some(name) = json.next() else {
             return Ok(None);
         };
+
         match (name, json.next()) {
             (Token::Text(name), Some(token)) => Ok(Some((name, token))),
             _ => Err(Violation::new(
@@ -175,30 +194,52 @@ impl<'e, 'b> Encoder<'e, 'b> {
         seen: &mut SeenFields,
     ) -> Result {
         let field = &message.fields[index];
-        let own = parameters.fields.get(&index);
-        let is_value = |message: &Message| message.form == Form::Value;
-        let has_value = token != Token::Null
-            || field.shape == Shape::Single
-                && (field.is_null_value() || self.types.message_type(field).is_some_and(is_value));
-        self.mark_seen(message, index, has_value || own.is_some(), seen)?;
-        match own {
+        let parameter = parameters.fields.get(&index);
+        let has_value = token != Token::Null || self.stores_null(field);
+        self.mark_seen(message, index, has_value || parameter.is_some(), seen)?;
+
+        match parameter {
             None if !has_value => Ok(()),
-            Some(own) if !has_value => self.parameter(field, own),
-            Some(own) if !own.texts.is_empty() => {
-                let start = self.output.len();
-                self.parameter(field, own)?;
-                let end = self.output.len();
-                self.field(field, token, json, &NONE)?;
-                let in_path = &self.output[start..end];
-                let in_body = &self.output[end..];
-                if !in_body.is_empty() && in_body != in_path {
-                    return Err(Violation::new("has another value in the path"));
-                }
-                self.output.truncate(end);
-                Ok(())
+            Some(parameter) if !has_value => self.parameter(field, parameter),
+            Some(parameter) if !parameter.texts.is_empty() => {
+                self.append_from_both(field, token, json, parameter)
             }
-            _ => self.field(field, token, json, own.unwrap_or(&NONE)),
+            _ => self.field(field, token, json, parameter.unwrap_or(&NONE)),
         }
+    }
+
+    /// True if `null` is a value of this field. For other fields, it means that they are unset.
+    fn stores_null(&self, field: &Field) -> bool {
+        if field.shape != Shape::Single {
+            return false;
+        }
+        match self.types.message_type(field) {
+            Some(message) => message.form == Form::Value,
+            None => field.is_null_value(),
+        }
+    }
+
+    /// Appends a field that is in both the path and the body. The body must have the same value,
+    /// or the default value.
+    fn append_from_both(
+        &mut self,
+        field: &Field,
+        token: Token<'_>,
+        json: &mut Tokens<'_>,
+        parameter: &Parameters,
+    ) -> Result {
+        let start = self.output.len();
+        self.parameter(field, parameter)?;
+        let end = self.output.len();
+        self.field(field, token, json, &NONE)?;
+
+        let in_path = &self.output[start..end];
+        let in_body = &self.output[end..];
+        if !in_body.is_empty() && in_body != in_path {
+            return Err(Violation::new("has another value in the path"));
+        }
+        self.output.truncate(end);
+        Ok(())
     }
 
     /// Marks a field as seen. Rejects a second value for the field or its `oneof`.
@@ -210,20 +251,21 @@ impl<'e, 'b> Encoder<'e, 'b> {
         seen: &mut SeenFields,
     ) -> Result {
         self.output.spend(seen.len())?;
-        let oneof = message.fields[index].oneof.filter(|_| has_value);
-        for &(other, other_has_value) in seen.iter() {
-            if other == index {
+
+        let oneof = message.fields[index].oneof;
+        let sets_oneof = has_value && oneof.is_some();
+        for earlier in &*seen {
+            if earlier.index == index {
                 return Err(Violation::new("may occur only once"));
             }
-            let other = &message.fields[other];
-            if other_has_value && oneof.is_some() && other.oneof == oneof {
-                return Err(Violation::new(format!(
-                    "can't be combined with `{}`",
-                    other.json_name
-                )));
+            let earlier_field = &message.fields[earlier.index];
+            if sets_oneof && earlier.has_value && earlier_field.oneof == oneof {
+                let name = &earlier_field.json_name;
+                return Err(Violation::new(format!("can't be combined with `{name}`")));
             }
         }
-        seen.push((index, has_value));
+
+        seen.push(SeenField { index, has_value });
         Ok(())
     }
 
@@ -234,22 +276,22 @@ impl<'e, 'b> Encoder<'e, 'b> {
         parameters: &Parameters,
         seen: &mut SeenFields,
     ) -> Result {
-        for (&index, own) in &parameters.fields {
-            if seen.iter().all(|(other, _)| *other != index) {
+        for (&index, parameter) in &parameters.fields {
+            if seen.iter().all(|field| field.index != index) {
                 self.mark_seen(message, index, true, seen)
-                    .map_err(|error| error.about(&own.subject))?;
-                self.parameter(&message.fields[index], own)?;
+                    .map_err(|error| error.about(&parameter.subject))?;
+                self.parameter(&message.fields[index], parameter)?;
             }
         }
         Ok(())
     }
 
     /// Appends a field that is set only by the path or the query.
-    fn parameter(&mut self, field: &Field, own: &Parameters) -> Result {
+    fn parameter(&mut self, field: &Field, parameter: &Parameters) -> Result {
         let json = &mut Tokens::default();
-        let written = match (&*own.texts, self.types.message_type(field)) {
+        let written = match (&*parameter.texts, self.types.message_type(field)) {
             ([], Some(message)) => self.nested(field, |this| {
-                this.unseen_parameters(message, own, &mut SeenFields::new())
+                this.unseen_parameters(message, parameter, &mut SeenFields::new())
             }),
             ([text], _) if field.shape == Shape::Single => {
                 self.append_value(field, self.token_for_text(field, text), json, &NONE)
@@ -263,7 +305,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
                 self.list(field, json, |_| tokens.next())
             }
         };
-        written.map_err(|error| error.about(&own.subject))
+        written.map_err(|error| error.about(&parameter.subject))
     }
 
     fn field(
@@ -271,10 +313,10 @@ impl<'e, 'b> Encoder<'e, 'b> {
         field: &Field,
         token: Token<'_>,
         json: &mut Tokens<'_>,
-        own: &Parameters,
+        parameters: &Parameters,
     ) -> Result {
         match (field.shape, token) {
-            (Shape::Single, token) => self.append_value(field, token, json, own),
+            (Shape::Single, token) => self.append_value(field, token, json, parameters),
             (Shape::List, Token::List) => self.list(field, json, Tokens::next),
             (Shape::List, _) => Err(Violation::must_be("a list")),
             (Shape::Map, Token::Object) => self.map(field, json),
@@ -288,14 +330,16 @@ impl<'e, 'b> Encoder<'e, 'b> {
         field: &Field,
         token: Token<'_>,
         json: &mut Tokens<'_>,
-        own: &Parameters,
+        parameters: &Parameters,
     ) -> Result {
         if let Some(message) = self.types.message_type(field) {
-            return self.nested(field, |this| this.content(message, token, json, own));
+            return self.nested(field, |this| this.content(message, token, json, parameters));
         }
+
         let start = self.output.len();
         wire::write_key(self.output, field.number, field.kind.wire_type())?;
-        if self.scalar(field, &token)? && !field.has_presence && field.shape == Shape::Single {
+        let is_default = self.scalar(field, &token)?;
+        if is_default && !field.has_presence && field.shape == Shape::Single {
             self.output.truncate(start);
         }
         Ok(())
@@ -316,6 +360,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
                 wire::write_key(self.output, field.number, WireType::LengthDelimited)?;
                 packed_start = Some(self.output.len());
             }
+
             let written = match packed_start {
                 Some(_) => self.scalar(field, &token).map(drop),
                 None => self.append_value(field, token, json, &NONE),
@@ -323,18 +368,21 @@ impl<'e, 'b> Encoder<'e, 'b> {
             written.map_err(|error| error.in_element(index))?;
             index += 1;
         }
-        Ok(packed_start.map_or(Ok(()), |start| wire::insert_length(self.output, start))?)
+
+        if let Some(start) = packed_start {
+            wire::insert_length(self.output, start)?;
+        }
+        Ok(())
     }
 
     /// Appends map entries from an opened object. For a repeated key, the service takes the last
     /// value, as JSON parsers do.
     fn map(&mut self, field: &Field, json: &mut Tokens<'_>) -> Result {
-        let fields = self
-            .types
-            .message_type(field)
-            .and_then(|entry| entry.field(1).zip(entry.field(2)));
-        let (key, value) =
-            fields.ok_or_else(|| Violation::new("is not a valid map in the schema"))?;
+        let entry = self.types.message_type(field);
+        let Some((key, value)) = entry.and_then(Message::map_key_and_value) else {
+            return Err(Violation::new("is not a valid map in the schema"));
+        };
+
         while let Some((name, token)) = self.next_member(json)? {
             let written = self.nested(field, |this| {
                 let key_token = this.token_for_text(key, &name);
@@ -349,20 +397,16 @@ impl<'e, 'b> Encoder<'e, 'b> {
 
     /// Appends a record with a message, whose content `write` appends.
     fn nested(&mut self, field: &Field, write: impl FnOnce(&mut Self) -> Result) -> Result {
-        let wire_type = if field.is_group {
-            WireType::StartGroup
-        } else {
-            WireType::LengthDelimited
-        };
-        wire::write_key(self.output, field.number, wire_type)?;
+        wire::write_key(self.output, field.number, field.message_wire_type())?;
         let start = self.output.len();
         self.descend(write)?;
-        let ended = if field.is_group {
-            wire::write_key(self.output, field.number, WireType::EndGroup)
+
+        if field.is_group {
+            wire::write_key(self.output, field.number, WireType::EndGroup)?;
         } else {
-            wire::insert_length(self.output, start)
-        };
-        Ok(ended?)
+            wire::insert_length(self.output, start)?;
+        }
+        Ok(())
     }
 
     /// Calls `write` one level deeper.
@@ -370,6 +414,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
         if self.depth == DEPTH_MAX {
             return Err(Exceeded::Depth.into());
         }
+
         self.output.spend(VALUE_WORK)?;
         self.depth += 1;
         let written = write(self);

@@ -18,9 +18,6 @@ pub fn to_json(call: &Call, message: &[u8], has_defaults: bool) -> Option<Vec<u8
 /// Returns JSON as the message of the request.
 pub fn from_json(call: &Call, json: &[u8]) -> Option<Vec<u8>> {
     let mut reader = serde_json::Deserializer::from_slice(json);
-    Some(
-        DynamicMessage::deserialize(call.binding.method.input(), &mut reader)
-            .ok()?
-            .encode_to_vec(),
-    )
+    let message = DynamicMessage::deserialize(call.binding.method.input(), &mut reader).ok()?;
+    Some(message.encode_to_vec())
 }

@@ -17,6 +17,7 @@ mod budget;
 mod call;
 mod editions;
 mod error;
+mod field_number;
 mod frame;
 mod from_json;
 #[doc(hidden)]

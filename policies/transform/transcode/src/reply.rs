@@ -6,6 +6,7 @@ use crate::{
     Call, InvalidReply, Style,
     binding::Binding,
     budget::{Budget, Output},
+    field_number,
     frame::Frames,
     to_json::Decoder,
     wire,
@@ -46,13 +47,11 @@ impl Call {
     /// - `format` applies to streams.
     /// - A message may have at most `message_max` bytes.
     pub fn reply(&self, format: Format, style: Style, message_max: usize) -> Reply {
-        let binding = self.binding.clone();
-        let frames = Frames::new(message_max);
         Reply {
-            binding,
+            binding: self.binding.clone(),
             format,
             style,
-            frames,
+            frames: Frames::new(message_max),
             count: 0,
             content_type: None,
         }
@@ -83,13 +82,14 @@ impl Reply {
     /// tried.
     pub fn convert(&mut self, budget: Budget<'_>) -> Result<Vec<u8>, InvalidReply> {
         let mut output = Output::new(budget);
-        let before = self.count;
+        let count_before = self.count;
         while self.is_ready() && output.len() < PART_BYTES {
             let start = output.len();
             if let Err(error) = self.convert_next(&mut output) {
-                if self.count == before {
+                if self.count == count_before {
                     return Err(error);
                 }
+                // The earlier messages are returned. The next call tries this one again.
                 output.truncate(start);
                 break;
             }
@@ -107,27 +107,27 @@ impl Reply {
         if self.count > 0 && !is_stream {
             return Err(InvalidReply::Count);
         }
+
         output.spend(length)?;
         if self.is_raw() {
             let mut decoder = Decoder::new(&binding.types, output, self.style);
-            let own = decoder.write_raw(binding.output(), binding.reply, message)?;
-            self.content_type.get_or_insert(if own.is_empty() {
-                UNKNOWN_TYPE.to_owned()
-            } else {
-                own
-            });
+            let mut content_type = decoder.write_raw(binding.output(), binding.reply, message)?;
+            if content_type.is_empty() {
+                content_type.push_str(UNKNOWN_TYPE);
+            }
+            self.content_type.get_or_insert(content_type);
         } else {
-            let (before, after): (&[u8], &[u8]) = match self.format {
+            let (prefix, suffix): (&[u8], &[u8]) = match self.format {
                 _ if !is_stream => (b"", b""),
                 Format::List if self.count == 0 => (b"[", b""),
                 Format::List => (b",", b""),
                 Format::Lines => (b"", b"\n"),
                 Format::Events => (b"data: ", b"\n\n"),
             };
-            output.push(before)?;
+            output.push(prefix)?;
             let mut decoder = Decoder::new(&binding.types, output, self.style);
             decoder.write(binding.output(), binding.reply, message)?;
-            output.push(after)?;
+            output.push(suffix)?;
         }
 
         self.frames.remove(length);
@@ -147,28 +147,31 @@ impl Reply {
         if self.pending_bytes() > 0 {
             return Err(InvalidReply::Frame);
         }
-        match (self.binding.method.is_server_streaming(), self.format) {
-            (false, _) if self.count == 0 => Err(InvalidReply::Count),
-            (true, Format::List) if !self.is_raw() => {
-                Ok(if self.count == 0 { b"[]" } else { b"]" })
-            }
-            _ => Ok(b""),
+        if self.count == 0 && !self.binding.method.is_server_streaming() {
+            return Err(InvalidReply::Count);
         }
+
+        if !self.has_format() || self.format != Format::List {
+            return Ok(b"");
+        }
+        Ok(if self.count == 0 { b"[]" } else { b"]" })
     }
 
     /// Returns the `Content-Type` of the converted response. It is known once the first message has
     /// begun.
     pub fn content_type(&self) -> &str {
-        match (&self.content_type, self.format) {
-            (Some(own), _) => own,
-            (None, _) if self.is_raw() => self.pending_content_type().unwrap_or(UNKNOWN_TYPE),
-            (None, Format::Lines) if self.binding.method.is_server_streaming() => {
-                "application/x-ndjson"
-            }
-            (None, Format::Events) if self.binding.method.is_server_streaming() => {
-                "text/event-stream"
-            }
-            (None, _) => "application/json",
+        if let Some(content_type) = &self.content_type {
+            return content_type;
+        }
+        if self.is_raw() {
+            return self.pending_content_type().unwrap_or(UNKNOWN_TYPE);
+        }
+
+        let is_stream = self.binding.method.is_server_streaming();
+        match self.format {
+            Format::Lines if is_stream => "application/x-ndjson",
+            Format::Events if is_stream => "text/event-stream",
+            _ => "application/json",
         }
     }
 
@@ -186,8 +189,9 @@ impl Reply {
     /// Returns the content type at the start of a `google.api.HttpBody`, which may be incomplete.
     fn pending_content_type(&self) -> Option<&str> {
         let first = wire::read(&mut self.frames.beginning())?;
-        std::str::from_utf8(first.bytes)
-            .ok()
-            .filter(|_| first.number == 1 && self.binding.reply.is_none())
+        if first.number != field_number::HTTP_BODY_CONTENT_TYPE || self.binding.reply.is_some() {
+            return None;
+        }
+        std::str::from_utf8(first.bytes).ok()
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use prost_reflect::DescriptorPool;
+use prost_reflect::{DescriptorPool, MethodDescriptor};
 use protox::{
     Compiler, Error,
     file::{ChainFileResolver, File, FileResolver, GoogleFileResolver},
@@ -86,7 +86,7 @@ impl FileResolver for Sources {
         }
         let (_, source) = SHIPPED
             .iter()
-            .find(|(own, _)| *own == name)
+            .find(|(shipped_name, _)| *shipped_name == name)
             .ok_or_else(|| Error::file_not_found(name))?;
         File::from_source(name, source)
     }
@@ -110,22 +110,26 @@ impl Schema {
         let files = source::parse(sources)?;
         let mut names: Vec<String> = files.keys().cloned().collect();
         names.sort();
+        // Errors of any service can have these types.
+        names.push("google/rpc/status.proto".to_owned());
+        names.push("google/rpc/error_details.proto".to_owned());
+
         let mut resolver = ChainFileResolver::new();
         resolver.add(Sources(files));
         resolver.add(GoogleFileResolver::new());
-
         let mut compiler = Compiler::with_file_resolver(resolver);
         compiler.include_imports(true);
-        // Errors of any service can have these types.
-        names.extend(
-            ["google/rpc/status.proto", "google/rpc/error_details.proto"].map(str::to_owned),
-        );
 
-        // Only the `Debug` format has the file, line and column.
-        let problems = names
-            .iter()
-            .filter_map(|name| Some(format!("{:?}", compiler.open_file(name).err()?)));
-        let problems: Vec<String> = problems.take(PROBLEMS_MAX).collect();
+        let mut problems = Vec::new();
+        for name in &names {
+            if let Err(error) = compiler.open_file(name) {
+                // Only the `Debug` format has the file, line and column.
+                problems.push(format!("{error:?}"));
+            }
+            if problems.len() == PROBLEMS_MAX {
+                break;
+            }
+        }
         if !problems.is_empty() {
             return Err(problems);
         }
@@ -136,36 +140,28 @@ impl Schema {
     }
 
     fn from_pool(pool: &DescriptorPool) -> Result<Self, Vec<String>> {
-        let types = Arc::new(Types::new(pool));
-        let mut table = Table::default();
-        let mut bindings = Vec::<Arc<Binding>>::new();
-        let mut unsupported = Vec::new();
+        let mut schema = Self {
+            types: Arc::new(Types::new(pool)),
+            table: Table::default(),
+            bindings: Vec::new(),
+            unsupported: Vec::new(),
+        };
+
         let mut left_out = Vec::new();
         let methods = pool
             .services()
             .flat_map(|service| service.methods().collect::<Vec<_>>());
         for method in methods {
             for rule in Rule::for_method(&method) {
-                if bindings.len() + unsupported.len() == BINDINGS_MAX {
+                if schema.bindings.len() + schema.unsupported.len() == BINDINGS_MAX {
                     return Err(vec![format!(
                         "the methods may have at most {BINDINGS_MAX} paths"
                     )]);
                 }
-                let binding = rule.compile(&method, &types).and_then(|binding| {
-                    match table.add(&binding.http_method, &binding.template, bindings.len()) {
-                        Ok(()) => Ok(binding),
-                        Err(other) => Err(format!(
-                            "has the same path as {}",
-                            bindings[other].method.full_name()
-                        )),
-                    }
-                });
-                match binding {
-                    Ok(binding) => bindings.push(Arc::new(binding)),
-                    Err(problem) => {
-                        unsupported.push(format!("{}: {problem}", method.full_name()));
-                        left_out.push(rule);
-                    }
+                if let Err(problem) = schema.add_rule(&rule, &method) {
+                    let name = method.full_name();
+                    schema.unsupported.push(format!("{name}: {problem}"));
+                    left_out.push(rule);
                 }
             }
         }
@@ -173,18 +169,31 @@ impl Schema {
         // The requests for these paths must not reach a method with a less specific path.
         for rule in left_out {
             if let Ok(template) = Template::parse(&rule.path) {
-                let _ = table.add(&rule.method, &template, LEFT_OUT);
+                // If the path is taken, its method keeps it.
+                let _ = schema.table.add(&rule.method, &template, LEFT_OUT);
             }
         }
-        if bindings.is_empty() && unsupported.is_empty() {
+
+        if schema.bindings.is_empty() && schema.unsupported.is_empty() {
             return Err(vec!["the files have no service".to_owned()]);
         }
-        Ok(Self {
-            types,
-            table,
-            bindings,
-            unsupported,
-        })
+        Ok(schema)
+    }
+
+    /// Offers a method at the path of a rule, or returns the problem of the rule.
+    fn add_rule(&mut self, rule: &Rule, method: &MethodDescriptor) -> Result<(), String> {
+        let binding = rule.compile(method, &self.types)?;
+        let index = self.bindings.len();
+        let added = self
+            .table
+            .add(&binding.http_method, &binding.template, index);
+        if let Err(conflict) = added {
+            let name = self.bindings[conflict].method.full_name();
+            return Err(format!("has the same path as {name}"));
+        }
+
+        self.bindings.push(Arc::new(binding));
+        Ok(())
     }
 
     /// Returns the problem of each path that was left out, with the name of its method.
@@ -218,9 +227,9 @@ impl Schema {
     pub fn find<'s>(&'s self, method: &'s str, path: &'s str) -> Match<'s> {
         match self.table.find(method, path) {
             Ok((LEFT_OUT, _)) => Match::None,
-            Ok((number, segments)) => Match::Call(Call::new(&self.bindings[number], &segments)),
-            Err(others) if others.is_empty() => Match::None,
-            Err(others) => Match::OtherMethods(others),
+            Ok((index, segments)) => Match::Call(Call::new(&self.bindings[index], &segments)),
+            Err(methods) if methods.is_empty() => Match::None,
+            Err(methods) => Match::OtherMethods(methods),
         }
     }
 }

@@ -1,8 +1,7 @@
 //! Parses `.proto` files within limits.
 //!
-//! The compiler recurses over brackets, option names and
-//! imports, and some of its work is quadratic or exponential. So these limits, far too low for a
-//! stack overflow, are checked before it runs.
+//! The compiler recurses over brackets, option names and imports, and some of its work is quadratic
+//! or exponential. So these limits, far too low for a stack overflow, are checked before it runs.
 
 use std::collections::HashMap;
 
@@ -47,9 +46,7 @@ pub(crate) fn parse(sources: &[(&str, &str)]) -> Result<HashMap<String, File>, V
     for (name, source) in sources {
         let mut scanner = Scanner {
             source,
-            offset: 0,
-            tokens: 0,
-            rewriter: Rewriter::default(),
+            ..Scanner::default()
         };
         let scanned = scanner.scan();
         tokens += scanner.tokens;
@@ -59,10 +56,11 @@ pub(crate) fn parse(sources: &[(&str, &str)]) -> Result<HashMap<String, File>, V
             )]);
         }
 
-        let file = scanned
-            .map_err(|problem| format!("{name}:{}: {problem}", scanner.line()))
+        let file = match scanned {
             // Only the `Debug` format has the file, line and column.
-            .and_then(|text| File::from_source(name, &text).map_err(|error| format!("{error:?}")));
+            Ok(text) => File::from_source(name, &text).map_err(|error| format!("{error:?}")),
+            Err(problem) => Err(format!("{name}:{}: {problem}", scanner.line())),
+        };
         match file {
             Ok(file) if longest_name(file.file_descriptor_proto()) > NAME_BYTES_MAX => {
                 problems.push(format!(
@@ -79,7 +77,9 @@ pub(crate) fn parse(sources: &[(&str, &str)]) -> Result<HashMap<String, File>, V
         }
     }
 
-    problems.extend(check_imports(&files).err());
+    if let Err(problem) = check_imports(&files) {
+        problems.push(problem);
+    }
     if problems.is_empty() {
         Ok(files)
     } else {
@@ -88,11 +88,16 @@ pub(crate) fn parse(sources: &[(&str, &str)]) -> Result<HashMap<String, File>, V
 }
 
 /// Checks the limits of one file.
+#[derive(Default)]
 struct Scanner<'s> {
     source: &'s str,
     /// The offset of the current token.
     offset: usize,
     tokens: usize,
+    /// The closing brackets that are still expected, with the innermost last.
+    closers: Vec<char>,
+    /// The number of dots in the current name.
+    dots: usize,
     rewriter: Rewriter<'s>,
 }
 
@@ -102,17 +107,12 @@ impl Scanner<'_> {
     /// because the compiler's lexer recurses for each such character in a debug build.
     fn scan(&mut self) -> Result<String, String> {
         let mut text = String::with_capacity(self.source.len());
-        let mut closers = Vec::new();
-        let mut dots = 0;
-        let is_word = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
         while let Some(first) = self.source[self.offset..].chars().next() {
             let rest = &self.source[self.offset..];
             if let Some(length) = comment_length(rest)? {
-                text.extend(
-                    rest[..length]
-                        .bytes()
-                        .map(|byte| if byte == b'\n' { '\n' } else { ' ' }),
-                );
+                for byte in rest[..length].bytes() {
+                    text.push(if byte == b'\n' { '\n' } else { ' ' });
+                }
                 self.offset += length;
                 continue;
             }
@@ -122,48 +122,68 @@ impl Scanner<'_> {
                 _ if is_word(first) => rest.find(|letter| !is_word(letter)).unwrap_or(rest.len()),
                 _ => first.len_utf8(),
             };
-            match first {
-                '{' => closers.push('}'),
-                '[' => closers.push(']'),
-                '(' => closers.push(')'),
-                '<' => closers.push('>'),
-                '}' | ']' | ')' | '>' if closers.pop() != Some(first) => {
-                    return Err(format!("`{first}` closes no bracket"));
-                }
-                '.' => dots += 1,
-                '=' | ';' | ',' | ':' | '}' => dots = 0,
-                _ => {}
-            }
+            self.count_token(first)?;
+            self.check_limits(first, length)?;
 
-            self.tokens += usize::from(!first.is_ascii_whitespace());
-            if closers.len() > DEPTH_MAX {
-                return Err(format!(
-                    "brackets may be nested at most {DEPTH_MAX} levels deep"
-                ));
-            } else if dots >= DEPTH_MAX {
-                return Err(format!("a name may have at most {DEPTH_MAX} parts"));
-            } else if is_word(first) && length > NAME_BYTES_MAX {
-                return Err(format!("a name may have at most {NAME_BYTES_MAX} bytes"));
-            } else if self.tokens > FILE_TOKENS_MAX {
-                return Err(format!(
-                    "a file may have at most {FILE_TOKENS_MAX} tokens: split it"
-                ));
-            }
-
-            for letter in self
-                .rewriter
-                .rewrite(&rest[..length], &rest[length..])?
-                .chars()
-            {
-                if letter.is_ascii() || !matches!(first, '"' | '\'') {
-                    text.push(letter);
-                } else {
-                    text.push_str(&format!("\\U{:08x}", u32::from(letter)));
-                }
+            let (token, after) = rest.split_at(length);
+            let token = self.rewriter.rewrite(token, after)?;
+            if matches!(first, '"' | '\'') {
+                push_as_ascii(&token, &mut text);
+            } else {
+                text.push_str(&token);
             }
             self.offset += length;
         }
         Ok(text)
+    }
+
+    /// Tracks the brackets, dots and tokens for the token that begins with `first`.
+    fn count_token(&mut self, first: char) -> Result<(), String> {
+        match first {
+            '{' => self.closers.push('}'),
+            '[' => self.closers.push(']'),
+            '(' => self.closers.push(')'),
+            '<' => self.closers.push('>'),
+            '}' | ']' | ')' | '>' => {
+                let expected = self.closers.pop();
+                if expected != Some(first) {
+                    return Err(format!("`{first}` closes no bracket"));
+                }
+            }
+            _ => {}
+        }
+
+        match first {
+            '.' => self.dots += 1,
+            '=' | ';' | ',' | ':' | '}' => self.dots = 0,
+            _ => {}
+        }
+
+        if !first.is_ascii_whitespace() {
+            self.tokens += 1;
+        }
+        Ok(())
+    }
+
+    /// Checks the limits after a token with this first character and this length in bytes.
+    fn check_limits(&self, first: char, length: usize) -> Result<(), String> {
+        if self.closers.len() > DEPTH_MAX {
+            return Err(format!(
+                "brackets may be nested at most {DEPTH_MAX} levels deep"
+            ));
+        }
+        if self.dots >= DEPTH_MAX {
+            return Err(format!("a name may have at most {DEPTH_MAX} parts"));
+        }
+        if is_word(first) && length > NAME_BYTES_MAX {
+            return Err(format!("a name may have at most {NAME_BYTES_MAX} bytes"));
+        }
+        if self.tokens > FILE_TOKENS_MAX {
+            return Err(format!(
+                "a file may have at most {FILE_TOKENS_MAX} tokens: split it"
+            ));
+        }
+        Ok(())
     }
 
     fn line(&self) -> usize {
@@ -171,11 +191,27 @@ impl Scanner<'_> {
     }
 }
 
+fn is_word(letter: char) -> bool {
+    letter.is_ascii_alphanumeric() || letter == '_'
+}
+
+/// Appends a string literal, with escapes for the characters outside ASCII.
+fn push_as_ascii(literal: &str, text: &mut String) {
+    for letter in literal.chars() {
+        if letter.is_ascii() {
+            text.push(letter);
+        } else {
+            text.push_str(&format!("\\U{:08x}", u32::from(letter)));
+        }
+    }
+}
+
 /// Returns the length of the comment at the beginning, if there is one. Values of options can have
 /// comments with `#`.
 fn comment_length(rest: &str) -> Result<Option<usize>, String> {
     if let Some(comment) = rest.strip_prefix("/*") {
-        return Ok(Some(comment.find("*/").ok_or("a comment has no end")? + 4));
+        let content_length = comment.find("*/").ok_or("a comment has no end")?;
+        return Ok(Some(content_length + "/**/".len()));
     }
     let is_comment = rest.starts_with("//") || rest.starts_with('#');
     Ok(is_comment.then(|| rest.find('\n').unwrap_or(rest.len())))
@@ -208,17 +244,24 @@ fn string_length(rest: &[u8]) -> Result<usize, String> {
 
 /// Returns the size of the longest full name of a type or service. Each field stores a copy of it.
 fn longest_name(file: &FileDescriptorProto) -> usize {
-    fn longest(messages: &[DescriptorProto], enums: &[EnumDescriptorProto]) -> usize {
-        let messages = messages
-            .iter()
-            .map(|own| own.name().len() + longest(&own.nested_type, &own.enum_type));
-        messages
-            .chain(enums.iter().map(|own| own.name().len()))
-            .max()
-            .map_or(0, |length| length + 1)
+    let mut longest = longest_type_name(&file.message_type, &file.enum_type);
+    for service in &file.service {
+        longest = longest.max(1 + service.name().len());
     }
-    let services = file.service.iter().map(|service| service.name().len() + 1);
-    file.package().len() + services.fold(longest(&file.message_type, &file.enum_type), usize::max)
+    file.package().len() + longest
+}
+
+/// Returns the size of the longest name such as `.Outer.Inner` among these types.
+fn longest_type_name(messages: &[DescriptorProto], enums: &[EnumDescriptorProto]) -> usize {
+    let mut longest = 0_usize;
+    for message in messages {
+        let nested = longest_type_name(&message.nested_type, &message.enum_type);
+        longest = longest.max(1 + message.name().len() + nested);
+    }
+    for enum_type in enums {
+        longest = longest.max(1 + enum_type.name().len());
+    }
+    longest
 }
 
 /// Checks the depth of imports, and the work for public imports. Built-in files add a few levels.
@@ -230,6 +273,8 @@ fn check_imports(files: &HashMap<String, File>) -> Result<(), String> {
         .map(|(name, file)| (&**name, file.file_descriptor_proto()))
         .collect();
     let mut total = 0usize;
+
+    // Each round handles the files whose imports are all handled, which is one level.
     for _ in 0..DEPTH_MAX {
         let is_known =
             |import: &String| steps.contains_key(&**import) || !files.contains_key(import);
@@ -237,19 +282,14 @@ fn check_imports(files: &HashMap<String, File>) -> Result<(), String> {
             .into_iter()
             .partition(|(_, file)| file.dependency.iter().all(is_known));
         waiting = later;
+
         for (name, file) in ready {
-            let steps_of = |import: &String| steps.get(&**import).copied().unwrap_or_default();
-            total = file
-                .dependency
-                .iter()
-                .map(steps_of)
-                .fold(total, usize::saturating_add);
-            let public = file.public_dependency.iter();
-            let public =
-                public.filter_map(|index| file.dependency.get(usize::try_from(*index).ok()?));
-            let own = file.dependency.len() * (1 + file.public_dependency.len() / 64);
-            let all = public.map(steps_of).fold(own, usize::saturating_add);
-            steps.insert(name, all);
+            for import in &file.dependency {
+                let import_steps = steps.get(import.as_str()).copied().unwrap_or_default();
+                total = total.saturating_add(import_steps);
+            }
+            let file_steps = public_import_steps(file, &steps);
+            steps.insert(name, file_steps);
         }
     }
 
@@ -264,4 +304,18 @@ fn check_imports(files: &HashMap<String, File>) -> Result<(), String> {
         );
     }
     Ok(())
+}
+
+/// Returns the steps for following the public imports of a file, given those of its imports.
+fn public_import_steps(file: &FileDescriptorProto, steps: &HashMap<&str, usize>) -> usize {
+    let mut total = file.dependency.len() * (1 + file.public_dependency.len() / 64);
+    for &index in &file.public_dependency {
+        if let Ok(index) = usize::try_from(index)
+            && let Some(import) = file.dependency.get(index)
+            && let Some(&import_steps) = steps.get(import.as_str())
+        {
+            total = total.saturating_add(import_steps);
+        }
+    }
+    total
 }

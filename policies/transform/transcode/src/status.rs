@@ -3,14 +3,14 @@
 use prost_reflect::{prost::Message, prost_types::Any};
 use serde_json::json;
 
-use crate::{Budget, Schema, Style, budget::Output, to_json::Decoder, wire};
+use crate::{Budget, Schema, Style, budget::Output, field_number, to_json::Decoder, wire};
 
 /// The maximum number of details of an error.
 const DETAILS_MAX: usize = 100;
 /// The work limit, and size limit in bytes, for all details. A worker thread converts them.
 const DETAILS_WORK_MAX: usize = 256 << 10;
-/// The field of `google.rpc.Status` with the details.
-const DETAILS_FIELD: u32 = 3;
+/// The gRPC code `UNKNOWN`, which replaces undefined codes.
+const UNKNOWN_CODE: usize = 2;
 
 /// The error of a gRPC service, for a problem document.
 #[derive(Debug, Clone, PartialEq)]
@@ -52,30 +52,37 @@ impl Schema {
     /// large keeps only its `@type`.
     pub fn status(&self, code: u32, message: &str, details: Option<&[u8]>, style: Style) -> Status {
         let code = usize::try_from(code).ok().and_then(|code| CODES.get(code));
-        let (name, http) = *code.unwrap_or(&CODES[2]);
-        let mut rest = details.unwrap_or_default();
-        let records = std::iter::from_fn(|| wire::read(&mut rest));
-        let records = records
-            .filter(|record| record.number == DETAILS_FIELD)
-            .take(DETAILS_MAX);
+        let (name, http) = *code.unwrap_or(&CODES[UNKNOWN_CODE]);
+        Status {
+            http,
+            name,
+            message: message.to_owned(),
+            details: self.details(details.unwrap_or_default(), style),
+        }
+    }
+
+    /// Converts the details in an encoded `google.rpc.Status`. They share one budget.
+    fn details(&self, mut status: &[u8], style: Style) -> Vec<serde_json::Value> {
         let mut meter = |_: usize| true;
         let mut output = Output::new(Budget {
             work: DETAILS_WORK_MAX,
             bytes: DETAILS_WORK_MAX,
             meter: &mut meter,
         });
-        let details = records.map(|record| {
-            self.detail(record.bytes, &mut output, style)
-                .unwrap_or_else(
-                    || json!({ "@type": Any::decode(record.bytes).unwrap_or_default().type_url }),
-                )
-        });
-        Status {
-            http,
-            name,
-            message: message.to_owned(),
-            details: details.collect(),
+        let records = std::iter::from_fn(|| wire::read(&mut status))
+            .filter(|record| record.number == field_number::STATUS_DETAILS)
+            .take(DETAILS_MAX);
+
+        let mut details = Vec::new();
+        for record in records {
+            if let Some(detail) = self.detail(record.bytes, &mut output, style) {
+                details.push(detail);
+            } else {
+                let any = Any::decode(record.bytes).unwrap_or_default();
+                details.push(json!({ "@type": any.type_url }));
+            }
         }
+        details
     }
 
     fn detail(

@@ -8,9 +8,10 @@ use crate::template::{Segment, Template, decode};
 #[derive(Debug, Default)]
 pub(crate) struct Table {
     literals: HashMap<Box<str>, Table>,
-    one: Option<Box<Table>>,
+    /// The templates that continue with `*`.
+    wildcard: Option<Box<Table>>,
     tails: Vec<Tail>,
-    ends: Vec<Leaf>,
+    leaves: Vec<Leaf>,
 }
 
 /// A template that continues with `**`.
@@ -20,7 +21,7 @@ struct Tail {
     wildcards_before: usize,
     /// The segments after `**`.
     suffix: Vec<Segment>,
-    end: Leaf,
+    leaf: Leaf,
 }
 
 /// A trie leaf: the route that ends at this node.
@@ -30,7 +31,7 @@ struct Leaf {
     method: Box<str>,
     verb: Option<Box<str>>,
     /// The index of the template.
-    number: usize,
+    index: usize,
 }
 
 /// The state of one lookup.
@@ -38,7 +39,7 @@ struct Search<'s> {
     method: &'s str,
     verb: Option<&'s str>,
     /// The HTTP methods of templates that match only the path.
-    others: Vec<&'s str>,
+    other_methods: Vec<&'s str>,
 }
 
 impl Table {
@@ -47,43 +48,48 @@ impl Table {
         &mut self,
         method: &str,
         template: &Template,
-        number: usize,
+        index: usize,
     ) -> Result<(), usize> {
         let mut table = self;
-        let end = Leaf {
+        let leaf = Leaf {
             method: method.into(),
             verb: template.verb.clone(),
-            number,
+            index,
         };
-        for (at, segment) in template.segments.iter().enumerate() {
+        for (position, segment) in template.segments.iter().enumerate() {
             table = match segment {
                 Segment::Literal(text) => table.literals.entry(text.clone()).or_default(),
-                Segment::One => table.one.get_or_insert_default(),
-                Segment::Rest => {
-                    let suffix = template.segments[at + 1..].to_vec();
-                    let is_same = |other: &&Tail| other.suffix == suffix && other.end.is_same(&end);
-                    if let Some(other) = table.tails.iter().find(is_same) {
-                        return Err(other.end.number);
-                    }
-
-                    let before = template.segments[..at].iter().rev();
-                    let wildcards_before = before
-                        .take_while(|segment| **segment == Segment::One)
-                        .count();
-                    table.tails.push(Tail {
-                        wildcards_before,
-                        suffix,
-                        end,
-                    });
-                    return Ok(());
-                }
+                Segment::One => table.wildcard.get_or_insert_default(),
+                Segment::Rest => return table.add_tail(&template.segments, position, leaf),
             };
         }
 
-        if let Some(other) = table.ends.iter().find(|other| other.is_same(&end)) {
-            return Err(other.number);
+        if let Some(earlier) = table.leaves.iter().find(|earlier| earlier.is_same(&leaf)) {
+            return Err(earlier.index);
         }
-        table.ends.push(end);
+        table.leaves.push(leaf);
+        Ok(())
+    }
+
+    /// Adds a template that has `**` at this position. Fails as [`add`](Self::add) does.
+    fn add_tail(&mut self, segments: &[Segment], position: usize, leaf: Leaf) -> Result<(), usize> {
+        let suffix = segments[position + 1..].to_vec();
+        for earlier in &self.tails {
+            if earlier.suffix == suffix && earlier.leaf.is_same(&leaf) {
+                return Err(earlier.leaf.index);
+            }
+        }
+
+        let wildcards_before = segments[..position]
+            .iter()
+            .rev()
+            .take_while(|segment| **segment == Segment::One)
+            .count();
+        self.tails.push(Tail {
+            wildcards_before,
+            suffix,
+            leaf,
+        });
         Ok(())
     }
 
@@ -103,59 +109,68 @@ impl Table {
         let mut search = Search {
             method,
             verb: None,
-            others: Vec::new(),
+            other_methods: Vec::new(),
         };
+
+        // A colon in the last segment begins a verb, if a template has that verb.
         if let Some((last, verb)) = segments.last().and_then(|last| last.rsplit_once(':')) {
             let segments = [&segments[..segments.len() - 1], &[last]].concat();
             search.verb = Some(verb);
-            if let Some(number) = self.search(&segments, &mut search) {
-                return Ok((number, segments));
+            if let Some(index) = self.search(&segments, &mut search) {
+                return Ok((index, segments));
             }
             search.verb = None;
         }
 
-        self.search(&segments, &mut search)
-            .map(|number| (number, segments))
-            .ok_or(search.others)
+        match self.search(&segments, &mut search) {
+            Some(index) => Ok((index, segments)),
+            None => Err(search.other_methods),
+        }
     }
 
     fn search<'s>(&'s self, path: &[&str], search: &mut Search<'s>) -> Option<usize> {
         let Some((segment, after)) = path.split_first() else {
             return search
-                .choose(self.ends.iter())
-                .or_else(|| self.search_rests(path, search));
+                .choose(self.leaves.iter())
+                .or_else(|| self.search_tails(path, search));
         };
-        let literal = self.literals.get(&*decode(segment));
-        let found = literal.and_then(|table| table.search(after, search));
-        let one = self.one.as_ref().filter(|_| !segment.is_empty());
-        found
-            .or_else(|| one.and_then(|table| table.search(after, search)))
-            .or_else(|| self.search_rests(path, search))
+
+        if let Some(table) = self.literals.get(&*decode(segment))
+            && let Some(index) = table.search(after, search)
+        {
+            return Some(index);
+        }
+        if !segment.is_empty()
+            && let Some(table) = &self.wildcard
+            && let Some(index) = table.search(after, search)
+        {
+            return Some(index);
+        }
+        self.search_tails(path, search)
     }
 
-    fn search_rests<'s>(&'s self, path: &[&str], search: &mut Search<'s>) -> Option<usize> {
+    fn search_tails<'s>(&'s self, path: &[&str], search: &mut Search<'s>) -> Option<usize> {
         let mut tails: Vec<&Tail> = self
             .tails
             .iter()
             .filter(|tail| tail.matches(path))
             .collect();
         tails.sort_by_key(|tail| tail.precedence(path.len()));
-        search.choose(tails.into_iter().map(|tail| &tail.end))
+        search.choose(tails.into_iter().map(|tail| &tail.leaf))
     }
 }
 
 impl Tail {
     /// True if the segments from the position of `**` on match.
     fn matches(&self, path: &[&str]) -> bool {
-        path.len() >= self.suffix.len()
-            && path
-                .iter()
-                .rev()
-                .zip(self.suffix.iter().rev())
-                .all(|(own, segment)| match segment {
-                    Segment::Literal(text) => decode(own) == **text,
-                    Segment::One | Segment::Rest => !own.is_empty(),
-                })
+        let Some(start) = path.len().checked_sub(self.suffix.len()) else {
+            return false;
+        };
+        let mut pairs = path[start..].iter().zip(&self.suffix).rev();
+        pairs.all(|(actual, expected)| match expected {
+            Segment::Literal(text) => decode(actual) == **text,
+            Segment::One | Segment::Rest => !actual.is_empty(),
+        })
     }
 
     /// Returns the sort key among the templates that match a path with this number of segments.
@@ -181,13 +196,13 @@ impl Leaf {
 
 impl<'s> Search<'s> {
     /// Returns the first template with the verb and method of the request.
-    fn choose(&mut self, ends: impl Iterator<Item = &'s Leaf>) -> Option<usize> {
-        for end in ends.filter(|end| end.verb.as_deref() == self.verb) {
-            if *end.method == *self.method || *end.method == *"*" {
-                return Some(end.number);
+    fn choose(&mut self, leaves: impl Iterator<Item = &'s Leaf>) -> Option<usize> {
+        for leaf in leaves.filter(|leaf| leaf.verb.as_deref() == self.verb) {
+            if *leaf.method == *self.method || *leaf.method == *"*" {
+                return Some(leaf.index);
             }
-            if !self.others.contains(&&*end.method) {
-                self.others.push(&end.method);
+            if !self.other_methods.contains(&&*leaf.method) {
+                self.other_methods.push(&leaf.method);
             }
         }
         None

@@ -45,22 +45,16 @@ impl Template {
             variables: Vec::new(),
         };
         let mut rest = text.strip_prefix('/').ok_or("it must begin with a slash")?;
-        while !rest.is_empty() || !template.segments.is_empty() {
+        if rest.is_empty() {
+            return Ok(template);
+        }
+
+        loop {
             let after = match rest.strip_prefix('{') {
                 Some(variable) => {
                     let (variable, after) =
                         variable.split_once('}').ok_or("a brace is not closed")?;
-                    let (field, segments) = variable.split_once('=').unwrap_or((variable, "*"));
-                    let start = template.segments.len();
-                    segments
-                        .split('/')
-                        .try_for_each(|segment| template.add(segment))?;
-                    let end = template.segments.len();
-                    template.variables.push(Variable {
-                        field: field.trim().into(),
-                        start,
-                        end,
-                    });
+                    template.add_variable(variable)?;
                     after
                 }
                 None => {
@@ -80,6 +74,22 @@ impl Template {
             }
         }
         Ok(template)
+    }
+
+    /// Adds a variable such as `name=shelves/*`, given without its braces.
+    fn add_variable(&mut self, variable: &str) -> Result<(), &'static str> {
+        let (field, segments) = variable.split_once('=').unwrap_or((variable, "*"));
+        let start = self.segments.len();
+        for segment in segments.split('/') {
+            self.add(segment)?;
+        }
+
+        self.variables.push(Variable {
+            field: field.trim().into(),
+            start,
+            end: self.segments.len(),
+        });
+        Ok(())
     }
 
     fn add(&mut self, segment: &str) -> Result<(), &'static str> {
@@ -109,12 +119,11 @@ impl Template {
             Segment::One => "*",
             Segment::Rest => "**",
         });
-        let verb = self
-            .verb
-            .as_ref()
-            .map(|verb| format!(":{verb}"))
-            .unwrap_or_default();
-        format!("/{}{verb}", segments.collect::<Vec<_>>().join("/"))
+        let path = segments.collect::<Vec<_>>().join("/");
+        match &self.verb {
+            Some(verb) => format!("/{path}:{verb}"),
+            None => format!("/{path}"),
+        }
     }
 
     /// Extracts a variable's value from a path that matches the template.
@@ -125,27 +134,31 @@ impl Template {
             .position(|segment| *segment == Segment::Rest);
 
         // Segments after `**` are counted from the end.
-        let position = |at: usize| match rest {
-            Some(rest) if at > rest => (path.len() + at).saturating_sub(self.segments.len()),
-            _ => at,
+        let position = |index: usize| match rest {
+            Some(rest) if index > rest => (path.len() + index).saturating_sub(self.segments.len()),
+            _ => index,
         };
         let start = position(variable.start);
         let end = position(variable.end);
         let parts = path.get(start..end).unwrap_or_default();
-        if variable.end - variable.start == 1 && rest != Some(variable.start) {
+
+        let is_single_segment = variable.end - variable.start == 1 && rest != Some(variable.start);
+        if is_single_segment {
             return parts
                 .first()
                 .map(|part| decode(part).into_owned())
                 .unwrap_or_default();
         }
 
-        // An escaped slash stays escaped, to distinguish it from a separator.
-        let decoded = parts.iter().map(|part| {
-            let parts = part.split("%2F").flat_map(|part| part.split("%2f"));
-            parts.map(decode).collect::<Vec<_>>().join("%2F")
-        });
+        let decoded = parts.iter().map(|part| decode_except_slashes(part));
         decoded.collect::<Vec<_>>().join("/")
     }
+}
+
+/// Decodes a segment. An escaped slash stays escaped, to distinguish it from a separator.
+fn decode_except_slashes(segment: &str) -> String {
+    let parts = segment.split("%2F").flat_map(|part| part.split("%2f"));
+    parts.map(decode).collect::<Vec<_>>().join("%2F")
 }
 
 /// Decodes `%XX`. Bytes that are not UTF-8 become U+FFFD.

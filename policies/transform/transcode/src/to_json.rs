@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use crate::{
     InvalidReply, Style,
     budget::{DEPTH_MAX, Exceeded, Output, VALUE_WORK},
+    field_number,
     types::{Field, Form, Message, Shape, Types},
     wire::{self, Record, WireType},
 };
@@ -78,9 +79,10 @@ impl<'d, 'b> Decoder<'d, 'b> {
     }
 
     fn raw(&mut self, message: &Message, runs: &[Run<'_>]) -> Result<String> {
-        let data = self.bytes(message, runs, 2)?;
+        let data = self.bytes(message, runs, field_number::HTTP_BODY_DATA)?;
         self.push(data)?;
-        let content_type = self.bytes(message, runs, 1)?;
+
+        let content_type = self.bytes(message, runs, field_number::HTTP_BODY_CONTENT_TYPE)?;
         self.output.spend(content_type.len())?;
         Ok(text(content_type)?.to_owned())
     }
@@ -109,11 +111,8 @@ impl<'d, 'b> Decoder<'d, 'b> {
             .types
             .message_type(field)
             .ok_or(InvalidReply::Message)?;
-        let wire_type = if field.is_group {
-            WireType::StartGroup
-        } else {
-            WireType::LengthDelimited
-        };
+        let wire_type = field.message_wire_type();
+
         let mut runs = Vec::new();
         for part in parts {
             let mut rest = part.bytes;
@@ -132,16 +131,17 @@ impl<'d, 'b> Decoder<'d, 'b> {
         part: &'m [u8],
         runs: &mut Vec<Run<'m>>,
     ) -> Result {
-        // The number of the field in the last run, and the rest of the part from that run on.
         let mut rest = part;
-        let mut last = None::<(u32, &'m [u8])>;
+        // The field number of the last run while it can still grow, and the input from that run on.
+        let mut run_number = None;
+        let mut run_start = part;
         while !rest.is_empty() {
             let start = rest;
             let number = self.record(&mut rest)?.number;
-            if let Some((_, start)) = last.filter(|(last, _)| *last == number)
+            if run_number == Some(number)
                 && let Some(run) = runs.last_mut()
             {
-                run.bytes = &start[..start.len() - rest.len()];
+                run.bytes = wire::consumed(run_start, rest);
             } else if let Some(field) = message.index(number) {
                 self.runs += 1;
                 if self.runs > RUNS_MAX {
@@ -149,11 +149,12 @@ impl<'d, 'b> Decoder<'d, 'b> {
                 }
                 runs.push(Run {
                     field,
-                    bytes: &start[..start.len() - rest.len()],
+                    bytes: wire::consumed(start, rest),
                 });
-                last = Some((number, start));
+                run_number = Some(number);
+                run_start = start;
             } else {
-                last = None;
+                run_number = None;
             }
         }
         Ok(())
@@ -170,11 +171,13 @@ impl<'d, 'b> Decoder<'d, 'b> {
             return Err(Exceeded::Depth.into());
         }
         self.output.spend(VALUE_WORK + message.fields.len())?;
+
         let count = runs.len();
         if count > 1 {
             remove_overridden_oneofs(message, &mut runs);
             runs.sort_by_key(|run| run.field);
         }
+
         self.depth += 1;
         let result = visit(self, &runs);
         self.depth -= 1;
@@ -211,12 +214,8 @@ impl<'d, 'b> Decoder<'d, 'b> {
 
     /// Returns the text or bytes in the field with this number.
     fn bytes<'m>(&mut self, message: &Message, runs: &[Run<'m>], number: u32) -> Result<&'m [u8]> {
-        Ok(self
-            .last(
-                runs_of(runs, message.index(number)),
-                WireType::LengthDelimited,
-            )?
-            .bytes)
+        let runs = runs_of(runs, message.index(number));
+        Ok(self.last(runs, WireType::LengthDelimited)?.bytes)
     }
 
     fn message(&mut self, message: &Message, runs: &[Run<'_>]) -> Result {
@@ -227,8 +226,9 @@ impl<'d, 'b> Decoder<'d, 'b> {
                 self.close(b"}")
             }
             Form::Wrapper => {
-                let field = message.field(1).ok_or(InvalidReply::Message)?;
-                self.field(field, runs_of(runs, message.index(1))).map(drop)
+                let field = message.wrapped_field().ok_or(InvalidReply::Message)?;
+                let runs = runs_of(runs, message.index(field.number));
+                self.field(field, runs).map(drop)
             }
             Form::Any => self.any(message, runs),
             Form::Value => self.value(message, runs),
@@ -240,29 +240,35 @@ impl<'d, 'b> Decoder<'d, 'b> {
     /// Appends the members of a message, each with a comma.
     fn members(&mut self, message: &Message, mut runs: &[Run<'_>]) -> Result {
         for (index, field) in message.fields.iter().enumerate() {
-            let (own, later) =
-                runs.split_at(runs.iter().take_while(|run| run.field == index).count());
-            runs = later;
-            let is_extension = || field.json_name.starts_with('[');
-            if own.is_empty() && (!self.style.has_defaults || field.has_presence || is_extension())
-            {
+            let count = runs.iter().take_while(|run| run.field == index).count();
+            let (field_runs, later_runs) = runs.split_at(count);
+            runs = later_runs;
+            if field_runs.is_empty() && !self.writes_when_missing(field) {
                 continue;
             }
 
             let start = self.output.len();
-            self.output.push_json(if self.style.has_proto_names {
+            let name = if self.style.has_proto_names {
                 &*field.name
             } else {
                 &*field.json_name
-            })?;
+            };
+            self.output.push_json(name)?;
             self.push(b":")?;
-            if self.field(field, own)? && !field.has_presence && !self.style.has_defaults {
+
+            let is_default = self.field(field, field_runs)?;
+            if is_default && !field.has_presence && !self.style.has_defaults {
                 self.output.truncate(start);
             } else {
                 self.push(b",")?;
             }
         }
         Ok(())
+    }
+
+    /// True if a field without records is written with its default value.
+    fn writes_when_missing(&self, field: &Field) -> bool {
+        self.style.has_defaults && !field.has_presence && !field.is_extension()
     }
 
     /// Appends the value of a field. Returns true if it is the default value.
@@ -280,22 +286,22 @@ impl<'d, 'b> Decoder<'d, 'b> {
             while !rest.is_empty() {
                 let before = rest;
                 let record = self.record(&mut rest)?;
-                let own = [Run {
-                    bytes: &before[..before.len() - rest.len()],
-                    ..*run
-                }];
-                match field.message {
-                    None => self.scalars(field, record)?,
-                    Some(_) => {
-                        let write = if field.shape == Shape::Map {
-                            Self::entry
-                        } else {
-                            Self::message
-                        };
-                        self.read_field(field, &own, write)?;
-                        self.push(b",")?;
-                    }
+                if field.message.is_none() {
+                    self.scalars(field, record)?;
+                    continue;
                 }
+
+                let element = Run {
+                    bytes: wire::consumed(before, rest),
+                    ..*run
+                };
+                let write = if field.shape == Shape::Map {
+                    Self::entry
+                } else {
+                    Self::message
+                };
+                self.read_field(field, &[element], write)?;
+                self.push(b",")?;
             }
         }
 
@@ -315,19 +321,19 @@ impl<'d, 'b> Decoder<'d, 'b> {
 
     /// Appends an entry of a map.
     fn entry(&mut self, entry: &Message, runs: &[Run<'_>]) -> Result {
-        let (key, value) = entry
-            .field(1)
-            .zip(entry.field(2))
-            .ok_or(InvalidReply::Message)?;
+        let (key, value) = entry.map_key_and_value().ok_or(InvalidReply::Message)?;
+
         let start = self.output.len();
-        let record = self.last(runs_of(runs, entry.index(1)), key.kind.wire_type())?;
+        let record = self.last(runs_of(runs, entry.index(key.number)), key.kind.wire_type())?;
         self.scalar(key, record)?;
+        // Numbers and booleans need quotes as names in JSON.
         if self.output.get(start) != Some(&b'"') {
             self.output.insert(start, b"\"")?;
             self.push(b"\"")?;
         }
+
         self.push(b":")?;
-        self.append_value(value, runs_of(runs, entry.index(2)))
+        self.append_value(value, runs_of(runs, entry.index(value.number)))
             .map(drop)
     }
 
@@ -347,23 +353,40 @@ impl<'d, 'b> Decoder<'d, 'b> {
 
 /// Removes the runs of `oneof` fields that a later field of the same `oneof` overrides.
 fn remove_overridden_oneofs(message: &Message, runs: &mut Vec<Run<'_>>) {
+    // For each `oneof`: its last field, and the position from which no other field interrupts it.
     let mut winners = BTreeMap::new();
-    runs.reverse();
-    runs.retain(|run| {
-        message.fields[run.field].oneof.is_none_or(|oneof| {
-            let winner = winners.entry(oneof).or_insert(Some(run.field));
-            *winner = winner.filter(|winner| *winner == run.field);
-            winner.is_some()
-        })
-    });
-    runs.reverse();
+    for (position, run) in runs.iter().enumerate() {
+        let Some(oneof) = message.fields[run.field].oneof else {
+            continue;
+        };
+        let (field, since) = winners.entry(oneof).or_insert((run.field, position));
+        if *field != run.field {
+            *field = run.field;
+            *since = position;
+        }
+    }
+    if winners.is_empty() {
+        return;
+    }
+
+    let mut kept = 0;
+    for position in 0..runs.len() {
+        let oneof = message.fields[runs[position].field].oneof;
+        let winner = oneof.and_then(|oneof| winners.get(&oneof));
+        if winner.is_none_or(|&(_, since)| position >= since) {
+            runs.swap(kept, position);
+            kept += 1;
+        }
+    }
+    runs.truncate(kept);
 }
 
 /// Returns the runs of the field with this index. `runs` is sorted.
 fn runs_of<'r, 'm>(runs: &'r [Run<'m>], field: Option<usize>) -> &'r [Run<'m>] {
     let Some(field) = field else { return &[] };
-    &runs[runs.partition_point(|run| run.field < field)
-        ..runs.partition_point(|run| run.field <= field)]
+    let start = runs.partition_point(|run| run.field < field);
+    let end = runs.partition_point(|run| run.field <= field);
+    &runs[start..end]
 }
 
 fn expect(record: Record<'_>, wire_type: WireType) -> Result<Record<'_>> {

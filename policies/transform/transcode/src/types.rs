@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use prost_reflect::{DescriptorPool, Kind, MessageDescriptor};
 
-use crate::editions;
+use crate::{editions, field_number, wire::WireType};
 
 /// The maximum depth of a field path such as `book.id`.
 const LEVELS_MAX: usize = 32;
@@ -76,7 +76,7 @@ impl Types {
         Self {
             messages: pool
                 .all_messages()
-                .map(|own| Message::new(own, &indexes))
+                .map(|descriptor| Message::new(descriptor, &indexes))
                 .collect(),
             indexes,
         }
@@ -89,12 +89,21 @@ impl Types {
 
     /// Returns the type for the URL in a `google.protobuf.Any`.
     pub(crate) fn by_url(&self, url: &str) -> Option<&Message> {
-        self.messages.get(self.index(url.rsplit_once('/')?.1)?)
+        let (_, name) = url.rsplit_once('/')?;
+        self.messages.get(self.index(name)?)
     }
 
     /// Returns the type of a field, if it is a message.
     pub(crate) fn message_type(&self, field: &Field) -> Option<&Message> {
         self.messages.get(field.message?)
+    }
+
+    /// Like [`message_type`](Self::message_type), but returns `None` for a list or a map.
+    pub(crate) fn single_message_type(&self, field: &Field) -> Option<&Message> {
+        match field.shape {
+            Shape::Single => self.message_type(field),
+            Shape::List | Shape::Map => None,
+        }
     }
 
     /// Resolves a field path such as `book.id` to its field indexes and its last field. The other
@@ -110,27 +119,49 @@ impl Types {
         for name in path.split('.') {
             let message = match last {
                 None => message,
-                Some(field) if field.shape != Shape::Single || indexes.len() == LEVELS_MAX => {
-                    return None;
-                }
-                Some(field) => self.message_type(field)?,
+                Some(_) if indexes.len() == LEVELS_MAX => return None,
+                Some(field) => self.single_message_type(field)?,
             };
             let index = message.find(name, has_strict_names)?;
             indexes.push(index);
             last = message.fields.get(index);
         }
-        Some((indexes, last.filter(|field| self.takes_text(field))?))
+
+        let field = last?;
+        self.takes_text(field).then_some((indexes, field))
     }
 
+    /// True if a path variable or a query parameter can be the value of this field.
     fn takes_text(&self, field: &Field) -> bool {
-        self.message_type(field)
-            .is_none_or(|message| match message.form {
-                Form::Timestamp | Form::Duration | Form::FieldMask => true,
-                Form::Wrapper => message
-                    .field(1)
-                    .is_some_and(|value| value.message.is_none()),
-                Form::Object | Form::Empty | Form::Any | Form::Value => false,
-            })
+        let Some(message) = self.message_type(field) else {
+            return true;
+        };
+        match message.form {
+            Form::Timestamp | Form::Duration | Form::FieldMask => true,
+            Form::Wrapper => message
+                .wrapped_field()
+                .is_some_and(|value| value.message.is_none()),
+            Form::Object | Form::Empty | Form::Any | Form::Value => false,
+        }
+    }
+}
+
+impl Form {
+    fn for_type(full_name: &str) -> Self {
+        match full_name.strip_prefix("google.protobuf.") {
+            Some("Empty") => Self::Empty,
+            Some("Any") => Self::Any,
+            Some("Value") => Self::Value,
+            Some("Timestamp") => Self::Timestamp,
+            Some("Duration") => Self::Duration,
+            Some("FieldMask") => Self::FieldMask,
+            Some(
+                "Struct" | "ListValue" | "DoubleValue" | "FloatValue" | "Int64Value"
+                | "UInt64Value" | "Int32Value" | "UInt32Value" | "BoolValue" | "StringValue"
+                | "BytesValue",
+            ) => Self::Wrapper,
+            _ => Self::Object,
+        }
     }
 }
 
@@ -138,65 +169,53 @@ impl Message {
     fn new(descriptor: MessageDescriptor, types: &HashMap<Box<str>, usize>) -> Self {
         // Fields and extensions have the same methods, but no common trait.
         macro_rules! field {
-            ($own:ident) => {
+            ($field:ident) => {
                 Field {
-                    number: $own.number(),
-                    name: $own.name().into(),
-                    json_name: $own.json_name().into(),
-                    kind: $own.kind(),
-                    message: $own
+                    number: $field.number(),
+                    name: $field.name().into(),
+                    json_name: $field.json_name().into(),
+                    kind: $field.kind(),
+                    message: $field
                         .kind()
                         .as_message()
-                        .and_then(|own| types.get(own.full_name()))
+                        .and_then(|message| types.get(message.full_name()))
                         .copied(),
-                    shape: match ($own.is_map(), $own.is_list()) {
-                        (true, _) => Shape::Map,
-                        (_, true) => Shape::List,
-                        _ => Shape::Single,
+                    shape: if $field.is_map() {
+                        Shape::Map
+                    } else if $field.is_list() {
+                        Shape::List
+                    } else {
+                        Shape::Single
                     },
-                    has_presence: $own.supports_presence()
-                        && ($own.kind().as_message().is_some()
-                            || !editions::is_implicit($own.field_descriptor_proto())),
-                    is_group: $own.is_group(),
-                    is_packed: $own.is_packed(),
-                    oneof: $own.field_descriptor_proto().oneof_index,
+                    has_presence: $field.supports_presence()
+                        && ($field.kind().as_message().is_some()
+                            || !editions::is_implicit($field.field_descriptor_proto())),
+                    is_group: $field.is_group(),
+                    is_packed: $field.is_packed(),
+                    oneof: $field.field_descriptor_proto().oneof_index,
                 }
             };
         }
 
-        let extensions = descriptor.extensions().map(|own| Field {
-            name: own.json_name().into(),
-            ..field!(own)
+        let extensions = descriptor.extensions().map(|extension| Field {
+            name: extension.json_name().into(),
+            ..field!(extension)
         });
         let mut fields: Vec<Field> = descriptor
             .fields()
-            .map(|own| field!(own))
+            .map(|field| field!(field))
             .chain(extensions)
             .collect();
         fields.sort_by_key(|field| field.number);
 
         // If two fields have the same name, the name in JSON wins.
         let names = fields.iter().map(|field| field.name.clone()).zip(0..);
-        let indexes = names
-            .chain(fields.iter().map(|field| field.json_name.clone()).zip(0..))
-            .collect();
-        let form = match descriptor.full_name().strip_prefix("google.protobuf.") {
-            Some("Empty") => Form::Empty,
-            Some("Any") => Form::Any,
-            Some("Value") => Form::Value,
-            Some("Timestamp") => Form::Timestamp,
-            Some("Duration") => Form::Duration,
-            Some("FieldMask") => Form::FieldMask,
-            Some(
-                "Struct" | "ListValue" | "DoubleValue" | "FloatValue" | "Int64Value"
-                | "UInt64Value" | "Int32Value" | "UInt32Value" | "BoolValue" | "StringValue"
-                | "BytesValue",
-            ) => Form::Wrapper,
-            _ => Form::Object,
-        };
+        let json_names = fields.iter().map(|field| field.json_name.clone()).zip(0..);
+        let indexes = names.chain(json_names).collect();
+
         Self {
+            form: Form::for_type(descriptor.full_name()),
             descriptor,
-            form,
             fields,
             indexes,
         }
@@ -221,6 +240,18 @@ impl Message {
         self.fields.get(self.index(number)?)
     }
 
+    /// Returns the only field of a [wrapper](Form::Wrapper).
+    pub(crate) fn wrapped_field(&self) -> Option<&Field> {
+        self.field(field_number::WRAPPED)
+    }
+
+    /// Returns both fields of the entry type of a map.
+    pub(crate) fn map_key_and_value(&self) -> Option<(&Field, &Field)> {
+        let key = self.field(field_number::MAP_KEY)?;
+        let value = self.field(field_number::MAP_VALUE)?;
+        Some((key, value))
+    }
+
     /// True for `google.api.HttpBody`, whose bytes pass unchanged with their own content type.
     pub(crate) fn is_http_body(&self) -> bool {
         self.descriptor.full_name() == "google.api.HttpBody"
@@ -228,6 +259,20 @@ impl Message {
 }
 
 impl Field {
+    /// True for an extension. Its name in JSON is in brackets.
+    pub(crate) fn is_extension(&self) -> bool {
+        self.json_name.starts_with('[')
+    }
+
+    /// Returns the wire type with which a message in this field begins.
+    pub(crate) fn message_wire_type(&self) -> WireType {
+        if self.is_group {
+            WireType::StartGroup
+        } else {
+            WireType::LengthDelimited
+        }
+    }
+
     /// True for the enum whose only value is `null` in JSON.
     pub(crate) fn is_null_value(&self) -> bool {
         self.kind

@@ -7,6 +7,9 @@ use prost_reflect::prost::encoding::{
 
 use crate::budget::{DEPTH_MAX, Exceeded, Output};
 
+/// The size of the longest varint, in bytes.
+const VARINT_BYTES_MAX: usize = 10;
+
 /// One value of a field.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Record<'m> {
@@ -60,15 +63,22 @@ fn read_group<'m>(number: u32, rest: &mut &'m [u8]) -> Option<&'m [u8]> {
     let start = *rest;
     let mut depth = 1;
     while depth <= DEPTH_MAX {
-        let content = &start[..start.len() - rest.len()];
+        let content = consumed(start, rest);
         match decode_key(rest).ok()? {
             (_, WireType::StartGroup) => depth += 1,
             (end, WireType::EndGroup) if depth == 1 => return (end == number).then_some(content),
             (_, WireType::EndGroup) => depth -= 1,
-            (inner, wire_type) => _ = read_value(inner, wire_type, rest)?,
+            (inner, wire_type) => {
+                read_value(inner, wire_type, rest)?;
+            }
         }
     }
     None
+}
+
+/// Returns the bytes that were read from `start`, given its unread `rest`.
+pub(crate) fn consumed<'m>(start: &'m [u8], rest: &[u8]) -> &'m [u8] {
+    &start[..start.len() - rest.len()]
 }
 
 /// Appends the key of a record.
@@ -81,7 +91,7 @@ pub(crate) fn write_key(
 }
 
 pub(crate) fn write_varint(output: &mut Output<'_>, value: u64) -> Result<(), Exceeded> {
-    output.push(varint(value, &mut [0; 10]))
+    output.push(varint(value, &mut [0; VARINT_BYTES_MAX]))
 }
 
 /// Appends a record with a string or bytes.
@@ -98,10 +108,10 @@ pub(crate) fn write_bytes(
 /// Inserts a length prefix for the bytes from `start` on.
 pub(crate) fn insert_length(output: &mut Output<'_>, start: usize) -> Result<(), Exceeded> {
     let length = output.len() - start;
-    output.insert(start, varint(length as u64, &mut [0; 10]))
+    output.insert(start, varint(length as u64, &mut [0; VARINT_BYTES_MAX]))
 }
 
-fn varint(value: u64, buffer: &mut [u8; 10]) -> &[u8] {
+fn varint(value: u64, buffer: &mut [u8; VARINT_BYTES_MAX]) -> &[u8] {
     encode_varint(value, &mut buffer.as_mut_slice());
     &buffer[..encoded_len_varint(value)]
 }

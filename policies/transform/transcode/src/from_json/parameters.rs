@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::InvalidRequest;
+use crate::{InvalidRequest, types::Shape};
 
 /// The values for a field and for the fields in it.
 #[derive(Debug, Default)]
@@ -31,7 +31,7 @@ impl Parameters {
     pub(crate) fn add(
         &mut self,
         path: &[usize],
-        is_list: bool,
+        shape: Shape,
         text: String,
         subject: &str,
     ) -> Result<(), InvalidRequest> {
@@ -41,14 +41,14 @@ impl Parameters {
             if !field.texts.is_empty() {
                 return Err(repeated());
             }
-            let new = || Self {
+            field = field.fields.entry(*index).or_insert_with(|| Self {
                 subject: subject.to_owned(),
                 ..Self::default()
-            };
-            field = field.fields.entry(*index).or_insert_with(new);
+            });
         }
 
-        if !field.fields.is_empty() || !(is_list || field.texts.is_empty()) {
+        let is_repeated = shape != Shape::List && !field.texts.is_empty();
+        if is_repeated || !field.fields.is_empty() {
             return Err(repeated());
         }
         field.texts.push(text);

@@ -42,8 +42,8 @@ impl<'j> Tokens<'j> {
             ))
         })?;
 
-        let text = std::str::from_utf8(json);
-        text.map(Self)
+        std::str::from_utf8(json)
+            .map(Self)
             .map_err(|_| InvalidRequest::Content("The body is not valid UTF-8.".to_owned()))
     }
 
@@ -55,7 +55,11 @@ impl<'j> Tokens<'j> {
     /// Skips the rest of the value that begins with this token. Returns the number of skipped
     /// tokens.
     pub(crate) fn skip_value(&mut self, first: &Token<'_>) -> usize {
-        let mut depth = usize::from(matches!(first, Token::List | Token::Object));
+        if !matches!(first, Token::List | Token::Object) {
+            return 0;
+        }
+
+        let mut depth = 1_usize;
         let mut count = 0;
         while depth > 0 {
             match self.next() {
@@ -78,10 +82,17 @@ impl<'j> Tokens<'j> {
         let bytes = self.0.as_bytes();
         let mut end = 1;
         let mut has_escapes = false;
-        while let Some(byte) = bytes.get(end).filter(|byte| **byte != b'"') {
-            has_escapes |= *byte == b'\\';
-            end += if *byte == b'\\' { 2 } else { 1 };
+        loop {
+            match bytes.get(end) {
+                None | Some(b'"') => break,
+                Some(b'\\') => {
+                    has_escapes = true;
+                    end += 2;
+                }
+                Some(_) => end += 1,
+            }
         }
+
         let quoted = self.take_bytes(end + 1);
         let text = if has_escapes {
             serde_json::from_str(quoted).ok().map(Cow::Owned)
@@ -89,6 +100,16 @@ impl<'j> Tokens<'j> {
             quoted.get(1..end).map(Cow::Borrowed)
         };
         text.map_or(Token::Invalid, Token::Text)
+    }
+
+    fn take_number(&mut self) -> Token<'j> {
+        let length = self
+            .0
+            .bytes()
+            .take_while(|byte| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E'))
+            .count();
+        // Takes at least one byte, so that the iterator always advances.
+        Token::Number(self.take_bytes(length.max(1)))
     }
 }
 
@@ -98,21 +119,16 @@ impl<'j> Iterator for Tokens<'j> {
     fn next(&mut self) -> Option<Token<'j>> {
         let is_separator = |byte: &u8| matches!(byte, b',' | b':') || byte.is_ascii_whitespace();
         self.take_bytes(self.0.bytes().take_while(is_separator).count());
+
         let (token, length) = match self.0.as_bytes().first()? {
             b'"' => return Some(self.text()),
             b']' | b'}' => (None, 1),
             b'[' => (Some(Token::List), 1),
             b'{' => (Some(Token::Object), 1),
-            b'n' => (Some(Token::Null), 4),
-            b't' => (Some(Token::Bool(true)), 4),
-            b'f' => (Some(Token::Bool(false)), 5),
-            _ => {
-                let is_digit =
-                    |byte: &u8| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E');
-                return Some(Token::Number(
-                    self.take_bytes(self.0.bytes().take_while(is_digit).count().max(1)),
-                ));
-            }
+            b'n' => (Some(Token::Null), "null".len()),
+            b't' => (Some(Token::Bool(true)), "true".len()),
+            b'f' => (Some(Token::Bool(false)), "false".len()),
+            _ => return Some(self.take_number()),
         };
         self.take_bytes(length);
         token

@@ -2,8 +2,9 @@
 
 use super::{Encoder, Parameters, Result, Token, Tokens};
 use crate::{
-    budget::VALUE_WORK,
-    types::{Field, Form, Message, Shape},
+    budget::SKIPPED_TOKEN_WORK,
+    field_number,
+    types::{Field, Form, Message, Types},
     wire,
 };
 
@@ -18,27 +19,19 @@ impl Encoder<'_, '_> {
         body: Tokens<'_>,
         parameters: &Parameters,
     ) -> Result {
-        let types = self.types;
-        let mut masks = request.fields.iter().enumerate().filter(|(_, field)| {
-            field.shape == Shape::Single
-                && types
-                    .message_type(field)
-                    .is_some_and(|message| message.form == Form::FieldMask)
-        });
-        let (Some((index, mask)), None) = (masks.next(), masks.next()) else {
+        let Some(mask) = sole_mask_index(self.types, request) else {
+            return Ok(());
+        };
+        if parameters.fields.contains_key(&mask) {
+            return Ok(());
+        }
+        let Some(resource) = maskable_type(self.types, &request.fields[part]) else {
             return Ok(());
         };
 
-        let field = &request.fields[part];
-        match types
-            .message_type(field)
-            .filter(|message| has_paths(field, message))
-        {
-            Some(resource) if !parameters.fields.contains_key(&index) => {
-                self.nested(mask, |this| this.append_paths(resource, body, ""))
-            }
-            _ => Ok(()),
-        }
+        self.nested(&request.fields[mask], |this| {
+            this.append_paths(resource, body, "")
+        })
     }
 
     /// Appends the paths of the values in an opened object, sorted by name. Each begins with
@@ -48,33 +41,47 @@ impl Encoder<'_, '_> {
         let mut members = Vec::new();
         while let Some((name, token)) = self.next_member(&mut json)? {
             let value = json.clone();
-            let tokens = json.skip_value(&token);
+            let skipped_tokens = json.skip_value(&token);
+            let skipped_bytes = value.unread() - json.unread();
             self.output
-                .spend(value.unread() - json.unread() + tokens * VALUE_WORK / 2)?;
+                .spend(skipped_bytes + skipped_tokens * SKIPPED_TOKEN_WORK)?;
+
             if let Some(index) = message.find(&name, self.options.has_strict_names) {
                 let has_members = token == Token::Object && value.clone().next().is_some();
                 members.push((&message.fields[index], has_members.then_some(value)));
             }
         }
 
-        members.sort_by(|(one, _), (other, _)| one.name.cmp(&other.name));
+        members.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
         for (field, object) in members {
             let path = format!("{prefix}{}", field.name);
-            match types
-                .message_type(field)
-                .filter(|inner| has_paths(field, inner))
-                .zip(object)
+            if let Some(object) = object
+                && let Some(inner) = maskable_type(types, field)
             {
-                Some((inner, object)) => self.append_paths(inner, object, &format!("{path}."))?,
-                None => wire::write_bytes(self.output, 1, path.as_bytes())?,
+                self.append_paths(inner, object, &format!("{path}."))?;
+            } else {
+                wire::write_bytes(self.output, field_number::FIELD_MASK_PATHS, path.as_bytes())?;
             }
         }
         Ok(())
     }
 }
 
-/// True if a mask can name the fields within this field, whose type is `message`. Lists, maps and
-/// well-known types are replaced as a whole.
-fn has_paths(field: &Field, message: &Message) -> bool {
-    field.shape == Shape::Single && message.form == Form::Object
+/// Returns the index of the `FieldMask` of a request, if it has exactly one.
+fn sole_mask_index(types: &Types, request: &Message) -> Option<usize> {
+    let mut masks = request.fields.iter().enumerate().filter(|(_, field)| {
+        types
+            .single_message_type(field)
+            .is_some_and(|message| message.form == Form::FieldMask)
+    });
+    let (index, _) = masks.next()?;
+    masks.next().is_none().then_some(index)
+}
+
+/// Returns a field's type if a mask can name the fields within it. Lists, maps and well-known types
+/// are replaced as a whole.
+fn maskable_type<'t>(types: &'t Types, field: &Field) -> Option<&'t Message> {
+    types
+        .single_message_type(field)
+        .filter(|message| message.form == Form::Object)
 }

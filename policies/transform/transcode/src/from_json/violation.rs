@@ -9,6 +9,8 @@ use crate::{
 
 /// The maximum length of a location in an error, in characters.
 const LOCATION_MAX: usize = 100;
+/// The maximum number of values of an enum that an error lists.
+const LISTED_VALUES_MAX: usize = 20;
 
 /// Why a conversion has failed.
 #[derive(Debug)]
@@ -83,13 +85,13 @@ impl From<Violation> for InvalidRequest {
             Violation::Value {
                 location,
                 predicate,
-            } => Self::Content(match &*location {
-                "" => format!("The body {predicate}."),
-                path => format!(
-                    "`{}` {predicate}.",
-                    shorten(path.strip_prefix('.').unwrap_or(path))
-                ),
-            }),
+            } => {
+                if location.is_empty() {
+                    return Self::Content(format!("The body {predicate}."));
+                }
+                let path = shorten(location.strip_prefix('.').unwrap_or(&location));
+                Self::Content(format!("`{path}` {predicate}."))
+            }
         }
     }
 }
@@ -116,7 +118,7 @@ pub(super) fn expected(kind: &Kind) -> String {
         Kind::Enum(values) => {
             let names: Vec<String> = values
                 .values()
-                .take(20)
+                .take(LISTED_VALUES_MAX)
                 .map(|value| value.name().to_owned())
                 .collect();
             return format!("one of {}", names.join(", "));

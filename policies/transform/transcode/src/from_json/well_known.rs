@@ -10,7 +10,8 @@ use super::{
     violation::{Violation, wrong_form},
 };
 use crate::{
-    budget::VALUE_WORK,
+    budget::{SKIPPED_TOKEN_WORK, VALUE_WORK},
+    field_number,
     types::{Form, Message},
     wire::{self, WireType},
 };
@@ -21,7 +22,9 @@ pub(super) const TYPE: &str = "@type";
 impl Encoder<'_, '_> {
     /// Appends the content of a `google.protobuf.Any`, whose object has begun.
     pub(super) fn any(&mut self, any: &Message, json: &mut Tokens<'_>) -> Result {
-        if json.clone().next().is_none() {
+        let is_empty = json.clone().next().is_none();
+        if is_empty {
+            // Skips the closing brace.
             json.next();
             return Ok(());
         }
@@ -30,8 +33,12 @@ impl Encoder<'_, '_> {
             .find_type(json.clone())?
             .ok_or_else(|| wrong_form(any))?;
         let message = self.types.by_url(&url).ok_or_else(|| wrong_form(any))?;
-        wire::write_bytes(self.output, 1, url.as_bytes())?;
-        wire::write_key(self.output, 2, WireType::LengthDelimited)?;
+        wire::write_bytes(self.output, field_number::ANY_TYPE_URL, url.as_bytes())?;
+        wire::write_key(
+            self.output,
+            field_number::ANY_VALUE,
+            WireType::LengthDelimited,
+        )?;
 
         let start = self.output.len();
         self.descend(|this| match message.form {
@@ -45,13 +52,17 @@ impl Encoder<'_, '_> {
     fn find_type<'j>(&mut self, mut json: Tokens<'j>) -> Result<Option<Cow<'j, str>>> {
         loop {
             let unread = json.unread();
-            let Some((name, value)) = json.next().and_then(|name| Some((name, json.next()?)))
-            else {
+            let Some(name) = json.next() else {
                 return Ok(None);
             };
+            let Some(value) = json.next() else {
+                return Ok(None);
+            };
+
             let tokens = 2 + json.skip_value(&value);
-            self.output
-                .spend(unread - json.unread() + tokens * VALUE_WORK / 2)?;
+            let bytes = unread - json.unread();
+            self.output.spend(bytes + tokens * SKIPPED_TOKEN_WORK)?;
+
             if let (Token::Text(name), Token::Text(url)) = (name, value)
                 && name == TYPE
             {
@@ -94,29 +105,24 @@ impl Encoder<'_, '_> {
         json: &mut Tokens<'_>,
     ) -> Result {
         let number = match token {
-            Token::Null => 1,
-            Token::Number(_) => 2,
-            Token::Text(_) | Token::Invalid => 3,
-            Token::Bool(_) => 4,
-            Token::Object => 5,
-            Token::List => 6,
+            Token::Null => field_number::NULL_VALUE,
+            Token::Number(_) => field_number::NUMBER_VALUE,
+            Token::Text(_) | Token::Invalid => field_number::STRING_VALUE,
+            Token::Bool(_) => field_number::BOOL_VALUE,
+            Token::Object => field_number::STRUCT_VALUE,
+            Token::List => field_number::LIST_VALUE,
         };
-        self.append_value(
-            value.field(number).ok_or_else(|| wrong_form(value))?,
-            token,
-            json,
-            &NONE,
-        )
+        let field = value.field(number).ok_or_else(|| wrong_form(value))?;
+        self.append_value(field, token, json, &NONE)
     }
 
     /// Appends the content of a `Timestamp` or a `Duration`.
     pub(super) fn time(&mut self, message: &Message, text: &str) -> Result {
         self.output.spend(16 * VALUE_WORK)?;
         let text = StrDeserializer::<value::Error>::new(text);
-        let time = DynamicMessage::deserialize(message.descriptor.clone(), text);
-        Ok(self
-            .output
-            .push(&time.map_err(|_| wrong_form(message))?.encode_to_vec())?)
+        let time = DynamicMessage::deserialize(message.descriptor.clone(), text)
+            .map_err(|_| wrong_form(message))?;
+        Ok(self.output.push(&time.encode_to_vec())?)
     }
 
     /// Appends the content of a `FieldMask`. `aB,c` has the paths `a_b` and `c`.
@@ -124,14 +130,22 @@ impl Encoder<'_, '_> {
         if text.contains('_') {
             return Err(wrong_form(mask));
         }
+
         for path in text.split(',').filter(|path| !path.is_empty()) {
             self.output.spend(VALUE_WORK)?;
-            wire::write_key(self.output, 1, WireType::LengthDelimited)?;
+            wire::write_key(
+                self.output,
+                field_number::FIELD_MASK_PATHS,
+                WireType::LengthDelimited,
+            )?;
+
             let start = self.output.len();
             for byte in path.bytes() {
-                let snake = [b'_', byte.to_ascii_lowercase()];
-                self.output
-                    .push(&snake[usize::from(!byte.is_ascii_uppercase())..])?;
+                if byte.is_ascii_uppercase() {
+                    self.output.push(&[b'_', byte.to_ascii_lowercase()])?;
+                } else {
+                    self.output.push(&[byte])?;
+                }
             }
             wire::insert_length(self.output, start)?;
         }

@@ -1,7 +1,10 @@
 //! Writes numbers, strings and enums as JSON.
 
+use std::fmt::Display;
+
 use base64::{display::Base64Display, engine::general_purpose::STANDARD};
 use prost_reflect::Kind;
+use serde::Serialize;
 
 use super::{Decoder, Result, expect, text};
 use crate::{
@@ -19,6 +22,7 @@ impl Decoder<'_, '_> {
             self.scalar(field, record)?;
             return self.push(b",");
         }
+
         let mut packed = expect(record, WireType::LengthDelimited)?.bytes;
         while !packed.is_empty() {
             self.output.spend(VALUE_WORK)?;
@@ -31,62 +35,70 @@ impl Decoder<'_, '_> {
 
     /// Appends a value. Returns true if it is the default value.
     pub(super) fn scalar(&mut self, field: &Field, record: Record<'_>) -> Result<bool> {
-        let output = &mut *self.output;
-        let long = record.bits;
-        #[expect(
-            clippy::cast_possible_truncation,
-            reason = "numbers with 32 bits ignore the other bits"
-        )]
-        let short = long as u32;
-        let (written, is_default) = match &field.kind {
-            Kind::Double | Kind::Float => {
-                let is_short = matches!(field.kind, Kind::Float);
-                let number = if is_short {
-                    f32::from_bits(short).into()
-                } else {
-                    f64::from_bits(long)
-                };
-                let written = match number {
-                    f64::INFINITY => output.push_json("Infinity"),
-                    f64::NEG_INFINITY => output.push_json("-Infinity"),
-                    _ if number.is_nan() => output.push_json("NaN"),
-                    _ if is_short => output.push_json(f32::from_bits(short)),
-                    _ => output.push_json(number),
-                };
-                (written, number == 0.0)
-            }
-            Kind::Int32 | Kind::Sfixed32 => (output.push_json(short.cast_signed()), short == 0),
-            Kind::Uint32 | Kind::Fixed32 => (output.push_json(short), short == 0),
-            Kind::Sint32 => (output.push_json(from_zigzag(short.into())), short == 0),
+        let bits = record.bits;
+        let low = low_bits(bits);
+        match &field.kind {
+            Kind::Double => self.push_float(f64::from_bits(bits))?,
+            Kind::Float => self.push_float(f32::from_bits(low))?,
+            Kind::Int32 | Kind::Sfixed32 => self.output.push_json(low.cast_signed())?,
+            Kind::Uint32 | Kind::Fixed32 => self.output.push_json(low)?,
+            Kind::Sint32 => self.output.push_json(from_zigzag(low.into()))?,
             // 64-bit integers are written as strings, since JavaScript would round them.
-            Kind::Int64 | Kind::Sfixed64 => (
-                output.push_json(format_args!("{}", long.cast_signed())),
-                long == 0,
-            ),
-            Kind::Uint64 | Kind::Fixed64 => (output.push_json(format_args!("{long}")), long == 0),
-            Kind::Sint64 => (
-                output.push_json(format_args!("{}", from_zigzag(long))),
-                long == 0,
-            ),
-            Kind::Bool => (output.push_json(long != 0), long == 0),
-            Kind::String => (output.push_json(text(record.bytes)?), long == 0),
-            Kind::Bytes => (
-                output.push_json(format_args!(
-                    "{}",
-                    Base64Display::new(record.bytes, &STANDARD)
-                )),
-                long == 0,
-            ),
-            Kind::Enum(_) if field.is_null_value() => (output.push(b"null"), short == 0),
-            Kind::Enum(values) => match values.get_value(short.cast_signed()) {
-                Some(value) => (output.push_json(value.name()), short == 0),
-                None => (output.push_json(short.cast_signed()), short == 0),
+            Kind::Int64 | Kind::Sfixed64 => self.push_quoted(bits.cast_signed())?,
+            Kind::Uint64 | Kind::Fixed64 => self.push_quoted(bits)?,
+            Kind::Sint64 => self.push_quoted(from_zigzag(bits))?,
+            Kind::Bool => self.output.push_json(bits != 0)?,
+            Kind::String => self.output.push_json(text(record.bytes)?)?,
+            Kind::Bytes => self.push_quoted(Base64Display::new(record.bytes, &STANDARD))?,
+            Kind::Enum(_) if field.is_null_value() => self.push(b"null")?,
+            Kind::Enum(values) => match values.get_value(low.cast_signed()) {
+                Some(value) => self.output.push_json(value.name())?,
+                None => self.output.push_json(low.cast_signed())?,
             },
             Kind::Message(_) => return Err(InvalidReply::Message),
-        };
-        written?;
-        Ok(is_default)
+        }
+        Ok(is_default(&field.kind, bits))
     }
+
+    /// Appends a number. Infinity and NaN, which JSON lacks, become strings.
+    fn push_float(&mut self, number: impl Into<f64> + Serialize + Copy) -> Result {
+        let double: f64 = number.into();
+        match double {
+            f64::INFINITY => self.output.push_json("Infinity")?,
+            f64::NEG_INFINITY => self.output.push_json("-Infinity")?,
+            _ if double.is_nan() => self.output.push_json("NaN")?,
+            _ => self.output.push_json(number)?,
+        }
+        Ok(())
+    }
+
+    /// Appends the text of a value as a JSON string.
+    pub(super) fn push_quoted(&mut self, value: impl Display) -> Result {
+        Ok(self.output.push_json(format_args!("{value}"))?)
+    }
+}
+
+/// True if the bits of a record are the default value of a kind: zero, false or empty.
+fn is_default(kind: &Kind, bits: u64) -> bool {
+    match kind {
+        Kind::Double => f64::from_bits(bits) == 0.0,
+        Kind::Float => f32::from_bits(low_bits(bits)) == 0.0,
+        Kind::Int32
+        | Kind::Sfixed32
+        | Kind::Uint32
+        | Kind::Fixed32
+        | Kind::Sint32
+        | Kind::Enum(_) => low_bits(bits) == 0,
+        _ => bits == 0,
+    }
+}
+
+#[expect(
+    clippy::cast_possible_truncation,
+    reason = "numbers with 32 bits ignore the other bits"
+)]
+fn low_bits(bits: u64) -> u32 {
+    bits as u32
 }
 
 fn from_zigzag(bits: u64) -> i64 {

@@ -8,6 +8,7 @@ use super::{Decoder, Result, Run, expect, runs_of, text};
 use crate::{
     InvalidReply,
     budget::VALUE_WORK,
+    field_number,
     types::{Form, Message},
     wire::WireType,
 };
@@ -17,13 +18,11 @@ const TIMESTAMP_SECONDS: RangeInclusive<i64> = -62_135_596_800..=253_402_300_799
 /// The seconds of 10,000 years (google/protobuf/duration.proto).
 const DURATION_SECONDS_MAX: u64 = 315_576_000_000;
 const NANOS_MAX: u32 = 999_999_999;
-/// The field of a `google.protobuf.Value` that has a number.
-const NUMBER_VALUE: u32 = 2;
 
 impl Decoder<'_, '_> {
     pub(super) fn any(&mut self, any: &Message, runs: &[Run<'_>]) -> Result {
-        let url = text(self.bytes(any, runs, 1)?)?;
-        let bytes = self.bytes(any, runs, 2)?;
+        let url = text(self.bytes(any, runs, field_number::ANY_TYPE_URL)?)?;
+        let bytes = self.bytes(any, runs, field_number::ANY_VALUE)?;
         if url.is_empty() && bytes.is_empty() {
             return self.push(b"{}");
         }
@@ -46,11 +45,13 @@ impl Decoder<'_, '_> {
         let Some(run) = runs.first() else {
             return self.push(b"null");
         };
+
         let field = &value.fields[run.field];
         let start = self.output.len();
         self.append_value(field, runs_of(runs, Some(run.field)))?;
+
         // NaN and infinity are written as strings, which a `Value` would read as strings again.
-        if field.number == NUMBER_VALUE && self.output.get(start) == Some(&b'"') {
+        if field.number == field_number::NUMBER_VALUE && self.output.get(start) == Some(&b'"') {
             return Err(InvalidReply::Message);
         }
         Ok(())
@@ -59,36 +60,35 @@ impl Decoder<'_, '_> {
     /// Appends a `Timestamp` or a `Duration`.
     pub(super) fn time(&mut self, message: &Message, runs: &[Run<'_>]) -> Result {
         self.output.spend(4 * VALUE_WORK)?;
-        let seconds = self
-            .last(runs_of(runs, message.index(1)), WireType::Varint)?
-            .bits
-            .cast_signed();
-        let nanos = self
-            .last(runs_of(runs, message.index(2)), WireType::Varint)?
-            .bits
-            .cast_signed();
+        let seconds = self.integer(message, runs, field_number::SECONDS)?;
+        let nanos = self.integer(message, runs, field_number::NANOS)?;
         let nanos = i32::try_from(nanos).map_err(|_| InvalidReply::Message)?;
+
         let is_duration =
             seconds.unsigned_abs() <= DURATION_SECONDS_MAX && nanos.unsigned_abs() <= NANOS_MAX;
-        let written = match message.form {
-            Form::Timestamp if TIMESTAMP_SECONDS.contains(&seconds) => self
-                .output
-                .push_json(format_args!("{}", Timestamp { seconds, nanos })),
-            Form::Duration if is_duration => self
-                .output
-                .push_json(format_args!("{}", Duration { seconds, nanos })),
-            _ => return Err(InvalidReply::Message),
-        };
-        Ok(written?)
+        match message.form {
+            Form::Timestamp if TIMESTAMP_SECONDS.contains(&seconds) => {
+                self.push_quoted(Timestamp { seconds, nanos })
+            }
+            Form::Duration if is_duration => self.push_quoted(Duration { seconds, nanos }),
+            _ => Err(InvalidReply::Message),
+        }
+    }
+
+    /// Returns the signed integer in the field with this number.
+    fn integer(&mut self, message: &Message, runs: &[Run<'_>], number: u32) -> Result<i64> {
+        let runs = runs_of(runs, message.index(number));
+        Ok(self.last(runs, WireType::Varint)?.bits.cast_signed())
     }
 
     pub(super) fn field_mask(&mut self, runs: &[Run<'_>]) -> Result {
-        // The text is shorter than its message.
+        // This buffer needs no budget, because the text is shorter than its message.
         let mut paths = String::new();
         for run in runs {
             let mut rest = run.bytes;
             while !rest.is_empty() {
-                let path = text(expect(self.record(&mut rest)?, WireType::LengthDelimited)?.bytes)?;
+                let record = expect(self.record(&mut rest)?, WireType::LengthDelimited)?;
+                let path = text(record.bytes)?;
                 self.output.spend(path.len())?;
                 if !paths.is_empty() {
                     paths.push(',');
@@ -104,14 +104,14 @@ impl Decoder<'_, '_> {
 fn push_camel_case(path: &str, paths: &mut String) -> Option<()> {
     let mut letters = path.chars();
     while let Some(letter) = letters.next() {
-        paths.push(match letter {
+        match letter {
             'A'..='Z' => return None,
-            '_' => letters
-                .next()
-                .filter(char::is_ascii_lowercase)?
-                .to_ascii_uppercase(),
-            _ => letter,
-        });
+            '_' => {
+                let initial = letters.next().filter(char::is_ascii_lowercase)?;
+                paths.push(initial.to_ascii_uppercase());
+            }
+            _ => paths.push(letter),
+        }
     }
     Some(())
 }
