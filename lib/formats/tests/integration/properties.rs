@@ -78,8 +78,9 @@ proptest! {
 
     #[test]
     fn documents_of_random_parts_never_panic(parts in vec(select(&[
-        "<a>", "</a>", "<a/>", "<b c='1'>", "</b>", "<!--", "-->", "<![CDATA[", "]]>", "<?p ", "?>", "&amp;", "&#x0;",
-        "<n:a xmlns:n='u'>", "</n:a>", "text", " ", "'", "\"", "<", ">", "<!DOCTYPE", "\u{feff}", "<?xml version='1.0'?>",
+        "<a>", "</a>", "<a/>", "<b c='1'>", "</b>", "<!--", "-->", "<![CDATA[", "]]>", "<?p ",
+        "?>", "&amp;", "&#x0;", "<n:a xmlns:n='u'>", "</n:a>", "text", " ", "'", "\"", "<", ">",
+        "<!DOCTYPE", "\u{feff}", "<?xml version='1.0'?>",
     ][..]), 0..12)) {
         let xml = Xml::new("root").unwrap();
         let document = parts.concat();
@@ -90,11 +91,15 @@ proptest! {
     }
 
     #[test]
-    fn fields_stay_the_same_after_a_way_through_json(fields in vec(("[a-c é]{0,2}", text()), 0..8)) {
+    fn fields_stay_the_same_after_a_way_through_json(
+        fields in vec(("[a-c é]{0,2}", text()), 0..8)
+    ) {
         let mut fields = fields;
         // Fields with the same name follow each other afterwards.
         fields.sort_by(|a, b| a.0.cmp(&b.0));
-        let form: String = form_urlencoded::Serializer::new(String::new()).extend_pairs(&fields).finish();
+        let form: String = form_urlencoded::Serializer::new(String::new())
+            .extend_pairs(&fields)
+            .finish();
         let json = Value::from_json(Form::default().read(form.as_bytes())).unwrap();
         let written = Form::default().write(&json, 10_000).unwrap();
         prop_assert_eq!(String::from_utf8(written).unwrap(), form);
