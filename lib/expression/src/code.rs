@@ -87,7 +87,7 @@ pub(crate) struct Loop {
     /// Elements for which this is false are skipped.
     pub(crate) condition: Option<Code>,
     pub(crate) result: Code,
-    pub(crate) at: Span,
+    pub(crate) span: Span,
 }
 
 /// How a loop combines its results.

@@ -68,8 +68,9 @@ struct Compiler<'c> {
 
 impl<'c> Compiler<'c> {
     /// Records an error. The returned code is never run.
-    fn report_error(&mut self, at: Span, message: impl Into<String>) -> Code {
-        self.errors.push(SourceError::new(at.start.into(), message));
+    fn report_error(&mut self, span: Span, message: impl Into<String>) -> Code {
+        self.errors
+            .push(SourceError::new(span.start.into(), message));
         Code::Constant(Value::null())
     }
 
@@ -87,7 +88,7 @@ impl<'c> Compiler<'c> {
     }
 
     fn code(&mut self, tree: &'c Tree) -> Code {
-        let at = tree.at;
+        let span = tree.span;
         match &tree.form {
             Form::Literal(value) => Code::Constant(value.clone()),
             Form::Name(_) | Form::Member { .. } | Form::Index { .. } => self.selection(tree),
@@ -95,40 +96,44 @@ impl<'c> Compiler<'c> {
                 target,
                 name,
                 arguments,
-            } => self.call(target.as_deref(), name, arguments, at),
-            Form::List(elements) => self.list(elements, at),
-            Form::Object(members) => self.object(members, at),
-            Form::Not(operand) => Code::Not(self.boxed(operand), at),
-            Form::Negative(operand) => Code::Negative(self.boxed(operand), at),
-            Form::All(parts) => Code::All(self.all(parts), at),
-            Form::Any(parts) => Code::Any(self.all(parts), at),
+            } => self.call(target.as_deref(), name, arguments, span),
+            Form::List(elements) => self.list(elements, span),
+            Form::Object(members) => self.object(members, span),
+            Form::Not(operand) => Code::Not(self.boxed(operand), span),
+            Form::Negative(operand) => Code::Negative(self.boxed(operand), span),
+            Form::All(parts) => Code::All(self.all(parts), span),
+            Form::Any(parts) => Code::Any(self.all(parts), span),
             Form::Chain(first, rest) => {
                 let first = self.boxed(first);
                 let rest = rest
                     .iter()
                     .map(|(operation, tree)| (*operation, self.code(tree)))
                     .collect();
-                Code::Chain(first, rest, at)
+                Code::Chain(first, rest, span)
             }
             Form::Compare(relation, operands) => {
                 let [left, right] = &**operands;
                 if *relation == Relation::In {
-                    return self.contains(left, right, at);
+                    return self.contains(left, right, span);
                 }
-                Code::Compare(*relation, Box::new((self.code(left), self.code(right))), at)
+                Code::Compare(
+                    *relation,
+                    Box::new((self.code(left), self.code(right))),
+                    span,
+                )
             }
             Form::Choice(parts) => {
                 let [condition, yes, no] = &**parts;
                 Code::Choice(
                     Box::new((self.code(condition), self.code(yes), self.code(no))),
-                    at,
+                    span,
                 )
             }
         }
     }
 
     /// Compiles a list. A list of constants becomes a constant, so that runs don't build it again.
-    fn list(&mut self, elements: &'c [Element], at: Span) -> Code {
+    fn list(&mut self, elements: &'c [Element], span: Span) -> Code {
         let elements: Vec<ListElement> = elements
             .iter()
             .map(|element| ListElement {
@@ -143,11 +148,11 @@ impl<'c> Compiler<'c> {
         });
         match constants.collect::<Option<Vec<Value>>>() {
             Some(constants) => Code::Constant(constants.into()),
-            None => Code::List(elements.into(), at),
+            None => Code::List(elements.into(), span),
         }
     }
 
-    fn object(&mut self, members: &'c [(Tree, Element)], at: Span) -> Code {
+    fn object(&mut self, members: &'c [(Tree, Element)], span: Span) -> Code {
         let mut keys: Vec<Value> = Vec::new();
         let mut compiled = Vec::with_capacity(members.len());
         for (key, element) in members {
@@ -155,7 +160,7 @@ impl<'c> Compiler<'c> {
             if let Code::Constant(key_value) = &code {
                 if keys.contains(key_value) {
                     let name = key_value.to_text().unwrap_or_default().into_owned();
-                    self.report_error(key.at, format!("the member `{name}` occurs twice"));
+                    self.report_error(key.span, format!("the member `{name}` occurs twice"));
                 }
                 keys.push(key_value.clone());
             }
@@ -176,7 +181,7 @@ impl<'c> Compiler<'c> {
             });
         match constants.collect::<Option<Vec<_>>>() {
             Some(constants) => Code::Constant(Value::from_members(constants)),
-            None => Code::Object(compiled.into(), at),
+            None => Code::Object(compiled.into(), span),
         }
     }
 
@@ -185,7 +190,7 @@ impl<'c> Compiler<'c> {
         if let Form::Name(name) = &tree.form
             && !self.is_defined(name)
         {
-            return self.report_error(tree.at, format!("names of members need quotes: '{name}'"));
+            return self.report_error(tree.span, format!("names of members need quotes: '{name}'"));
         }
 
         let code = self.code(tree);
@@ -193,7 +198,7 @@ impl<'c> Compiler<'c> {
             && value.is_key(&mut Cost::unlimited()) != Ok(true)
         {
             let message = "the name of a member must be a text, an integer or a boolean";
-            return self.report_error(tree.at, message);
+            return self.report_error(tree.span, message);
         }
         code
     }

@@ -37,7 +37,7 @@ struct Detail {
     reason: Reason,
     message: String,
     /// The span that failed. Set until `locate` quotes it.
-    at: Option<Span>,
+    span: Option<Span>,
     names: Vec<Name>,
 }
 
@@ -56,7 +56,7 @@ impl Failure {
         Self(Box::new(Detail {
             reason,
             message,
-            at: None,
+            span: None,
             names: Vec::new(),
         }))
     }
@@ -127,14 +127,14 @@ impl Failure {
     /// Records the span that failed, unless an inner span is already set.
     #[cold]
     pub(crate) fn at(mut self, span: Span) -> Self {
-        self.0.at.get_or_insert(span);
+        self.0.span.get_or_insert(span);
         self
     }
 
     /// Quotes the failed span from the expression's source.
     #[cold]
     pub(crate) fn locate(mut self, text: &str) -> Self {
-        let Some(span) = self.0.at.take() else {
+        let Some(span) = self.0.span.take() else {
             return self;
         };
         self.quote(text.get(span.start.into()..span.end.into()).unwrap_or(text))

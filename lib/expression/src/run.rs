@@ -46,9 +46,9 @@ impl Run<'_, '_> {
         match code {
             Code::Constant(value) => Ok(value.clone()),
             Code::Variable(index) => Ok(self.variables[*index].clone()),
-            Code::Fact(index, at) => self.fact(*index)?.ok_or_else(|| self.missing(code, *at)),
-            Code::Entry(_, _, at) => self.find(code)?.ok_or_else(|| self.missing(code, *at)),
-            Code::Member(parent, name, at) => {
+            Code::Fact(index, span) => self.fact(*index)?.ok_or_else(|| self.missing(code, *span)),
+            Code::Entry(_, _, span) => self.find(code)?.ok_or_else(|| self.missing(code, *span)),
+            Code::Member(parent, name, span) => {
                 // Fast path for the most common form in loops: a member of the loop variable.
                 if let Code::Variable(index) = **parent
                     && !self.variables[index].has_strict_members()
@@ -62,47 +62,49 @@ impl Run<'_, '_> {
 
                 let parent = self.value(parent)?;
                 self.member(&parent, Key::Name(name))?
-                    .ok_or_else(|| self.missing(code, *at))
+                    .ok_or_else(|| self.missing(code, *span))
             }
-            Code::Index(parts, at) => {
+            Code::Index(parts, span) => {
                 let (parent, key) = &**parts;
                 let parent = self.value(parent)?;
                 let key = self.value(key)?;
                 self.member(&parent, Key::Value(&key))?
-                    .ok_or_else(|| self.missing(code, *at))
+                    .ok_or_else(|| self.missing(code, *span))
             }
             Code::Optional(member) => Ok(Value::optional(self.find(member)?)),
             Code::Has(member) => Ok(self.find(member)?.is_some().into()),
-            Code::Not(operand, at) => Ok((!self.boolean(operand, *at)?).into()),
-            Code::Negative(operand, at) => self.negate(operand, *at),
-            Code::All(parts, at) => self.short_circuit(parts, false, *at),
-            Code::Any(parts, at) => self.short_circuit(parts, true, *at),
-            Code::Chain(first, rest, at) => self.chain(first, rest, *at),
-            Code::Compare(relation, operands, at) => {
+            Code::Not(operand, span) => Ok((!self.boolean(operand, *span)?).into()),
+            Code::Negative(operand, span) => self.negate(operand, *span),
+            Code::All(parts, span) => self.short_circuit(parts, false, *span),
+            Code::Any(parts, span) => self.short_circuit(parts, true, *span),
+            Code::Chain(first, rest, span) => self.chain(first, rest, *span),
+            Code::Compare(relation, operands, span) => {
                 let (left, right) = &**operands;
                 let left = self.value(left)?;
                 let right = self.value(right)?;
                 let result = compare(*relation, &left, &right, self.cost);
-                result.map(Value::from).map_err(|failure| failure.at(*at))
+                result.map(Value::from).map_err(|failure| failure.at(*span))
             }
-            Code::Choice(parts, at) => {
+            Code::Choice(parts, span) => {
                 let (condition, yes, no) = &**parts;
-                let is_true = self.boolean(condition, *at)?;
+                let is_true = self.boolean(condition, *span)?;
                 self.value(if is_true { yes } else { no })
             }
-            Code::List(elements, at) => self.list(elements, *at),
-            Code::Object(members, at) => self.object(members, *at),
-            Code::Call(function, arguments, at) => self.call(function, arguments, *at),
-            Code::Matches(search, at) => self.matches(search, *at),
-            Code::Loop(repeat) => self.repeat(repeat).map_err(|failure| failure.at(repeat.at)),
+            Code::List(elements, span) => self.list(elements, *span),
+            Code::Object(members, span) => self.object(members, *span),
+            Code::Call(function, arguments, span) => self.call(function, arguments, *span),
+            Code::Matches(search, span) => self.matches(search, *span),
+            Code::Loop(repeat) => self
+                .repeat(repeat)
+                .map_err(|failure| failure.at(repeat.span)),
             Code::Bind(parts) => {
                 let (value, result) = &**parts;
                 let value = self.value(value)?;
                 self.bind(value, result)
             }
-            Code::BindOptional(parts, is_flat, at) => {
+            Code::BindOptional(parts, is_flat, span) => {
                 let (optional, result) = &**parts;
-                match self.bind_optional(optional, result, *at)? {
+                match self.bind_optional(optional, result, *span)? {
                     Some(result) if *is_flat => Ok(result),
                     result => Ok(Value::optional(result)),
                 }
@@ -110,34 +112,34 @@ impl Run<'_, '_> {
         }
     }
 
-    fn negate(&mut self, operand: &Code, at: Span) -> Result<Value, Failure> {
+    fn negate(&mut self, operand: &Code, span: Span) -> Result<Value, Failure> {
         let operand = self.value(operand)?;
         let Some(number) = operand.read_number(self.cost)? else {
-            return Err(Failure::invalid("only numbers can be negative").at(at));
+            return Err(Failure::invalid("only numbers can be negative").at(span));
         };
         number
             .negate()
             .map(Value::from)
-            .map_err(|message| Failure::invalid(message).at(at))
+            .map_err(|message| Failure::invalid(message).at(span))
     }
 
     fn call(
         &mut self,
         function: &Function,
         arguments: &[Code],
-        at: Span,
+        span: Span,
     ) -> Result<Value, Failure> {
         let mut values: SmallVec<[Value; 3]> = SmallVec::new();
         for argument in arguments {
             values.push(self.value(argument)?);
         }
-        (function.run)(&values, self.cost).map_err(|failure| failure.at(at))
+        (function.run)(&values, self.cost).map_err(|failure| failure.at(span))
     }
 
-    fn matches(&mut self, search: &RegexSearch, at: Span) -> Result<Value, Failure> {
+    fn matches(&mut self, search: &RegexSearch, span: Span) -> Result<Value, Failure> {
         let value = self.value(&search.input)?;
         let Some(text) = value.read_text(self.cost)? else {
-            return Err(Failure::invalid("only texts can match a regular expression").at(at));
+            return Err(Failure::invalid("only texts can match a regular expression").at(span));
         };
 
         let ticks = (text.len() as u64).saturating_mul(search.ticks_for_16_bytes) / 16;
@@ -160,19 +162,19 @@ impl Run<'_, '_> {
         &mut self,
         optional: &Code,
         result: &Code,
-        at: Span,
+        span: Span,
     ) -> Result<Option<Value>, Failure> {
         match self.value(optional)?.0 {
             Kind::Optional(None) => Ok(None),
             Kind::Optional(Some(value)) => self.bind((*value).clone(), result).map(Some),
-            _ => Err(Failure::invalid("expected an optional value, such as body.?note").at(at)),
+            _ => Err(Failure::invalid("expected an optional value, such as body.?note").at(span)),
         }
     }
 
-    fn boolean(&mut self, code: &Code, at: Span) -> Result<bool, Failure> {
+    fn boolean(&mut self, code: &Code, span: Span) -> Result<bool, Failure> {
         let value = self.value(code)?;
         value.as_bool().ok_or_else(|| {
-            Failure::invalid(format!("expected true or false, not {}", value.describe())).at(at)
+            Failure::invalid(format!("expected true or false, not {}", value.describe())).at(span)
         })
     }
 
@@ -182,11 +184,11 @@ impl Run<'_, '_> {
         &mut self,
         parts: &[Code],
         decisive: bool,
-        at: Span,
+        span: Span,
     ) -> Result<Value, Failure> {
         let mut failure = None;
         for part in parts {
-            match self.boolean(part, at) {
+            match self.boolean(part, span) {
                 Ok(value) if value == decisive => return Ok(decisive.into()),
                 Ok(_) => {}
                 Err(error) if error.aborts_run() => return Err(error),
@@ -212,7 +214,7 @@ impl Run<'_, '_> {
 
     /// Returns the failure for a missing value, with the scope name that it belongs to.
     #[cold]
-    fn missing(&self, code: &Code, at: Span) -> Failure {
+    fn missing(&self, code: &Code, span: Span) -> Failure {
         let mut root = code;
         loop {
             root = match root {
@@ -220,9 +222,9 @@ impl Run<'_, '_> {
                 Code::Index(parts, _) => &parts.0,
                 Code::Fact(index, _) | Code::Entry(index, ..) => {
                     let name = std::slice::from_ref(&self.names[*index]);
-                    return Failure::missing().at(at).with_names(name);
+                    return Failure::missing().at(span).with_names(name);
                 }
-                _ => return Failure::missing().at(at),
+                _ => return Failure::missing().at(span),
             };
         }
     }
@@ -288,10 +290,10 @@ impl Run<'_, '_> {
         self.cost.spend(1)?;
         match code {
             Code::Fact(index, _) => self.fact(*index),
-            Code::Entry(index, key, at) => {
+            Code::Entry(index, key, span) => {
                 let key = self.value(key)?;
                 let Some(key) = key.read_text(self.cost)? else {
-                    return Err(Failure::invalid("names must be texts").at(*at));
+                    return Err(Failure::invalid("names must be texts").at(*span));
                 };
 
                 let name = &self.names[*index];
@@ -300,7 +302,7 @@ impl Run<'_, '_> {
                 let entry = self
                     .facts
                     .entry(name, &key)
-                    .map_err(|failure| failure.at(*at))?;
+                    .map_err(|failure| failure.at(*span))?;
                 self.charge_new_value(entry)
             }
             Code::Member(parent, name, _) => {
@@ -326,11 +328,11 @@ impl Run<'_, '_> {
         }
     }
 
-    fn list(&mut self, elements: &[ListElement], at: Span) -> Result<Value, Failure> {
+    fn list(&mut self, elements: &[ListElement], span: Span) -> Result<Value, Failure> {
         self.cost.spend_memory(size_of_val(elements))?;
         let mut values = Vec::with_capacity(elements.len());
         for element in elements {
-            if let Some(value) = self.element(&element.value, element.is_optional, at)? {
+            if let Some(value) = self.element(&element.value, element.is_optional, span)? {
                 values.push(value);
             }
         }
@@ -342,7 +344,7 @@ impl Run<'_, '_> {
         &mut self,
         code: &Code,
         is_optional: bool,
-        at: Span,
+        span: Span,
     ) -> Result<Option<Value>, Failure> {
         let value = self.value(code)?;
         if !is_optional {
@@ -350,11 +352,11 @@ impl Run<'_, '_> {
         }
         match value.0 {
             Kind::Optional(inner) => Ok(inner.map(|value| (*value).clone())),
-            _ => Err(Failure::invalid("`?` needs an optional value, such as body.?note").at(at)),
+            _ => Err(Failure::invalid("`?` needs an optional value, such as body.?note").at(span)),
         }
     }
 
-    fn object(&mut self, members: &[ObjectMember], at: Span) -> Result<Value, Failure> {
+    fn object(&mut self, members: &[ObjectMember], span: Span) -> Result<Value, Failure> {
         self.cost
             .spend_memory(members.len() * 2 * size_of::<Value>())?;
 
@@ -362,7 +364,7 @@ impl Run<'_, '_> {
         for member in members {
             let key = self.value(&member.key)?;
             if !key.is_key(self.cost)? {
-                return Err(Failure::invalid("the name of a member must be a text").at(at));
+                return Err(Failure::invalid("the name of a member must be a text").at(span));
             }
 
             // The compiler has already checked constant keys for duplicates.
@@ -370,12 +372,12 @@ impl Run<'_, '_> {
                 for (earlier_key, _) in &values {
                     self.cost.spend(1)?;
                     if earlier_key.equals(&key, self.cost)? {
-                        return Err(Failure::invalid("a member occurs twice").at(at));
+                        return Err(Failure::invalid("a member occurs twice").at(span));
                     }
                 }
             }
 
-            if let Some(value) = self.element(&member.value, member.is_optional, at)? {
+            if let Some(value) = self.element(&member.value, member.is_optional, span)? {
                 values.push((key, value));
             }
         }

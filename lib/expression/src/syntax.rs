@@ -29,7 +29,7 @@ impl SourceError {
     pub(crate) fn into_problem(self, text: &str) -> Problem {
         let before = text
             .char_indices()
-            .take_while(|(at, _)| *at < self.offset)
+            .take_while(|(offset, _)| *offset < self.offset)
             .count();
         Problem {
             column: before + 1,
@@ -41,7 +41,7 @@ impl SourceError {
 /// A part of an expression.
 #[derive(Debug)]
 pub(crate) struct Tree {
-    pub(crate) at: Span,
+    pub(crate) span: Span,
     pub(crate) form: Form,
     /// The depth of this tree.
     levels: usize,

@@ -88,13 +88,13 @@ impl<'c> Compiler<'c> {
         target: Option<&'c Tree>,
         name: &'c str,
         arguments: &'c [Tree],
-        at: Span,
+        span: Span,
     ) -> Code {
         let Some(target) = target else {
             return if name == "has" {
-                self.has(arguments, at)
+                self.has(arguments, span)
             } else {
-                self.function(name, arguments, at)
+                self.function(name, arguments, span)
             };
         };
 
@@ -104,35 +104,35 @@ impl<'c> Compiler<'c> {
             && !self.is_defined(namespace)
         {
             return match (namespace.as_str(), name) {
-                ("cel", "bind") => self.bind(arguments, at),
-                _ => self.function(&format!("{namespace}.{name}"), arguments, at),
+                ("cel", "bind") => self.bind(arguments, span),
+                _ => self.function(&format!("{namespace}.{name}"), arguments, span),
             };
         }
 
         match name {
-            "matches" => self.matches(target, arguments, at),
-            "optMap" | "optFlatMap" => self.bind_optional(target, name, arguments, at),
+            "matches" => self.matches(target, arguments, span),
+            "optMap" | "optFlatMap" => self.bind_optional(target, name, arguments, span),
             _ => match LoopMacro::find(name) {
-                Some(loop_macro) => self.repeat(target, loop_macro, arguments, at),
-                None => self.method(target, name, arguments, at),
+                Some(loop_macro) => self.repeat(target, loop_macro, arguments, span),
+                None => self.method(target, name, arguments, span),
             },
         }
     }
 
-    fn function(&mut self, name: &str, arguments: &'c [Tree], at: Span) -> Code {
+    fn function(&mut self, name: &str, arguments: &'c [Tree], span: Span) -> Code {
         if name == "matches"
             && let [target, pattern] = arguments
         {
-            return self.matches(target, std::slice::from_ref(pattern), at);
+            return self.matches(target, std::slice::from_ref(pattern), span);
         }
         if name == "secret" {
-            return self.misplaced_secret(at);
+            return self.misplaced_secret(span);
         }
 
         let codes = self.arguments(name, arguments);
         if let Some(function) = function::global(name) {
-            self.check_count(name, arguments.len(), &function.argument_counts, at);
-            return Code::Call(function, codes, at);
+            self.check_count(name, arguments.len(), &function.argument_counts, span);
+            return Code::Call(function, codes, span);
         }
 
         let message = if function::method(name).is_some() || LoopMacro::find(name).is_some() {
@@ -140,15 +140,15 @@ impl<'c> Compiler<'c> {
         } else {
             unknown_function_message(name)
         };
-        self.report_error(at, message)
+        self.report_error(span, message)
     }
 
-    fn method(&mut self, target: &'c Tree, name: &str, arguments: &'c [Tree], at: Span) -> Code {
+    fn method(&mut self, target: &'c Tree, name: &str, arguments: &'c [Tree], span: Span) -> Code {
         let mut codes = vec![self.code(target)];
         codes.extend(arguments.iter().map(|tree| self.code(tree)));
         if let Some(function) = function::method(name) {
-            self.check_count(name, arguments.len(), &function.argument_counts, at);
-            return Code::Call(function, codes.into(), at);
+            self.check_count(name, arguments.len(), &function.argument_counts, span);
+            return Code::Call(function, codes.into(), span);
         }
 
         let message = if function::global(name).is_some() {
@@ -156,11 +156,17 @@ impl<'c> Compiler<'c> {
         } else {
             unknown_function_message(name)
         };
-        self.report_error(at, message)
+        self.report_error(span, message)
     }
 
     /// Reports a wrong number of arguments.
-    fn check_count(&mut self, name: &str, count: usize, allowed: &RangeInclusive<usize>, at: Span) {
+    fn check_count(
+        &mut self,
+        name: &str,
+        count: usize,
+        allowed: &RangeInclusive<usize>,
+        span: Span,
+    ) {
         if allowed.contains(&count) {
             return;
         }
@@ -174,11 +180,11 @@ impl<'c> Compiler<'c> {
             _ if min == max => format!("{min} arguments"),
             _ => format!("{min} to {max} arguments"),
         };
-        self.report_error(at, format!("`{name}` needs {needs}, not {count}"));
+        self.report_error(span, format!("`{name}` needs {needs}, not {count}"));
     }
 
     /// Compiles `has(a.b)`.
-    fn has(&mut self, arguments: &'c [Tree], at: Span) -> Code {
+    fn has(&mut self, arguments: &'c [Tree], span: Span) -> Code {
         if let [tree] = arguments
             && matches!(
                 tree.form,
@@ -187,15 +193,15 @@ impl<'c> Compiler<'c> {
         {
             return Code::Has(self.boxed(tree));
         }
-        self.report_error(at, "`has` needs a member, such as has(body.note)")
+        self.report_error(span, "`has` needs a member, such as has(body.note)")
     }
 
     /// Compiles `text.matches('regex')`. The regex must be a literal, so it is compiled only once.
-    fn matches(&mut self, target: &'c Tree, arguments: &'c [Tree], at: Span) -> Code {
+    fn matches(&mut self, target: &'c Tree, arguments: &'c [Tree], span: Span) -> Code {
         let input = self.code(target);
         let Some(pattern) = sole_string_literal(arguments) else {
             return self.report_error(
-                at,
+                span,
                 "`matches` needs one regular expression in quotes: matches('^a+$')",
             );
         };
@@ -207,9 +213,9 @@ impl<'c> Compiler<'c> {
                     regex,
                     ticks_for_16_bytes: ticks_for_16_bytes(&pattern),
                 };
-                Code::Matches(Box::new(search), at)
+                Code::Matches(Box::new(search), span)
             }
-            Err(error) => self.report_error(at, regex_error_message(&error)),
+            Err(error) => self.report_error(span, regex_error_message(&error)),
         }
     }
 
@@ -218,7 +224,7 @@ impl<'c> Compiler<'c> {
         match &tree.form {
             Form::Name(name) => name,
             _ => {
-                self.report_error(tree.at, "expected the name of a variable");
+                self.report_error(tree.span, "expected the name of a variable");
                 ""
             }
         }
@@ -239,10 +245,10 @@ impl<'c> Compiler<'c> {
         target: &'c Tree,
         loop_macro: &LoopMacro,
         arguments: &'c [Tree],
-        at: Span,
+        span: Span,
     ) -> Code {
         let allowed = &loop_macro.argument_counts;
-        self.check_count(loop_macro.name, arguments.len(), allowed, at);
+        self.check_count(loop_macro.name, arguments.len(), allowed, span);
         let over = self.code(target);
         if !allowed.contains(&arguments.len()) {
             return over;
@@ -252,7 +258,7 @@ impl<'c> Compiler<'c> {
         let (names, rest) = arguments.split_at(if has_pairs { 2 } else { 1 });
         let names: Vec<&str> = names.iter().map(|tree| self.variable(tree)).collect();
         if self.loops == LOOPS_MAX {
-            return self.report_error(at, format!("at most {LOOPS_MAX} loops can be nested"));
+            return self.report_error(span, format!("at most {LOOPS_MAX} loops can be nested"));
         }
 
         self.loops += 1;
@@ -262,7 +268,7 @@ impl<'c> Compiler<'c> {
                 self.compile_with_variables(&names, result),
             ),
             [result, ..] => (None, self.compile_with_variables(&names, result)),
-            [] => (None, self.report_error(at, "the loop needs a result")),
+            [] => (None, self.report_error(span, "the loop needs a result")),
         };
         self.loops -= 1;
 
@@ -272,14 +278,14 @@ impl<'c> Compiler<'c> {
             has_pairs,
             condition,
             result,
-            at,
+            span,
         }))
     }
 
     /// Compiles `cel.bind(name, value, result)`.
-    fn bind(&mut self, arguments: &'c [Tree], at: Span) -> Code {
+    fn bind(&mut self, arguments: &'c [Tree], span: Span) -> Code {
         let [name, value, result] = arguments else {
-            return self.report_error(at, "write cel.bind(NAME, VALUE, RESULT)");
+            return self.report_error(span, "write cel.bind(NAME, VALUE, RESULT)");
         };
         let name = self.variable(name);
         Code::Bind(Box::new((
@@ -294,17 +300,17 @@ impl<'c> Compiler<'c> {
         target: &'c Tree,
         macro_name: &str,
         arguments: &'c [Tree],
-        at: Span,
+        span: Span,
     ) -> Code {
         let [name, result] = arguments else {
-            return self.report_error(at, format!("write VALUE.{macro_name}(NAME, RESULT)"));
+            return self.report_error(span, format!("write VALUE.{macro_name}(NAME, RESULT)"));
         };
         let name = self.variable(name);
         let parts = (
             self.code(target),
             self.compile_with_variables(&[name], result),
         );
-        Code::BindOptional(Box::new(parts), macro_name == "optFlatMap", at)
+        Code::BindOptional(Box::new(parts), macro_name == "optFlatMap", span)
     }
 }
 

@@ -5,9 +5,9 @@ use crate::{Name, failure::Span, suggest::nearest};
 
 impl Compiler<'_> {
     /// Describes an unknown name, and suggests a similar one.
-    pub(super) fn unknown_name(&self, name: &str, at: Span) -> String {
-        let before = &self.text[..at.start.into()];
-        let after = &self.text[at.end.into()..];
+    pub(super) fn unknown_name(&self, name: &str, span: Span) -> String {
+        let before = &self.text[..span.start.into()];
+        let after = &self.text[span.end.into()..];
         let start = before.trim_end_matches(is_in_word).len();
         let end = self.text.len() - after.trim_start_matches(is_in_word).len();
 

@@ -23,37 +23,37 @@ impl<'c> Compiler<'c> {
     /// Compiles a name, a member or an index.
     pub(super) fn selection(&mut self, tree: &'c Tree) -> Code {
         let resolution = self.resolve(tree);
-        self.value_of(resolution, tree.at)
+        self.value_of(resolution, tree.span)
     }
 
     /// Compiles `key in collection`.
-    pub(super) fn contains(&mut self, key: &'c Tree, collection: &'c Tree, at: Span) -> Code {
+    pub(super) fn contains(&mut self, key: &'c Tree, collection: &'c Tree, span: Span) -> Code {
         match self.resolve(collection) {
             Resolution::Lookup(index) => {
                 let key = self.boxed(key);
-                Code::Has(Box::new(self.entry(index, key, collection.at)))
+                Code::Has(Box::new(self.entry(index, key, collection.span)))
             }
             resolution => {
-                let collection = self.value_of(resolution, collection.at);
-                Code::Compare(Relation::In, Box::new((self.code(key), collection)), at)
+                let collection = self.value_of(resolution, collection.span);
+                Code::Compare(Relation::In, Box::new((self.code(key), collection)), span)
             }
         }
     }
 
-    fn value_of(&mut self, resolution: Resolution, at: Span) -> Code {
+    fn value_of(&mut self, resolution: Resolution, span: Span) -> Code {
         match resolution {
             Resolution::Value(code) => code,
             Resolution::Lookup(index) => {
                 let name = self.scope.names()[index].as_str();
                 self.report_error(
-                    at,
+                    span,
                     format!("`{name}` is only for one entry at a time: {name}['NAME']"),
                 )
             }
             Resolution::Group(name) => {
                 let members = self.members(&name).join(", ");
                 self.report_error(
-                    at,
+                    span,
                     format!("`{name}` has no value; use one of its members: {members}"),
                 )
             }
@@ -61,16 +61,16 @@ impl<'c> Compiler<'c> {
     }
 
     fn resolve(&mut self, tree: &'c Tree) -> Resolution {
-        let at = tree.at;
+        let span = tree.span;
         match &tree.form {
-            Form::Name(name) => self.root(name, at),
+            Form::Name(name) => self.root(name, span),
             Form::Member {
                 parent,
                 name,
                 is_optional,
             } => {
                 let parent = self.resolve(parent);
-                self.resolve_member(parent, name, *is_optional, at)
+                self.resolve_member(parent, name, *is_optional, span)
             }
             Form::Index {
                 parent,
@@ -78,7 +78,7 @@ impl<'c> Compiler<'c> {
                 is_optional,
             } => {
                 let parent = self.resolve(parent);
-                self.resolve_index(parent, key, *is_optional, at)
+                self.resolve_index(parent, key, *is_optional, span)
             }
             _ => Resolution::Value(self.code(tree)),
         }
@@ -90,15 +90,17 @@ impl<'c> Compiler<'c> {
         parent: Resolution,
         name: &str,
         is_optional: bool,
-        at: Span,
+        span: Span,
     ) -> Resolution {
         let code = match parent {
-            Resolution::Value(parent) => Code::Member(Box::new(parent), name.into(), at),
+            Resolution::Value(parent) => Code::Member(Box::new(parent), name.into(), span),
             Resolution::Lookup(index) => {
                 let key = Box::new(Code::Constant(name.into()));
-                self.entry(index, key, at)
+                self.entry(index, key, span)
             }
-            Resolution::Group(group) => return self.member_of_group(&group, name, is_optional, at),
+            Resolution::Group(group) => {
+                return self.member_of_group(&group, name, is_optional, span);
+            }
         };
         optional(code, is_optional)
     }
@@ -109,37 +111,37 @@ impl<'c> Compiler<'c> {
         parent: Resolution,
         key: &'c Tree,
         is_optional: bool,
-        at: Span,
+        span: Span,
     ) -> Resolution {
         match parent {
             Resolution::Value(parent) => {
                 let key = self.code(key);
-                optional(index_code(parent, key, at), is_optional)
+                optional(index_code(parent, key, span), is_optional)
             }
             Resolution::Lookup(index) => {
                 let key = self.boxed(key);
-                optional(self.entry(index, key, at), is_optional)
+                optional(self.entry(index, key, span), is_optional)
             }
             Resolution::Group(group) => {
                 if let Form::Literal(value) = &key.form
                     && let Some(name) = value.as_text()
                 {
-                    return self.member_of_group(&group, &name, is_optional, at);
+                    return self.member_of_group(&group, &name, is_optional, span);
                 }
                 let message = format!("the members of `{group}` need fixed names: {group}.NAME");
-                Resolution::Value(self.report_error(at, message))
+                Resolution::Value(self.report_error(span, message))
             }
         }
     }
 
     /// Returns the code that reads an entry of the lookup with this index in the scope.
-    fn entry(&mut self, index: usize, key: Box<Code>, at: Span) -> Code {
+    fn entry(&mut self, index: usize, key: Box<Code>, span: Span) -> Code {
         let name = self.record_name(index, Some(&key));
-        Code::Entry(name, key, at)
+        Code::Entry(name, key, span)
     }
 
     /// Resolves a name without dots. Inner variables hide outer variables and names of the scope.
-    fn root(&mut self, name: &str, at: Span) -> Resolution {
+    fn root(&mut self, name: &str, span: Span) -> Resolution {
         let variable = self
             .variables
             .iter()
@@ -147,15 +149,15 @@ impl<'c> Compiler<'c> {
         if let Some(index) = variable {
             return Resolution::Value(Code::Variable(index));
         }
-        if let Some(resolution) = self.resolve_name(name, at) {
+        if let Some(resolution) = self.resolve_name(name, span) {
             return resolution;
         }
         if let Some(named_type) = Type::from_name(name) {
             return Resolution::Value(Code::Constant(Value(Kind::Type(named_type))));
         }
 
-        let message = self.unknown_name(name, at);
-        Resolution::Value(self.report_error(at, message))
+        let message = self.unknown_name(name, span);
+        Resolution::Value(self.report_error(span, message))
     }
 
     fn member_of_group(
@@ -163,10 +165,10 @@ impl<'c> Compiler<'c> {
         group: &str,
         name: &str,
         is_optional: bool,
-        at: Span,
+        span: Span,
     ) -> Resolution {
         let full = format!("{group}.{name}");
-        match self.resolve_name(&full, at) {
+        match self.resolve_name(&full, span) {
             Some(Resolution::Value(code)) => return optional(code, is_optional),
             Some(resolution) => return resolution,
             None => {}
@@ -178,19 +180,19 @@ impl<'c> Compiler<'c> {
             None => format!("its members are {}", members.join(", ")),
         };
         Resolution::Value(
-            self.report_error(at, format!("`{group}` has no member `{name}`; {hint}")),
+            self.report_error(span, format!("`{group}` has no member `{name}`; {hint}")),
         )
     }
 
     /// Resolves a full name, or a prefix of dotted names.
-    fn resolve_name(&mut self, full: &str, at: Span) -> Option<Resolution> {
+    fn resolve_name(&mut self, full: &str, span: Span) -> Option<Resolution> {
         let names = self.scope.names();
         if let Some(name) = names.iter().find(|name| name.as_str() == full) {
             if name.is_lookup() {
                 return Some(Resolution::Lookup(name.index()));
             }
             let index = self.record_name(name.index(), None);
-            return Some(Resolution::Value(Code::Fact(index, at)));
+            return Some(Resolution::Value(Code::Fact(index, span)));
         }
 
         let is_group = names
@@ -235,13 +237,13 @@ fn group_member<'n>(name: &'n str, group: &str) -> Option<&'n str> {
 }
 
 /// Returns the code for `parent[key]`. `a['b']` compiles like `a.b`.
-fn index_code(parent: Code, key: Code, at: Span) -> Code {
+fn index_code(parent: Code, key: Code, span: Span) -> Code {
     if let Code::Constant(value) = &key
         && let Some(name) = value.as_text()
     {
-        return Code::Member(Box::new(parent), name.into(), at);
+        return Code::Member(Box::new(parent), name.into(), span);
     }
-    Code::Index(Box::new((parent, key)), at)
+    Code::Index(Box::new((parent, key)), span)
 }
 
 fn optional(code: Code, is_optional: bool) -> Resolution {

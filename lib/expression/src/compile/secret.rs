@@ -26,7 +26,7 @@ impl<'c> Compiler<'c> {
                 } if name == "secret" && accepts_secret(function, position) => {
                     match self.secret_value(arguments) {
                         Ok(value) => Code::Constant(Bytes::from(value).into()),
-                        Err(message) => self.report_error(tree.at, message),
+                        Err(message) => self.report_error(tree.span, message),
                     }
                 }
                 _ => self.code(tree),
@@ -37,9 +37,9 @@ impl<'c> Compiler<'c> {
     }
 
     /// Reports a secret in any other place.
-    pub(super) fn misplaced_secret(&mut self, at: Span) -> Code {
+    pub(super) fn misplaced_secret(&mut self, span: Span) -> Code {
         self.report_error(
-            at,
+            span,
             "a secret can only be the key of `hmac.*`, or an argument of `secureEquals`",
         )
     }

@@ -22,14 +22,14 @@ impl Run<'_, '_> {
         &mut self,
         first: &Code,
         rest: &[(Operation, Code)],
-        at: Span,
+        span: Span,
     ) -> Result<Value, Failure> {
         let mut sum = Accumulator::Value(self.value(first)?);
         for (operation, code) in rest {
             let right = self.value(code)?;
             sum = self
                 .join(sum, *operation, &right)
-                .map_err(|failure| failure.at(at))?;
+                .map_err(|failure| failure.at(span))?;
         }
         Ok(match sum {
             Accumulator::Value(value) => value,

@@ -96,7 +96,7 @@ impl<'r, 'f> Run<'r, 'f> {
             self.variables.extend(second);
 
             let is_wanted = match &repeat.condition {
-                Some(condition) => self.boolean(condition, repeat.at),
+                Some(condition) => self.boolean(condition, repeat.span),
                 None => Ok(true),
             };
             result = match is_wanted {
@@ -146,7 +146,7 @@ impl<'r, 'f> Run<'r, 'f> {
         match repeat.purpose {
             LoopKind::All | LoopKind::Exists => {
                 let decisive = repeat.purpose == LoopKind::Exists;
-                match self.boolean(code, repeat.at) {
+                match self.boolean(code, repeat.span) {
                     Ok(value) if value == decisive => return Ok(Some(decisive)),
                     Ok(_) => {}
                     Err(failure) if failure.aborts_run() => return Err(failure),
@@ -158,12 +158,12 @@ impl<'r, 'f> Run<'r, 'f> {
                 }
             }
             LoopKind::ExistsOne => {
-                if self.boolean(code, repeat.at)? {
+                if self.boolean(code, repeat.span)? {
                     results.count += 1;
                 }
             }
             LoopKind::Filter => {
-                if self.boolean(code, repeat.at)? {
+                if self.boolean(code, repeat.span)? {
                     self.cost.spend_memory(size_of::<Value>())?;
                     results.values.push(element);
                 }

@@ -12,8 +12,8 @@ impl Run<'_, '_> {
     /// Appends the value of a part of an expression as JSON.
     pub(crate) fn write(&mut self, code: &Code, json: &mut Vec<u8>) -> Result<(), Failure> {
         match code {
-            Code::Object(members, at) if has_constant_keys(members) => {
-                self.write_object(members, *at, json)
+            Code::Object(members, span) if has_constant_keys(members) => {
+                self.write_object(members, *span, json)
             }
             Code::Loop(repeat) if repeat.purpose == LoopKind::Map => self.write_map(repeat, json),
             _ => {
@@ -27,7 +27,7 @@ impl Run<'_, '_> {
     fn write_object(
         &mut self,
         members: &[ObjectMember],
-        at: Span,
+        span: Span,
         json: &mut Vec<u8>,
     ) -> Result<(), Failure> {
         self.cost.spend(1)?;
@@ -48,7 +48,7 @@ impl Run<'_, '_> {
 
             if !member.is_optional {
                 self.write(&member.value, json)?;
-            } else if let Some(value) = self.element(&member.value, member.is_optional, at)? {
+            } else if let Some(value) = self.element(&member.value, member.is_optional, span)? {
                 self.write_value(&value, json)?;
             } else {
                 json.truncate(start);
@@ -72,7 +72,7 @@ impl Run<'_, '_> {
             run.write(&repeat.result, json)?;
             Ok(None)
         });
-        result.map_err(|failure| failure.at(repeat.at))?;
+        result.map_err(|failure| failure.at(repeat.span))?;
         json.push(b']');
         Ok(())
     }

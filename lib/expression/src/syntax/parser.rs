@@ -124,12 +124,12 @@ impl<'t> Parser<'t> {
             return Err(too_deep(start));
         }
         let position = |offset| u16::try_from(offset).unwrap_or(u16::MAX);
-        let at = Span {
+        let span = Span {
             start: position(start),
             end: position(self.last_end),
         };
         Ok(Tree {
-            at,
+            span,
             form,
             levels: child_levels + 1,
         })
