@@ -220,74 +220,67 @@ impl Node {
         if self.served.lock().is_starting {
             return Err("the node has just started, and applies its files".to_owned());
         }
-        match self.member.get() {
-            None if matches!(self.settings.bootstrap, Bootstrap::None) => Err(
+        let Some(member) = self.member.get() else {
+            let reason = if self.settings.bootstrap == Bootstrap::None {
                 "the node is in no cluster yet: gwctl cluster init, or gwctl cluster join"
-                    .to_owned(),
-            ),
-            // Don't suggest `gwctl cluster init` here, because it would form a second cluster.
-            None => Err(
+            } else {
+                // Don't suggest `gwctl cluster init` here, because it would form a second cluster.
                 "the node is in no cluster yet, and waits for the others. Its log says why"
-                    .to_owned(),
-            ),
-            Some(member) if member.consensus.was_removed_itself() => Err(format!(
+            };
+            return Err(reason.to_owned());
+        };
+
+        if member.consensus.was_removed_itself() {
+            return Err(format!(
                 "the node was removed from its cluster. {REJOIN_ADVICE}"
-            )),
-            Some(member)
-                if *self.installed.borrow() == Revision::default()
-                    && member.consensus.config().borrow().revision > Revision::default() =>
-            {
-                Err(
-                    "the node can't use the cluster's config. Its log contains the reason"
-                        .to_owned(),
-                )
-            }
-            // Until then, policies with `on_partition: deny` would refuse requests. But the node
-            // can also serve clients without the others, so it does not wait for long.
-            Some(member)
-                if self.freshness.age().is_none()
-                    && member.since.elapsed() < FIRST_CONFIRMATION_TIMEOUT =>
-            {
-                Err(
-                    "the node has just started, and checks whether its config is the newest"
-                        .to_owned(),
-                )
-            }
-            // Until then, changes that wait for all nodes don't wait for this one.
-            Some(member)
-                if member
-                    .consensus
-                    .cluster()
-                    .borrow()
-                    .is_stopped(member.identity.node_id)
-                    && member.since.elapsed() < FIRST_CONFIRMATION_TIMEOUT =>
-            {
-                Err(
-                    "the node has just started, and the cluster still lists it as stopped"
-                        .to_owned(),
-                )
-            }
-            Some(member)
-                if !member.limits.has_caught_up.load(Ordering::Relaxed)
-                    && member.since.elapsed() < FIRST_CONFIRMATION_TIMEOUT =>
-            {
-                Err(
-                    "the node has just started, and asks the others for the counts of rate limits"
-                        .to_owned(),
-                )
-            }
-            Some(member) => match member.consensus.outdated() {
-                Some(why) => Err(why.to_string()),
-                None if self.sources.check_ready(member.since.elapsed()) => Ok(()),
-                None => Err(
-                    "the node has just started, and waits for the addresses of targets".to_owned(),
-                ),
-            },
+            ));
         }
+        let has_no_config = *self.installed.borrow() == Revision::default();
+        if has_no_config && member.consensus.config().borrow().revision > Revision::default() {
+            return Err(
+                "the node can't use the cluster's config. Its log contains the reason".to_owned(),
+            );
+        }
+
+        // The node can also serve clients without the others, so it does not wait for long.
+        if member.since.elapsed() < FIRST_CONFIRMATION_TIMEOUT {
+            self.check_caught_up(&member)?;
+        }
+        if let Some(reason) = member.consensus.outdated() {
+            return Err(reason.to_string());
+        }
+        if !self.sources.check_ready(member.since.elapsed()) {
+            return Err(
+                "the node has just started, and waits for the addresses of targets".to_owned(),
+            );
+        }
+        Ok(())
+    }
+
+    /// Fails with the reason while a new process still waits for the other members.
+    fn check_caught_up(&self, member: &Member) -> Result<(), &'static str> {
+        // Policies with `on_partition: deny` would refuse requests.
+        if self.freshness.age().is_none() {
+            return Err("the node has just started, and checks whether its config is the newest");
+        }
+
+        // Changes that wait for all nodes would not wait for this one.
+        let cluster = member.consensus.cluster();
+        if cluster.borrow().is_stopped(member.identity.node_id) {
+            return Err("the node has just started, and the cluster still lists it as stopped");
+        }
+
+        if !member.limits.has_caught_up.load(Ordering::Relaxed) {
+            return Err(
+                "the node has just started, and asks the others for the counts of rate limits",
+            );
+        }
+        Ok(())
     }
 
     /// The state of this node that gossip announces.
     pub(crate) fn facts(&self, member: Option<&Member>) -> Facts {
+        let policy_types: Vec<_> = self.catalog.iter().map(|kind| kind.name).collect();
         Facts {
             phase: self.phase().as_str().to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -301,12 +294,7 @@ impl Node {
                 .map(|member| identity::ca_fingerprint(&member.identity.ca_pem()))
                 .unwrap_or_default(),
             admin_certificate: self.settings.admin_certificate.clone(),
-            policy_types: self
-                .catalog
-                .iter()
-                .map(|kind| kind.name)
-                .collect::<Vec<_>>()
-                .join(" "),
+            policy_types: policy_types.join(" "),
         }
     }
 
@@ -318,7 +306,9 @@ impl Node {
         }
         member.gossip.announce(self.facts(Some(member)));
         for peer in member.gossip.peers().iter() {
-            if let (Some(facts), Some(heard)) = (&peer.facts, peer.last_contact) {
+            if let Some(facts) = &peer.facts
+                && let Some(heard) = peer.last_contact
+            {
                 member
                     .consensus
                     .record_gossip(peer.node_id, facts.installed, heard);

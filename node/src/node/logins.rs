@@ -1,4 +1,4 @@
-//! What a node needs for single sign-on: the check of proofs, and limits for the work that
+//! A node's state for single sign-on: the check of proofs, and limits for the work that
 //! unauthenticated clients can cause (ADR 0144).
 
 use std::{
@@ -44,8 +44,8 @@ pub(crate) struct Logins {
     pub(crate) codes: WindowLimiter<Option<IpAddr>>,
     /// By label.
     tokens: WindowLimiter<String>,
-    /// By the digest of the signed part. It counts only what `tokens` admits, which limits its
-    /// size.
+    /// By the digest of the signed part. Only logins that `tokens` admits are counted, which limits
+    /// the number of keys.
     jwts: WindowLimiter<String>,
 }
 
@@ -69,6 +69,7 @@ impl Logins {
         let Proof::Jwt { jwt, .. } = proof else {
             return admit_label();
         };
+
         // Anybody can turn an ECDSA signature into a second valid one.
         let signed = jwt
             .rsplit_once('.')

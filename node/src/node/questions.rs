@@ -173,10 +173,10 @@ async fn poll_tap(
         token_id,
     } = question;
     check_token(&node, &token_id)?;
+
     if takes {
-        return Ok(node
-            .with_gateway(|gateway| gateway.read_tap(&id, &filter))?
-            .await);
+        let reading = node.with_gateway(|gateway| gateway.read_tap(&id, &filter))?;
+        return Ok(reading.await);
     }
 
     let opened = node
@@ -188,13 +188,8 @@ async fn poll_tap(
 /// Fails if an admin token was deleted. The asking node may have missed the deletion.
 fn check_token(node: &Node, token_id: &str) -> Result<(), String> {
     let member = node.member.require()?;
-    let is_known = token_id.is_empty()
-        || member
-            .consensus
-            .cluster()
-            .borrow()
-            .admin_token(token_id)
-            .is_some();
+    let cluster = member.consensus.cluster();
+    let is_known = token_id.is_empty() || cluster.borrow().admin_token(token_id).is_some();
     if is_known {
         Ok(())
     } else {

@@ -57,19 +57,28 @@ impl RecentAttempts {
     fn add(&mut self, attempt: RefusedAttempt) {
         *self.counts.entry(sender(&attempt).to_owned()).or_default() += 1;
         self.attempts.push_back(attempt);
-        if self.attempts.len() <= KEPT_MAX {
-            return;
+        if self.attempts.len() > KEPT_MAX {
+            self.evict();
         }
+    }
 
-        let most = self.counts.values().max();
+    /// Removes the oldest attempt of the busiest sender.
+    fn evict(&mut self) {
+        let highest_count = self.counts.values().max();
         let oldest = self
             .attempts
             .iter()
-            .position(|attempt| self.counts.get(sender(attempt)) == most);
-        if let Some(removed) = oldest.and_then(|at| self.attempts.remove(at))
-            && let Some((sender, count @ 2..)) = self.counts.remove_entry(sender(&removed))
-        {
-            self.counts.insert(sender, count - 1);
+            .position(|attempt| self.counts.get(sender(attempt)) == highest_count);
+        let Some(index) = oldest else { return };
+        let Some(evicted) = self.attempts.remove(index) else {
+            return;
+        };
+
+        match self.counts.get_mut(sender(&evicted)) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => {
+                self.counts.remove(sender(&evicted));
+            }
         }
     }
 }

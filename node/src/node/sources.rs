@@ -71,17 +71,25 @@ impl StoredSources {
     /// True if each source has an answer, or if it has failed and the members have none. `waited`
     /// is the time since the node became a member. The result never changes back to `false`.
     pub(super) fn check_ready(&self, waited: Duration) -> bool {
-        let is_settled = |(_, resolution): &(Source, Resolution)| match resolution {
-            Resolution::Pending => false,
-            Resolution::Failed => self.has_asked.load(Relaxed),
-            Resolution::Resolved(_) | Resolution::Listed(_) => true,
-        };
         if self.is_ready.load(Relaxed) || waited >= READY_TIMEOUT {
             return true;
         }
-        let is_ready = self.table.resolutions().iter().all(is_settled);
+
+        let is_ready = self
+            .table
+            .resolutions()
+            .iter()
+            .all(|(_, resolution)| self.is_settled(resolution));
         self.is_ready.fetch_or(is_ready, Relaxed);
         is_ready
+    }
+
+    fn is_settled(&self, resolution: &Resolution) -> bool {
+        match resolution {
+            Resolution::Pending => false,
+            Resolution::Failed => self.has_asked.load(Relaxed),
+            Resolution::Resolved(_) | Resolution::Listed(_) => true,
+        }
     }
 
     /// Returns the sources that have an answer.
@@ -95,8 +103,9 @@ impl StoredSources {
 
     /// Returns the sources without an answer.
     fn missing(&self) -> Vec<Source> {
-        let results = self.table.resolutions().into_iter();
-        results
+        self.table
+            .resolutions()
+            .into_iter()
             .filter(|(_, result)| !result.is_known())
             .map(|(source, _)| source)
             .collect()
@@ -104,15 +113,12 @@ impl StoredSources {
 
     /// Returns the answers that belong into [`FILE`].
     fn answers_to_store(&self) -> SourceAnswers {
-        let is_kept = self.started.elapsed() < UNUSED_KEPT;
-        overlay(
-            if is_kept {
-                self.stored.clone()
-            } else {
-                Vec::new()
-            },
-            self.answers(),
-        )
+        let previous = if self.started.elapsed() < UNUSED_KEPT {
+            self.stored.clone()
+        } else {
+            Vec::new()
+        };
+        overlay(previous, self.answers())
     }
 }
 
@@ -140,7 +146,7 @@ pub(crate) fn load(data: &DataDir) -> SourceAnswers {
 }
 
 /// Stores the answers whenever they change. After a crash between the two writes, the recent
-/// answers are those of the previous round.
+/// answers are one round old.
 pub(crate) async fn keep_stored(node: Arc<Node>) {
     let sources = &node.sources;
     let data = &node.data;
@@ -155,21 +161,22 @@ pub(crate) async fn keep_stored(node: Arc<Node>) {
         recent = overlay(recent, sources.table.take_unstored());
         let is_due =
             recent.len() * RECENT_SHARE >= written.len() || written_at.elapsed() >= WRITE_INTERVAL;
-        if is_due
-            && FILE
-                .update_json(data, sources.answers_to_store(), &mut written)
-                .await
-        {
-            recent = Vec::new();
-            written_at = Instant::now();
+        if is_due {
+            let answers = sources.answers_to_store();
+            let is_stored = FILE.update_json(data, answers, &mut written).await;
+            if is_stored {
+                recent = Vec::new();
+                written_at = Instant::now();
+            }
         }
 
-        if RECENT_FILE
+        let is_stored = RECENT_FILE
             .update_json(data, recent.clone(), &mut written_recent)
-            .await
-        {
+            .await;
+        if is_stored {
             FILE.touch(data).await;
         }
+
         sleep(DELAY).await;
         let _ = tokio::time::timeout(WRITE_INTERVAL, changes.changed()).await;
     }
@@ -201,11 +208,13 @@ pub(crate) async fn fill_missing(node: Arc<Node>, member: Arc<Member>) {
         if node.sources.started.elapsed() < UNUSED_KEPT {
             node.sources.table.adopt(&node.sources.stored);
         }
+
         sleep(DELAY).await;
         let missing = node.sources.missing();
         if !missing.is_empty() {
             ask_members(&node, &member, missing).await;
         }
+
         tokio::select! {
             Ok(()) = installed.changed() => attempt = 0,
             () = sleep(BACKOFF.jittered_delay(attempt)) => attempt = attempt.saturating_add(1),
@@ -214,18 +223,15 @@ pub(crate) async fn fill_missing(node: Arc<Node>, member: Arc<Member>) {
 }
 
 async fn ask_members(node: &Node, member: &Member, missing: Vec<Source>) {
-    let received = member
-        .ask(&GetSourceAnswers(missing.into_iter().collect()))
-        .await;
-    received
-        .answers
-        .values()
-        .for_each(|answers| node.sources.table.adopt(answers));
-    // This node answers too.
-    node.sources.has_asked.fetch_or(
-        received.silent.is_empty() || received.answers.len() > 1,
-        Relaxed,
-    );
+    let question = GetSourceAnswers(missing.into_iter().collect());
+    let received = member.ask(&question).await;
+    for answers in received.answers.values() {
+        node.sources.table.adopt(answers);
+    }
+
+    // This node answers too, so only a second answer comes from another member.
+    let has_asked = received.silent.is_empty() || received.answers.len() > 1;
+    node.sources.has_asked.fetch_or(has_asked, Relaxed);
 }
 
 #[cfg(test)]

@@ -112,10 +112,12 @@ pub(crate) async fn for_members(
         }
         Some(id)
     };
+
     let mut waiting = FuturesUnordered::new();
     for id in &nodes {
         waiting.push(timeout(limit, wait(*id)));
     }
+
     while let Some(result) = waiting.next().await {
         let Ok(Some(done)) = result else { continue };
         nodes.retain(|id| *id != done);
@@ -151,6 +153,7 @@ pub(crate) async fn for_all(
         .filter(|id| *id != me)
         .collect();
     let all = [vec![me], without_scaled_in(others)].concat();
+
     // The cluster may scale in during the wait.
     without_scaled_in(for_members(member, all, usize::MAX, goal, limit).await)
 }
@@ -160,17 +163,11 @@ pub(crate) async fn for_all(
 pub(crate) async fn briefly(member: &Member, goal: Goal, limit: Duration) -> Vec<NodeId> {
     let me = member.identity.node_id;
     let running = [vec![me], others(&member.consensus.cluster().borrow(), me)].concat();
-    for_members(
-        member,
-        running,
-        usize::MAX,
-        goal,
-        limit + member.consensus.distance_allowance(),
-    )
-    .await
+    let limit = limit + member.consensus.distance_allowance();
+    for_members(member, running, usize::MAX, goal, limit).await
 }
 
-/// Waits briefly until all members serve what was committed.
+/// Waits briefly until all members serve the committed state.
 pub(crate) async fn until_served(member: &Member) {
     briefly(member, Goal::Served, SERVED_TIMEOUT).await;
 }
