@@ -1,6 +1,7 @@
 //! Runs a node: starts its parts, connects them, and stops them. Only this module knows all parts.
 
 mod bootstrap;
+mod data_plane;
 mod forming;
 mod hangup;
 mod member;
@@ -9,27 +10,30 @@ mod rejoin;
 mod restored;
 mod start;
 
-use std::{ops::ControlFlow, pin::pin, sync::Arc, thread::JoinHandle, time::Duration};
+use std::{
+    ops::ControlFlow, path::PathBuf, pin::pin, sync::Arc, thread::JoinHandle, time::Duration,
+};
 
 use anyhow::Context;
 use gateway_proxy::{AuditLog, AuditPositions, Catalog, Gateway, Registry};
-use model::api::NewCluster;
+use model::{NodeId, api::NewCluster};
 use prometheus::GaugeVec;
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::watch,
+    time::timeout,
 };
 
 use self::member::MemberParts;
 use crate::{
     admin,
     background::restarted,
-    cluster::member::first_reason,
+    cluster::member::{Member, first_reason},
     doctor::Doctor,
     files::{Files, serve},
     floating_ips,
     identity::NodeIdentity,
-    node::{Node, Phase},
+    node::{Node, Phase, served::Served},
     notify::Notifier,
     os::{data_dir, data_key, descriptors::Descriptors, disk, shutdown_signal},
     rollout::Rollouts,
@@ -40,6 +44,14 @@ use crate::{
 
 /// The time limit for each write to the disk during a shutdown.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The inputs of a node that are fixed for the life of its process.
+struct Process {
+    settings: Settings,
+    catalog: Catalog,
+    registry: Registry,
+    descriptors: Descriptors,
+}
 
 /// Owns a node, and the components that only start once the node is in a cluster.
 struct Runner {
@@ -72,6 +84,7 @@ pub(crate) async fn run(
     let hangups = signal(SignalKind::hangup()).context("handle SIGHUP")?;
     let descriptors = Descriptors::claim();
     descriptors.warn_if_too_few(settings.limits.connections_max);
+
     let _lock = data_dir::lock(&settings.data)?;
     let data = data_key::encrypt(&settings.data, settings.data_key.as_ref())?;
     warn_of_plain_tokens(&settings);
@@ -83,47 +96,42 @@ pub(crate) async fn run(
     let ControlFlow::Continue(storage) = opened else {
         return Ok(());
     };
+
+    let mut served = Served::default();
     if let Some(files) = &files {
         files.check_cluster(
             &data,
             &storage.cluster().borrow(),
             &storage.config().borrow(),
         )?;
+        served = files.load_state(&data);
     }
 
-    let served = files
-        .as_ref()
-        .map(|files| files.load_state(&data))
-        .unwrap_or_default();
+    let process = Process {
+        settings,
+        catalog,
+        registry,
+        descriptors,
+    };
     let stored = start::StoredState {
         data,
         storage,
-        identity,
         served,
     };
-    let (runner, collector) =
-        start::start(settings, catalog, registry, descriptors, stored).await?;
-    if let Some(files) = files {
-        runner
-            .node
-            .tasks
-            .spawn(restarted(&(runner.node.clone(), files), serve::run));
-    }
-    runner
-        .node
-        .tasks
-        .spawn(hangup::follow(runner.node.clone(), hangups));
+    // Boxed, because the future is large.
+    let (runner, collector) = Box::pin(start::start(process, stored, identity)).await?;
 
-    // Sending blocks while systemd does not read its socket.
-    tokio::task::spawn_blocking(|| {
-        if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
-            tracing::warn!(%error, "can't notify systemd that the node has started");
-        }
-    });
+    let node = &runner.node;
+    if let Some(files) = files {
+        node.tasks
+            .spawn(restarted(&(node.clone(), files), serve::run));
+    }
+    node.tasks.spawn(hangup::follow(node.clone(), hangups));
+    notify_systemd();
 
     let result = runner.serve().await;
 
-    runner.node.set_phase(Phase::Draining);
+    node.set_phase(Phase::Draining);
     tokio::select! {
         () = runner.stop(collector) => tracing::info!("stopped"),
         () = shutdown_signal() => {
@@ -132,17 +140,32 @@ pub(crate) async fn run(
         }
     }
     if result.is_err() {
-        rejoin::restart_if_removed(&runner.node.settings.data)?;
+        rejoin::restart_if_removed(&node.settings.data)?;
     }
     result
 }
 
+/// Reports to systemd that the node has started.
+fn notify_systemd() {
+    // Sending blocks while systemd does not read its socket.
+    tokio::task::spawn_blocking(|| {
+        if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
+            tracing::warn!(%error, "can't notify systemd that the node has started");
+        }
+    });
+}
+
+/// Returns the token files that the settings name.
+fn token_files(settings: &Settings) -> impl Iterator<Item = &PathBuf> {
+    settings
+        .join_token_file
+        .iter()
+        .chain(&settings.admin_token_file)
+}
+
 /// Other programs read the token files, so the data key does not encrypt them.
 fn warn_of_plain_tokens(settings: &Settings) {
-    for file in [&settings.join_token_file, &settings.admin_token_file]
-        .into_iter()
-        .flatten()
-    {
+    for file in token_files(settings) {
         let is_inside = file
             .parent()
             .is_some_and(|folder| data_key::is_inside(folder, &settings.data));
@@ -158,15 +181,18 @@ fn warn_of_plain_tokens(settings: &Settings) {
 /// Runs a step of the shutdown that writes to the disk. If the disk hangs, the node must still hand
 /// over its vote.
 async fn write_to_disk(action: &str, write: impl FnOnce() + Send + 'static) {
-    if tokio::time::timeout(WRITE_TIMEOUT, panics::spawn_blocking(write))
-        .await
-        .is_err()
-    {
+    let written = timeout(WRITE_TIMEOUT, panics::spawn_blocking(write)).await;
+    if written.is_err() {
         tracing::warn!("the disk is stalled: the stopping node can't {action}");
     }
 }
 
 impl Runner {
+    /// Reports that the node can't go on, which makes it shut down.
+    fn fail(&self, reason: String) {
+        self.failed.send_replace(Some(reason));
+    }
+
     /// Waits for a signal to stop, or until a part has failed permanently.
     async fn serve(&self) -> anyhow::Result<()> {
         let mut failed = self.failed.subscribe();
@@ -177,60 +203,42 @@ impl Runner {
         tracing::error!(why, "this node takes no part in the cluster any more");
 
         // A restart would not fix a full or broken disk, so keep serving the current config.
-        let writable = async {
-            let node_id = self
-                .node
-                .member
-                .get()
-                .map_or(model::NodeId(0), |member| member.identity.node_id);
-            let mut writable = pin!(disk::until_writable(
-                self.node.settings.data.clone(),
-                node_id
-            ));
-            if tokio::time::timeout(WRITE_TIMEOUT, &mut writable)
-                .await
-                .is_err()
-            {
-                tracing::error!(
-                    "the disk accepts no writes. The node still serves clients, and stops once \
-                     the disk accepts writes, so that it can be restarted"
-                );
-                writable.await;
-            }
-        };
         tokio::select! {
             () = shutdown_signal() => {}
-            () = writable => {}
+            () = self.wait_for_disk() => {}
         }
         Err(anyhow::anyhow!("{why}"))
     }
 
-    /// Hands over the floating IPs, and gives load balancers time to notice that the node is not
-    /// ready. Then closes the listeners, finishes open requests, hands over the leadership and
-    /// closes the storage. `collector` is the thread that collects the traffic statistics.
+    /// Waits until the disk accepts writes. Logs an error if that takes long.
+    async fn wait_for_disk(&self) {
+        let node = &self.node;
+        let node_id = node
+            .member
+            .get()
+            .map_or(NodeId(0), |member| member.identity.node_id);
+
+        let mut writable = pin!(disk::until_writable(node.settings.data.clone(), node_id));
+        if timeout(WRITE_TIMEOUT, &mut writable).await.is_err() {
+            tracing::error!(
+                "the disk accepts no writes. The node still serves clients, and stops once the \
+                 disk accepts writes, so that it can be restarted"
+            );
+            writable.await;
+        }
+    }
+
+    /// Drains the clients, then hands over the leadership and closes the storage. `collector` is
+    /// the thread that collects the traffic statistics.
     async fn stop(&self, collector: JoinHandle<()>) {
         let node = &self.node;
         let _ = node.with_gateway(Gateway::announce_end);
-        let announcing = async {
-            if let Some(member) = node.member.get() {
-                node.announce(&member);
-                member.announce_drain().await;
-            }
-        };
-        let draining = async {
-            self.floating.handed_over().await;
-            tokio::time::sleep(node.settings.shutdown_delay).await;
-            let gateway = node.gateway.lock().take();
-            if let Some(gateway) = gateway {
-                gateway.drain(node.settings.grace).await;
-            }
-        };
-
         // Boxed, because the future is large.
-        tokio::join!(Box::pin(announcing), draining);
+        tokio::join!(Box::pin(self.announce_drain()), self.drain_clients());
+
         // The last minute is stored once all workers have ended.
         write_to_disk("save the traffic statistics", move || {
-            drop(collector.join())
+            let _ = collector.join();
         })
         .await;
         if let Some(member) = node.member.get() {
@@ -238,27 +246,53 @@ impl Runner {
         }
 
         // Open admin requests still need the member. But a slow client must not delay the handover.
-        let _ = tokio::time::timeout(admin::STOP_GRACE, node.tasks.stop()).await;
+        let _ = timeout(admin::STOP_GRACE, node.tasks.stop()).await;
         if let Some(member) = node.member.replace(None) {
-            let view = member.limits.clone();
-            let data = node.data.clone();
-            write_to_disk("save the counts of rate limits", move || {
-                view.save_windows(&data)
-            })
-            .await;
-            quotas::report_last(&member.consensus, &member.limits).await;
-            let delivered = self.audit_delivered.borrow().clone();
-            if let Err(error) = audit_log::commit(&member.consensus, delivered).await {
-                tracing::debug!(%error, "the next leader repeats the last audit records");
-            }
+            self.save_progress(&member).await;
             Box::pin(member.stop()).await;
         }
 
         node.tasks.stop().await;
         let socket = node.socket_path();
         write_to_disk("remove its socket", move || {
-            drop(std::fs::remove_file(socket))
+            let _ = std::fs::remove_file(socket);
         })
         .await;
+    }
+
+    async fn announce_drain(&self) {
+        if let Some(member) = self.node.member.get() {
+            self.node.announce(&member);
+            member.announce_drain().await;
+        }
+    }
+
+    /// Hands over the floating IPs, and gives load balancers time to notice that the node is not
+    /// ready. Then closes the listeners, and finishes open requests.
+    async fn drain_clients(&self) {
+        let settings = &self.node.settings;
+        self.floating.handed_over().await;
+        tokio::time::sleep(settings.shutdown_delay).await;
+
+        let gateway = self.node.gateway.lock().take();
+        if let Some(gateway) = gateway {
+            gateway.drain(settings.grace).await;
+        }
+    }
+
+    /// Saves the counts of rate limits and quotas, and how far the audit log was delivered.
+    async fn save_progress(&self, member: &Member) {
+        let limits = member.limits.clone();
+        let data = self.node.data.clone();
+        write_to_disk("save the counts of rate limits", move || {
+            limits.save_windows(&data)
+        })
+        .await;
+        quotas::report_last(&member.consensus, &member.limits).await;
+
+        let delivered = self.audit_delivered.borrow().clone();
+        if let Err(error) = audit_log::commit(&member.consensus, delivered).await {
+            tracing::debug!(%error, "the next leader repeats the last audit records");
+        }
     }
 }

@@ -15,7 +15,8 @@ use model::Code;
 use super::{
     Runner,
     forming::{FORMING_FILE, write_secret},
-    rejoin, restored,
+    rejoin::{self, MemberOrigin},
+    restored,
 };
 use crate::{
     cluster::join::{self, Calls, Invitation},
@@ -24,21 +25,41 @@ use crate::{
     settings::{Bootstrap, Settings},
 };
 
+/// The backoff between attempts to join with a token.
+const JOIN_BACKOFF: Backoff = Backoff {
+    base: Duration::from_millis(200),
+    max: Duration::from_secs(5),
+};
+/// The time between two rounds of attempts to join with the join secret.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
+/// The backoff between attempts to create the first join token.
+const TOKEN_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The result of asking each known node to admit this node.
+enum DiscoveryRound {
+    Joined,
+    /// A member has refused. Without a leader it can't admit nodes, but it has the config from
+    /// which an admin can restore the cluster.
+    MemberRefused,
+    /// No member has answered.
+    NoMember {
+        /// The number of other nodes that are in no cluster either.
+        without_cluster: usize,
+    },
+}
+
 /// Refuses to form a second cluster on a node that formed one before and lost its data directory.
 ///
 /// # Errors
 /// Fails if a token file of the first cluster exists.
-pub(super) fn must_be_first_init(settings: &Settings) -> anyhow::Result<()> {
+pub(super) fn ensure_first_init(settings: &Settings) -> anyhow::Result<()> {
     let is_unfinished = settings.data.join(FORMING_FILE).exists();
     if settings.bootstrap != Bootstrap::Init || is_unfinished || restored::is_moving(&settings.data)
     {
         return Ok(());
     }
 
-    let files = [&settings.join_token_file, &settings.admin_token_file]
-        .into_iter()
-        .flatten();
-    let Some(file) = files.into_iter().find(|file| file.exists()) else {
+    let Some(file) = super::token_files(settings).find(|file| file.exists()) else {
         return Ok(());
     };
     anyhow::bail!(
@@ -55,68 +76,68 @@ pub(super) fn must_be_first_init(settings: &Settings) -> anyhow::Result<()> {
 impl Runner {
     /// Starts the member that the data directory belongs to.
     pub(super) async fn resume(self: &Arc<Self>, identity: NodeIdentity) -> anyhow::Result<()> {
-        let forming = identity::read_file(&self.node.data, FORMING_FILE)?;
+        let settings = &self.node.settings;
+        let tasks = &self.node.tasks;
+
+        // The previous process may have crashed while it formed the cluster, or moved to it.
+        let first_change = identity::read_file(&self.node.data, FORMING_FILE)?;
         let admin = self.admin_listener().await?;
-        self.become_member(identity.clone(), forming, admin, None)
+        self.become_member(identity.clone(), first_change, admin, None)
             .await?;
         identity::remove_file(&self.forming_file())?;
-        identity::remove_file(&self.node.settings.data.join(restored::MOVE_FILE))?;
-        if self.node.settings.join_secret.is_some() && !self.node.settings.join.is_empty() {
+        identity::remove_file(&settings.data.join(restored::MOVE_FILE))?;
+
+        if settings.join_secret.is_some() && !settings.join.is_empty() {
             let runner = self.clone();
-            self.node
-                .tasks
-                .spawn(async move { runner.rejoin_if_removed(true).await });
+            tasks.spawn(async move { runner.rejoin_if_removed(MemberOrigin::Resumed).await });
         }
 
         let runner = self.clone();
-        self.node
-            .tasks
-            .spawn(async move { runner.resume_init(&identity).await });
+        tasks.spawn(async move { runner.resume_init(&identity).await });
         Ok(())
     }
 
     /// With an empty data directory: forms or joins a cluster if the settings say so.
     pub(super) fn bootstrap(self: &Arc<Self>) {
+        let tasks = &self.node.tasks;
         let runner = self.clone();
+
+        if restored::is_moving(&self.node.settings.data) {
+            tasks.spawn(async move {
+                if let Err(error) = runner.finish_move().await {
+                    runner.fail(format!("join the restored cluster: {error}"));
+                }
+            });
+            return;
+        }
+
         match self.node.settings.bootstrap {
-            _ if restored::is_moving(&self.node.settings.data) => {
-                self.node.tasks.spawn(async move {
-                    if let Err(error) = runner.finish_move().await {
-                        runner
-                            .failed
-                            .send_replace(Some(format!("join the restored cluster: {error}")));
-                    }
-                })
-            }
             Bootstrap::None => tracing::info!(
                 socket = %self.node.socket_path().display(),
                 "in no cluster: gwctl cluster init, or gwctl cluster join"
             ),
-            Bootstrap::Init => self.node.tasks.spawn_graceful(async move {
+            Bootstrap::Init => tasks.spawn_graceful(async move {
                 if let Err(error) = runner.bootstrap_init().await {
-                    runner
-                        .failed
-                        .send_replace(Some(format!("bootstrap init: {error:#}")));
+                    runner.fail(format!("bootstrap init: {error:#}"));
                 }
             }),
-            Bootstrap::Join | Bootstrap::Auto => self.node.tasks.spawn(async move {
-                match runner.node.settings.join_secret.clone() {
-                    Some(secret) => {
-                        runner.discover(&Calls::new(secret)).await;
-                        runner.rejoin_if_removed(false).await;
-                    }
-                    None => {
-                        runner
-                            .join_with_token(&runner.node.settings.join, None, || {
-                                runner.read_join_token()
-                            })
-                            .await
-                    }
-                }
-            }),
+            Bootstrap::Join | Bootstrap::Auto => tasks.spawn(runner.bootstrap_join()),
         }
     }
 
+    /// Joins with the join secret if there is one, and otherwise with the token file.
+    async fn bootstrap_join(self: Arc<Self>) {
+        let settings = &self.node.settings;
+        if let Some(secret) = settings.join_secret.clone() {
+            self.discover(&Calls::new(secret)).await;
+            self.rejoin_if_removed(MemberOrigin::New).await;
+        } else {
+            self.join_with_token(&settings.join, None, || self.read_join_token())
+                .await;
+        }
+    }
+
+    /// Forms a cluster, and writes the join token for the other nodes.
     async fn bootstrap_init(self: &Arc<Self>) -> Result<(), identity::Error> {
         let formed = self.clone().form(None).await?;
         tracing::info!(cluster = %formed.cluster_id, "formed a cluster");
@@ -126,150 +147,171 @@ impl Runner {
     /// On a restarted founder: writes the file with the join token if it is missing, because the
     /// node may have crashed before that.
     async fn resume_init(&self, identity: &NodeIdentity) {
-        let missing = self
-            .node
-            .settings
-            .join_token_file
-            .as_ref()
-            .is_some_and(|file| !file.exists());
-        if !missing || !matches!(self.node.settings.bootstrap, Bootstrap::Init) {
+        let settings = &self.node.settings;
+        let Some(file) = &settings.join_token_file else {
+            return;
+        };
+        if file.exists() || settings.bootstrap != Bootstrap::Init {
             return;
         }
-        while let Err(error) = self
-            .first_join_token(identity)
-            .await
-            .and_then(|token| self.share_join_token(&token))
-        {
+
+        while let Err(error) = self.share_new_join_token(identity).await {
             tracing::info!(%error, "the join token is not created yet");
-            tokio::time::sleep(Duration::from_secs(5)).await;
+            tokio::time::sleep(TOKEN_RETRY_INTERVAL).await;
         }
     }
 
+    async fn share_new_join_token(&self, identity: &NodeIdentity) -> Result<(), identity::Error> {
+        let token = self.create_first_join_token(identity).await?;
+        self.share_join_token(&token)
+    }
+
+    /// Writes the file with the join token, if the settings name one.
     fn share_join_token(&self, token: &str) -> Result<(), identity::Error> {
-        self.node
-            .settings
-            .join_token_file
-            .as_ref()
-            .map_or(Ok(()), |file| write_secret(file, token))
-    }
-
-    /// Reads the file with the join token.
-    fn read_join_token(&self) -> Result<String, identity::Error> {
-        match self
-            .node
-            .settings
-            .join_token_file
-            .as_ref()
-            .map(|file| read_file(file, Form::Token))
-        {
-            Some(Ok(token)) => Ok(token),
-            Some(Err(error)) if error.kind() != ErrorKind::NotFound => {
-                let reason = format!("can't use the file with the join token: {error}");
-                Err(identity::Error::refused(Code::Invalid, reason))
-            }
-            _ => Err(identity::Error::refused(
-                Code::NotFound,
-                "the file with the join token does not exist yet",
-            )),
+        match &self.node.settings.join_token_file {
+            Some(file) => write_secret(file, token),
+            None => Ok(()),
         }
     }
 
-    /// Tries the `addresses` in turn, until this node is a member. Calls `token` for each attempt.
+    fn read_join_token(&self) -> Result<String, identity::Error> {
+        const MISSING: &str = "the file with the join token does not exist yet";
+
+        let Some(file) = &self.node.settings.join_token_file else {
+            return Err(identity::Error::refused(Code::NotFound, MISSING));
+        };
+        read_file(file, Form::Token).map_err(|error| {
+            if error.kind() == ErrorKind::NotFound {
+                return identity::Error::refused(Code::NotFound, MISSING);
+            }
+            let reason = format!("can't use the file with the join token: {error}");
+            identity::Error::refused(Code::Invalid, reason)
+        })
+    }
+
+    /// Tries the `addresses` in turn, until this node is a member. Calls `read_token` for each
+    /// attempt, because the token may not exist yet.
     pub(super) async fn join_with_token(
         &self,
         addresses: &[String],
         advertise: Option<String>,
-        token: impl Fn() -> Result<String, identity::Error>,
+        read_token: impl Fn() -> Result<String, identity::Error>,
     ) {
-        let backoff = Backoff {
-            base: Duration::from_millis(200),
-            max: Duration::from_secs(5),
-        };
-        for (retry, address) in (0..).zip(addresses.iter().cycle()) {
-            let joined = match token() {
-                _ if self.node.member.get().is_some() => return,
+        for (attempt, address) in (0..).zip(addresses.iter().cycle()) {
+            let token = read_token();
+            // An admin may have joined this node in the meantime.
+            if self.node.member.get().is_some() {
+                return;
+            }
+
+            let joined = match token {
                 Ok(token) => {
-                    self.accept(address, &Invitation::Token(&token), advertise.clone())
+                    self.join_through(address, &Invitation::Token(&token), advertise.clone())
                         .await
                 }
                 Err(error) => Err(error),
             };
             let Err(error) = joined else { return };
             tracing::info!(%error, %address, "not joined yet");
-            tokio::time::sleep(backoff.jittered_delay(retry)).await;
+            tokio::time::sleep(JOIN_BACKOFF.jittered_delay(attempt)).await;
         }
     }
 
-    /// Joins the cluster of a member that calls, of one of the nodes in `join`, or of a former
-    /// member. If there is none, the first node forms it, but only with `bootstrap = "auto"`.
+    /// Looks for a cluster until this node is a member. If there is none, the first node in `join`
+    /// forms it, but only with `bootstrap = "auto"`.
     async fn discover(self: &Arc<Self>, calls: &Calls) {
-        let nodes = &self.node.settings.join;
+        let settings = &self.node.settings;
         let began = Instant::now();
-        let is_own = |node: &&String| Some(*node) == self.node.settings.advertise.as_ref();
-        let former = rejoin::former_members(&self.node.data);
-        let may_form = self.node.settings.bootstrap == Bootstrap::Auto
-            && nodes.first().as_ref().is_some_and(is_own)
-            && former.is_empty()
-            && !rejoin::has_old_data(&self.node.settings.data);
-        while self.node.member.get().is_none() {
-            let mut without_cluster = 0;
-            let mut has_found_member = false;
-            let caller = calls.caller().filter(|caller| !nodes.contains(caller));
-            for address in caller
-                .iter()
-                .chain(nodes)
-                .chain(&former)
-                .filter(|node| !is_own(node))
-            {
-                match self.accept(address, &Invitation::Secret(calls), None).await {
-                    Ok(_) => return,
-                    Err(error) => {
-                        tracing::info!(%error, address, "not joined yet");
-                        let is_without_cluster = error.code() == Code::NotFound;
-                        without_cluster += usize::from(is_without_cluster);
-                        has_found_member |=
-                            !is_without_cluster && matches!(error, identity::Error::Refused { .. });
-                    }
-                }
-            }
+        let former_members = rejoin::former_members(&self.node.data);
+        let may_form = self.is_designated_founder()
+            && former_members.is_empty()
+            && !rejoin::has_old_data(&settings.data);
 
+        while self.node.member.get().is_none() {
             // Only form a cluster if a majority, including this node, is in no cluster. So a
             // single node that has lost its data forms no second cluster, even if it is
-            // partitioned. A member without a leader can't admit nodes, but has the config from
-            // which an admin can restore the cluster. A cluster that has moved to other addresses
-            // calls this node.
+            // partitioned.
+            let has_majority = match self.try_known_nodes(calls, &former_members).await {
+                DiscoveryRound::Joined => return,
+                DiscoveryRound::MemberRefused => false,
+                DiscoveryRound::NoMember { without_cluster } => {
+                    without_cluster >= settings.join.len() / 2
+                }
+            };
+            // A cluster that has moved to other addresses calls this node.
             let is_uncalled = began.elapsed() >= join::LISTEN_TIME && calls.caller().is_none();
+
             if may_form && calls.may_have_missed_call() {
                 tracing::warn!(
                     "no cluster is formed while a flood on the peer port may hide an existing one"
                 );
-            } else if may_form
-                && is_uncalled
-                && !has_found_member
-                && without_cluster >= nodes.len() / 2
-            {
+            } else if may_form && is_uncalled && has_majority {
                 match self.bootstrap_init().await {
                     Ok(()) => return,
                     Err(error) => tracing::warn!(%error, "no cluster was formed yet"),
                 }
             }
-            self.wait_to_join(Duration::from_secs(1), calls).await;
+
+            self.wait_for_next_round(calls).await;
+        }
+    }
+
+    /// True if the settings choose this node to form the cluster when none exists.
+    fn is_designated_founder(&self) -> bool {
+        let settings = &self.node.settings;
+        let first = settings.join.first();
+        settings.bootstrap == Bootstrap::Auto && first.is_some_and(|address| self.is_own(address))
+    }
+
+    fn is_own(&self, address: &str) -> bool {
+        self.node.settings.advertise.as_deref() == Some(address)
+    }
+
+    /// Tries to join through a member that has called, the nodes in `join`, and the former members.
+    async fn try_known_nodes(&self, calls: &Calls, former_members: &[String]) -> DiscoveryRound {
+        let configured = &self.node.settings.join;
+        let caller = calls.caller().filter(|caller| !configured.contains(caller));
+        let invitation = Invitation::Secret(calls);
+
+        let mut without_cluster = 0;
+        let mut has_found_member = false;
+        for address in caller.iter().chain(configured).chain(former_members) {
+            if self.is_own(address) {
+                continue;
+            }
+            let Err(error) = self.join_through(address, &invitation, None).await else {
+                return DiscoveryRound::Joined;
+            };
+
+            tracing::info!(%error, address, "not joined yet");
+            if error.code() == Code::NotFound {
+                without_cluster += 1;
+            } else if matches!(error, identity::Error::Refused { .. }) {
+                has_found_member = true;
+            }
+        }
+
+        if has_found_member {
+            DiscoveryRound::MemberRefused
+        } else {
+            DiscoveryRound::NoMember { without_cluster }
         }
     }
 
     /// Sleeps, and meanwhile signals to connecting nodes that this node is in no cluster.
-    async fn wait_to_join(&self, time: Duration, calls: &Calls) {
+    async fn wait_for_next_round(&self, calls: &Calls) {
         let parts = self.member_parts.lock().await;
-        let waiting = tokio::time::sleep(time);
-        match parts
-            .as_ref()
-            .map(|parts| join::answer_without_cluster(&parts.port.tcp, calls))
-        {
-            Some(Ok(answering)) => tokio::select! {
-                () = waiting => {}
-                () = answering => {}
-            },
-            _ => waiting.await,
+        let waiting = tokio::time::sleep(DISCOVERY_INTERVAL);
+        let Some(parts) = parts.as_ref() else {
+            return waiting.await;
+        };
+        let Ok(answering) = join::answer_without_cluster(&parts.port.tcp, calls) else {
+            return waiting.await;
+        };
+
+        tokio::select! {
+            () = waiting => {}
+            () = answering => {}
         }
     }
 }

@@ -19,21 +19,26 @@ use tokio::net::TcpListener;
 
 use super::{Runner, member::MemberParts};
 use crate::{
-    cluster::join::{self, Invitation},
+    cluster::{
+        join::{self, Invitation},
+        member::Member,
+    },
     identity::{self, Error, NodeIdentity, NodeInfo},
     node::Formation,
     settings::{Bootstrap, address_towards},
     tokens,
 };
 
-/// How long the first join token of a cluster is valid, in milliseconds.
-const FIRST_TOKEN_TTL_MS: u64 = 3_600_000;
 /// File with the first change of a new cluster, until that change is committed.
 pub(super) const FORMING_FILE: &str = "forming.json";
+/// How long the first join token of a cluster is valid, in milliseconds.
+const FIRST_TOKEN_TTL_MS: u64 = 3_600_000;
 /// How many nodes can join with the first join token.
 const FIRST_TOKEN_USES: u32 = 16;
 /// Time limit for storing the first join token.
 const FIRST_TOKEN_TIMEOUT: Duration = Duration::from_secs(300);
+/// Time limit for each attempt within [`FIRST_TOKEN_TIMEOUT`].
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Within this time, the leader contacts a node that has joined.
 const JOINING_MAX: Duration = Duration::from_secs(15);
 
@@ -48,6 +53,7 @@ pub(super) fn write_secret(file: &Path, text: &str) -> Result<(), Error> {
 #[async_trait::async_trait]
 impl Formation for Runner {
     async fn form(self: Arc<Self>, advertise: Option<String>) -> Result<NewCluster, Error> {
+        // The work has its own task, so that it continues if the caller gives up.
         let runner = self.clone();
         let forming = tokio::spawn(async move {
             let mut formed = runner.formed.lock().await;
@@ -56,14 +62,15 @@ impl Formation for Runner {
             }
             Ok::<_, Error>(())
         });
-        let unfinished = |reason: String| Error::refused(Code::Unavailable, reason);
         forming
             .await
-            .map_err(|error| unfinished(error.to_string()))??;
+            .map_err(|error| Error::refused(Code::Unavailable, error.to_string()))??;
 
         let formed = self.formed.lock().await.take();
-        formed
-            .ok_or_else(|| unfinished("another call has formed a cluster of this node".to_owned()))
+        formed.ok_or_else(|| {
+            let reason = "another call has formed a cluster of this node";
+            Error::refused(Code::Unavailable, reason)
+        })
     }
 
     async fn join(
@@ -73,61 +80,36 @@ impl Formation for Runner {
         advertise: Option<String>,
     ) -> Result<JoinResult, Error> {
         if let Some(member) = self.node.member.get() {
-            member.consensus.ask_members().await;
-            if member.consensus.was_removed_itself() {
-                let reason = format!("this node was removed from its cluster. {REJOIN_ADVICE}");
-                return Err(Error::refused(Code::Conflict, reason));
-            }
-            if Box::pin(self.start_move(&member, address, token, advertise)).await? {
-                return Ok(JoinResult {
-                    restarts: true,
-                    ..join_result(&member.identity, false)
-                });
-            }
-
-            let same = tokens::Join::parse(token).is_ok_and(|token| {
-                member
-                    .identity
-                    .ca_sha256()
-                    .is_ok_and(|ca| ca == token.ca_sha256)
-            });
-            if same
-                && member.consensus.status().leader.is_none()
-                && member.since.elapsed() > JOINING_MAX
-            {
-                let id = member.identity.node_id;
-                let reason = format!(
-                    "this node is a member already, as node {id}, but no leader accepts it. If \
-                     the members that it knew were replaced while it was off: run `gwctl cluster \
-                     remove {id}` on another node, stop this one, empty its data directory {}, \
-                     start it again and join",
-                    self.node.settings.data.display()
-                );
-                return Err(Error::refused(Code::Conflict, reason));
-            }
-
-            if same {
-                // Most likely a retry of a join that worked.
-                return Ok(join_result(&member.identity, true));
-            }
-
-            let reason = "this node is in another cluster. To move it: run `gwctl cluster leave` \
-                          if that cluster has other members, stop gwnode, empty its data \
-                          directory and start it again";
-            return Err(Error::refused(Code::Conflict, reason));
+            return self
+                .join_as_member(&member, address, token, advertise)
+                .await;
         }
-        self.accept(address, &Invitation::Token(token), advertise)
+        self.join_through(address, &Invitation::Token(token), advertise)
             .await
     }
 }
 
-fn join_result(identity: &NodeIdentity, was_member: bool) -> JoinResult {
+/// Returns the result of an ordinary join of a new node.
+fn join_result(identity: &NodeIdentity) -> JoinResult {
     JoinResult {
         cluster_id: identity.cluster_id.clone(),
         node_id: identity.node_id,
-        was_member,
+        was_member: false,
         restarts: false,
     }
+}
+
+/// True if the join token names the CA of this node's cluster.
+fn is_for_own_cluster(token: &str, identity: &NodeIdentity) -> bool {
+    let Ok(token) = tokens::Join::parse(token) else {
+        return false;
+    };
+    identity.ca_sha256().is_ok_and(|ca| ca == token.ca_sha256)
+}
+
+fn already_in_progress() -> Error {
+    let reason = "this node is forming or joining a cluster already";
+    Error::refused(Code::Conflict, reason)
 }
 
 fn unavailable(error: anyhow::Error) -> Error {
@@ -140,19 +122,23 @@ impl Runner {
     }
 
     pub(super) async fn admin_listener(&self) -> anyhow::Result<TcpListener> {
-        let bound = TcpListener::bind(self.node.settings.admin).await;
-        bound.with_context(|| format!("serve the admin API on {}", self.node.settings.admin))
+        let address = self.node.settings.admin;
+        TcpListener::bind(address)
+            .await
+            .with_context(|| format!("serve the admin API on {address}"))
     }
 
+    /// Describes this node for the list of members. `advertise` overrides the setting.
     fn info(&self, advertise: Option<String>) -> Result<NodeInfo, Error> {
-        let advertise = advertise.or_else(|| self.node.settings.advertise.clone()).ok_or_else(|| {
-            let reason = "the address at which other nodes reach this one is missing: --advertise \
-                          HOST:PORT";
-            Error::refused(Code::Invalid, reason)
-        })?;
+        let Some(advertise) = advertise.or_else(|| self.node.settings.advertise.clone()) else {
+            let reason =
+                "the address at which other nodes reach this one is missing: --advertise HOST:PORT";
+            return Err(Error::refused(Code::Invalid, reason));
+        };
         Ok(self.node.info(advertise))
     }
 
+    /// Forms a cluster with this node as its only member.
     async fn form_alone(&self, advertise: Option<String>) -> Result<NewCluster, Error> {
         if self.node.member.get().is_some() {
             let reason = format!(
@@ -164,38 +150,24 @@ impl Runner {
         }
 
         let info = self.info(advertise)?;
-        if self.member_parts.lock().await.is_none() {
-            return Err(Error::refused(
-                Code::Conflict,
-                "this node is forming or joining a cluster already",
-            ));
+        let is_in_progress = self.member_parts.lock().await.is_none();
+        if is_in_progress {
+            return Err(already_in_progress());
         }
 
         // Bind before writing anything, because the port may be in use.
         let admin = self.admin_listener().await.map_err(unavailable)?;
         let founded = identity::found(&self.node.data, &info)?;
-        // Kept until the change is committed: a crash before that must not lose the CA's key or the
-        // pepper.
-        identity::write_file(&self.node.data, FORMING_FILE, &founded.change)?;
-        if let (Bootstrap::Init, Some(file)) = (
-            &self.node.settings.bootstrap,
-            &self.node.settings.admin_token_file,
-        ) {
-            write_secret(file, &founded.admin_token)?;
-        }
-        founded.identity.store()?;
+        self.store_founding(&founded)?;
 
         let advertise = Some(info.advertise.clone());
-        let becoming = self.become_member(
-            founded.identity.clone(),
-            Some(founded.change),
-            admin,
-            advertise,
-        );
-        becoming.await.map_err(unavailable)?;
+        let first_change = Some(founded.change);
+        self.become_member(founded.identity.clone(), first_change, admin, advertise)
+            .await
+            .map_err(unavailable)?;
         identity::remove_file(&self.forming_file())?;
 
-        let join_token = self.first_join_token(&founded.identity).await?;
+        let join_token = self.create_first_join_token(&founded.identity).await?;
         Ok(NewCluster {
             cluster_id: founded.identity.cluster_id.clone(),
             node_id: founded.identity.node_id,
@@ -207,28 +179,47 @@ impl Runner {
         })
     }
 
-    pub(super) async fn first_join_token(&self, identity: &NodeIdentity) -> Result<String, Error> {
+    /// Stores a new cluster. The identity comes last, because a start resumes once it exists.
+    fn store_founding(&self, founded: &identity::Founded) -> Result<(), Error> {
+        // Kept until the change is committed: a crash before that must not lose the CA's key or the
+        // pepper.
+        identity::write_file(&self.node.data, FORMING_FILE, &founded.change)?;
+
+        let settings = &self.node.settings;
+        if settings.bootstrap == Bootstrap::Init
+            && let Some(file) = &settings.admin_token_file
+        {
+            write_secret(file, &founded.admin_token)?;
+        }
+        founded.identity.store()
+    }
+
+    /// Commits a join token and returns its text, or an empty string if the node is stopping.
+    pub(super) async fn create_first_join_token(
+        &self,
+        identity: &NodeIdentity,
+    ) -> Result<String, Error> {
         let token = tokens::Join::generate(identity.ca_sha256()?);
         let expires_at_ms = Timestamp::now().as_millis() + FIRST_TOKEN_TTL_MS;
         let change = ClusterChange::PutJoinToken {
             id: token.id.clone(),
             token: token.stored(expires_at_ms, FIRST_TOKEN_USES),
         };
-        let until = Instant::now() + FIRST_TOKEN_TIMEOUT;
+
+        let deadline = Instant::now() + FIRST_TOKEN_TIMEOUT;
         loop {
             let Some(member) = self.node.member.get() else {
                 return Ok(String::new());
             };
-            let timeout = Duration::from_secs(10);
-            match member
+            let committed = member
                 .consensus
-                .cluster_change(change.clone(), "init", None, timeout)
-                .await
-            {
+                .cluster_change(change.clone(), "init", None, ATTEMPT_TIMEOUT)
+                .await;
+            match committed {
                 Ok(_) => return Ok(token.text()),
                 // Keep retrying: the disk may be slow, and the caller waits for the only admin
                 // token.
-                Err(_) if Instant::now() < until => {}
+                Err(_) if Instant::now() < deadline => {}
                 Err(error) => return Err(error.into()),
             }
         }
@@ -239,39 +230,88 @@ impl Runner {
     async fn own_address_towards(&self, member: &str) -> Option<String> {
         let peer = self.node.settings.peer;
         let mut addresses = Resolver::system().resolve(member).await.ok()?;
+
         // Gossip needs addresses of the family of its socket.
         addresses.sort_by_key(|address| address.is_ipv4() != peer.is_ipv4());
-        let mut usable = addresses
+        let own_ip = addresses
             .into_iter()
-            .filter(|address| address.is_ipv4() || peer.is_ipv6());
-        let own = usable.find_map(address_towards)?;
-        Some(SocketAddr::new(own, peer.port()).to_string())
+            .filter(|address| address.is_ipv4() || peer.is_ipv6())
+            .find_map(address_towards)?;
+        Some(SocketAddr::new(own_ip, peer.port()).to_string())
     }
 
-    /// Accepts an invitation of the member at `address`.
-    pub(super) async fn accept(
+    /// Handles a request to join on a node that is a member already. This succeeds only as a move
+    /// to a restored cluster, or as a retry.
+    async fn join_as_member(
+        &self,
+        member: &Member,
+        address: &str,
+        token: &str,
+        advertise: Option<String>,
+    ) -> Result<JoinResult, Error> {
+        member.consensus.ask_members().await;
+        if member.consensus.was_removed_itself() {
+            let reason = format!("this node was removed from its cluster. {REJOIN_ADVICE}");
+            return Err(Error::refused(Code::Conflict, reason));
+        }
+
+        let is_moving = Box::pin(self.start_move(member, address, token, advertise)).await?;
+        if is_moving {
+            return Ok(JoinResult {
+                restarts: true,
+                ..join_result(&member.identity)
+            });
+        }
+
+        if !is_for_own_cluster(token, &member.identity) {
+            let reason = "this node is in another cluster. To move it: run `gwctl cluster leave` \
+                          if that cluster has other members, stop gwnode, empty its data \
+                          directory and start it again";
+            return Err(Error::refused(Code::Conflict, reason));
+        }
+
+        if member.consensus.status().leader.is_none() && member.since.elapsed() > JOINING_MAX {
+            let id = member.identity.node_id;
+            let reason = format!(
+                "this node is a member already, as node {id}, but no leader accepts it. If the \
+                 members that it knew were replaced while it was off: run `gwctl cluster remove \
+                 {id}` on another node, stop this one, empty its data directory {}, start it \
+                 again and join",
+                self.node.settings.data.display()
+            );
+            return Err(Error::refused(Code::Conflict, reason));
+        }
+
+        // Most likely a retry of a join that worked.
+        Ok(JoinResult {
+            was_member: true,
+            ..join_result(&member.identity)
+        })
+    }
+
+    /// Asks the member at `address` to admit this node, and then starts as a member.
+    pub(super) async fn join_through(
         &self,
         address: &str,
         invitation: &Invitation<'_>,
-        advertise: Option<String>,
+        mut advertise: Option<String>,
     ) -> Result<JoinResult, Error> {
-        let advertise = match advertise {
-            None if self.node.settings.advertise.is_none() => {
-                self.own_address_towards(address).await
-            }
-            given => given,
-        };
+        if advertise.is_none() && self.node.settings.advertise.is_none() {
+            advertise = self.own_address_towards(address).await;
+        }
         let info = self.info(advertise)?;
+
+        // Bind before the cluster admits this node, because the port may be in use.
         let admin = self.admin_listener().await.map_err(unavailable)?;
         let identity = {
+            // The lock reserves the peer port, to which the leader connects back.
             let member_parts = self.member_parts.lock().await;
             let Some(MemberParts { port, .. }) = &*member_parts else {
-                let reason = "this node is forming or joining a cluster already";
-                return Err(Error::refused(Code::Conflict, reason));
+                return Err(already_in_progress());
             };
             join::join(&self.node.data, address, invitation, &info, &port.tcp).await?
         };
-        let joined = join_result(&identity, false);
+        let joined = join_result(&identity);
 
         // A half-started node could neither serve as a member nor join again.
         let becoming = Box::pin(self.become_member(identity, None, admin, Some(info.advertise)));

@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::Context;
-use model::cluster::ClusterChange;
+use model::cluster::{Cluster, ClusterChange};
 use raft::{Consensus, OnRefusal, Storage};
 use tokio::{net::TcpListener, sync::watch};
 use tokio_util::sync::CancellationToken;
@@ -52,55 +52,37 @@ pub(super) struct MemberParts {
 }
 
 impl Runner {
-    /// Starts the member, and serves the admin API on `admin`. With `form`, this node is the first
-    /// member and proposes this change. `advertise` is the address from gwctl.
+    /// Starts the member, and serves the admin API on `admin`. With `first_change`, this node is
+    /// the founder and proposes that change. `advertise` is the address from gwctl.
     pub(super) async fn become_member(
         &self,
         identity: NodeIdentity,
-        form: Option<ClusterChange>,
+        first_change: Option<ClusterChange>,
         admin: TcpListener,
         advertise: Option<String>,
     ) -> anyhow::Result<Arc<Member>> {
         let node = &self.node;
         let settings = &self.node.settings;
         let tls = identity.admin_tls()?;
-        let parts = self
-            .member_parts
-            .lock()
-            .await
-            .take()
-            .context("this node is in a cluster already")?;
-        let cluster = parts.storage.cluster();
-        let listed = cluster
-            .borrow()
-            .nodes
-            .get(&identity.node_id)
-            .map(|entry| entry.address.clone());
-        let advertise = address::choose(
-            &self.node.data,
-            advertise,
-            settings.advertise.as_ref(),
-            listed,
-        );
-        node.advertised
-            .get_or_init(|| advertise.unwrap_or_default());
+
+        let parts = self.member_parts.lock().await.take();
+        let parts = parts.context("this node is in a cluster already")?;
+        self.choose_address(&parts.storage, &identity, advertise);
 
         // Boxed, because the future is large.
-        let member = Box::pin(start_member(node, parts, identity, form))
-            .await
-            .inspect_err(|error| {
-                // The member's parts were consumed, so the process must exit. A restart resumes
-                // from disk.
-                self.failed
-                    .send_replace(Some(format!("become a member: {error:#}")));
-            })?;
+        let started = Box::pin(start_member(node, parts, identity, first_change)).await;
+        if let Err(error) = &started {
+            // The member's parts were consumed, so the process must exit. A restart resumes from
+            // disk.
+            self.fail(format!("become a member: {error:#}"));
+        }
+        let member = Arc::new(started?);
         tracing::info!(
             id = %member.identity.node_id,
             cluster = %member.identity.cluster_id,
             "in the cluster"
         );
 
-        let member = Arc::new(member);
         node.member.replace(Some(member.clone()));
         self.spawn_essential_tasks(&member);
         self.spawn_restarted_tasks(&member);
@@ -118,11 +100,27 @@ impl Runner {
         Ok(member)
     }
 
+    /// Sets the address at which other members reach this node. `requested` comes from gwctl.
+    fn choose_address(
+        &self,
+        storage: &Storage,
+        identity: &NodeIdentity,
+        requested: Option<String>,
+    ) {
+        let node = &self.node;
+        let configured = node.settings.advertise.as_ref();
+        let listed = listed_address(&storage.cluster().borrow(), identity);
+
+        let chosen = address::choose(&node.data, requested, configured, listed);
+        node.advertised.get_or_init(|| chosen.unwrap_or_default());
+    }
+
     /// Starts the tasks whose panic aborts the process.
     fn spawn_essential_tasks(&self, member: &Arc<Member>) {
         let node = &self.node;
         let tasks = &self.node.tasks;
         let consensus = &member.consensus;
+
         tasks.spawn(keep_listed(
             node.clone(),
             member.clone(),
@@ -133,6 +131,7 @@ impl Runner {
             member.identity.clone(),
             consensus.cluster(),
         ));
+
         tasks.spawn(freshness::renew_periodically(
             consensus.clone(),
             node.installed.clone(),
@@ -143,6 +142,7 @@ impl Runner {
             node.clocks.clone(),
             self.clock_offsets.clone(),
         ));
+
         tasks.spawn(quotas::report_periodically(
             member.clone(),
             node.clocks.subscribe(),
@@ -153,6 +153,7 @@ impl Runner {
             node.data.clone(),
             node.clocks.subscribe(),
         ));
+
         tasks.spawn(audit_log::publish(
             member.clone(),
             self.audit_log.clone(),
@@ -162,6 +163,7 @@ impl Runner {
             consensus.clone(),
             self.audit_delivered.subscribe(),
         ));
+
         if let Some(secret) = node.settings.join_secret.clone() {
             tasks.spawn(join::keep_calling(
                 member.clone(),
@@ -184,56 +186,44 @@ impl Runner {
     /// crash all nodes, or each new leader.
     fn spawn_restarted_tasks(&self, member: &Arc<Member>) {
         let tasks = &self.node.tasks;
-        let both = &(self.node.clone(), member.clone());
-        let outputs = self.floating.clone();
-        let rollouts = self.rollouts.clone();
-        let doctor = self.doctor.clone();
-        let notifier = self.notifier.clone();
         tasks.spawn(restarted(member, certificates::watch));
 
-        let shared = (rollouts, doctor.clone());
-        tasks.spawn(restarted(both, move |(node, member)| {
+        let shared = (self.rollouts.clone(), self.doctor.clone());
+        self.spawn_restarted(member, move |node, member| {
             rollout::lead(shared.clone(), node, member)
-        }));
-        tasks.spawn(restarted(both, move |(node, member)| {
+        });
+
+        let outputs = self.floating.clone();
+        self.spawn_restarted(member, move |node, member| {
             floating_ips::run(outputs.clone(), node, member)
-        }));
-        tasks.spawn(restarted(both, move |(node, member)| {
+        });
+
+        let doctor = self.doctor.clone();
+        self.spawn_restarted(member, move |node, member| {
             doctor::watch(doctor.clone(), node, member)
-        }));
-        tasks.spawn(restarted(both, move |(node, member)| {
+        });
+
+        let notifier = self.notifier.clone();
+        self.spawn_restarted(member, move |node, member| {
             notify::run(notifier.clone(), node, member)
-        }));
-        tasks.spawn(restarted(both, |(node, member)| {
-            floating_ips::reach::watch(node, member)
-        }));
-        tasks.spawn(restarted(both, |(node, member)| {
-            sources::fill_missing(node, member)
-        }));
-        tasks.spawn(restarted(both, |(node, member)| {
-            rollout::end_expired_changes(node, member)
-        }));
-        tasks.spawn(restarted(both, |(node, member)| {
-            expire_drains(node, member)
-        }));
-        tasks.spawn(restarted(both, |(node, member)| async move {
-            node.renewals.expire(&member).await
-        }));
-        tasks.spawn(restarted(both, |(node, member)| {
-            registries::controller::lead(node, member)
-        }));
-        tasks.spawn(restarted(both, |(node, member)| {
-            write_backups(node, member)
-        }));
-        tasks.spawn(restarted(both, |(node, member)| {
+        });
+
+        self.spawn_restarted(member, floating_ips::reach::watch);
+        self.spawn_restarted(member, sources::fill_missing);
+        self.spawn_restarted(member, rollout::end_expired_changes);
+        self.spawn_restarted(member, expire_drains);
+        self.spawn_restarted(member, expire_leases);
+        self.spawn_restarted(member, registries::controller::lead);
+        self.spawn_restarted(member, write_backups);
+        self.spawn_restarted(member, |node, member| {
             traffic::keep_copies(node.traffic.clone(), member)
-        }));
-        tasks.spawn(restarted(both, |(node, member)| {
+        });
+        self.spawn_restarted(member, |node, member| {
             expiry::remove_periodically(member, node.clocks.subscribe())
-        }));
-        tasks.spawn(restarted(both, |(node, member)| {
+        });
+        self.spawn_restarted(member, |node, member| {
             rotation::rotate_periodically(member, node.catalog.clone(), node.clocks.subscribe())
-        }));
+        });
 
         let handles = acme::Handles {
             consensus: member.consensus.clone(),
@@ -242,6 +232,23 @@ impl Runner {
         };
         tasks.spawn(restarted(&handles, acme::order_and_renew));
     }
+
+    /// Spawns the task that `start` returns, and calls `start` again after each panic.
+    fn spawn_restarted<S, F>(&self, member: &Arc<Member>, start: S)
+    where
+        S: Fn(Arc<Node>, Arc<Member>) -> F + Send + Sync + 'static,
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let handles = (self.node.clone(), member.clone());
+        let task = restarted(&handles, move |(node, member)| start(node, member));
+        self.node.tasks.spawn(task);
+    }
+}
+
+/// Returns this node's peer address in the list of members.
+pub(super) fn listed_address(cluster: &Cluster, identity: &NodeIdentity) -> Option<String> {
+    let entry = cluster.nodes.get(&identity.node_id)?;
+    Some(entry.address.clone())
 }
 
 /// Starts consensus, the peer port and gossip.
@@ -249,7 +256,7 @@ async fn start_member(
     node: &Node,
     parts: MemberParts,
     identity: NodeIdentity,
-    form: Option<ClusterChange>,
+    first_change: Option<ClusterChange>,
 ) -> anyhow::Result<Member> {
     let MemberParts {
         storage,
@@ -263,24 +270,10 @@ async fn start_member(
         ..node.facts(None)
     };
     let cluster = storage.cluster();
-    let tls = identity.peer_tls()?;
-    let settings = raft::Settings {
-        promote_after: node.settings.promote_after,
-        descriptors_end: node.descriptors.peer_end,
-        ..raft::Settings::default()
-    };
-    let who = identity.raft_identity(node.advertised());
-    let members = (*identity.members).clone();
-    let admin_certificate = node.settings.admin_certificate.clone();
-    let checks = Arc::new(Checks::new(
-        node.catalog.clone(),
-        node.member.clone(),
-        admin_certificate,
-    ));
-    let consensus = Consensus::start(storage, who, &tls, members, checks, settings).await?;
-    consensus.follow_installed(node.installed.clone());
 
-    let server = Tasks::default();
+    let tls = identity.peer_tls()?;
+    let consensus = start_consensus(node, storage, &identity, &tls).await?;
+
     let boot = gossip::record_start(&node.data)?;
     let joining = (
         node.auth_failures.clone(),
@@ -293,24 +286,20 @@ async fn start_member(
         responders.clone(),
         joining,
     );
-    let serving = consensus.clone();
-    let stop = server.stopping().clone();
-    let failures = node.auth_failures.clone();
-    let on_refusal: OnRefusal =
-        Arc::new(move |address, why| failures.refuse(PEER_PORT, address, None, why));
-    server.spawn_graceful(async move { serving.serve(tcp, &tls, routes, on_refusal, stop).await });
-    if let Some(form) = form {
+    let server = serve_peer_port(node, consensus.clone(), tcp, tls, routes);
+
+    if let Some(change) = first_change {
         consensus
-            .form(&node.advertised(), form)
+            .form(&node.advertised(), change)
             .await
             .context("form the cluster")?;
     }
 
     let limits = counters.view();
     let roles = consensus.clone();
-    let members = consensus.clone();
     counters.begin(move || Roles::read(&roles));
 
+    let members = consensus.clone();
     let starting = Gossip::start(
         identity.node_id,
         &identity.cluster_id,
@@ -327,23 +316,68 @@ async fn start_member(
         },
         &node.registry,
     );
-
     // Boxed, because the future is large.
     let gossip = Box::pin(starting).await.context("start gossip")?;
     tracing::info!(address = %gossip.address(), "gossiping");
-    let since = Instant::now();
-    let draining = CancellationToken::new();
+
     Ok(Member {
         consensus,
         identity,
         gossip,
         limits,
-        since,
+        since: Instant::now(),
         boot,
         responders,
-        draining,
+        draining: CancellationToken::new(),
         server,
     })
+}
+
+async fn start_consensus(
+    node: &Node,
+    storage: Storage,
+    identity: &NodeIdentity,
+    tls: &raft::PeerTls,
+) -> anyhow::Result<Consensus> {
+    let settings = raft::Settings {
+        promote_after: node.settings.promote_after,
+        descriptors_end: node.descriptors.peer_end,
+        ..raft::Settings::default()
+    };
+    let raft_identity = identity.raft_identity(node.advertised());
+    let members = (*identity.members).clone();
+    let checks = Arc::new(Checks::new(
+        node.catalog.clone(),
+        node.member.clone(),
+        node.settings.admin_certificate.clone(),
+    ));
+
+    let consensus =
+        Consensus::start(storage, raft_identity, tls, members, checks, settings).await?;
+    consensus.follow_installed(node.installed.clone());
+    Ok(consensus)
+}
+
+/// Serves Raft and `routes` to other nodes, until the returned tasks are stopped.
+fn serve_peer_port(
+    node: &Node,
+    consensus: Consensus,
+    listener: TcpListener,
+    tls: raft::PeerTls,
+    routes: tonic::service::Routes,
+) -> Tasks {
+    let failures = node.auth_failures.clone();
+    let on_refusal: OnRefusal =
+        Arc::new(move |address, reason| failures.refuse(PEER_PORT, address, None, reason));
+
+    let server = Tasks::default();
+    let stop = server.stopping().clone();
+    server.spawn_graceful(async move {
+        consensus
+            .serve(listener, &tls, routes, on_refusal, stop)
+            .await;
+    });
+    server
 }
 
 /// Keeps the node's entry in the list of members up to date until the node drains. Sends the reason
@@ -353,11 +387,16 @@ async fn keep_listed(node: Arc<Node>, member: Arc<Member>, failed: watch::Sender
         member: member.clone(),
         info: node.info(node.advertised()),
     };
-    let why = tokio::select! {
-        why = member.failure() => why,
-        Some(duplicate) = member.draining.run_until_cancelled(Box::pin(listing.keep_updated())) => duplicate.to_string(),
+    let updating = Box::pin(listing.keep_updated());
+    let reason = tokio::select! {
+        reason = member.failure() => reason,
+        Some(duplicate) = member.draining.run_until_cancelled(updating) => duplicate.to_string(),
     };
-    failed.send_replace(Some(why));
+    failed.send_replace(Some(reason));
+}
+
+async fn expire_leases(node: Arc<Node>, member: Arc<Member>) {
+    node.renewals.expire(&member).await;
 }
 
 /// Ends the drains of addresses that have left their upstream.
@@ -371,20 +410,13 @@ async fn expire_drains(node: Arc<Node>, member: Arc<Member>) {
 
 /// Writes the scheduled backups.
 async fn write_backups(node: Arc<Node>, member: Arc<Member>) {
-    let Node {
-        settings,
-        backups,
-        traffic,
-        ..
-    } = &*node;
-    Scheduler {
-        settings,
-        status: backups,
+    let scheduler = Scheduler {
+        settings: &node.settings,
+        status: &node.backups,
         member: &member,
-        traffic,
-    }
-    .run()
-    .await;
+        traffic: &node.traffic,
+    };
+    scheduler.run().await;
 }
 
 /// Announces the state of the node at intervals, and after each installed revision.

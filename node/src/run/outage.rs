@@ -53,36 +53,49 @@ pub(super) async fn serve_last_config(
         &gateway_proxy::Registry::new(),
     )
     .with_context(|| format!("serve clients on {}", settings.proxy))?;
+
     let stop = CancellationToken::new();
-    let listener = TcpListener::bind(settings.admin).await;
-    let listener =
-        listener.with_context(|| format!("serve the admin API on {}", settings.admin))?;
     let api = Outage {
         descriptors,
         revision,
     };
-    let mut serving = JoinSet::new();
-    serving.spawn(admin::serve_tls(
-        api.clone(),
-        listener,
-        identity.admin_tls()?,
-        stop.clone(),
-    ));
-    match data_dir::listen(&settings.data.join(SOCKET_FILE)) {
-        Ok(socket) => drop(serving.spawn(admin::serve_socket(api, socket, stop.clone()))),
-        // A full file system may have no room for the socket either.
-        Err(error) => tracing::warn!("the local socket is missing: {error:#}"),
-    }
+    let mut servers = serve_admin_api(api, settings, identity, &stop).await?;
 
+    let writable = disk::until_writable(settings.data.clone(), identity.node_id);
     let next = tokio::select! {
         () = shutdown_signal() => ControlFlow::Break(()),
-        () = disk::until_writable(settings.data.clone(), identity.node_id) => ControlFlow::Continue(()),
+        () = writable => ControlFlow::Continue(()),
     };
+
     gateway.drain(settings.grace).await;
     stop.cancel();
-    while serving.join_next().await.is_some() {}
+    while servers.join_next().await.is_some() {}
 
     // The next start would take a remaining socket for a crash.
     let _ = std::fs::remove_file(settings.data.join(SOCKET_FILE));
     Ok(next)
+}
+
+/// Serves `api` on the admin port and the local socket, until `stop` is cancelled.
+async fn serve_admin_api(
+    api: Outage,
+    settings: &Settings,
+    identity: &NodeIdentity,
+    stop: &CancellationToken,
+) -> anyhow::Result<JoinSet<()>> {
+    let listener = TcpListener::bind(settings.admin)
+        .await
+        .with_context(|| format!("serve the admin API on {}", settings.admin))?;
+    let tls = identity.admin_tls()?;
+
+    let mut servers = JoinSet::new();
+    servers.spawn(admin::serve_tls(api.clone(), listener, tls, stop.clone()));
+    match data_dir::listen(&settings.data.join(SOCKET_FILE)) {
+        Ok(socket) => {
+            servers.spawn(admin::serve_socket(api, socket, stop.clone()));
+        }
+        // A full file system may have no room for the socket either.
+        Err(error) => tracing::warn!("the local socket is missing: {error:#}"),
+    }
+    Ok(servers)
 }

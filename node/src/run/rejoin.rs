@@ -41,19 +41,31 @@ const INTERVAL: Duration = Duration::from_millis(200);
 /// The time between two requests about an eviction, and the time limit for each.
 const ASK_INTERVAL: Duration = Duration::from_secs(2);
 
+/// How this process has become a member.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum MemberOrigin {
+    /// It has joined or formed the cluster.
+    New,
+    /// It has loaded its identity from the disk.
+    Resumed,
+}
+
 impl Runner {
     /// Stops the node for a restart once the cluster has evicted it. A node that an admin has
     /// removed keeps running, so that the removal does not undo itself. The exception is a node
-    /// that `has_resumed` from its disk, and learns of the removal before a quorum has confirmed
-    /// it.
-    pub(super) async fn rejoin_if_removed(&self, has_resumed: bool) {
+    /// that has resumed from its disk, and learns of the removal before a quorum has confirmed its
+    /// config.
+    pub(super) async fn rejoin_if_removed(&self, origin: MemberOrigin) {
         let Some(member) = self.node.member.get() else {
             return;
         };
         while !member.consensus.was_removed_itself() {
             sleep(INTERVAL).await;
         }
-        if !has_resumed || self.node.freshness.age().is_some() {
+
+        let was_removed_while_off =
+            origin == MemberOrigin::Resumed && self.node.freshness.age().is_none();
+        if !was_removed_while_off {
             wait_until_evicted(&member).await;
         }
 
@@ -64,16 +76,17 @@ impl Runner {
             }
             Err(error) => error.to_string(),
         };
-        self.failed.send_replace(Some(reason));
+        self.fail(reason);
     }
 }
 
 /// Stores the addresses of the other members, and then the marker.
 fn mark_removed(data: &DataDir, cluster: &Cluster, me: NodeId) -> Result<(), identity::Error> {
-    let others = member::others(cluster, me)
+    let addresses: Vec<&String> = member::others(cluster, me)
         .into_iter()
-        .filter_map(|id| cluster.nodes.get(&id));
-    let addresses: Vec<&String> = others.map(|node| &node.address).collect();
+        .filter_map(|id| cluster.nodes.get(&id))
+        .map(|node| &node.address)
+        .collect();
     identity::write_file(data, ADDRESSES_FILE, &addresses)?;
     identity::write_file(data, MARKER_FILE, &me)
 }
@@ -97,11 +110,8 @@ async fn wait_until_evicted(member: &Member) {
                 continue;
             };
             let mut client = JoinClient::new(channel);
-            let reply = timeout(
-                ASK_INTERVAL,
-                client.check_eviction(EvictionRequest { node_id: me.0 }),
-            )
-            .await;
+            let request = EvictionRequest { node_id: me.0 };
+            let reply = timeout(ASK_INTERVAL, client.check_eviction(request)).await;
             match reply {
                 Ok(Ok(reply)) if reply.get_ref().is_evicted => return,
                 Ok(Ok(_)) => sleep(ASK_INTERVAL).await,
@@ -128,11 +138,11 @@ pub(super) fn restart_if_removed(data: &Path) -> anyhow::Result<()> {
         .ok()
         .filter(|path| path.exists())
         .unwrap_or_else(|| "/proc/self/exe".into());
-    let mut words = env::args_os();
-    let error = Command::new(binary)
-        .arg0(words.next().unwrap_or_default())
-        .args(words)
-        .exec();
+    let mut args = env::args_os();
+    let program_name = args.next().unwrap_or_default();
+
+    // `exec` returns only if it fails.
+    let error = Command::new(binary).arg0(program_name).args(args).exec();
     Err(error).context(
         "this node was removed from its cluster, and can't restart itself. Start it to join again",
     )
@@ -180,6 +190,7 @@ fn set_statistics_aside(data: &Path, old: &Path, id: NodeId, name: &str) -> io::
     if !folder.is_dir() {
         return Ok(());
     }
+
     // If `old` exists, an earlier start has already made the copies.
     if !old.exists()
         && let Err(error) = traffic::copy_own_days(&folder, id, name)
@@ -189,6 +200,7 @@ fn set_statistics_aside(data: &Path, old: &Path, id: NodeId, name: &str) -> io::
     move_entries(&folder, &old, &[traffic::COPIES_FOLDER])
 }
 
+/// Durably moves the entries of `data` to `old`, except for `preserved` and earlier old data.
 fn move_entries(data: &Path, old: &Path, preserved: &[&str]) -> io::Result<()> {
     fs::create_dir_all(old)?;
     for entry in fs::read_dir(data)?.collect::<io::Result<Vec<_>>>()? {
@@ -200,6 +212,7 @@ fn move_entries(data: &Path, old: &Path, preserved: &[&str]) -> io::Result<()> {
             fs::rename(entry.path(), old.join(name))?;
         }
     }
+
     fs::File::open(old)?.sync_all()?;
     fs::File::open(data)?.sync_all()
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 use model::{Code, cluster::Secret};
 use serde::{Deserialize, Serialize};
 
-use super::{Runner, rejoin};
+use super::{Runner, member::listed_address, rejoin};
 use crate::{
     cluster::{join, member::Member},
     identity::{self, Error},
@@ -30,6 +30,17 @@ pub(super) fn is_moving(data: &Path) -> bool {
     data.join(MOVE_FILE).exists()
 }
 
+/// True if the cluster refuses the address or the feature level, or can't connect back.
+fn is_node_rejected(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::Refused {
+            code: Code::Invalid | Code::Conflict,
+            ..
+        }
+    )
+}
+
 impl Runner {
     /// Shuts the node down and returns `true` if `address` belongs to a later epoch of its cluster.
     ///
@@ -44,40 +55,32 @@ impl Runner {
     ) -> Result<bool, Error> {
         let own = &member.identity;
         let data = &self.node.data;
-        let listed = member
-            .consensus
-            .cluster()
-            .borrow()
-            .nodes
-            .get(&own.node_id)
-            .map(|node| node.address.clone());
+        let listed = listed_address(&member.consensus.cluster().borrow(), own);
         let Some(advertise) = advertise.or(listed) else {
             return Ok(false);
         };
 
-        let other =
-            match join::dry_run(address, token, &self.node.info(advertise.clone()), own).await {
-                Ok(other) if other.cluster_id == own.cluster_id && other.epoch > own.epoch => other,
-                Err(error) if !member.consensus.status().quorum => return Err(error),
-                // The cluster refuses the address or the feature level, or can't connect back.
-                Err(
-                    error @ Error::Refused {
-                        code: Code::Invalid | Code::Conflict,
-                        ..
-                    },
-                ) => return Err(error),
-                // For example a repeated join, whose token has expired.
-                _ => return Ok(false),
-            };
+        let info = self.node.info(advertise.clone());
+        let restored = match join::dry_run(address, token, &info, own).await {
+            Ok(reply) => reply,
+            Err(error) if !member.consensus.status().quorum => return Err(error),
+            Err(error) if is_node_rejected(&error) => return Err(error),
+            // For example a repeated join, whose token has expired.
+            Err(_) => return Ok(false),
+        };
+        if restored.cluster_id != own.cluster_id || restored.epoch <= own.epoch {
+            return Ok(false);
+        }
+
         let revision = member.consensus.config().borrow().revision;
-        if other.epoch - own.epoch > 1 || revision.0 > other.restored_revision {
+        if restored.epoch - own.epoch > 1 || revision.0 > restored.restored_revision {
             let reason = format!(
                 "the restored cluster may lack changes of this node: epoch {} was restored from \
                  revision {}, and this node has revision {revision} of epoch {}. Save them with \
                  `gwctl history` and `gwctl export` on this node. Then stop the node, move {} \
                  away, start it and join again",
-                other.epoch,
-                other.restored_revision,
+                restored.epoch,
+                restored.restored_revision,
                 own.epoch,
                 data.path().display()
             );
@@ -91,25 +94,22 @@ impl Runner {
         };
         identity::write_file(data, MOVE_FILE, &pending)?;
         identity::write_file(data, rejoin::MARKER_FILE, &own.node_id)?;
-        self.failed.send_replace(Some(
-            "this node restarts, and joins the restored cluster".to_owned(),
-        ));
+        self.fail("this node restarts, and joins the restored cluster".to_owned());
         Ok(true)
     }
 
     /// Joins the restored cluster. If the token has expired, an admin can join with another one.
     pub(super) async fn finish_move(&self) -> Result<(), Error> {
         let data = &self.node.data;
-        let Some(Move {
-            address,
-            token,
-            advertise,
-        }) = identity::read_file(data, MOVE_FILE)?
-        else {
+        let Some(pending) = identity::read_file::<Move>(data, MOVE_FILE)? else {
             return Ok(());
         };
-        self.join_with_token(&[address], Some(advertise), || Ok(token.0.clone()))
-            .await;
+
+        let Secret(token) = pending.token;
+        self.join_with_token(&[pending.address], Some(pending.advertise), || {
+            Ok(token.clone())
+        })
+        .await;
         identity::remove_file(&data.path().join(MOVE_FILE))
     }
 }

@@ -9,23 +9,26 @@ use std::{
 
 use anyhow::Context;
 use base::clock::Timestamp;
-use gateway_proxy::{Catalog, Gateway, Registry};
+use futures::future::BoxFuture;
+use gateway_proxy::{Catalog, Challenges, Registry};
 use journal::DataDir;
 use parking_lot::Mutex;
+use prometheus::GaugeVec;
 use raft::Storage;
 use tokio::sync::watch;
 
-use super::{Runner, bootstrap, member::MemberParts, outage};
+use super::{Process, Runner, bootstrap, data_plane::DataPlane, member::MemberParts, outage};
 use crate::{
     admin,
     auth_failures::AuthFailures,
     background::{Tasks, restarted},
     backup::schedule::BackupStatus,
     cluster::{
-        clocks::{self, Clocks},
+        clocks,
         counters::{self, Counters},
-        health_gossip::HealthGossip,
+        leases::Renewals,
         member::{Membership, PeerPort},
+        questions::Responders,
     },
     doctor::{self, Doctor},
     floating_ips,
@@ -39,12 +42,10 @@ use crate::{
     },
     notify::{self, Notifier},
     os::{data_dir, descriptors::Descriptors},
-    registries,
-    rollout::{self, Rollouts},
+    registries, rollout,
     settings::Settings,
     tasks::{self, acme, purges},
-    tokens,
-    traffic::{self, Traffic},
+    traffic,
 };
 
 /// Opens the storage. While the disk accepts no writes, a member serves clients from its last
@@ -58,21 +59,22 @@ pub(super) async fn open_storage(
 ) -> anyhow::Result<ControlFlow<(), Storage>> {
     match identity {
         Some(_) => Storage::check_log_exists(&settings.data)?,
-        None => bootstrap::must_be_first_init(settings)?,
+        None => bootstrap::ensure_first_init(settings)?,
     }
 
     let storage = match (Storage::open(data), identity) {
         (Err(error @ raft::Error::Io { .. }), Some(identity)) => {
-            if outage::serve_last_config(settings, data, catalog, descriptors, identity, &error)
-                .await?
-                .is_break()
-            {
+            let next =
+                outage::serve_last_config(settings, data, catalog, descriptors, identity, &error)
+                    .await?;
+            if next.is_break() {
                 return Ok(ControlFlow::Break(()));
             }
             Storage::open(data)?
         }
         (opened, _) => opened?,
     };
+
     let has_state =
         storage.cluster().borrow().founding.is_some() || storage.config().borrow().revision.0 > 0;
     anyhow::ensure!(
@@ -88,235 +90,244 @@ pub(super) async fn open_storage(
 pub(super) struct StoredState {
     pub(super) data: DataDir,
     pub(super) storage: Storage,
-    /// `None` if the node is in no cluster.
-    pub(super) identity: Option<NodeIdentity>,
     pub(super) served: Served,
 }
 
-/// Starts all parts. Also returns the thread that collects the traffic statistics.
+/// Starts all parts. `identity` is `None` if the node is in no cluster. Also returns the thread
+/// that collects the traffic statistics.
 pub(super) async fn start(
-    settings: Settings,
-    catalog: Catalog,
-    registry: Registry,
-    descriptors: Descriptors,
+    process: Process,
     stored: StoredState,
+    identity: Option<NodeIdentity>,
 ) -> anyhow::Result<(Arc<Runner>, JoinHandle<()>)> {
-    let StoredState {
-        data,
-        storage,
-        identity,
-        served,
-    } = stored;
+    admin::check_operations(&process.catalog)?;
+    let monitoring = Monitoring::register(&process.registry, &stored.data)?;
+    let data_plane = DataPlane::start(&process, &stored.data, &stored.storage)?;
+    let port = PeerPort::bind(&process.settings).await?;
 
-    admin::check_operations(&catalog)?;
-    admin::register_build_info(&registry).context("metrics of the build")?;
-    let auth_failures = Arc::new(AuthFailures::new(&registry).context("metrics of logins")?);
-    let refusals = Refusals::new(&registry).context("metrics of the admin API")?;
-    let backups = BackupStatus::new(&registry).context("metrics of backups")?;
-    let clock_offsets = tasks::clocks::register_metric(&registry).context("metrics of clocks")?;
-    let doctor = Arc::new(Doctor::new(&registry).context("metrics of problems")?);
-    let notifier = Arc::new(Notifier::new(doctor.clone(), &data));
+    // Boxed, because the future is large.
+    let Assembled {
+        runner,
+        collector,
+        policy_tasks,
+    } = Box::pin(assemble(process, stored, monitoring, data_plane, port)).await;
 
-    let mut proxy = settings.data_plane(&data, &descriptors);
-    let floating =
-        Arc::new(floating_ips::Outputs::new(&registry).context("metrics of floating IPs")?);
-    proxy.handovers = settings.announcer.is_some().then(|| floating.handovers());
+    runner.spawn_rollouts();
+    runner.start_control_plane(identity).await?;
+    runner.spawn_local_tasks(policy_tasks);
+    Ok((runner, collector))
+}
 
-    let freshness = proxy.freshness.clone();
-    let counters = share_rate_limits(&mut proxy, &settings, &data, &storage, &registry)?;
-    let challenges = proxy.challenges.clone();
-    let audit_log = watch::Sender::new(gateway_proxy::AuditLog::default());
-    proxy.audit_log = audit_log.subscribe();
+/// The parts that observe the node, and report to operators.
+struct Monitoring {
+    auth_failures: Arc<AuthFailures>,
+    refusals: Refusals,
+    backups: BackupStatus,
+    clock_offsets: GaugeVec,
+    doctor: Arc<Doctor>,
+    notifier: Arc<Notifier>,
+}
 
-    let audit_delivered = proxy.audit_delivered.clone();
-    let clocks = watch::Sender::new(Clocks::default());
-    let traffic = Traffic::open(
-        &settings.data.join(traffic::FOLDER),
-        settings.traffic_disk,
-        clocks.subscribe(),
-        &registry,
-    )
-    .context("metrics of the traffic")?;
-    let (sender, from_workers) = std::sync::mpsc::sync_channel(traffic::WAITING_MAX);
-    proxy.traffic = Some(sender);
-    proxy.samples = traffic.samples.clone();
+impl Monitoring {
+    /// Creates the parts, and adds their metrics to `registry`.
+    fn register(registry: &Registry, data: &DataDir) -> anyhow::Result<Self> {
+        admin::register_build_info(registry).context("metrics of the build")?;
+        let auth_failures = Arc::new(AuthFailures::new(registry).context("metrics of logins")?);
+        let refusals = Refusals::new(registry).context("metrics of the admin API")?;
+        let backups = BackupStatus::new(registry).context("metrics of backups")?;
+        let clock_offsets =
+            tasks::clocks::register_metric(registry).context("metrics of clocks")?;
+        let doctor = Arc::new(Doctor::new(registry).context("metrics of problems")?);
+        let notifier = Arc::new(Notifier::new(doctor.clone(), data));
 
-    let source_answers = sources::load(&data);
-    proxy.source_answers.clone_from(&source_answers);
-    let health = HealthGossip::new(proxy.checks.clone(), &registry).context("metrics of checks")?;
-    let rollouts = Arc::new(Rollouts::new(storage.past()));
-    let gateway = Gateway::start(proxy, catalog.clone(), rollouts.served(), &registry)
-        .with_context(|| format!("serve clients on {}", settings.proxy))?;
-    log_listeners(&gateway, &storage);
-    let collector = traffic::start(traffic.clone(), from_workers, gateway.installed())
-        .context("start the thread that collects the traffic")?;
-
-    let port = PeerPort::bind(&settings).await?;
-    let mut newest = gateway.installed();
-    let (install, installed) = watch::channel(newest.borrow().revision);
-    let policy_state = gateway.policy_state();
-    let known_purges = storage.purges();
-    let mut policy_tasks = Vec::new();
-    let mut purge_listeners = Vec::new();
-    let (purge, purged) = watch::channel(known_purges.borrow().newest());
-    let runner = Arc::new_cyclic(|runner: &Weak<Runner>| {
-        let node = Arc::new(Node {
-            settings,
-            data,
-            catalog,
-            registry,
-            descriptors,
+        Ok(Self {
             auth_failures,
             refusals,
-            logins: Logins::default(),
-            renewals: Default::default(),
-            registry_failures: discovery::Failures::default(),
-            traffic,
             backups,
-            served: Mutex::new(served),
-            floating: Arc::default(),
-            sources: StoredSources::new(gateway.sources(), source_answers),
-            gateway: Mutex::new(Some(gateway)),
-            config: storage.config(),
+            clock_offsets,
+            doctor,
+            notifier,
+        })
+    }
+}
+
+/// A node that serves clients, but has no admin API and is no member yet.
+struct Assembled {
+    runner: Arc<Runner>,
+    /// The thread that collects the traffic statistics.
+    collector: JoinHandle<()>,
+    /// The background tasks of the policy types, which are not spawned yet.
+    policy_tasks: Vec<BoxFuture<'static, ()>>,
+}
+
+/// Builds the node from its parts, and connects the policy types to it.
+async fn assemble(
+    process: Process,
+    stored: StoredState,
+    monitoring: Monitoring,
+    data_plane: DataPlane,
+    port: PeerPort,
+) -> Assembled {
+    let policy_state = data_plane.gateway.policy_state();
+    let mut installations = data_plane.gateway.installed();
+    let (installed_sender, installed) = watch::channel(installations.borrow().revision);
+    let purge_log = stored.storage.purges();
+    let (purged_sender, purged) = watch::channel(purge_log.borrow().newest());
+
+    // The node refers back to its runner, through which the admin API forms or joins a cluster.
+    let runner = Arc::new_cyclic(|runner: &Weak<Runner>| Runner {
+        node: Arc::new(Node {
+            settings: process.settings,
+            catalog: process.catalog,
+            registry: process.registry,
+            descriptors: process.descriptors,
+            data: stored.data,
+            served: Mutex::new(stored.served),
+            config: stored.storage.config(),
+            auth_failures: monitoring.auth_failures,
+            refusals: monitoring.refusals,
+            backups: monitoring.backups,
+            sources: StoredSources::new(data_plane.gateway.sources(), data_plane.source_answers),
+            gateway: Mutex::new(Some(data_plane.gateway)),
+            traffic: data_plane.traffic,
+            freshness: data_plane.freshness,
+            clocks: data_plane.clocks,
             installed,
             purged,
-            freshness,
+            logins: Logins::default(),
+            renewals: Renewals::default(),
+            registry_failures: discovery::Failures::default(),
+            floating: Arc::default(),
             member: Membership::default(),
-            clocks,
             advertised: OnceLock::new(),
             phase: AtomicU8::new(Phase::Starting as u8),
             formation: Weak::<Runner>::clone(runner),
             tasks: Tasks::default(),
-        });
-        let control = node.catalog.connect(&policy_state, &(node.clone() as _));
-        if let Some(sso) = control.sso {
-            node.logins.sso.get_or_init(|| sso);
-        }
-
-        let mut responders = control.responders;
-        policy_tasks = control.tasks;
-        purge_listeners = control.purge_listeners;
-        node::questions::add_responders(&mut responders, &node);
-        doctor::add_responders(&mut responders, &doctor, &node);
-        floating_ips::reach::add_responders(&mut responders, &node);
-        notify::add_responders(&mut responders, &notifier, &node);
-        rollout::add_responders(&mut responders, &rollouts, &node);
-        admin::api::add_responders(&mut responders, &node);
-        traffic::add_responders(&mut responders, &node.traffic, &node.member);
-        clocks::add_responders(&mut responders);
-        counters::add_responders(&mut responders, &counters.view());
-        acme::add_responders(
-            &mut responders,
-            &challenges,
-            node.settings.options.connector(),
-        );
-
-        let parts = MemberParts {
-            storage,
-            port,
-            counters,
-            health,
-            responders,
-        };
-        Runner {
-            node,
-            member_parts: tokio::sync::Mutex::new(Some(parts)),
-            formed: tokio::sync::Mutex::default(),
-            failed: watch::Sender::new(None),
-            audit_delivered,
-            audit_log,
-            floating,
-            clock_offsets,
-            doctor,
-            notifier: notifier.clone(),
-            rollouts: rollouts.clone(),
-        }
+        }),
+        member_parts: tokio::sync::Mutex::default(),
+        formed: tokio::sync::Mutex::default(),
+        failed: watch::Sender::new(None),
+        audit_delivered: data_plane.audit_delivered,
+        audit_log: data_plane.audit_log,
+        floating: data_plane.floating,
+        rollouts: data_plane.rollouts,
+        clock_offsets: monitoring.clock_offsets,
+        doctor: monitoring.doctor,
+        notifier: monitoring.notifier,
     });
+
     let node = &runner.node;
-    let tasks = &runner.node.tasks;
-    tasks.spawn(async move {
-        while newest.changed().await.is_ok() {
-            install.send_replace(newest.borrow_and_update().revision);
+    let mut policies = node.catalog.connect(&policy_state, &(node.clone() as _));
+    if let Some(sso) = policies.sso {
+        node.logins.sso.get_or_init(|| sso);
+    }
+    let purging = purges::follow(policies.purge_listeners, purge_log, purged_sender);
+    policies.tasks.insert(0, Box::pin(purging));
+
+    let mut responders = policies.responders;
+    runner.add_responders(
+        &mut responders,
+        &data_plane.counters,
+        &data_plane.challenges,
+    );
+    let parts = MemberParts {
+        storage: stored.storage,
+        port,
+        counters: data_plane.counters,
+        health: data_plane.health,
+        responders,
+    };
+    *runner.member_parts.lock().await = Some(parts);
+
+    node.tasks.spawn(async move {
+        while installations.changed().await.is_ok() {
+            installed_sender.send_replace(installations.borrow_and_update().revision);
         }
     });
-    tasks.spawn(restarted(node, move |node| {
-        rollout::serve(rollouts.clone(), node)
-    }));
-
-    // A clean shutdown removes the socket.
-    let has_crashed = node.socket_path().exists();
-    if has_crashed {
-        runner
-            .doctor
-            .recovered_ms
-            .get_or_init(|| Timestamp::now().as_millis());
+    Assembled {
+        runner,
+        collector: data_plane.collector,
+        policy_tasks: policies.tasks,
     }
-
-    let socket = data_dir::listen(&node.socket_path())?;
-    tasks.spawn_graceful(admin::serve_socket(
-        node.clone(),
-        socket,
-        node.stopping().clone(),
-    ));
-    match identity {
-        Some(identity) => runner.resume(identity).await.inspect_err(|_| {
-            // A failed start is no crash. But the next start must still report an earlier one.
-            if !has_crashed {
-                let _ = std::fs::remove_file(node.socket_path());
-            }
-        })?,
-        None => runner.bootstrap(),
-    }
-
-    tasks.spawn(restarted(node, sources::keep_stored));
-    tasks.spawn(restarted(node, logins::watch_providers));
-    tasks.spawn(restarted(node, registries::follow));
-    tasks.spawn(restarted(node, move |node| {
-        notify::keep_stored(notifier.clone(), node)
-    }));
-    tasks.spawn(purges::follow(purge_listeners, known_purges, purge));
-    for task in policy_tasks {
-        tasks.spawn(task);
-    }
-    Ok((runner, collector))
 }
 
-/// Gives the data plane its rate limits. Returns the counters that gossip shares.
-fn share_rate_limits(
-    proxy: &mut gateway_proxy::Settings,
-    settings: &Settings,
-    data: &DataDir,
-    storage: &Storage,
-    registry: &Registry,
-) -> anyhow::Result<Counters> {
-    let seed = u64::from_be_bytes(tokens::random());
-    let rates = gateway_proxy::RateLimits::new(limits::Settings {
-        keys: settings.rate_limit_keys,
-        seed,
-    });
-    let has_members = storage.cluster().borrow().nodes.len() > 1;
-    let counters =
-        Counters::new(rates.clone(), has_members, registry).context("metrics of rate limits")?;
-
-    // These counts are on the disk, so they are known before clients are served.
-    let view = counters.view();
-    view.set_usage(storage.usage().borrow().clone());
-    view.load_windows(data);
-
-    proxy.rate_limits = rates;
-    Ok(counters)
-}
-
-fn log_listeners(gateway: &Gateway, storage: &Storage) {
-    if let Some(address) = gateway.address_tls() {
-        tracing::info!(%address, "serving clients over TLS");
+impl Runner {
+    /// Adds the responders of all parts, which answer the queries of other members.
+    fn add_responders(
+        &self,
+        responders: &mut Responders,
+        counters: &Counters,
+        challenges: &Arc<Challenges>,
+    ) {
+        let node = &self.node;
+        node::questions::add_responders(responders, node);
+        doctor::add_responders(responders, &self.doctor, node);
+        floating_ips::reach::add_responders(responders, node);
+        notify::add_responders(responders, &self.notifier, node);
+        rollout::add_responders(responders, &self.rollouts, node);
+        admin::api::add_responders(responders, node);
+        traffic::add_responders(responders, &node.traffic, &node.member);
+        clocks::add_responders(responders);
+        counters::add_responders(responders, &counters.view());
+        acme::add_responders(responders, challenges, node.settings.options.connector());
     }
-    for (listener, address) in gateway.addresses_tcp() {
-        tracing::info!(%listener, %address, "serving clients of TCP routes");
+
+    /// Starts to pass new revisions to the data plane.
+    fn spawn_rollouts(&self) {
+        let rollouts = self.rollouts.clone();
+        self.node.tasks.spawn(restarted(&self.node, move |node| {
+            rollout::serve(rollouts.clone(), node)
+        }));
     }
-    tracing::info!(
-        address = %gateway.address(),
-        revision = %storage.config().borrow().revision,
-        "serving clients"
-    );
+
+    /// Opens the local admin socket. Then a member resumes, and a new node starts its bootstrap.
+    async fn start_control_plane(
+        self: &Arc<Self>,
+        identity: Option<NodeIdentity>,
+    ) -> anyhow::Result<()> {
+        let node = &self.node;
+        let socket_path = node.socket_path();
+
+        // A clean shutdown removes the socket.
+        let has_crashed = socket_path.exists();
+        if has_crashed {
+            self.doctor
+                .recovered_ms
+                .get_or_init(|| Timestamp::now().as_millis());
+        }
+
+        let socket = data_dir::listen(&socket_path)?;
+        let stop = node.stopping().clone();
+        node.tasks
+            .spawn_graceful(admin::serve_socket(node.clone(), socket, stop));
+
+        let Some(identity) = identity else {
+            self.bootstrap();
+            return Ok(());
+        };
+        let resumed = self.resume(identity).await;
+        // A failed start is no crash. But the next start must still report an earlier one.
+        if resumed.is_err() && !has_crashed {
+            let _ = std::fs::remove_file(socket_path);
+        }
+        resumed
+    }
+
+    /// Starts the background tasks that also run outside a cluster.
+    fn spawn_local_tasks(&self, policy_tasks: Vec<BoxFuture<'static, ()>>) {
+        let node = &self.node;
+        let tasks = &node.tasks;
+        tasks.spawn(restarted(node, sources::keep_stored));
+        tasks.spawn(restarted(node, logins::watch_providers));
+        tasks.spawn(restarted(node, registries::follow));
+
+        let notifier = self.notifier.clone();
+        tasks.spawn(restarted(node, move |node| {
+            notify::keep_stored(notifier.clone(), node)
+        }));
+
+        for task in policy_tasks {
+            tasks.spawn(task);
+        }
+    }
 }
