@@ -59,14 +59,15 @@ impl Policy for BodyLimit {
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        if exchange
-            .content_length()
-            .is_some_and(|length| length > self.bytes_max)
-        {
+        let length = exchange.content_length();
+        if length.is_some_and(|length| length > self.bytes_max) {
             return Err(Refusal::body_too_large(self.bytes_max));
         }
+
         // A body of unknown length is counted while it is forwarded, and is aborted at the limit.
-        if let Some(body) = exchange.body.as_ref().filter(|_| !self.is_shadow) {
+        if !self.is_shadow
+            && let Some(body) = exchange.body.as_ref()
+        {
             body.limit(self.bytes_max)
                 .map_err(Refusal::body_too_large)?;
         }

@@ -15,7 +15,7 @@ use policy::{
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use self::adaptive::{Adaptive, AdaptiveLimits};
+use self::adaptive::{AdaptiveLimits, AdaptivePermit};
 use crate::{
     partition::{self, By, Partition, Property, group_with_own_counters},
     reasons,
@@ -226,20 +226,17 @@ impl Policy for FixedLimit {
             return Ok(wait);
         }
 
-        let partition = Partition::new(&fixed.policy, fixed.group.as_ref(), &fixed.by, exchange);
-        let key = partition
-            .map_err(|ambiguous| ambiguous.refusal())?
-            .key(IN_FLIGHT);
+        let partition = Partition::new(&fixed.policy, fixed.group.as_ref(), &fixed.by, exchange)
+            .map_err(|ambiguous| ambiguous.refusal())?;
+        let key = partition.key(IN_FLIGHT);
         let request = Request {
             key,
             rule: fixed.rule,
             cost: 1,
         };
-        match hold(
-            exchange.rates.limiter(),
-            request,
-            crate::decision_time(exchange),
-        ) {
+
+        let now = crate::decision_time(exchange);
+        match hold(exchange.rates.limiter(), request, now) {
             Reserving::Decided(reserved) => fixed.decide(key, reserved, exchange),
             Reserving::Waiting(future) => {
                 let fixed = fixed.clone();
@@ -261,14 +258,11 @@ impl Fixed {
         exchange: &mut Exchange<'_>,
     ) -> Result<Verdict, Refusal> {
         if reserved.decision.needs_name {
-            let by = partition::describe(&self.by, exchange).into();
-            exchange.rates.limiter().set_name(
-                key,
-                KeyName {
-                    limit: self.name.clone(),
-                    by,
-                },
-            );
+            let name = KeyName {
+                limit: self.name.clone(),
+                by: partition::describe(&self.by, exchange).into(),
+            };
+            exchange.rates.limiter().set_name(key, name);
         }
         if let Some(permit) = reserved.reservation {
             exchange.hooks.hold(permit);
@@ -290,7 +284,7 @@ impl Policy for AdaptiveLimit {
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        if let Some(permit) = Adaptive::start(self.limits.get(exchange.route), self.bounds) {
+        if let Some(permit) = AdaptivePermit::start(self.limits.get(exchange.route), self.bounds) {
             exchange.hooks.hold(permit);
             return Ok(Verdict::Pass);
         }

@@ -19,16 +19,30 @@ use smallvec::SmallVec;
 
 /// The maximum number of properties that a partition can combine.
 const PROPERTIES_MAX: usize = 8;
-/// Type bytes for IP networks in the hashed data. The prefix length is added to `NETWORK`; a full
-/// IPv6 address has its own type byte, because 128 does not fit.
-const NETWORK: u8 = 128;
-const SINGLE_ADDRESS: u8 = 5;
+/// The prefix lengths that identify one client. An IPv6 client usually has a whole network.
+const CLIENT_PREFIX_V4: u8 = 32;
+const CLIENT_PREFIX_V6: u8 = 64;
+/// 2^64 divided by the golden ratio. Multiplying by it spreads small numbers over all bits.
+const GOLDEN_RATIO: u64 = 0x9E37_79B9_7F4A_7C15;
 /// Reports show at most this many characters of a header value.
 const VALUE_CHARS_MAX: usize = 64;
 /// The length of the partition key in responses, before it is encoded.
 const LABEL_BYTES: usize = 6;
 /// The length of the partition key in Base64.
 pub(super) const LABEL_CHARS: usize = LABEL_BYTES / 3 * 4;
+
+/// The type bytes of the items in the hashed data. They must be the same on all nodes.
+mod tag {
+    pub(super) const POLICY: u8 = 0;
+    pub(super) const TEXT: u8 = 1;
+    pub(super) const HEADER: u8 = 2;
+    pub(super) const GROUP: u8 = 4;
+    /// A full IPv6 address, whose prefix length of 128 can't be added to `NETWORK`.
+    pub(super) const SINGLE_ADDRESS: u8 = 5;
+    pub(super) const COMPUTED: u8 = 6;
+    /// The prefix length is added to this byte.
+    pub(super) const NETWORK: u8 = 128;
+}
 
 /// A request property by which requests are counted separately.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,11 +108,11 @@ pub(super) enum Word {
 }
 
 fn v4_default() -> u8 {
-    32
+    CLIENT_PREFIX_V4
 }
 
 fn v6_default() -> u8 {
-    64
+    CLIENT_PREFIX_V6
 }
 
 /// The properties in the config: a single word, or a list of words.
@@ -106,9 +120,9 @@ pub(super) type By = OneOrList<Word, PROPERTIES_MAX>;
 
 /// Compiles the properties. Errors are reported at this path.
 pub(super) fn compile(by: By, path: &str, violations: &mut Violations) -> Box<[Property]> {
-    let mut parts = Vec::with_capacity(by.0.len());
-    for one in by.0 {
-        let part = match one {
+    let mut properties = Vec::with_capacity(by.0.len());
+    for word in by.0 {
+        let property = match word {
             Word::Consumer => Property::Consumer,
             Word::Group => Property::Group,
             Word::Key => Property::Key,
@@ -136,20 +150,29 @@ pub(super) fn compile(by: By, path: &str, violations: &mut Violations) -> Box<[P
                 }
             },
         };
-        if parts.contains(&part) {
+        if properties.contains(&property) {
             violations.add(path.to_owned(), "has the same property twice".to_owned());
         }
-        parts.push(part);
+        properties.push(property);
     }
-    parts.into()
+    properties.into()
 }
 
 /// The value of a property for a request.
 enum Value<'e> {
+    /// The name of the property, and its value.
     Text(&'static str, &'e [u8]),
     Header(&'e HeaderName, Cow<'e, [u8]>),
+    /// The source text of the expression, and its result.
     Computed(&'e str, String),
+    /// The network address, and the prefix length.
     Network(IpAddr, u8),
+}
+
+impl<'e> Value<'e> {
+    fn from_name(property: &'static str, name: &'e Name) -> Self {
+        Self::Text(property, name.as_str().as_bytes())
+    }
 }
 
 impl Property {
@@ -159,45 +182,21 @@ impl Property {
     /// # Errors
     /// If targets can read several values. A client could get a new counter for each request.
     fn value<'e>(&'e self, exchange: &'e Exchange<'_>) -> Result<Value<'e>, Ambiguous> {
-        let name =
-            |what, name: Option<&'e Name>| Some(Value::Text(what, name?.as_str().as_bytes()));
-        let found = match self {
-            Self::Consumer => name(
-                "consumer",
-                exchange
-                    .caller
-                    .as_ref()
-                    .and_then(|caller| caller.consumer.as_ref()),
-            ),
-            Self::Group => name("group", exchange.groups().first()),
-            Self::Key => {
-                let id = exchange
-                    .caller
-                    .as_ref()
-                    .and_then(|caller| caller.key.as_deref());
-                id.map(|id| Value::Text("key", id.as_bytes()))
-            }
-            Self::Route => name("route", Some(exchange.route)),
+        let caller = exchange.caller.as_ref();
+        let value = match self {
+            Self::Consumer => caller
+                .and_then(|caller| caller.consumer.as_ref())
+                .map(|consumer| Value::from_name("consumer", consumer)),
+            Self::Group => exchange
+                .groups()
+                .first()
+                .map(|group| Value::from_name("group", group)),
+            Self::Key => caller
+                .and_then(|caller| caller.key.as_deref())
+                .map(|id| Value::Text("key", id.as_bytes())),
+            Self::Route => Some(Value::from_name("route", exchange.route)),
             Self::Header(name) => {
-                let mut reading = Reading::default();
-                let value = reading.header(exchange.headers, name.as_str());
-                if reading.advance()? {
-                    return Err(reading.ambiguous());
-                }
-                if let Some(body) = &*exchange.body {
-                    body.withhold_trailers(slice::from_ref(name));
-                }
-
-                // Only the last word counts, because a scheme such as `Bearer` has many spellings.
-                let hidden = || {
-                    let line = exchange.caller.as_ref()?.hidden.header(name.as_str())?;
-                    line.rsplit(u8::is_ascii_whitespace)
-                        .next()
-                        .map(Cow::Borrowed)
-                };
-                value
-                    .or_else(hidden)
-                    .map(|value| Value::Header(name, value))
+                read_header(name, exchange)?.map(|value| Value::Header(name, value))
             }
             Self::Expression(Computed { text, program }) => {
                 let value =
@@ -206,10 +205,39 @@ impl Property {
             }
             Self::Network { v4, v6 } => Some(network(exchange.client.nearest(), *v4, *v6)),
         };
-        Ok(found.unwrap_or_else(|| network(exchange.client.nearest(), 32, 64)))
+        Ok(value.unwrap_or_else(|| {
+            let address = exchange.client.nearest();
+            network(address, CLIENT_PREFIX_V4, CLIENT_PREFIX_V6)
+        }))
     }
 }
 
+/// Reads a request header, and keeps a trailer of the same name from the target.
+fn read_header<'e>(
+    name: &'e HeaderName,
+    exchange: &'e Exchange<'_>,
+) -> Result<Option<Cow<'e, [u8]>>, Ambiguous> {
+    let mut reading = Reading::default();
+    let value = reading.header(exchange.headers, name.as_str());
+    let has_other_reading = reading.advance()?;
+    if has_other_reading {
+        return Err(reading.ambiguous());
+    }
+
+    if let Some(body) = &*exchange.body {
+        body.withhold_trailers(slice::from_ref(name));
+    }
+    Ok(value.or_else(|| hidden_credential(name, exchange).map(Cow::Borrowed)))
+}
+
+/// Returns the credential of a header that authentication has removed from the request.
+fn hidden_credential<'e>(name: &'e HeaderName, exchange: &'e Exchange<'_>) -> Option<&'e [u8]> {
+    let line = exchange.caller.as_ref()?.hidden.header(name.as_str())?;
+    // Only the last word counts, because a scheme such as `Bearer` has many spellings.
+    line.rsplit(u8::is_ascii_whitespace).next()
+}
+
+/// Returns the network of an address, with the prefix length for its IP version.
 fn network(address: IpAddr, v4: u8, v6: u8) -> Value<'static> {
     match address.to_canonical() {
         IpAddr::V4(address) => {
@@ -251,31 +279,30 @@ impl Partition {
         // item starts with its type and length, so that different partitions never result in the
         // same bytes.
         let mut bytes = SmallVec::<[u8; 128]>::new();
-        let mut text = |kind: u8, text: &[u8]| {
-            bytes.push(kind);
-            bytes.extend_from_slice(&(text.len() as u64).to_le_bytes());
-            bytes.extend_from_slice(text);
+        let mut append = |tag: u8, item: &[u8]| {
+            bytes.push(tag);
+            bytes.extend_from_slice(&(item.len() as u64).to_le_bytes());
+            bytes.extend_from_slice(item);
         };
-        text(0, policy.as_str().as_bytes());
+
+        append(tag::POLICY, policy.as_str().as_bytes());
         if let Some(group) = group {
-            text(4, group.as_str().as_bytes());
+            append(tag::GROUP, group.as_str().as_bytes());
         }
         for property in by {
             match property.value(exchange)? {
-                Value::Text(_, bytes) => text(1, bytes),
-                Value::Header(_, value) => text(2, &value),
-                Value::Computed(_, value) => text(6, value.as_bytes()),
+                Value::Text(_, value) => append(tag::TEXT, value),
+                Value::Header(_, value) => append(tag::HEADER, &value),
+                Value::Computed(_, value) => append(tag::COMPUTED, value.as_bytes()),
                 Value::Network(IpAddr::V4(address), bits) => {
-                    text(NETWORK | bits, &address.octets())
+                    append(tag::NETWORK | bits, &address.octets());
                 }
-                Value::Network(IpAddr::V6(address), bits) => text(
-                    if bits == 128 {
-                        SINGLE_ADDRESS
-                    } else {
-                        NETWORK | bits
-                    },
-                    &address.octets(),
-                ),
+                Value::Network(IpAddr::V6(address), 128) => {
+                    append(tag::SINGLE_ADDRESS, &address.octets());
+                }
+                Value::Network(IpAddr::V6(address), bits) => {
+                    append(tag::NETWORK | bits, &address.octets());
+                }
             }
         }
 
@@ -290,7 +317,7 @@ impl Partition {
     /// milliseconds, a number for calendar periods, or 0 for concurrent requests. The key does not
     /// depend on the limit, so counts are kept when the limit changes.
     pub(super) fn key(&self, kind: u32) -> NonZeroU64 {
-        let bits = self.counter ^ u64::from(kind).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        let bits = self.counter ^ u64::from(kind).wrapping_mul(GOLDEN_RATIO);
         NonZeroU64::new(base::random::mix_bits(bits)).unwrap_or(NonZeroU64::MIN)
     }
 
@@ -313,10 +340,10 @@ impl Partition {
 /// has its own counter, this returns `None`: the count then stays valid when a consumer moves to
 /// another group. Otherwise one counter would have two limits.
 pub(super) fn group_with_own_counters(by: &[Property], group: Option<&Name>) -> Option<Name> {
-    let has_own_counters = by
+    let is_per_caller = by
         .iter()
-        .any(|part| matches!(part, Property::Consumer | Property::Key));
-    group.filter(|_| !has_own_counters).cloned()
+        .any(|property| matches!(property, Property::Consumer | Property::Key));
+    if is_per_caller { None } else { group.cloned() }
 }
 
 /// Adds these properties to the declaration of a limit.
@@ -333,15 +360,16 @@ pub(super) fn declare(by: &[Property], mut declaration: Declaration) -> Declarat
             Property::Network { .. } | Property::Route => {}
         }
     }
-    // With a counter for each address, an unauthenticated client can use up only its own limit.
-    let is_early_limit = by
+
+    let is_per_network = by
         .iter()
-        .any(|property| matches!(property, Property::Network { .. }))
-        && declaration.needs.is_empty()
-        && declaration.reads.is_empty()
-        && !declaration.variables.iter().any(needs_authentication);
+        .any(|property| matches!(property, Property::Network { .. }));
+    let follows_authentication = !declaration.needs.is_empty()
+        || !declaration.reads.is_empty()
+        || declaration.variables.iter().any(needs_authentication);
     Declaration {
-        is_early_limit,
+        // With a counter for each address, an unauthenticated client can use up only its own limit.
+        is_early_limit: is_per_network && !follows_authentication,
         refunds_earlier_limits: true,
         ..declaration
     }
@@ -368,39 +396,55 @@ pub(super) fn body_use(by: &[Property]) -> BodyUse {
 
 /// Returns a human-readable description, for example `consumer acme, route orders`.
 pub(super) fn describe(by: &[Property], exchange: &Exchange<'_>) -> String {
-    let values = by
+    let descriptions: Vec<String> = by
         .iter()
-        .filter_map(|property| property.value(exchange).ok());
-    let is_hidden = |value: &[u8]| {
-        let mut hidden = exchange
-            .caller
-            .iter()
-            .flat_map(|caller| caller.hidden.values());
-        let has = |whole: &[u8], part: &[u8]| whole.windows(part.len().max(1)).any(|at| at == part);
-        hidden.any(|credential| has(credential, value) || has(value, credential))
-    };
-    let words = values.map(|value| match value {
-        Value::Text(what, bytes) => {
-            format!("{what} {}", std::str::from_utf8(bytes).unwrap_or_default())
+        .filter_map(|property| property.value(exchange).ok())
+        .map(|value| describe_value(value, exchange))
+        .collect();
+    descriptions.join(", ")
+}
+
+fn describe_value(value: Value<'_>, exchange: &Exchange<'_>) -> String {
+    match value {
+        Value::Text(property, bytes) => {
+            let text = std::str::from_utf8(bytes).unwrap_or_default();
+            format!("{property} {text}")
         }
         Value::Network(address @ IpAddr::V4(_), 32) | Value::Network(address, 128) => {
             format!("address {address}")
         }
         Value::Network(address, bits) => format!("network {address}/{bits}"),
         Value::Header(name, value)
-            if model::credential::is_credential(name.as_str()) || is_hidden(&value) =>
+            if model::credential::is_credential(name.as_str())
+                || reveals_credential(&value, exchange) =>
         {
             format!("{name} (hidden)")
         }
         Value::Header(name, value) => {
             format!("{name} {}", quote_value(&String::from_utf8_lossy(&value)))
         }
-        Value::Computed(expression, value) if is_hidden(value.as_bytes()) => {
+        Value::Computed(expression, value) if reveals_credential(value.as_bytes(), exchange) => {
             format!("{expression} (hidden)")
         }
         Value::Computed(expression, value) => format!("{expression} {}", quote_value(&value)),
-    });
-    words.collect::<Vec<_>>().join(", ")
+    }
+}
+
+/// True if the value contains a credential of the caller, or is a part of one.
+fn reveals_credential(value: &[u8], exchange: &Exchange<'_>) -> bool {
+    exchange
+        .caller
+        .iter()
+        .flat_map(|caller| caller.hidden.values())
+        .any(|credential| contains(credential, value) || contains(value, credential))
+}
+
+/// True if `needle` is not empty and occurs in `haystack`.
+fn contains(haystack: &[u8], needle: &[u8]) -> bool {
+    !needle.is_empty()
+        && haystack
+            .windows(needle.len())
+            .any(|window| window == needle)
 }
 
 /// Truncates a value, and quotes it unless it is a simple word, so that a client can't spoof

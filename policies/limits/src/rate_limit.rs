@@ -3,11 +3,16 @@
 //!
 //! The crate `limits` has the counters. This module selects the counters and limits of a request,
 //! and reports them to clients.
+//!
+//! [`Spec`] compiles to a [`RateLimit`]. Its [`Cost`] decides which policy handles the requests:
+//! [`ChargingLimit`] charges the cost on arrival, and [`ReservingLimit`] reserves an estimate until
+//! the response body shows the cost.
 
 mod body_cost;
 mod calendar;
 mod charges;
 mod charging;
+mod cost;
 mod fields;
 mod meter;
 mod per;
@@ -29,8 +34,9 @@ use policy::{
 use self::{
     calendar::Calendar,
     charging::ChargingLimit,
+    cost::Cost,
     reserving::ReservingLimit,
-    spec::{Cost, Quota, Rate, Spec},
+    spec::{Quota, Rate, Spec},
 };
 use crate::{
     partition::{self, Partition, Property},
@@ -39,9 +45,15 @@ use crate::{
     scope::OnPartition,
 };
 
+/// Marks the counter kind of a limit of tokens, so that counting starts again when the unit of a
+/// limit changes. No window or calendar period has this bit.
+const KIND_TOKENS: u32 = 1 << 30;
+
+/// A compiled `rate-limit` or `quota`.
 #[derive(Debug)]
 pub(crate) struct RateLimit {
     name: Name,
+    /// The request properties that select a counter. If empty, all requests share one.
     by: Box<[Property]>,
     /// The group that this policy variant is for, if the variant has separate counters.
     group: Option<Name>,
@@ -61,6 +73,7 @@ pub(crate) struct RateLimit {
 /// One limit of a policy.
 #[derive(Debug)]
 struct Limit {
+    /// The name in the admin API.
     name: Arc<LimitName>,
     /// The name in response headers.
     label: String,
@@ -68,6 +81,7 @@ struct Limit {
     counts_tokens: bool,
 }
 
+/// The time over which a limit counts.
 #[derive(Debug)]
 enum Span {
     Window(Rule),
@@ -75,10 +89,9 @@ enum Span {
 }
 
 impl Limit {
-    /// Returns what a request with this cost asks of the limit now.
+    /// Returns the request to the limiter that charges `cost` to this partition.
     fn request(&self, partition: &Partition, cost: u32, now: Timestamp) -> Request {
-        // After a change of the unit, counting starts again. No kind of counter has this bit.
-        let unit = u32::from(self.counts_tokens) << 30;
+        let unit = if self.counts_tokens { KIND_TOKENS } else { 0 };
         match &self.span {
             Span::Window(rule) => Request {
                 key: partition.key(window_ms(*rule) | unit),
@@ -88,10 +101,8 @@ impl Limit {
             Span::Calendar(calendar) => {
                 let rule = calendar.at(now.as_micros()).rule;
                 let counter = partition.key(calendar.kind() | unit);
-                let key = period_key(
-                    counter.get(),
-                    rule.period().map_or(0, |period| period.number),
-                );
+                let period_number = rule.period().map_or(0, |period| period.number);
+                let key = period_key(counter.get(), period_number);
                 Request {
                     key: Key::new(key).unwrap_or(Key::MIN),
                     rule,
@@ -112,12 +123,11 @@ impl Limit {
     /// Returns the length of the window if it is a whole number of seconds. Calendar periods vary
     /// in length, so they have none.
     fn window_s(&self) -> Option<u32> {
-        match &self.span {
-            Span::Window(rule) => Some(window_ms(*rule))
-                .filter(|ms| ms.is_multiple_of(1_000))
-                .map(|ms| ms / 1_000),
-            Span::Calendar(_) => None,
-        }
+        let Span::Window(rule) = &self.span else {
+            return None;
+        };
+        let length_ms = window_ms(*rule);
+        length_ms.is_multiple_of(1_000).then_some(length_ms / 1_000)
     }
 
     /// Returns a sort key that is larger for longer windows and periods.
@@ -183,13 +193,14 @@ impl PolicyType for QuotaType {
 
 impl RateLimit {
     fn declare(&self) -> Declaration {
-        let names = self
-            .policy_header
-            .iter()
-            .flat_map(|_| [fields::RATELIMIT, fields::RATELIMIT_POLICY]);
+        let response_headers = if self.policy_header.is_some() {
+            vec![fields::RATELIMIT, fields::RATELIMIT_POLICY]
+        } else {
+            Vec::new()
+        };
         let declaration = partition::declare(&self.by, self.cost.declare());
         Declaration {
-            response_headers: names.collect(),
+            response_headers,
             is_shared_limit: self.by.is_empty(),
             // Tokens are estimated from the body.
             is_early_limit: declaration.is_early_limit && !matches!(self.cost, Cost::Tokens),
@@ -198,72 +209,69 @@ impl RateLimit {
     }
 
     fn into_policy(self) -> Arc<dyn Policy> {
-        match self.cost {
-            Cost::Body(_) | Cost::Tokens => Arc::new(ReservingLimit {
-                policy: Arc::new(self),
-            }),
-            _ => Arc::new(ChargingLimit {
-                policy: Arc::new(self),
-            }),
+        let policy = Arc::new(self);
+        if matches!(policy.cost, Cost::Body(_) | Cost::Tokens) {
+            Arc::new(ReservingLimit { policy })
+        } else {
+            Arc::new(ChargingLimit { policy })
         }
     }
 
     /// Returns the partition of a request, and the cost to charge now.
     fn measure(&self, exchange: &Exchange<'_>) -> Result<(Partition, u32), Refusal> {
-        let partition = Partition::new(&self.name, self.group.as_ref(), &self.by, exchange);
-        Ok((
-            partition.map_err(|ambiguous| ambiguous.refusal())?,
-            self.cost.of_request(exchange)?,
-        ))
+        let partition = Partition::new(&self.name, self.group.as_ref(), &self.by, exchange)
+            .map_err(|ambiguous| ambiguous.refusal())?;
+        let cost = self.cost.of_request(exchange)?;
+        Ok((partition, cost))
     }
 
+    /// Starts the `RateLimit` header of a request. Clients don't see a policy with `shadow`.
     fn limit_header(&self) -> fields::LimitHeader {
-        fields::LimitHeader::new(self.policy_header.is_some() && !self.is_shadow)
+        if self.policy_header.is_some() && !self.is_shadow {
+            fields::LimitHeader::new()
+        } else {
+            fields::LimitHeader::disabled()
+        }
     }
 
     /// Describes the limits in the response to an admitted request.
-    fn admit(
+    fn add_headers(
         &self,
         partition: &Partition,
         limit_header: fields::LimitHeader,
         exchange: &mut Exchange<'_>,
     ) {
-        if let Some(now) = limit_header.value() {
-            let policy = self
-                .policy_header
-                .as_ref()
-                .and_then(|policy| policy.value(partition));
-            if let Some(policy) = policy {
-                exchange.hooks.add_header(fields::RATELIMIT_POLICY, policy);
-            }
-            exchange.hooks.add_header(fields::RATELIMIT, now);
+        let Some(remaining) = limit_header.finish() else {
+            return;
+        };
+        if let Some(policy_header) = &self.policy_header
+            && let Some(value) = policy_header.value(partition)
+        {
+            exchange.hooks.add_header(fields::RATELIMIT_POLICY, value);
         }
+        exchange.hooks.add_header(fields::RATELIMIT, remaining);
     }
 
-    /// Creates the response for a request that exceeds the limit at this index.
+    /// Creates the response for a request that exceeds `limit`.
     fn refusal(
         &self,
         partition: &Partition,
-        at: usize,
+        limit: &Limit,
         retry_after: Duration,
         detail: impl Into<Cow<'static, str>>,
     ) -> Refusal {
-        let limit = &self.limits[at];
-        let after_s = fields::whole_seconds(retry_after);
         let mut refusal = Refusal::new(Code::Exhausted, reasons::RATE_LIMITED, detail);
-        refusal
-            .headers
-            .push((http::header::RETRY_AFTER, HeaderValue::from(after_s)));
-        if let Some(policy) = &self.policy_header {
-            let fields = [
-                (fields::RATELIMIT_POLICY, policy.value(partition)),
-                (fields::RATELIMIT, fields::exhausted(limit, after_s)),
-            ];
-            refusal.headers.extend(
-                fields
-                    .into_iter()
-                    .filter_map(|(name, value)| Some((name, value?))),
-            );
+
+        let headers = &mut refusal.headers;
+        let retry_after_s = fields::whole_seconds(retry_after);
+        headers.push((http::header::RETRY_AFTER, HeaderValue::from(retry_after_s)));
+        if let Some(policy_header) = &self.policy_header {
+            if let Some(value) = policy_header.value(partition) {
+                headers.push((fields::RATELIMIT_POLICY, value));
+            }
+            if let Some(value) = fields::exhausted(limit, retry_after) {
+                headers.push((fields::RATELIMIT, value));
+            }
         }
 
         let form = refusal.form.insert(Box::default());
@@ -276,14 +284,11 @@ impl RateLimit {
     /// Gives a new key the name that the admin API shows.
     fn name_key(&self, limit: &Limit, key: Key, decision: &Decision, exchange: &Exchange<'_>) {
         if decision.needs_name {
-            let by = partition::describe(&self.by, exchange).into();
-            exchange.rates.limiter().set_name(
-                key,
-                KeyName {
-                    limit: limit.name.clone(),
-                    by,
-                },
-            );
+            let name = KeyName {
+                limit: limit.name.clone(),
+                by: partition::describe(&self.by, exchange).into(),
+            };
+            exchange.rates.limiter().set_name(key, name);
         }
     }
 }

@@ -39,15 +39,16 @@ impl AdaptiveLimits {
         if let Some(adaptive_limit) = self.0.load().get(route) {
             return adaptive_limit.clone();
         }
+
         let new = Arc::<AdaptiveLimit>::default();
-        self.0.rcu(|known| {
-            let mut known = if known.len() < ROUTES_MAX {
-                OrdMap::clone(known)
+        self.0.rcu(|by_route| {
+            let mut by_route = if by_route.len() < ROUTES_MAX {
+                OrdMap::clone(by_route)
             } else {
                 OrdMap::new()
             };
-            known.entry(route.clone()).or_insert_with(|| new.clone());
-            known
+            by_route.entry(route.clone()).or_insert_with(|| new.clone());
+            by_route
         });
         self.0.load().get(route).cloned().unwrap_or(new)
     }
@@ -55,7 +56,7 @@ impl AdaptiveLimits {
 
 /// A request in flight on a route with an adaptive limit.
 #[derive(Debug)]
-pub(super) struct Adaptive {
+pub(super) struct AdaptivePermit {
     adaptive_limit: Arc<AdaptiveLimit>,
     bounds: Bounds,
     began: Instant,
@@ -63,7 +64,7 @@ pub(super) struct Adaptive {
     in_flight: u32,
 }
 
-impl Adaptive {
+impl AdaptivePermit {
     /// Counts a request. Returns `None` if the limit is reached.
     pub(super) fn start(adaptive_limit: Arc<AdaptiveLimit>, bounds: Bounds) -> Option<Self> {
         let limit = adaptive_limit.gradient.limit(bounds);
@@ -81,7 +82,7 @@ impl Adaptive {
     }
 }
 
-impl HeldResource for Adaptive {
+impl HeldResource for AdaptivePermit {
     fn responded(&self, now: Timestamp) {
         let latency = self.began.elapsed();
         self.adaptive_limit
@@ -90,7 +91,7 @@ impl HeldResource for Adaptive {
     }
 }
 
-impl Drop for Adaptive {
+impl Drop for AdaptivePermit {
     fn drop(&mut self) {
         self.adaptive_limit.in_flight.fetch_sub(1, AcqRel);
     }

@@ -11,10 +11,12 @@ use policy::{
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+use super::cost::compile_expression;
 use crate::usage::{Sources, Usage};
 
 /// The maximum number of paths in `from`.
 const PATHS_MAX: usize = 8;
+/// The variable with the usage of the response.
 const USAGE: &str = "usage";
 
 static VALUE_SCOPE: LazyLock<Scope> = LazyLock::new(|| facts::head_scope().clone().value(USAGE));
@@ -53,14 +55,16 @@ pub(super) struct BodyCost {
 impl BodyCostSpec {
     /// Compiles the cost. Errors are reported below this path.
     pub(super) fn compile(self, path: &str, violations: &mut Violations) -> Option<BodyCost> {
-        let mut compile = |field: &str, text: &str, scope: &Scope| {
-            let program = Program::compile(text, scope);
-            program
-                .map_err(|problems| violations.add_problems(&format!("{path}.{field}"), &problems))
-                .ok()
-        };
-        let reserve = compile("reserve", &self.reserve, facts::body_scope());
-        let value = compile("value", &self.value, &VALUE_SCOPE);
+        let reserve_path = format!("{path}.reserve");
+        let reserve = compile_expression(
+            &self.reserve,
+            facts::body_scope(),
+            &reserve_path,
+            violations,
+        );
+        let value_path = format!("{path}.value");
+        let value = compile_expression(&self.value, &VALUE_SCOPE, &value_path, violations);
+
         let mut sources = Sources::default();
         for source in &self.from.0 {
             if let Err(message) = sources.add(source) {
@@ -68,7 +72,8 @@ impl BodyCostSpec {
             }
         }
 
-        let (reserve, value) = reserve.zip(value)?;
+        let reserve = reserve?;
+        let value = value?;
         Some(BodyCost {
             reserve,
             sources: sources.into(),
@@ -86,8 +91,10 @@ impl BodyCost {
     /// # Errors
     /// 400 if the request is ambiguous, or if `reserve` gives no whole number of at least 0.
     pub(super) fn reservation(&self, exchange: &Exchange<'_>) -> Result<u32, Refusal> {
-        let amount = exchange.measure(&self.reserve, |amount| u64::try_from(amount.as_int()?).ok());
-        let Some(amount) = amount.map_err(|ambiguous| ambiguous.refusal())? else {
+        let amount = exchange
+            .measure(&self.reserve, |amount| u64::try_from(amount.as_int()?).ok())
+            .map_err(|ambiguous| ambiguous.refusal())?;
+        let Some(amount) = amount else {
             let text =
                 "The cost of the request can't be estimated. Check the fields that limit its size.";
             return Err(Refusal::new(Code::Invalid, Reason::Invalid, text));

@@ -8,6 +8,10 @@ use limits::{PolicyId, Rule, Span};
 
 const MINUTE_S: i64 = 60;
 const HOUR_S: i64 = 3_600;
+/// Marks the counter kind of a calendar period. No window is long enough to have this bit.
+const KIND_CALENDAR: u32 = 1 << 31;
+/// The low bits of a counter kind, which hold a hash of the time zone. The length is above them.
+const KIND_ZONE_BITS: u32 = 28;
 
 /// A period of the calendar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,15 +54,12 @@ impl Calendar {
         policy: PolicyId,
     ) -> Option<Self> {
         // An empty period, so that the first use computes the real one.
-        let rule = Rule::new(
-            limit,
-            Span::Period(limits::Period {
-                number: 1,
-                ends_at_minute: 0,
-            }),
-            policy,
-        )?;
-        let never = Period {
+        let span = Span::Period(limits::Period {
+            number: 1,
+            ends_at_minute: 0,
+        });
+        let rule = Rule::new(limit, span, policy)?;
+        let empty = Period {
             begins_us: 0,
             ends_us: 0,
             rule,
@@ -67,7 +68,7 @@ impl Calendar {
             rule,
             length,
             zone,
-            cached: ArcSwap::from(Arc::new(never)),
+            cached: ArcSwap::from(Arc::new(empty)),
         })
     }
 
@@ -75,7 +76,7 @@ impl Calendar {
         self.rule.limit()
     }
 
-    /// Returns the counter kind, which keeps these counters apart from those of windows, other
+    /// Returns the counter kind, which keeps these counters apart from counters for windows, other
     /// period lengths and other time zones.
     pub(super) fn kind(&self) -> u32 {
         let name = self.zone.iana_name().unwrap_or_default().bytes();
@@ -83,7 +84,7 @@ impl Calendar {
         let zone = name.fold(0_u32, |mixed, byte| {
             mixed.wrapping_mul(31).wrapping_add(byte.into())
         });
-        1 << 31 | self.order() << 28 | zone >> 4
+        KIND_CALENDAR | (self.order() << KIND_ZONE_BITS) | (zone >> (u32::BITS - KIND_ZONE_BITS))
     }
 
     /// Returns a sort key that is larger for longer periods.
@@ -101,10 +102,11 @@ impl Calendar {
         if (cached.begins_us..cached.ends_us).contains(&now_us) {
             return cached;
         }
+
         // Outside the range of the calendar, keep the last period.
-        let found = self.find(now_us).unwrap_or(cached);
-        self.cached.store(Arc::new(found));
-        found
+        let period = self.find(now_us).unwrap_or(cached);
+        self.cached.store(Arc::new(period));
+        period
     }
 
     fn find(&self, now_us: u64) -> Option<Period> {
@@ -125,20 +127,24 @@ impl Calendar {
         // In some time zones a day starts after midnight, when clocks go forward.
         let begins = begins.start_of_day().ok()?;
         let ends = ends.start_of_day().ok()?;
-        let us = |at: &Zoned| u64::try_from(at.timestamp().as_microsecond()).ok();
+
         // Periods are longer than an hour, so each has a unique number.
         let number = u32::try_from(begins.timestamp().as_second().div_euclid(HOUR_S)).ok()?;
         let ends_at_minute =
             u32::try_from(ends.timestamp().as_second().div_euclid(MINUTE_S)).ok()?;
         Some(Period {
-            begins_us: us(&begins)?,
-            ends_us: us(&ends)?,
+            begins_us: unix_us(&begins)?,
+            ends_us: unix_us(&ends)?,
             rule: self.rule.for_period(limits::Period {
                 number,
                 ends_at_minute,
             }),
         })
     }
+}
+
+fn unix_us(time: &Zoned) -> Option<u64> {
+    u64::try_from(time.timestamp().as_microsecond()).ok()
 }
 
 #[cfg(test)]

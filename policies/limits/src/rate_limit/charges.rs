@@ -22,9 +22,12 @@ impl CostHeader {
     pub(super) fn read(&self, headers: &HeaderMap) -> u32 {
         // The last header line comes from the nearest server.
         let last = headers.get_all(&self.name).iter().next_back();
-        let cost = last.and_then(|value| value.to_str().ok()?.trim().parse::<u128>().ok());
-        cost.map_or(self.default, |cost| u32::try_from(cost).unwrap_or(u32::MAX))
-            .min(self.max)
+        let reported = last.and_then(|value| value.to_str().ok()?.trim().parse::<u128>().ok());
+        let cost = match reported {
+            Some(cost) => u32::try_from(cost).unwrap_or(u32::MAX),
+            None => self.default,
+        };
+        cost.min(self.max)
     }
 }
 
@@ -87,18 +90,22 @@ impl ResponseHook for Charges {
         let mut reported = None;
         if let Some(header) = &self.header {
             // The header of a stored response has the cost of an earlier request.
-            reported = (!facts.is_from_policy).then(|| header.read(response.headers()));
+            if !facts.is_from_policy {
+                reported = Some(header.read(response.headers()));
+            }
             response.headers_mut().remove(&header.name);
         }
+
         for receipt in self.receipts.drain(..) {
             let charged = receipt.request.cost;
-            // A quota is what a client may get. A rate limit also protects a failing target.
+            // A failed request uses no quota. A rate limit still counts it, to protect the target.
             let is_free = facts.is_failure && receipt.request.rule.period().is_some();
             let cost = if is_free {
                 0
             } else {
                 reported.unwrap_or(charged)
             };
+
             let limiter = facts.rates.limiter();
             if cost == charged {
                 limiter.confirm(receipt);

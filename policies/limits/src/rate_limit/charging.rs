@@ -5,7 +5,7 @@ use std::sync::Arc;
 use limits::{Decision, Request};
 use policy::{Declaration, Exchange, Policy, Refusal, ResponseHook, Verdict};
 
-use super::{RateLimit, charges::Charges, fields::LimitHeader, refill_after, spec::Cost};
+use super::{RateLimit, charges::Charges, cost::Cost, fields::LimitHeader, refill_after};
 use crate::{
     decision_time,
     partition::Partition,
@@ -40,16 +40,13 @@ impl Policy for ChargingLimit {
         }
 
         let (partition, cost) = policy.measure(exchange)?;
-        let charges = Charges::new(policy.cost.response_header());
-        self.charge(
-            Progress {
-                partition,
-                cost,
-                charges,
-                limit_header: policy.limit_header(),
-            },
-            exchange,
-        )
+        let progress = Progress {
+            partition,
+            cost,
+            charges: Charges::new(policy.cost.response_header()),
+            limit_header: policy.limit_header(),
+        };
+        self.charge(progress, exchange)
     }
 }
 
@@ -70,24 +67,24 @@ impl ChargingLimit {
             let is_provisional =
                 request.rule.period().is_some() || matches!(policy.cost, Cost::Response(_));
             if !is_provisional {
-                progress =
-                    self.record(progress, request, limiter.acquire(request, now), exchange)?;
+                let decision = limiter.acquire(request, now);
+                progress = self.record(progress, request, decision, exchange)?;
                 continue;
             }
 
             progress.charges.settle_on_drop(limiter);
             match hold(limiter, request, now) {
                 Reserving::Decided(reserved) => {
-                    progress =
-                        self.record(progress, request, reserved.into_decision(), exchange)?;
+                    let decision = reserved.into_decision();
+                    progress = self.record(progress, request, decision, exchange)?;
                 }
                 Reserving::Waiting(future) => {
                     let this = self.clone();
                     return Ok(Verdict::wait(async move {
                         let reserved = future.await;
                         move |exchange: &mut Exchange<'_>| {
-                            let progress =
-                                this.record(progress, request, reserved.into_decision(), exchange)?;
+                            let decision = reserved.into_decision();
+                            let progress = this.record(progress, request, decision, exchange)?;
                             this.charge(progress, exchange)
                         }
                     }));
@@ -95,7 +92,7 @@ impl ChargingLimit {
             }
         }
 
-        policy.admit(&progress.partition, progress.limit_header, exchange);
+        policy.add_headers(&progress.partition, progress.limit_header, exchange);
         exchange.hooks.on_response(progress.charges);
         Ok(Verdict::Pass)
     }
@@ -108,26 +105,24 @@ impl ChargingLimit {
         decision: Decision,
         exchange: &mut Exchange<'_>,
     ) -> Result<Progress, Refusal> {
-        let at = progress.charges.len();
-        let limit = &self.policy.limits[at];
-        self.policy
-            .name_key(limit, request.key, &decision, exchange);
+        let policy = &*self.policy;
+        let limit = &policy.limits[progress.charges.len()];
+        policy.name_key(limit, request.key, &decision, exchange);
         let refill_after = refill_after(request, &decision, decision_time(exchange));
 
         let Some(admission) = decision.admission else {
             progress.charges.refund(exchange.rates);
             // With `shadow`, the request passes, and the hook must still hide the header.
-            if matches!(self.policy.cost, Cost::Response(_)) {
+            if matches!(policy.cost, Cost::Response(_)) {
                 exchange.hooks.on_response(progress.charges);
             }
-            return Err(self
-                .policy
-                .refusal(&progress.partition, at, refill_after, ""));
+            return Err(policy.refusal(&progress.partition, limit, refill_after, ""));
         };
+
         progress.charges.add(admission.receipt);
         progress
             .limit_header
-            .admitted(limit, admission.remaining, refill_after);
+            .add(limit, admission.remaining, refill_after);
         Ok(progress)
     }
 }

@@ -29,12 +29,21 @@ pub(super) const QUOTA_EXCEEDED: ProblemType = ProblemType {
 /// several requests.
 const CACHE_SIZE: usize = 64;
 
-/// A cached value, with the ids of its policy and partition.
-type CachedValue = (u64, u64, HeaderValue);
+/// The value of `RateLimit-Policy` for one policy and partition.
+struct CachedValue {
+    template_id: u64,
+    partition_label: u64,
+    value: HeaderValue,
+}
 
 thread_local! {
-    static CACHE: RefCell<[Option<CachedValue>; CACHE_SIZE]> = const { RefCell::new([const { None }; CACHE_SIZE]) };
+    static CACHE: RefCell<[Option<CachedValue>; CACHE_SIZE]> =
+        const { RefCell::new([const { None }; CACHE_SIZE]) };
+    /// The buffer that each [`LimitHeader`] of this thread reuses.
+    static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
+
+static NEXT_TEMPLATE_ID: AtomicU64 = AtomicU64::new(0);
 
 /// A template for `RateLimit-Policy`: each limit with its quota, its window if that has whole
 /// seconds, and a placeholder for the partition.
@@ -69,9 +78,8 @@ impl PolicyHeader {
             }
         }
 
-        static NEXT: AtomicU64 = AtomicU64::new(0);
         Self {
-            id: NEXT.fetch_add(1, Relaxed),
+            id: NEXT_TEMPLATE_ID.fetch_add(1, Relaxed),
             text: text.into(),
             placeholders: placeholders.into(),
         }
@@ -79,18 +87,24 @@ impl PolicyHeader {
 
     /// Returns the header value for this partition.
     pub(super) fn value(&self, partition: &Partition) -> Option<HeaderValue> {
-        let number = partition.label_number();
+        let partition_label = partition.label_number();
         CACHE.with_borrow_mut(|cache| {
             #[expect(clippy::cast_possible_truncation, reason = "any slot is as good")]
-            let slot = &mut cache[(number ^ self.id) as usize % CACHE_SIZE];
-            match slot {
-                Some((id, of, value)) if *id == self.id && *of == number => Some(value.clone()),
-                _ => {
-                    let value = self.render(&partition.label())?;
-                    *slot = Some((self.id, number, value.clone()));
-                    Some(value)
-                }
+            let slot = &mut cache[(partition_label ^ self.id) as usize % CACHE_SIZE];
+            if let Some(cached) = slot
+                && cached.template_id == self.id
+                && cached.partition_label == partition_label
+            {
+                return Some(cached.value.clone());
             }
+
+            let value = self.render(&partition.label())?;
+            *slot = Some(CachedValue {
+                template_id: self.id,
+                partition_label,
+                value: value.clone(),
+            });
+            Some(value)
         })
     }
 
@@ -103,65 +117,59 @@ impl PolicyHeader {
     }
 }
 
-/// Returns the value of `RateLimit` for a limit that is used up for this many seconds.
-pub(super) fn exhausted(limit: &Limit, after_s: u64) -> Option<HeaderValue> {
-    let mut header = LimitHeader::new(true);
-    header.item(limit, 0, after_s);
-    header.value()
+/// Returns the value of `RateLimit` for a limit that is used up.
+pub(super) fn exhausted(limit: &Limit, refill_after: Duration) -> Option<HeaderValue> {
+    let mut header = LimitHeader::new();
+    header.add(limit, 0, refill_after);
+    header.finish()
 }
 
 /// Rounds up, so that a client that waits for this many seconds is not too early.
 pub(super) fn whole_seconds(time: Duration) -> u64 {
-    time.as_secs() + u64::from(time.subsec_nanos() > 0)
-}
-
-thread_local! {
-    static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+    if time.subsec_nanos() > 0 {
+        time.as_secs() + 1
+    } else {
+        time.as_secs()
+    }
 }
 
 /// Builds `RateLimit` for an admitted request: the remaining requests of each limit, and the
 /// seconds until more are available.
 pub(super) struct LimitHeader {
-    text: Vec<u8>,
-    is_wanted: bool,
+    /// `None` if the response gets no such header.
+    text: Option<Vec<u8>>,
 }
 
 impl LimitHeader {
-    /// If `is_wanted` is false, no header is built.
-    pub(super) fn new(is_wanted: bool) -> Self {
-        let mut text = if is_wanted {
-            SCRATCH.take()
-        } else {
-            Vec::new()
-        };
+    pub(super) fn new() -> Self {
+        let mut text = SCRATCH.take();
         text.clear();
-        Self { text, is_wanted }
+        Self { text: Some(text) }
     }
 
-    pub(super) fn admitted(&mut self, limit: &Limit, remaining: u32, refill_after: Duration) {
-        if self.is_wanted {
-            self.item(limit, remaining, whole_seconds(refill_after));
-        }
+    /// Returns a builder that ignores all limits.
+    pub(super) fn disabled() -> Self {
+        Self { text: None }
     }
 
-    fn item(&mut self, limit: &Limit, remaining: u32, left_s: u64) {
+    pub(super) fn add(&mut self, limit: &Limit, remaining: u32, refill_after: Duration) {
+        let Some(text) = &mut self.text else {
+            return;
+        };
+
         let mut digits = itoa::Buffer::new();
-        begin_item(&mut self.text, limit);
-        self.text.extend_from_slice(b";r=");
-        self.text
-            .extend_from_slice(digits.format(remaining).as_bytes());
-        self.text.extend_from_slice(b";t=");
-        self.text
-            .extend_from_slice(digits.format(left_s).as_bytes());
+        begin_item(text, limit);
+        text.extend_from_slice(b";r=");
+        text.extend_from_slice(digits.format(remaining).as_bytes());
+        text.extend_from_slice(b";t=");
+        text.extend_from_slice(digits.format(whole_seconds(refill_after)).as_bytes());
     }
 
-    /// Returns the header value, or `None` if there is none.
-    pub(super) fn value(self) -> Option<HeaderValue> {
-        if !self.is_wanted {
-            return None;
-        }
-        let value = HeaderValue::from_bytes(&self.text);
-        SCRATCH.set(self.text);
+    /// Returns the header value, or `None` if the builder is disabled or empty.
+    pub(super) fn finish(self) -> Option<HeaderValue> {
+        let text = self.text?;
+        let value = HeaderValue::from_bytes(&text);
+        SCRATCH.set(text);
         value.ok().filter(|value| !value.is_empty())
     }
 }

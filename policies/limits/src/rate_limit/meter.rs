@@ -14,7 +14,7 @@ use policy::{
 
 use super::{
     body_cost::BodyCost,
-    spec::Cost,
+    cost::Cost,
     tokens::{self, Estimate},
 };
 use crate::{
@@ -67,8 +67,9 @@ impl Meter {
         });
     }
 
+    /// Calculates the final cost. An incomplete response costs at least the reservation.
     fn measure(&mut self, status: StatusCode, usage: &Usage, end: BodyEnd) {
-        if status.as_u16() >= 400 && usage.is_empty() {
+        if status >= StatusCode::BAD_REQUEST && usage.is_empty() {
             self.measured = Some(0);
             return;
         }
@@ -116,14 +117,14 @@ impl ResponseHook for Meter {
         if !self.delivery.has_reached_target() || facts.is_failure || facts.problem.is_some() {
             return;
         }
+
         let status = response.status();
         let format = readable_format(response);
         let hides_usage = self.estimate.hides_usage && format == Some(Format::Events);
-        let sources = self
-            .expressions
-            .as_ref()
-            .map_or(&*tokens::SOURCES, |(cost, _)| &cost.sources)
-            .clone();
+        let sources = match &self.expressions {
+            Some((cost, _)) => Arc::clone(&cost.sources),
+            None => Arc::clone(&tokens::SOURCES),
+        };
         let permit = facts.memory.reserve(self.client);
         let reader =
             format.map(|format| UsageReader::new(sources, format, permit, facts.memory.clone()));
@@ -131,7 +132,8 @@ impl ResponseHook for Meter {
         // A cache may go on reading the body after this exchange was logged.
         self.report(self.estimate.amount);
         let mut filter = UsageFilter {
-            open: Some((self, reader)),
+            meter: Some(self),
+            reader,
             status,
         };
         if let Ok(content) = response.body().content() {
@@ -140,6 +142,7 @@ impl ResponseHook for Meter {
         } else if status != StatusCode::SWITCHING_PROTOCOLS {
             response.body_mut().filter(filter);
         }
+
         if hides_usage {
             response.headers_mut().remove(header::CONTENT_LENGTH);
             response.body_mut().filter(HideUsage::default());
@@ -171,20 +174,22 @@ fn readable_format(response: &Response<ResponseBody>) -> Option<Format> {
 /// Reads the usage while the body passes unchanged.
 #[derive(Debug)]
 struct UsageFilter {
-    /// `None` after the end of the body. Has no reader if the usage can't be read.
-    open: Option<(Box<Meter>, Option<UsageReader>)>,
+    /// `None` after the end of the body.
+    meter: Option<Box<Meter>>,
+    /// `None` if the usage can't be read.
+    reader: Option<UsageReader>,
     status: StatusCode,
 }
 
 impl UsageFilter {
     fn read(&mut self, data: &[u8]) {
-        let Some((meter, reader)) = &mut self.open else {
+        let Some(meter) = &mut self.meter else {
             return;
         };
         if meter.expressions.is_none() {
             meter.output.read(data);
         }
-        if let Some(reader) = reader {
+        if let Some(reader) = &mut self.reader {
             reader.read(data);
         }
     }
@@ -197,12 +202,13 @@ impl BodyFilter for UsageFilter {
     }
 
     fn end(&mut self, end: BodyEnd) {
-        if let Some((mut meter, reader)) = self.open.take() {
-            meter.measure(
-                self.status,
-                &reader.map_or_else(Usage::unknown, UsageReader::finish),
-                end,
-            );
-        }
+        let Some(mut meter) = self.meter.take() else {
+            return;
+        };
+        let usage = match self.reader.take() {
+            Some(reader) => reader.finish(),
+            None => Usage::unknown(),
+        };
+        meter.measure(self.status, &usage, end);
     }
 }

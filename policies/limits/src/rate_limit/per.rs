@@ -53,5 +53,10 @@ pub(super) fn period<'de, D: Deserializer<'de>>(from: D) -> Result<Length, D::Er
 pub(super) fn window_schema(_: &mut SchemaGenerator) -> Schema {
     let words = WORDS.map(|(word, _)| word).join("|");
     let pattern = format!("^({words}|{})$", model::duration::PATTERN);
-    json_schema!({"type": "string", "pattern": pattern, "examples": ["1s", "minute"], "x-text": "plain"})
+    json_schema!({
+        "type": "string",
+        "pattern": pattern,
+        "examples": ["1s", "minute"],
+        "x-text": "plain"
+    })
 }

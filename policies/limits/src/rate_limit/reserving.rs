@@ -9,10 +9,10 @@ use policy::{BodyUse, Declaration, Exchange, Policy, Refusal, Verdict};
 
 use super::{
     Limit, RateLimit,
-    fields::whole_seconds,
+    cost::Cost,
+    fields::{RATELIMIT, whole_seconds},
     meter::Meter,
     refill_after,
-    spec::Cost,
     tokens::{Endpoint, Estimate},
 };
 use crate::{
@@ -30,7 +30,7 @@ pub(super) struct ReservingLimit {
     pub(super) policy: Arc<RateLimit>,
 }
 
-/// What a request wants to reserve in each limit.
+/// The amount that a request reserves in each limit, and the partition that it is counted for.
 #[derive(Debug, Clone, Copy)]
 struct Claim {
     partition: Partition,
@@ -40,7 +40,7 @@ struct Claim {
 /// The decision of one limit.
 struct Outcome {
     /// The index of the limit.
-    at: usize,
+    index: usize,
     request: Request,
     reserved: Reserved,
 }
@@ -52,16 +52,16 @@ impl Policy for ReservingLimit {
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let policy = &*self.policy;
-        let endpoint =
-            matches!(policy.cost, Cost::Tokens).then(|| Endpoint::from_path(exchange.path));
-        let body = policy
-            .body
-            .max(endpoint.map_or(BodyUse::None, Endpoint::body_use));
-        match policy
-            .on_partition
-            .check(exchange)
-            .and_then(|()| exchange.load_body(body))
-        {
+        if let Err(refusal) = policy.on_partition.check(exchange) {
+            return self.refuse(exchange, Estimate::default(), refusal);
+        }
+
+        let endpoint = match policy.cost {
+            Cost::Tokens => Some(Endpoint::from_path(exchange.path)),
+            _ => None,
+        };
+        let endpoint_body = endpoint.map_or(BodyUse::None, Endpoint::body_use);
+        match exchange.load_body(policy.body.max(endpoint_body)) {
             Ok(None) => {}
             Ok(Some(wait)) => return Ok(wait),
             Err(refusal) => return self.refuse(exchange, Estimate::default(), refusal),
@@ -84,13 +84,8 @@ impl ReservingLimit {
         exchange: &mut Exchange<'_>,
     ) -> Result<Option<Claim>, Refusal> {
         let (partition, amount) = self.policy.measure(exchange)?;
-        let smallest = self
-            .policy
-            .limits
-            .iter()
-            .map(Limit::quota)
-            .min()
-            .unwrap_or_default();
+        let quotas = self.policy.limits.iter().map(Limit::quota);
+        let smallest = quotas.min().unwrap_or_default();
         let estimate = match endpoint {
             Some(endpoint) => Estimate::prepare(endpoint, smallest, exchange)?,
             None => Some(Estimate::from_amount(amount)),
@@ -105,52 +100,27 @@ impl ReservingLimit {
     fn reserve(&self, claim: Claim, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let limits = &self.policy.limits;
         let amount = claim.estimate.amount;
-        if let Some(at) = limits.iter().position(|limit| amount > limit.quota()) {
-            let limit = limits[at].quota();
-            let unit = unit(&limits[at]);
-            let text = format!(
-                "The request may cost {amount}{unit}, which is more than the whole limit of \
-                 {limit}. Send a smaller one, or ask for less output."
-            );
-            let mut refusal = self
-                .policy
-                .refusal(&claim.partition, at, Duration::ZERO, text);
-            // Waiting does not help.
-            refusal
-                .headers
-                .retain(|(name, _)| *name != RETRY_AFTER && *name != super::fields::RATELIMIT);
-            return self.refuse(exchange, claim.estimate, refusal);
+        if let Some(limit) = limits.iter().find(|limit| amount > limit.quota()) {
+            return self.refuse_oversized(claim, limit, exchange);
         }
 
         let now = crate::decision_time(exchange);
         let mut decided = Vec::with_capacity(limits.len());
         let mut waiting = Vec::new();
-        for (at, limit) in limits.iter().enumerate() {
+        for (index, limit) in limits.iter().enumerate() {
             let request = limit.request(&claim.partition, amount, now);
+            let outcome = move |reserved| Outcome {
+                index,
+                request,
+                reserved,
+            };
             match reserve(exchange.rates.limiter(), request, now) {
+                // One refusal is enough. The other reservations are dropped.
                 Reserving::Decided(reserved) if reserved.reservation.is_none() => {
-                    return self.decide(
-                        claim,
-                        vec![Outcome {
-                            at,
-                            request,
-                            reserved,
-                        }],
-                        exchange,
-                    );
+                    return self.decide(claim, vec![outcome(reserved)], exchange);
                 }
-                Reserving::Decided(reserved) => decided.push(Outcome {
-                    at,
-                    request,
-                    reserved,
-                }),
-                Reserving::Waiting(future) => waiting.push(async move {
-                    Outcome {
-                        at,
-                        request,
-                        reserved: future.await,
-                    }
-                }),
+                Reserving::Decided(reserved) => decided.push(outcome(reserved)),
+                Reserving::Waiting(future) => waiting.push(async move { outcome(future.await) }),
             }
         }
 
@@ -160,7 +130,7 @@ impl ReservingLimit {
         let this = self.clone();
         Ok(Verdict::wait(async move {
             decided.extend(join_all(waiting).await);
-            decided.sort_by_key(|outcome| outcome.at);
+            decided.sort_by_key(|outcome| outcome.index);
             move |exchange: &mut Exchange<'_>| this.decide(claim, decided, exchange)
         }))
     }
@@ -176,41 +146,62 @@ impl ReservingLimit {
         let mut limit_header = policy.limit_header();
         let mut reservations = Vec::with_capacity(decided.len());
         let now = crate::decision_time(exchange);
-        for Outcome {
-            at,
-            request,
-            reserved,
-        } in decided
-        {
-            let limit = &policy.limits[at];
-            policy.name_key(limit, request.key, &reserved.decision, exchange);
-            let refill_after = refill_after(request, &reserved.decision, now);
+
+        for outcome in decided {
+            let limit = &policy.limits[outcome.index];
+            let reserved = outcome.reserved;
+            policy.name_key(limit, outcome.request.key, &reserved.decision, exchange);
+            let refill_after = refill_after(outcome.request, &reserved.decision, now);
 
             let Some(admission) = reserved.decision.admission else {
-                return self.refuse_for_limit(claim, at, refill_after, exchange);
+                return self.refuse_exhausted(claim, limit, refill_after, exchange);
             };
             reservations.extend(reserved.reservation);
-            limit_header.admitted(limit, admission.remaining, refill_after);
+            limit_header.add(limit, admission.remaining, refill_after);
         }
 
-        policy.admit(&claim.partition, limit_header, exchange);
+        policy.add_headers(&claim.partition, limit_header, exchange);
         Meter::start(&policy.cost, claim.estimate, reservations, exchange);
         Ok(Verdict::Pass)
     }
 
-    /// Refuses a request that does not fit into the rest of the limit at this index, unless it is
-    /// free.
-    fn refuse_for_limit(
+    /// Refuses a request that may cost more than the whole limit.
+    fn refuse_oversized(
         &self,
         claim: Claim,
-        at: usize,
+        limit: &Limit,
+        exchange: &mut Exchange<'_>,
+    ) -> Result<Verdict, Refusal> {
+        let amount = claim.estimate.amount;
+        let unit = unit(limit);
+        let quota = limit.quota();
+        let text = format!(
+            "The request may cost {amount}{unit}, which is more than the whole limit of {quota}. \
+             Send a smaller one, or ask for less output."
+        );
+
+        let mut refusal = self
+            .policy
+            .refusal(&claim.partition, limit, Duration::ZERO, text);
+        // Waiting does not help.
+        refusal
+            .headers
+            .retain(|(name, _)| *name != RETRY_AFTER && *name != RATELIMIT);
+        self.refuse(exchange, claim.estimate, refusal)
+    }
+
+    /// Refuses a request that does not fit into the rest of the limit, unless the request is free.
+    fn refuse_exhausted(
+        &self,
+        claim: Claim,
+        limit: &Limit,
         retry_after: Duration,
         exchange: &mut Exchange<'_>,
     ) -> Result<Verdict, Refusal> {
         if claim.estimate.is_free {
             return Ok(Verdict::Pass);
         }
-        let limit = &self.policy.limits[at];
+
         let amount = claim.estimate.amount;
         let unit = unit(limit);
         let text = match amount {
@@ -219,12 +210,12 @@ impl ReservingLimit {
                 "The request may cost {amount}{unit}, which is more than the rest of the limit."
             ),
         };
-        let mut refusal = self.policy.refusal(&claim.partition, at, retry_after, text);
-        if let Some((_, value)) = refusal
-            .headers
-            .iter_mut()
-            .find(|(name, _)| *name == RETRY_AFTER)
-        {
+
+        let mut refusal = self
+            .policy
+            .refusal(&claim.partition, limit, retry_after, text);
+        let mut headers = refusal.headers.iter_mut();
+        if let Some((_, value)) = headers.find(|(name, _)| *name == RETRY_AFTER) {
             *value = HeaderValue::from(whole_seconds(retry_after).min(RETRY_AFTER_S_MAX));
         }
         self.refuse(exchange, claim.estimate, refusal)

@@ -2,23 +2,17 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use expression::Program;
-use http::HeaderName;
 use jiff::tz::TimeZone;
 use limits::{LimitName, PolicyId, Rule, Scope};
 use model::Name;
-use policy::{
-    BodyUse, BuildContext, Declaration, Exchange, Refusal, Review, Violations, facts::body_scope,
-    message::reading, parse_part,
-};
+use policy::{BodyUse, BuildContext, Review, Violations};
 use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 
 use super::{
     Limit, RateLimit, Span,
-    body_cost::{BodyCost, BodyCostSpec},
     calendar::{Calendar, Length},
-    charges::CostHeader,
+    cost::{Cost, CostSpec, read_cost},
     fields, per,
 };
 use crate::{
@@ -52,7 +46,7 @@ pub(crate) struct Spec<A> {
     limits: BTreeMap<Name, A>,
     /// How much of the limit a request uses: a number, or a header, an expression or the response
     /// body with the number. The default is `1`.
-    #[serde(default, deserialize_with = "number_or_header")]
+    #[serde(default, deserialize_with = "read_cost")]
     cost: CostSpec,
     /// What nodes do while they are partitioned from most voters. The default is `local`.
     #[serde(default, deserialize_with = "read_on_partition")]
@@ -78,8 +72,11 @@ pub(super) trait CompileLimit {
     /// The type that describes the values of `on_partition` in the schema.
     type OnPartitionSchema: JsonSchema;
 
-    /// Returns the fields `requests` and `tokens`.
-    fn amounts(&self) -> (Option<u32>, Option<u32>);
+    /// Returns the field `requests`. A valid limit has either this field or `tokens`.
+    fn requests(&self) -> Option<u32>;
+
+    /// Returns the field `tokens`.
+    fn tokens(&self) -> Option<u32>;
 
     /// Compiles the limit. Errors are reported at this path.
     fn span(
@@ -125,8 +122,12 @@ impl CompileLimit for Quota {
 
     type OnPartitionSchema = QuotaOnPartition;
 
-    fn amounts(&self) -> (Option<u32>, Option<u32>) {
-        (self.requests, self.tokens)
+    fn requests(&self) -> Option<u32> {
+        self.requests
+    }
+
+    fn tokens(&self) -> Option<u32> {
+        self.tokens
     }
 
     fn span(
@@ -142,15 +143,16 @@ impl CompileLimit for Quota {
                 "is not possible for a quota: all nodes count it together, so remove scope: node";
             violations.add(path.to_owned(), message.to_owned());
         }
-        let zone = TimeZone::get(&self.time_zone);
-        if zone.is_err() {
+
+        let Ok(zone) = TimeZone::get(&self.time_zone) else {
             let message = format!(
                 "{:?} is not a time zone: write for example Europe/Berlin or UTC",
                 self.time_zone
             );
             violations.add(format!("{path}.time_zone"), message);
-        }
-        Calendar::new(amount, self.per, zone.ok()?, policy).map(Span::Calendar)
+            return None;
+        };
+        Calendar::new(amount, self.per, zone, policy).map(Span::Calendar)
     }
 }
 
@@ -174,308 +176,18 @@ pub(crate) struct Rate {
     burst: Option<u32>,
 }
 
-/// What a request costs: a number, or a header or an expression that provides it.
-#[derive(JsonSchema)]
-#[schemars(untagged, inline)]
-enum CostSpec {
-    Fixed(#[schemars(range(min = 1))] u32),
-    Header(CostSource),
-}
-
-/// A header with the cost of a request.
-#[derive(Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-#[schemars(inline)]
-enum CostSource {
-    /// A header of the request.
-    RequestHeader(CostFrom),
-    /// A header of the upstream's response.
-    ResponseHeader(CostFrom),
-    /// An expression about the request.
-    Expression(CostComputed),
-    /// The usage in the body of the upstream's response.
-    ResponseBody(BodyCostSpec),
-}
-
-/// An expression for the cost of a request.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(inline)]
-struct CostComputed {
-    /// The expression. Its value must be an integer.
-    #[schemars(extend("x-text" = "expression"))]
-    value: String,
-    /// The cost if the expression fails.
-    #[serde(default = "cost_default")]
-    default: u32,
-    /// The highest cost. Higher values count as this one.
-    max: u32,
-}
-
-impl Default for CostSpec {
-    fn default() -> Self {
-        Self::Fixed(1)
-    }
-}
-
-/// A header with the cost of a request.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(inline)]
-struct CostFrom {
-    /// The name of the header.
-    #[schemars(extend("x-text" = "plain"))]
-    name: String,
-    /// The cost if the header is missing or not a number.
-    #[serde(default = "cost_default")]
-    default: u32,
-    /// The highest cost. Higher numbers in the header count as this one.
-    max: u32,
-}
-
-fn cost_default() -> u32 {
-    1
-}
-
-/// The cost of a request.
-#[derive(Debug)]
-pub(super) enum Cost {
-    Fixed(u32),
-    Request(CostHeader),
-    Response(Arc<CostHeader>),
-    Expression {
-        value: Program,
-        default: u32,
-        max: u32,
-    },
-    Body(Arc<BodyCost>),
-    /// The tokens of an LLM. The module `tokens` estimates them.
-    Tokens,
-}
-
-impl Cost {
-    /// Returns the cost to charge when the request arrives. If it is ambiguous, charges the
-    /// maximum, unless the body is at fault.
-    pub(super) fn of_request(&self, exchange: &Exchange<'_>) -> Result<u32, Refusal> {
-        Ok(match self {
-            Self::Fixed(cost) => *cost,
-            Self::Request(header)
-                if reading::header(exchange.headers, header.name.as_str()).len() > 1 =>
-            {
-                header.max
-            }
-            Self::Request(header) => header.read(exchange.headers),
-            Self::Expression {
-                value,
-                default,
-                max,
-            } => {
-                let cost = match exchange.measure(value, |cost| cost.as_int()) {
-                    Err(ambiguous) if !ambiguous.is_in_body() => return Ok(*max),
-                    cost => cost.map_err(|ambiguous| ambiguous.refusal())?,
-                };
-                cost.map_or(*default, |cost| {
-                    u32::try_from(cost.max(0)).unwrap_or(u32::MAX)
-                })
-                .min(*max)
-            }
-            Self::Response(header) => header.default.min(header.max),
-            Self::Body(cost) => cost.reservation(exchange)?,
-            Self::Tokens => 0,
-        })
-    }
-
-    /// Declares the inputs of the cost.
-    pub(super) fn declare(&self) -> Declaration {
-        let mut inputs = Declaration::complete();
-        match self {
-            Self::Fixed(_) | Self::Response(_) | Self::Tokens => {}
-            Self::Request(header) => inputs.reads = vec![header.name.clone()],
-            Self::Expression { value, .. } => inputs.variables = value.names().to_vec(),
-            Self::Body(cost) => {
-                inputs.variables = [cost.reserve.names(), cost.value.names()].concat()
-            }
-        }
-        inputs
-    }
-
-    /// Returns the response header with the final cost, if the target decides it.
-    pub(super) fn response_header(&self) -> Option<Arc<CostHeader>> {
-        if let Self::Response(header) = self {
-            Some(header.clone())
-        } else {
-            None
-        }
-    }
-
-    /// Returns the highest possible cost, if there is one.
-    fn max(&self) -> Option<u32> {
-        match self {
-            Self::Fixed(cost) => Some(*cost),
-            Self::Request(header) => Some(header.max),
-            Self::Response(header) => Some(header.max),
-            Self::Expression { max, .. } => Some(*max),
-            Self::Body(_) | Self::Tokens => None,
-        }
-    }
-}
-
-fn number_or_header<'de, D: Deserializer<'de>>(from: D) -> Result<CostSpec, D::Error> {
-    let value = serde_json::Value::deserialize(from)?;
-    match value.is_number() {
-        true => parse_part(&value).map(CostSpec::Fixed),
-        false => parse_part(&value).map(CostSpec::Header),
-    }
-}
-
-impl<A> Spec<A> {
-    /// Refuses a default cost that `max` would lower.
-    pub(super) fn review(&self, review: &mut Review) {
-        if let CostSpec::Header(
-            CostSource::RequestHeader(CostFrom { default, max, .. })
-            | CostSource::ResponseHeader(CostFrom { default, max, .. })
-            | CostSource::Expression(CostComputed { default, max, .. }),
-        ) = &self.cost
-            && default > max
-        {
-            review.refuse(
-                "cost",
-                format!("the default of {default} would count as {max}: raise `max`"),
-            );
-        }
-    }
-
-    pub(super) fn compile(
-        self,
-        context: BuildContext<'_>,
-    ) -> Result<RateLimit, Vec<model::Violation>>
-    where
-        A: CompileLimit,
-    {
-        let name = context.name;
-        let mut violations = Violations::default();
-        let by = partition::compile(self.by, "by", &mut violations);
-        let scope = self.scope.compile(self.on_partition, &mut violations);
-        let policy = PolicyId::from_name(name.as_str());
-        let mut limits = Vec::with_capacity(self.limits.len() + 1);
-        if self.limit.is_some() != self.limits.is_empty() {
-            violations.add("", "needs either limit or limits".to_owned());
-        }
-
-        let named = self
-            .limits
-            .iter()
-            .map(|(which, quota)| (Some(which), quota));
-        for (which, quota) in self.limit.iter().map(|quota| (None, quota)).chain(named) {
-            let path = which.map_or_else(|| "limit".to_owned(), |which| format!("limits.{which}"));
-            let label = which.map_or_else(|| name.to_string(), |which| format!("{name}/{which}"));
-            let (requests, tokens) = quota.amounts();
-            let Some(amount) = requests.xor(tokens) else {
-                violations.add(path, "needs either requests or tokens".to_owned());
-                continue;
-            };
-            let Some(span) = quota.span(amount, scope, policy, &path, &mut violations) else {
-                continue;
-            };
-
-            let name = Arc::new(LimitName {
-                policy: name.to_string(),
-                limit: which.map(Name::to_string),
-            });
-            limits.push(Limit {
-                name,
-                label,
-                span,
-                counts_tokens: tokens.is_some(),
-            });
-        }
-
-        let counts_tokens = check_unit(&limits, context, &mut violations);
-        limits.sort_by_key(|limit| std::cmp::Reverse(limit.order()));
-        for pair in limits.windows(2) {
-            if pair[0].order() == pair[1].order() {
-                let message = format!(
-                    "has the same window as {}: remove one of them",
-                    pair[0].label
-                );
-                violations.add("limits", message);
-            }
-        }
-
-        if counts_tokens && !matches!(self.cost, CostSpec::Fixed(1)) {
-            let message =
-                "is not possible with a limit of tokens: remove it, or write requests in the limit";
-            violations.add("cost", message.to_owned());
-        }
-
-        let cost = if counts_tokens {
-            Some(Cost::Tokens)
-        } else {
-            self.cost.compile("cost", &mut violations)
-        };
-        if let Some(max) = cost.as_ref().and_then(Cost::max)
-            && let Some(least) = limits.iter().map(Limit::quota).min()
-            && max > least
-        {
-            violations.add("cost", format!("can exceed {least}, the smallest limit"));
-        }
-
-        let refusal = self.refusal.compile("refusal", &mut violations);
-        let (cost, refused) = violations.require(cost.zip(refusal))?;
-        Ok(RateLimit {
-            name: name.clone(),
-            group: group_with_own_counters(&by, context.group),
-            policy_header: self
-                .headers
-                .then(|| fields::PolicyHeader::new(&limits, !by.is_empty())),
-            body: partition::body_use(&by).max(BodyUse::of(&cost.declare().variables)),
-            by,
-            limits: limits.into(),
-            cost,
-            on_partition: self.on_partition.unwrap_or_default(),
-            is_shadow: context.is_shadow,
-            refused,
-        })
-    }
-}
-
-/// Checks that a policy has one unit, in all its limits and for all groups. Returns `true` for
-/// tokens.
-fn check_unit(limits: &[Limit], context: BuildContext<'_>, violations: &mut Violations) -> bool {
-    let counts_tokens = match context.group.and(context.config) {
-        Some(config) => config.counts_tokens(context.name.as_str()),
-        None => limits.iter().any(|limit| limit.counts_tokens),
-    };
-    let (unit, other) = if counts_tokens {
-        ("tokens", "requests")
-    } else {
-        ("requests", "tokens")
-    };
-    for limit in limits
-        .iter()
-        .filter(|limit| limit.counts_tokens != counts_tokens)
-    {
-        let path = limit
-            .name
-            .limit
-            .as_ref()
-            .map_or_else(|| "limit".to_owned(), |which| format!("limits.{which}"));
-        let message = format!(
-            "the policy counts {unit}: write {unit} here too, or limit {other} by a second policy"
-        );
-        violations.add(format!("{path}.{other}"), message);
-    }
-    counts_tokens
-}
-
 impl CompileLimit for Rate {
     const SUMMARY: &str = "Limits requests or LLM tokens per second, minute or hour. Needs either \
                            `limit` or `limits`.";
 
     type OnPartitionSchema = OnPartition;
 
-    fn amounts(&self) -> (Option<u32>, Option<u32>) {
-        (self.requests, self.tokens)
+    fn requests(&self) -> Option<u32> {
+        self.requests
+    }
+
+    fn tokens(&self) -> Option<u32> {
+        self.tokens
     }
 
     fn span(
@@ -523,47 +235,161 @@ impl Rate {
     }
 }
 
-impl CostSpec {
-    fn compile(self, path: &str, violations: &mut Violations) -> Option<Cost> {
-        let header = |from: CostFrom, violations: &mut Violations| {
-            let Ok(name) = HeaderName::from_bytes(from.name.as_bytes()) else {
-                violations.add(
-                    path.to_owned(),
-                    format!("{:?} is not a header name", from.name),
-                );
-                return None;
-            };
-            Some(CostHeader {
-                name,
-                default: from.default,
-                max: from.max,
-            })
-        };
-        match self {
-            Self::Fixed(cost) => Some(Cost::Fixed(cost)),
-            Self::Header(CostSource::RequestHeader(from)) => {
-                header(from, violations).map(Cost::Request)
-            }
-            Self::Header(CostSource::ResponseHeader(from)) => {
-                header(from, violations).map(|header| Cost::Response(header.into()))
-            }
-            Self::Header(CostSource::ResponseBody(spec)) => spec
-                .compile(&format!("{path}.response_body"), violations)
-                .map(|cost| Cost::Body(cost.into())),
-            Self::Header(CostSource::Expression(CostComputed {
-                value,
-                default,
-                max,
-            })) => {
-                let value = Program::compile(&value, body_scope()).map_err(|problems| {
-                    violations.add_problems(path, &problems);
-                });
-                value.ok().map(|value| Cost::Expression {
-                    value,
-                    default,
-                    max,
-                })
-            }
+impl<A> Spec<A> {
+    /// Refuses a default cost that `max` would lower.
+    pub(super) fn review(&self, review: &mut Review) {
+        self.cost.review(review);
+    }
+
+    /// Compiles the policy, or returns all violations in its config.
+    pub(super) fn compile(
+        self,
+        context: BuildContext<'_>,
+    ) -> Result<RateLimit, Vec<model::Violation>>
+    where
+        A: CompileLimit,
+    {
+        let name = context.name;
+        let mut violations = Violations::default();
+        let by = partition::compile(self.by, "by", &mut violations);
+        let scope = self.scope.compile(self.on_partition, &mut violations);
+
+        if self.limit.is_some() != self.limits.is_empty() {
+            violations.add("", "needs either limit or limits".to_owned());
         }
+        let mut limits = Vec::with_capacity(self.limits.len() + 1);
+        if let Some(spec) = &self.limit {
+            limits.extend(compile_limit(spec, name, None, scope, &mut violations));
+        }
+        for (key, spec) in &self.limits {
+            limits.extend(compile_limit(spec, name, Some(key), scope, &mut violations));
+        }
+
+        let counts_tokens = check_unit(&limits, context, &mut violations);
+        limits.sort_by_key(|limit| std::cmp::Reverse(limit.order()));
+        check_distinct_windows(&limits, &mut violations);
+
+        let cost = if counts_tokens {
+            check_cost_is_default(&self.cost, &mut violations);
+            Some(Cost::Tokens)
+        } else {
+            self.cost.compile("cost", &mut violations)
+        };
+        if let Some(cost) = &cost {
+            check_cost_fits(cost, &limits, &mut violations);
+        }
+
+        let refusal = self.refusal.compile("refusal", &mut violations);
+        let (cost, refused) = violations.require(cost.zip(refusal))?;
+        Ok(RateLimit {
+            name: name.clone(),
+            group: group_with_own_counters(&by, context.group),
+            policy_header: self
+                .headers
+                .then(|| fields::PolicyHeader::new(&limits, !by.is_empty())),
+            body: partition::body_use(&by).max(BodyUse::of(&cost.declare().variables)),
+            by,
+            limits: limits.into(),
+            cost,
+            on_partition: self.on_partition.unwrap_or_default(),
+            is_shadow: context.is_shadow,
+            refused,
+        })
+    }
+}
+
+/// Compiles one limit of a policy. `key` is its name in `limits`, or `None` for the field `limit`.
+fn compile_limit(
+    spec: &impl CompileLimit,
+    policy: &Name,
+    key: Option<&Name>,
+    scope: Scope,
+    violations: &mut Violations,
+) -> Option<Limit> {
+    let name = LimitName {
+        policy: policy.to_string(),
+        limit: key.map(Name::to_string),
+    };
+    let path = config_path(&name);
+    let Some(amount) = spec.requests().xor(spec.tokens()) else {
+        violations.add(path, "needs either requests or tokens".to_owned());
+        return None;
+    };
+
+    let policy_id = PolicyId::from_name(policy.as_str());
+    let span = spec.span(amount, scope, policy_id, &path, violations)?;
+    let label = match key {
+        Some(key) => format!("{policy}/{key}"),
+        None => policy.to_string(),
+    };
+    Some(Limit {
+        name: Arc::new(name),
+        label,
+        span,
+        counts_tokens: spec.tokens().is_some(),
+    })
+}
+
+/// Returns the path of a limit in the config of its policy.
+fn config_path(name: &LimitName) -> String {
+    match &name.limit {
+        Some(key) => format!("limits.{key}"),
+        None => "limit".to_owned(),
+    }
+}
+
+/// Checks that a policy has one unit, in all its limits and for all groups. Returns `true` for
+/// tokens.
+fn check_unit(limits: &[Limit], context: BuildContext<'_>, violations: &mut Violations) -> bool {
+    let counts_tokens = match context.group.and(context.config) {
+        Some(config) => config.counts_tokens(context.name.as_str()),
+        None => limits.iter().any(|limit| limit.counts_tokens),
+    };
+    let (unit, other) = if counts_tokens {
+        ("tokens", "requests")
+    } else {
+        ("requests", "tokens")
+    };
+
+    for limit in limits {
+        if limit.counts_tokens == counts_tokens {
+            continue;
+        }
+        let path = config_path(&limit.name);
+        let message = format!(
+            "the policy counts {unit}: write {unit} here too, or limit {other} by a second policy"
+        );
+        violations.add(format!("{path}.{other}"), message);
+    }
+    counts_tokens
+}
+
+/// Checks that no two limits have the same window. The limits must be sorted.
+fn check_distinct_windows(limits: &[Limit], violations: &mut Violations) {
+    for pair in limits.windows(2) {
+        if pair[0].order() == pair[1].order() {
+            let label = &pair[0].label;
+            let message = format!("has the same window as {label}: remove one of them");
+            violations.add("limits", message);
+        }
+    }
+}
+
+/// Checks that a limit of tokens sets no cost, because the tokens are the cost.
+fn check_cost_is_default(cost: &CostSpec, violations: &mut Violations) {
+    if !matches!(cost, CostSpec::Fixed(1)) {
+        let message =
+            "is not possible with a limit of tokens: remove it, or write requests in the limit";
+        violations.add("cost", message.to_owned());
+    }
+}
+
+/// Checks that the most expensive request fits into each limit.
+fn check_cost_fits(cost: &Cost, limits: &[Limit], violations: &mut Violations) {
+    if let Some(max) = cost.max()
+        && let Some(quota) = limits.iter().map(Limit::quota).min()
+        && max > quota
+    {
+        violations.add("cost", format!("can exceed {quota}, the smallest limit"));
     }
 }

@@ -1,4 +1,4 @@
-//! Limits of `tokens`: what a call to an LLM server reserves, and what it costs. See ADR 0132.
+//! Limits of `tokens`: the reservation and the final cost of a call to an LLM server. See ADR 0132.
 //!
 //! Nothing that the client says lowers the final cost. Its body and its path only decide the
 //! reservation.
@@ -45,7 +45,7 @@ pub(super) static SOURCES: LazyLock<Arc<Sources>> = LazyLock::new(|| {
     sources.into()
 });
 
-/// What is known about the cost of a request before it is forwarded.
+/// The expected cost of a request, before it is forwarded.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Estimate {
     /// The amount to reserve.
@@ -79,35 +79,50 @@ impl Estimate {
         smallest_limit: u32,
         exchange: &mut Exchange<'_>,
     ) -> Result<Option<Self>, Refusal> {
-        if [SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION]
-            .iter()
-            .any(|name| exchange.headers.contains_key(name))
-        {
+        let is_websocket = exchange.headers.contains_key(SEC_WEBSOCKET_KEY)
+            || exchange.headers.contains_key(SEC_WEBSOCKET_VERSION);
+        if is_websocket {
             return Err(uncountable("a WebSocket"));
         }
 
-        let default = (smallest_limit / OUTPUTS_PER_LIMIT).clamp(1, OUTPUT_DEFAULT);
-        let length = exchange
-            .raw_body()
-            .map(|body| body.len() as u64)
-            .or(exchange.content_length());
-        let text = saturate(length.unwrap_or_default() / BYTES_PER_TOKEN);
-        let is_read = exchange.method.is_safe() && length == Some(0);
-        let is_free = Endpoint::is_surely_free(exchange.path, is_read);
-        let free = Self {
-            prompt: text,
-            is_free,
-            ..Self::default()
+        let length = match exchange.raw_body() {
+            Some(body) => Some(body.len() as u64),
+            None => exchange.content_length(),
         };
-        match endpoint {
-            // A stored response has the usage of an earlier request.
-            _ if is_read && is_free => return Ok(None),
-            Endpoint::Other if length == Some(0) && exchange.query.is_none() => return Ok(None),
-            _ if endpoint == Endpoint::Free || length == Some(0) => return Ok(Some(free)),
-            Endpoint::Media => return Ok(Some(Self::from_amount(default))),
-            _ => {}
+        let is_empty = length == Some(0);
+        let is_read = exchange.method.is_safe() && is_empty;
+        let is_free = Endpoint::is_surely_free(exchange.path, is_read);
+        // A stored response has the usage of an earlier request.
+        if is_read && is_free {
+            return Ok(None);
+        }
+        if endpoint == Endpoint::Other && is_empty && exchange.query.is_none() {
+            return Ok(None);
         }
 
+        let body_tokens = saturate(length.unwrap_or_default() / BYTES_PER_TOKEN);
+        let default_output = (smallest_limit / OUTPUTS_PER_LIMIT).clamp(1, OUTPUT_DEFAULT);
+        let estimate = if endpoint == Endpoint::Free || is_empty {
+            Self {
+                prompt: body_tokens,
+                is_free,
+                ..Self::default()
+            }
+        } else if endpoint == Endpoint::Media {
+            Self::from_amount(default_output)
+        } else {
+            Self::prepare_json(endpoint, body_tokens, default_output, exchange)?
+        };
+        Ok(Some(estimate))
+    }
+
+    /// Prepares a request with a JSON body. `body_tokens` counts the whole body as text.
+    fn prepare_json(
+        endpoint: Endpoint,
+        body_tokens: u32,
+        default_output: u32,
+        exchange: &mut Exchange<'_>,
+    ) -> Result<Self, Refusal> {
         let body = RequestBody::new(exchange)?;
         let path = exchange.path.to_ascii_lowercase();
         if body.is_on("background") || path.contains("/batches") {
@@ -115,9 +130,8 @@ impl Estimate {
         }
 
         let media = body.media_bytes();
-        let prompt = text.saturating_sub(saturate(
-            media / BYTES_PER_TOKEN - media / MEDIA_BYTES_PER_TOKEN,
-        ));
+        let media_discount = saturate(media / BYTES_PER_TOKEN - media / MEDIA_BYTES_PER_TOKEN);
+        let prompt = body_tokens.saturating_sub(media_discount);
 
         // The size of stored context is unknown, so a small maximum does not make the request
         // small.
@@ -128,13 +142,14 @@ impl Estimate {
             endpoint.maximum_fields()
         };
         let choices = body.choices();
-        let maximum = body.maximum(fields, default);
+        let maximum = body.maximum(fields, default_output);
         let output = if endpoint == Endpoint::Embeddings {
             0
         } else {
             maximum.saturating_mul(choices)
         };
-        let has_option = match endpoint {
+
+        let has_stream_options = match endpoint {
             Endpoint::Chat | Endpoint::Completions => true,
             Endpoint::Other if path.contains("/completions") => true,
             Endpoint::Other => {
@@ -142,15 +157,19 @@ impl Estimate {
             }
             _ => false,
         };
-        let hides_usage = has_option && body.is_on("stream") && body.ask_for_usage(exchange)?;
-        let amount = prompt.saturating_add(output);
-        Ok(Some(Self {
-            amount,
+        let hides_usage = if has_stream_options && body.is_on("stream") {
+            body.ask_for_usage(exchange)?
+        } else {
+            false
+        };
+
+        Ok(Self {
+            amount: prompt.saturating_add(output),
             prompt,
             has_choices: choices > 1,
             hides_usage,
             is_free: false,
-        }))
+        })
     }
 
     /// Returns the final cost. `is_final` says that `usage` is from a whole response.
@@ -159,46 +178,49 @@ impl Estimate {
         let output = largest_sum(usage, OUTPUTS);
         let total = largest_sum(usage, &[&["total_tokens"]]);
         let total = if total > 0 { total } else { input + output };
-        let text = passed.tokens();
+        let prompt = input.max(self.prompt.into());
+        let counted = passed.tokens();
 
-        // The usage must cover the output.
-        if total > 0 && is_final && !usage.is_initial && (text == 0 || total > input) {
-            // llama.cpp reports the usage of only one of several choices or prompts.
-            let is_incomplete = self.has_choices && text > total.saturating_sub(input) * 3 / 2;
-            return saturate(if is_incomplete {
-                input.max(self.prompt.into()) + text
+        let has_final_usage = total > 0 && is_final && !usage.is_initial;
+        let covers_output = counted == 0 || total > input;
+        if has_final_usage && covers_output {
+            // With several choices or prompts, llama.cpp reports the usage of only one.
+            let is_incomplete = self.has_choices && counted > total.saturating_sub(input) * 3 / 2;
+            let cost = if is_incomplete {
+                prompt + counted
             } else {
                 total
-            });
+            };
+            return saturate(cost);
         }
 
-        let generated = match text {
+        let generated = match counted {
             0 if self.amount == 0 => return saturate(total),
             // The output is in a form that the counter does not know.
             0 if self.amount > self.prompt => passed.bytes() / BYTES_PER_TOKEN,
-            text => text,
+            _ => counted,
         };
-        saturate(total.max(input.max(self.prompt.into()) + generated)).max(self.amount)
+        saturate(total.max(prompt + generated)).max(self.amount)
     }
 }
 
 /// Adds up each group of members, and returns the largest sum.
 fn largest_sum(usage: &Usage, groups: &[&[&str]]) -> u64 {
-    let sum = |names: &&[&str]| {
-        names
-            .iter()
-            .filter_map(|name| usage.count(name))
-            .map(u64::from)
-            .sum::<u64>()
-    };
-    groups.iter().map(sum).max().unwrap_or_default()
+    let mut largest = 0;
+    for names in groups {
+        let counts = names.iter().filter_map(|name| usage.count(name));
+        let sum: u64 = counts.map(u64::from).sum();
+        largest = sum.max(largest);
+    }
+    largest
 }
 
 fn saturate(tokens: u64) -> u32 {
     u32::try_from(tokens).unwrap_or(u32::MAX)
 }
 
-fn uncountable(what: &str) -> Refusal {
-    let text = format!("This route has a budget of tokens, and can't count the tokens of {what}.");
+fn uncountable(subject: &str) -> Refusal {
+    let text =
+        format!("This route has a budget of tokens, and can't count the tokens of {subject}.");
     Refusal::new(Code::Invalid, Reason::Invalid, text)
 }

@@ -2,6 +2,16 @@
 
 use policy::BodyUse;
 
+/// The calls that generate nothing, as paths below `/v1/`.
+const FREE_CALLS: [&str; 4] = [
+    "messages/count_tokens",
+    "responses/input_tokens",
+    "tokenize",
+    "files",
+];
+/// The path prefixes of stored objects, which are free to read.
+const STORED_PREFIXES: [&str; 3] = ["models", "responses/", "conversations/"];
+
 /// The kind of call that a path stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Endpoint {
@@ -47,23 +57,21 @@ impl Endpoint {
         }
     }
 
-    /// True if the whole path is that of a call that generates nothing. The end alone could be a
+    /// True if the whole path names a call that generates nothing. The end alone could be a
     /// disguise. `is_read` stands for a GET without a body.
     pub(super) fn is_surely_free(path: &str, is_read: bool) -> bool {
+        if path.contains([';', '%']) {
+            return false;
+        }
+
         let call = path
             .split_once("/v1/")
             .map_or(path, |(_, call)| call)
             .trim_start_matches('/');
-        let is_stored = ["models", "responses/", "conversations/"]
+        let is_stored = STORED_PREFIXES
             .iter()
-            .any(|at| call.starts_with(*at));
-        let free = [
-            "messages/count_tokens",
-            "responses/input_tokens",
-            "tokenize",
-            "files",
-        ];
-        !path.contains([';', '%']) && (free.contains(&call) || (is_read && is_stored))
+            .any(|prefix| call.starts_with(*prefix));
+        FREE_CALLS.contains(&call) || (is_read && is_stored)
     }
 
     /// Returns the form in which an estimate needs the request body.

@@ -37,15 +37,18 @@ impl RequestBody {
 
     /// Any other value than an object has no members.
     fn from_object(object: Option<&Value>) -> Result<Self, Refusal> {
-        let members = object
+        let members: Vec<_> = object
             .and_then(Value::iter_members)
             .into_iter()
             .flatten()
-            .take(MEMBERS_MAX + 1);
-        let members =
-            members.map(|(name, value)| (name.to_text().unwrap_or_default().into_owned(), value));
-        let body = Some(Self(members.collect())).filter(|body| body.0.len() <= MEMBERS_MAX);
-        body.ok_or_else(|| uncountable(&format!("a body with more than {MEMBERS_MAX} fields")))
+            .take(MEMBERS_MAX + 1)
+            .map(|(name, value)| (name.to_text().unwrap_or_default().into_owned(), value))
+            .collect();
+        if members.len() > MEMBERS_MAX {
+            let subject = format!("a body with more than {MEMBERS_MAX} fields");
+            return Err(uncountable(&subject));
+        }
+        Ok(Self(members))
     }
 
     /// Returns the values of a member in all spellings.
@@ -69,39 +72,38 @@ impl RequestBody {
         })
     }
 
-    /// Returns the most tokens that one choice can have. `default` stands for no limit. Only
+    /// Returns the maximum number of tokens of one choice. `default` stands for no limit. Only
     /// `fields` can make the result smaller than that.
     pub(super) fn maximum(&self, fields: &[&str], default: u32) -> u32 {
         let is_limited = fields
             .iter()
             .any(|name| self.exact(name).and_then(positive).is_some());
-        let named = MAXIMUM_FIELDS
+        let floor = if is_limited { 0 } else { default };
+        MAXIMUM_FIELDS
             .iter()
             .flat_map(|name| self.values(name))
-            .filter(|value| !value.is_null());
-        named
+            .filter(|value| !value.is_null())
             .map(|value| positive(value).unwrap_or(default))
-            .fold(if is_limited { 0 } else { default }, u32::max)
+            .fold(floor, u32::max)
     }
 
     /// Returns the number of outputs: the choices for each prompt, times the prompts.
     pub(super) fn choices(&self) -> u32 {
-        let each = ["n", "n_cmpl", "best_of"]
+        let per_prompt = ["n", "n_cmpl", "best_of"]
             .into_iter()
-            .flat_map(|name| self.values(name));
+            .flat_map(|name| self.values(name))
+            .filter_map(positive)
+            .fold(1, u32::max);
         // A list of numbers is one prompt of tokens.
         let prompts = self
             .values("prompt")
             .filter_map(Value::iter_elements)
             .flatten()
-            .take(VISITS_MAX);
-        let prompts = prompts
+            .take(VISITS_MAX)
             .filter(|prompt| prompt.as_int().is_none())
             .count()
             .max(1);
-        each.filter_map(positive)
-            .fold(1, u32::max)
-            .saturating_mul(super::saturate(prompts as u64))
+        per_prompt.saturating_mul(super::saturate(prompts as u64))
     }
 
     /// Returns the size of the images and audio in the messages. Documents may be text.
@@ -114,27 +116,10 @@ impl RequestBody {
             .cloned()
             .collect();
         while let Some(list) = lists.pop() {
-            for part in list
-                .iter_elements()
-                .into_iter()
-                .flatten()
-                .take(VISITS_MAX - visits)
-            {
+            let parts = list.iter_elements().into_iter().flatten();
+            for part in parts.take(VISITS_MAX - visits) {
                 visits += 1;
-                let find = |path: &&str| {
-                    path.split('.')
-                        .try_fold(part.clone(), |value, name| value.member(name))
-                };
-                let is_image = part
-                    .member("type")
-                    .is_some_and(|kind| kind.to_json() == b"\"image\"");
-                let media = MEDIA_PATHS
-                    .iter()
-                    .filter(|at| is_image || **at != "source.data")
-                    .filter_map(find);
-                bytes += media
-                    .filter_map(|value| Some(value.as_text()?.len() as u64))
-                    .sum::<u64>();
+                bytes += media_bytes_in_part(&part);
                 lists.extend(part.member("content"));
             }
         }
@@ -166,20 +151,41 @@ impl RequestBody {
     /// Returns the object as JSON, in which this member replaces all its spellings.
     fn to_json_with(&self, name: &str, value: &[u8]) -> Vec<u8> {
         let mut json = vec![b'{'];
-        for (other, value) in self
-            .0
-            .iter()
-            .filter(|(sent, _)| !Spelling::Json.matches(sent, name))
-        {
-            write_json_text(other, &mut json);
+        for (member, value) in &self.0 {
+            if Spelling::Json.matches(member, name) {
+                continue;
+            }
+            write_json_text(member, &mut json);
             json.push(b':');
             value.write_json(&mut json);
             json.push(b',');
         }
+
         write_json_text(name, &mut json);
-        json.extend([b":".as_slice(), value, b"}".as_slice()].concat());
+        json.push(b':');
+        json.extend_from_slice(value);
+        json.push(b'}');
         json
     }
+}
+
+/// Returns the size of the images and audio in one part of a message, without nested parts.
+fn media_bytes_in_part(part: &Value) -> u64 {
+    let is_image = part
+        .member("type")
+        .is_some_and(|kind| kind.to_json() == b"\"image\"");
+    MEDIA_PATHS
+        .into_iter()
+        .filter(|path| is_image || *path != "source.data")
+        .filter_map(|path| member_at(part, path))
+        .filter_map(|value| Some(value.as_text()?.len() as u64))
+        .sum()
+}
+
+/// Returns the member at a path such as `source.data`.
+fn member_at(object: &Value, path: &str) -> Option<Value> {
+    path.split('.')
+        .try_fold(object.clone(), |value, name| value.member(name))
 }
 
 /// Returns a number of at least 1, also from a string.
