@@ -8,7 +8,7 @@ mod origin;
 mod restore;
 mod terminal;
 
-use std::{io::IsTerminal, path::PathBuf, process::ExitCode};
+use std::{io::IsTerminal, net::SocketAddr, path::PathBuf, process::ExitCode, time::Duration};
 
 use anyhow::Context;
 use base::{
@@ -130,7 +130,7 @@ enum Command {
         name: String,
         /// Address at which the origin listens
         #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:7091")]
-        listen: std::net::SocketAddr,
+        listen: SocketAddr,
     },
     /// Write the manual pages of all commands into a folder, for packages
     #[command(hide = true)]
@@ -151,6 +151,10 @@ enum Command {
 const EXIT_STORAGE: u8 = 78;
 /// The exit code for invalid settings.
 const EXIT_USAGE: u8 = 2;
+/// The number of worker threads of the control plane.
+const CONTROL_THREADS: usize = 2;
+/// How long the process waits for blocking tasks before it exits.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs the command in the arguments of this process, and returns the exit code of `gwnode`.
 /// `catalog` has the policy types of the build. All nodes of a cluster need the same types.
@@ -158,10 +162,20 @@ pub fn main(catalog: Catalog) -> ExitCode {
     panics::install_hook();
     // Most files contain secrets or traffic data, so make all of them private to the node's user.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
-    let command = || terminal::without_links(Arguments::command());
-    let matches = base::command_line::without_empty_variables(command()).get_matches();
+
+    let matches = base::command_line::without_empty_variables(command_line()).get_matches();
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    let code = match arguments.command {
+    let code = dispatch(arguments.command, catalog);
+    stderr::flush();
+    code
+}
+
+fn command_line() -> clap::Command {
+    terminal::without_links(Arguments::command())
+}
+
+fn dispatch(command: Command, catalog: Catalog) -> ExitCode {
+    match command {
         Command::Serve {
             files,
             config,
@@ -175,13 +189,7 @@ pub fn main(catalog: Catalog) -> ExitCode {
                 finish(run_node(settings, catalog, None))
             })
         }
-        Command::Announcer { socket, allow } => finish(async move {
-            start_log("info", false)?;
-            tokio::select! {
-                Err(error) = Box::pin(announcer::run(&socket, &allow)) => Err(error.into()),
-                () = os::shutdown_signal() => Ok(()),
-            }
-        }),
+        Command::Announcer { socket, allow } => finish(run_announcer(socket, allow)),
         // Only a data directory needs a setting for its check: the data key.
         Command::Restore {
             source,
@@ -197,42 +205,42 @@ pub fn main(catalog: Catalog) -> ExitCode {
             given,
         } => with_settings(given, config, RawSettings::check, |settings| {
             let data_key = settings.data_key.clone();
-            finish(restore::run(
-                source,
-                key,
-                data_key,
-                (!check).then_some(settings),
-                catalog,
-            ))
+            let target = if check { None } else { Some(settings) };
+            finish(restore::run(source, key, data_key, target, catalog))
         }),
         Command::Manual { folder } => {
-            finish(async move { Ok(clap_mangen::generate_to(command(), folder)?) })
+            finish(async move { Ok(clap_mangen::generate_to(command_line(), folder)?) })
         }
         Command::Describe { data } => finish(describe::run(data, catalog)),
         Command::Demo { dir } => finish(demo::run(dir)),
-        Command::Health { data } => finish(async move {
-            let ready = local::ask(
-                &data,
-                &CheckReadiness {},
-                &NoBody,
-                &CommonParameters::default(),
-            )
-            .await?;
-            terminal::print(ready.status);
-            Ok(())
-        }),
-        Command::Origin { name, listen } => finish(async move {
-            let listener = origin::bind(listen).await?;
-            terminal::print(format!("Listening on http://{}", listener.local_addr()?));
-            tokio::select! {
-                () = origin::serve(name, listener) => {}
-                () = os::shutdown_signal() => {}
-            }
-            Ok(())
-        }),
-    };
-    stderr::flush();
-    code
+        Command::Health { data } => finish(check_health(data)),
+        Command::Origin { name, listen } => finish(run_origin(name, listen)),
+    }
+}
+
+async fn run_announcer(socket: PathBuf, allow: Vec<Cidr>) -> anyhow::Result<()> {
+    start_log("info", false)?;
+    tokio::select! {
+        Err(error) = Box::pin(announcer::run(&socket, &allow)) => Err(error.into()),
+        () = os::shutdown_signal() => Ok(()),
+    }
+}
+
+async fn check_health(data: PathBuf) -> anyhow::Result<()> {
+    let defaults = CommonParameters::default();
+    let ready = local::ask(&data, &CheckReadiness {}, &NoBody, &defaults).await?;
+    terminal::print(ready.status);
+    Ok(())
+}
+
+async fn run_origin(name: String, listen: SocketAddr) -> anyhow::Result<()> {
+    let listener = origin::bind(listen).await?;
+    terminal::print(format!("Listening on http://{}", listener.local_addr()?));
+    tokio::select! {
+        () = origin::serve(name, listener) => {}
+        () = os::shutdown_signal() => {}
+    }
+    Ok(())
 }
 
 async fn run_node(
@@ -247,14 +255,10 @@ async fn run_node(
             files.check_before_start(&unlocked.data, &catalog)
         })?;
     }
+
     start_log(&settings.log, settings.log_json)?;
-    Box::pin(run::run(
-        settings,
-        catalog,
-        gateway_proxy::Registry::new(),
-        files,
-    ))
-    .await
+    let registry = gateway_proxy::Registry::new();
+    Box::pin(run::run(settings, catalog, registry, files)).await
 }
 
 /// Runs a command if the settings are valid.
@@ -264,21 +268,20 @@ fn with_settings(
     check: fn(RawSettings) -> anyhow::Result<Settings>,
     command: impl FnOnce(Settings) -> ExitCode,
 ) -> ExitCode {
-    given
-        .over_file(file.as_deref())
-        .and_then(check)
-        .map(command)
-        .unwrap_or_else(|error| {
+    match given.over_file(file.as_deref()).and_then(check) {
+        Ok(settings) => command(settings),
+        Err(error) => {
             terminal::print_error(format_args!("{error:#}"));
             ExitCode::from(EXIT_USAGE)
-        })
+        }
+    }
 }
 
 /// Runs a future to completion on the threads of the control plane. The data plane has its own
 /// threads.
 fn finish(running: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
+        .worker_threads(CONTROL_THREADS)
         .thread_name("control")
         .thread_stack_size(panics::STACK_BYTES)
         .enable_all()
@@ -290,22 +293,27 @@ fn finish(running: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let ended = runtime.block_on(running);
-    runtime.shutdown_timeout(std::time::Duration::from_secs(2));
 
-    let Err(error) = ended else {
-        return ExitCode::SUCCESS;
-    };
+    let ended = runtime.block_on(running);
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
+    match ended {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => report_failure(&error),
+    }
+}
+
+/// Prints the error that ends the process, and returns its exit code.
+fn report_failure(error: &anyhow::Error) -> ExitCode {
     terminal::print_error(format_args!("{error:#}"));
 
-    let damaged = matches!(error.downcast_ref(), Some(raft::Error::Storage { .. }))
+    let is_damaged = matches!(error.downcast_ref(), Some(raft::Error::Storage { .. }))
         || matches!(error.downcast_ref(), Some(identity::Error::Corrupt { .. }));
     if matches!(error.downcast_ref(), Some(raft::Error::TooOld(_)))
         || error.is::<data_key::Locked>()
     {
         return ExitCode::from(EXIT_STORAGE);
     }
-    if !damaged {
+    if !is_damaged {
         return ExitCode::FAILURE;
     }
     terminal::print_error(

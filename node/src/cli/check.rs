@@ -19,14 +19,12 @@ pub(super) fn run(files: &Files, format: Format, catalog: &Catalog) -> ExitCode 
     match format {
         Format::Json => print(format_args!("{:#}", json!(report))),
         Format::Text => {
-            report
-                .errors
-                .iter()
-                .for_each(|error| print(format_args!("error: {error}")));
-            report
-                .warnings
-                .iter()
-                .for_each(|warning| print(format_args!("warning: {warning}")));
+            for error in &report.errors {
+                print(format_args!("error: {error}"));
+            }
+            for warning in &report.warnings {
+                print(format_args!("warning: {warning}"));
+            }
             for object in &report.must_exist {
                 print(format_args!(
                     "must exist in the cluster: {} {}",
@@ -44,6 +42,7 @@ pub(super) fn run(files: &Files, format: Format, catalog: &Catalog) -> ExitCode 
             }
         }
     }
+
     if report.errors.is_empty() {
         ExitCode::SUCCESS
     } else {

@@ -21,8 +21,9 @@ use base::{
 use model::{
     Name,
     api::{
-        Apply, ApplyRequest, CommonParameters, FilesRequest, GetCluster, InitCluster, InitRequest,
-        IssueKey, JoinCluster, JoinRequest, KeyRequest, NoBody, Operation, PutSchema, WaitFor,
+        Apply, ApplyRequest, ClusterStatus, CommonParameters, FilesRequest, GetCluster,
+        InitCluster, InitRequest, IssueKey, JoinCluster, JoinRequest, KeyRequest, NoBody,
+        Operation, PutSchema, WaitFor,
     },
 };
 use rustix::process::{Pid, Signal, kill_process};
@@ -49,6 +50,10 @@ const GREETER: u16 = 7093;
 const LOG_LINES: usize = 10;
 /// The time limit for each step of the demo.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time between two attempts of a step.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the nodes may take to stop before they are killed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The config of the demo.
 const DOCUMENT: &str = include_str!("demo/config.yaml");
@@ -72,18 +77,24 @@ impl Drop for Node {
     }
 }
 
-/// Runs the demo until Ctrl-C.
-pub(crate) async fn run(dir: Option<PathBuf>) -> anyhow::Result<()> {
+/// Fails early if a port of the demo is in use.
+fn check_ports() -> anyhow::Result<()> {
     let mut ports: Vec<u16> = (1..=NODES)
         .flat_map(|n| [PROXY + n, ADMIN + n, PEER + n])
         .collect();
     ports.extend([ORIGIN, ORIGIN + 1, GREETER]);
     for port in ports {
-        // The listener is closed at once. This only reports early that a port is in use.
+        // The listener is closed at once.
         TcpListener::bind(localhost(port)).with_context(|| {
             format!("the demo needs port {port} on 127.0.0.1, but another program uses it")
         })?;
     }
+    Ok(())
+}
+
+/// Runs the demo until Ctrl-C.
+pub(crate) async fn run(dir: Option<PathBuf>) -> anyhow::Result<()> {
+    check_ports()?;
 
     // A temporary directory is removed even if the demo fails, because it contains the CA key.
     let (dir, temporary) = match dir {
@@ -93,19 +104,18 @@ pub(crate) async fn run(dir: Option<PathBuf>) -> anyhow::Result<()> {
         }
         None => create_temp_dir().map(|folder| (folder.path().to_owned(), Some(folder)))?,
     };
+
     let mut origins = tokio::task::JoinSet::new();
-    for (n, name) in [(0, "origin-1"), (1, "origin-2")] {
-        origins.spawn(origin::serve(
-            name.to_owned(),
-            origin::bind(localhost(ORIGIN + n)).await?,
-        ));
+    for (port, name) in [(ORIGIN, "origin-1"), (ORIGIN + 1, "origin-2")] {
+        let listener = origin::bind(localhost(port)).await?;
+        origins.spawn(origin::serve(name.to_owned(), listener));
     }
     origins.spawn(greeter::serve(origin::bind(localhost(GREETER)).await?));
+
     terminal::print(format_args!(
         "Starting three nodes; their data and logs are in {}",
         dir.display()
     ));
-
     let nodes: Vec<Node> = (1..=NODES)
         .map(|number| start(number, &dir))
         .collect::<anyhow::Result<_>>()?;
@@ -114,8 +124,11 @@ pub(crate) async fn run(dir: Option<PathBuf>) -> anyhow::Result<()> {
         () = crate::os::shutdown_signal() => Ok(()),
     };
     if ended.is_err() && temporary.is_some() {
-        nodes.iter().for_each(print_end_of_log);
+        for node in &nodes {
+            print_end_of_log(node);
+        }
     }
+
     terminal::print("\nStopping.");
     let stopped = stop(nodes).await;
     ended.and(stopped)
@@ -125,11 +138,11 @@ pub(crate) async fn run(dir: Option<PathBuf>) -> anyhow::Result<()> {
 /// create it first.
 fn create_temp_dir() -> anyhow::Result<TempDir> {
     let private = Permissions::from_mode(0o700);
-    let made = tempfile::Builder::new()
+    tempfile::Builder::new()
         .prefix("phalanx-demo-")
         .permissions(private)
-        .tempdir();
-    made.context("create a temporary directory")
+        .tempdir()
+        .context("create a temporary directory")
 }
 
 /// Prints the end of a node's log to show why the demo failed, before its directory is removed.
@@ -149,14 +162,9 @@ fn start(number: u16, dir: &Path) -> anyhow::Result<Node> {
         create_private(&dir.join(format!("node{number}.log"))).context("make a node's log")?;
     let child = Command::new(std::env::current_exe().context("find this binary")?)
         .arg("run")
-        .args([
-            "--name",
-            &format!("node{number}"),
-            "--promote-after",
-            "1s",
-            "--workers",
-            "1",
-        ])
+        .args(["--name", &format!("node{number}")])
+        .args(["--promote-after", "1s"])
+        .args(["--workers", "1"])
         .args(["--proxy", &localhost(PROXY + number).to_string()])
         .args(["--admin", &localhost(ADMIN + number).to_string()])
         .args(["--peer", &localhost(PEER + number).to_string()])
@@ -187,13 +195,13 @@ async fn request_until_success<O: Operation<Response: DeserializeOwned>>(
     body: &O::Body,
     common: &CommonParameters,
 ) -> anyhow::Result<O::Response> {
-    let until = Instant::now() + STEP_TIMEOUT;
+    let deadline = Instant::now() + STEP_TIMEOUT;
     loop {
         let error = match local::ask(&node.data, operation, body, common).await {
             Ok(answer) => return Ok(answer),
             Err(error) => error,
         };
-        if Instant::now() > until {
+        if Instant::now() > deadline {
             let path = O::declaration().path;
             let log = node.data.with_extension("log");
             return Err(error.context(format!(
@@ -202,7 +210,7 @@ async fn request_until_success<O: Operation<Response: DeserializeOwned>>(
                 log.display()
             )));
         }
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -217,6 +225,17 @@ struct Stored {
 }
 
 impl Stored {
+    fn read(file: &Path) -> anyhow::Result<Self> {
+        let context = || {
+            format!(
+                "read {}, which the demo's first run in this directory wrote",
+                file.display()
+            )
+        };
+        let text = std::fs::read(file).with_context(context)?;
+        serde_json::from_slice(&text).with_context(context)
+    }
+
     fn write(&self, file: &Path) -> anyhow::Result<()> {
         let text = serde_json::to_vec(self).context("write down the admin token")?;
         write_atomically(file, &text).with_context(|| format!("write {}", file.display()))
@@ -228,75 +247,31 @@ async fn run_steps(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
         bail!("the demo has no nodes")
     };
     let defaults = CommonParameters::default();
-    let known = local::ask(&first.data, &GetCluster {}, &NoBody, &defaults).await;
-    let again = known.is_ok() || first.data.join("identity.json").exists();
+    let status = local::ask(&first.data, &GetCluster {}, &NoBody, &defaults).await;
+    let has_cluster = status.is_ok() || first.data.join("identity.json").exists();
     let file = dir.join("context.json");
-    if !again {
-        let formed = request_until_success(
-            first,
-            &InitCluster {},
-            &InitRequest { advertise: None },
-            &defaults,
-        )
-        .await?;
-        let addresses = (1..=NODES)
-            .map(|number| localhost(ADMIN + number).to_string())
-            .collect();
-        let context = contexts::Context {
-            addresses,
-            token: formed.admin_token,
-            ca: formed.ca_certificate,
-        };
-        Stored { context, key: None }.write(&file)?;
-
-        let request = JoinRequest {
-            address: formed.join_address,
-            token: formed.join_token,
-            advertise: None,
-        };
-        for node in others {
-            request_until_success(node, &JoinCluster {}, &request, &defaults).await?;
-        }
+    if !has_cluster {
+        form_cluster(first, others, &file).await?;
     }
 
-    let what = || {
-        format!(
-            "read {}, which the demo's first run in this directory wrote",
-            file.display()
-        )
-    };
-    let text = std::fs::read(&file).with_context(what)?;
-    let mut kept: Stored = serde_json::from_slice(&text).with_context(what)?;
+    let mut stored = Stored::read(&file)?;
     let installed =
-        contexts::path().and_then(|path| Installed::new(&path, "demo", kept.context.clone()));
+        contexts::path().and_then(|path| Installed::new(&path, "demo", stored.context.clone()));
     if let Err(error) = &installed {
         terminal::print(format_args!(
             "the context for gwctl was not stored: {error:#}"
         ));
     }
 
-    let until = Instant::now() + STEP_TIMEOUT;
-    let status = loop {
-        let status = request_until_success(first, &GetCluster {}, &NoBody, &defaults).await?;
-        if status.tolerates >= 1 {
-            break status;
-        }
-        if Instant::now() > until {
-            bail!(
-                "the nodes did not form a cluster in time. Their logs are in {}",
-                dir.display()
-            );
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    };
+    let status = wait_for_voters(first, dir).await?;
 
     // Later starts leave the routes as the user changed them.
-    let key = match kept.key.clone() {
+    let key = match stored.key.clone() {
         Some(key) => key,
         None => {
             let key = create_routes_and_key(first).await?;
-            kept.key = Some(key.clone());
-            kept.write(&file)?;
+            stored.key = Some(key.clone());
+            stored.write(&file)?;
             key
         }
     };
@@ -313,6 +288,52 @@ async fn run_steps(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
         .collect();
     visitors::visit(&proxies, &key).await;
     Ok(())
+}
+
+/// Forms a cluster on `first`, stores its admin token in `file`, and lets the other nodes join.
+async fn form_cluster(first: &Node, others: &[Node], file: &Path) -> anyhow::Result<()> {
+    let defaults = CommonParameters::default();
+    let request = InitRequest { advertise: None };
+    let formed = request_until_success(first, &InitCluster {}, &request, &defaults).await?;
+
+    let addresses = (1..=NODES)
+        .map(|number| localhost(ADMIN + number).to_string())
+        .collect();
+    let context = contexts::Context {
+        addresses,
+        token: formed.admin_token,
+        ca: formed.ca_certificate,
+    };
+    Stored { context, key: None }.write(file)?;
+
+    let request = JoinRequest {
+        address: formed.join_address,
+        token: formed.join_token,
+        advertise: None,
+    };
+    for node in others {
+        request_until_success(node, &JoinCluster {}, &request, &defaults).await?;
+    }
+    Ok(())
+}
+
+/// Waits until the cluster tolerates the failure of a node. `dir` has the logs of the nodes.
+async fn wait_for_voters(node: &Node, dir: &Path) -> anyhow::Result<ClusterStatus> {
+    let defaults = CommonParameters::default();
+    let deadline = Instant::now() + STEP_TIMEOUT;
+    loop {
+        let status = request_until_success(node, &GetCluster {}, &NoBody, &defaults).await?;
+        if status.tolerates >= 1 {
+            return Ok(status);
+        }
+        if Instant::now() > deadline {
+            bail!(
+                "the nodes did not form a cluster in time. Their logs are in {}",
+                dir.display()
+            );
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
 }
 
 /// Creates the demo's routes and an API key, which is returned.
@@ -348,50 +369,58 @@ async fn create_routes_and_key(node: &Node) -> anyhow::Result<String> {
         ttl: None,
         import: None,
     };
-    Ok(request_until_success(node, &IssueKey {}, &request, &wait)
-        .await?
-        .key)
+    let issued = request_until_success(node, &IssueKey {}, &request, &wait).await?;
+    Ok(issued.key)
 }
 
 fn explain(nodes: &[Node], leader: usize, key: &str) -> anyhow::Result<()> {
     let gwctl = std::env::current_exe()
         .context("find this binary")?
         .with_file_name("gwctl");
-    let gwctl = match gwctl.exists() {
-        true => gwctl.display().to_string(),
-        false => "cargo run -q --bin gwctl --".to_owned(),
+    let gwctl = if gwctl.exists() {
+        gwctl.display().to_string()
+    } else {
+        "cargo run -q --bin gwctl --".to_owned()
     };
+
     terminal::print("\nA cluster of three, which tolerates one failure:");
-    for (at_index, node) in nodes.iter().enumerate() {
+    for (index, node) in nodes.iter().enumerate() {
         terminal::print(format_args!(
             "  node{n}   http://127.0.0.1:{proxy}   admin 127.0.0.1:{admin}   process {pid}{leads}",
             n = node.number,
             proxy = PROXY + node.number,
             admin = ADMIN + node.number,
             pid = node.child.id(),
-            leads = if at_index == leader { "   leader" } else { "" },
+            leads = if index == leader { "   leader" } else { "" },
         ));
     }
 
     terminal::print(format_args!(
-        "\nTry:\n  curl -i http://127.0.0.1:8081/orders/7\n  curl -i -H 'x-api-key: {key}' \
-         http://127.0.0.1:8082/private\n  curl -i http://127.0.0.1:8083/overview/7   # one \
-         response from two requests\n  curl -i http://127.0.0.1:8081/short        # a response \
-         that the gateway shortens\n  curl -i http://127.0.0.1:8081/greetings/ana   # a gRPC \
-         service as a JSON API\n  curl -i http://127.0.0.1:8081/news         # again, and it \
-         comes from the cache: cache-status\n  {gwctl} cache purge --route news --wait all   # \
-         now the next request reaches the target\n  curl -i \
-         \"http://127.0.0.1:8081/search?q=1'+or+1=1--\"   # an attack that the gateway refuses\n  \
+        "\n\
+         Try:\n  \
+         curl -i http://127.0.0.1:8081/orders/7\n  \
+         curl -i -H 'x-api-key: {key}' http://127.0.0.1:8082/private\n  \
+         curl -i http://127.0.0.1:8083/overview/7   # one response from two requests\n  \
+         curl -i http://127.0.0.1:8081/short        # a response that the gateway shortens\n  \
+         curl -i http://127.0.0.1:8081/greetings/ana   # a gRPC service as a JSON API\n  \
+         curl -i http://127.0.0.1:8081/news         \
+         # again, and it comes from the cache: cache-status\n  \
+         {gwctl} cache purge --route news --wait all   \
+         # now the next request reaches the target\n  \
+         curl -i \"http://127.0.0.1:8081/search?q=1'+or+1=1--\"   \
+         # an attack that the gateway refuses\n  \
          TOKEN=$(curl -s -u 'alice:{key}' -d grant_type=client_credentials \
-         http://127.0.0.1:8081/.auth/demo-tokens/token | cut -d '\"' -f 4)\n  curl -i -H \
-         \"Authorization: Bearer $TOKEN\" http://127.0.0.1:8082/machines   # with this \
-         short-lived token\n  {gwctl} traffic   # who calls what, and what fails: the demo also \
-         sends requests of its own\n  {gwctl} console   # the same in a browser\n  {gwctl} \
-         rollout status   # the route cart moves to a new version, one step a minute\n  {gwctl} \
-         cluster status\n  kill -9 {pid}   # the leader; then: curl -i \
-         http://127.0.0.1:{left}/hello\n\n\
-         Break something, and watch the console or `gwctl doctor` find the cause:\n  {gwctl} \
-         policy set keys --set in.header=x-apikey -m 'a typo'\n\n\
+         http://127.0.0.1:8081/.auth/demo-tokens/token | cut -d '\"' -f 4)\n  \
+         curl -i -H \"Authorization: Bearer $TOKEN\" http://127.0.0.1:8082/machines   \
+         # with this short-lived token\n  \
+         {gwctl} traffic   \
+         # who calls what, and what fails: the demo also sends requests of its own\n  \
+         {gwctl} console   # the same in a browser\n  \
+         {gwctl} rollout status   # the route cart moves to a new version, one step a minute\n  \
+         {gwctl} cluster status\n  \
+         kill -9 {pid}   # the leader; then: curl -i http://127.0.0.1:{left}/hello\n\n\
+         Break something, and watch the console or `gwctl doctor` find the cause:\n  \
+         {gwctl} policy set keys --set in.header=x-apikey -m 'a typo'\n\n\
          Or break something with a guard, and the cluster reverts it within about 15 s:\n  \
          {gwctl} route set orders --add policies=demo-machines --guard 1m -m 'clients have no \
          token'\n\n\
@@ -404,18 +433,14 @@ fn explain(nodes: &[Node], leader: usize, key: &str) -> anyhow::Result<()> {
 
 async fn stop(mut nodes: Vec<Node>) -> anyhow::Result<()> {
     for node in &mut nodes {
-        if node
-            .child
-            .try_wait()
-            .context("look after a node")?
-            .is_none()
-        {
+        let exit_status = node.child.try_wait().context("look after a node")?;
+        if exit_status.is_none() {
             kill_process(Pid::from_child(&node.child), Signal::TERM)
                 .context("signal a node to stop")?;
         }
     }
 
-    let until = Instant::now() + Duration::from_secs(15);
+    let until = Instant::now() + STOP_TIMEOUT;
     for node in &mut nodes {
         while node.child.try_wait().context("wait for a node")?.is_none() && Instant::now() < until
         {

@@ -89,16 +89,10 @@ async fn form_cluster(data: &Path) -> anyhow::Result<()> {
     let request = InitRequest {
         advertise: Some("127.0.0.1:1".to_owned()),
     };
+    let defaults = CommonParameters::default();
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
-        match local::ask(
-            data,
-            &InitCluster {},
-            &request,
-            &CommonParameters::default(),
-        )
-        .await
-        {
+        match local::ask(data, &InitCluster {}, &request, &defaults).await {
             Ok(_) => return Ok(()),
             Err(error) if Instant::now() > deadline => return Err(error.context("form a cluster")),
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,

@@ -46,22 +46,18 @@ pub(super) async fn accept(listener: &TcpListener) -> TokioIo<TcpStream> {
 }
 
 fn answer(name: &str, request: &Request<Incoming>) -> Response<Full<bytes::Bytes>> {
-    let headers: Map<String, Value> = request
-        .headers()
-        .iter()
-        .map(|(name, value)| {
-            (
-                name.to_string(),
-                String::from_utf8_lossy(value.as_bytes()).into(),
-            )
-        })
-        .collect();
+    let mut headers = Map::new();
+    for (name, value) in request.headers() {
+        let text = String::from_utf8_lossy(value.as_bytes());
+        headers.insert(name.to_string(), Value::from(text));
+    }
     let body = json!({
         "origin": name,
         "method": request.method().as_str(),
         "target": request.uri().to_string(),
         "headers": headers,
     });
+
     let mut response = Response::new(Full::from(format!("{body:#}\n")));
     let kind = header::HeaderValue::from_static("application/json");
     response.headers_mut().insert(header::CONTENT_TYPE, kind);

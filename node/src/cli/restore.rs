@@ -13,12 +13,13 @@ use anyhow::{Context, bail};
 use gateway_proxy::Catalog;
 use jiff::Timestamp;
 use journal::DataDir;
+use model::Revision;
 use raft::{RestoreSource, Storage};
 
 pub(crate) use self::decryption::Key;
 use crate::{
     cluster::address,
-    identity::{self, NodeInfo},
+    identity::{self, NodeIdentity, NodeInfo},
     os::{
         data_dir::lock,
         data_key::{self, DataKey},
@@ -30,6 +31,8 @@ use crate::{
 
 /// The maximum number of secrets of each kind that are listed by name.
 const NAMES_MAX: usize = 1_000;
+/// A data directory with only these files counts as empty.
+const IGNORED_FILES: [&str; 4] = ["lock", "lost+found", data_key::FILE, base::file::GITIGNORE];
 
 /// The source of the traffic statistics.
 enum Statistics {
@@ -48,48 +51,75 @@ pub(crate) async fn run(
     settings: Option<Settings>,
     catalog: Catalog,
 ) -> anyhow::Result<()> {
-    let _source = if from.is_dir() {
+    let _source_lock = if from.is_dir() {
         Some(lock_member(&from)?)
     } else {
         None
     };
-    let (remains, statistics) = if from.is_dir() {
+    let source = if from.is_dir() {
+        Source::read_member(&from, &key, data_key.as_ref())?
+    } else {
+        Source::read_backup(&from, &key)?
+    };
+    describe(&from, &source.state, &source.statistics, &catalog)?;
+
+    match settings {
+        Some(settings) => restore(source, settings, data_key).await,
+        None => Ok(()),
+    }
+}
+
+/// The contents of a backup, or of the data directory of a member.
+struct Source {
+    state: RestoreSource,
+    statistics: Statistics,
+}
+
+impl Source {
+    fn read_member(path: &Path, key: &Key, data_key: Option<&DataKey>) -> anyhow::Result<Self> {
         if !key.is_none() {
             bail!(
                 "{} is a data directory, whose only key is --data-key-file: leave out the key",
-                from.display()
+                path.display()
             );
         }
-        let member = data_key::unlock(&from, data_key.as_ref())?;
+        let member = data_key::unlock(path, data_key)?;
         if member.is_partly_encrypted {
             bail!(
                 "{} is only partly encrypted: start its node once with the data key",
-                from.display()
+                path.display()
             );
         }
-        (
-            RestoreSource::from_data_dir(&member.data),
-            Statistics::Member(member.data),
-        )
-    } else {
-        let read = Days::read(key.open(&from)?);
-        let (days, snapshot) = read.map_err(|error| {
-            anyhow::anyhow!("nothing was restored: {}: {error:#}", from.display())
-        })?;
-        (
-            RestoreSource::from_backup(&from, snapshot),
-            Statistics::Backup(days),
-        )
-    };
 
-    // Erase the error type, so that a corrupt source is not mistaken for corrupt local data.
-    let remains = remains.map_err(|error| anyhow::anyhow!("nothing was restored: {error}"))?;
-    describe(&from, &remains, &statistics, &catalog)?;
-    let cluster = remains.cluster();
-    let Some(settings) = settings else {
-        return Ok(());
-    };
+        Ok(Self {
+            state: RestoreSource::from_data_dir(&member.data).map_err(not_restored)?,
+            statistics: Statistics::Member(member.data),
+        })
+    }
 
+    fn read_backup(path: &Path, key: &Key) -> anyhow::Result<Self> {
+        let (days, snapshot) = Days::read(key.open(path)?)
+            .map_err(|error| not_restored(format!("{}: {error:#}", path.display())))?;
+        Ok(Self {
+            state: RestoreSource::from_backup(path, snapshot).map_err(not_restored)?,
+            statistics: Statistics::Backup(days),
+        })
+    }
+}
+
+/// Erases the type of an error, so that a corrupt source is not mistaken for corrupt local data.
+fn not_restored(error: impl std::fmt::Display) -> anyhow::Error {
+    anyhow::anyhow!("nothing was restored: {error}")
+}
+
+/// Founds a new cluster from `source` in the data directory of `settings`.
+async fn restore(
+    source: Source,
+    settings: Settings,
+    data_key: Option<DataKey>,
+) -> anyhow::Result<()> {
+    let Source { state, statistics } = source;
+    let cluster = state.cluster();
     let voting = settings.voting();
     let advertise = settings.advertise.context(
         "the address at which other nodes reach this one is missing: --advertise HOST:PORT",
@@ -108,14 +138,19 @@ pub(crate) async fn run(
         admin: settings.admin_advertise,
         voting,
     };
-    let (identity, node) = identity::found_restored(&data, &info, cluster, remains.node_id())?;
+    let (identity, node) = identity::found_restored(&data, &info, cluster, state.node_id())?;
 
     // Members of the old cluster know its gossip keys, so the new cluster needs a new one.
     let newest = cluster.gossip_keys.first().map_or(0, |key| key.id);
     let members = cluster.nodes.clone();
-    let revision = remains
+    let revision = state
         .found(&data, node, tokens::gossip_key(newest.wrapping_add(1)))
         .await?;
+
+    let since = match statistics {
+        Statistics::Backup(_) => "the backup",
+        Statistics::Member(_) => "the old node's last contact with a leader",
+    };
     match statistics {
         Statistics::Backup(days) => days
             .restore(data.path(), &members)
@@ -133,11 +168,12 @@ pub(crate) async fn run(
 
     // Store the identity last, because it marks the data directory as a member's.
     identity.store()?;
-    let since = if from.is_dir() {
-        "the old node's last contact with a leader"
-    } else {
-        "the backup"
-    };
+    print_next_steps(&data, &identity, revision, since);
+    Ok(())
+}
+
+/// Prints what the admin must do after a restore. Changes after the event `since` are lost.
+fn print_next_steps(data: &DataDir, identity: &NodeIdentity, revision: Revision, since: &str) {
     let socket = data
         .path()
         .join(crate::os::data_dir::SOCKET_FILE)
@@ -165,18 +201,17 @@ pub(crate) async fn run(
         identity.epoch,
         data.path().display(),
     );
-    Ok(())
 }
 
 /// Prints the contents of the source `from`.
 fn describe(
     from: &Path,
-    remains: &RestoreSource,
+    state: &RestoreSource,
     statistics: &Statistics,
     catalog: &Catalog,
 ) -> anyhow::Result<()> {
-    let cluster = remains.cluster();
-    let revision = remains.revision();
+    let cluster = state.cluster();
+    let revision = state.revision();
     let founding = cluster
         .founding
         .as_ref()
@@ -188,11 +223,11 @@ fn describe(
         from.display(),
         founding.cluster_id.escape_default(),
         founding.epoch,
-        remains.objects(),
+        state.objects(),
         cluster.nodes.len(),
         cluster.all_admin_tokens().count(),
     );
-    let changed_ms = remains
+    let changed_ms = state
         .last_changed_at()
         .and_then(|time| i64::try_from(time.as_millis()).ok());
     if let Some(time) = changed_ms.and_then(|ms| Timestamp::from_millisecond(ms).ok()) {
@@ -203,7 +238,7 @@ fn describe(
     }
 
     let _ = writeln!(io::stdout(), "It contains these secrets:");
-    for secrets in remains.secrets(catalog, NAMES_MAX) {
+    for secrets in state.secrets(catalog, NAMES_MAX) {
         let _ = writeln!(io::stdout(), "  {secrets}");
     }
     Ok(())
@@ -212,8 +247,11 @@ fn describe(
 /// Locks the data directory of a member, which must not be running.
 fn lock_member(folder: &Path) -> anyhow::Result<File> {
     let path = folder.join("lock");
-    let what = || format!("{} is not the data directory of a node", folder.display());
-    let file = File::options().write(true).open(path).with_context(what)?;
+    let context = || format!("{} is not the data directory of a node", folder.display());
+    let file = File::options()
+        .write(true)
+        .open(path)
+        .with_context(context)?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(std::fs::TryLockError::WouldBlock) => {
@@ -222,7 +260,7 @@ fn lock_member(folder: &Path) -> anyhow::Result<File> {
                 folder.display()
             )
         }
-        Err(std::fs::TryLockError::Error(error)) => Err(error).with_context(what),
+        Err(std::fs::TryLockError::Error(error)) => Err(error).with_context(context),
     }
 }
 
@@ -236,14 +274,10 @@ fn must_be_unused(data: &DataDir) -> anyhow::Result<()> {
         return Ok(());
     }
 
-    let what = || format!("read the data directory {}", data.path().display());
-    for entry in std::fs::read_dir(data.path()).with_context(what)? {
-        let name = entry.with_context(what)?.file_name();
-        if name != "lock"
-            && name != "lost+found"
-            && name != data_key::FILE
-            && name != base::file::GITIGNORE
-        {
+    let context = || format!("read the data directory {}", data.path().display());
+    for entry in std::fs::read_dir(data.path()).with_context(context)? {
+        let name = entry.with_context(context)?.file_name();
+        if !IGNORED_FILES.iter().any(|ignored| name == *ignored) {
             bail!(
                 "{} is not empty (it contains {}): move the directory away, or choose an empty one",
                 data.path().display(),

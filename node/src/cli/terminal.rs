@@ -1,5 +1,4 @@
-//! Command line and terminal helpers. Empty environment variables count as unset, and output errors
-//! are ignored.
+//! Command line and terminal helpers. Output errors are ignored.
 
 use std::{
     fmt::Display,

@@ -23,6 +23,7 @@ const STRING_FIELD_1_TAG: u8 = 0x0a;
 const MESSAGE_PREFIX_BYTES: usize = 5;
 /// The maximum name length, so that the length varint fits in one byte.
 const NAME_BYTES_MAX: usize = 100;
+const REQUEST_BYTES_MAX: usize = 1 << 10;
 
 /// Serves the calls on this listener. Never returns.
 pub(super) async fn serve(listener: TcpListener) {
@@ -38,29 +39,19 @@ pub(super) async fn serve(listener: TcpListener) {
 async fn greet(
     request: Request<Incoming>,
 ) -> Result<Response<BoxBody<Bytes, Infallible>>, Infallible> {
-    let body = Limited::new(request.into_body(), 1 << 10)
+    let body = Limited::new(request.into_body(), REQUEST_BYTES_MAX)
         .collect()
         .await
-        .map(|body| body.to_bytes());
-    let body = body.unwrap_or_default();
+        .map(|body| body.to_bytes())
+        .unwrap_or_default();
     let name = match body.get(MESSAGE_PREFIX_BYTES..) {
         Some([STRING_FIELD_1_TAG, _, name @ ..]) => {
             String::from_utf8_lossy(&name[..name.len().min(NAME_BYTES_MAX)])
         }
         _ => "stranger".into(),
     };
-    let text = format!("Hello, {name}!");
-    let length = |length: usize| u8::try_from(length).unwrap_or(u8::MAX);
-    let head = [
-        0,
-        0,
-        0,
-        0,
-        length(text.len() + 2),
-        STRING_FIELD_1_TAG,
-        length(text.len()),
-    ];
-    let message = [&head[..], text.as_bytes()].concat();
+
+    let message = encode_message(&format!("Hello, {name}!"));
     let mut status = HeaderMap::new();
     status.insert("grpc-status", HeaderValue::from_static("0"));
 
@@ -72,4 +63,13 @@ async fn greet(
         HeaderValue::from_static("application/grpc"),
     );
     Ok(response)
+}
+
+/// Encodes a gRPC message whose only field is this short text.
+fn encode_message(text: &str) -> Vec<u8> {
+    let text_length = u8::try_from(text.len()).unwrap_or(u8::MAX);
+    let field_head = [STRING_FIELD_1_TAG, text_length];
+    let message_length = u8::try_from(field_head.len() + text.len()).unwrap_or(u8::MAX);
+    let prefix: [u8; MESSAGE_PREFIX_BYTES] = [0, 0, 0, 0, message_length];
+    [&prefix[..], &field_head[..], text.as_bytes()].concat()
 }

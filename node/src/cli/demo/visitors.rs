@@ -7,6 +7,8 @@ use tokio::{
     net::TcpStream,
 };
 
+const TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The paths that are requested in turn. Some need the API key, one is an attack, and
 /// the last matches no route. The count is not a multiple of the node count.
 const REQUESTS: [&str; 13] = [
@@ -39,16 +41,11 @@ pub(super) async fn visit(proxies: &[SocketAddr], key: &str) {
 /// Sends the requests to the nodes in turn, each as another user.
 async fn repeat(requests: &[&str], per_second: u32, proxies: &[SocketAddr], key: &str) {
     let mut ticks = tokio::time::interval(Duration::from_secs(1) / per_second);
-    for (user, (request, proxy)) in requests
-        .iter()
-        .cycle()
-        .zip(proxies.iter().cycle())
-        .enumerate()
-    {
+    let turns = requests.iter().cycle().zip(proxies.iter().cycle());
+    for (user, (request, proxy)) in turns.enumerate() {
         ticks.tick().await;
         // A node may have been stopped on purpose.
-        let _ =
-            tokio::time::timeout(Duration::from_secs(2), send(*proxy, request, key, user)).await;
+        let _ = tokio::time::timeout(TIMEOUT, send(*proxy, request, key, user)).await;
     }
 }
 

@@ -20,6 +20,8 @@ const HEADER_BYTES_MAX: u64 = 64 << 10;
 /// `gwctl` and the `age` tool use 2^18.
 const WORK_FACTOR_MAX: u8 = 20;
 
+type Identities = Vec<Box<dyn Identity + Send + Sync>>;
+
 /// The key for an encrypted backup.
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct Key {
@@ -40,31 +42,30 @@ impl Key {
     /// Opens the backup `file`, or the standard input for `-`, and decrypts the backup while it is
     /// read.
     pub(super) fn open(&self, file: &Path) -> anyhow::Result<Box<dyn Read>> {
-        let mut input: Box<dyn Read> = match file == Path::new("-") {
-            true => Box::new(io::stdin()),
-            false => Box::new(
-                File::open(file).with_context(|| format!("can't open {}", file.display()))?,
-            ),
+        let mut input: Box<dyn Read> = if file == Path::new("-") {
+            Box::new(io::stdin())
+        } else {
+            Box::new(File::open(file).with_context(|| format!("can't open {}", file.display()))?)
         };
         let mut start = Vec::new();
-        let read = (&mut input)
+        (&mut input)
             .take(MAGIC.len() as u64)
-            .read_to_end(&mut start);
-        read.with_context(|| format!("can't read {}", file.display()))?;
+            .read_to_end(&mut start)
+            .with_context(|| format!("can't read {}", file.display()))?;
 
-        let encrypted = start == MAGIC;
+        let is_encrypted = start == MAGIC;
         let input = Cursor::new(start).chain(input);
-        match (encrypted, self.is_none()) {
-            (false, true) => Ok(Box::new(input)),
-            // A key was given for a plaintext file: someone may have swapped the encrypted backup.
-            (false, false) => {
-                bail!(
-                    "{} is not encrypted: leave out the key to read it anyway",
-                    file.display()
-                )
-            }
-            (true, _) => self.decrypt(file, input),
+        if is_encrypted {
+            return self.decrypt(file, input);
         }
+        // A key was given for a plaintext file: someone may have swapped the encrypted backup.
+        if !self.is_none() {
+            bail!(
+                "{} is not encrypted: leave out the key to read it anyway",
+                file.display()
+            );
+        }
+        Ok(Box::new(input))
     }
 
     fn decrypt(&self, file: &Path, input: impl Read + 'static) -> anyhow::Result<Box<dyn Read>> {
@@ -78,62 +79,67 @@ impl Key {
         })?;
         left.set(u64::MAX);
 
-        let identities = self.identities(file, decryptor.is_scrypt())?;
+        let identities = if decryptor.is_scrypt() {
+            self.read_passphrase(file)?
+        } else {
+            self.read_private_keys(file)?
+        };
         let identities = identities
             .iter()
             .map(|identity| &**identity as &dyn Identity);
-        let decrypted = decryptor.decrypt(identities).map_err(|error| match (error, self) {
-            (DecryptError::ExcessiveWork { required, .. }, _) => anyhow::anyhow!(
-                "{} needs 2^{required} steps to try a passphrase, and at most 2^{WORK_FACTOR_MAX} \
-                 are accepted: if you trust the file, decrypt it with the tool `age`",
-                file.display()
-            ),
-            (_, Self { passphrase_file: Some(from), .. }) => {
-                anyhow::anyhow!("the passphrase in {} does not open {}", from.display(), file.display())
-            }
-            (_, Self { identity: Some(from), .. }) => {
-                anyhow::anyhow!("no private key in {} opens {}", from.display(), file.display())
-            }
-            (error, _) => anyhow::anyhow!("{}: {error}", file.display()),
-        })?;
+        let decrypted = decryptor
+            .decrypt(identities)
+            .map_err(|error| self.explain(&error, file))?;
         Ok(Box::new(decrypted))
     }
 
-    /// Reads the passphrase or the private keys. `by_passphrase` says which of them the backup
-    /// needs.
-    fn identities(
-        &self,
-        file: &Path,
-        by_passphrase: bool,
-    ) -> anyhow::Result<Vec<Box<dyn Identity + Send + Sync>>> {
-        match (&self.passphrase_file, &self.identity, by_passphrase) {
-            (Some(from), _, true) => {
-                let what = || format!("can't read the passphrase in {}", from.display());
-                let passphrase = secret::read_file(from, Form::Passphrase).with_context(what)?;
-                let mut identity = age::scrypt::Identity::new(SecretString::from(passphrase));
-                identity.set_max_work_factor(WORK_FACTOR_MAX);
-                Ok(vec![Box::new(identity)])
-            }
-            (_, Some(from), false) => {
-                let what = || format!("can't read the private key in {}", from.display());
-                let text = secret::read_file(from, Form::Text).with_context(what)?;
-                let keys = IdentityFile::from_buffer(text.as_bytes());
-                let keys = keys.with_context(what)?.into_identities();
-                keys.map_err(|error| anyhow::anyhow!("{}: {error}", what()))
-            }
-            (_, _, true) => {
-                bail!(
-                    "{} is encrypted with a passphrase: give it with --passphrase-file FILE",
-                    file.display()
-                )
-            }
-            (_, _, false) => {
-                bail!(
-                    "{} is encrypted to a public key: give the private key with --identity FILE",
-                    file.display()
-                )
-            }
+    /// Returns the message for a backup that this key can't decrypt.
+    fn explain(&self, error: &DecryptError, file: &Path) -> anyhow::Error {
+        let file = file.display();
+        if let DecryptError::ExcessiveWork { required, .. } = error {
+            anyhow::anyhow!(
+                "{file} needs 2^{required} steps to try a passphrase, and at most \
+                 2^{WORK_FACTOR_MAX} are accepted: if you trust the file, decrypt it with the tool \
+                 `age`"
+            )
+        } else if let Some(path) = &self.passphrase_file {
+            anyhow::anyhow!("the passphrase in {} does not open {file}", path.display())
+        } else if let Some(path) = &self.identity {
+            anyhow::anyhow!("no private key in {} opens {file}", path.display())
+        } else {
+            anyhow::anyhow!("{file}: {error}")
         }
+    }
+
+    fn read_passphrase(&self, backup: &Path) -> anyhow::Result<Identities> {
+        let Some(path) = &self.passphrase_file else {
+            bail!(
+                "{} is encrypted with a passphrase: give it with --passphrase-file FILE",
+                backup.display()
+            );
+        };
+
+        let passphrase = secret::read_file(path, Form::Passphrase)
+            .with_context(|| format!("can't read the passphrase in {}", path.display()))?;
+        let mut identity = age::scrypt::Identity::new(SecretString::from(passphrase));
+        identity.set_max_work_factor(WORK_FACTOR_MAX);
+        Ok(vec![Box::new(identity)])
+    }
+
+    fn read_private_keys(&self, backup: &Path) -> anyhow::Result<Identities> {
+        let Some(path) = &self.identity else {
+            bail!(
+                "{} is encrypted to a public key: give the private key with --identity FILE",
+                backup.display()
+            );
+        };
+
+        let context = || format!("can't read the private key in {}", path.display());
+        let text = secret::read_file(path, Form::Text).with_context(context)?;
+        IdentityFile::from_buffer(text.as_bytes())
+            .with_context(context)?
+            .into_identities()
+            .map_err(|error| anyhow::anyhow!("{}: {error}", context()))
     }
 }
 
@@ -149,8 +155,8 @@ impl<R: Read> Read for Limited<R> {
         if left == 0 {
             return Err(io::Error::other("the header is larger than 64 KiB"));
         }
-        let most = usize::try_from(left).map_or(bytes.len(), |left| left.min(bytes.len()));
-        let read = self.input.read(&mut bytes[..most])?;
+        let limit = usize::try_from(left).map_or(bytes.len(), |left| left.min(bytes.len()));
+        let read = self.input.read(&mut bytes[..limit])?;
         self.left.set(left - read as u64);
         Ok(read)
     }
