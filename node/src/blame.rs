@@ -11,7 +11,7 @@ use model::{
     AccessList, Config, Dependencies, Kind, Name, PolicyCatalog, Revision, Route,
     config::StoredObject, rollout::Reason,
 };
-use raft::{Difference, Past};
+use raft::Past;
 use serde_json::Value;
 use traffic::{Harm, Responses, Symptom};
 
@@ -30,6 +30,21 @@ const DESTINATION_FIELDS: &[&str] = &[
 ];
 /// The fields of an upstream that decide whether a connection to a target can be opened.
 const TARGET_FIELDS: &[&str] = &["/targets", "/health", "/panic_percent", "/timeout/connect"];
+/// The kinds that affect requests, but whose old versions are not stored.
+const KINDS_WITHOUT_HISTORY: [Kind; 5] = [
+    Kind::Key,
+    Kind::Revocation,
+    Kind::Secret,
+    Kind::Schema,
+    Kind::RuleSet,
+];
+
+/// An object before and after a change. A version is `None` if the object did not exist.
+#[derive(Debug, Default)]
+struct Versions {
+    old: Option<Value>,
+    new: Option<Value>,
+}
 
 /// What a revision has changed for requests.
 #[derive(Debug)]
@@ -41,7 +56,7 @@ pub(crate) struct Change {
     pub(crate) can_revert: bool,
     /// The objects whose behaviour has changed, before and after. Kinds without a history have no
     /// versions.
-    objects: BTreeMap<(Kind, Name), [Option<Value>; 2]>,
+    objects: BTreeMap<(Kind, Name), Versions>,
     /// True if it has changed or removed a consumer, a group or a key, or has revoked tokens.
     affects_callers: bool,
 }
@@ -52,27 +67,18 @@ impl Change {
         let event = past.history.event_of(revision)?;
         let mut objects = BTreeMap::new();
         let mut affects_callers = false;
-        for Difference {
-            kind,
-            name,
-            before,
-            after,
-        } in past.changes_of(revision).unwrap_or_default()
-        {
-            let [old, new] = [&before, &after].map(|object| behaviour(kind, object.as_ref()));
+        for difference in past.changes_of(revision).unwrap_or_default() {
+            let kind = difference.kind;
+            let old = behaviour(kind, difference.before.as_ref());
+            let new = behaviour(kind, difference.after.as_ref());
             if old != new {
-                affects_callers |= before.is_some() && matches!(kind, Kind::Consumer | Kind::Group);
-                objects.insert((kind, name), [old, new]);
+                let is_caller = matches!(kind, Kind::Consumer | Kind::Group);
+                affects_callers |= is_caller && difference.before.is_some();
+                objects.insert((kind, difference.name), Versions { old, new });
             }
         }
 
-        for kind in [
-            Kind::Key,
-            Kind::Revocation,
-            Kind::Secret,
-            Kind::Schema,
-            Kind::RuleSet,
-        ] {
+        for kind in KINDS_WITHOUT_HISTORY {
             let subjects = event
                 .objects
                 .iter()
@@ -85,12 +91,10 @@ impl Change {
             }
         }
 
-        let author = event.author.clone();
-        let message = event.action.message.clone();
         Some(Self {
             revision,
-            author,
-            message,
+            author: event.author.clone(),
+            message: event.action.message.clone(),
             can_revert: past.history.can_undo(revision),
             objects,
             affects_callers,
@@ -107,57 +111,67 @@ impl Change {
     ) -> bool {
         let mut used = Dependencies::new(config, catalog).objects_of(route);
         // The route may have lost a requirement.
-        let had_requirement = self
-            .objects
-            .iter()
-            .filter(|((kind, _), [old, _])| *kind == Kind::Requirement && old.is_some());
-        used.extend(had_requirement.map(|(object, _)| object.clone()));
+        used.extend(self.preexisting(Kind::Requirement).cloned());
 
-        let has = |kind, fields: &[&str]| {
-            used.iter()
-                .any(|object| object.0 == kind && self.differs(object, fields))
-        };
-        let connects = has(Kind::Route, DESTINATION_FIELDS) || has(Kind::Upstream, TARGET_FIELDS);
+        let changes_connections = self.any_differs(&used, Kind::Route, DESTINATION_FIELDS)
+            || self.any_differs(&used, Kind::Upstream, TARGET_FIELDS);
         let failure = &harm.failure;
-        match &failure.policy {
-            Some(policy) if failure.upstream.is_none() || harm.symptom == Symptom::Slow => {
-                let own = config
-                    .routes
-                    .get(route)
-                    .map(|route| route.spec.calls().map(|(_, name)| name).collect());
-                let own: Vec<&Name> = own.unwrap_or_default();
-                let decides = |object: &&(Kind, Name)| match object {
-                    (Kind::Route, _) => self.differs(object, &["/policies"]),
-                    (Kind::Upstream, name) => !own.contains(&name),
-                    // A consumer could provoke the refusals of another policy.
-                    (Kind::Policy, name) if harm.consumer.is_some() => {
-                        let parts = |policy| {
-                            Dependencies::new(config, catalog).used_by(Kind::Policy, &policy)
-                        };
-                        Name::new(policy)
-                            .ok()
-                            .is_none_or(|policy| parts(policy).iter().any(|(_, part)| part == name))
-                    }
-                    _ => true,
+        if let Some(policy) = &failure.policy
+            && (failure.upstream.is_none() || harm.symptom == Symptom::Slow)
+        {
+            let changes_decision = used
+                .iter()
+                .any(|object| self.affects_policy(config, catalog, route, policy, harm, object));
+            let changes_requests = self.any_differs(&used, Kind::Route, MATCH_FIELDS)
+                || (changes_connections && harm.consumer.is_none());
+            let refuses_callers = self.affects_callers && harm.symptom == Symptom::ClientErrors;
+            return changes_decision || changes_requests || refuses_callers;
+        }
+
+        if failure.is_unreachable {
+            return changes_connections;
+        }
+        if self.is_among(&used) {
+            return true;
+        }
+
+        // The change of another route may have overloaded the upstream.
+        let Some(upstream) = failure.upstream.as_deref() else {
+            return false;
+        };
+        matches!(harm.symptom, Symptom::Errors | Symptom::Slow)
+            && self.loaded_upstreams(config, catalog).contains(upstream)
+    }
+
+    /// True if `object` has changed in a way that can make `policy` cause this harm on `route`.
+    fn affects_policy(
+        &self,
+        config: &Config,
+        catalog: &dyn PolicyCatalog,
+        route: &str,
+        policy: &str,
+        harm: &Harm,
+        object: &(Kind, Name),
+    ) -> bool {
+        if !self.objects.contains_key(object) {
+            return false;
+        }
+        match object {
+            (Kind::Route, _) => self.differs(object, &["/policies"]),
+            // Only the upstreams of policies count, not those of the route itself.
+            (Kind::Upstream, name) => config
+                .routes
+                .get(route)
+                .is_none_or(|route| route.spec.calls().all(|(_, called)| called != name)),
+            // A consumer could provoke the refusals of another policy.
+            (Kind::Policy, name) if harm.consumer.is_some() => {
+                let Ok(policy) = Name::new(policy) else {
+                    return true;
                 };
-                used.iter()
-                    .filter(decides)
-                    .any(|object| self.objects.contains_key(object))
-                    || has(Kind::Route, MATCH_FIELDS)
-                    || (connects && harm.consumer.is_none())
-                    || (self.affects_callers && harm.symptom == Symptom::ClientErrors)
+                let parts = Dependencies::new(config, catalog).used_by(Kind::Policy, &policy);
+                parts.iter().any(|(_, part)| part == name)
             }
-            _ if failure.is_unreachable => connects,
-            _ if self.is_among(&used) => true,
-            _ => {
-                let upstream = failure
-                    .upstream
-                    .as_deref()
-                    .filter(|_| matches!(harm.symptom, Symptom::Errors | Symptom::Slow));
-                upstream.is_some_and(|upstream| {
-                    self.loaded_upstreams(config, catalog).contains(upstream)
-                })
-            }
+            _ => true,
         }
     }
 
@@ -193,26 +207,28 @@ impl Change {
             .consumer
             .as_deref()
             .and_then(|name| Name::new(name).ok());
-        consumer.is_some_and(|name| {
+        let names_consumer = consumer.is_some_and(|name| {
             self.denies(catalog, &name) || self.objects.contains_key(&(Kind::Consumer, name))
-        }) || (harm.symptom == Symptom::Redirects
-            && config
-                .routes
-                .get(route)
-                .is_some_and(|route| route.spec.redirect.is_some()))
+        });
+        let is_redirect_route = config
+            .routes
+            .get(route)
+            .is_some_and(|route| route.spec.redirect.is_some());
+        names_consumer || (harm.symptom == Symptom::Redirects && is_redirect_route)
     }
 
     /// True if a changed policy names this consumer in a rule of a deny list.
     fn denies(&self, catalog: &dyn PolicyCatalog, consumer: &Name) -> bool {
         let mut rules = Vec::new();
-        for ((kind, _), [_, new]) in &self.objects {
-            let (Kind::Policy, Some(policy)) = (kind, new) else {
+        for ((kind, _), versions) in &self.objects {
+            if *kind != Kind::Policy {
+                continue;
+            }
+            let Some(policy) = &versions.new else {
                 continue;
             };
-            let Some(schema) = policy["type"]
-                .as_str()
-                .and_then(|name| catalog.schema(name))
-            else {
+            let type_name = policy["type"].as_str();
+            let Some(schema) = type_name.and_then(|name| catalog.schema(name)) else {
                 continue;
             };
             for (field, list) in policy.as_object().into_iter().flatten() {
@@ -234,7 +250,7 @@ impl Change {
         let versions = Name::new(route)
             .ok()
             .and_then(|name| self.objects.get(&(Kind::Route, name)));
-        versions.is_some_and(|[old, _]| old.is_none())
+        versions.is_some_and(|versions| versions.old.is_none())
     }
 
     /// True if any of these objects has changed.
@@ -245,11 +261,8 @@ impl Change {
     /// True if requests may have left a changed route, for another route or none. A new route only
     /// takes requests.
     pub(crate) fn moves_requests(&self) -> bool {
-        let mut known = self
-            .objects
-            .iter()
-            .filter(|((kind, _), [old, _])| *kind == Kind::Route && old.is_some());
-        known.any(|(object, _)| self.differs(object, MATCH_FIELDS))
+        self.preexisting(Kind::Route)
+            .any(|route| self.differs(route, MATCH_FIELDS))
     }
 
     /// Returns the upstreams that may now get more requests, also as a mirror.
@@ -259,12 +272,12 @@ impl Change {
         catalog: &dyn PolicyCatalog,
     ) -> BTreeSet<&'c str> {
         let mut dependencies = Dependencies::new(config, catalog);
-        let adds_load = |object: &(Kind, Name)| match object.0 {
-            Kind::Route => {
+        let adds_load = |object: &(Kind, Name)| match object {
+            (Kind::Route, _) => {
                 self.differs(object, DESTINATION_FIELDS)
                     || self.differs(object, &["/mirror", "/policies"])
             }
-            Kind::Policy => self.objects.contains_key(object),
+            (Kind::Policy, _) => self.objects.contains_key(object),
             _ => false,
         };
         let routes = config
@@ -276,16 +289,33 @@ impl Change {
             .collect()
     }
 
+    /// Returns the changed objects of this kind that existed before the change.
+    fn preexisting(&self, wanted: Kind) -> impl Iterator<Item = &(Kind, Name)> {
+        self.objects
+            .iter()
+            .filter(move |((kind, _), versions)| *kind == wanted && versions.old.is_some())
+            .map(|(object, _)| object)
+    }
+
+    /// True if [`Self::differs`] holds for any object of this kind.
+    fn any_differs(&self, objects: &[(Kind, Name)], wanted: Kind, fields: &[&str]) -> bool {
+        objects
+            .iter()
+            .filter(|(kind, _)| *kind == wanted)
+            .any(|object| self.differs(object, fields))
+    }
+
     /// True if an object was added or removed, or if any of these fields has changed.
     fn differs(&self, object: &(Kind, Name), fields: &[&str]) -> bool {
-        self.objects
-            .get(object)
-            .is_some_and(|versions| match versions {
-                [Some(old), Some(new)] => fields
-                    .iter()
-                    .any(|field| old.pointer(field) != new.pointer(field)),
-                _ => true,
-            })
+        let Some(versions) = self.objects.get(object) else {
+            return false;
+        };
+        match (&versions.old, &versions.new) {
+            (Some(old), Some(new)) => fields
+                .iter()
+                .any(|field| old.pointer(field) != new.pointer(field)),
+            _ => true,
+        }
     }
 }
 
@@ -388,7 +418,7 @@ mod tests {
     #[test]
     fn a_new_route_moves_no_requests_to_other_routes() {
         let [one, other] = ["a", "b"].map(|host| Some(json!({"hosts": [host]})));
-        for (versions, expected) in [
+        for ([old, new], expected) in [
             ([None, one.clone()], false),
             ([one.clone(), None], true),
             ([one, other], true),
@@ -398,7 +428,11 @@ mod tests {
                 author: String::new(),
                 message: String::new(),
                 can_revert: true,
-                objects: [((Kind::Route, Name::new("shop").unwrap()), versions)].into(),
+                objects: [(
+                    (Kind::Route, Name::new("shop").unwrap()),
+                    Versions { old, new },
+                )]
+                .into(),
                 affects_callers: false,
             };
             assert_eq!(change.moves_requests(), expected, "{change:?}");
@@ -486,7 +520,10 @@ mod tests {
                 can_revert: true,
                 objects: [(
                     (kind, Name::new(name).unwrap()),
-                    [Some(json!({})), Some(new.clone())],
+                    Versions {
+                        old: Some(json!({})),
+                        new: Some(new.clone()),
+                    },
                 )]
                 .into(),
                 affects_callers: false,
