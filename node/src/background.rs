@@ -1,4 +1,4 @@
-//! The frame of background tasks: their owner, their restart after a panic, and their rounds
+//! Helpers that own background tasks, restart them after a panic, and run them at intervals
 //! (docs/adr/0128).
 
 use std::time::Duration;
@@ -40,7 +40,7 @@ impl Tasks {
     }
 }
 
-/// Runs the task that `start` makes of a clone of `handles`, and starts it again after a panic.
+/// Calls `start` with a clone of `handles` and runs the returned task. Repeats this after a panic.
 pub(crate) fn restarted<H, S, F>(handles: &H, start: S) -> impl Future<Output = ()> + use<H, S, F>
 where
     H: Clone,
@@ -78,9 +78,9 @@ pub(crate) async fn while_leader<S, F>(
     let mut term = None;
     let mut state = S::default();
     loop {
-        let now = leading_term();
-        if now != term {
-            term = now;
+        let current_term = leading_term();
+        if current_term != term {
+            term = current_term;
             state = S::default();
         }
         if term.is_some() {

@@ -24,11 +24,11 @@ impl Content {
         self.traffic.bytes + self.state.bytes
     }
 
-    /// Reads from byte `at` on. Returns the number of bytes read, which is 0 at the end.
-    pub(crate) fn read_at(&self, part: &mut [u8], at: u64) -> io::Result<usize> {
-        match at.checked_sub(self.traffic.bytes) {
-            Some(at) => self.state.read_at(part, at),
-            None => self.traffic.file.read_at(part, at),
+    /// Reads from byte `offset` on. Returns the number of bytes read, which is 0 at the end.
+    pub(crate) fn read_at(&self, part: &mut [u8], offset: u64) -> io::Result<usize> {
+        match offset.checked_sub(self.traffic.bytes) {
+            Some(offset) => self.state.read_at(part, offset),
+            None => self.traffic.file.read_at(part, offset),
         }
     }
 }

@@ -131,8 +131,11 @@ impl Folder {
             if self.is_draft(name) {
                 self.delete(name)?;
             }
-            let time = self.parse_name(name).filter(|time| *time <= now);
-            backups.extend(time.map(|time| (time, name.to_owned())));
+            if let Some(time) = self.parse_name(name)
+                && time <= now
+            {
+                backups.push((time, name.to_owned()));
+            }
         }
         backups.sort_unstable();
         Ok(backups)
@@ -143,7 +146,11 @@ impl Folder {
     pub(super) fn prune(&self, now: Timestamp, keep: usize) -> anyhow::Result<()> {
         let mut days = BTreeSet::new();
         for (newer, (time, name)) in self.scan(now)?.into_iter().rev().enumerate() {
-            let is_daily = days.len() < keep && days.insert(time.as_second() / DAY_S);
+            let day = time.as_second() / DAY_S;
+            let is_daily = days.len() < keep && !days.contains(&day);
+            if is_daily {
+                days.insert(day);
+            }
             if newer >= keep && !is_daily {
                 self.delete(&name)?;
             }
@@ -186,9 +193,11 @@ impl Folder {
         let (encryptor, throwaway) = backup_keys::encryptor_with_throwaway_key(keys)?;
         let draft = self.create_draft().context("create a file")?;
         encrypt(content, encryptor, draft.file()).context("write the file")?;
+
         let name = self.file_name(time);
         let written = File::open(draft.path()).context("open the written file")?;
         check(Path::new(&name), written, &*throwaway).context("check the written file")?;
+
         draft
             .publish(&self.path.join(&name))
             .with_context(|| format!("create {name}"))?;
@@ -200,14 +209,14 @@ impl Folder {
 fn encrypt(content: &Content, encryptor: age::Encryptor, file: &File) -> io::Result<()> {
     let mut writer = encryptor.wrap_output(file)?;
     let mut part = vec![0; PART_BYTES];
-    let mut at = 0_u64;
+    let mut offset = 0_u64;
     loop {
-        let read = content.read_at(&mut part, at)?;
+        let read = content.read_at(&mut part, offset)?;
         if read == 0 {
             return writer.finish()?.sync_all();
         }
         writer.write_all(&part[..read])?;
-        at += read as u64;
+        offset += read as u64;
     }
 }
 

@@ -87,7 +87,12 @@ impl BackupStatus {
 
 /// The time of a backup, and the state in it. The revision is not enough: admin tokens and the
 /// cluster's keys change without one.
-type Written = (i64, Arc<Config>, Arc<Cluster>);
+#[derive(PartialEq)]
+struct Written {
+    at_s: i64,
+    config: Arc<Config>,
+    cluster: Arc<Cluster>,
+}
 
 /// The handles that the task needs.
 pub(crate) struct Scheduler<'a> {
@@ -107,15 +112,17 @@ impl Scheduler<'_> {
 
         let mut written = None;
         loop {
-            let result = self.back_up_if_due(path, &mut written).await;
-            self.status
-                .set_failure(result.as_ref().err().map(|error| format!("{error:#}")));
-            tokio::time::sleep(
-                result
-                    .unwrap_or(self.settings.backup_every)
-                    .min(INTERVAL_MAX),
-            )
-            .await;
+            let delay = match self.back_up_if_due(path, &mut written).await {
+                Ok(delay) => {
+                    self.status.set_failure(None);
+                    delay
+                }
+                Err(error) => {
+                    self.status.set_failure(Some(format!("{error:#}")));
+                    self.settings.backup_every
+                }
+            };
+            tokio::time::sleep(delay.min(INTERVAL_MAX)).await;
         }
     }
 
@@ -152,12 +159,17 @@ impl Scheduler<'_> {
         let mut newest_s = backups.last().map_or(0, |(time, _)| time.as_second());
         self.status.last_success.set(newest_s);
 
-        let config = self.member.consensus.config().borrow().clone();
-        let cluster = self.member.consensus.cluster().borrow().clone();
+        let current = Written {
+            at_s: newest_s,
+            config: self.member.consensus.config().borrow().clone(),
+            cluster: self.member.consensus.cluster().borrow().clone(),
+        };
         // After a disaster, the newest file must not be from a new cluster that has formed by
         // itself.
-        let is_empty = Kind::ALL.into_iter().all(|kind| config.count(kind) == 0);
-        let is_unchanged = *written == Some((newest_s, config.clone(), cluster.clone()));
+        let is_empty = Kind::ALL
+            .into_iter()
+            .all(|kind| current.config.count(kind) == 0);
+        let is_unchanged = written.as_ref() == Some(&current);
         let interval = if is_unchanged {
             every.max(UNCHANGED_INTERVAL)
         } else {
@@ -165,6 +177,7 @@ impl Scheduler<'_> {
         };
         let is_due = !is_empty
             && (backups.is_empty() || time_left(newest_s, interval, clock::unix_time()).is_zero());
+
         if is_due {
             let Some(content) = self.collect().await? else {
                 return Ok(MEMBER_INTERVAL);
@@ -175,7 +188,10 @@ impl Scheduler<'_> {
                 .run_blocking(WRITE_TIMEOUT, move || folder.write(&content, &keys, now))
                 .await?;
             newest_s = now.as_second();
-            *written = Some((newest_s, config, cluster));
+            *written = Some(Written {
+                at_s: newest_s,
+                ..current
+            });
             self.status.last_success.set(newest_s);
         }
 
@@ -196,14 +212,12 @@ impl Scheduler<'_> {
 
     /// Returns `None` if the node must write no backups.
     fn folder(&self, path: &Path) -> Option<Folder> {
+        if !self.may_back_up() {
+            return None;
+        }
         let cluster = self.member.consensus.cluster().borrow().clone();
-        Folder::new(
-            path,
-            &cluster,
-            self.member.identity.node_id,
-            &self.settings.name,
-        )
-        .filter(|_| self.may_back_up())
+        let me = self.member.identity.node_id;
+        Folder::new(path, &cluster, me, &self.settings.name)
     }
 
     /// False if the node has not received the state of a cluster yet, or was removed.
@@ -219,14 +233,9 @@ impl Scheduler<'_> {
         // Its two waits must leave time for the rest of the backup.
         let data = &self.settings.data;
         let wait_max = self.settings.backup_every / 4;
+        let exporting = traffic::backup::export(self.traffic, self.member, data, wait_max);
         // Boxed, because the future is large.
-        let exported = Box::pin(traffic::backup::export(
-            self.traffic,
-            self.member,
-            data,
-            wait_max,
-        ))
-        .await;
+        let exported = Box::pin(exporting).await;
         let traffic = exported.context("collect the traffic statistics")?;
         if !self.may_back_up() {
             return Ok(None);
