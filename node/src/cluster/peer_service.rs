@@ -75,19 +75,12 @@ impl PeerService {
 #[tonic::async_trait]
 impl Peer for PeerService {
     async fn ask(&self, request: Request<AskRequest>) -> Result<Response<AskReply>, Status> {
-        let (
-            _,
-            extensions,
-            AskRequest {
-                header,
-                question,
-                key,
-            },
-        ) = request.into_parts();
-        let caller = self.consensus.caller(&extensions, header)?;
+        let (_, extensions, request) = request.into_parts();
+        let caller = self.consensus.caller(&extensions, request.header)?;
+        let respond = |question| self.respond(question);
         let answer = self
             .consensus
-            .answer(caller, &key, question, |question| self.respond(question))
+            .answer(caller, &request.key, request.question, respond)
             .await?;
         Ok(Response::new(AskReply { answer }))
     }
@@ -96,19 +89,13 @@ impl Peer for PeerService {
         &self,
         request: Request<ConfirmStartRequest>,
     ) -> Result<Response<ConfirmStartReply>, Status> {
-        let (
-            _,
-            extensions,
-            ConfirmStartRequest {
-                header,
-                caller_nonce,
-            },
-        ) = request.into_parts();
-        let is_own_id = header
+        let (_, extensions, request) = request.into_parts();
+        let is_own_id = request
+            .header
             .as_ref()
             .is_some_and(|header| header.from == header.to);
-        let caller = self.consensus.caller(&extensions, header)?;
-        if is_own_id && caller_nonce != self.boot.boot().nonce {
+        let caller = self.consensus.caller(&extensions, request.header)?;
+        if is_own_id && request.caller_nonce != self.boot.boot().nonce {
             tracing::error!(
                 "another process was started with the identity of this node, probably from a copy \
                  of its data directory. It should stop by itself"
@@ -144,19 +131,22 @@ pub(crate) async fn send(
         key: key.clone(),
     };
     let call = move |question: Bytes| async move {
-        client
-            .ask(AskRequest {
-                question,
-                ..request
-            })
-            .await
-            .map(|reply| reply.into_inner().answer)
+        let request = AskRequest {
+            question,
+            ..request
+        };
+        let reply = client.ask(request).await;
+        reply.map(|reply| reply.into_inner().answer)
     };
+
     let answer = consensus
         .ask(node, &key, question.into(), limit, call)
         .await;
-    let name = || consensus.cluster().borrow().name_of(node);
-    Ok(answer.ok_or_else(|| timed_out(&name(), limit))??.into())
+    let Some(answer) = answer else {
+        let name = consensus.cluster().borrow().name_of(node);
+        return Err(timed_out(&name, limit));
+    };
+    Ok(answer?.into())
 }
 
 /// Asks another member for its current boot, and for the secret that decrypts its datagrams.

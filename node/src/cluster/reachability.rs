@@ -39,13 +39,10 @@ impl Reachability {
         limit: Duration,
     ) -> Self {
         let is_recent = |silence: Duration| silence <= limit;
-        let answers =
-            |followers: &Followers| followers.get(&id).copied().flatten().is_some_and(is_recent);
-        let replicates = if status.leader == Some(id) {
-            followers.map(|_| true)
-        } else {
-            followers.map(answers)
-        };
+        let replicates = followers.map(|followers| {
+            let raft_silence = followers.get(&id).copied().flatten();
+            status.leader == Some(id) || raft_silence.is_some_and(is_recent)
+        });
         Self {
             replicates,
             gossips: silence.is_some_and(is_recent),
@@ -87,15 +84,17 @@ impl Quorum {
         followers: Option<&Followers>,
         is_reached: impl Fn(NodeId) -> bool,
     ) -> Self {
+        if Self::is_held(member, status, followers) {
+            return Self::Held;
+        }
+
         let me = member.identity.node_id;
         let since_leader = status
             .leader_contact
             .unwrap_or_else(|| member.since.elapsed());
-        if Self::is_held(member, status, followers) {
-            Self::Held
-        } else if !status.quorum
-            && status.leader != Some(me)
-            && since_leader < ELECTION_MAX
+        let just_lost_leader =
+            !status.quorum && status.leader != Some(me) && since_leader < ELECTION_MAX;
+        if just_lost_leader
             && status.has_majority(is_reached)
             && member.consensus.fault(me).is_none()
         {

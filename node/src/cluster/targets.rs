@@ -115,19 +115,7 @@ fn merge_target(views: &[(NodeId, TargetHealth)]) -> Option<TargetHealth> {
             .min_by_key(|view| view.why.is_none())
     };
     let worst = STATES.into_iter().find_map(with_state)?;
-    let mut found: Vec<TargetCheckResult> = Vec::new();
-    for (id, view) in views {
-        found.extend(view.found.iter().cloned().map(|mut result| {
-            if result.node_id == NodeId(0) {
-                result.node_id = *id;
-            }
-            result
-        }));
-    }
 
-    // Nodes share their results. The newest copy counts.
-    found.sort_by_key(|result| (result.node_id, result.age_ms));
-    found.dedup_by_key(|result| result.node_id);
     let nodes = views.iter().map(|(id, view)| TargetOnNode {
         node_id: *id,
         state: view.state.clone(),
@@ -139,10 +127,29 @@ fn merge_target(views: &[(NodeId, TargetHealth)]) -> Option<TargetHealth> {
         open_requests: all()
             .map(|view| view.open_requests)
             .fold(0, usize::saturating_add),
-        found,
+        found: merge_check_results(views),
         nodes: nodes.collect(),
         ..worst.clone()
     })
+}
+
+/// Returns the newest result of each node that has checked the target.
+fn merge_check_results(views: &[(NodeId, TargetHealth)]) -> Vec<TargetCheckResult> {
+    let mut results = Vec::new();
+    for (id, view) in views {
+        for mut result in view.found.iter().cloned() {
+            // The id 0 stands for the reporting node itself.
+            if result.node_id == NodeId(0) {
+                result.node_id = *id;
+            }
+            results.push(result);
+        }
+    }
+
+    // Nodes share their results. The newest copy counts.
+    results.sort_by_key(|result| (result.node_id, result.age_ms));
+    results.dedup_by_key(|result| result.node_id);
+    results
 }
 
 /// Describes the states of a target. Nodes are only named if they differ.
