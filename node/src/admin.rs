@@ -27,14 +27,16 @@ use http_body_util::{BodyExt, Limited};
 use hyper::body::{Body as _, Incoming};
 use model::{
     Code,
-    api::CommonParameters,
+    api::{CommonParameters, PathValues},
     event::{Action, Tool},
 };
 use tokio::{sync::Semaphore, task::block_in_place};
 
 use self::{
     api::all_endpoints,
-    server::{Body, Context, Origin, Refusal, access::check_access, listen::Api, memory, reply},
+    server::{
+        Body, Context, Endpoint, Origin, Refusal, access::check_access, listen::Api, memory, reply,
+    },
 };
 pub(crate) use self::{
     api::{
@@ -73,37 +75,24 @@ impl Api for Arc<Node> {
         let request_id = hex::encode(&crate::tokens::random::<8>());
         let method = request.method().clone();
         let path = request.uri().path().to_owned();
+
+        let body_bytes = AtomicU64::new(0);
+        let routing = pin!(async {
+            let routing = route(self, request, origin, &request_id, &body_bytes);
+            match panics::catch_future(routing).await {
+                Ok(answered) => answered,
+                Err(panic) => Err(report_panic(panic, &method, &path, &request_id)),
+            }
+        });
+        let progress = || body_bytes.load(Ordering::Relaxed) + transferred_bytes(self);
+
+        // The member stops after the grace period, so the request could not finish.
         let stopped = async {
             self.stopping().cancelled().await;
             tokio::time::sleep(STOP_GRACE).await;
         };
-        let body_bytes = AtomicU64::new(0);
-        let progress = || body_bytes.load(Ordering::Relaxed) + transferred_bytes(self);
-        let mut routing = pin!(async {
-            panics::catch_future(route(self, request, origin, &request_id, &body_bytes)).await.unwrap_or_else(|panic| {
-            let panic = panic.label("method", method.as_str()).label("path", &path);
-            panic.label("request_id", &request_id).report(panics::Operation::Admin);
-            let detail = "a bug has ended this call. If it was a change, check whether it was \
-                          made. Please report the line with this request id in the log of the \
-                          node";
-            Err(Refusal::from_code(Code::Internal, detail))
-        })
-        });
-        let answering = async {
-            loop {
-                let answered =
-                    raft::while_progressing(REQUEST_TIMEOUT, progress, routing.as_mut()).await;
-                if answered.is_some() || !allowance::ALLOWANCES.is_busy() {
-                    return answered;
-                }
-            }
-        };
-
-        // The member stops after the grace period, so the request could not finish.
         let answered = tokio::select! {
-            answered = answering => {
-                answered.unwrap_or_else(|| Err(Refusal::from_code(Code::Timeout, "the request made no progress for 90 s")))
-            }
+            answered = with_progress_timeout(routing, progress) => answered,
             () = stopped => Err(Refusal::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "unknown_outcome",
@@ -111,6 +100,7 @@ impl Api for Arc<Node> {
                  idempotency key",
             )),
         };
+
         let mut response = answered
             .unwrap_or_else(|refusal| refusal.blame_disk(|| own_fault(self)).response(&request_id));
         tracing::debug!(%method, path, status = response.status().as_u16(), request_id, "admin");
@@ -118,6 +108,40 @@ impl Api for Arc<Node> {
             response.headers_mut().insert("x-request-id", id);
         }
         response
+    }
+}
+
+/// Logs the panic of a handler, and returns the error for the client.
+fn report_panic(panic: panics::Panic, method: &Method, path: &str, request_id: &str) -> Refusal {
+    panic
+        .label("method", method.as_str())
+        .label("path", path)
+        .label("request_id", request_id)
+        .report(panics::Operation::Admin);
+
+    let detail = "a bug has ended this call. If it was a change, check whether it was made. Please \
+                  report the line with this request id in the log of the node";
+    Refusal::from_code(Code::Internal, detail)
+}
+
+/// Runs a request until it is answered, or until `progress` has not changed for
+/// [`REQUEST_TIMEOUT`] and no request has extra time left.
+async fn with_progress_timeout<F>(
+    mut routing: Pin<&mut F>,
+    progress: impl Fn() -> u64 + Copy,
+) -> F::Output
+where
+    F: Future<Output = Result<Response<Body>, Refusal>>,
+{
+    loop {
+        let answered = raft::while_progressing(REQUEST_TIMEOUT, progress, routing.as_mut()).await;
+        if let Some(answered) = answered {
+            return answered;
+        }
+        if !allowance::ALLOWANCES.is_busy() {
+            let detail = "the request made no progress for 90 s";
+            return Err(Refusal::from_code(Code::Timeout, detail));
+        }
     }
 }
 
@@ -135,6 +159,8 @@ fn transferred_bytes(node: &Node) -> u64 {
         .map_or(0, |member| member.consensus.transferred_bytes())
 }
 
+/// Finds the handler of a request, checks the caller's access, reads the body, and runs the
+/// handler. `body_bytes` counts the bytes of the body as they arrive.
 async fn route(
     node: &Arc<Node>,
     request: Request<Incoming>,
@@ -142,33 +168,9 @@ async fn route(
     request_id: &str,
     body_bytes: &AtomicU64,
 ) -> Result<Response<Body>, Refusal> {
-    let path = request.uri().path().to_owned();
-    let mut allowed = Vec::new();
-    let found = all_endpoints(&node.catalog).iter().find_map(|endpoint| {
-        let operation = &endpoint.signature.declaration;
-        let path_values = operation.match_path(&path)?;
-        if operation.method == request.method()
-            || (operation.method == Method::GET && request.method() == Method::HEAD)
-        {
-            return Some((endpoint, operation, path_values));
-        }
-        allowed.push(operation.method.as_str());
-        None
-    });
-    let Some((endpoint, operation, path_values)) = found else {
-        origin.set_has_token(false);
-        if allowed.is_empty() {
-            let detail =
-                format!("there is no operation at {path}. GET /openapi.json lists all of them");
-            return Err(Refusal::not_found(detail));
-        }
-        let detail = format!("{path} takes {}", allowed.join(", "));
-        return Err(Refusal::new(
-            StatusCode::METHOD_NOT_ALLOWED,
-            "method_not_allowed",
-            detail,
-        ));
-    };
+    let (endpoint, path_values) = find_endpoint(node, request.method(), request.uri().path())
+        .inspect_err(|_| origin.set_has_token(false))?;
+    let operation = &endpoint.signature.declaration;
 
     let mut action = describe_action(&request, origin, request_id);
     let (head, body) = request.into_parts();
@@ -177,64 +179,111 @@ async fn route(
     action.role = Some(caller.role);
     action.token_id.clone_from(&caller.token_id);
 
-    // Public operations skip the query, and all but logins the body.
-    let is_open = operation.role.is_none();
-    // A body of unknown length is assumed to have the maximum size.
-    let length = body
-        .size_hint()
-        .upper()
-        .and_then(|length| usize::try_from(length).ok());
+    // Public operations ignore the query. They also ignore the body, except for logins.
+    let is_public = operation.role.is_none();
     let bytes_max = operation.body_bytes_max_at(request.uri().path());
-    let _memory = match length {
-        _ if is_open => None,
-        Some(0) => None,
-        length => Some(memory::for_body(length.unwrap_or(bytes_max).min(bytes_max)).await?),
+    let length = announced_length(&body);
+    let has_authenticated_body = !is_public && length != Some(0);
+    let _memory = if has_authenticated_body {
+        // A body of unknown length is assumed to have the maximum size.
+        Some(memory::for_body(length.unwrap_or(bytes_max).min(bytes_max)).await?)
+    } else {
+        None
     };
-    let _login = operation
-        .is_login
-        .then(|| admit_login(node, origin))
-        .transpose()?;
-    let body = match is_open {
-        true if operation.is_login => read_login(body, bytes_max, body_bytes).await?,
-        true => Bytes::new(),
-        false => read_body(body, bytes_max, body_bytes).await?,
+    let _login = if operation.is_login {
+        Some(admit_login(node, origin)?)
+    } else {
+        None
+    };
+
+    let body = if !is_public {
+        read_body(body, bytes_max, body_bytes).await?
+    } else if operation.is_login {
+        read_login(body, bytes_max, body_bytes).await?
+    } else {
+        Bytes::new()
     };
     let _allowance = allowance::ALLOWANCES.for_body(body.len());
 
     // The caller's token may have been deleted while the body was being received.
-    if !is_open && length != Some(0) {
+    if has_authenticated_body {
         check_access(node, &request, operation, origin, &action)?;
     }
-    let Parts { uri, headers, .. } = request.into_parts().0;
-    let query = uri.query().filter(|_| !is_open).unwrap_or_default();
-    let is_get = operation.method == Method::GET;
-    let known = headers
-        .get(header::IF_NONE_MATCH)
-        .filter(|_| is_get)
-        .cloned();
+
+    let (Parts { uri, headers, .. }, ()) = request.into_parts();
+    let query = match uri.query() {
+        Some(query) if !is_public => query,
+        _ => "",
+    };
+    let cached_etag = headers.get(header::IF_NONE_MATCH).cloned();
     let context = Context {
         caller,
         common: CommonParameters::default(),
         headers,
         action,
     };
-    let handling = pin!(endpoint.handle(node.clone(), context, (path_values, query), body));
+    let handling = pin!(endpoint.handle(node.clone(), context, path_values, query, body));
 
     // Public operations are quick, and unauthenticated clients must not start threads.
-    let mut response = if is_open {
+    let mut response = if is_public {
         handling.await?
     } else {
         poll_blocking(handling).await?
     };
-    if is_get && !is_open {
-        add_age_headers(node, &mut response);
+    if operation.method == Method::GET {
+        if !is_public {
+            add_age_headers(node, &mut response);
+        }
+        if let Some(etag) = cached_etag {
+            omit_if_unmodified(&mut response, &etag);
+        }
     }
-    if known.is_some() && response.headers().get(header::ETAG) == known.as_ref() {
+    Ok(response)
+}
+
+/// Returns the first endpoint that matches, and the values of the placeholders in its path.
+fn find_endpoint(
+    node: &Node,
+    method: &Method,
+    path: &str,
+) -> Result<(&'static Endpoint, PathValues), Refusal> {
+    let mut allowed = Vec::new();
+    for endpoint in all_endpoints(&node.catalog) {
+        let operation = &endpoint.signature.declaration;
+        let Some(path_values) = operation.match_path(path) else {
+            continue;
+        };
+        let is_head_for_get = operation.method == Method::GET && method == Method::HEAD;
+        if operation.method == method || is_head_for_get {
+            return Ok((endpoint, path_values));
+        }
+        allowed.push(operation.method.as_str());
+    }
+
+    if allowed.is_empty() {
+        let detail =
+            format!("there is no operation at {path}. GET /openapi.json lists all of them");
+        return Err(Refusal::not_found(detail));
+    }
+    let detail = format!("{path} takes {}", allowed.join(", "));
+    Err(Refusal::new(
+        StatusCode::METHOD_NOT_ALLOWED,
+        "method_not_allowed",
+        detail,
+    ))
+}
+
+fn announced_length(body: &Incoming) -> Option<usize> {
+    usize::try_from(body.size_hint().upper()?).ok()
+}
+
+/// Turns the response into a 304 if the client has cached this version (RFC 9110, section 13.1.2).
+fn omit_if_unmodified(response: &mut Response<Body>, cached_etag: &header::HeaderValue) {
+    if response.headers().get(header::ETAG) == Some(cached_etag) {
         *response.status_mut() = StatusCode::NOT_MODIFIED;
         response.headers_mut().remove(header::CONTENT_TYPE);
         *response.body_mut() = reply::full_body(Bytes::new());
     }
-    Ok(response)
 }
 
 /// Counts a login as open. Logins have their own budget, so they can't delay callers with a token.

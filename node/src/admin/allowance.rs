@@ -17,7 +17,7 @@ const BYTES_PER_OBJECT: usize = 128;
 /// The allowances of the requests that this process handles.
 pub(super) static ALLOWANCES: Allowances = Allowances(Mutex::new(Vec::new()));
 
-/// The ends of allowances.
+/// The deadlines of all open allowances.
 pub(super) struct Allowances(Mutex<Vec<Weak<Instant>>>);
 
 /// The extra time of one request. It ends early when it is dropped.
@@ -41,9 +41,8 @@ impl Allowances {
 
     /// True if a request has extra time left.
     pub(super) fn is_busy(&self) -> bool {
-        self.0
-            .lock()
-            .iter()
+        let ends = self.0.lock();
+        ends.iter()
             .filter_map(Weak::upgrade)
             .any(|end| Instant::now() < *end)
     }

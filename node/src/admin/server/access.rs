@@ -38,14 +38,11 @@ impl Credential {
                 credentials::verify(cluster, &cookie.0, &key.0, Timestamp::now())
             }
         }?;
-        let label = token.label.clone();
-        let token_id = id.to_owned();
-        let upstream = token.upstream.clone();
         Some(Caller {
-            label,
+            label: token.label.clone(),
             role: token.role,
-            token_id,
-            upstream,
+            token_id: id.to_owned(),
+            upstream: token.upstream.clone(),
             credential: Some(self.clone()),
         })
     }
@@ -80,11 +77,10 @@ impl Caller {
 
     /// True if the request registers or deregisters a target of this registrar's upstream.
     fn may_register(&self, operation: &Declaration, path: &str) -> bool {
-        let Some(upstream) = self
-            .upstream
-            .as_ref()
-            .filter(|_| operation.admits_registrar)
-        else {
+        if !operation.admits_registrar {
+            return false;
+        }
+        let Some(upstream) = &self.upstream else {
             return false;
         };
         operation
@@ -101,10 +97,14 @@ impl Caller {
         if member.consensus.was_removed_itself() {
             return Err(Refusal::removed());
         }
+
         let caller = credential.verify(&member.consensus.cluster().borrow());
-        caller.map(drop).ok_or_else(|| {
-            Refusal::unauthenticated("the admin token or the session has expired or was revoked")
-        })
+        if caller.is_none() {
+            return Err(Refusal::unauthenticated(
+                "the admin token or the session has expired or was revoked",
+            ));
+        }
+        Ok(())
     }
 }
 
@@ -153,34 +153,36 @@ fn authorize(
     let mut caller = match origin {
         Origin::Socket => Caller::new("socket", Role::Admin),
         Origin::Network { address, .. } => {
-            let identified = match operation {
-                Declaration {
-                    is_socket_only: true,
-                    ..
-                } => {
-                    let detail = "this is only possible on the node's local socket: gwctl \
-                                  --socket DIR/admin.sock";
-                    Err(Refusal::denied(detail))
-                }
-                Declaration {
-                    role: None, path, ..
-                } if *path != GetSession::declaration().path => Ok(None),
-                _ => identify(node, request, *address, operation.role.is_some(), action),
-            };
+            let identified = identify(node, request, operation, *address, action);
             origin.set_has_token(matches!(identified, Ok(Some(_))));
             identified?.unwrap_or_else(|| Caller::new("", Role::Viewer))
         }
     };
+
+    if let Err(refusal) = check_role(&caller, request, operation) {
+        let label = caller.label.as_str();
+        node.refusals
+            .add(RefusalReason::RoleTooLow, Some(label), action.clone());
+        return Err(refusal);
+    }
+    if is_read_only(request) {
+        caller.role = Role::Viewer;
+    }
+    Ok(caller)
+}
+
+/// Fails if the caller's role, as the request restricts it, does not allow the operation.
+fn check_role(
+    caller: &Caller,
+    request: &Request<()>,
+    operation: &Declaration,
+) -> Result<(), Refusal> {
+    let path = request.uri().path();
     let is_read_only = is_read_only(request);
     if caller.role == Role::Registrar {
-        if !is_read_only && caller.may_register(operation, request.uri().path()) {
-            return Ok(caller);
+        if !is_read_only && caller.may_register(operation, path) {
+            return Ok(());
         }
-        node.refusals.add(
-            RefusalReason::RoleTooLow,
-            Some(&caller.label),
-            action.clone(),
-        );
         let upstream = caller.upstream.as_ref().map_or("", Name::as_str);
         return Err(Refusal::denied(format!(
             "the token has the role registrar, and may only register and deregister targets of \
@@ -188,41 +190,43 @@ fn authorize(
         )));
     }
 
-    if is_read_only {
-        caller.role = Role::Viewer;
-    }
-    if let Some(needed) = operation
-        .role_at(request.uri().path())
-        .filter(|needed| caller.role < *needed)
+    let (role, source) = if is_read_only {
+        (Role::Viewer, "the request is limited to")
+    } else {
+        (caller.role, "the token has")
+    };
+    if let Some(needed) = operation.role_at(path)
+        && role < needed
     {
-        let role = format!("{:?}", caller.role).to_lowercase();
+        let role = format!("{role:?}").to_lowercase();
         let needed = format!("{needed:?}").to_lowercase();
-        let who = if is_read_only {
-            "the request is limited to"
-        } else {
-            "the token has"
-        };
-        node.refusals.add(
-            RefusalReason::RoleTooLow,
-            Some(&caller.label),
-            action.clone(),
-        );
         return Err(Refusal::denied(format!(
-            "this needs the role {needed}, but {who} the role {role}"
+            "this needs the role {needed}, but {source} the role {role}"
         )));
     }
-    Ok(caller)
+    Ok(())
 }
 
-/// Identifies the caller by its token or session cookie. Returns `None` for an anonymous request,
-/// unless `requires_token` is set.
+/// Identifies a caller on the admin port by its token or session cookie. Returns `None` for an
+/// anonymous request to a public operation.
 fn identify(
     node: &Node,
     request: &Request<()>,
+    operation: &Declaration,
     address: IpAddr,
-    requires_token: bool,
     action: &Action,
 ) -> Result<Option<Caller>, Refusal> {
+    if operation.is_socket_only {
+        return Err(Refusal::denied(
+            "this is only possible on the node's local socket: gwctl --socket DIR/admin.sock",
+        ));
+    }
+    // Of the public operations, only those of the session depend on the caller.
+    let requires_token = operation.role.is_some();
+    if !requires_token && operation.path != GetSession::declaration().path {
+        return Ok(None);
+    }
+
     let refuse = |owner: Option<&str>, detail: &str| {
         node.auth_failures
             .refuse(ADMIN_PORT, address, owner, detail);
@@ -231,7 +235,11 @@ fn identify(
         Refusal::unauthenticated(detail)
     };
     let token = credentials::bearer(request.headers());
-    let cookie = credentials::cookie(request.headers()).filter(|_| node.settings.console);
+    let cookie = if node.settings.console {
+        credentials::cookie(request.headers())
+    } else {
+        None
+    };
     if token.is_none() && cookie.is_none() && requires_token {
         node.auth_failures
             .refuse(ADMIN_PORT, address, None, "the request has no admin token");
@@ -243,29 +251,21 @@ fn identify(
     }
 
     let member = &*node.member()?;
-    let (cluster, secret) = (member.consensus.cluster().borrow().clone(), |text: &str| {
-        Secret(text.to_owned())
-    });
+    let cluster = member.consensus.cluster().borrow().clone();
     if let Some(token) = token {
-        return Credential::Token(secret(token))
-            .verify(&cluster)
-            .map(Some)
-            .ok_or_else(|| {
-                refuse(
-                    admin_label(&cluster, token),
-                    "the admin token is unknown, expired or mistyped",
-                )
-            });
+        let credential = Credential::Token(Secret(token.to_owned()));
+        let Some(caller) = credential.verify(&cluster) else {
+            let detail = "the admin token is unknown, expired or mistyped";
+            return Err(refuse(admin_label(&cluster, token), detail));
+        };
+        return Ok(Some(caller));
     }
 
-    let key = secret(credentials::key(request.headers()));
-    match cookie.and_then(|cookie| {
-        Credential::Session {
-            cookie: secret(cookie),
-            key,
-        }
-        .verify(&cluster)
-    }) {
+    let session = cookie.map(|cookie| Credential::Session {
+        cookie: Secret(cookie.to_owned()),
+        key: Secret(credentials::key(request.headers()).to_owned()),
+    });
+    match session.and_then(|session| session.verify(&cluster)) {
         Some(caller) if credentials::is_same_origin(request) => Ok(Some(caller)),
         _ if !requires_token => Ok(None),
         Some(caller) => {

@@ -99,10 +99,11 @@ pub fn verify<'c>(
     now: Timestamp,
 ) -> Option<(&'c str, &'c AdminToken)> {
     let (expires_s, digits) = cookie.split_once('.')?;
-    expires_s
-        .parse::<u64>()
-        .ok()
-        .filter(|expires_s| now.as_secs() < *expires_s)?;
+    if expires_s.parse::<u64>().ok()? <= now.as_secs() {
+        return None;
+    }
+
+    // Only the canonical encoding is accepted, so that a session has exactly one cookie.
     let mut sealed = hex::decode(digits).filter(|sealed| hex::encode(sealed) == digits)?;
     let nonce = Nonce::assume_unique_for_key(NONCE);
     let token = derive_cipher(cluster, key)?
@@ -114,10 +115,8 @@ pub fn verify<'c>(
 /// Derives the cipher of a session from its key and the pepper, so that `rotate-secrets` ends the
 /// session.
 fn derive_cipher(cluster: &Cluster, key: &str) -> Option<LessSafeKey> {
-    let pepper = hmac::Key::new(
-        hmac::HMAC_SHA256,
-        cluster.founding.as_ref()?.pepper.0.as_bytes(),
-    );
+    let founding = cluster.founding.as_ref()?;
+    let pepper = hmac::Key::new(hmac::HMAC_SHA256, founding.pepper.0.as_bytes());
     let derived = hmac::sign(&pepper, format!("phalanx session {key}").as_bytes());
     UnboundKey::new(&AES_256_GCM, derived.as_ref())
         .ok()

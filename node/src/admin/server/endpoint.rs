@@ -70,18 +70,12 @@ impl Endpoint {
         F: Future<Output = Answer<O::Response>> + Send + 'static,
     {
         let start: Box<Start> = Box::new(move |node, context, parameters, body| {
-            let parameters = api::read_parameters(parameters)?;
-            let body = O::Body::read(body)?;
-            Ok(handler(
-                node,
-                Call {
-                    context,
-                    parameters,
-                    body,
-                },
-            )
-            .map_ok(Reply::untyped)
-            .boxed())
+            let call = Call {
+                context,
+                parameters: api::read_parameters(parameters)?,
+                body: O::Body::read(body)?,
+            };
+            Ok(handler(node, call).map_ok(Reply::untyped).boxed())
         });
         Self::untyped(Signature::new::<O>(), start)
     }
@@ -96,7 +90,8 @@ impl Endpoint {
         &self,
         node: Arc<Node>,
         mut context: Context,
-        (path, query): (PathValues, &str),
+        path: PathValues,
+        query: &str,
         body: Bytes,
     ) -> Result<Response<Body>, Refusal> {
         let declaration = &self.signature.declaration;
@@ -109,9 +104,10 @@ impl Endpoint {
             context.headers.remove("idempotency-key");
         }
 
-        let _memory = match declaration.has_document {
-            true => Some(memory::for_document(body.len()).await?),
-            false => None,
+        let _memory = if declaration.has_document {
+            Some(memory::for_document(body.len()).await?)
+        } else {
+            None
         };
         let handling = (self.start)(node, context, &parameters, &body).map_err(Refusal::invalid)?;
 

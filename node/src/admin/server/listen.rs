@@ -3,7 +3,7 @@
 //! They only speak HTTP/1.1. With HTTP/2, a few bytes from an attacker can take megabytes of memory
 //! (ADR 0074).
 
-use std::{convert::Infallible, io, os::fd::AsRawFd, sync::Arc, time::Duration};
+use std::{convert::Infallible, io, net::SocketAddr, os::fd::AsRawFd, sync::Arc, time::Duration};
 
 use http::{Request, Response};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
@@ -54,15 +54,19 @@ pub(crate) trait Api: Clone + Send + Sync + 'static {
 pub(crate) async fn serve_socket(api: impl Api, listener: UnixListener, stop: CancellationToken) {
     let slots = Arc::new(Semaphore::new(SOCKET_CONNECTIONS_MAX));
     let connections = TaskTracker::new();
-    while let Some(Ok(slot)) = stop
-        .run_until_cancelled(slots.clone().acquire_owned())
-        .await
-        && let Some(accepted) = stop.run_until_cancelled(listener.accept()).await
-    {
+    loop {
+        let acquiring = slots.clone().acquire_owned();
+        let Some(Ok(slot)) = stop.run_until_cancelled(acquiring).await else {
+            break;
+        };
+        let Some(accepted) = stop.run_until_cancelled(listener.accept()).await else {
+            break;
+        };
         let Ok((stream, _)) = accepted else {
             tokio::time::sleep(ACCEPT_BACKOFF).await;
             continue;
         };
+
         let api = api.clone();
         let stop = stop.clone();
         connections.spawn(contain(Operation::Connection, async move {
@@ -103,22 +107,13 @@ pub(crate) async fn serve_tls(
         let is_full = stream.as_raw_fd() >= api.descriptors().admin_end;
         let permit = Arc::new(limiter.admit(from.ip(), is_full));
         connections.spawn(contain(Operation::Connection, async move {
+            let origin = Origin::Network {
+                address: from.ip(),
+                permit: permit.clone(),
+            };
             let serving = async {
-                let handshake = acceptor
-                    .accept_with(stream, |tls| tls.set_buffer_limit(Some(BUFFER_BYTES_MAX)));
-                let origin = Origin::Network {
-                    address: from.ip(),
-                    permit: permit.clone(),
-                };
-                match timeout(HANDSHAKE_TIMEOUT, handshake).await {
-                    Ok(Ok(stream)) => serve(api, stream, origin, stop).await,
-                    Ok(Err(error)) => {
-                        tracing::debug!(%from, %error, "a TLS handshake on the admin port failed")
-                    }
-                    Err(_) => tracing::debug!(
-                        %from,
-                        "a TLS handshake on the admin port took too long"
-                    ),
+                if let Some(stream) = handshake(&acceptor, stream, from).await {
+                    serve(api, stream, origin, stop).await;
                 }
             };
             tokio::select! {
@@ -131,6 +126,27 @@ pub(crate) async fn serve_tls(
         }));
     }
     finish(connections).await;
+}
+
+/// Completes the TLS handshake within its time limit. Logs a failure.
+async fn handshake(
+    acceptor: &TlsAcceptor,
+    stream: TcpStream,
+    from: SocketAddr,
+) -> Option<tokio_rustls::server::TlsStream<TcpStream>> {
+    let accepting =
+        acceptor.accept_with(stream, |tls| tls.set_buffer_limit(Some(BUFFER_BYTES_MAX)));
+    match timeout(HANDSHAKE_TIMEOUT, accepting).await {
+        Ok(Ok(stream)) => Some(stream),
+        Ok(Err(error)) => {
+            tracing::debug!(%from, %error, "a TLS handshake on the admin port failed");
+            None
+        }
+        Err(_) => {
+            tracing::debug!(%from, "a TLS handshake on the admin port took too long");
+            None
+        }
+    }
 }
 
 /// Limits how much unsent data the kernel buffers for a stalled client, and for how long. Otherwise
@@ -160,6 +176,7 @@ where
         .max_header_size(BUFFER_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service);
     tokio::pin!(connection);
+
     tokio::select! {
         ended = &mut connection => {
             if let Err(error) = ended {
@@ -169,6 +186,7 @@ where
         }
         () = stop.cancelled() => {}
     }
+
     connection.as_mut().graceful_shutdown();
     let _ = timeout(STOP_GRACE * 2, connection).await;
 }

@@ -51,12 +51,16 @@ pub(crate) async fn for_list() -> Result<Share, Refusal> {
 /// Returns how many items fit into one list response, given the sizes of their documents. The first
 /// item always fits.
 pub(crate) fn count_fitting(sizes: impl Iterator<Item = usize>) -> usize {
-    let mut total = 0;
-    let fits = |(position, bytes): &(usize, usize)| {
-        total += bytes;
-        *position == 0 || total <= LIST_BYTES_MAX
-    };
-    sizes.enumerate().take_while(fits).count()
+    let mut count = 0;
+    let mut total_bytes = 0;
+    for bytes in sizes {
+        total_bytes += bytes;
+        if count > 0 && total_bytes > LIST_BYTES_MAX {
+            break;
+        }
+        count += 1;
+    }
+    count
 }
 
 fn kib(bytes: usize) -> u32 {

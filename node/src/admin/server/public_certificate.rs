@@ -13,8 +13,13 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject};
 use tokio::sync::watch;
 
-/// The parsed certificate, and the revision that had last changed it.
-type Loaded = (Option<Revision>, Option<Arc<CertifiedKey>>);
+/// The result of the last attempt to load the certificate.
+struct Loaded {
+    /// The revision that had last changed the certificate. `None` if the config did not have it.
+    changed: Option<Revision>,
+    /// `None` if the certificate can't be used.
+    key: Option<Arc<CertifiedKey>>,
+}
 
 struct Resolver {
     /// The certificate of the node.
@@ -41,24 +46,30 @@ pub(crate) fn with_public_certificate(
 }
 
 impl Resolver {
+    /// Returns the public certificate. Each version of it is parsed only once.
     fn public(&self) -> Option<Arc<CertifiedKey>> {
         let entry = self.config.borrow().certificates.get(&self.name).cloned();
         let changed = entry.as_ref().map(|entry| entry.changed);
         let mut loaded = self.loaded.lock();
-        if loaded
-            .as_ref()
-            .is_none_or(|(revision, _)| *revision != changed)
+        if let Some(loaded) = loaded.as_ref()
+            && loaded.changed == changed
         {
-            let read = entry.map_or_else(
-                || Err(anyhow::anyhow!("it is not in the config")),
-                |entry| read(&entry.spec),
-            );
-            let read = read.inspect_err(|error| {
-                tracing::warn!(certificate = %self.name, %error, "admin_certificate can't be used");
-            });
-            *loaded = Some((changed, read.ok().map(Arc::new)));
+            return loaded.key.clone();
         }
-        loaded.as_ref()?.1.clone()
+
+        let parsed = match entry {
+            Some(entry) => read(&entry.spec),
+            None => Err(anyhow::anyhow!("it is not in the config")),
+        };
+        if let Err(error) = &parsed {
+            tracing::warn!(certificate = %self.name, %error, "admin_certificate can't be used");
+        }
+        let key = parsed.ok().map(Arc::new);
+        *loaded = Some(Loaded {
+            changed,
+            key: key.clone(),
+        });
+        key
     }
 
     /// Returns the public certificate if it matches the SNI and the client is not `gwctl`.
@@ -66,12 +77,12 @@ impl Resolver {
         // gwctl trusts only the cluster CA, and may use the same host name as browsers. Unlike
         // browsers, it does not send ALPN.
         hello.alpn()?.next()?;
+
         let host = ServerName::try_from(hello.server_name()?).ok()?;
         let public = self.public()?;
         let leaf = ParsedCertificate::try_from(public.cert.first()?).ok()?;
-        rustls::client::verify_server_name(&leaf, &host)
-            .is_ok()
-            .then(|| public.clone())
+        rustls::client::verify_server_name(&leaf, &host).ok()?;
+        Some(public)
     }
 }
 
@@ -79,11 +90,8 @@ fn read(certificate: &Certificate) -> anyhow::Result<CertifiedKey> {
     let chain = CertificateDer::pem_slice_iter(certificate.chain.as_bytes())
         .collect::<Result<Vec<_>, _>>()?;
     let key = PrivateKeyDer::from_pem_slice(certificate.key.0.as_bytes())?;
-    Ok(CertifiedKey::from_der(
-        chain,
-        key,
-        &rustls::crypto::aws_lc_rs::default_provider(),
-    )?)
+    let provider = rustls::crypto::aws_lc_rs::default_provider();
+    Ok(CertifiedKey::from_der(chain, key, &provider)?)
 }
 
 impl ResolvesServerCert for Resolver {

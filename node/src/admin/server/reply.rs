@@ -46,7 +46,10 @@ impl Refusal {
     /// Replaces `no_quorum` if `fault` returns a fault of this node's disk. Such a node may not
     /// notice the leader of the others.
     pub(crate) fn blame_disk(self, fault: impl FnOnce() -> Option<raft::Fault>) -> Self {
-        match (self.code == "no_quorum").then(fault).flatten() {
+        if self.code != "no_quorum" {
+            return self;
+        }
+        match fault() {
             Some(fault @ (raft::Fault::Stalled(_) | raft::Fault::Failed(_))) => {
                 let detail = format!(
                     "this node can't store changes, because {fault}. Nothing was changed. Use \
@@ -182,30 +185,17 @@ impl From<identity::Error> for Refusal {
 }
 
 impl From<Failure> for Refusal {
-    fn from(
-        Failure {
-            status,
-            code,
-            detail,
-        }: Failure,
-    ) -> Self {
-        Self::new(status, &code, detail)
+    fn from(failure: Failure) -> Self {
+        Self::new(failure.status, &failure.code, failure.detail)
     }
 }
 
 impl From<Refusal> for Failure {
-    fn from(
-        Refusal {
-            status,
-            code,
-            detail,
-            ..
-        }: Refusal,
-    ) -> Self {
+    fn from(refusal: Refusal) -> Self {
         Self {
-            status,
-            code,
-            detail,
+            status: refusal.status,
+            code: refusal.code,
+            detail: refusal.detail,
         }
     }
 }
