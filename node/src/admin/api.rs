@@ -114,12 +114,9 @@ pub(crate) fn check_operations(catalog: &Catalog) -> anyhow::Result<()> {
 
 /// Returns the OpenAPI document of this build.
 pub(crate) fn openapi_document(catalog: &Catalog) -> Value {
-    model::api::openapi(
-        all_endpoints(catalog)
-            .iter()
-            .map(|endpoint| &endpoint.signature),
-        &catalog.schemas(),
-    )
+    let endpoints = all_endpoints(catalog);
+    let signatures = endpoints.iter().map(|endpoint| &endpoint.signature);
+    model::api::openapi(signatures, &catalog.schemas())
 }
 
 async fn openapi(node: Arc<Node>, _: Call<GetOpenApi>) -> Answer<Value> {
@@ -131,7 +128,11 @@ async fn openapi(node: Arc<Node>, _: Call<GetOpenApi>) -> Answer<Value> {
 
 async fn policy_types(node: Arc<Node>, _: Call<ListPolicyTypes>) -> Answer<Items<String>> {
     reply::json(&Items {
-        items: node.catalog.iter().map(|one| one.name.to_owned()).collect(),
+        items: node
+            .catalog
+            .iter()
+            .map(|policy_type| policy_type.name.to_owned())
+            .collect(),
     })
 }
 
@@ -256,9 +257,9 @@ mod tests {
                 assert!(document.pointer(pointer).is_some(), "{reference}");
             }
             let fields = value.as_object().into_iter().flat_map(Map::values);
-            fields
-                .chain(value.as_array().into_iter().flatten())
-                .for_each(|part| check(part, document));
+            for part in fields.chain(value.as_array().into_iter().flatten()) {
+                check(part, document);
+            }
         }
 
         let document = openapi_document(&policies_standard::standard());

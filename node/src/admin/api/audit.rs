@@ -26,11 +26,10 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 async fn list(node: Arc<Node>, call: Call<ListAuditEvents>) -> Answer<AuditReport> {
     let filter = Filter::new(&call.parameters.filter, LIMIT_MAX)?;
     let past = history::past(&node, &call).await?;
-    let events = past
+    let items = past
         .history
         .events()
-        .filter(|event| filter.has(event.at_ms, &event.author));
-    let items = events
+        .filter(|event| filter.matches(event.at_ms, &event.author))
         .take(filter.limit)
         .map(|event| Event::clone(event))
         .collect();
@@ -42,15 +41,18 @@ async fn refused(node: Arc<Node>, call: Call<ListRefusals>) -> Answer<RefusalRep
     let filter = Filter::new(&call.parameters.filter, LIMIT_MAX)?;
     let member = &*node.member()?;
     let Answers { answers, silent } = member.ask(&GetRefusals).await;
-    let attempts = answers.into_iter().flat_map(|(id, attempts)| {
-        attempts.into_iter().map(move |attempt| RefusedAttempt {
-            node_id: Some(id),
-            ..attempt
-        })
-    });
-    let mut items: Vec<RefusedAttempt> = attempts
-        .filter(|attempt| filter.has(attempt.at_ms, &attempt.author))
-        .collect();
+
+    let mut items = Vec::new();
+    for (id, attempts) in answers {
+        for attempt in attempts {
+            if filter.matches(attempt.at_ms, &attempt.author) {
+                items.push(RefusedAttempt {
+                    node_id: Some(id),
+                    ..attempt
+                });
+            }
+        }
+    }
     items.sort_by_key(|attempt| std::cmp::Reverse(attempt.at_ms));
     items.truncate(filter.limit);
     reply::json(&RefusalReport { items, silent })

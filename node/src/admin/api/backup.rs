@@ -53,18 +53,15 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
         "backup"
     );
 
+    let exporting =
+        traffic::backup::export(&node.traffic, member, &node.settings.data, Duration::MAX);
     // Boxed, because the future is large.
-    let exported = Box::pin(traffic::backup::export(
-        &node.traffic,
-        member,
-        &node.settings.data,
-        Duration::MAX,
-    ))
-    .await;
+    let exported = Box::pin(exporting).await;
     let export = exported.map_err(|error| {
         let reason = format!("can't collect the traffic statistics: {error:#}. Try another node");
         Refusal::from_code(model::Code::Unavailable, reason)
     })?;
+
     let days = export.days.len();
     let silent = export.silent.len();
     let secrets = serde_json::to_string(&backup.secrets(&node.catalog)).unwrap_or_default();
@@ -74,40 +71,47 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
     };
     let length = content.bytes();
     let revision = content.state.revision;
+
     let (parts, body) = mpsc::channel(2);
     tokio::spawn(panics::contain(panics::Operation::Admin, async move {
         let _slot = slot;
-        let mut at = 0_u64;
-        while at < length {
-            let mut part = vec![0; PART_BYTES];
-            let read = content.read_at(&mut part, at).map(|read| {
-                part.truncate(read);
-                at += read as u64;
-                Frame::data(Bytes::from(part))
-            });
-            let failed = read.is_err();
-
-            // Close the connection if the client stalls. The client can detect the truncation from
-            // the content length.
-            let Ok(Ok(permit)) = tokio::time::timeout(STALL_TIMEOUT, parts.reserve()).await else {
-                return;
-            };
-            permit.send(read);
-            if failed {
-                return;
-            }
-        }
+        send_content(&content, &parts).await;
     }));
 
-    let reply = Reply::raw(StreamBody::new(ReceiverStream::new(body)).boxed_unsync());
-    let reply = reply
+    let reply = Reply::raw(StreamBody::new(ReceiverStream::new(body)).boxed_unsync())
         .with_header(header::CONTENT_LENGTH, length)
-        .with_header("x-phalanx-revision", revision.0);
-    let reply = reply
+        .with_header("x-phalanx-revision", revision.0)
         .with_header("x-phalanx-traffic-days", days)
         .with_header("x-phalanx-silent", silent);
     Ok(match HeaderValue::try_from(secrets) {
         Ok(secrets) => reply.with_header("x-phalanx-secrets", secrets),
         Err(_) => reply,
     })
+}
+
+/// Sends the backup in parts, until it ends, a read fails, or the client stalls.
+async fn send_content(content: &Content, parts: &mpsc::Sender<std::io::Result<Frame<Bytes>>>) {
+    let length = content.bytes();
+    let mut offset = 0_u64;
+    while offset < length {
+        let mut part = vec![0; PART_BYTES];
+        let read = content.read_at(&mut part, offset);
+
+        // Close the connection if the client stalls. The client can detect the truncation from the
+        // content length.
+        let Ok(Ok(permit)) = tokio::time::timeout(STALL_TIMEOUT, parts.reserve()).await else {
+            return;
+        };
+        match read {
+            Ok(count) => {
+                part.truncate(count);
+                offset += count as u64;
+                permit.send(Ok(Frame::data(Bytes::from(part))));
+            }
+            Err(error) => {
+                permit.send(Err(error));
+                return;
+            }
+        }
+    }
 }

@@ -46,25 +46,23 @@ async fn renew(node: Arc<Node>, call: Call<RenewCertificate>) -> Answer<RenewalS
 }
 
 async fn renewal(node: Arc<Node>, call: Call<GetRenewal>) -> Answer<RenewalStatus> {
-    let Call {
-        context: call,
-        parameters: GetRenewal { name },
-        ..
-    } = call;
     let config = objects::config(&node, &call).await?;
-    let target = find_target(&config, &name)?;
+    let target = find_target(&config, &call.parameters.name)?;
     let member = &*node.member()?;
     reply::json(&describe(member, &target))
 }
 
 fn find_target(config: &Config, name: &Name) -> Result<Target, Refusal> {
-    Target::find(config, name).ok_or_else(|| match config.certificates.contains_key(name) {
-        true => Refusal::invalid(format!(
-            "no ACME authority renews certificate {name}. To replace it: gwctl certificate set \
-             {name} --chain FILE --key FILE"
-        )),
-        false => Refusal::unknown_object(config, model::Kind::Certificate, name),
-    })
+    if let Some(target) = Target::find(config, name) {
+        return Ok(target);
+    }
+    if !config.certificates.contains_key(name) {
+        return Err(Refusal::unknown_object(config, Kind::Certificate, name));
+    }
+    Err(Refusal::invalid(format!(
+        "no ACME authority renews certificate {name}. To replace it: gwctl certificate set {name} \
+         --chain FILE --key FILE"
+    )))
 }
 
 fn describe(member: &Member, target: &Target) -> RenewalStatus {
@@ -132,10 +130,8 @@ pub(super) fn lacks_crl(spec: &mut Value) -> bool {
 
 /// Adds the revocation lists of the stored certificate. [`lacks_crl`] must be true for `spec`.
 pub(super) fn keep_crl(spec: &mut Value, stored: &Certificate) {
-    if let Some(client) = stored
-        .client
-        .as_ref()
-        .filter(|client| !client.crl.is_empty())
+    if let Some(client) = &stored.client
+        && !client.crl.is_empty()
     {
         spec["client"]["crl"] = client.crl.as_str().into();
     }
@@ -160,7 +156,9 @@ pub(super) fn begin_order(spec: &mut Value) -> Result<(), String> {
 pub(super) fn keep_key(spec: &mut Value, stored: &StoredObject) {
     let stored: Value = serde_json::from_slice(&stored.doc).unwrap_or_default();
     for hidden in Kind::Certificate.hidden_fields() {
-        if let Some(value) = stored.get(*hidden).filter(|_| spec.get(*hidden).is_none()) {
+        if spec.get(*hidden).is_none()
+            && let Some(value) = stored.get(*hidden)
+        {
             spec[*hidden] = value.clone();
         }
     }

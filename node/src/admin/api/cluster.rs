@@ -39,12 +39,9 @@ pub(super) async fn propose(
 ) -> Result<(), Refusal> {
     let options = WriteOptions::read(call)?;
     check_still_allowed(member, call)?;
+
     let author = &call.caller.label;
-    let what = format!("{change:?}")
-        .split(' ')
-        .next()
-        .unwrap_or_default()
-        .to_owned();
+    let what = variant_name(&change);
     let action = options.action();
     let key = options.idempotency_key();
     let outcome = member
@@ -64,6 +61,12 @@ pub(super) async fn propose(
     // The change is committed, so it's done even if this node takes longer to apply it.
     let _ = member.consensus.read_barrier(APPLY_TIMEOUT).await;
     Ok(())
+}
+
+/// Returns the type of a change for the log, such as `Freeze`.
+fn variant_name(change: &ClusterChange) -> String {
+    let debug = format!("{change:?}");
+    debug.split(' ').next().unwrap_or_default().to_owned()
 }
 
 fn outcome_to_result(outcome: ClusterOutcome) -> Result<(), Refusal> {
@@ -153,6 +156,7 @@ async fn freeze(node: Arc<Node>, call: Call<FreezeConfig>) -> Answer<()> {
     {
         return Err(Refusal::invalid("reason must be a line of 1 to 300 bytes"));
     }
+
     let member = &*node.member()?;
     let by = call.caller.label.clone();
     propose(member, &call, ClusterChange::Freeze { reason, by }).await?;

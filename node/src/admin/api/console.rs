@@ -32,8 +32,10 @@ macro_rules! files {
 
 /// The console's static files, by name.
 static FILES: &[(&str, &[u8])] = files! {
-    "index.html" "icon.svg" "data.css" "dialogs.css" "frame.css" "parts.css" "api.js" "app.js" "state.js"
-    "parts/blocks.js" "parts/change.js" "parts/chart.js" "parts/columns.js" "parts/diff.js" "parts/dom.js"
+    "index.html" "icon.svg" "data.css" "dialogs.css" "frame.css" "parts.css"
+    "api.js" "app.js" "state.js"
+    "parts/blocks.js" "parts/change.js" "parts/chart.js" "parts/columns.js"
+    "parts/diff.js" "parts/dom.js"
     "parts/finder.js" "parts/format.js" "parts/forms.js" "parts/frame.js" "parts/limits.js"
     "parts/objects.js" "parts/table.js" "parts/yaml.js"
     "parts/problems.js" "parts/range.js" "parts/rollouts.js" "parts/sso.js"
@@ -68,8 +70,8 @@ struct File {
     gzip: Option<Bytes>,
 }
 
-static PREPARED: LazyLock<Vec<File>> = LazyLock::new(|| {
-    let prepare = |&(name, content): &(&'static str, &'static [u8])| {
+impl File {
+    fn new(name: &'static str, content: &'static [u8]) -> Self {
         let plain = match name {
             PAGE => Bytes::from(String::from_utf8_lossy(content).replace("VERSION", &VERSION)),
             _ => Bytes::from_static(content),
@@ -80,19 +82,25 @@ static PREPARED: LazyLock<Vec<File>> = LazyLock::new(|| {
             .and_then(|()| encoder.finish())
             .ok()
             .map(Bytes::from);
-        File { name, plain, gzip }
-    };
-    FILES.iter().map(prepare).collect()
+        Self { name, plain, gzip }
+    }
+}
+
+static PREPARED: LazyLock<Vec<File>> = LazyLock::new(|| {
+    FILES
+        .iter()
+        .map(|&(name, content)| File::new(name, content))
+        .collect()
 });
 
 /// Fails if the console is disabled in the settings.
 pub(super) fn check_enabled(node: &Node) -> Result<(), Refusal> {
-    match node.settings.console {
-        true => Ok(()),
-        false => Err(Refusal::not_found(
+    if !node.settings.console {
+        return Err(Refusal::not_found(
             "this node has no web console: its setting `console` is off",
-        )),
+        ));
     }
+    Ok(())
 }
 
 /// Redirects to `/console/`, because the page uses relative URLs.
@@ -122,18 +130,19 @@ async fn module(node: Arc<Node>, call: Call<GetConsoleModule>) -> Answer<String>
 
 fn send_versioned(node: &Node, call: &Context, version: &str, name: &str) -> Answer<String> {
     check_enabled(node)?;
-    match version == *VERSION {
-        true => send(name, call, "max-age=31536000, immutable"),
-        false => Err(Refusal::not_found(
+    if version != *VERSION {
+        return Err(Refusal::not_found(
             "this node has another version of the console: load the page again",
-        )),
+        ));
     }
+    send(name, call, "max-age=31536000, immutable")
 }
 
 fn send(name: &str, call: &Context, cache_control: &'static str) -> Answer<String> {
-    let file = PREPARED.iter().find(|file| file.name == name);
-    let file =
-        file.ok_or_else(|| Refusal::not_found(format!("the console has no file {name:?}")))?;
+    let file = PREPARED
+        .iter()
+        .find(|file| file.name == name)
+        .ok_or_else(|| Refusal::not_found(format!("the console has no file {name:?}")))?;
     let kind = match name.rsplit_once('.') {
         Some((_, "css")) => "text/css; charset=utf-8",
         Some((_, "js")) => "text/javascript; charset=utf-8",
@@ -144,10 +153,12 @@ fn send(name: &str, call: &Context, cache_control: &'static str) -> Answer<Strin
         .headers
         .get(header::ACCEPT_ENCODING)
         .and_then(|value| value.to_str().ok());
-    let gzip = file
-        .gzip
-        .as_ref()
-        .filter(|_| accepted.is_some_and(accepts_gzip));
+    let gzip = if accepted.is_some_and(accepts_gzip) {
+        file.gzip.as_ref()
+    } else {
+        None
+    };
+
     let mut reply = Reply::raw(reply::full_body(gzip.unwrap_or(&file.plain).clone()));
     let headers = [
         (header::CONTENT_TYPE, kind),
@@ -157,11 +168,11 @@ fn send(name: &str, call: &Context, cache_control: &'static str) -> Answer<Strin
         (header::REFERRER_POLICY, "no-referrer"),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     ];
-    for (name, value) in headers
-        .into_iter()
-        .chain(gzip.map(|_| (header::CONTENT_ENCODING, "gzip")))
-    {
+    for (name, value) in headers {
         reply = reply.with_header(name, HeaderValue::from_static(value));
+    }
+    if gzip.is_some() {
+        reply = reply.with_header(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     }
     Ok(reply)
 }

@@ -27,7 +27,8 @@ async fn put_schema(node: Arc<Node>, call: Call<PutSchema>) -> Answer<WriteResul
     put(
         &node,
         &call.context,
-        (Kind::Schema, name),
+        Kind::Schema,
+        name,
         call.body,
         skip_unsupported.unwrap_or_default(),
     )
@@ -38,7 +39,8 @@ async fn put_rule_set(node: Arc<Node>, call: Call<PutRuleSet>) -> Answer<WriteRe
     put(
         &node,
         &call.context,
-        (Kind::RuleSet, call.parameters.name),
+        Kind::RuleSet,
+        call.parameters.name,
         call.body,
         false,
     )
@@ -48,7 +50,8 @@ async fn put_rule_set(node: Arc<Node>, call: Call<PutRuleSet>) -> Answer<WriteRe
 async fn put(
     node: &Arc<Node>,
     call: &Context,
-    (kind, name): (Kind, Name),
+    kind: Kind,
+    name: Name,
     FilesRequest { files }: FilesRequest,
     skip_unsupported: bool,
 ) -> Answer<WriteResult> {
@@ -71,7 +74,7 @@ async fn put(
         )));
     }
 
-    let expect = write::expect(&call.headers, kind, &name)?;
+    let expect = write::read_preconditions(&call.headers, kind, &name)?;
     let ops = vec![Op::Put {
         kind,
         name: name.clone(),
@@ -89,16 +92,16 @@ async fn put(
 
 /// Returns a warning for each part for which a set without `skip_unsupported` is refused.
 fn list_left_out(catalog: &Catalog, kind: Kind, name: Name, set: &FileSet) -> Vec<String> {
-    let parts = format!("{}.{name}.", kind.plural());
+    let prefix = format!("{}.{name}.", kind.plural());
     let config = Config::default();
     let doc = document::canonical(&json!(set));
     let change = Change {
         base: config.revision,
         ops: vec![Op::Put { kind, name, doc }],
     };
-    let found = admission::violations(catalog, &config, &change).into_iter();
-    let found = found.filter(|violation| violation.path.starts_with(&parts));
-    found
+    admission::violations(catalog, &config, &change)
+        .into_iter()
+        .filter(|violation| violation.path.starts_with(&prefix))
         .map(|violation| format!("left out: {}", violation.message))
         .collect()
 }

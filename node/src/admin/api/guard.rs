@@ -46,6 +46,12 @@ enum FirstNode {
     Named(NodeId),
 }
 
+/// The guard that a write asks for, or gets by default.
+struct GuardSettings {
+    duration: Duration,
+    first: Option<FirstNode>,
+}
+
 /// The guard of a write.
 #[derive(Default)]
 pub(super) struct Prepared {
@@ -65,16 +71,16 @@ pub(super) async fn prepare(
     ops: &[Op],
     timeout: Duration,
 ) -> Result<Prepared, Refusal> {
-    let (cluster, config) = (
-        member.consensus.cluster().borrow().clone(),
-        node.config.borrow().clone(),
-    );
-    let has_history = ops.iter().any(|op| op.kind().is_in_documents());
-    let Some((duration, first)) =
-        choose(&node.catalog, call, &cluster, &config, ops)?.filter(|_| has_history)
-    else {
+    let cluster = member.consensus.cluster().borrow().clone();
+    let config = node.config.borrow().clone();
+    let settings = choose(&node.catalog, call, &cluster, &config, ops)?;
+    let Some(GuardSettings { duration, first }) = settings else {
         return Ok(Prepared::default());
     };
+    let has_history = ops.iter().any(|op| op.kind().is_in_documents());
+    if !has_history {
+        return Ok(Prepared::default());
+    }
 
     let duration_ms = base::clock::millis(duration);
     let Some(first) = first else {
@@ -131,7 +137,7 @@ fn choose(
     cluster: &Cluster,
     config: &Config,
     ops: &[Op],
-) -> Result<Option<(Duration, Option<FirstNode>)>, Refusal> {
+) -> Result<Option<GuardSettings>, Refusal> {
     let guard = match call.common.guard {
         Some(GuardChoice::Off) => None,
         Some(GuardChoice::For(duration)) => {
@@ -143,34 +149,19 @@ fn choose(
             })
         }
         // A frozen config only takes changes that revoke access.
-        None => cluster
-            .default_guard
-            .filter(|_| cluster.freeze.is_none() && takes_default(catalog, config, ops)),
+        None if cluster.freeze.is_some() => None,
+        None => match cluster.default_guard {
+            Some(default) if takes_default(catalog, config, ops) => Some(default),
+            _ => None,
+        },
     };
-    let is_alone = cluster.serving().count() < 2;
-    let first = match (call.common.one_node_first.as_deref(), guard) {
-        (None, Some(guard)) if guard.one_node_first && !is_alone => Some(FirstNode::Busiest),
-        (None | Some("false"), _) => None,
-        (Some(_), None) => {
-            return Err(Refusal::invalid(
-                "one node first needs a guard, such as --guard 5m",
-            ));
-        }
-        (Some(_), _) if is_alone => {
-            return Err(Refusal::invalid(
-                "one node first needs a cluster with more than one node",
-            ));
-        }
-        (Some("" | "true"), _) => Some(FirstNode::Busiest),
-        (Some(name), _) => Some(FirstNode::Named(find_member(cluster, name)?)),
-    };
+    let first = choose_first_node(call.common.one_node_first.as_deref(), guard, cluster)?;
     let Some(DefaultGuard { duration, .. }) = guard else {
         return Ok(None);
     };
-    if call
-        .common
-        .confirm_within
-        .is_some_and(|within| within <= duration)
+
+    if let Some(within) = call.common.confirm_within
+        && within <= duration
     {
         return Err(Refusal::invalid(format!(
             "confirm_within must be longer than the guard, which lasts {}. For no guard: --guard \
@@ -178,7 +169,29 @@ fn choose(
             duration::format(duration)
         )));
     }
-    Ok(Some((duration, first)))
+    Ok(Some(GuardSettings { duration, first }))
+}
+
+/// Returns the node that serves a change first. `requested` is the parameter `one_node_first`.
+fn choose_first_node(
+    requested: Option<&str>,
+    guard: Option<DefaultGuard>,
+    cluster: &Cluster,
+) -> Result<Option<FirstNode>, Refusal> {
+    let is_alone = cluster.serving().count() < 2;
+    let is_default = guard.is_some_and(|guard| guard.one_node_first);
+    match requested {
+        None if is_default && !is_alone => Ok(Some(FirstNode::Busiest)),
+        None | Some("false") => Ok(None),
+        Some(_) if guard.is_none() => Err(Refusal::invalid(
+            "one node first needs a guard, such as --guard 5m",
+        )),
+        Some(_) if is_alone => Err(Refusal::invalid(
+            "one node first needs a cluster with more than one node",
+        )),
+        Some("" | "true") => Ok(Some(FirstNode::Busiest)),
+        Some(name) => Ok(Some(FirstNode::Named(find_member(cluster, name)?))),
+    }
 }
 
 /// True if the operations can be reverted, and do more than revoke access or add consumers.
@@ -192,10 +205,10 @@ fn takes_default(catalog: &dyn PolicyCatalog, config: &Config, ops: &[Op]) -> bo
 /// Finds a member by its name as `gwctl` prints it, or by its id.
 fn find_member(cluster: &Cluster, name: &str) -> Result<NodeId, Refusal> {
     let ids = || cluster.nodes.keys().copied();
-    let found = ids()
+    let member = ids()
         .find(|id| cluster.name_of(*id) == name)
         .or_else(|| ids().find(|id| id.to_string() == name));
-    found.ok_or_else(|| {
+    member.ok_or_else(|| {
         let names: Vec<String> = ids().map(|id| cluster.name_of(id)).collect();
         Refusal::invalid(format!(
             "there is no node {name}: the members are {}",
@@ -233,6 +246,7 @@ async fn find_healthy(member: &Member, first: FirstNode) -> Result<NodeId, Refus
             member.name_of(id)
         ))),
         FirstNode::Busiest => {
+            // Among equally busy nodes, prefer a follower, and then another node than this one.
             let busiest = loads
                 .into_iter()
                 .max_by_key(|(id, requests)| (*requests, Some(*id) != leader, *id != me));
@@ -288,8 +302,9 @@ async fn ask_to_check(
     ops: &[Op],
     timeout: Duration,
 ) -> Result<Checked, Refusal> {
-    // Clients repeat neither this status nor its request, which could crash the next node.
-    member.ask_one(first, &CheckChange::new(ops), timeout).await.map_err(|error| {
+    let answer = member.ask_one(first, &CheckChange::new(ops), timeout).await;
+    // Clients don't retry after this status. A retry could crash the next node.
+    answer.map_err(|error| {
         Refusal::invalid(format!(
             "node {} did not finish the check of this change, so nothing was changed. If the node \
              has crashed, don't repeat the change: see its log. The cause: {error}",
@@ -362,11 +377,14 @@ fn group_moves(reroutes: &[Reroute]) -> Vec<Vec<String>> {
         sets.push(joined);
     }
 
-    let sort = |set: BTreeSet<String>| {
-        let (none, routes): (Vec<_>, Vec<_>) = set.into_iter().partition(|route| route == NO_ROUTE);
-        [routes, none].concat()
-    };
-    sets.into_iter().map(sort).collect()
+    sets.into_iter().map(sort_routes).collect()
+}
+
+/// Returns the routes ordered by name, with [`NO_ROUTE`] last.
+fn sort_routes(routes: BTreeSet<String>) -> Vec<String> {
+    let mut routes = Vec::from_iter(routes);
+    routes.sort_by_key(|route| route == NO_ROUTE);
+    routes
 }
 
 #[cfg(test)]

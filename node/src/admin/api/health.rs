@@ -99,12 +99,11 @@ async fn find_target(
     let spec = find_upstream(member, upstream)?;
     let question = FindTargets::one(upstream, address);
     let rows = question.ask_all(member).await.items;
-    if rows.is_empty()
-        && spec
-            .targets
-            .iter()
-            .all(|target| canonical_address(&target.label()) != address)
-    {
+    let is_configured = spec
+        .targets
+        .iter()
+        .any(|target| canonical_address(&target.label()) == address);
+    if rows.is_empty() && !is_configured {
         return Err(Refusal::not_found(format!(
             "upstream {upstream} has no target {address}: `gwctl targets --upstream {upstream}` \
              lists them"

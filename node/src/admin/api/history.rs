@@ -73,7 +73,7 @@ impl<'a> Filter<'a> {
     }
 
     /// True if an event with this time and author matches the filter.
-    pub(super) fn has(&self, at_ms: u64, author: &str) -> bool {
+    pub(super) fn matches(&self, at_ms: u64, author: &str) -> bool {
         at_ms >= self.since_ms && self.by.is_none_or(|by| by == author)
     }
 }
@@ -133,6 +133,13 @@ pub(super) fn is_listed(past: &Past, revision: Revision, objects: Option<&[(Kind
     past.history.has_diff(revision) && objects.is_none_or(|objects| objects.iter().any(has_changed))
 }
 
+/// True if the object exists, or any change in the history has touched it.
+fn has_existed(past: &Past, kind: Kind, name: &Name) -> bool {
+    let mut revisions = past.history.events().filter_map(|event| event.revision);
+    past.config.get(kind, name).is_some()
+        || revisions.any(|revision| past.history.has_changed(revision, kind, name))
+}
+
 async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport> {
     let filter = Filter::new(&call.parameters.filter, CHANGES_MAX)?;
     let object = object(&call.parameters);
@@ -144,11 +151,7 @@ async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport>
     let unconfirmed = open.filter(|open| open.change.guard.is_none());
     let history = &past.history;
     if let Some((kind, name)) = object
-        && past.config.get(kind, name).is_none()
-        && !history
-            .events()
-            .filter_map(|event| event.revision)
-            .any(|at| history.has_changed(at, kind, name))
+        && !has_existed(&past, kind, name)
     {
         return Err(Refusal::unknown_object(&past.config, kind, name));
     }
@@ -158,7 +161,7 @@ async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport>
         event
             .revision
             .is_some_and(|revision| is_listed(&past, revision, objects.as_deref()))
-            && filter.has(event.at_ms, &event.author)
+            && filter.matches(event.at_ms, &event.author)
     };
     let items = history
         .events()
@@ -182,9 +185,11 @@ async fn get(node: Arc<Node>, call: Call<GetChange>) -> Answer<ChangeReport> {
     let _memory = memory::for_list().await?;
     let past = past(&node, &call).await?;
     let changes = past.changes_of(revision)?;
-    let event = past.history.event_of(revision);
-    let event =
-        event.ok_or_else(|| Refusal::not_found(format!("revision {revision} has no event")))?;
+    let event = past
+        .history
+        .event_of(revision)
+        .ok_or_else(|| Refusal::not_found(format!("revision {revision} has no event")))?;
+
     let (counts, steps) = steps::compare(View::new(&node, &call.caller, &past.config), &changes);
     let guard = event.action.guard.as_deref().cloned();
     if guard.is_some() && call.common.wait == Some(WaitFor::All) {
@@ -203,10 +208,8 @@ async fn diff(node: Arc<Node>, call: Call<GetDiff>) -> Answer<DiffReport> {
     let past = past(&node, &call).await?;
     let from = call.parameters.from;
     let to = call.parameters.to.unwrap_or(past.config.revision);
-    let (counts, steps) = steps::compare(
-        View::new(&node, &call.caller, &past.config),
-        &past.between(from, to)?,
-    );
+    let view = View::new(&node, &call.caller, &past.config);
+    let (counts, steps) = steps::compare(view, &past.between(from, to)?);
     reply::json(&DiffReport {
         from,
         to,
@@ -232,26 +235,27 @@ impl Undo {
         revision: Revision,
     ) -> Result<(Vec<Op>, Vec<Difference>), raft::Error> {
         if self == Self::Rollback {
-            return Ok((
-                past.rollback(revision)?,
-                past.between(past.config.revision, revision)?,
-            ));
+            let ops = past.rollback(revision)?;
+            let differences = past.between(past.config.revision, revision)?;
+            return Ok((ops, differences));
         }
 
         let ops = past.revert(revision)?;
-        // A later change may already have undone part of this one.
-        let is_open = |change: &Difference| {
-            let now = past.config.get(change.kind, &change.name);
-            now.as_ref().map(|stored| &stored.doc)
-                != change.before.as_ref().map(|stored| &stored.doc)
-        };
-        let open = past.changes_of(revision)?.into_iter().filter(is_open);
-        let turned = open.map(|change| Difference {
-            before: change.after,
-            after: change.before,
-            ..change
-        });
-        Ok((ops, turned.collect()))
+        let mut differences = Vec::new();
+        for change in past.changes_of(revision)? {
+            let current = past.config.get(change.kind, &change.name);
+            let current_doc = current.as_ref().map(|stored| &stored.doc);
+            let restored_doc = change.before.as_ref().map(|stored| &stored.doc);
+            // A later change may already have undone part of this one.
+            if current_doc != restored_doc {
+                differences.push(Difference {
+                    before: change.after,
+                    after: change.before,
+                    ..change
+                });
+            }
+        }
+        Ok((ops, differences))
     }
 
     /// Returns the default change message.
@@ -275,29 +279,29 @@ impl Undo {
             ops.iter()
                 .any(|op| matches!(op, Op::Delete { kind: Kind::Key, name } if name == id))
         };
+
         for consumer in deleted {
-            let keys = config.keys.iter();
-            let keys = keys
+            let count = config
+                .keys
+                .iter()
                 .filter(|key| key.consumer == *consumer && !is_revoked(&key.name()))
                 .count();
-            if keys > 0 {
-                let keys = if keys == 1 {
-                    "a key".to_owned()
-                } else {
-                    format!("{keys} keys")
-                };
-                let detail = match self {
-                    Self::Revert => format!(
-                        "revision {revision} has added consumer {consumer}, which has {keys} now. \
-                         Nothing was changed. Revoke them first: gwctl key list"
-                    ),
-                    Self::Rollback => format!(
-                        "consumer {consumer} did not exist at revision {revision}, but has \
-                         {keys}. Nothing was changed. Revoke them first, or use `gwctl revert`"
-                    ),
-                };
-                return Err(Refusal::from_code(Code::Invalid, detail));
-            }
+            let keys = match count {
+                0 => continue,
+                1 => "a key".to_owned(),
+                _ => format!("{count} keys"),
+            };
+            let detail = match self {
+                Self::Revert => format!(
+                    "revision {revision} has added consumer {consumer}, which has {keys} now. \
+                     Nothing was changed. Revoke them first: gwctl key list"
+                ),
+                Self::Rollback => format!(
+                    "consumer {consumer} did not exist at revision {revision}, but has \
+                     {keys}. Nothing was changed. Revoke them first, or use `gwctl revert`"
+                ),
+            };
+            return Err(Refusal::from_code(Code::Invalid, detail));
         }
         Ok(())
     }
@@ -322,6 +326,7 @@ async fn undo(
     call.common.guard.get_or_insert(GuardChoice::Off);
     let requested_base = write::if_match(&call.headers)?;
     let _memory = memory::for_list().await?;
+
     let mut tries = 0;
     loop {
         objects::newest(node, &call).await?;
@@ -336,10 +341,7 @@ async fn undo(
         if dry_run {
             let warnings = warnings::deleted_routes(&past.config, &ops);
             // Each node must be able to revert a change that is on one node first.
-            let gateway_proxy::Effects {
-                reroutes,
-                unprotected,
-            } = super::reroutes::find(node, &past.config, ops)
+            let effects = super::reroutes::find(node, &past.config, ops)
                 .await
                 .unwrap_or_default();
             let planned = WriteResult {
@@ -347,21 +349,22 @@ async fn undo(
                 counts,
                 steps,
                 warnings,
-                reroutes,
-                unprotected,
+                reroutes: effects.reroutes,
+                unprotected: effects.unprotected,
                 ..WriteResult::default()
             };
             return reply::json(&planned);
         }
 
         let unconfirmed = past.history.unconfirmed().map(|change| change.revision);
+        let reverts_unconfirmed = undo == Undo::Revert && unconfirmed == Some(revision);
         let edit = Edit {
             ops,
             base: Some(requested_base.unwrap_or(current)),
-            reverts_unconfirmed: unconfirmed.filter(|at| *at == revision && undo == Undo::Revert),
+            reverts_unconfirmed: reverts_unconfirmed.then_some(revision),
             ..Edit::default()
         };
-        match write::make(node, &call, edit).await {
+        match write::submit(node, &call, edit).await {
             Ok(mut applied) => {
                 applied.counts = counts;
                 applied.steps = steps;
@@ -377,13 +380,15 @@ async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answer<Confirmed
     objects::newest(&node, &call).await?;
     let member = &*node.member()?;
     let open = member.consensus.unconfirmed().map(|open| open.change);
-    let revision = call.body.revision.or(open.as_ref().map(|change| change.revision)).ok_or_else(|| {
-        Refusal::from_code(
+    let open_revision = open.as_ref().map(|change| change.revision);
+    let Some(revision) = call.body.revision.or(open_revision) else {
+        return Err(Refusal::from_code(
             Code::Conflict,
             "no change waits for a confirmation. If one did, it is confirmed or reverted: gwctl \
              history",
-        )
-    })?;
+        ));
+    };
+
     cluster::propose(member, &call, ClusterChange::Confirm { revision }).await?;
     if open.is_some_and(|change| change.first_node().is_some()) {
         wait::until_served(member).await;
@@ -396,29 +401,30 @@ async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answer<Confirmed
 pub(super) async fn describe_since(member: &Member, base: Revision, current: Revision) -> String {
     let mut config = member.consensus.config();
     // Another node may be ahead of this one.
-    let _ = tokio::time::timeout(
-        CONFLICT_CATCH_UP_TIMEOUT,
-        config.wait_for(|config| config.revision >= current),
-    )
-    .await;
+    let catching_up = config.wait_for(|config| config.revision >= current);
+    let _ = tokio::time::timeout(CONFLICT_CATCH_UP_TIMEOUT, catching_up).await;
+
     let changes = member
         .consensus
         .past()
         .events_after(base, LISTED_REVISIONS_MAX);
-    let named: Vec<String> = changes.iter().map(|event| describe(event)).collect();
-    match named.is_empty() {
-        true => String::new(),
-        false => format!(
-            ". Changed since then: {}. See `gwctl diff {base}`",
-            named.join("; ")
-        ),
+    if changes.is_empty() {
+        return String::new();
     }
+
+    let descriptions: Vec<String> = changes.iter().map(|event| describe(event)).collect();
+    format!(
+        ". Changed since then: {}. See `gwctl diff {base}`",
+        descriptions.join("; ")
+    )
 }
 
 /// Describes a change, for example `revision 42 by ana (upstream orders)`.
 fn describe(event: &Event) -> String {
     let objects = match &event.objects[..] {
-        [one] if event.objects_total == 1 => format!("{} {}", one.kind.replace('_', "-"), one.name),
+        [object] if event.objects_total == 1 => {
+            format!("{} {}", object.kind.replace('_', "-"), object.name)
+        }
         _ => format!("{} objects", event.objects_total),
     };
     format!(
@@ -446,18 +452,7 @@ pub(super) async fn config_at(
 /// # Errors
 /// Fails if the change touches an object whose old versions are not stored.
 pub(super) fn check_reversible(option: &str, ops: &[Op]) -> Result<(), Refusal> {
-    let is_lost = |op: &&Op| {
-        let kind = op.kind();
-        !kind.is_in_documents()
-            && !matches!(
-                op,
-                Op::Delete {
-                    kind: Kind::Key,
-                    ..
-                }
-            )
-    };
-    let Some(op) = ops.iter().find(is_lost) else {
+    let Some(op) = ops.iter().find(|op| !is_reversible(op)) else {
         return Ok(());
     };
 
@@ -471,6 +466,12 @@ pub(super) fn check_reversible(option: &str, ops: &[Op]) -> Result<(), Refusal> 
     Err(Refusal::invalid(format!(
         "{option} works only for {kinds}: the cluster keeps no old versions of a {kind}"
     )))
+}
+
+/// True if a change with this operation may be reverted. A deleted key stays deleted.
+fn is_reversible(op: &Op) -> bool {
+    let deletes_key = op.kind() == Kind::Key && matches!(op, Op::Delete { .. });
+    op.kind().is_in_documents() || deletes_key
 }
 
 #[cfg(test)]

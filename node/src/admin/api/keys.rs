@@ -16,7 +16,7 @@ use raft::Expect;
 
 use super::{objects, write};
 use crate::{
-    admin::server::{Answer, Call, Refusal, reply},
+    admin::server::{Answer, Call, Context, Refusal, reply},
     cluster::questions::Answers,
     node::{Node, questions::GetKeyUses},
     tokens,
@@ -28,6 +28,9 @@ endpoints!(issue, rotate);
 const TTL_S_MAX: u64 = 10 * 365 * 86_400;
 /// Minimum key length for storing the last characters as a hint, which helps to tell keys apart.
 const HINTED_BYTES_MIN: usize = 16;
+/// The length of the hint.
+const HINT_BYTES: usize = 4;
+const LABEL_BYTES_MAX: usize = 256;
 /// How long a rotated key stays valid by default.
 const OVERLAP_DEFAULT: Duration = Duration::from_secs(7 * 86_400);
 
@@ -48,75 +51,76 @@ async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
         .clone()
         .ok_or_else(Refusal::not_in_cluster)?;
 
-    // This node may not have received the consumer yet.
-    if config.get(Kind::Consumer, &request.consumer).is_none() {
-        let newest = objects::newest(&node, &call).await?;
-        if newest.get(Kind::Consumer, &request.consumer).is_none() {
-            return Err(Refusal::unknown_object(
-                &newest,
-                Kind::Consumer,
-                &request.consumer,
-            ));
-        }
-    }
-
-    if request.label.len() > 256 {
+    check_consumer(&node, &call, &config, &request.consumer).await?;
+    if request.label.len() > LABEL_BYTES_MAX {
         return Err(Refusal::invalid("label may have at most 256 bytes"));
     }
-    let ttl = request
-        .ttl
-        .as_deref()
-        .map(model::duration::parse)
-        .transpose()
-        .map_err(Refusal::invalid)?;
-    if ttl.is_some_and(|ttl| ttl.is_zero() || ttl.as_secs() > TTL_S_MAX) {
-        return Err(Refusal::invalid("ttl must be from 1s to 3650d"));
+    let ttl_s = request.ttl.as_deref().map(parse_ttl_s).transpose()?;
+
+    // Importing is idempotent, so an interrupted import can be repeated.
+    if let Some(credential) = &request.import
+        && let Some(id) = find_imported(&config, &secrets, credential, &request.consumer)?
+    {
+        let existing = NewKey {
+            id,
+            key: String::new(),
+            warnings: warnings(&node.catalog, &config),
+            revision: config.revision,
+            lagging: Vec::new(),
+        };
+        return Ok(reply::json(&existing)?.with_status(StatusCode::OK));
     }
 
     let is_imported = request.import.is_some();
-    let credential = match request.import {
-        Some(credential) => {
-            if let Some(id) = imported(&config, &secrets, &credential, &request.consumer)? {
-                // Importing is idempotent, so an interrupted import can be repeated.
-                let key = String::new();
-                let warnings = warnings(&node.catalog, &config);
-                let revision = config.revision;
-                let issued = NewKey {
-                    id,
-                    key,
-                    warnings,
-                    revision,
-                    lagging: Vec::new(),
-                };
-                return Ok(reply::json(&issued)?.with_status(StatusCode::OK));
-            }
-            credential
-        }
-        None => tokens::issue_key(),
-    };
+    let credential = request.import.unwrap_or_else(tokens::issue_key);
     let key = new_key(
         &secrets,
         &credential,
-        (request.consumer, request.label),
-        ttl.map(|ttl| ttl.as_secs()),
+        request.consumer,
+        request.label,
+        ttl_s,
     );
     let id = tokens::object_id('k');
-    let ops = vec![put(&id, &key)];
-    let WriteResult {
-        revision, lagging, ..
-    } = write::change(&node, &call, ops, Vec::new(), None).await?;
-    let key = if is_imported {
-        String::new()
-    } else {
-        credential
-    };
+    let written = write::change(&node, &call, vec![put(&id, &key)], Vec::new(), None).await?;
+
     respond(&NewKey {
         id,
-        key,
+        key: if is_imported {
+            String::new()
+        } else {
+            credential
+        },
         warnings: warnings(&node.catalog, &config),
-        revision,
-        lagging,
+        revision: written.revision,
+        lagging: written.lagging,
     })
+}
+
+/// Fails if the consumer is neither in `config` nor in the newest config.
+async fn check_consumer(
+    node: &Node,
+    call: &Context,
+    config: &Config,
+    name: &Name,
+) -> Result<(), Refusal> {
+    if config.get(Kind::Consumer, name).is_some() {
+        return Ok(());
+    }
+
+    // This node may not have received the consumer yet.
+    let newest = objects::newest(node, call).await?;
+    if newest.get(Kind::Consumer, name).is_none() {
+        return Err(Refusal::unknown_object(&newest, Kind::Consumer, name));
+    }
+    Ok(())
+}
+
+fn parse_ttl_s(text: &str) -> Result<u64, Refusal> {
+    let ttl = model::duration::parse(text).map_err(Refusal::invalid)?;
+    if ttl.is_zero() || ttl.as_secs() > TTL_S_MAX {
+        return Err(Refusal::invalid("ttl must be from 1s to 3650d"));
+    }
+    Ok(ttl.as_secs())
 }
 
 async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
@@ -125,15 +129,11 @@ async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
         parameters: RotateKey { id: old_id },
         body: request,
     } = call;
-    let overlap = request
-        .overlap
-        .as_deref()
-        .map(model::duration::parse)
-        .transpose();
-    let overlap_s = overlap
-        .map_err(Refusal::invalid)?
-        .unwrap_or(OVERLAP_DEFAULT)
-        .as_secs();
+    let overlap = match &request.overlap {
+        Some(text) => model::duration::parse(text).map_err(Refusal::invalid)?,
+        None => OVERLAP_DEFAULT,
+    };
+    let overlap_s = overlap.as_secs();
     if overlap_s > TTL_S_MAX {
         return Err(Refusal::invalid("overlap must be at most 3650d"));
     }
@@ -143,8 +143,9 @@ async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
         .cluster_secrets
         .clone()
         .ok_or_else(Refusal::not_in_cluster)?;
-    let entry = config.get(Kind::Key, &old_id);
-    let entry = entry.ok_or_else(|| Refusal::not_found(format!("there is no key {old_id}")))?;
+    let entry = config
+        .get(Kind::Key, &old_id)
+        .ok_or_else(|| Refusal::not_found(format!("there is no key {old_id}")))?;
     let mut old: model::Key = serde_json::from_slice(&entry.doc).map_err(|error| {
         Refusal::invalid(format!("this version can't read the key {old_id}: {error}"))
     })?;
@@ -157,14 +158,12 @@ async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
     let key = new_key(
         &secrets,
         &credential,
-        (old.consumer.clone(), old.label.to_string()),
+        old.consumer.clone(),
+        old.label.to_string(),
         ttl_s,
     );
     let overlap_end_s = key.issued_at_s + overlap_s;
-    old.expires_at_s = Some(
-        old.expires_at_s
-            .map_or(overlap_end_s, |expires_s| expires_s.min(overlap_end_s)),
-    );
+    old.expires_at_s = Some(overlap_end_s.min(old.expires_at_s.unwrap_or(u64::MAX)));
 
     let id = tokens::object_id('k');
     let ops = vec![put(&id, &key), put(&old_id, &old)];
@@ -189,11 +188,12 @@ async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
 fn new_key(
     secrets: &Secrets,
     credential: &str,
-    (consumer, label): (Name, String),
+    consumer: Name,
+    label: String,
     ttl_s: Option<u64>,
 ) -> model::Key {
     let hint = match credential.len() {
-        HINTED_BYTES_MIN.. => &credential[credential.len() - 4..],
+        HINTED_BYTES_MIN.. => &credential[credential.len() - HINT_BYTES..],
         _ => "",
     };
     let issued_at_s = Timestamp::now().as_secs();
@@ -229,7 +229,7 @@ fn respond(issued: &NewKey) -> Answer<NewKey> {
 ///
 /// # Errors
 /// Fails if the gateway would not recognise the key, or if another consumer has it.
-fn imported(
+fn find_imported(
     config: &Config,
     secrets: &Secrets,
     credential: &str,
@@ -263,16 +263,18 @@ fn imported(
     }
 }
 
+/// Returns a warning if no route accepts API keys.
 fn warnings(catalog: &Catalog, config: &Config) -> Vec<String> {
     let mut accepting = BTreeSet::new();
     for (name, entry) in &config.policies {
-        match catalog
-            .credentials(name, &entry.spec)
-            .filter(|declared| declared.accepts_api_keys)
+        if let Some(declared) = catalog.credentials(name, &entry.spec)
+            && declared.accepts_api_keys
         {
             // A token issuer has its own routes.
-            Some(declared) if declared.issues_tokens => return Vec::new(),
-            declared => accepting.extend(declared.map(|_| name)),
+            if declared.issues_tokens {
+                return Vec::new();
+            }
+            accepting.insert(name);
         }
     }
 
@@ -293,9 +295,10 @@ fn warnings(catalog: &Catalog, config: &Config) -> Vec<String> {
 /// `unused_since_s` if no node has seen it since then. Returns the nodes that have not answered.
 pub(super) async fn add_last_use(node: &Node, keys: &mut [Object]) -> Result<Vec<NodeId>, Refusal> {
     let names = || keys.iter().map(|key| &key.name);
-    let (Some(first), Some(last)) = (names().min(), names().max()) else {
+    let Some(first) = names().min() else {
         return Ok(Vec::new());
     };
+    let last = names().max().unwrap_or(first);
 
     let question = GetKeyUses {
         first: first.clone(),
@@ -303,6 +306,7 @@ pub(super) async fn add_last_use(node: &Node, keys: &mut [Object]) -> Result<Vec
     };
     let member = &*node.member()?;
     let Answers { answers, silent } = member.ask(&question).await;
+
     let since_s = answers.values().map(|answer| answer.since_s).max();
     for key in keys {
         let last_used_s = answers
@@ -316,7 +320,9 @@ pub(super) async fn add_last_use(node: &Node, keys: &mut [Object]) -> Result<Vec
                 since_s.max(key.spec["issued_at_s"].as_u64()),
             ),
         };
-        if let (Some(spec), Some(time)) = (key.spec.as_object_mut(), time) {
+        if let Some(time) = time
+            && let Some(spec) = key.spec.as_object_mut()
+        {
             spec.insert(field.to_owned(), time.into());
         }
     }
@@ -326,18 +332,9 @@ pub(super) async fn add_last_use(node: &Node, keys: &mut [Object]) -> Result<Vec
 /// If `ops` delete a consumer, adds the deletion of its expired keys. Otherwise they would prevent
 /// the deletion of the consumer.
 pub(super) fn delete_expired(config: &Config, ops: &mut Vec<Op>) {
-    let is_consumer = |op: &Op| {
-        matches!(
-            op,
-            Op::Delete {
-                kind: Kind::Consumer,
-                ..
-            }
-        )
-    };
     let consumers: BTreeSet<&Name> = ops
         .iter()
-        .filter(|op| is_consumer(op))
+        .filter(|op| op.kind() == Kind::Consumer && matches!(op, Op::Delete { .. }))
         .map(|op| op.name())
         .collect();
     if consumers.is_empty() {
@@ -345,11 +342,10 @@ pub(super) fn delete_expired(config: &Config, ops: &mut Vec<Op>) {
     }
 
     let now = Timestamp::now();
-    let expired = config
+    let expired: Vec<Op> = config
         .keys
         .iter()
-        .filter(|key| key.is_expired(now) && consumers.contains(&key.consumer));
-    let expired: Vec<Op> = expired
+        .filter(|key| key.is_expired(now) && consumers.contains(&key.consumer))
         .map(|key| Op::Delete {
             kind: Kind::Key,
             name: key.name(),

@@ -56,16 +56,12 @@ async fn register(node: Arc<Node>, call: Call<RegisterTarget>) -> Answer<Registe
             )
         })?;
     if !is_renewed {
-        propose(
-            member,
-            &call,
-            ClusterChange::Register {
-                upstream,
-                address,
-                ttl,
-            },
-        )
-        .await?;
+        let change = ClusterChange::Register {
+            upstream,
+            address,
+            ttl,
+        };
+        propose(member, &call, change).await?;
     }
     reply::json(&RegisterResult { ttl })
 }
@@ -85,15 +81,11 @@ async fn deregister(node: Arc<Node>, call: Call<DeregisterTarget>) -> Answer<Der
         .find(upstream, address)
         .is_some();
     if was_registered && call.parameters.dry_run != Some(true) {
-        propose(
-            member,
-            &call,
-            ClusterChange::Deregister {
-                upstream: upstream.clone(),
-                address,
-            },
-        )
-        .await?;
+        let change = ClusterChange::Deregister {
+            upstream: upstream.clone(),
+            address,
+        };
+        propose(member, &call, change).await?;
     }
 
     reply::json(&DeregisterResult {
@@ -104,16 +96,15 @@ async fn deregister(node: Arc<Node>, call: Call<DeregisterTarget>) -> Answer<Der
 
 /// Parses `IP:PORT`. An IPv4 address has one lease, also if it is written as IPv6.
 fn parse_address(text: &str) -> Result<SocketAddr, Refusal> {
-    let address = text.parse::<SocketAddr>().ok();
-    let address =
-        address.map(|address| SocketAddr::new(address.ip().to_canonical(), address.port()));
-    address
-        .filter(|address| address.port() != 0 && !address.ip().is_unspecified())
-        .ok_or_else(|| {
-            Refusal::invalid(format!(
-                "{text:?} is not the IP address and port of a host, such as 10.0.5.7:8080"
-            ))
-        })
+    if let Ok(address) = text.parse::<SocketAddr>() {
+        let ip = address.ip().to_canonical();
+        if address.port() != 0 && !ip.is_unspecified() {
+            return Ok(SocketAddr::new(ip, address.port()));
+        }
+    }
+    Err(Refusal::invalid(format!(
+        "{text:?} is not the IP address and port of a host, such as 10.0.5.7:8080"
+    )))
 }
 
 fn check_admitted(name: &Name, upstream: &Upstream, address: SocketAddr) -> Result<(), Refusal> {
@@ -143,13 +134,11 @@ async fn find_pending(member: &Member, upstream: &Name, address: SocketAddr) -> 
             open => format!("{name} has {open} open requests at {address}"),
         }
     });
-    busy.chain(
-        report
-            .silent
-            .iter()
-            .map(|id| format!("{} does not answer", member.name_of(*id))),
-    )
-    .collect()
+    let silent = report
+        .silent
+        .iter()
+        .map(|id| format!("{} does not answer", member.name_of(*id)));
+    busy.chain(silent).collect()
 }
 
 #[cfg(test)]

@@ -40,9 +40,9 @@ async fn used(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
     };
     let member = &*node.member()?;
     let view = &member.limits;
-    let found = find_names(member, &selection).await;
-    let windows = view.most_used(top, |rule| rule.window().is_some(), &selection, &found);
-    let permits = view.most_used(top, Rule::is_in_flight, &selection, &found);
+    let names = find_names(member, &selection).await;
+    let windows = view.most_used(top, |rule| rule.window().is_some(), &selection, &names);
+    let permits = view.most_used(top, Rule::is_in_flight, &selection, &names);
 
     let config = member.consensus.config().borrow().clone();
     let mut items: Vec<_> = windows
@@ -59,12 +59,12 @@ async fn used(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
         check_names(member, &selection)?;
     }
     if !call.caller.role.may_see_values() {
-        items
-            .iter_mut()
-            .for_each(|item| content::hide_in_counter(&mut item.by));
-        in_flight
-            .iter_mut()
-            .for_each(|item| content::hide_in_counter(&mut item.by));
+        for item in &mut items {
+            content::hide_in_counter(&mut item.by);
+        }
+        for item in &mut in_flight {
+            content::hide_in_counter(&mut item.by);
+        }
     }
 
     reply::json(&LimitReport {
@@ -81,10 +81,11 @@ async fn used(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
 /// because deleted objects can still have counts.
 pub(super) fn check_names(member: &Member, selection: &KeySelection) -> Result<(), Refusal> {
     let config = member.consensus.config().borrow().clone();
-    for (kind, name) in [
+    let objects = [
         (Kind::Policy, &selection.policy),
         (Kind::Consumer, &selection.consumer),
-    ] {
+    ];
+    for (kind, name) in objects {
         if let Some(name) = name
             && config.get(kind, name).is_none()
         {
@@ -100,25 +101,29 @@ async fn find_names(member: &Member, selection: &KeySelection) -> HashMap<Key, K
     if *selection == KeySelection::default() {
         return HashMap::new();
     }
-    let found = member
-        .ask(&FindKeys {
-            selection: selection.clone(),
-            of_quotas: false,
-        })
-        .await
-        .answers;
-    let to_name = |used: QuotaUsage| {
-        let limit = Some(used.limit_name).filter(|name| !name.is_empty());
-        let name = KeyName {
-            limit: Arc::new(LimitName {
-                policy: used.policy,
-                limit,
-            }),
-            by: used.by.into(),
-        };
-        Some((Key::new(used.key)?, name))
+
+    let question = FindKeys {
+        selection: selection.clone(),
+        of_quotas: false,
     };
-    found.into_values().flatten().filter_map(to_name).collect()
+    let answers = member.ask(&question).await.answers;
+    answers
+        .into_values()
+        .flatten()
+        .filter_map(to_named_key)
+        .collect()
+}
+
+fn to_named_key(usage: QuotaUsage) -> Option<(Key, KeyName)> {
+    let limit = LimitName {
+        policy: usage.policy,
+        limit: Some(usage.limit_name).filter(|name| !name.is_empty()),
+    };
+    let name = KeyName {
+        limit: Arc::new(limit),
+        by: usage.by.into(),
+    };
+    Some((Key::new(usage.key)?, name))
 }
 
 fn to_concurrency_item(used: NamedKeyUsage, me: NodeId) -> ConcurrencyReportItem {

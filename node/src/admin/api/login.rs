@@ -48,14 +48,11 @@ async fn list(node: Arc<Node>, call: Call<ListLoginProviders>) -> Answer<LoginPr
         let Some(client) = &entry.spec.client else {
             continue;
         };
-        let name = name.clone();
-        let client_id = client.id.clone();
-        let scopes = entry.spec.scopes.clone();
         providers.push(LoginProvider {
-            name,
+            name: name.clone(),
             authorization_url: None,
-            client_id,
-            scopes,
+            client_id: client.id.clone(),
+            scopes: entry.spec.scopes.clone(),
         });
         discoveries.push(checker.authorization_url(&entry.spec, address(&call)));
     }
@@ -77,7 +74,6 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
     let proof = read_proof(body)?;
     check_still_allowed(&member, &call)?;
 
-    let is_person = matches!(proof, Proof::Code { .. });
     let client = address(&call);
     let admit_code = || node.logins.codes.admit(client.map(network), Instant::now());
     let config = node.config.borrow().clone();
@@ -89,6 +85,7 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
             Code::Exhausted => Refusal::from_code(code, detail),
             _ => refuse(&node, &call, None, code, detail),
         })?;
+
     let label = label(&sso, &who);
     let Some((entry, role)) = config.sso.get(&sso).zip(role) else {
         let text =
@@ -100,11 +97,11 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
         return Err(Refusal::from_code(Code::Exhausted, text));
     }
 
-    let lifetime = entry.spec.lifetime.unwrap_or(if is_person {
-        PERSON_LIFETIME
-    } else {
-        PIPELINE_LIFETIME
-    });
+    let default_lifetime = match proof {
+        Proof::Code { .. } => PERSON_LIFETIME,
+        Proof::Jwt { .. } => PIPELINE_LIFETIME,
+    };
+    let lifetime = entry.spec.lifetime.unwrap_or(default_lifetime);
     let token = tokens::Admin::generate();
     let expires_at = Timestamp::now() + lifetime;
     let stored = token.stored(role, label.clone(), Some(expires_at));
@@ -114,17 +111,11 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
         sso_changed: entry.changed,
         number: 0,
     };
+
     call.caller = Caller::new(&label, role);
     call.action.role = Some(role);
-    cluster::propose(
-        &member,
-        &call,
-        ClusterChange::LogIn {
-            id: token.id.clone(),
-            login,
-        },
-    )
-    .await?;
+    let id = token.id.clone();
+    cluster::propose(&member, &call, ClusterChange::LogIn { id, login }).await?;
 
     let reply = reply::json(&NewLogin {
         token: token.text(),

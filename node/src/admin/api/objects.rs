@@ -3,7 +3,6 @@
 use std::{sync::Arc, time::Duration};
 
 use gateway_proxy::Catalog;
-use http::StatusCode;
 use model::{
     Change, Config, Kind, Name, Op, Revision,
     api::{
@@ -23,7 +22,7 @@ use super::{
 };
 use crate::{
     admin::server::{Answer, Call, Caller, Context, Refusal, Reply, memory, reply},
-    cluster::admission,
+    cluster::{admission, member::Member},
     node::Node,
 };
 
@@ -42,9 +41,9 @@ fn hide_secrets(kind: Kind, spec: &mut Value) {
         return files::add_facts(spec);
     }
     if let Some(fields) = spec.as_object_mut() {
-        kind.hidden_fields()
-            .iter()
-            .for_each(|hidden| drop(fields.remove(*hidden)));
+        for hidden in kind.hidden_fields() {
+            fields.remove(*hidden);
+        }
     }
     if kind == Kind::Certificate {
         certificates::add_facts(spec);
@@ -78,20 +77,15 @@ impl<'a> View<'a> {
         let mut spec: Value = serde_json::from_slice(&stored.doc).unwrap_or_default();
         self.hide_credentials(kind, &mut spec);
         hide_secrets(kind, &mut spec);
-        let name = name.clone();
-        let created = stored.created;
-        let changed = stored.changed;
-        let required_policies = Vec::new();
-        let partly_required = Vec::new();
         Object {
             kind,
-            name,
-            created,
-            changed,
+            name: name.clone(),
+            created: stored.created,
+            changed: stored.changed,
             spec,
             traffic: None,
-            required_policies,
-            partly_required,
+            required_policies: Vec::new(),
+            partly_required: Vec::new(),
         }
     }
 
@@ -105,11 +99,10 @@ impl<'a> View<'a> {
 
 /// Lists in an object the policies that only requirements add to it. Only routes have any.
 fn with_required_policies(config: &Config, object: Object) -> Object {
-    let Some(route) = config
-        .routes
-        .get(&object.name)
-        .filter(|_| object.kind == Kind::Route)
-    else {
+    if object.kind != Kind::Route {
+        return object;
+    }
+    let Some(route) = config.routes.get(&object.name) else {
         return object;
     };
 
@@ -157,10 +150,10 @@ async fn config_to_plan(
     base: Option<Revision>,
     dry_run: bool,
 ) -> Result<Arc<Config>, Refusal> {
-    let here = config(node, call).await?;
+    let local = config(node, call).await?;
     match base {
-        Some(base) if base <= here.revision => Ok(here),
-        None if dry_run => Ok(here),
+        Some(base) if base <= local.revision => Ok(local),
+        None if dry_run => Ok(local),
         _ => newest(node, call).await,
     }
 }
@@ -169,7 +162,7 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
     let ListObjects {
         kind,
         limit,
-        traffic: last,
+        traffic: since,
         to_s,
         last_use,
         ref after,
@@ -183,7 +176,7 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
         kind,
         q.as_deref().unwrap_or_default(),
         sort.as_deref(),
-        last.is_some(),
+        since.is_some(),
     )?;
     if search.is_sorted() && !after.is_empty() {
         return Err(Refusal::invalid(
@@ -191,10 +184,10 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
         ));
     }
 
-    let (mut used, mut silent) = match last {
+    let (mut used, mut silent) = match since {
         Some(_) => {
             let period = TrafficPeriod {
-                since: last,
+                since,
                 from_s: None,
                 to_s,
             };
@@ -206,24 +199,23 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
     let (names, total) = search.page(&config, &node.catalog, &used, after, limit + 1);
 
     // Lists don't show the contents of files.
-    let bytes = |name: &Name| {
-        config
-            .get(kind, name)
-            .filter(|_| !kind.has_files())
-            .map_or(0, |stored| stored.doc.len())
+    let bytes = |name: &Name| match config.get(kind, name) {
+        Some(stored) if !kind.has_files() => stored.doc.len(),
+        _ => 0,
     };
     let count = memory::count_fitting(names.iter().take(limit).map(bytes));
-    let object = |name: &Name| {
-        let object =
-            View::new(&node, &call.caller, &config).show(kind, name, &config.get(kind, name)?);
-        Some(Object {
-            traffic: used.remove(name.as_str()),
-            ..with_required_policies(&config, object)
-        })
-    };
-    let mut items: Vec<Object> = names.iter().take(count).filter_map(object).collect();
     let has_next = names.len() > count && !search.is_sorted();
-    let next = names[..count].last().filter(|_| has_next).cloned();
+    let names = &names[..count];
+
+    let view = View::new(&node, &call.caller, &config);
+    let mut items = Vec::new();
+    for name in names {
+        if let Some(stored) = config.get(kind, name) {
+            let mut object = with_required_policies(&config, view.show(kind, name, &stored));
+            object.traffic = used.remove(name.as_str());
+            items.push(object);
+        }
+    }
     let has_last_use = kind == Kind::Key && last_use == Some(true);
     if has_last_use {
         silent = keys::add_last_use(&node, &mut items).await?;
@@ -233,15 +225,19 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
         revision: config.revision,
         items,
         total,
-        next,
+        next: if has_next {
+            names.last().cloned()
+        } else {
+            None
+        },
         silent,
     };
 
     // Traffic and last use change without a new revision, so the response has no ETag.
-    match has_last_use || last.is_some() {
-        true => reply::json(&page),
-        false => reply::tagged(&page, page.revision, page.revision),
+    if has_last_use || since.is_some() {
+        return reply::json(&page);
     }
+    reply::tagged(&page, page.revision, page.revision)
 }
 
 async fn get(node: Arc<Node>, call: Call<GetObject>) -> Answer<Object> {
@@ -274,85 +270,84 @@ async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
         return Err(Refusal::invalid("write the secret as {\"value\": \"…\"}"));
     }
 
-    let mut expect = write::expect(&call.headers, kind, &name)?;
-    let lacks_key = kind == Kind::Certificate && certificates::lacks_key(&mut value);
-    let lacks_crl = kind == Kind::Certificate && certificates::lacks_crl(&mut value);
-    if lacks_key || lacks_crl {
-        // The key and the lists must belong to the revision that is replaced, which another node
-        // may have just written.
-        let latest = newest(&node, &call).await?;
-        if let Some(stored) = latest.get(kind, &name) {
-            if lacks_key {
-                certificates::keep_key(&mut value, &stored);
-            }
-            if let Some(entry) = latest.certificates.get(&name).filter(|_| lacks_crl) {
-                certificates::keep_crl(&mut value, &entry.spec);
-            }
-            if expect.is_empty() {
-                expect.push(Expect {
-                    kind,
-                    name: name.clone(),
-                    changed: Some(stored.changed),
-                });
-            }
-        }
-    }
-
+    let mut expect = write::read_preconditions(&call.headers, kind, &name)?;
     if kind == Kind::Certificate {
+        let source = keep_stored_fields(&node, &call, &name, &mut value).await?;
+        if source.is_some() && expect.is_empty() {
+            expect.push(Expect {
+                kind,
+                name: name.clone(),
+                changed: source,
+            });
+        }
         certificates::begin_order(&mut value).map_err(Refusal::invalid)?;
     }
+
     let path = format!("{}.{name}", kind.plural());
-    let doc = match document::read_object(kind, &path, &value) {
+    let parsed = document::read_object(kind, &path, &value);
+    let config = config(&node, &call).await?;
+    let doc = match parsed {
         Ok(doc) => doc,
-        Err(document::InvalidObject {
-            violations: found,
-            rest,
-        }) => {
-            let objects = [((kind, name), rest)].into();
-            let config = config(&node, &call).await?;
-            let all = violations::all(&node.catalog, &config, &Document { objects }, found);
+        Err(invalid) => {
+            let document = Document {
+                objects: [((kind, name), invalid.rest)].into(),
+            };
+            let all = violations::all(&node.catalog, &config, &document, invalid.violations);
             return Err(Refusal::violations(all));
         }
     };
-    let here = config(&node, &call).await?;
-    let before = here.get(kind, &name);
-    let mut applied = write::change(
-        &node,
-        &call,
-        vec![Op::Put {
-            kind,
-            name: name.clone(),
-            doc,
-        }],
-        expect,
-        None,
-    )
-    .await?;
-    hide_secrets(kind, &mut value);
 
-    let view = View::new(&node, &call.caller, &here);
-    steps::add_one(
-        &mut applied,
-        view,
-        (kind, name),
-        before.as_ref(),
-        Some(value),
-    );
+    let before = config.get(kind, &name);
+    let op = Op::Put {
+        kind,
+        name: name.clone(),
+        doc,
+    };
+    let mut applied = write::change(&node, &call, vec![op], expect, None).await?;
+
+    hide_secrets(kind, &mut value);
+    let view = View::new(&node, &call.caller, &config);
+    steps::add_one(&mut applied, view, kind, name, before.as_ref(), Some(value));
     reply::tagged(&applied, applied.revision, applied.revision)
 }
 
+/// Copies the private key and the revocation lists from the stored certificate if `spec` lacks
+/// them. Returns the revision of that certificate, or `None` if nothing was copied.
+async fn keep_stored_fields(
+    node: &Node,
+    call: &Context,
+    name: &Name,
+    spec: &mut Value,
+) -> Result<Option<Revision>, Refusal> {
+    let lacks_key = certificates::lacks_key(spec);
+    let lacks_crl = certificates::lacks_crl(spec);
+    if !lacks_key && !lacks_crl {
+        return Ok(None);
+    }
+
+    // The key and the lists must belong to the revision that is replaced, which another node may
+    // have just written.
+    let config = newest(node, call).await?;
+    let Some(stored) = config.get(Kind::Certificate, name) else {
+        return Ok(None);
+    };
+    if lacks_key {
+        certificates::keep_key(spec, &stored);
+    }
+    if lacks_crl && let Some(entry) = config.certificates.get(name) {
+        certificates::keep_crl(spec, &entry.spec);
+    }
+    Ok(Some(stored.changed))
+}
+
 async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult> {
-    let Call {
-        context: call,
-        parameters:
-            DeleteObject {
-                kind,
-                name,
-                with_keys,
-                dry_run,
-            },
-        ..
-    } = call;
+    let DeleteObject {
+        kind,
+        name,
+        with_keys,
+        dry_run,
+    } = call.parameters;
+    let call = call.context;
     if with_keys.is_some() && kind != Kind::Consumer {
         return Err(Refusal::invalid(
             "only consumers have keys: leave out with_keys",
@@ -364,7 +359,7 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
         ));
     }
 
-    let expect = write::expect(&call.headers, kind, &name)?;
+    let expect = write::read_preconditions(&call.headers, kind, &name)?;
     let mut before = config(&node, &call).await?.get(kind, &name);
     // A mistyped name is an error, but this node may not have received the object yet.
     if expect.is_empty() && before.is_none() {
@@ -379,38 +374,25 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
         kind,
         name: name.clone(),
     }];
-    let here = config(&node, &call).await?;
+    let config = config(&node, &call).await?;
     if with_keys == Some(true) {
-        let own = here.keys.iter().filter(|key| key.consumer == name);
+        let own = config.keys.iter().filter(|key| key.consumer == name);
         ops.extend(own.map(|key| Op::Delete {
             kind: Kind::Key,
             name: key.name(),
         }));
     } else {
-        keys::delete_expired(&here, &mut ops);
+        keys::delete_expired(&config, &mut ops);
     }
 
     if dry_run == Some(true) {
-        return preview(
-            &node,
-            &call,
-            &here,
-            Change {
-                base: here.revision,
-                ops,
-            },
-        )
-        .await;
+        let base = config.revision;
+        return preview(&node, &call, &config, Change { base, ops }).await;
     }
 
     let mut applied = write::change(&node, &call, ops, expect, None).await?;
-    steps::add_one(
-        &mut applied,
-        View::new(&node, &call.caller, &here),
-        (kind, name),
-        before.as_ref(),
-        None,
-    );
+    let view = View::new(&node, &call.caller, &config);
+    steps::add_one(&mut applied, view, kind, name, before.as_ref(), None);
     reply::tagged(&applied, applied.revision, applied.revision)
 }
 
@@ -443,19 +425,15 @@ async fn preview(
     let finding_effects = reroutes::find(node, config, change.ops);
     let (bypasses, effects) = tokio::join!(finding_bypasses, finding_effects);
     warnings.extend(bypasses);
-    let gateway_proxy::Effects {
-        reroutes,
-        unprotected,
-    } = effects?;
+    let effects = effects?;
 
-    let revision = config.revision;
     reply::json(&WriteResult {
-        revision,
+        revision: config.revision,
         counts,
         steps,
         warnings,
-        reroutes,
-        unprotected,
+        reroutes: effects.reroutes,
+        unprotected: effects.unprotected,
         ..WriteResult::default()
     })
 }
@@ -466,11 +444,11 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
         body: request,
         ..
     } = call;
-    let (document, found) = Document::read_leniently(&request.document);
+    let (document, parse_errors) = Document::read_leniently(&request.document);
     drop(request.document);
-    if !found.is_empty() {
+    if !parse_errors.is_empty() {
         let config = config(&node, &call).await?;
-        let all = violations::all(&node.catalog, &config, &document, found);
+        let all = violations::all(&node.catalog, &config, &document, parse_errors);
         return Err(Refusal::violations(all));
     }
 
@@ -482,16 +460,8 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
         keys::delete_expired(&config, &mut change.ops);
         if request.dry_run {
             let member = &*node.member()?;
-            let bases =
-                member.consensus.past().history.oldest_base(config.revision)..=config.revision;
-            if let Some(base) = requested_base.filter(|base| !bases.contains(base)) {
-                let since = history::describe_since(member, base, config.revision).await;
-                let detail = format!("the config is at revision {}{since}", config.revision);
-                return Err(Refusal::new(
-                    StatusCode::PRECONDITION_FAILED,
-                    "conflict",
-                    detail,
-                ));
+            if let Some(base) = requested_base {
+                check_base(member, base, config.revision).await?;
             }
             return preview(&node, &call, &config, change).await;
         }
@@ -512,19 +482,29 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
     }
 }
 
+/// For a dry run, fails if a write with `If-Match: base` would be refused.
+async fn check_base(member: &Member, base: Revision, current: Revision) -> Result<(), Refusal> {
+    let oldest = member.consensus.past().history.oldest_base(current);
+    if (oldest..=current).contains(&base) {
+        return Ok(());
+    }
+
+    let since = history::describe_since(member, base, current).await;
+    let detail = format!("the config is at revision {current}{since}");
+    Err(write::precondition_failed(detail))
+}
+
 async fn export(node: Arc<Node>, call: Call<ExportConfig>) -> Answer<Value> {
     let _memory = memory::for_list().await?;
     let config = history::config_at(&node, &call, call.parameters.revision).await?;
     let mut document = Document::export(&config);
     let view = View::new(&node, &call.caller, &config);
     for kind in Kind::ALL {
-        let objects = document
-            .get_mut(kind.plural())
-            .and_then(Value::as_object_mut);
-        objects
-            .into_iter()
-            .flatten()
-            .for_each(|(_, spec)| view.hide_credentials(kind, spec));
+        if let Some(Value::Object(objects)) = document.get_mut(kind.plural()) {
+            for spec in objects.values_mut() {
+                view.hide_credentials(kind, spec);
+            }
+        }
     }
 
     if call.parameters.format != Some(ExportFormat::Yaml) {

@@ -20,9 +20,8 @@ async fn report(node: Arc<Node>, call: Call<GetPolicyStats>) -> Answer<PolicySta
         ..
     } = call;
     let config = objects::config(&node, &call).await?;
-    if let Some(name) = policy
-        .as_ref()
-        .filter(|name| !config.policies.contains_key(*name))
+    if let Some(name) = &policy
+        && !config.policies.contains_key(name)
     {
         return Err(Refusal::not_found(format!("there is no policy {name}")));
     }

@@ -22,7 +22,8 @@ pub(super) fn check_unique(endpoints: &[Endpoint]) -> anyhow::Result<()> {
         .map(|endpoint| &endpoint.signature.declaration);
     for (index, Declaration { method, path, .. }) in declarations.clone().enumerate() {
         let mut earlier = declarations.clone().take(index);
-        let is_taken = earlier.any(|one| one.method == method && one.match_path(path).is_some());
+        let is_taken = earlier
+            .any(|operation| operation.method == method && operation.match_path(path).is_some());
         anyhow::ensure!(
             !is_taken,
             "the admin API has {method} {path} twice; give the operation of the policy type \
@@ -37,15 +38,11 @@ pub(super) fn adapt(admin::Endpoint { signature, start }: admin::Endpoint) -> En
     Endpoint::untyped(
         signature,
         Box::new(move |node, context, parameters, body| {
-            let response = start(
-                node.clone(),
-                Box::new(Caller {
-                    node: node.clone(),
-                    context,
-                }),
-                parameters,
-                body,
-            )?;
+            let caller = Caller {
+                node: node.clone(),
+                context,
+            };
+            let response = start(node.clone(), Box::new(caller), parameters, body)?;
             Ok(Box::pin(async move {
                 node.member()?;
                 Ok(Reply::raw(reply::full_body(response.await?)))

@@ -29,20 +29,17 @@ async fn list(node: Arc<Node>, call: Call<ListFailedRequests>) -> Answer<FailedR
 
 async fn get(node: Arc<Node>, call: Call<GetFailedRequest>) -> Answer<FailedRequests> {
     let id = &call.parameters.id;
-    let found = find(
-        &node,
-        ListFailedRequests {
-            id: Some(id.clone()),
-            ..Default::default()
-        },
-    )
-    .await?;
-    if !found.items.is_empty() {
-        return reply::json(&found);
+    let filter = ListFailedRequests {
+        id: Some(id.clone()),
+        ..Default::default()
+    };
+    let report = find(&node, filter).await?;
+    if !report.items.is_empty() {
+        return reply::json(&report);
     }
 
     let member = node.member()?;
-    let silent: Vec<String> = found.silent.iter().map(|id| member.name_of(*id)).collect();
+    let silent: Vec<String> = report.silent.iter().map(|id| member.name_of(*id)).collect();
     let result = if silent.is_empty() {
         format!("no node has the request {id}")
     } else {
@@ -70,13 +67,12 @@ async fn find(node: &Node, filter: ListFailedRequests) -> Result<FailedRequests,
     let question = GetFailures(filter);
     let member = &*node.member()?;
     let Answers { answers, silent } = member.ask(&question).await;
+
     let mut items = Vec::new();
     for (node_id, requests) in answers {
-        items.extend(
-            requests
-                .into_iter()
-                .map(|request| FailedRequest { node_id, ..request }),
-        );
+        for request in requests {
+            items.push(FailedRequest { node_id, ..request });
+        }
     }
     items.sort_by_key(|request| Reverse(request.at_ms));
     items.truncate(items_max);
@@ -93,19 +89,15 @@ fn check(filter: &ListFailedRequests) -> Result<(), Refusal> {
         status,
         ..
     } = filter;
-    if [id, route, consumer, reason, status]
-        .into_iter()
-        .flatten()
-        .any(|text| text.len() > FILTER_BYTES_MAX)
-    {
+    let mut texts = [id, route, consumer, reason, status].into_iter().flatten();
+    if texts.any(|text| text.len() > FILTER_BYTES_MAX) {
         return Err(Refusal::invalid(format!(
             "an id or a name has at most {FILTER_BYTES_MAX} bytes"
         )));
     }
 
-    if status
-        .as_deref()
-        .is_some_and(|status| StatusPattern::parse(status).is_none())
+    if let Some(status) = status
+        && StatusPattern::parse(status).is_none()
     {
         return Err(Refusal::invalid(
             "status must be a status such as 429, or a class such as 5xx",

@@ -56,7 +56,10 @@ pub(super) async fn find_unprotected(
     let can_lose = !before.policies.is_empty()
         && !before.routes.is_empty()
         && ops.iter().any(affects_requests);
-    let Some(plan) = node.with_gateway(Gateway::plan).ok().filter(|_| can_lose) else {
+    if !can_lose {
+        return Vec::new();
+    }
+    let Ok(plan) = node.with_gateway(Gateway::plan) else {
         return Vec::new();
     };
 
@@ -65,10 +68,11 @@ pub(super) async fn find_unprotected(
         .member
         .get()
         .map(|member| member.consensus.config().borrow().clone());
-    let committed =
-        committed.filter(|new| new.revision == revision && revision == before.revision.next());
+    let new = match committed {
+        Some(config) if config.revision == revision && revision == before.revision.next() => config,
+        _ => Arc::new(before.with_ops(&ops)),
+    };
     let old = before.clone();
-    let new = committed.unwrap_or_else(|| Arc::new(before.with_ops(&ops)));
 
     // Most writes lose nothing, and must not wait for other nodes. So this node looks first.
     let requests = node
@@ -76,13 +80,13 @@ pub(super) async fn find_unprotected(
         .samples
         .recent_requests(&MatchedNames::new(&[&*old, &*new]));
     let finding = panics::spawn_blocking(move || plan.effects(&old, &new, &requests).unprotected);
-    let found = finding.await.unwrap_or_default();
-    if found.is_empty() {
-        return found;
+    let local = finding.await.unwrap_or_default();
+    if local.is_empty() {
+        return local;
     }
     find(node, &before, ops)
         .await
-        .map_or(found, |effects| effects.unprotected)
+        .map_or(local, |effects| effects.unprotected)
 }
 
 fn affects_requests(op: &Op) -> bool {

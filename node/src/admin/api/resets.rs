@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use base::clock::Timestamp;
 use model::{
-    Code,
+    Code, NodeId,
     api::{KeySelection, ResetKey, ResetLimits, ResetQuotas, ResetResult},
     cluster::ClusterChange,
     usage::QuotaUsage,
@@ -29,19 +29,40 @@ endpoints!(reset_quotas, reset_limits);
 /// The maximum number of keys in one log entry.
 const KEYS_MAX: usize = 1_000;
 
+/// The type of the limits that are reset.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LimitType {
+    Quota,
+    RateLimit,
+}
+
+impl LimitType {
+    /// The error message for a selection without keys.
+    fn no_match_message(self) -> &'static str {
+        match self {
+            Self::Quota => {
+                "no quota with usage in its current period matches: `gwctl usage` shows the keys"
+            }
+            Self::RateLimit => {
+                "no rate limit with a window of at least 10s matches: `gwctl limits` shows the keys"
+            }
+        }
+    }
+}
+
 async fn reset_quotas(node: Arc<Node>, call: Call<ResetQuotas>) -> Answer<ResetResult> {
-    reply::json(&reset(&node, &call, &call.body, true).await?)
+    reply::json(&reset(&node, &call, &call.body, LimitType::Quota).await?)
 }
 
 async fn reset_limits(node: Arc<Node>, call: Call<ResetLimits>) -> Answer<ResetResult> {
-    reply::json(&reset(&node, &call, &call.body, false).await?)
+    reply::json(&reset(&node, &call, &call.body, LimitType::RateLimit).await?)
 }
 
 async fn reset(
     node: &Node,
     call: &Context,
     selection: &KeySelection,
-    of_quotas: bool,
+    limit_type: LimitType,
 ) -> Result<ResetResult, Refusal> {
     let is_whole_policy = selection.all && selection.policy.is_some();
     if selection.consumer.is_none() && selection.by.is_none() && !is_whole_policy {
@@ -55,19 +76,33 @@ async fn reset(
     // The number of resets must be the newest, or the reset would have no effect.
     write::catch_up(member, call, options.timeout()).await?;
 
-    let keys = find_keys(member, selection, of_quotas).await;
+    let keys = find_keys(member, selection, limit_type).await;
     let Some(last) = keys.last() else {
         limits::check_names(member, selection)?;
-        return Err(Refusal::not_found(match of_quotas {
-            true => {
-                "no quota with usage in its current period matches: `gwctl usage` shows the keys"
-            }
-            false => {
-                "no rate limit with a window of at least 10s matches: `gwctl limits` shows the keys"
-            }
-        }));
+        return Err(Refusal::not_found(limit_type.no_match_message()));
     };
+    commit_resets(member, call, &options, &keys).await?;
+    let lagging = wait_for_reset(member, last).await;
 
+    let items = keys.iter().take(limits::TOP).map(|key| ResetKey {
+        policy: key.policy.clone(),
+        limit: key.limit_name.clone(),
+        by: key.by.clone(),
+    });
+    Ok(ResetResult {
+        keys: keys.len(),
+        items: items.collect(),
+        lagging,
+    })
+}
+
+/// Commits the resets in batches, and checks that the cluster has stored all of them.
+async fn commit_resets(
+    member: &Member,
+    call: &Context,
+    options: &WriteOptions,
+    keys: &[QuotaUsage],
+) -> Result<(), Refusal> {
     let author = &call.caller.label;
     for keys in keys.chunks(KEYS_MAX) {
         let count = keys.len();
@@ -96,69 +131,63 @@ async fn reset(
                       again in two days";
         return Err(Refusal::from_code(Code::Exhausted, detail));
     }
+    Ok(())
+}
 
+/// Waits briefly until all members have applied the last reset. Returns the members that have not.
+async fn wait_for_reset(member: &Member, last: &QuotaUsage) -> Vec<NodeId> {
     let goal = Goal::Reset {
         key: last.key,
         resets: last.resets,
     };
     let mut lagging = wait::briefly(member, goal, ANSWER_TIMEOUT).await;
+
     let cluster = member.consensus.cluster().borrow().clone();
-    lagging.extend(
-        cluster
-            .nodes
-            .keys()
-            .filter(|id| cluster.is_stopped(**id) && **id != member.identity.node_id),
-    );
+    for &id in cluster.nodes.keys() {
+        if cluster.is_stopped(id) && id != member.identity.node_id {
+            lagging.push(id);
+        }
+    }
     lagging.sort_unstable();
     lagging.dedup();
-
-    let items = keys.iter().take(limits::TOP).map(|key| ResetKey {
-        policy: key.policy.clone(),
-        limit: key.limit_name.clone(),
-        by: key.by.clone(),
-    });
-    Ok(ResetResult {
-        keys: keys.len(),
-        items: items.collect(),
-        lagging,
-    })
+    lagging
 }
 
 /// Returns the selected keys in the order of their names, each with its next number of resets.
-async fn find_keys(member: &Member, selection: &KeySelection, of_quotas: bool) -> Vec<QuotaUsage> {
-    let found = member
-        .ask(&FindKeys {
-            selection: selection.clone(),
-            of_quotas,
-        })
-        .await
-        .answers;
-    let (committed, now_s) = (
-        member.consensus.usage().borrow().clone(),
-        Timestamp::now().as_secs(),
-    );
-    let stored = committed.iter().filter(|used| {
-        of_quotas
-            && used.is_quota()
-            && used.ends_at_s > now_s
-            && selection.matches(&used.policy, &used.by)
-    });
-    let all = stored
-        .map(|used| QuotaUsage::clone(used))
-        .chain(found.into_values().flatten());
-    let unique: BTreeMap<u64, QuotaUsage> = all.map(|used| (used.key, used)).collect();
-    let next = unique.into_values().map(|used| {
-        let resets = committed
-            .get(used.key)
-            .map_or(0, |known| known.resets)
-            .saturating_add(1);
-        QuotaUsage {
-            resets,
-            counts: BTreeMap::new(),
-            ..used
+async fn find_keys(
+    member: &Member,
+    selection: &KeySelection,
+    limit_type: LimitType,
+) -> Vec<QuotaUsage> {
+    let question = FindKeys {
+        selection: selection.clone(),
+        of_quotas: limit_type == LimitType::Quota,
+    };
+    let answers = member.ask(&question).await.answers;
+    let committed = member.consensus.usage().borrow().clone();
+
+    let mut unique = BTreeMap::new();
+    if limit_type == LimitType::Quota {
+        let now_s = Timestamp::now().as_secs();
+        let current = committed
+            .iter()
+            .filter(|usage| usage.is_quota() && usage.ends_at_s > now_s);
+        for usage in current {
+            if selection.matches(&usage.policy, &usage.by) {
+                unique.insert(usage.key, QuotaUsage::clone(usage));
+            }
         }
-    });
-    let mut keys: Vec<QuotaUsage> = next.collect();
+    }
+    for usage in answers.into_values().flatten() {
+        unique.insert(usage.key, usage);
+    }
+
+    let mut keys: Vec<QuotaUsage> = unique.into_values().collect();
+    for usage in &mut keys {
+        let resets = committed.get(usage.key).map_or(0, |stored| stored.resets);
+        usage.resets = resets.saturating_add(1);
+        usage.counts.clear();
+    }
     keys.sort_by_cached_key(|key| (key.policy.clone(), key.limit_name.clone(), key.by.clone()));
     keys
 }

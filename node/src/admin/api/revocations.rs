@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use base::clock::Timestamp;
 use gateway_proxy::Catalog;
 use model::{
-    Code, Config, Kind, Name, Op, PolicyCatalog, Revocation, RotatingKey,
+    Code, Config, Kind, Op, PolicyCatalog, Revocation,
     api::{Created, RevokeTokens, RotateIssuer, WriteResult},
     document, revocation,
 };
@@ -32,34 +32,31 @@ async fn add(node: Arc<Node>, call: Call<RevokeTokens>) -> Answer<Created> {
         body: request,
         ..
     } = call;
-    let duration = request
-        .ttl
-        .as_deref()
-        .map(model::duration::parse)
-        .transpose();
-    let duration_s = duration
-        .map_err(Refusal::invalid)?
-        .unwrap_or(revocation::DEFAULT_DURATION)
-        .as_secs();
+    let duration = match &request.ttl {
+        Some(text) => model::duration::parse(text).map_err(Refusal::invalid)?,
+        None => revocation::DEFAULT_DURATION,
+    };
+    let duration_s = duration.as_secs();
     if !(1..=DURATION_S_MAX).contains(&duration_s) {
         return Err(Refusal::invalid("ttl must be from 1s to 3650d"));
     }
 
     let config = objects::config(&node, &call).await?;
-    let (issuer, is_own) = find_issuer(&node.catalog, &config, &request.issuer)?;
+    let issuer = find_issuer(&node.catalog, &config, &request.issuer)?;
     let now_s = Timestamp::now().as_secs();
     // Also reject tokens that were issued in the current second.
-    let difference_s = if is_own {
+    let difference_s = if issuer.is_own {
         1
     } else {
         revocation::CLOCK_DIFFERENCE.as_secs()
     };
     let revocation = Revocation {
-        issuer,
+        issuer: issuer.address,
         tokens: request.tokens,
         issued_before_s: now_s + difference_s,
         ends_at_s: now_s + duration_s,
     };
+
     let id = tokens::object_id('v');
     let op = Op::Put {
         kind: Kind::Revocation,
@@ -69,49 +66,55 @@ async fn add(node: Arc<Node>, call: Call<RevokeTokens>) -> Answer<Created> {
     let WriteResult {
         revision, lagging, ..
     } = write::change(&node, &call, vec![op], Vec::new(), None).await?;
-    reply::tagged(
-        &Created {
-            id,
-            revision,
-            lagging,
-        },
+    let created = Created {
+        id,
         revision,
-        revision,
-    )
+        lagging,
+    };
+    reply::tagged(&created, revision, revision)
 }
 
-/// Returns the issuer with this address or policy, and whether this cluster is the issuer.
+/// An issuer whose tokens a policy accepts.
+struct Issuer {
+    address: String,
+    /// True if this cluster issues the tokens.
+    is_own: bool,
+}
+
+/// Returns the issuer with this address or policy.
 ///
 /// # Errors
 /// If no policy has the issuer. A revocation with a mistyped issuer would refuse nothing.
-fn find_issuer(catalog: &Catalog, config: &Config, named: &str) -> Result<(String, bool), Refusal> {
-    let issuers = config.policies.iter().filter_map(|(name, entry)| {
-        let declared = catalog.credentials(name, &entry.spec)?;
-        Some((name, (declared.issuer?, declared.issues_tokens)))
-    });
-    let issuers: Vec<(&Name, (String, bool))> = issuers.collect();
-    let fitting = issuers
-        .iter()
-        .filter(|(name, (issuer, _))| name.as_str() == named || issuer == named);
-    fitting
-        .map(|(_, found)| found.clone())
-        .max_by_key(|(_, is_own)| *is_own)
-        .ok_or_else(|| {
-            let known: BTreeSet<&str> = issuers.iter().map(|(_, (issuer, _))| &**issuer).collect();
-            let known = known
-                .into_iter()
-                .take(ISSUERS_SHOWN_MAX)
-                .collect::<Vec<_>>()
-                .join(", ");
-            let hint = if known.is_empty() {
-                known
-            } else {
-                format!("; write exactly one of these: {known}")
-            };
-            Refusal::invalid(format!(
-                "no policy accepts tokens of the issuer {named}{hint}"
-            ))
-        })
+fn find_issuer(catalog: &Catalog, config: &Config, named: &str) -> Result<Issuer, Refusal> {
+    let mut matching = Vec::new();
+    let mut others = BTreeSet::new();
+    for (name, entry) in &config.policies {
+        let Some(declared) = catalog.credentials(name, &entry.spec) else {
+            continue;
+        };
+        let Some(address) = declared.issuer else {
+            continue;
+        };
+        if name.as_str() == named || address == named {
+            matching.push(Issuer {
+                address,
+                is_own: declared.issues_tokens,
+            });
+        } else {
+            others.insert(address);
+        }
+    }
+    if let Some(issuer) = matching.into_iter().max_by_key(|issuer| issuer.is_own) {
+        return Ok(issuer);
+    }
+
+    let shown: Vec<String> = others.into_iter().take(ISSUERS_SHOWN_MAX).collect();
+    let list = shown.join(", ");
+    let mut detail = format!("no policy accepts tokens of the issuer {named}");
+    if !list.is_empty() {
+        detail.push_str(&format!("; write exactly one of these: {list}"));
+    }
+    Err(Refusal::invalid(detail))
 }
 
 async fn rotate_issuer(node: Arc<Node>, call: Call<RotateIssuer>) -> Answer<WriteResult> {
@@ -133,13 +136,11 @@ async fn rotate_issuer(node: Arc<Node>, call: Call<RotateIssuer>) -> Answer<Writ
     }
 
     let now_s = Timestamp::now().as_secs();
-    let is_waiting = |key: &RotatingKey| key.policy == name && key.used_from_s > now_s;
-    if !request.now
-        && config
-            .rotating_keys
-            .values()
-            .any(|key| is_waiting(&key.spec))
-    {
+    let has_next_key = config
+        .rotating_keys
+        .values()
+        .any(|key| key.spec.policy == name && key.spec.used_from_s > now_s);
+    if has_next_key && !request.now {
         let text = format!(
             "{name} has a new key already, which is used within a day; --now rotates all keys at \
              once"
@@ -147,7 +148,7 @@ async fn rotate_issuer(node: Arc<Node>, call: Call<RotateIssuer>) -> Answer<Writ
         return Err(Refusal::from_code(Code::Conflict, text));
     }
 
-    let ops = rotation::rotate(&catalog, &config, |one| *one == name, request.now);
+    let ops = rotation::rotate(&catalog, &config, |policy| *policy == name, request.now);
     let applied = write::change(&node, &call, ops, Vec::new(), None).await?;
     reply::tagged(&applied, applied.revision, applied.revision)
 }

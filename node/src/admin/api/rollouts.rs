@@ -37,20 +37,19 @@ async fn status(node: Arc<Node>, _: Call<GetRollouts>) -> Answer<RolloutStatus> 
 }
 
 async fn promote(node: Arc<Node>, call: Call<PromoteCanary>) -> Answer<CanaryStatus> {
-    let Call {
-        context,
-        parameters: PromoteCanary { route },
-        ..
-    } = call;
-    // No retry: the leader may just have taken the same step.
-    move_canary(&node, context, &route, 0, |progress| match progress.state() {
-        CanaryState::Running => Ok(CanaryProgress { step: progress.step + 1, ..progress }),
+    let route = &call.parameters.route;
+    let promote = |progress: CanaryProgress| match progress.state() {
+        CanaryState::Running => Ok(CanaryProgress {
+            step: progress.step + 1,
+            ..progress
+        }),
         CanaryState::Passed => Err(format!("the canary of route {route} has already passed")),
         CanaryState::Failed => Err(format!(
             "the canary of route {route} has failed. To try again: gwctl rollout restart {route}"
         )),
-    })
-    .await
+    };
+    // No retry: the leader may just have taken the same step.
+    move_canary(&node, call.context, route, 0, promote).await
 }
 
 async fn abort(node: Arc<Node>, call: Call<AbortCanary>) -> Answer<CanaryStatus> {
@@ -102,16 +101,11 @@ async fn move_canary(
             change(progress).map_err(|detail| Refusal::from_code(Code::Conflict, detail))?;
         let status = progress.status(route);
         let has_failed = progress.failure.is_some();
-        match cluster::propose(
-            member,
-            &call,
-            ClusterChange::SetCanary {
-                route: route.clone(),
-                progress: Box::new(progress),
-            },
-        )
-        .await
-        {
+        let proposal = ClusterChange::SetCanary {
+            route: route.clone(),
+            progress: Box::new(progress),
+        };
+        match cluster::propose(member, &call, proposal).await {
             Ok(()) => {
                 wait::until_served(member).await;
                 let note = if has_failed {
@@ -141,17 +135,20 @@ async fn delete_default(node: Arc<Node>, call: Call<DeleteDefaultGuard>) -> Answ
 }
 
 async fn change_default(node: &Node, mut call: Context, guard: Option<DefaultGuard>) -> Answer<()> {
-    call.action.message = guard.map_or("no default guard".to_owned(), |guard| {
-        let order = if guard.one_node_first {
-            ", on one node first"
-        } else {
-            ""
-        };
-        format!(
-            "guard all changes for {}{order}",
-            duration::format(guard.duration)
-        )
-    });
+    call.action.message = match guard {
+        None => "no default guard".to_owned(),
+        Some(guard) => {
+            let order = if guard.one_node_first {
+                ", on one node first"
+            } else {
+                ""
+            };
+            format!(
+                "guard all changes for {}{order}",
+                duration::format(guard.duration)
+            )
+        }
+    };
 
     let member = &*node.member()?;
     cluster::propose(member, &call, ClusterChange::SetDefaultGuard { guard }).await?;

@@ -30,19 +30,13 @@ fn texts<'c>(
         Kind::Route => {
             let route = &config.routes.get(name)?.spec;
             texts.extend(route.hosts.iter().map(|host| ("host", host.as_str())));
-            texts.extend(
-                route
-                    .matches
-                    .iter()
-                    .filter_map(|one| one.path.as_ref())
-                    .map(|path| {
-                        let (PathMatch::Exact(text)
-                        | PathMatch::Prefix(text)
-                        | PathMatch::Regex(text)
-                        | PathMatch::Template(text)) = path;
-                        ("path", text.as_str())
-                    }),
-            );
+            for path in route.matches.iter().filter_map(|rule| rule.path.as_ref()) {
+                let (PathMatch::Exact(text)
+                | PathMatch::Prefix(text)
+                | PathMatch::Regex(text)
+                | PathMatch::Template(text)) = path;
+                texts.push(("path", text.as_str()));
+            }
 
             for (field, wanted) in [("upstream", Kind::Upstream), ("policy", Kind::Policy)] {
                 let objects = used.iter().filter(|(kind, _)| *kind == wanted);
@@ -52,18 +46,12 @@ fn texts<'c>(
         }
         Kind::Consumer => {
             let consumer = &config.consumers.get(name)?.spec;
-            texts.extend(
-                consumer
-                    .groups
-                    .iter()
-                    .map(|group| ("group", group.as_str())),
-            );
-            texts.extend(
-                consumer
-                    .aliases
-                    .iter()
-                    .map(|alias| ("alias", alias.as_str())),
-            );
+            for group in &consumer.groups {
+                texts.push(("group", group.as_str()));
+            }
+            for alias in &consumer.aliases {
+                texts.push(("alias", alias.as_str()));
+            }
             texts.extend(consumer.labels.values().filter_map(|value| label(value)));
         }
         Kind::Upstream => {
@@ -74,12 +62,9 @@ fn texts<'c>(
                     .chain(&target.service)
                     .chain(&target.registered);
                 texts.extend(sources.map(|source| ("target", source.as_str())));
-                texts.extend(
-                    target
-                        .registry
-                        .iter()
-                        .map(|registry| ("target", registry.as_str())),
-                );
+                if let Some(registry) = &target.registry {
+                    texts.push(("target", registry.as_str()));
+                }
             }
         }
         Kind::Key => {
@@ -116,8 +101,79 @@ enum Condition<'q> {
 pub(super) struct Search<'q> {
     kind: Kind,
     conditions: Vec<Condition<'q>>,
-    /// The sort field, and true for descending order.
-    order: Option<(&'q str, bool)>,
+    order: Option<Order<'q>>,
+}
+
+/// The parameter `sort`: `field`, or `-field` for descending order.
+#[derive(Debug, Clone, Copy)]
+struct Order<'q> {
+    field: &'q str,
+    is_descending: bool,
+}
+
+impl<'q> Order<'q> {
+    fn parse(sort: &'q str) -> Self {
+        Self {
+            field: sort.strip_prefix('-').unwrap_or(sort),
+            is_descending: sort.starts_with('-'),
+        }
+    }
+}
+
+/// An object that is tested against the filter.
+struct Candidate<'a> {
+    config: &'a Config,
+    traffic: &'a Traffic,
+    kind: Kind,
+    name: &'a Name,
+    /// The searchable strings, each after the name of its field.
+    texts: Vec<(&'static str, &'a str)>,
+}
+
+impl Candidate<'_> {
+    fn satisfies(&self, condition: &Condition<'_>) -> bool {
+        match *condition {
+            Condition::Contains(field, part) => {
+                let searches_paths =
+                    self.kind == Kind::Route && matches!(field, None | Some("path"));
+                self.values(field).any(|text| contains(text, part))
+                    || (searches_paths && takes_path(self.config, self.name, part))
+            }
+            Condition::Equals(field, values) => self
+                .values(Some(field))
+                .any(|text| values.split(',').any(|value| value == text)),
+            Condition::Compares(field, ordering, limit) => {
+                self.numeric_value(field).total_cmp(&limit) == ordering
+            }
+        }
+    }
+
+    /// Returns the strings of one field, or of all fields.
+    fn values(&self, field: Option<&str>) -> impl Iterator<Item = &str> {
+        self.texts
+            .iter()
+            .filter(move |(name, _)| field.is_none_or(|field| field == *name))
+            .map(|(_, text)| *text)
+    }
+
+    /// Returns the value of a numeric field, or 0 if the object has none.
+    fn numeric_value(&self, field: &str) -> f64 {
+        if field == "changed" {
+            let stored = self.config.get(self.kind, self.name);
+            return stored.map_or(0.0, |stored| stored.changed.0 as f64);
+        }
+        self.traffic
+            .get(self.name.as_str())
+            .and_then(|row| traffic_statistic(row, field))
+            .unwrap_or_default()
+    }
+}
+
+/// An object that passes the filter, with the value of its sort field.
+struct Hit<'a> {
+    name: &'a Name,
+    number: f64,
+    text: Option<String>,
 }
 
 impl<'q> Search<'q> {
@@ -128,13 +184,16 @@ impl<'q> Search<'q> {
         sort: Option<&'q str>,
         has_traffic: bool,
     ) -> Result<Self, Refusal> {
-        let check_traffic =
-            |field: &str| match has_traffic || !ListObjects::NUMERIC_FIELDS[1..].contains(&field) {
-                true => Ok(()),
-                false => Err(Refusal::invalid(format!(
+        let check_traffic = |field: &str| {
+            // Of the numeric fields, only the first one, `changed`, is not about traffic.
+            if !has_traffic && ListObjects::NUMERIC_FIELDS[1..].contains(&field) {
+                return Err(Refusal::invalid(format!(
                     "{field} needs the parameter traffic, as traffic=1h"
-                ))),
-            };
+                )));
+            }
+            Ok(())
+        };
+
         let conditions: Vec<_> = filter
             .split_whitespace()
             .map(|word| condition(kind, word))
@@ -150,11 +209,8 @@ impl<'q> Search<'q> {
             }
         }
 
-        let order = sort.map(|sort| {
-            sort.strip_prefix('-')
-                .map_or((sort, false), |field| (field, true))
-        });
-        if let Some((field, _)) = order {
+        let order = sort.map(Order::parse);
+        if let Some(Order { field, .. }) = order {
             let fields = [
                 ListObjects::text_fields(kind),
                 &ListObjects::NUMERIC_FIELDS[..],
@@ -191,37 +247,25 @@ impl<'q> Search<'q> {
         limit: usize,
     ) -> (Vec<Name>, usize) {
         if self.conditions.is_empty() && self.order.is_none() {
-            return (
-                config.names_after(self.kind, after).take(limit).collect(),
-                config.count(self.kind),
-            );
+            let page = config.names_after(self.kind, after).take(limit).collect();
+            return (page, config.count(self.kind));
         }
 
         let names = self.run(config, catalog, traffic);
         let total = names.len();
-        (
-            names
-                .into_iter()
-                .skip_while(|name| name.as_str() <= after)
-                .take(limit)
-                .collect(),
-            total,
-        )
+        let page = names
+            .into_iter()
+            .skip_while(|name| name.as_str() <= after)
+            .take(limit)
+            .collect();
+        (page, total)
     }
 
     /// Returns the names of the matching objects, in the requested order.
     fn run(&self, config: &Config, catalog: &dyn PolicyCatalog, traffic: &Traffic) -> Vec<Name> {
         let names = config.names(self.kind);
-        let number = |name: &Name, field: &str| match field {
-            "changed" => config
-                .get(self.kind, name)
-                .map_or(0.0, |stored| stored.changed.0 as f64),
-            _ => traffic
-                .get(name.as_str())
-                .and_then(|row| traffic_statistic(row, field))
-                .unwrap_or_default(),
-        };
-        let mut found = Vec::new();
+        let sort_field = self.order.map_or("", |order| order.field);
+        let mut hits = Vec::new();
         let mut dependencies = Dependencies::new(config, catalog);
         for name in &names {
             let used = if self.kind == Kind::Route {
@@ -229,60 +273,50 @@ impl<'q> Search<'q> {
             } else {
                 Vec::new()
             };
-            let texts = texts(config, self.kind, name, &used).unwrap_or_default();
-            let fits = |condition: &Condition<'_>| match *condition {
-                Condition::Contains(field, part) => {
-                    let is_searched = |has: &str| field.is_none_or(|field| field == has);
-                    texts
-                        .iter()
-                        .any(|(has, text)| is_searched(has) && contains(text, part))
-                        || (self.kind == Kind::Route
-                            && is_searched("path")
-                            && takes_path(config, name, part))
-                }
-                Condition::Equals(field, values) => texts.iter().any(|(has, text)| {
-                    field == *has && values.split(',').any(|value| value == *text)
-                }),
-                Condition::Compares(field, ordering, limit) => {
-                    number(name, field).total_cmp(&limit) == ordering
-                }
+            let candidate = Candidate {
+                config,
+                traffic,
+                kind: self.kind,
+                name,
+                texts: texts(config, self.kind, name, &used).unwrap_or_default(),
             };
-            if self.conditions.iter().all(fits) {
-                let field = self.order.map_or("", |(field, _)| field);
-                let text = texts
-                    .iter()
-                    .find(|(has, _)| *has == field)
-                    .map(|(_, text)| (*text).to_owned());
-                found.push((number(name, field), text, name));
+            let is_match = self.conditions.iter().all(|term| candidate.satisfies(term));
+            if is_match {
+                hits.push(Hit {
+                    name,
+                    number: candidate.numeric_value(sort_field),
+                    text: candidate.values(Some(sort_field)).next().map(str::to_owned),
+                });
             }
         }
 
-        if let Some((_, is_descending)) = self.order {
-            found.sort_by(|one, other| {
-                let ordering = one.0.total_cmp(&other.0).then(one.1.cmp(&other.1));
-                if is_descending {
+        if let Some(order) = self.order {
+            hits.sort_by(|left, right| {
+                let by_number = left.number.total_cmp(&right.number);
+                let ordering = by_number.then(left.text.cmp(&right.text));
+                if order.is_descending {
                     ordering.reverse()
                 } else {
                     ordering
                 }
             });
         }
-        found.into_iter().map(|(_, _, name)| name.clone()).collect()
+        hits.into_iter().map(|hit| hit.name.clone()).collect()
     }
 }
 
 /// Parses a filter term. A term without a known field, such as `10.0.0.1:80`, is a plain substring.
 fn condition(kind: Kind, word: &str) -> Condition<'_> {
     let text = Condition::Contains(None, word);
-    let Some(at) = word.find([':', '=', '<', '>']) else {
+    let Some(operator) = word.find([':', '=', '<', '>']) else {
         return text;
     };
 
-    let field = &word[..at];
-    let value = &word[at + 1..];
+    let field = &word[..operator];
+    let value = &word[operator + 1..];
     let has_text = ListObjects::text_fields(kind).contains(&field);
     let has_number = ListObjects::NUMERIC_FIELDS.contains(&field);
-    match (word.as_bytes()[at], value.parse::<f64>()) {
+    match (word.as_bytes()[operator], value.parse::<f64>()) {
         (b':', _) if has_text => Condition::Contains(Some(field), value),
         (b'=', _) if has_text => Condition::Equals(field, value),
         (b'>', Ok(limit)) if has_number => Condition::Compares(field, Ordering::Greater, limit),
@@ -294,25 +328,32 @@ fn condition(kind: Kind, word: &str) -> Condition<'_> {
 /// True if a prefix or a template of the route covers `path`. The prefix `/` does not count,
 /// because it would match every search for a path.
 fn takes_path(config: &Config, route: &Name, path: &str) -> bool {
-    let Some(route) = config.routes.get(route).filter(|_| path.starts_with('/')) else {
+    if !path.starts_with('/') {
+        return false;
+    }
+    let Some(route) = config.routes.get(route) else {
         return false;
     };
-    route.spec.matches.iter().any(|one| match &one.path {
+    route.spec.matches.iter().any(|rule| match &rule.path {
         Some(PathMatch::Prefix(prefix)) if prefix != "/" => path
             .strip_prefix(prefix.trim_end_matches('/'))
             .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
-        Some(PathMatch::Template(template)) => {
-            let mut segments = path.split('/');
-            let fits = |wanted: &str| {
-                segments
-                    .next()
-                    .is_some_and(|has| has == wanted || wanted.starts_with('{'))
-            };
-            template.split('/').all(fits)
-                && (template.ends_with("...}") || segments.next().is_none())
-        }
+        Some(PathMatch::Template(template)) => matches_template(template, path),
         _ => false,
     })
+}
+
+fn matches_template(template: &str, path: &str) -> bool {
+    let mut segments = path.split('/');
+    for pattern in template.split('/') {
+        let Some(segment) = segments.next() else {
+            return false;
+        };
+        if segment != pattern && !pattern.starts_with('{') {
+            return false;
+        }
+    }
+    template.ends_with("...}") || segments.next().is_none()
 }
 
 /// True if `text` contains `part`, ignoring ASCII case.

@@ -63,29 +63,12 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
     };
     let before = member.consensus.cluster().borrow().clone();
     cluster::propose(member, &call, change).await?;
-
-    // Verify this in the local state, because the leader may be compromised.
-    let mut applied = member.consensus.cluster();
-    let is_replaced = |cluster: &Arc<Cluster>| {
-        cluster
-            .founding
-            .as_ref()
-            .is_some_and(|founding| founding.ca_certificate != old_ca)
-    };
-    if !timeout(APPLY_TIMEOUT, applied.wait_for(is_replaced))
-        .await
-        .is_ok_and(|waited| waited.is_ok())
-    {
-        return Err(raft::Error::TimedOut(APPLY_TIMEOUT).into());
-    }
+    wait_for_new_ca(member, &old_ca).await?;
 
     // Another request may replace the CA again.
     let newest_ca = || read_ca(member).unwrap_or_else(|_| authority.certificate_pem.clone());
     let renewed = async {
-        while waiting(member, &newest_ca())
-            .iter()
-            .any(|(_, is_reachable)| *is_reachable)
-        {
+        while is_renewal_in_progress(member, &newest_ca()) {
             tokio::time::sleep(RENEWAL_INTERVAL).await;
         }
     };
@@ -101,6 +84,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
         tokio::time::timeout_at(deadline, renewed),
         acme::deactivate_accounts(&handles, &config, deadline)
     );
+
     let cluster = member.consensus.cluster().borrow().clone();
     let members = before
         .nodes
@@ -124,9 +108,9 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
     }
 
     let ca_certificate = newest_ca();
-    let waiting = waiting(member, &ca_certificate)
-        .into_iter()
-        .map(|(id, _)| id)
+    let waiting = pending_renewals(member, &ca_certificate)
+        .iter()
+        .map(|pending| pending.node)
         .collect();
     reply::json(&RotateSecretsResult {
         ca_certificate,
@@ -135,6 +119,20 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
         was_node_removed,
         remaining,
     })
+}
+
+/// Waits until the local state has another CA. The leader's answer is not enough, because the
+/// leader may be compromised.
+async fn wait_for_new_ca(member: &Member, old_ca: &str) -> Result<(), Refusal> {
+    let mut applied = member.consensus.cluster();
+    let replaced = applied.wait_for(|cluster| {
+        let founding = cluster.founding.as_ref();
+        founding.is_some_and(|founding| founding.ca_certificate != old_ca)
+    });
+    match timeout(APPLY_TIMEOUT, replaced).await {
+        Ok(Ok(_)) => Ok(()),
+        _ => Err(raft::Error::TimedOut(APPLY_TIMEOUT).into()),
+    }
 }
 
 /// True if a node was removed between `before` and `after`, which must span exactly one secret
@@ -155,33 +153,49 @@ async fn ca(node: Arc<Node>, _: Call<GetCa>) -> Answer<CaCertificate> {
 /// Returns the certificate of the CA in the applied state.
 fn read_ca(member: &Member) -> Result<String, Refusal> {
     let cluster = member.consensus.cluster().borrow().clone();
-    Ok(cluster
-        .founding
-        .as_ref()
-        .ok_or_else(Refusal::not_in_cluster)?
-        .ca_certificate
-        .clone())
+    match &cluster.founding {
+        Some(founding) => Ok(founding.ca_certificate.clone()),
+        None => Err(Refusal::not_in_cluster()),
+    }
 }
 
-/// Returns the members without a certificate from this CA, and whether each is reachable.
-fn waiting(member: &Member, ca_certificate: &str) -> Vec<(NodeId, bool)> {
+/// A member without a certificate from the new CA.
+struct PendingRenewal {
+    node: NodeId,
+    is_reachable: bool,
+}
+
+/// True if a reachable member has no certificate from this CA yet.
+fn is_renewal_in_progress(member: &Member, ca_certificate: &str) -> bool {
+    pending_renewals(member, ca_certificate)
+        .iter()
+        .any(|pending| pending.is_reachable)
+}
+
+/// Returns the members without a certificate from this CA.
+fn pending_renewals(member: &Member, ca_certificate: &str) -> Vec<PendingRenewal> {
     let cluster = member.consensus.cluster().borrow().clone();
     let fingerprint = identity::ca_fingerprint(ca_certificate);
     let peers = member.gossip.peers();
-    let others = cluster
-        .nodes
-        .keys()
-        .filter(|id| **id != member.identity.node_id)
-        .filter_map(|id| {
-            let peer = peers.iter().find(|peer| peer.node_id == *id);
-            let facts = peer.and_then(|peer| peer.facts.as_ref());
-            let has_it = facts.is_some_and(|facts| facts.ca == fingerprint);
-            // A node that has just joined is not among the peers yet.
-            (!has_it).then(|| (*id, peer.is_none_or(|peer| peer.health.is_reachable())))
+    let me = member.identity.node_id;
+
+    let mut pending = Vec::new();
+    if member.identity.ca_pem() != ca_certificate {
+        pending.push(PendingRenewal {
+            node: me,
+            is_reachable: true,
         });
-    let own =
-        (member.identity.ca_pem() != ca_certificate).then_some((member.identity.node_id, true));
-    own.into_iter().chain(others).collect()
+    }
+    for &node in cluster.nodes.keys().filter(|node| **node != me) {
+        let peer = peers.iter().find(|peer| peer.node_id == node);
+        let facts = peer.and_then(|peer| peer.facts.as_ref());
+        if facts.is_none_or(|facts| facts.ca != fingerprint) {
+            // A node that has just joined is not among the peers yet.
+            let is_reachable = peer.is_none_or(|peer| peer.health.is_reachable());
+            pending.push(PendingRenewal { node, is_reachable });
+        }
+    }
+    pending
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use futures::future::join_all;
 use model::{
     NodeId,
     api::{ClusterStatus, GetCluster, MemberStatus},
+    cluster::Cluster,
     feature::supported_level,
 };
 use raft::{Fault, Followers, Status};
@@ -36,11 +37,7 @@ async fn status(node: Arc<Node>, _: Call<GetCluster>) -> Answer<ClusterStatus> {
     );
     let mut status = describe(&node, member, followers.as_ref());
     for (id, ping) in pings {
-        if let Some(described) = status
-            .members
-            .iter_mut()
-            .find(|described| described.id == id)
-        {
+        if let Some(described) = status.members.iter_mut().find(|member| member.id == id) {
             described.round_trip_ms = Some(millis(ping.round_trip));
             described.transfer = ping.transfer;
         }
@@ -51,12 +48,11 @@ async fn status(node: Arc<Node>, _: Call<GetCluster>) -> Answer<ClusterStatus> {
 /// Pings this node, and the members that gossip has not found to be down.
 async fn ping_all(member: &Member) -> Vec<(NodeId, raft::Ping)> {
     let mut ids = vec![member.identity.node_id];
-    for peer in member.gossip.peers().iter() {
-        if peer
+    for peer in member.gossip.peers() {
+        let is_heard = peer
             .last_contact
-            .is_some_and(|at| at.elapsed() <= SILENCE_MAX)
-            && !ids.contains(&peer.node_id)
-        {
+            .is_some_and(|time| time.elapsed() <= SILENCE_MAX);
+        if is_heard && !ids.contains(&peer.node_id) {
             ids.push(peer.node_id);
         }
     }
@@ -69,15 +65,28 @@ async fn ping_all(member: &Member) -> Vec<(NodeId, raft::Ping)> {
         .collect()
 }
 
-fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> ClusterStatus {
-    let mut status = member.consensus.status();
-    let revision = member.consensus.config().borrow().revision;
-    let cluster = member.consensus.cluster().borrow().clone();
+/// The members as this node sees them.
+struct Members {
+    /// The status of each member, still without its role.
+    members: Vec<MemberStatus>,
+    /// The members that are reachable and have no fault.
+    reached: BTreeSet<NodeId>,
+}
+
+fn describe_members(
+    node: &Node,
+    member: &Member,
+    cluster: &Cluster,
+    status: &Status,
+    followers: Option<&Followers>,
+) -> Members {
     let peers = member.gossip.peers();
     let newest = member.newest_revision();
     let me = member.identity.node_id;
+
+    let mut members = Vec::new();
     let mut reached = BTreeSet::new();
-    let members = cluster.nodes.iter().map(|(id, listed)| {
+    for (id, listed) in &cluster.nodes {
         let peer = peers.iter().find(|peer| peer.node_id == *id);
         let own = (*id == me).then(|| node.facts(Some(member)));
         let facts = own.as_ref().or_else(|| peer?.facts.as_ref());
@@ -87,13 +96,15 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
                 .and_then(|peer| peer.last_contact)
                 .map(|at| at.elapsed()),
         };
-        let reach = Reachability::new(*id, silence, &status, followers, SILENCE_MAX);
+        let reach = Reachability::new(*id, silence, status, followers, SILENCE_MAX);
 
         // The last report of a member outlives its process by some seconds.
-        let fault = member
-            .consensus
-            .fault(*id)
-            .filter(|_| reach.gossips || reach.replicates == Some(true));
+        let is_running = reach.gossips || reach.replicates == Some(true);
+        let fault = if is_running {
+            member.consensus.fault(*id)
+        } else {
+            None
+        };
         if fault.is_none() && reach.is_reached() {
             reached.insert(*id);
         }
@@ -103,7 +114,7 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
             Some(fault) => ("faulty", fault.to_string()),
             None => verdict(reach, &listed.address),
         };
-        MemberStatus {
+        members.push(MemberStatus {
             id: *id,
             name: listed.name.clone(),
             address: listed.address.clone(),
@@ -121,13 +132,26 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
             lag: facts.map(|facts| newest.0.saturating_sub(facts.installed.0)),
             round_trip_ms: None,
             transfer: None,
-            version: facts.map_or_else(|| listed.version.clone(), |facts| facts.version.clone()),
+            version: facts
+                .map_or(&listed.version, |facts| &facts.version)
+                .clone(),
             feature_level: member.consensus.feature_level(*id),
             certificate_expires_at_ms: facts.map(|facts| facts.certificate_expires_at_ms),
             floating_ips: node.floating.held_by(*id),
-        }
-    });
-    let mut members: Vec<MemberStatus> = members.collect();
+        });
+    }
+    Members { members, reached }
+}
+
+fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> ClusterStatus {
+    let mut status = member.consensus.status();
+    let revision = member.consensus.config().borrow().revision;
+    let cluster = member.consensus.cluster().borrow().clone();
+    let me = member.identity.node_id;
+    let Members {
+        mut members,
+        mut reached,
+    } = describe_members(node, member, &cluster, &status, followers);
 
     // Raft remembers a dead leader until another one is elected.
     status.leader = status
@@ -137,26 +161,17 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
         .consensus
         .planned_voters(|id| id == me || reached.contains(&id));
     let scaled_in = member.scaled_in(node.settings.cluster_size);
-    for one in &mut members {
-        one.role = role(one.id, &status, &planned).to_owned();
+    for entry in &mut members {
+        entry.role = role(entry.id, &status, &planned).to_owned();
         // Without a quorum, a member can't announce that it has started again.
-        let has_started = one.id == me || one.phase == "starting";
-        if cluster.is_stopped(one.id) && !has_started {
-            reached.remove(&one.id);
-            let is_scaled_in = scaled_in.contains(&one.id);
-            describe_stopped(one, is_scaled_in);
+        let has_started = entry.id == me || entry.phase == "starting";
+        if cluster.is_stopped(entry.id) && !has_started {
+            reached.remove(&entry.id);
+            let is_scaled_in = scaled_in.contains(&entry.id);
+            describe_stopped(entry, is_scaled_in);
         }
     }
 
-    // A feature level can only be in use if every member supports it.
-    let uses_all = cluster.feature_level.level >= supported_level();
-    let holds_back =
-        |member: &&MemberStatus| !uses_all && member.feature_level < Some(supported_level());
-    let held_back_by = members
-        .iter()
-        .filter(holds_back)
-        .map(|member| member.id)
-        .collect();
     let quorum = Quorum::judge(member, &status, followers, |id| reached.contains(&id));
     ClusterStatus {
         is_busy: ALLOWANCES.is_busy(),
@@ -178,7 +193,7 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
         leader_contact_ms: status.leader_contact.map(millis),
         confirmed_ms: node.freshness.age().map(millis),
         feature_level: cluster.feature_level.level,
-        held_back_by,
+        held_back_by: find_outdated(&cluster, &members),
         freeze: cluster.freeze.clone(),
         unconfirmed: member
             .consensus
@@ -188,6 +203,19 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
         leaving: cluster.leaving.keys().copied().collect(),
         members,
     }
+}
+
+/// Returns the members that keep the cluster below this node's feature level. A level can only be
+/// in use if every member supports it.
+fn find_outdated(cluster: &Cluster, members: &[MemberStatus]) -> Vec<NodeId> {
+    if cluster.feature_level.level >= supported_level() {
+        return Vec::new();
+    }
+    members
+        .iter()
+        .filter(|member| member.feature_level < Some(supported_level()))
+        .map(|member| member.id)
+        .collect()
 }
 
 /// Returns the member's health, and a description of its problem.
@@ -232,11 +260,14 @@ fn role(id: NodeId, status: &Status, planned: &BTreeSet<NodeId>) -> &'static str
     // During joint consensus, a node is only shown as a voter once it is in both voter sets: users
     // may stop another node as soon as they see the new voter.
     let votes = status.voter_sets.iter().all(|voters| voters.contains(&id));
-    match (status.leader == Some(id), votes) {
-        (true, _) => "leader",
-        (false, true) => "voter",
-        (false, false) if planned.contains(&id) || status.voters.contains(&id) => "learner",
-        (false, false) => "non-voter",
+    if status.leader == Some(id) {
+        "leader"
+    } else if votes {
+        "voter"
+    } else if planned.contains(&id) || status.voters.contains(&id) {
+        "learner"
+    } else {
+        "non-voter"
     }
 }
 

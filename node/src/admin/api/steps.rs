@@ -14,115 +14,125 @@ use crate::admin::server::memory;
 /// The maximum number of steps in a response. The counts still cover all steps.
 const STEPS_MAX: usize = 10_000;
 
+/// A change of one object, which a response can show as a [`Step`].
+trait ObjectChange {
+    fn verb(&self, view: View<'_>) -> Verb;
+
+    /// Returns the size of the documents before and after the change.
+    fn doc_bytes(&self, view: View<'_>) -> usize;
+
+    fn to_step(&self, verb: Verb, view: View<'_>) -> Step;
+}
+
+/// Summarizes these operations on the config of `view`.
+pub(super) fn describe(view: View<'_>, ops: &[Op]) -> (Counts, Vec<Step>) {
+    summarize(view, ops)
+}
+
+/// Summarizes the objects that differ between two revisions.
+pub(super) fn compare(view: View<'_>, differences: &[Difference]) -> (Counts, Vec<Step>) {
+    summarize(view, differences)
+}
+
 /// Counts all changes, and describes the first ones. Deletions come first, then updates, so that
-/// potentially harmful steps are not left out. `bytes` returns the size of the documents of a step.
-fn summarize<T>(
-    changes: &[T],
-    verb: impl Fn(&T) -> Verb,
-    bytes: impl Fn(&T) -> usize,
-    step: impl Fn(Verb, &T) -> Step,
-) -> (Counts, Vec<Step>) {
-    let mut all: Vec<(Verb, &T)> = changes
+/// potentially harmful steps are not left out.
+fn summarize<T: ObjectChange>(view: View<'_>, changes: &[T]) -> (Counts, Vec<Step>) {
+    let mut sorted: Vec<(Verb, &T)> = changes
         .iter()
-        .map(|change| (verb(change), change))
+        .map(|change| (change.verb(view), change))
         .collect();
-    all.sort_by_key(|(verb, _)| (*verb != Verb::Delete, *verb != Verb::Update));
-    let counts = all.iter().map(|(verb, _)| *verb).collect();
-    let count = memory::count_fitting(all.iter().take(STEPS_MAX).map(|(_, change)| bytes(change)));
-    (
-        counts,
-        all.into_iter()
-            .take(count)
-            .map(|(verb, change)| step(verb, change))
-            .collect(),
-    )
+    sorted.sort_by_key(|(verb, _)| (*verb != Verb::Delete, *verb != Verb::Update));
+    let counts = sorted.iter().map(|(verb, _)| *verb).collect();
+
+    sorted.truncate(STEPS_MAX);
+    let sizes = sorted.iter().map(|(_, change)| change.doc_bytes(view));
+    let fitting = memory::count_fitting(sizes);
+    let steps = sorted
+        .into_iter()
+        .take(fitting)
+        .map(|(verb, change)| change.to_step(verb, view))
+        .collect();
+    (counts, steps)
 }
 
 fn doc_bytes(stored: Option<&StoredObject>) -> usize {
     stored.map_or(0, |stored| stored.doc.len())
 }
 
-/// Summarizes these operations on the config of `view`.
-pub(super) fn describe(view: View<'_>, ops: &[Op]) -> (Counts, Vec<Step>) {
-    let config = view.config;
-    let verb = |op: &Op| match op {
-        Op::Delete { .. } => Verb::Delete,
-        Op::Put { kind, name, .. } if config.get(*kind, name).is_none() => Verb::Create,
-        Op::Put { .. } | Op::SetCreated { .. } => Verb::Update,
-    };
-    let bytes = |op: &Op| {
-        let (kind, name) = op.target();
-        let after = if let Op::Put { doc, .. } = op {
-            doc.len()
-        } else {
-            0
+impl ObjectChange for Op {
+    fn verb(&self, view: View<'_>) -> Verb {
+        match self {
+            Self::Delete { .. } => Verb::Delete,
+            Self::Put { kind, name, .. } if view.config.get(*kind, name).is_none() => Verb::Create,
+            Self::Put { .. } | Self::SetCreated { .. } => Verb::Update,
+        }
+    }
+
+    fn doc_bytes(&self, view: View<'_>) -> usize {
+        let (kind, name) = self.target();
+        let after = match self {
+            Self::Put { doc, .. } => doc.len(),
+            Self::Delete { .. } | Self::SetCreated { .. } => 0,
         };
-        doc_bytes(config.get(kind, name).as_ref()) + after
-    };
-    summarize(ops, verb, bytes, |verb, op| {
-        let (kind, name) = op.target();
-        let after = match op {
-            Op::Put { doc, .. } => serde_json::from_slice(doc).ok(),
-            Op::Delete { .. } | Op::SetCreated { .. } => None,
+        doc_bytes(view.config.get(kind, name).as_ref()) + after
+    }
+
+    fn to_step(&self, verb: Verb, view: View<'_>) -> Step {
+        let (kind, name) = self.target();
+        let stored = view.config.get(kind, name);
+        let after = match self {
+            Self::Put { doc, .. } => serde_json::from_slice(doc).ok(),
+            Self::Delete { .. } | Self::SetCreated { .. } => None,
         };
-        let before = config
-            .get(kind, name)
-            .map(|stored| view.show(kind, name, &stored).spec);
         Step {
             verb,
             kind,
             name: name.clone(),
-            before,
+            before: stored.map(|stored| view.show(kind, name, &stored).spec),
             after,
         }
-    })
+    }
 }
 
-/// Summarizes the objects that differ between two revisions.
-pub(super) fn compare(view: View<'_>, differences: &[Difference]) -> (Counts, Vec<Step>) {
-    let verb = |one: &Difference| match (&one.before, &one.after) {
-        (None, _) => Verb::Create,
-        (_, None) => Verb::Delete,
-        _ => Verb::Update,
-    };
-    let bytes = |one: &Difference| doc_bytes(one.before.as_ref()) + doc_bytes(one.after.as_ref());
-    summarize(
-        differences,
-        verb,
-        bytes,
-        |verb,
-         Difference {
-             kind,
-             name,
-             before,
-             after,
-         }| {
-            let spec = |stored: &Option<StoredObject>| {
-                stored
-                    .as_ref()
-                    .map(|stored| view.show(*kind, name, stored).spec)
-            };
-            Step {
-                verb,
-                kind: *kind,
-                name: name.clone(),
-                before: spec(before),
-                after: spec(after),
-            }
-        },
-    )
+impl ObjectChange for Difference {
+    fn verb(&self, _: View<'_>) -> Verb {
+        match (&self.before, &self.after) {
+            (None, _) => Verb::Create,
+            (_, None) => Verb::Delete,
+            _ => Verb::Update,
+        }
+    }
+
+    fn doc_bytes(&self, _: View<'_>) -> usize {
+        doc_bytes(self.before.as_ref()) + doc_bytes(self.after.as_ref())
+    }
+
+    fn to_step(&self, verb: Verb, view: View<'_>) -> Step {
+        let show = |stored: &StoredObject| view.show(self.kind, &self.name, stored).spec;
+        Step {
+            verb,
+            kind: self.kind,
+            name: self.name.clone(),
+            before: self.before.as_ref().map(show),
+            after: self.after.as_ref().map(show),
+        }
+    }
 }
 
 /// Adds the step from `before` to `after` to `applied`, unless the object is unchanged.
 pub(super) fn add_one(
     applied: &mut WriteResult,
     view: View<'_>,
-    (kind, name): (Kind, Name),
+    kind: Kind,
+    name: Name,
     before: Option<&StoredObject>,
     after: Option<Value>,
 ) {
+    if !applied.changed {
+        return;
+    }
+
     let verb = match (before, &after) {
-        _ if !applied.changed => return,
         (_, None) => Verb::Delete,
         (Some(_), Some(_)) => Verb::Update,
         (None, Some(_)) => Verb::Create,

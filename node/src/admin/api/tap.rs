@@ -79,7 +79,10 @@ async fn tap(node: Arc<Node>, call: Call<StartTap>) -> Answer<TapLine> {
         filter,
         missing: BTreeMap::new(),
     };
-    let first = tap.ask(false).await.ok_or_else(Refusal::not_in_cluster)?;
+    let first = tap
+        .poll(PollMode::KeepAlive)
+        .await
+        .ok_or_else(Refusal::not_in_cluster)?;
     let (parts, body) = mpsc::channel(2);
     tokio::spawn(panics::contain(
         panics::Operation::Admin,
@@ -104,25 +107,22 @@ fn check(parameters: &StartTap) -> Result<(TapFilter, Duration), Refusal> {
         return Err(invalid("for", "a tap can run for at most 10m"));
     }
 
-    let body = usize::try_from(body)
-        .ok()
-        .filter(|bytes| *bytes <= TapFilter::BODY_BYTES_MAX);
-    let body_bytes =
-        body.ok_or_else(|| invalid("body", "a tap can show at most 64KiB of a body"))?;
-    if when
-        .as_ref()
-        .is_some_and(|when| when.len() > WHEN_BYTES_MAX)
+    let body_bytes = usize::try_from(body).unwrap_or(usize::MAX);
+    if body_bytes > TapFilter::BODY_BYTES_MAX {
+        return Err(invalid("body", "a tap can show at most 64KiB of a body"));
+    }
+    if let Some(when) = &when
+        && when.len() > WHEN_BYTES_MAX
     {
         return Err(invalid("when", "the condition may have at most 2KiB"));
     }
-    Ok((
-        TapFilter {
-            when,
-            headers,
-            body_bytes,
-        },
-        duration,
-    ))
+
+    let filter = TapFilter {
+        when,
+        headers,
+        body_bytes,
+    };
+    Ok((filter, duration))
 }
 
 /// Opens the tap on this node, which also validates the condition.
@@ -139,12 +139,15 @@ async fn open_locally(node: &Node, id: &str, filter: &TapFilter) -> Result<(), R
 
 /// Describes a tap for the audit log, in one line.
 fn describe(filter: &TapFilter, duration: Duration) -> String {
-    let headers = filter.headers.then(|| "headers".to_owned());
-    let body = model::size::format(filter.body_bytes as u64);
-    let shown: Vec<String> = headers
-        .into_iter()
-        .chain((filter.body_bytes > 0).then(|| format!("{body} of bodies")))
-        .collect();
+    let mut shown = Vec::new();
+    if filter.headers {
+        shown.push("headers".to_owned());
+    }
+    if filter.body_bytes > 0 {
+        let size = model::size::format(filter.body_bytes as u64);
+        shown.push(format!("{size} of bodies"));
+    }
+
     let mut text = format!(
         "{} for {}",
         shown.join(" and "),
@@ -155,6 +158,13 @@ fn describe(filter: &TapFilter, duration: Duration) -> String {
     }
     text.truncate(text.floor_char_boundary(MESSAGE_BYTES_MAX));
     text
+}
+
+/// Whether a poll fetches the buffered requests of the nodes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PollMode {
+    KeepAlive,
+    Drain,
 }
 
 /// A tap on all nodes.
@@ -174,59 +184,59 @@ impl Tap {
     async fn stream(mut self, first: NodeAnswers, duration: Duration, parts: mpsc::Sender<Part>) {
         let end = Instant::now() + duration;
         let stop = self.node.stopping().clone();
-        let streaming = async {
-            parts.send(self.part(first)).await.ok()?;
-            while Instant::now() < end {
-                tokio::time::sleep(INTERVAL).await;
-                let room = parts.try_reserve().ok();
-                let answers = self.ask(room.is_some()).await?;
-                match room {
-                    Some(room) => room.send(self.part(answers)),
-                    None if parts.is_closed() => return None,
-                    None => {}
-                }
-            }
-
-            let room = tokio::time::timeout(FINAL_FLUSH_TIMEOUT, parts.reserve())
-                .await
-                .ok()?
-                .ok()?;
-            let mut last = self.ask(true).await?;
-            for batch in last.answers.values_mut().flatten() {
-                batch.skipped = batch.skipped.saturating_add(batch.waiting);
-            }
-            room.send(self.part(last));
-            Some(())
-        };
-        if stop
-            .run_until_cancelled(streaming)
-            .await
-            .flatten()
-            .is_none()
-        {
+        let streaming = self.send_until(first, end, &parts);
+        let completed = stop.run_until_cancelled(streaming).await.flatten();
+        if completed.is_none() {
             // Abort the body, so that the client does not mistake it for a complete response.
             let _ = parts.try_send(Err(io::Error::other("the tap has ended early")));
         }
 
-        stop.run_until_cancelled(self.member.ask(&CloseTap {
-            id: self.id.clone(),
-        }))
-        .await;
+        let close = CloseTap { id: self.id };
+        stop.run_until_cancelled(self.member.ask(&close)).await;
     }
 
-    /// Keeps the tap alive on all nodes, and drains its buffered requests if `takes` is set.
-    /// Returns `None` if this node has left its cluster, or if the caller's token is no longer
-    /// valid.
-    async fn ask(&self, takes: bool) -> Option<NodeAnswers> {
+    /// Polls the nodes and sends their lines until `end`. Returns `None` if the tap ends early.
+    async fn send_until(
+        &mut self,
+        first: NodeAnswers,
+        end: Instant,
+        parts: &mpsc::Sender<Part>,
+    ) -> Option<()> {
+        parts.send(self.part(first)).await.ok()?;
+        while Instant::now() < end {
+            tokio::time::sleep(INTERVAL).await;
+            if let Ok(permit) = parts.try_reserve() {
+                let answers = self.poll(PollMode::Drain).await?;
+                permit.send(self.part(answers));
+            } else {
+                self.poll(PollMode::KeepAlive).await?;
+                if parts.is_closed() {
+                    return None;
+                }
+            }
+        }
+
+        let reserved = tokio::time::timeout(FINAL_FLUSH_TIMEOUT, parts.reserve()).await;
+        let Ok(Ok(permit)) = reserved else {
+            return None;
+        };
+        let mut last = self.poll(PollMode::Drain).await?;
+        for batch in last.answers.values_mut().flatten() {
+            batch.skipped = batch.skipped.saturating_add(batch.waiting);
+        }
+        permit.send(self.part(last));
+        Some(())
+    }
+
+    /// Polls the tap on all nodes, which keeps it alive. Returns `None` if this node has left its
+    /// cluster, or if the caller's token is no longer valid.
+    async fn poll(&self, mode: PollMode) -> Option<NodeAnswers> {
         self.caller.check_credential(&self.member).ok()?;
-        let id = self.id.clone();
-        let filter = self.filter.clone();
-        let token_id = self.caller.token_id.clone();
         let question = PollTap {
-            id,
-            filter,
-            takes,
-            token_id,
+            id: self.id.clone(),
+            filter: self.filter.clone(),
+            takes: mode == PollMode::Drain,
+            token_id: self.caller.token_id.clone(),
         };
         Some(self.member.ask(&question).await)
     }
@@ -256,40 +266,39 @@ fn lines(
     let mut requests = Vec::new();
     let mut notices = Vec::new();
     for (node, answer) in answers {
-        match answer {
-            Ok(TapBatch {
-                requests: seen,
-                skipped,
-                ..
-            }) => {
-                requests.extend(seen.into_iter().map(|request| TappedRequest {
-                    node_id: node,
-                    ..request
-                }));
-                if skipped > 0 {
-                    let name = name_of(node);
-                    let most = TapFilter::REQUESTS_PER_S_MAX;
-                    let notice = format!(
-                        "node {name} has skipped {skipped} requests; a tap shows at most {most} a \
-                         second"
-                    );
-                    notices.push(TapNotice {
-                        notice,
-                        node_id: node,
-                        skipped: Some(skipped),
-                    });
-                }
-            }
+        let batch = match answer {
+            Ok(batch) => batch,
             Err(error) => {
                 now_missing.insert(node, error.to_string());
+                continue;
             }
+        };
+        for request in batch.requests {
+            requests.push(TappedRequest {
+                node_id: node,
+                ..request
+            });
+        }
+
+        let skipped = batch.skipped;
+        if skipped > 0 {
+            let name = name_of(node);
+            let max = TapFilter::REQUESTS_PER_S_MAX;
+            let notice = format!(
+                "node {name} has skipped {skipped} requests; a tap shows at most {max} a second"
+            );
+            notices.push(TapNotice {
+                notice,
+                node_id: node,
+                skipped: Some(skipped),
+            });
         }
     }
 
-    for (&node, reason) in now_missing
-        .iter()
-        .filter(|(node, reason)| missing.get(*node) != Some(*reason))
-    {
+    for (&node, reason) in &now_missing {
+        if missing.get(&node) == Some(reason) {
+            continue;
+        }
         let notice = format!("requests of node {} are missing: {reason}", name_of(node));
         notices.push(TapNotice {
             notice,
@@ -297,8 +306,8 @@ fn lines(
             skipped: None,
         });
     }
-
     *missing = now_missing;
+
     requests.sort_by_cached_key(|request| request.line.get("timestamp").map(ToString::to_string));
     let requests = requests
         .into_iter()

@@ -21,10 +21,10 @@ use crate::{
 
 endpoints!(
     list_join,
-    make_join,
+    create_join,
     delete_join,
     list_admin,
-    make_admin,
+    create_admin,
     delete_admin
 );
 
@@ -32,6 +32,8 @@ endpoints!(
 pub(super) const LABEL_BYTES_MAX: usize = 128;
 /// The default validity of a join token, in milliseconds.
 const JOIN_TTL_MS: u64 = 3_600_000;
+/// The maximum number of nodes that can join with one token.
+const JOIN_USES_MAX: u32 = 1_000;
 /// The longest validity of a token, in milliseconds: ten years.
 const TTL_MS_MAX: u64 = 10 * 365 * 86_400_000;
 
@@ -59,10 +61,10 @@ async fn list_join(node: Arc<Node>, _: Call<ListJoinTokens>) -> Answer<Items<Tok
     })
 }
 
-async fn make_join(node: Arc<Node>, call: Call<CreateJoinToken>) -> Answer<NewJoinToken> {
+async fn create_join(node: Arc<Node>, call: Call<CreateJoinToken>) -> Answer<NewJoinToken> {
     let request = &call.body;
     let uses = request.uses.unwrap_or(1);
-    if !(1..=1_000).contains(&uses) {
+    if !(1..=JOIN_USES_MAX).contains(&uses) {
         return Err(Refusal::invalid("uses must be from 1 to 1,000"));
     }
 
@@ -87,14 +89,14 @@ async fn make_join(node: Arc<Node>, call: Call<CreateJoinToken>) -> Answer<NewJo
         .unwrap_or_default()
         .display()
         .to_string();
-    let made = NewJoinToken {
+    let created = NewJoinToken {
         id: token.id.clone(),
         token: token.text(),
         address,
         data,
         expires_at_ms,
     };
-    reply::json(&made)
+    reply::json(&created)
 }
 
 async fn delete_join(node: Arc<Node>, call: Call<DeleteJoinToken>) -> Answer<()> {
@@ -119,7 +121,7 @@ async fn list_admin(node: Arc<Node>, _: Call<ListAdminTokens>) -> Answer<Items<T
     })
 }
 
-async fn make_admin(node: Arc<Node>, call: Call<CreateAdminToken>) -> Answer<NewAdminToken> {
+async fn create_admin(node: Arc<Node>, call: Call<CreateAdminToken>) -> Answer<NewAdminToken> {
     let Call {
         context: call,
         body: request,
@@ -144,17 +146,16 @@ async fn make_admin(node: Arc<Node>, call: Call<CreateAdminToken>) -> Answer<New
     let expires_at_ms =
         ttl_ms(request.ttl.as_deref())?.map(|ttl| Timestamp::now().as_millis() + ttl);
     let token = tokens::Admin::generate();
+    let expires_at = expires_at_ms.map(Timestamp::from_millis);
+    let stored = AdminToken {
+        upstream: request.upstream,
+        ..token.stored(request.role, request.label, expires_at)
+    };
     let change = ClusterChange::PutAdminToken {
         id: token.id.clone(),
-        token: AdminToken {
-            upstream: request.upstream,
-            ..token.stored(
-                request.role,
-                request.label,
-                expires_at_ms.map(Timestamp::from_millis),
-            )
-        },
+        token: stored,
     };
+
     let member = &*node.member()?;
     cluster::propose(member, &call, change).await?;
     reply::json(&NewAdminToken {

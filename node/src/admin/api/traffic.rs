@@ -66,15 +66,18 @@ fn times(period: &TrafficPeriod, now_s: u64) -> Result<Range<u64>, Refusal> {
 }
 
 fn query(parameters: &GetTraffic) -> Result<Query, Refusal> {
-    let by = parameters.by.as_deref().unwrap_or("route").parse();
+    let by = parameters
+        .by
+        .as_deref()
+        .unwrap_or("route")
+        .parse::<traffic::By>()
+        .map_err(|error| Refusal::invalid(format!("by: {error}")))?;
     let query = Query {
         route: parameters.route.clone(),
         consumer: parameters.consumer.clone(),
         upstream: parameters.upstream.clone(),
         top: parameters.limit.unwrap_or(limits::TOP),
-        ..Query::new(
-            by.map_err(|error: traffic::QueryError| Refusal::invalid(format!("by: {error}")))?,
-        )
+        ..Query::new(by)
     };
     query
         .check()
@@ -106,7 +109,7 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
             .get(query.by.label()?)
             .map(|value| &**value)
     };
-    let found = query
+    let table = query
         .answer(&sum, label)
         .map_err(|error| Refusal::invalid(error.to_string()))?;
     let (members, former): (Vec<NodeId>, Vec<NodeId>) = answers
@@ -118,8 +121,8 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
         to_s: times_s.end.min(now_s),
         total: total(&query, sum.counts(), &config)?,
         by: query.by.to_string(),
-        rows: found.rows.into_iter().map(row).collect(),
-        more: found.more,
+        rows: table.rows.into_iter().map(row).collect(),
+        more: table.more,
         nodes: members
             .into_iter()
             .filter(|id| !silent.contains(id))
@@ -156,14 +159,8 @@ fn select_node(
     silent: &mut Vec<NodeId>,
 ) -> Result<(), Refusal> {
     let Some(only) = only else { return Ok(()) };
-    if !member
-        .consensus
-        .cluster()
-        .borrow()
-        .nodes
-        .contains_key(&only)
-        && !answers.contains_key(&only)
-    {
+    let cluster = member.consensus.cluster().borrow().clone();
+    if !cluster.nodes.contains_key(&only) && !answers.contains_key(&only) {
         return Err(Refusal::not_found(format!("there is no node {only}")));
     }
     answers.retain(|id, _| *id == only);
@@ -196,7 +193,8 @@ fn committed_at_s(past: &Past, revision: u64) -> Option<u64> {
 
 /// False if this installation was only a node catching up with an old revision.
 fn is_timely_install(past: &Past, revision: u64, installed_s: u64) -> bool {
-    committed_at_s(past, revision).is_none_or(|made_s| installed_s <= made_s + INSTALL_DELAY_MAX_S)
+    committed_at_s(past, revision)
+        .is_none_or(|committed_s| installed_s <= committed_s + INSTALL_DELAY_MAX_S)
 }
 
 fn quantiles(quantiles: traffic::Quantiles) -> Quantiles {
@@ -233,21 +231,14 @@ fn total(query: &Query, counts: &Counts, config: &Config) -> Result<TrafficTotal
     })
 }
 
-fn row(
-    Row {
-        keys,
-        requests,
-        cost,
-        columns,
-    }: Row,
-) -> TrafficRow {
+fn row(source: Row) -> TrafficRow {
     let row = TrafficRow {
-        keys,
-        requests,
-        cost,
+        keys: source.keys,
+        requests: source.requests,
+        cost: source.cost,
         ..TrafficRow::default()
     };
-    match columns {
+    match source.columns {
         Columns::Route {
             client_errors,
             errors,
@@ -319,29 +310,31 @@ pub(super) async fn traffic_by_object(
     let member = &*node.member()?;
     let span = Span::new(times(period, now_s)?, query.parts());
     let Answers { answers, silent } = ask_for(&node.traffic, member, span).await;
+
     let sum = sum_by_node(&answers);
     let rows = |query: &Query| {
         query
             .answer(&sum, |_| None)
             .into_iter()
-            .flat_map(|found| found.rows)
+            .flat_map(|table| table.rows)
             .map(row)
     };
-    let mut found: search::Traffic = rows(&query)
+    let mut by_name: search::Traffic = rows(&query)
         .filter_map(|row| Some((row.keys.first()?.clone(), row)))
         .collect();
     if kind == Kind::Route {
         // The time of the last request is only recorded per route and consumer pair.
-        for pair in rows(&Query {
+        let pairs = Query {
             by: traffic::By::RouteConsumer,
             ..query
-        }) {
-            if let Some(route) = pair.keys.first().and_then(|route| found.get_mut(route)) {
+        };
+        for pair in rows(&pairs) {
+            if let Some(route) = pair.keys.first().and_then(|route| by_name.get_mut(route)) {
                 route.last_s = route.last_s.max(pair.last_s);
             }
         }
     }
-    Ok((found, silent))
+    Ok((by_name, silent))
 }
 
 async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficComparison> {
@@ -355,68 +348,53 @@ async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficC
         )));
     }
 
-    let made_s = committed_at_s(&past, revision);
-    let (installs, silent) = match made_s {
-        Some(made_s) => (BTreeMap::from([(revision, made_s)]), Vec::new()),
-        None => installed_at(&node.traffic, member, Timestamp::now().as_secs()).await,
-    };
-    let Some(installed_s) = installs.get(&revision).copied() else {
-        let known = installs
-            .first_key_value()
-            .map_or_else(String::new, |(first, _)| {
-                format!(": the traffic is known for the revisions from {first} on")
-            });
-        return Err(Refusal::not_found(format!(
-            "no node knows when revision {revision} was installed{known}"
-        )));
+    let (installed_s, silent) = match committed_at_s(&past, revision) {
+        Some(committed_s) => (committed_s, Vec::new()),
+        None => ask_install_time(&node, member, revision).await?,
     };
 
     // Skip the minute of the change, because it has traffic from both revisions.
     let minute_s = installed_s / MINUTE_S * MINUTE_S;
-    let sides = [
-        minute_s.saturating_sub(COMPARISON_WINDOW_S)..minute_s,
-        minute_s + MINUTE_S..minute_s + MINUTE_S + COMPARISON_WINDOW_S,
-    ];
+    let before_s = minute_s.saturating_sub(COMPARISON_WINDOW_S)..minute_s;
+    let after_s = minute_s + MINUTE_S..minute_s + MINUTE_S + COMPARISON_WINDOW_S;
     let parts = Parts {
         consumers: true,
         ..Parts::ROUTES
     };
-    let sums = sides
-        .clone()
-        .into_iter()
-        .map(|side| Span::new(side, parts))
-        .collect();
+    let sums = vec![
+        Span::new(before_s, parts),
+        Span::new(after_s.clone(), parts),
+    ];
     let question = TrafficQuestion { sums, steps: None };
     let Answers { answers, silent } = ask(&node.traffic, member, question, &silent).await;
+    let before = add_up(&answers, 0);
+    let after = add_up(&answers, 1);
 
     // The cluster may be younger than the first side, and the second side may not have ended.
-    let before = (
-        &add_up(&answers, 0),
-        Duration::from_secs(minute_s.saturating_sub(first_s(&answers).unwrap_or(minute_s))),
-    );
-    let after = (
-        &add_up(&answers, 1),
-        Timestamp::from_secs(sides[1].end)
-            .min(Timestamp::now())
-            .since(Timestamp::from_secs(sides[1].start)),
-    );
-    let mut harms = traffic::compare_stored(before, after);
-    if let Some(change) = Change::new(&past, Revision(revision)).filter(|change| change.can_revert)
+    let before_start_s = first_s(&answers).unwrap_or(minute_s);
+    let before_length = Duration::from_secs(minute_s.saturating_sub(before_start_s));
+    let after_end = Timestamp::from_secs(after_s.end).min(Timestamp::now());
+    let after_length = after_end.since(Timestamp::from_secs(after_s.start));
+
+    let mut harms = traffic::compare_stored((&before, before_length), (&after, after_length));
+    if let Some(change) = Change::new(&past, Revision(revision))
+        && change.can_revert
     {
         harms.retain(|route, harm| {
-            (after.0.route(route).is_some() || change.moves_requests())
+            (after.route(route).is_some() || change.moves_requests())
                 && change.can_cause(&past.config, &node.catalog, route, harm)
         });
     }
 
-    let names: BTreeSet<&str> = before.0.routes().chain(after.0.routes()).collect();
-    let compare = |route: &str| compared(route, [before.0, after.0], harms.get(route));
-    let mut routes: Vec<ComparedRoute> = names.into_iter().map(compare).collect();
-    routes.sort_by_key(|one| {
-        (
-            one.worse.is_none(),
-            Reverse(one.before.requests.saturating_add(one.after.requests)),
-        )
+    let names: BTreeSet<&str> = before.routes().chain(after.routes()).collect();
+    let mut routes: Vec<ComparedRoute> = names
+        .into_iter()
+        .map(|route| compare_route(route, &before, &after, harms.get(route)))
+        .collect();
+    // Routes that got worse come first, and then the busiest ones.
+    routes.sort_by_key(|route| {
+        let requests = route.before.requests.saturating_add(route.after.requests);
+        (route.worse.is_none(), Reverse(requests))
     });
 
     let comparison = TrafficComparison {
@@ -428,32 +406,51 @@ async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficC
     reply::json(&comparison)
 }
 
-fn compared(route: &str, sides: [&Counts; 2], harm: Option<&Harm>) -> ComparedRoute {
-    let [before, after] = sides.map(|counts| {
-        let stats = counts.route(route);
-        let Tally {
-            requests,
-            client_errors,
-            errors,
-            ..
-        } = stats.map(|stats| stats.tally).unwrap_or_default();
-        let p99_ms = stats
-            .and_then(|stats| stats.durations.percentile(99))
-            .map(|us| us / 1e3);
-        ComparedSide {
-            requests,
-            client_errors,
-            errors,
-            p99_ms,
-        }
-    });
-    let worse = harm.map(
-        |&Harm {
-             symptom,
-             usual: from,
-             share: to,
-             ..
-         }| match symptom {
+/// Asks all nodes when a revision was installed. Returns the time in seconds since the Unix epoch,
+/// and the nodes that did not answer.
+async fn ask_install_time(
+    node: &Node,
+    member: &Member,
+    revision: u64,
+) -> Result<(u64, Vec<NodeId>), Refusal> {
+    let (installs, silent) = installed_at(&node.traffic, member, Timestamp::now().as_secs()).await;
+    if let Some(installed_s) = installs.get(&revision) {
+        return Ok((*installed_s, silent));
+    }
+
+    let hint = match installs.keys().next() {
+        Some(first) => format!(": the traffic is known for the revisions from {first} on"),
+        None => String::new(),
+    };
+    Err(Refusal::not_found(format!(
+        "no node knows when revision {revision} was installed{hint}"
+    )))
+}
+
+fn summarize_side(route: &str, counts: &Counts) -> ComparedSide {
+    let stats = counts.route(route);
+    let tally = stats.map(|stats| stats.tally).unwrap_or_default();
+    let p99_us = stats.and_then(|stats| stats.durations.percentile(99));
+    ComparedSide {
+        requests: tally.requests,
+        client_errors: tally.client_errors,
+        errors: tally.errors,
+        p99_ms: p99_us.map(|us| us / 1e3),
+    }
+}
+
+fn compare_route(
+    route: &str,
+    before: &Counts,
+    after: &Counts,
+    harm: Option<&Harm>,
+) -> ComparedRoute {
+    let before = summarize_side(route, before);
+    let after = summarize_side(route, after);
+    let worse = harm.map(|harm| {
+        let from = harm.usual;
+        let to = harm.share;
+        match harm.symptom {
             Symptom::Errors => Worse::Errors { from, to },
             Symptom::ClientErrors => Worse::ClientErrors { from, to },
             Symptom::Redirects => Worse::Redirects { from, to },
@@ -461,8 +458,8 @@ fn compared(route: &str, sides: [&Counts; 2], harm: Option<&Harm>) -> ComparedRo
                 from_ms: before.p99_ms.unwrap_or_default(),
                 to_ms: after.p99_ms.unwrap_or_default(),
             },
-        },
-    );
+        }
+    });
     ComparedRoute {
         route: route.to_owned(),
         before,
@@ -475,53 +472,38 @@ fn compared(route: &str, sides: [&Counts; 2], harm: Option<&Harm>) -> ComparedRo
 /// than the summaries that nodes still have of that time.
 fn step_length_s(times_s: &Range<u64>, now_s: u64) -> u64 {
     const DAY_S: u64 = 24 * HOUR_S;
+
     let by_length_s = match times_s.end - times_s.start {
-        ..=300 => STEP_S,
-        301..=21_660 => MINUTE_S,
-        21_661..=1_209_660 => HOUR_S,
+        length_s if length_s <= 5 * MINUTE_S => STEP_S,
+        length_s if length_s <= 6 * HOUR_S + MINUTE_S => MINUTE_S,
+        length_s if length_s <= 14 * DAY_S + MINUTE_S => HOUR_S,
         _ => DAY_S,
     };
-    let age_s = now_s.saturating_sub(times_s.start);
-    let limits_s = [
-        (5 * MINUTE_S, STEP_S),
-        (7 * DAY_S, MINUTE_S),
-        (60 * DAY_S, HOUR_S),
-    ];
-    let stored = limits_s.into_iter().find(|(kept_s, _)| age_s <= *kept_s);
-    by_length_s.max(stored.map_or(DAY_S, |(_, length_s)| length_s))
+    let by_age_s = match now_s.saturating_sub(times_s.start) {
+        age_s if age_s <= 5 * MINUTE_S => STEP_S,
+        age_s if age_s <= 7 * DAY_S => MINUTE_S,
+        age_s if age_s <= 60 * DAY_S => HOUR_S,
+        _ => DAY_S,
+    };
+    by_length_s.max(by_age_s)
 }
 
 async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<TrafficSeries> {
     let now_s = Timestamp::now().as_secs();
     let times_s = times(&call.parameters.period, now_s)?;
     let length_s = step_length_s(&times_s, now_s);
-    let GetTrafficSeries {
-        route,
-        consumer,
-        upstream,
-        ..
-    } = &call.parameters;
-
-    // Reading a single route is faster than applying a filter.
-    let filter = (consumer.is_some() || upstream.is_some()).then(|| StepFilter {
-        route: route.clone(),
-        consumer: consumer.clone(),
-        upstream: upstream.clone(),
-    });
-    let routes: Vec<String> = route.iter().filter(|_| filter.is_none()).cloned().collect();
-    if let Some(filter) = &filter {
-        filter
-            .query()
-            .check()
-            .map_err(|error| Refusal::invalid(error.to_string()))?;
-    }
+    let filter = read_step_filter(&call.parameters)?;
+    let only_route = match filter {
+        Some(_) => None,
+        None => call.parameters.route.as_deref(),
+    };
 
     let member = &*node.member()?;
     let sums = vec![Span::new(times_s.clone(), Parts::default())];
     let steps = Some(Steps {
         times_s: times_s.clone(),
         length_s,
-        routes: routes.clone(),
+        routes: only_route.into_iter().map(str::to_owned).collect(),
         filter,
     });
     let Answers {
@@ -535,29 +517,15 @@ async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<Traffic
         steps.entry(step.from_s).or_default().add(step);
     }
 
-    let point = |(from_s, counts): (&u64, &Counts)| {
-        let all = Some(&counts.totals().stats);
-        let stats = routes.first().map_or(all, |route| counts.route(route))?;
-        Some(TrafficPoint {
-            from_s: *from_s,
-            requests: stats.tally.requests,
-            client_errors: stats.tally.client_errors,
-            errors: stats.tally.errors,
-            ms: traffic::Quantiles::from_durations(&stats.durations).map(quantiles),
-        })
-    };
+    let points = steps
+        .iter()
+        .filter_map(|(from_s, counts)| to_point(*from_s, counts, only_route))
+        .collect();
+
     let past = member.consensus.past();
+    let objects = selected_object(&call.parameters)
+        .map(|(kind, name)| history::find_related(&node, &past.config, kind, &name));
     let mut installs = add_up(&answers, 0).totals().installs.clone();
-    let filters = [
-        (Kind::Route, route),
-        (Kind::Consumer, consumer),
-        (Kind::Upstream, upstream),
-    ];
-    let object = filters
-        .into_iter()
-        .find_map(|(kind, name)| Some((kind, Name::new(name.as_deref()?).ok()?)));
-    let objects =
-        object.map(|(kind, name)| history::find_related(&node, &past.config, kind, &name));
     installs.retain(|revision, at_s| {
         is_timely_install(&past, *revision, *at_s)
             && history::is_listed(&past, Revision(*revision), objects.as_deref())
@@ -571,7 +539,7 @@ async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<Traffic
         from_s: times_s.start.max(first_s),
         to_s: times_s.end.min(now_s),
         step_s: length_s,
-        points: steps.iter().filter_map(point).collect(),
+        points,
         installs: installs
             .into_iter()
             .map(|(revision, at_s)| (Revision(revision), at_s))
@@ -581,13 +549,61 @@ async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<Traffic
     reply::json(&series)
 }
 
+/// Returns the filter of a chart. A route alone needs none, because reading it directly is faster.
+fn read_step_filter(parameters: &GetTrafficSeries) -> Result<Option<StepFilter>, Refusal> {
+    if parameters.consumer.is_none() && parameters.upstream.is_none() {
+        return Ok(None);
+    }
+
+    let filter = StepFilter {
+        route: parameters.route.clone(),
+        consumer: parameters.consumer.clone(),
+        upstream: parameters.upstream.clone(),
+    };
+    filter
+        .query()
+        .check()
+        .map_err(|error| Refusal::invalid(error.to_string()))?;
+    Ok(Some(filter))
+}
+
+/// Returns the object whose changes a chart marks.
+fn selected_object(parameters: &GetTrafficSeries) -> Option<(Kind, Name)> {
+    let filters = [
+        (Kind::Route, &parameters.route),
+        (Kind::Consumer, &parameters.consumer),
+        (Kind::Upstream, &parameters.upstream),
+    ];
+    filters.into_iter().find_map(|(kind, name)| {
+        let name = Name::new(name.as_deref()?).ok()?;
+        Some((kind, name))
+    })
+}
+
+/// Returns the point for one step. Returns `None` if `route` had no requests in the step.
+fn to_point(from_s: u64, counts: &Counts, route: Option<&str>) -> Option<TrafficPoint> {
+    let stats = match route {
+        Some(route) => counts.route(route)?,
+        None => &counts.totals().stats,
+    };
+    Some(TrafficPoint {
+        from_s,
+        requests: stats.tally.requests,
+        client_errors: stats.tally.client_errors,
+        errors: stats.tally.errors,
+        ms: traffic::Quantiles::from_durations(&stats.durations).map(quantiles),
+    })
+}
+
 async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Answer<UnusedRoutes> {
     const DEFAULT_PERIOD_S: u64 = 90 * 86_400;
+
     let now_s = Timestamp::now().as_secs();
     let from_s = now_s.saturating_sub(seconds(call.parameters.since, DEFAULT_PERIOD_S));
     let member = &*node.member()?;
     let span = Span::new(from_s..now_s + 1, Parts::ROUTES).with_overlapping_days();
     let Answers { answers, silent } = ask_for(&node.traffic, member, span).await;
+
     let counts = add_up(&answers, 0);
     let first_s = first_s(&answers).unwrap_or(now_s).min(now_s);
     let config = member.consensus.config().borrow().clone();

@@ -70,6 +70,7 @@ async fn run(node: Arc<Node>, call: Call<TryRequest>) -> Answer<Trial> {
             Config::clone(&*objects::config(&node, &call).await?)
         }
     };
+
     let revision = config.revision;
     let settings = node.settings.data_plane(&node.data, &node.descriptors);
     let outcome = trial::run(settings, node.catalog.clone(), config, &request)
@@ -84,26 +85,28 @@ async fn run(node: Arc<Node>, call: Call<TryRequest>) -> Answer<Trial> {
 async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Explanation> {
     /// Limits concurrent explanations, because each one blocks a thread for up to 2 s.
     static EXPLANATIONS: Semaphore = Semaphore::const_new(8);
+
     let Call {
         context: call,
         body: request,
         ..
     } = call;
     let _explanation = EXPLANATIONS.acquire().await;
+
     let mut config = None;
-    let mut _held = None;
+    let mut _permits = None;
     if let Some(document) = &request.document {
         if call.caller.role < Role::Operator {
             return Err(Refusal::denied(
                 "only operators can try a document. Leave it out to explain the present config",
             ));
         }
-        _held = Some((
+        _permits = Some((
             memory::for_document(document.len()).await?,
             acquire_permit()?,
         ));
-        let what = record::describe(&request.method, &request.url);
-        config = Some(config_with(&node, &call, &what, document).await?);
+        let description = record::describe(&request.method, &request.url);
+        config = Some(config_with(&node, &call, &description, document).await?);
     }
 
     let explaining =
@@ -121,18 +124,24 @@ async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Explanation> {
 async fn config_with(
     node: &Node,
     call: &Context,
-    what: &str,
+    description: &str,
     document: &str,
 ) -> Result<Config, Refusal> {
     let current = objects::config(node, call).await?;
-    let (config, uses) = applied(&node.catalog, &current, document)?;
-    record::record(node, call, &format!("{what}, with a document"), &uses).await?;
+    let (config, uses) = apply_document(&node.catalog, &current, document)?;
+    record::record(
+        node,
+        call,
+        &format!("{description}, with a document"),
+        &uses,
+    )
+    .await?;
     Ok(config)
 }
 
 /// Returns the config after this document was applied, and the secrets and addresses that it
 /// affects.
-fn applied(
+fn apply_document(
     catalog: &Catalog,
     config: &Config,
     document: &str,
@@ -143,6 +152,7 @@ fn applied(
     if !violations.is_empty() {
         return Err(Refusal::violations(violations));
     }
+
     let mut after = config.clone();
     after.apply(&change);
     let uses = secrets::uses(config, &after, &change, catalog);

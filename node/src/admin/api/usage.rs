@@ -1,11 +1,12 @@
 //! Reports the usage of quotas.
 
 use std::{
+    cmp::Ordering,
     collections::{BTreeMap, HashMap},
     sync::Arc,
 };
 
-use ::limits::{Key, Timestamp};
+use ::limits::{Key, Limiter, Timestamp};
 use model::{
     Config, NodeId, Usage,
     api::{GetQuotas, KeySelection, NodeCount, QuotaReport, QuotaReportItem},
@@ -33,34 +34,16 @@ async fn used(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
         ..KeySelection::default()
     };
     let member = &*node.member()?;
-    let agreed = member.consensus.usage().borrow().clone();
+    let committed = member.consensus.usage().borrow().clone();
     let now_s = Timestamp::now().as_secs();
     let config = member.consensus.config().borrow().clone();
-    let items = latest_periods(&agreed, &selection, now_s)
-        .into_iter()
-        .map(|(used, previous)| {
-            // The limiter also has the counts and refunds of the last seconds, but only of current
-            // periods.
-            let known = Key::new(used.key)
-                .and_then(|key| member.limits.limiter.usage(key, Timestamp::now()));
-            let known = known.filter(|known| known.resets == used.resets && used.ends_at_s > now_s);
-            to_quota_item(
-                used,
-                known.map(|known| known.used),
-                previous,
-                now_s,
-                &config,
-            )
-        });
-    let mut items: Vec<QuotaReportItem> = items.collect();
-    let part = |item: &QuotaReportItem| item.used as f64 / item.requests.max(1) as f64;
-    items.sort_by(|one, other| {
-        let by_use = one
-            .over
-            .cmp(&other.over)
-            .then(part(other).total_cmp(&part(one)));
-        by_use.then_with(|| one.key.cmp(&other.key))
-    });
+
+    let mut items = Vec::new();
+    for period in latest_periods(&committed, &selection, now_s) {
+        let live = live_total(&member.limits.limiter, period.usage, now_s);
+        items.push(to_quota_item(&period, live, now_s, &config));
+    }
+    items.sort_by(most_used_first);
 
     let keys = items.len();
     if keys == 0 {
@@ -68,20 +51,43 @@ async fn used(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
     }
     items.truncate(top);
     if !call.caller.role.may_see_values() {
-        items
-            .iter_mut()
-            .for_each(|item| content::hide_in_counter(&mut item.by));
+        for item in &mut items {
+            content::hide_in_counter(&mut item.by);
+        }
     }
     reply::json(&QuotaReport { keys, items })
 }
 
-/// Returns the latest period of each selected counter that has begun, and the total of the period
-/// before it.
+/// Orders current periods before ended ones, and then by the used fraction of the quota.
+fn most_used_first(left: &QuotaReportItem, right: &QuotaReportItem) -> Ordering {
+    let fraction = |item: &QuotaReportItem| item.used as f64 / item.requests.max(1) as f64;
+    left.over
+        .cmp(&right.over)
+        .then(fraction(right).total_cmp(&fraction(left)))
+        .then_with(|| left.key.cmp(&right.key))
+}
+
+/// Returns the total in the limiter, which also has the counts and refunds of the last seconds,
+/// but only of current periods.
+fn live_total(limiter: &Limiter, committed: &QuotaUsage, now_s: u64) -> Option<u64> {
+    let live = limiter.usage(Key::new(committed.key)?, Timestamp::now())?;
+    let is_current = live.resets == committed.resets && committed.ends_at_s > now_s;
+    is_current.then_some(live.used)
+}
+
+/// The latest period of a counter.
+struct LatestPeriod<'u> {
+    usage: &'u QuotaUsage,
+    /// The total of the period before it.
+    previous_total: Option<u64>,
+}
+
+/// Returns the latest period of each selected counter that has begun.
 fn latest_periods<'u>(
     usage: &'u Usage,
     selection: &KeySelection,
     now_s: u64,
-) -> Vec<(&'u QuotaUsage, Option<u64>)> {
+) -> Vec<LatestPeriod<'u>> {
     let mut by_counter = HashMap::<u64, Vec<&QuotaUsage>>::new();
     for used in usage.iter() {
         if used.is_quota()
@@ -97,24 +103,22 @@ fn latest_periods<'u>(
 
     let latest = by_counter.into_values().filter_map(|periods| {
         let latest = *periods.iter().max_by_key(|used| used.period)?;
-        Some((
-            latest,
-            periods
-                .iter()
-                .find(|used| used.is_followed_by(latest))
-                .map(|used| used.total()),
-        ))
+        let previous = periods.iter().find(|used| used.is_followed_by(latest));
+        Some(LatestPeriod {
+            usage: latest,
+            previous_total: previous.map(|used| used.total()),
+        })
     });
     latest.collect()
 }
 
 fn to_quota_item(
-    used: &QuotaUsage,
-    known: Option<u64>,
-    previous: Option<u64>,
+    period: &LatestPeriod<'_>,
+    live_total: Option<u64>,
     now_s: u64,
     config: &Config,
 ) -> QuotaReportItem {
+    let used = period.usage;
     let mut nodes = BTreeMap::<NodeId, u64>::new();
     for (start, count) in &used.counts {
         *nodes.entry(start.node).or_default() += count.used;
@@ -128,11 +132,11 @@ fn to_quota_item(
         by: used.by.clone(),
         requests: used.limit,
         counts_tokens: config.counts_tokens(&used.policy),
-        used: known.unwrap_or(replicated),
+        used: live_total.unwrap_or(replicated),
         replicated,
         ends_at_s: used.ends_at_s,
         over: used.ends_at_s <= now_s,
-        previous,
+        previous: period.previous_total,
         nodes: nodes
             .into_iter()
             .map(|(node_id, admitted)| NodeCount { node_id, admitted })

@@ -3,7 +3,9 @@
 //! were not waited for.
 
 use gateway_proxy::Gateway;
-use model::{Config, Kind, Op, Registry, Route, TcpRoute, cluster::Cluster, tcp_route::PROXY_TLS};
+use model::{
+    Config, Kind, Name, Op, Registry, Route, TcpRoute, cluster::Cluster, tcp_route::PROXY_TLS,
+};
 
 use crate::{node::Node, settings::Settings};
 
@@ -13,22 +15,20 @@ const WARNINGS_MAX: usize = 10;
 /// Returns the operations of a change that can cause warnings about routes, or that their policies
 /// need to compile.
 pub(super) fn routing_ops(ops: &[Op]) -> Vec<Op> {
-    use Kind::{
-        Certificate, Group, Policy, Requirement, Route, Schema, Secret, TcpRoute, Upstream,
-    };
-    let kinds = [
-        Route,
-        TcpRoute,
-        Upstream,
-        Policy,
-        Schema,
-        Requirement,
-        Group,
-        Secret,
-        Certificate,
+    const KINDS: [Kind; 9] = [
+        Kind::Route,
+        Kind::TcpRoute,
+        Kind::Upstream,
+        Kind::Policy,
+        Kind::Schema,
+        Kind::Requirement,
+        Kind::Group,
+        Kind::Secret,
+        Kind::Certificate,
     ];
+
     ops.iter()
-        .filter(|op| kinds.contains(&op.kind()))
+        .filter(|op| KINDS.contains(&op.kind()))
         .cloned()
         .collect()
 }
@@ -36,12 +36,14 @@ pub(super) fn routing_ops(ops: &[Op]) -> Vec<Op> {
 /// Returns a warning for each rule that clients can bypass, and for each policy that can't work,
 /// after these valid operations.
 pub(super) async fn bypasses(node: &Node, config: &Config, ops: Vec<Op>) -> Vec<String> {
-    let plan = node.with_gateway(Gateway::plan).ok();
-    // Only the first node may compile a change that this node holds back.
-    let Some(plan) = plan.filter(|plan| !ops.is_empty() && plan.config().held_back.is_none())
-    else {
+    let Ok(plan) = node.with_gateway(Gateway::plan) else {
         return Vec::new();
     };
+    // Only the first node may compile a change that this node holds back.
+    if ops.is_empty() || plan.config().held_back.is_some() {
+        return Vec::new();
+    }
+
     let after = config.with_ops(&ops);
     let finding = panics::spawn_blocking(move || plan.warnings(&after, &ops));
     let mut warnings = finding.await.unwrap_or_default();
@@ -59,41 +61,38 @@ pub(super) fn certificates(node: &Node, before: &Config, ops: &[Op]) -> Vec<Stri
 /// Returns a warning for each controller with routes that these operations turn off. `before` is
 /// the config without the operations.
 pub(super) fn deleted_routes(before: &Config, ops: &[Op]) -> Vec<String> {
-    let warning = |op: &Op| {
-        let name = match op {
-            Op::Put {
-                kind: Kind::Registry,
-                name,
-                doc,
-            } => serde_json::from_slice::<Registry>(doc)
-                .ok()?
-                .gateway_api
-                .is_none()
-                .then_some(name)?,
-            Op::Delete {
-                kind: Kind::Registry,
-                name,
-            } => name,
-            _ => return None,
-        };
+    let mut warnings = Vec::new();
+    for name in ops.iter().filter_map(disabled_controller) {
         let routes = before.routes.keys().chain(before.tcp_routes.keys());
         let count = routes
             .filter(|route| route.controller() == Some(name.as_str()))
             .count();
-        let routes = if count == 1 {
-            "route".to_owned()
-        } else {
-            format!("{count} routes")
+        let routes = match count {
+            0 => continue,
+            1 => "route".to_owned(),
+            _ => format!("{count} routes"),
         };
-        let advice = "To keep the controller on, put gateway_api into the file that you apply";
-        (count > 0).then(|| {
-            format!(
-                "registry {name} loses gateway_api: this deletes the {routes} from Kubernetes. \
-                 {advice}"
-            )
-        })
-    };
-    ops.iter().filter_map(warning).collect()
+        warnings.push(format!(
+            "registry {name} loses gateway_api: this deletes the {routes} from Kubernetes. To keep \
+             the controller on, put gateway_api into the file that you apply"
+        ));
+    }
+    warnings
+}
+
+/// Returns the name of the registry that has no controller after this operation.
+fn disabled_controller(op: &Op) -> Option<&Name> {
+    if op.kind() != Kind::Registry {
+        return None;
+    }
+    match op {
+        Op::Put { name, doc, .. } => {
+            let registry: Registry = serde_json::from_slice(doc).ok()?;
+            registry.gateway_api.is_none().then_some(name)
+        }
+        Op::Delete { name, .. } => Some(name),
+        Op::SetCreated { .. } => None,
+    }
 }
 
 /// Returns a warning for each stopped member, also if the cluster has scaled in. It may have
@@ -138,19 +137,11 @@ fn missing_listener(settings: &Settings, op: &Op) -> Option<String> {
         )),
         Kind::Route => {
             let route: Route = serde_json::from_slice(doc).ok()?;
-            let addresses = [Some(settings.proxy), settings.proxy_tls];
-            // With port 0, the system chooses the port.
-            let is_there = |port: u16| {
-                addresses
-                    .iter()
-                    .flatten()
-                    .any(|own| [0, port].contains(&own.port()))
-            };
             let missing = route
                 .matches
                 .iter()
-                .filter_map(|one| one.port)
-                .find(|port| !is_there(*port))?;
+                .filter_map(|rule| rule.port)
+                .find(|port| !may_listen_on(settings, *port))?;
             Some(format!(
                 "node {node} does not listen on port {missing}, which route {name} matches: write \
                  the node's own port, or match the scheme"
@@ -158,16 +149,9 @@ fn missing_listener(settings: &Settings, op: &Op) -> Option<String> {
         }
         Kind::TcpRoute => {
             let route: TcpRoute = serde_json::from_slice(doc).ok()?;
-            let is_there = |listener: &str| match listener {
-                PROXY_TLS => settings.proxy_tls.is_some(),
-                listener => settings
-                    .tcp
-                    .iter()
-                    .any(|(name, _)| name.as_str() == listener),
-            };
             let missing = route
                 .listener_names()
-                .find(|listener| !is_there(listener))?;
+                .find(|listener| !has_listener(settings, listener))?;
             let flag = match missing {
                 PROXY_TLS => "--proxy-tls 0.0.0.0:8443".to_owned(),
                 listener => format!("--tcp {listener}=0.0.0.0:PORT"),
@@ -179,6 +163,22 @@ fn missing_listener(settings: &Settings, op: &Op) -> Option<String> {
         }
         _ => None,
     }
+}
+
+/// True if a proxy listener has this port, or port 0, with which the system chooses the port.
+fn may_listen_on(settings: &Settings, port: u16) -> bool {
+    let mut addresses = std::iter::once(settings.proxy).chain(settings.proxy_tls);
+    addresses.any(|address| address.port() == 0 || address.port() == port)
+}
+
+fn has_listener(settings: &Settings, listener: &str) -> bool {
+    if listener == PROXY_TLS {
+        return settings.proxy_tls.is_some();
+    }
+    settings
+        .tcp
+        .iter()
+        .any(|(name, _)| name.as_str() == listener)
 }
 
 #[cfg(test)]

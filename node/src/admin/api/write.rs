@@ -1,7 +1,7 @@
 //! Proposes changes to the Raft group, and waits until nodes have installed them if the client
 //! requests that.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
 use base::clock::Timestamp;
 use gateway_proxy::Gateway;
@@ -15,16 +15,13 @@ use model::{
 };
 use raft::{Edit, Error, Expect};
 
-use super::{
-    guard::{self, Prepared},
-    history, reroutes, warnings,
-};
+use super::{guard, history, reroutes, warnings};
 use crate::{
     admin::{
         allowance::{ALLOWANCES, Allowance},
         server::{Caller, Context, Refusal},
     },
-    cluster::member::Member,
+    cluster::{gossip::PeerFacts, member::Member},
     node::{
         Node,
         refusals::RefusalReason,
@@ -37,8 +34,11 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum timeout that a client may request.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
-/// The longest time that a change may wait for its confirmation.
-const CONFIRM_WITHIN_MAX: Duration = Duration::from_secs(3_600);
+/// How long a change may wait for its confirmation.
+const CONFIRM_WITHIN: RangeInclusive<Duration> =
+    Duration::from_secs(1)..=Duration::from_secs(3_600);
+/// The maximum number of objects that the log names for one change.
+const LOGGED_OBJECTS_MAX: usize = 8;
 /// The longest idempotency key, in bytes.
 const KEY_BYTES_MAX: usize = 128;
 /// The request that the history names for a save of served files.
@@ -62,29 +62,14 @@ impl WriteOptions {
             confirm_within,
             ..
         } = call.common;
-        let key = call
-            .headers
-            .get("idempotency-key")
-            .map(|value| value.to_str().unwrap_or_default().to_owned());
-        if key
-            .as_ref()
-            .is_some_and(|key| key.is_empty() || key.len() > KEY_BYTES_MAX)
-        {
-            return Err(Refusal::invalid(
-                "Idempotency-Key must be 1 to 128 visible characters",
-            ));
-        }
+        let idempotency_key = read_idempotency_key(call)?;
 
-        // The caller is part of the key, so that nobody gets the outcome of another caller's write.
-        let idempotency_key = key.map(|key| format!("{}/{key}", call.caller.label));
         let mut action = call.action.clone();
         if let Some(message) = &call.common.message {
             event::check_message(message).map_err(Refusal::invalid)?;
             action.message = message.clone();
         }
-        if confirm_within
-            .is_some_and(|within| !(Duration::from_secs(1)..=CONFIRM_WITHIN_MAX).contains(&within))
-        {
+        if confirm_within.is_some_and(|within| !CONFIRM_WITHIN.contains(&within)) {
             return Err(Refusal::invalid("confirm_within must be from 1s to 1h"));
         }
 
@@ -124,22 +109,48 @@ impl WriteOptions {
     }
 }
 
-/// Reads the conditions of `If-Match` and `If-None-Match` (RFC 9110, section 13.1) for this object.
-pub(crate) fn expect(headers: &HeaderMap, kind: Kind, name: &Name) -> Result<Vec<Expect>, Refusal> {
-    let of = |changed| {
-        Ok(vec![Expect {
-            kind,
-            name: name.clone(),
-            changed,
-        }])
+/// Reads `Idempotency-Key`. The caller becomes part of the key, so that nobody gets the outcome of
+/// another caller's write.
+fn read_idempotency_key(call: &Context) -> Result<Option<String>, Refusal> {
+    let Some(value) = call.headers.get("idempotency-key") else {
+        return Ok(None);
     };
-    if let Some(value) = headers.get(header::IF_NONE_MATCH) {
-        return match value.to_str() {
-            Ok("*") => of(None),
-            _ => Err(Refusal::invalid("If-None-Match must be *")),
-        };
+    let key = value.to_str().unwrap_or_default();
+    if key.is_empty() || key.len() > KEY_BYTES_MAX {
+        return Err(Refusal::invalid(
+            "Idempotency-Key must be 1 to 128 visible characters",
+        ));
     }
-    if_match(headers)?.map_or(Ok(Vec::new()), |revision| of(Some(revision)))
+    Ok(Some(format!("{}/{key}", call.caller.label)))
+}
+
+/// Reads the conditions of `If-Match` and `If-None-Match` (RFC 9110, section 13.1) for this object.
+pub(crate) fn read_preconditions(
+    headers: &HeaderMap,
+    kind: Kind,
+    name: &Name,
+) -> Result<Vec<Expect>, Refusal> {
+    let changed = if let Some(value) = headers.get(header::IF_NONE_MATCH) {
+        if value != "*" {
+            return Err(Refusal::invalid("If-None-Match must be *"));
+        }
+        // The object must not exist.
+        None
+    } else if let Some(revision) = if_match(headers)? {
+        Some(revision)
+    } else {
+        return Ok(Vec::new());
+    };
+    Ok(vec![Expect {
+        kind,
+        name: name.clone(),
+        changed,
+    }])
+}
+
+/// Returns the error for a request whose `If-Match` or `If-None-Match` does not fit.
+pub(super) fn precondition_failed(detail: String) -> Refusal {
+    Refusal::new(StatusCode::PRECONDITION_FAILED, "conflict", detail)
 }
 
 /// Parses the revision in `If-Match`.
@@ -150,9 +161,9 @@ pub(crate) fn if_match(headers: &HeaderMap) -> Result<Option<Revision>, Refusal>
     let revision = value
         .to_str()
         .ok()
-        .and_then(|text| text.trim_matches('"').parse().ok());
-    let invalid = || Refusal::invalid("If-Match must be one revision in quotes, as \"17\"");
-    Ok(Some(Revision(revision.ok_or_else(invalid)?)))
+        .and_then(|text| text.trim_matches('"').parse().ok())
+        .ok_or_else(|| Refusal::invalid("If-Match must be one revision in quotes, as \"17\""))?;
+    Ok(Some(Revision(revision)))
 }
 
 /// Fails if the caller's token is no longer valid, or if this node was removed.
@@ -186,17 +197,13 @@ pub(crate) async fn change(
     expect: Vec<Expect>,
     base: Option<Revision>,
 ) -> Result<WriteResult, Refusal> {
-    make(
-        node,
-        call,
-        Edit {
-            ops,
-            expect,
-            base,
-            ..Edit::default()
-        },
-    )
-    .await
+    let edit = Edit {
+        ops,
+        expect,
+        base,
+        ..Edit::default()
+    };
+    submit(node, call, edit).await
 }
 
 /// Makes a change for a save of the files that `gwnode serve` follows, and waits until it is
@@ -215,36 +222,30 @@ pub(crate) async fn write_served(
         headers: HeaderMap::new(),
         action: Action::of_cluster(SERVE_REQUEST, String::new()),
     };
-    crate::admin::poll_blocking(Box::pin(change(node, &call, ops, Vec::new(), Some(base)))).await
+    let changing = Box::pin(change(node, &call, ops, Vec::new(), Some(base)));
+    crate::admin::poll_blocking(changing).await
 }
 
 /// Like [`change`], but takes an edit and fills in its remaining fields from the request.
-pub(crate) async fn make(
+pub(crate) async fn submit(
     node: &Arc<Node>,
     call: &Context,
     edit: Edit,
 ) -> Result<WriteResult, Refusal> {
-    let (before, ops) = (
-        node.member()?.consensus.config().borrow().clone(),
-        warnings::routing_ops(&edit.ops),
-    );
+    let before = node.member()?.consensus.config().borrow().clone();
+    let routing_ops = warnings::routing_ops(&edit.ops);
 
     // Only the first node may compile a change that this node holds back, also after its revert.
     let may_compile = node
         .with_gateway(Gateway::plan)
         .is_ok_and(|plan| plan.config().held_back.is_none());
-    let extra = ALLOWANCES.for_objects(edit.ops.len());
-    let mut result = Box::pin(propose(node, call, edit, &extra)).await?;
+    let allowance = ALLOWANCES.for_objects(edit.ops.len());
+    let mut result = Box::pin(propose(node, call, edit, &allowance)).await?;
 
     // The preparation of a guard has found these requests already.
     if result.changed && !result.guarded && may_compile {
-        result.unprotected = Box::pin(reroutes::find_unprotected(
-            node,
-            before,
-            ops,
-            result.revision,
-        ))
-        .await;
+        let finding = reroutes::find_unprotected(node, before, routing_ops, result.revision);
+        result.unprotected = Box::pin(finding).await;
     }
     Ok(result)
 }
@@ -254,170 +255,179 @@ async fn propose(
     node: &Arc<Node>,
     call: &Context,
     edit: Edit,
-    extra: &Allowance,
+    allowance: &Allowance,
 ) -> Result<WriteResult, Refusal> {
-    let options = WriteOptions::read(call)?;
+    let mut options = WriteOptions::read(call)?;
     let member = &*node.member()?;
-    check_still_allowed(member, call)?;
-    options.check(member)?;
-    check_policy_types(node, member, &edit.ops)?;
-    check_served_files(node, member, call, &edit)?;
-    if options.confirm_within.is_some() {
-        history::check_reversible("confirm_within", &edit.ops)?;
+    check_edit(node, member, call, &options, &edit)?;
+
+    let timeout = allowance.extend(options.timeout);
+    let prepared = Box::pin(guard::prepare(node, member, call, &edit.ops, timeout)).await?;
+    let has_guard = prepared.guard.is_some();
+
+    // The commit consumes the operations, so everything that depends on them is derived first.
+    let mut warnings = find_early_warnings(node, member, &edit.ops);
+    let mut unchecked_ops = Vec::new();
+    match prepared.checked_warnings {
+        // The first node has already looked for rules that clients can bypass.
+        Some(bypasses) => warnings.extend(bypasses),
+        None => unchecked_ops = warnings::routing_ops(&edit.ops),
     }
-
-    let Prepared {
-        guard,
-        checked_warnings,
-        unprotected,
-    } = Box::pin(guard::prepare(
-        node,
-        member,
-        call,
-        &edit.ops,
-        extra.extend(options.timeout),
-    ))
-    .await?;
-    let has_guard = guard.is_some();
-    let mut warnings = warnings::missing_listeners(&node.settings, &edit.ops);
-    let before = member.consensus.config().borrow().clone();
-    warnings.extend(warnings::deleted_routes(&before, &edit.ops));
-    warnings.extend(warnings::certificates(node, &before, &edit.ops));
-
-    // With a first node, that node has found these warnings.
-    let routing_ops = if checked_warnings.is_none() {
-        warnings::routing_ops(&edit.ops)
-    } else {
-        Vec::new()
-    };
-    warnings.extend(checked_warnings.unwrap_or_default());
-
-    let conditional = call.headers.contains_key(header::IF_MATCH) || !edit.expect.is_empty();
-    let what: Vec<String> = edit
-        .ops
-        .iter()
-        .take(8)
-        .map(|op| format!("{} {}", op.kind(), op.name()))
-        .collect();
-    let base = edit.base;
     let needed_keys = rotation::needed_keys(&node.catalog, &edit.ops);
-    let revokes_access = |op: &Op| {
-        node.config
-            .borrow()
-            .only_revokes_access(op, &node.catalog, Timestamp::EPOCH)
-    };
-    let waits_briefly = call.common.wait.is_none() && edit.ops.iter().any(revokes_access);
+    let waits_briefly = call.common.wait.is_none() && revokes_access(node, &edit.ops);
+
     let edit = Edit {
         author: call.caller.label.clone(),
-        idempotency_key: options.idempotency_key.clone(),
+        idempotency_key: options.idempotency_key(),
         action: options.action(),
         confirm_within: options.confirm_within,
-        guard,
+        guard: prepared.guard,
         ..edit
     };
-    let author = &call.caller.label;
-    let outcome = match member
-        .consensus
-        .change(edit, extra.extend(options.timeout))
-        .await
-    {
-        Ok(outcome) => outcome,
-        Err(error) => {
-            tracing::info!(
-                target: "audit",
-                author,
-                token_id = call.caller.token_id,
-                ?what,
-                %error,
-                "refused"
-            );
-            if error.code() == Code::Denied {
-                node.refusals
-                    .add(RefusalReason::RoleTooLow, Some(author), call.action.clone());
-            }
-            return Err(match (&error, base) {
-                (Error::Conflict { current, .. }, Some(base)) if conditional => {
-                    let since = history::describe_since(member, base, *current).await;
-                    Refusal::new(
-                        StatusCode::PRECONDITION_FAILED,
-                        "conflict",
-                        format!("{error}{since}"),
-                    )
-                }
-                (Error::Conflict { .. }, _) if conditional => Refusal::new(
-                    StatusCode::PRECONDITION_FAILED,
-                    "conflict",
-                    error.to_string(),
-                ),
-                _ => error.into(),
-            });
-        }
-    };
-    let (revision, changed) = match outcome {
-        Outcome::Applied(revision) => (revision, true),
-        Outcome::Unchanged(revision) => (revision, false),
-        Outcome::Conflict(current) => {
-            let detail = format!(
-                "the config has changed in the meantime and is at revision {current}: read it and \
-                 try again"
-            );
-            return Err(Refusal::new(StatusCode::CONFLICT, "conflict", detail));
-        }
-    };
-    tracing::info!(
-        target: "audit",
-        author,
-        token_id = call.caller.token_id,
-        ?what,
-        %revision,
-        changed,
-        "changed"
-    );
+    let timeout = allowance.extend(options.timeout);
+    let Committed { revision, changed } = commit(node, member, call, edit, timeout).await?;
 
     if waits_briefly {
         // Followers learn of a commit only after the leader. If the leader failed right after its
         // answer, they would accept the caller until the next election has ended (docs/adr/0069).
         wait::briefly(member, Goal::Installed(revision), REVOCATION_WAIT).await;
     }
-
-    let options = WriteOptions {
-        timeout: extra.extend(options.timeout),
-        ..options
-    };
+    options.timeout = allowance.extend(options.timeout);
 
     // A new policy can't serve requests without its first key, which the leader adds in a later
     // revision.
     let mut usable = revision;
-    if !needed_keys.is_empty() && !matches!(options.wait, WaitFor::Nobody) {
-        match rotation::wait_for_keys(&member.consensus, revision, &needed_keys, options.timeout)
-            .await
-        {
+    if !needed_keys.is_empty() && options.wait != WaitFor::Nobody {
+        let waiting =
+            rotation::wait_for_keys(&member.consensus, revision, &needed_keys, options.timeout);
+        match waiting.await {
             Some(with_keys) => usable = with_keys,
             None => warnings.push(
                 "a new policy answers 503 until the leader has created its first key".to_owned(),
             ),
         }
     }
-
     let lagging = wait_for(node, member, &options, Goal::Installed(usable)).await;
-    if matches!(options.wait, WaitFor::All) {
-        warnings.extend(warnings::stopped_members(
-            &member.consensus.cluster().borrow(),
-        ));
-    }
 
+    if options.wait == WaitFor::All {
+        let cluster = member.consensus.cluster();
+        warnings.extend(warnings::stopped_members(&cluster.borrow()));
+    }
     let config = member.consensus.config().borrow().clone();
-    warnings.extend(warnings::bypasses(node, &config, routing_ops).await);
-    let guarded = has_guard && changed;
+    warnings.extend(warnings::bypasses(node, &config, unchecked_ops).await);
+
     Ok(WriteResult {
         revision,
         changed,
         lagging,
         warnings,
-        unprotected,
-        guarded,
+        unprotected: prepared.unprotected,
+        guarded: has_guard && changed,
         ..WriteResult::default()
     })
+}
+
+/// The outcome of an edit that the cluster has accepted.
+struct Committed {
+    revision: Revision,
+    /// False if the edit had no effect, and so has created no revision.
+    changed: bool,
+}
+
+/// Sends an edit to the leader, waits for the outcome, and logs it.
+async fn commit(
+    node: &Node,
+    member: &Member,
+    call: &Context,
+    edit: Edit,
+    timeout: Duration,
+) -> Result<Committed, Refusal> {
+    let author = &call.caller.label;
+    let token_id = &call.caller.token_id;
+    let what = name_objects(&edit.ops);
+    let is_conditional = call.headers.contains_key(header::IF_MATCH) || !edit.expect.is_empty();
+    let base = edit.base;
+
+    let (revision, changed) = match member.consensus.change(edit, timeout).await {
+        Ok(Outcome::Applied(revision)) => (revision, true),
+        Ok(Outcome::Unchanged(revision)) => (revision, false),
+        Ok(Outcome::Conflict(current)) => {
+            let detail = format!(
+                "the config has changed in the meantime and is at revision {current}: read it and \
+                 try again"
+            );
+            return Err(Refusal::new(StatusCode::CONFLICT, "conflict", detail));
+        }
+        Err(error) => {
+            tracing::info!(target: "audit", author, token_id, ?what, %error, "refused");
+            if error.code() == Code::Denied {
+                node.refusals
+                    .add(RefusalReason::RoleTooLow, Some(author), call.action.clone());
+            }
+            if is_conditional {
+                return Err(refuse_conditional(member, error, base).await);
+            }
+            return Err(error.into());
+        }
+    };
+
+    tracing::info!(target: "audit", author, token_id, ?what, %revision, changed, "changed");
+    Ok(Committed { revision, changed })
+}
+
+/// Converts the error of a request with preconditions. A conflict means that they don't hold.
+async fn refuse_conditional(member: &Member, error: Error, base: Option<Revision>) -> Refusal {
+    let Error::Conflict { current, .. } = error else {
+        return error.into();
+    };
+    let since = match base {
+        Some(base) => history::describe_since(member, base, current).await,
+        None => String::new(),
+    };
+    precondition_failed(format!("{error}{since}"))
+}
+
+/// Returns the first objects of a change for the log, such as `route orders`.
+fn name_objects(ops: &[Op]) -> Vec<String> {
+    ops.iter()
+        .take(LOGGED_OBJECTS_MAX)
+        .map(|op| format!("{} {}", op.kind(), op.name()))
+        .collect()
+}
+
+/// Returns the warnings that can be found before the change is made.
+fn find_early_warnings(node: &Node, member: &Member, ops: &[Op]) -> Vec<String> {
+    let mut warnings = warnings::missing_listeners(&node.settings, ops);
+    let before = member.consensus.config().borrow().clone();
+    warnings.extend(warnings::deleted_routes(&before, ops));
+    warnings.extend(warnings::certificates(node, &before, ops));
+    warnings
+}
+
+/// True if any of the operations does nothing but revoke access.
+fn revokes_access(node: &Node, ops: &[Op]) -> bool {
+    ops.iter().any(|op| {
+        let config = node.config.borrow();
+        config.only_revokes_access(op, &node.catalog, Timestamp::EPOCH)
+    })
+}
+
+/// Runs the checks that depend on this node or on the request. The leader checks the content.
+fn check_edit(
+    node: &Node,
+    member: &Member,
+    call: &Context,
+    options: &WriteOptions,
+    edit: &Edit,
+) -> Result<(), Refusal> {
+    check_still_allowed(member, call)?;
+    options.check(member)?;
+    check_policy_types(node, member, &edit.ops)?;
+    check_served_files(node, member, call, edit)?;
+    if options.confirm_within.is_some() {
+        history::check_reversible("confirm_within", &edit.ops)?;
+    }
+    Ok(())
 }
 
 /// Fails if the next save of the files of `gwnode serve` would undo the edit. An open change can
@@ -434,7 +444,8 @@ fn check_served_files(
     }
 
     let config = member.consensus.config().borrow().clone();
-    match node.served.lock().find_overwritten(&config, &edit.ops) {
+    let served = node.served.lock();
+    match served.find_overwritten(&config, &edit.ops) {
         Some(violation) => Err(Refusal::violations(vec![violation])),
         None => Ok(()),
     }
@@ -444,10 +455,6 @@ fn check_served_files(
 /// config, and would serve routes without the policy.
 fn check_policy_types(node: &Node, member: &Member, ops: &[Op]) -> Result<(), Refusal> {
     let peers = member.gossip.peers();
-    let reachable = peers.iter().filter(|peer| peer.health.is_reachable());
-    let builds: Vec<_> = reachable
-        .filter_map(|peer| Some((peer.node_id, &peer.facts.as_ref()?.policy_types)))
-        .collect();
     for op in ops {
         let Op::Put {
             kind: Kind::Policy,
@@ -461,12 +468,10 @@ fn check_policy_types(node: &Node, member: &Member, ops: &[Op]) -> Result<(), Re
             continue;
         };
 
-        let lacks_type =
-            |types: &str| !types.is_empty() && !types.split(' ').any(|known| known == kind);
-        if let Some((id, _)) = builds.iter().find(|(_, types)| lacks_type(types))
+        if let Some(peer) = peers.iter().find(|peer| lacks_policy_type(peer, &kind))
             && node.catalog.get(&kind).is_some()
         {
-            let lacking = member.name_of(*id);
+            let lacking = member.name_of(peer.node_id);
             let message = format!(
                 "node {lacking} has no policy type {kind}; first install the same binary on all \
                  nodes"
@@ -478,6 +483,15 @@ fn check_policy_types(node: &Node, member: &Member, ops: &[Op]) -> Result<(), Re
         }
     }
     Ok(())
+}
+
+/// True if the member is reachable, and has announced its policy types without this one.
+fn lacks_policy_type(peer: &PeerFacts, kind: &str) -> bool {
+    let Some(facts) = &peer.facts else {
+        return false;
+    };
+    let types = &facts.policy_types;
+    peer.health.is_reachable() && !types.is_empty() && !types.split(' ').any(|name| name == kind)
 }
 
 /// Waits until the nodes that the client named have reached the goal. Returns the late nodes.

@@ -29,44 +29,48 @@ pub(super) fn metrics() -> [Computed; 7] {
     let open_max = getrlimit(Resource::Nofile).current.map(|max| max as f64);
     let cpu = seconds(clock_gettime(ClockId::ProcessCPUTime));
     [
-        (
-            "process_cpu_seconds_total",
-            "CPU time of the process.",
-            Some(cpu),
-        ),
-        (
-            "process_start_time_seconds",
-            "When the process started, in seconds since 1970.",
-            start_time(),
-        ),
-        (
-            "process_resident_memory_bytes",
-            "Resident memory of the process.",
-            kib("VmRSS:"),
-        ),
-        (
-            "process_virtual_memory_bytes",
-            "Virtual memory of the process.",
-            kib("VmSize:"),
-        ),
-        (
-            "process_threads",
-            "Threads of the process.",
-            status("Threads:"),
-        ),
-        ("process_open_fds", "Open file descriptors.", open),
-        (
-            "process_max_fds",
-            "The limit for open file descriptors.",
-            open_max,
-        ),
+        Computed {
+            name: "process_cpu_seconds_total",
+            help: "CPU time of the process.",
+            value: Some(cpu),
+        },
+        Computed {
+            name: "process_start_time_seconds",
+            help: "When the process started, in seconds since 1970.",
+            value: start_time(),
+        },
+        Computed {
+            name: "process_resident_memory_bytes",
+            help: "Resident memory of the process.",
+            value: kib("VmRSS:"),
+        },
+        Computed {
+            name: "process_virtual_memory_bytes",
+            help: "Virtual memory of the process.",
+            value: kib("VmSize:"),
+        },
+        Computed {
+            name: "process_threads",
+            help: "Threads of the process.",
+            value: status("Threads:"),
+        },
+        Computed {
+            name: "process_open_fds",
+            help: "Open file descriptors.",
+            value: open,
+        },
+        Computed {
+            name: "process_max_fds",
+            help: "The limit for open file descriptors.",
+            value: open_max,
+        },
     ]
 }
 
 /// When the process started, in seconds since the Unix epoch.
 fn start_time() -> Option<f64> {
     let stat = fs::read_to_string("/proc/self/stat").ok()?;
-    let fields = stat.rsplit_once(") ")?.1;
+    let (_, fields) = stat.rsplit_once(") ")?;
     let ticks: f64 = fields.split(' ').nth(START_TIME)?.parse().ok()?;
     let age_s = seconds(clock_gettime(ClockId::Boottime)) - ticks / TICKS_PER_S;
     Some(base::clock::unix_time().as_secs_f64() - age_s)
@@ -86,8 +90,8 @@ mod tests {
         let value = |name: &str| -> f64 {
             let found = metrics
                 .iter()
-                .find(|metric| metric.0 == name)
-                .and_then(|metric| metric.2);
+                .find(|metric| metric.name == name)
+                .and_then(|metric| metric.value);
             found.unwrap_or_else(|| panic!("{name} is not in {metrics:?}"))
         };
         let now = base::clock::unix_time().as_secs_f64();

@@ -45,15 +45,13 @@ pub(super) async fn admitted_requests(
         } = row.columns
         {
             let admitted = row.requests.saturating_sub(refused).saturating_sub(failed);
-            items.insert(
-                row.keys.concat(),
-                ConsumerRequests {
-                    admitted,
-                    refused,
-                    failed,
-                    ..Default::default()
-                },
-            );
+            let item = ConsumerRequests {
+                admitted,
+                refused,
+                failed,
+                ..Default::default()
+            };
+            items.insert(row.keys.concat(), item);
         }
     }
 
@@ -62,16 +60,13 @@ pub(super) async fn admitted_requests(
         check_names(&query, &config)?;
     }
     items.remove(NONE);
-
     let unassigned = items.remove(OTHERS).map_or(0, |others| others.admitted);
-    for (name, entry) in config.consumers.iter() {
-        if query
-            .consumer
-            .as_deref()
-            .is_none_or(|only| only == name.as_str())
-        {
-            items.entry(name.to_string()).or_default().labels =
-                labels(&entry.spec, View::new(&node, &call.caller, &config));
+
+    let view = View::new(&node, &call.caller, &config);
+    let selected = query.consumer.as_deref();
+    for (name, entry) in &config.consumers {
+        if selected.is_none_or(|selected| selected == name.as_str()) {
+            items.entry(name.to_string()).or_default().labels = labels(&entry.spec, view);
         }
     }
 

@@ -13,11 +13,12 @@ const LISTED_LABELS_MAX: usize = 50;
 /// Refuses a filter that names no object of the config. Call this only if the filters match no
 /// request, because a deleted object can still have requests.
 pub(super) fn check_names(query: &Query, config: &Config) -> Result<(), Refusal> {
-    for (kind, name) in [
+    let filters = [
         (Kind::Route, &query.route),
         (Kind::Consumer, &query.consumer),
         (Kind::Upstream, &query.upstream),
-    ] {
+    ];
+    for (kind, name) in filters {
         // `(none)` is a placeholder, not a name.
         if let Some(name) = name.as_deref().and_then(|name| Name::new(name).ok())
             && config.get(kind, &name).is_none()
@@ -33,17 +34,17 @@ pub(super) fn check_label(query: &Query, config: &Config) -> Result<(), Refusal>
     let Some(label) = query.by.label() else {
         return Ok(());
     };
-    let known: BTreeSet<&str> = config
+    let labels: BTreeSet<&str> = config
         .routes
         .values()
         .flat_map(|route| route.spec.labels.keys())
         .map(Name::as_str)
         .collect();
-    if known.contains(label) {
+    if labels.contains(label) {
         return Ok(());
     }
 
-    let listed: Vec<&str> = known.into_iter().take(LISTED_LABELS_MAX).collect();
+    let listed: Vec<&str> = labels.into_iter().take(LISTED_LABELS_MAX).collect();
     Err(Refusal::not_found(if listed.is_empty() {
         format!("no route has the label {label}, or any other label")
     } else {

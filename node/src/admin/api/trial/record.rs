@@ -36,46 +36,48 @@ pub(super) fn describe(method: &str, url: &str) -> String {
 pub(super) async fn record(
     node: &Node,
     call: &Context,
-    what: &str,
+    description: &str,
     uses: &[SecretUse],
 ) -> Result<(), Refusal> {
     let member = &*node.member()?;
-    let check = |obstacle: &str| match uses.iter().find(|one| !one.secrets.is_empty()) {
-        Some(SecretUse {
-            object, secrets, ..
-        }) => {
-            let secrets = secrets.join(" and ");
-            let detail = format!(
-                "the document affects how {object} uses {secrets}, so it can't be tried while \
-                 {obstacle}. Nothing was sent. Try it later, or without the document"
-            );
-            Err(Refusal::from_code(Code::Unavailable, detail))
-        }
-        None => Ok(()),
-    };
     if member.consensus.cluster().borrow().freeze.is_some() {
-        check("the config is frozen")?;
+        check_no_secrets(uses, "the config is frozen")?;
     }
 
-    let messages = messages(what, uses).ok_or_else(|| {
+    let messages = messages(description, uses).ok_or_else(|| {
         Refusal::invalid(
             "the audit log can't list all secrets and addresses of the document. Try a part of it",
         )
     })?;
     for message in messages {
         if !audit::record(member, call, message).await? {
-            return check("the audit log has no quorum");
+            return check_no_secrets(uses, "the audit log has no quorum");
         }
     }
     Ok(())
 }
 
+/// Fails if the document affects a stored secret. `obstacle` says why that is not allowed now.
+fn check_no_secrets(uses: &[SecretUse], obstacle: &str) -> Result<(), Refusal> {
+    let Some(usage) = uses.iter().find(|usage| !usage.secrets.is_empty()) else {
+        return Ok(());
+    };
+
+    let object = &usage.object;
+    let secrets = usage.secrets.join(" and ");
+    let detail = format!(
+        "the document affects how {object} uses {secrets}, so it can't be tried while {obstacle}. \
+         Nothing was sent. Try it later, or without the document"
+    );
+    Err(Refusal::from_code(Code::Unavailable, detail))
+}
+
 /// Returns the audit messages, or `None` if the uses of secrets don't all fit. This prevents hiding
 /// a secret behind many other objects.
-fn messages(what: &str, uses: &[SecretUse]) -> Option<Vec<String>> {
-    let mut messages = vec![what.to_owned()];
-    for one in uses {
-        let text = format!("; {one}");
+fn messages(description: &str, uses: &[SecretUse]) -> Option<Vec<String>> {
+    let mut messages = vec![description.to_owned()];
+    for usage in uses {
+        let text = format!("; {usage}");
         for word in text.split_inclusive(' ') {
             let is_last = messages.len() == RECORDS_MAX;
             let message = messages.last_mut()?;
@@ -85,7 +87,7 @@ fn messages(what: &str, uses: &[SecretUse]) -> Option<Vec<String>> {
                 messages.push(word.to_owned());
             } else {
                 message.push_str(MORE);
-                return one.secrets.is_empty().then_some(messages);
+                return usage.secrets.is_empty().then_some(messages);
             }
         }
     }
