@@ -1,52 +1,41 @@
 //! Cluster traffic reports: requests, errors and latency.
 
 mod admitted;
+mod chart;
+mod comparison;
 mod names;
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-    ops::Range,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use base::clock::Timestamp;
 use model::{
     Config, Kind, Name, NodeId, Revision,
     api::{
-        BusiestConsumer, CompareTraffic, ComparedRoute, ComparedSide, FormerNode, GetTraffic,
-        GetTrafficSeries, ListUnusedRoutes, Quantiles, TrafficComparison, TrafficPeriod,
-        TrafficPoint, TrafficReport, TrafficRow, TrafficSeries, TrafficTotal, UnusedRoutes, Worse,
+        BusiestConsumer, FormerNode, GetTraffic, ListUnusedRoutes, Quantiles, TrafficPeriod,
+        TrafficReport, TrafficRow, TrafficTotal, UnusedRoutes,
     },
 };
 use raft::Past;
-use traffic::{Columns, Counts, Harm, Parts, Query, QueryTotal, Row, Sum, Symptom, Tally};
+use traffic::{Columns, Counts, Parts, Query, QueryTotal, Row, Sum, Tally};
 
 use self::{
     admitted::admitted_requests,
+    chart::series,
+    comparison::compare,
     names::{check_label, check_names},
 };
-use super::{history, limits, search};
+use super::{limits, search};
 use crate::{
     admin::server::{Answer, Call, Refusal, reply},
-    blame::Change,
     cluster::{member::Member, questions::Answers},
     node::Node,
-    traffic::{
-        HOUR_S, MINUTE_S, Received, STEP_S, Span, StepFilter, Steps, TrafficQuestion, add_up, ask,
-        ask_for, installed_at, summaries,
-    },
+    traffic::{MINUTE_S, Received, Span, add_up, ask_for, summaries},
 };
 
 endpoints!(report, compare, series, unused, admitted_requests);
 
 /// The default report period.
 const DEFAULT_PERIOD_S: u64 = 5 * MINUTE_S;
-/// A comparison needs this much time before and after the revision.
-const COMPARISON_WINDOW_S: u64 = 10 * MINUTE_S;
-/// A node that installs a revision this long after its commit was offline or is new.
-const INSTALL_DELAY_MAX_S: u64 = 2 * MINUTE_S;
 
 /// Returns the length of a period in seconds, at least 1.
 fn seconds(last: Option<Duration>, default_s: u64) -> u64 {
@@ -191,12 +180,6 @@ fn committed_at_s(past: &Past, revision: u64) -> Option<u64> {
         .map(|event| event.at_ms / 1_000)
 }
 
-/// False if this installation was only a node catching up with an old revision.
-fn is_timely_install(past: &Past, revision: u64, installed_s: u64) -> bool {
-    committed_at_s(past, revision)
-        .is_none_or(|committed_s| installed_s <= committed_s + INSTALL_DELAY_MAX_S)
-}
-
 fn quantiles(quantiles: traffic::Quantiles) -> Quantiles {
     // Round to 0.01 ms, because the histograms are not more precise.
     let ms = |us: f64| (us / 10.0).round() / 100.0;
@@ -337,264 +320,6 @@ pub(super) async fn traffic_by_object(
     Ok((by_name, silent))
 }
 
-async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficComparison> {
-    let Revision(revision) = call.parameters.revision;
-    let member = &*node.member()?;
-    let past = member.consensus.past();
-    let newest = past.config.revision;
-    if Revision(revision) > newest {
-        return Err(Refusal::not_found(format!(
-            "there is no revision {revision}: the config is at {newest}"
-        )));
-    }
-
-    let (installed_s, silent) = match committed_at_s(&past, revision) {
-        Some(committed_s) => (committed_s, Vec::new()),
-        None => ask_install_time(&node, member, revision).await?,
-    };
-
-    // Skip the minute of the change, because it has traffic from both revisions.
-    let minute_s = installed_s / MINUTE_S * MINUTE_S;
-    let before_s = minute_s.saturating_sub(COMPARISON_WINDOW_S)..minute_s;
-    let after_s = minute_s + MINUTE_S..minute_s + MINUTE_S + COMPARISON_WINDOW_S;
-    let parts = Parts {
-        consumers: true,
-        ..Parts::ROUTES
-    };
-    let sums = vec![
-        Span::new(before_s, parts),
-        Span::new(after_s.clone(), parts),
-    ];
-    let question = TrafficQuestion { sums, steps: None };
-    let Answers { answers, silent } = ask(&node.traffic, member, question, &silent).await;
-    let before = add_up(&answers, 0);
-    let after = add_up(&answers, 1);
-
-    // The cluster may be younger than the first side, and the second side may not have ended.
-    let before_start_s = first_s(&answers).unwrap_or(minute_s);
-    let before_length = Duration::from_secs(minute_s.saturating_sub(before_start_s));
-    let after_end = Timestamp::from_secs(after_s.end).min(Timestamp::now());
-    let after_length = after_end.since(Timestamp::from_secs(after_s.start));
-
-    let mut harms = traffic::compare_stored((&before, before_length), (&after, after_length));
-    if let Some(change) = Change::new(&past, Revision(revision))
-        && change.can_revert
-    {
-        harms.retain(|route, harm| {
-            (after.route(route).is_some() || change.moves_requests())
-                && change.can_cause(&past.config, &node.catalog, route, harm)
-        });
-    }
-
-    let names: BTreeSet<&str> = before.routes().chain(after.routes()).collect();
-    let mut routes: Vec<ComparedRoute> = names
-        .into_iter()
-        .map(|route| compare_route(route, &before, &after, harms.get(route)))
-        .collect();
-    // Routes that got worse come first, and then the busiest ones.
-    routes.sort_by_key(|route| {
-        let requests = route.before.requests.saturating_add(route.after.requests);
-        (route.worse.is_none(), Reverse(requests))
-    });
-
-    let comparison = TrafficComparison {
-        revision: Revision(revision),
-        installed_s,
-        routes,
-        silent,
-    };
-    reply::json(&comparison)
-}
-
-/// Asks all nodes when a revision was installed. Returns the time in seconds since the Unix epoch,
-/// and the nodes that did not answer.
-async fn ask_install_time(
-    node: &Node,
-    member: &Member,
-    revision: u64,
-) -> Result<(u64, Vec<NodeId>), Refusal> {
-    let (installs, silent) = installed_at(&node.traffic, member, Timestamp::now().as_secs()).await;
-    if let Some(installed_s) = installs.get(&revision) {
-        return Ok((*installed_s, silent));
-    }
-
-    let hint = match installs.keys().next() {
-        Some(first) => format!(": the traffic is known for the revisions from {first} on"),
-        None => String::new(),
-    };
-    Err(Refusal::not_found(format!(
-        "no node knows when revision {revision} was installed{hint}"
-    )))
-}
-
-fn summarize_side(route: &str, counts: &Counts) -> ComparedSide {
-    let stats = counts.route(route);
-    let tally = stats.map(|stats| stats.tally).unwrap_or_default();
-    let p99_us = stats.and_then(|stats| stats.durations.percentile(99));
-    ComparedSide {
-        requests: tally.requests,
-        client_errors: tally.client_errors,
-        errors: tally.errors,
-        p99_ms: p99_us.map(|us| us / 1e3),
-    }
-}
-
-fn compare_route(
-    route: &str,
-    before: &Counts,
-    after: &Counts,
-    harm: Option<&Harm>,
-) -> ComparedRoute {
-    let before = summarize_side(route, before);
-    let after = summarize_side(route, after);
-    let worse = harm.map(|harm| {
-        let from = harm.usual;
-        let to = harm.share;
-        match harm.symptom {
-            Symptom::Errors => Worse::Errors { from, to },
-            Symptom::ClientErrors => Worse::ClientErrors { from, to },
-            Symptom::Redirects => Worse::Redirects { from, to },
-            Symptom::Slow => Worse::Slower {
-                from_ms: before.p99_ms.unwrap_or_default(),
-                to_ms: after.p99_ms.unwrap_or_default(),
-            },
-        }
-    });
-    ComparedRoute {
-        route: route.to_owned(),
-        before,
-        after,
-        worse,
-    }
-}
-
-/// Returns the length of a chart's steps. A chart has at most about 400 steps, and none is shorter
-/// than the summaries that nodes still have of that time.
-fn step_length_s(times_s: &Range<u64>, now_s: u64) -> u64 {
-    const DAY_S: u64 = 24 * HOUR_S;
-
-    let by_length_s = match times_s.end - times_s.start {
-        length_s if length_s <= 5 * MINUTE_S => STEP_S,
-        length_s if length_s <= 6 * HOUR_S + MINUTE_S => MINUTE_S,
-        length_s if length_s <= 14 * DAY_S + MINUTE_S => HOUR_S,
-        _ => DAY_S,
-    };
-    let by_age_s = match now_s.saturating_sub(times_s.start) {
-        age_s if age_s <= 5 * MINUTE_S => STEP_S,
-        age_s if age_s <= 7 * DAY_S => MINUTE_S,
-        age_s if age_s <= 60 * DAY_S => HOUR_S,
-        _ => DAY_S,
-    };
-    by_length_s.max(by_age_s)
-}
-
-async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<TrafficSeries> {
-    let now_s = Timestamp::now().as_secs();
-    let times_s = times(&call.parameters.period, now_s)?;
-    let length_s = step_length_s(&times_s, now_s);
-    let filter = read_step_filter(&call.parameters)?;
-    let only_route = match filter {
-        Some(_) => None,
-        None => call.parameters.route.as_deref(),
-    };
-
-    let member = &*node.member()?;
-    let sums = vec![Span::new(times_s.clone(), Parts::default())];
-    let steps = Some(Steps {
-        times_s: times_s.clone(),
-        length_s,
-        routes: only_route.into_iter().map(str::to_owned).collect(),
-        filter,
-    });
-    let Answers {
-        mut answers,
-        mut silent,
-    } = ask(&node.traffic, member, TrafficQuestion { sums, steps }, &[]).await;
-    select_node(member, call.parameters.node, &mut answers, &mut silent)?;
-
-    let mut steps = BTreeMap::<u64, Counts>::new();
-    for step in answers.values().flat_map(|received| &received.steps) {
-        steps.entry(step.from_s).or_default().add(step);
-    }
-
-    let points = steps
-        .iter()
-        .filter_map(|(from_s, counts)| to_point(*from_s, counts, only_route))
-        .collect();
-
-    let past = member.consensus.past();
-    let objects = selected_object(&call.parameters)
-        .map(|(kind, name)| history::find_related(&node, &past.config, kind, &name));
-    let mut installs = add_up(&answers, 0).totals().installs.clone();
-    installs.retain(|revision, at_s| {
-        is_timely_install(&past, *revision, *at_s)
-            && history::is_listed(&past, Revision(*revision), objects.as_deref())
-    });
-
-    // Trim the empty start, or a new cluster's data would be squeezed against the chart's edge.
-    let first_s = steps.keys().next().map_or(0, |first_s| {
-        (*first_s).min(now_s.saturating_sub(DEFAULT_PERIOD_S))
-    });
-    let series = TrafficSeries {
-        from_s: times_s.start.max(first_s),
-        to_s: times_s.end.min(now_s),
-        step_s: length_s,
-        points,
-        installs: installs
-            .into_iter()
-            .map(|(revision, at_s)| (Revision(revision), at_s))
-            .collect(),
-        silent,
-    };
-    reply::json(&series)
-}
-
-/// Returns the filter of a chart. A route alone needs none, because reading it directly is faster.
-fn read_step_filter(parameters: &GetTrafficSeries) -> Result<Option<StepFilter>, Refusal> {
-    if parameters.consumer.is_none() && parameters.upstream.is_none() {
-        return Ok(None);
-    }
-
-    let filter = StepFilter {
-        route: parameters.route.clone(),
-        consumer: parameters.consumer.clone(),
-        upstream: parameters.upstream.clone(),
-    };
-    filter
-        .query()
-        .check()
-        .map_err(|error| Refusal::invalid(error.to_string()))?;
-    Ok(Some(filter))
-}
-
-/// Returns the object whose changes a chart marks.
-fn selected_object(parameters: &GetTrafficSeries) -> Option<(Kind, Name)> {
-    let filters = [
-        (Kind::Route, &parameters.route),
-        (Kind::Consumer, &parameters.consumer),
-        (Kind::Upstream, &parameters.upstream),
-    ];
-    filters.into_iter().find_map(|(kind, name)| {
-        let name = Name::new(name.as_deref()?).ok()?;
-        Some((kind, name))
-    })
-}
-
-/// Returns the point for one step. Returns `None` if `route` had no requests in the step.
-fn to_point(from_s: u64, counts: &Counts, route: Option<&str>) -> Option<TrafficPoint> {
-    let stats = match route {
-        Some(route) => counts.route(route)?,
-        None => &counts.totals().stats,
-    };
-    Some(TrafficPoint {
-        from_s,
-        requests: stats.tally.requests,
-        client_errors: stats.tally.client_errors,
-        errors: stats.tally.errors,
-        ms: traffic::Quantiles::from_durations(&stats.durations).map(quantiles),
-    })
-}
-
 async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Answer<UnusedRoutes> {
     const DEFAULT_PERIOD_S: u64 = 90 * 86_400;
 
@@ -614,17 +339,4 @@ async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Answer<UnusedR
         routes,
         silent,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_chart_of_the_past_has_the_steps_that_nodes_still_store() {
-        let now_s = 100 * 86_400;
-        let lengths_s = [299, 3_600, 8 * 86_400, 61 * 86_400]
-            .map(|age_s| step_length_s(&(now_s - age_s..now_s - age_s + 240), now_s));
-        assert_eq!(lengths_s, [10, 60, 3_600, 86_400]);
-    }
 }

@@ -1,0 +1,156 @@
+//! Compares the traffic before and after a revision.
+
+use std::{cmp::Reverse, collections::BTreeSet, sync::Arc, time::Duration};
+
+use base::clock::Timestamp;
+use model::{
+    NodeId, Revision,
+    api::{CompareTraffic, ComparedRoute, ComparedSide, TrafficComparison, Worse},
+};
+use traffic::{Counts, Harm, Parts, Symptom};
+
+use super::{committed_at_s, first_s};
+use crate::{
+    admin::server::{Answer, Call, Refusal, reply},
+    blame::Change,
+    cluster::{member::Member, questions::Answers},
+    node::Node,
+    traffic::{MINUTE_S, Span, TrafficQuestion, add_up, ask, installed_at},
+};
+
+/// A comparison needs this much time before and after the revision.
+const COMPARISON_WINDOW_S: u64 = 10 * MINUTE_S;
+
+pub(super) async fn compare(
+    node: Arc<Node>,
+    call: Call<CompareTraffic>,
+) -> Answer<TrafficComparison> {
+    let Revision(revision) = call.parameters.revision;
+    let member = &*node.member()?;
+    let past = member.consensus.past();
+    let newest = past.config.revision;
+    if Revision(revision) > newest {
+        return Err(Refusal::not_found(format!(
+            "there is no revision {revision}: the config is at {newest}"
+        )));
+    }
+
+    let (installed_s, silent) = match committed_at_s(&past, revision) {
+        Some(committed_s) => (committed_s, Vec::new()),
+        None => ask_install_time(&node, member, revision).await?,
+    };
+
+    // Skip the minute of the change, because it has traffic from both revisions.
+    let minute_s = installed_s / MINUTE_S * MINUTE_S;
+    let before_s = minute_s.saturating_sub(COMPARISON_WINDOW_S)..minute_s;
+    let after_s = minute_s + MINUTE_S..minute_s + MINUTE_S + COMPARISON_WINDOW_S;
+    let parts = Parts {
+        consumers: true,
+        ..Parts::ROUTES
+    };
+    let sums = vec![
+        Span::new(before_s, parts),
+        Span::new(after_s.clone(), parts),
+    ];
+    let question = TrafficQuestion { sums, steps: None };
+    let Answers { answers, silent } = ask(&node.traffic, member, question, &silent).await;
+    let before = add_up(&answers, 0);
+    let after = add_up(&answers, 1);
+
+    // The cluster may be younger than the first side, and the second side may not have ended.
+    let before_start_s = first_s(&answers).unwrap_or(minute_s);
+    let before_length = Duration::from_secs(minute_s.saturating_sub(before_start_s));
+    let after_end = Timestamp::from_secs(after_s.end).min(Timestamp::now());
+    let after_length = after_end.since(Timestamp::from_secs(after_s.start));
+
+    let mut harms = traffic::compare_stored((&before, before_length), (&after, after_length));
+    if let Some(change) = Change::new(&past, Revision(revision))
+        && change.can_revert
+    {
+        harms.retain(|route, harm| {
+            (after.route(route).is_some() || change.moves_requests())
+                && change.can_cause(&past.config, &node.catalog, route, harm)
+        });
+    }
+
+    let names: BTreeSet<&str> = before.routes().chain(after.routes()).collect();
+    let mut routes: Vec<ComparedRoute> = names
+        .into_iter()
+        .map(|route| compare_route(route, &before, &after, harms.get(route)))
+        .collect();
+    // Routes that got worse come first, and then the busiest ones.
+    routes.sort_by_key(|route| {
+        let requests = route.before.requests.saturating_add(route.after.requests);
+        (route.worse.is_none(), Reverse(requests))
+    });
+
+    let comparison = TrafficComparison {
+        revision: Revision(revision),
+        installed_s,
+        routes,
+        silent,
+    };
+    reply::json(&comparison)
+}
+
+/// Asks all nodes when a revision was installed. Returns the time in seconds since the Unix epoch,
+/// and the nodes that did not answer.
+async fn ask_install_time(
+    node: &Node,
+    member: &Member,
+    revision: u64,
+) -> Result<(u64, Vec<NodeId>), Refusal> {
+    let (installs, silent) = installed_at(&node.traffic, member, Timestamp::now().as_secs()).await;
+    if let Some(installed_s) = installs.get(&revision) {
+        return Ok((*installed_s, silent));
+    }
+
+    let hint = match installs.keys().next() {
+        Some(first) => format!(": the traffic is known for the revisions from {first} on"),
+        None => String::new(),
+    };
+    Err(Refusal::not_found(format!(
+        "no node knows when revision {revision} was installed{hint}"
+    )))
+}
+
+fn summarize_side(route: &str, counts: &Counts) -> ComparedSide {
+    let stats = counts.route(route);
+    let tally = stats.map(|stats| stats.tally).unwrap_or_default();
+    let p99_us = stats.and_then(|stats| stats.durations.percentile(99));
+    ComparedSide {
+        requests: tally.requests,
+        client_errors: tally.client_errors,
+        errors: tally.errors,
+        p99_ms: p99_us.map(|us| us / 1e3),
+    }
+}
+
+fn compare_route(
+    route: &str,
+    before: &Counts,
+    after: &Counts,
+    harm: Option<&Harm>,
+) -> ComparedRoute {
+    let before = summarize_side(route, before);
+    let after = summarize_side(route, after);
+    let worse = harm.map(|harm| {
+        let from = harm.usual;
+        let to = harm.share;
+        match harm.symptom {
+            Symptom::Errors => Worse::Errors { from, to },
+            Symptom::ClientErrors => Worse::ClientErrors { from, to },
+            Symptom::Redirects => Worse::Redirects { from, to },
+            Symptom::Slow => Worse::Slower {
+                from_ms: before.p99_ms.unwrap_or_default(),
+                to_ms: after.p99_ms.unwrap_or_default(),
+            },
+        }
+    });
+    ComparedRoute {
+        route: route.to_owned(),
+        before,
+        after,
+        worse,
+    }
+}
