@@ -78,67 +78,24 @@ impl PolicyType for AnyOf {
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
         let mut policies = Vec::with_capacity(spec.policies.len());
-        for (at, member) in spec.policies.iter().enumerate() {
-            match find(member, context) {
-                Ok(_) if spec.policies[..at].contains(member) => {
-                    violations.add(
-                        format!("policies[{at}]"),
-                        format!("{member} is in the list already"),
-                    );
+        for (index, name) in spec.policies.iter().enumerate() {
+            let path = format!("policies[{index}]");
+            match find_member(name, context) {
+                Ok(_) if spec.policies[..index].contains(name) => {
+                    violations.add(path, format!("{name} is in the list already"));
                 }
                 Ok(policy) => policies.push(policy),
-                Err(problem) => violations.add(format!("policies[{at}]"), problem),
+                Err(problem) => violations.add(path, problem),
             }
         }
-
         violations.into_result()?;
-        let declared: Vec<&Declaration> =
-            policies.iter().map(|policy| policy.declaration()).collect();
-        let headers = |except: Option<usize>| -> Vec<HeaderName> {
-            let others = declared
-                .iter()
-                .enumerate()
-                .filter(|(at, _)| Some(*at) != except);
-            others
-                .flat_map(|(_, one)| one.identity_headers.clone())
-                .collect()
-        };
-        let credentials: Vec<CredentialSource> = declared
-            .iter()
-            .flat_map(|one| one.credentials.clone())
+
+        let members = (0..policies.len())
+            .map(|index| Member::new(&policies, index))
             .collect();
-        let members = policies
-            .iter()
-            .zip(&declared)
-            .enumerate()
-            .map(|(at, (policy, own))| {
-                let sources = own.credentials.clone();
-                let other_sources = credentials
-                    .iter()
-                    .filter(|source| !sources.contains(source))
-                    .cloned()
-                    .collect();
-                Member {
-                    policy: policy.clone(),
-                    sources,
-                    other_sources,
-                    other_headers: headers(Some(at)),
-                }
-            });
-        let gives: Option<Vec<_>> = declared.iter().map(|one| one.gives.clone()).collect();
         Ok(Arc::new(AnyOf {
-            members: members.collect(),
-            declaration: Declaration {
-                gives: gives.map(|of_members| of_members.concat()),
-                credentials,
-                requires_credential: spec.otherwise == Otherwise::Refuse,
-                hides_credential: declared.iter().all(|one| one.hides_credential),
-                identity_headers: headers(None),
-                is_complete: declared
-                    .iter()
-                    .all(|one| one.is_complete && one.dependence == Dependence::None),
-                ..Declaration::default()
-            },
+            members,
+            declaration: merge_declarations(&policies, spec.otherwise),
             otherwise: spec.otherwise,
         }))
     }
@@ -156,15 +113,77 @@ impl PolicyType for AnyOf {
     }
 }
 
+impl Member {
+    /// Creates the member for the policy at `index` of the list.
+    fn new(policies: &[Arc<CompiledPolicy>], index: usize) -> Self {
+        let policy = policies[index].clone();
+        let sources = policy.declaration().credentials.clone();
+
+        let mut other_sources = Vec::new();
+        let mut other_headers = Vec::new();
+        for sibling in policies[..index].iter().chain(&policies[index + 1..]) {
+            let declaration = sibling.declaration();
+            other_sources.extend_from_slice(&declaration.credentials);
+            other_headers.extend_from_slice(&declaration.identity_headers);
+        }
+        other_sources.retain(|source| !sources.contains(source));
+
+        Self {
+            policy,
+            sources,
+            other_sources,
+            other_headers,
+        }
+    }
+
+    fn authenticator(&self) -> Option<&dyn Authenticator> {
+        self.policy.inner().authenticator()
+    }
+
+    /// Returns how well the request's credential fits this member.
+    fn fit(&self, exchange: &Exchange<'_>) -> Fit {
+        self.authenticator()
+            .map_or(Fit::Foreign, |authenticator| authenticator.fit(exchange))
+    }
+
+    fn asks_to_log_in(&self, exchange: &Exchange<'_>) -> bool {
+        self.authenticator()
+            .is_some_and(|authenticator| authenticator.asks_to_log_in(exchange))
+    }
+}
+
+/// Returns a declaration that holds whichever member is chosen.
+fn merge_declarations(policies: &[Arc<CompiledPolicy>], otherwise: Otherwise) -> Declaration {
+    let members: Vec<&Declaration> = policies.iter().map(|policy| policy.declaration()).collect();
+    let facts: Option<Vec<_>> = members.iter().map(|member| member.gives.clone()).collect();
+    Declaration {
+        gives: facts.map(|facts| facts.concat()),
+        credentials: members
+            .iter()
+            .flat_map(|member| member.credentials.clone())
+            .collect(),
+        requires_credential: otherwise == Otherwise::Refuse,
+        hides_credential: members.iter().all(|member| member.hides_credential),
+        identity_headers: members
+            .iter()
+            .flat_map(|member| member.identity_headers.clone())
+            .collect(),
+        is_complete: members
+            .iter()
+            .all(|member| member.is_complete && member.dependence == Dependence::None),
+        ..Declaration::default()
+    }
+}
+
 /// Returns a policy that can be in the list.
 ///
 /// # Errors
 /// The reason why the policy can't be a member.
-fn find(name: &Name, context: BuildContext<'_>) -> Result<Arc<CompiledPolicy>, String> {
+fn find_member(name: &Name, context: BuildContext<'_>) -> Result<Arc<CompiledPolicy>, String> {
     let spec = context
         .config
-        .and_then(|config| Some(&config.policies.get(name)?.spec));
-    let spec = spec.ok_or_else(|| format!("there is no policy {name}"))?;
+        .and_then(|config| Some(&config.policies.get(name)?.spec))
+        .ok_or_else(|| format!("there is no policy {name}"))?;
     let kind = &*spec.kind;
     if spec.is_shadow() {
         return Err(format!(
@@ -173,33 +192,26 @@ fn find(name: &Name, context: BuildContext<'_>) -> Result<Arc<CompiledPolicy>, S
     }
 
     // Nested lists could form a cycle, and can always be written as one list.
-    let policy = if kind == AnyOf::NAME {
-        None
-    } else {
-        Some(context.policy(name))
-    };
-    match policy {
-        Some(None) => Err(format!("the policy {name} is not valid")),
-        Some(Some(policy)) if policy.inner().authenticator().is_some() => Ok(policy),
-        _ => Err(format!(
-            "{name} has the type {kind}, which can't be in this list: name policies that check a \
-             credential, such as api-key and jwt"
-        )),
+    if kind != AnyOf::NAME {
+        let policy = context
+            .policy(name)
+            .ok_or_else(|| format!("the policy {name} is not valid"))?;
+        if policy.inner().authenticator().is_some() {
+            return Ok(policy);
+        }
     }
-}
-
-fn authenticators(policy: &Arc<CompiledPolicy>) -> impl Iterator<Item = &dyn Authenticator> {
-    policy.inner().authenticator().into_iter()
+    Err(format!(
+        "{name} has the type {kind}, which can't be in this list: name policies that check a \
+         credential, such as api-key and jwt"
+    ))
 }
 
 impl Policy for AnyOf {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        let Some(member) = self
-            .select_member(exchange)
-            .or_else(|| self.login(exchange))
-        else {
+        let Some(member) = self.select_member(exchange) else {
             return self.decide_without_credential(exchange);
         };
+
         // Strip the headers and credentials that this member does not verify.
         exchange.remove_headers(&member.other_headers);
         credential_source::remove(&member.other_sources, exchange);
@@ -211,10 +223,7 @@ impl Policy for AnyOf {
     }
 
     fn explain(&self, exchange: &Exchange<'_>, refused: Option<Reason>) -> Option<String> {
-        let Some(member) = self
-            .select_member(exchange)
-            .or_else(|| self.login(exchange))
-        else {
+        let Some(member) = self.select_member(exchange) else {
             let sources = list(self.members.iter().flat_map(|member| &member.sources), "or");
             return Some(format!("the request has no credential in {sources}"));
         };
@@ -227,53 +236,53 @@ impl Policy for AnyOf {
 }
 
 impl AnyOf {
-    /// Returns the first member that matches a credential in the request.
+    /// Returns the member that decides about the request.
     fn select_member(&self, exchange: &Exchange<'_>) -> Option<&Member> {
+        self.member_with_credential(exchange)
+            .or_else(|| self.member_with_login(exchange))
+    }
+
+    /// Returns the first member that matches a credential in the request.
+    fn member_with_credential(&self, exchange: &Exchange<'_>) -> Option<&Member> {
         let mut first: Option<usize> = None;
-        for (at, member) in self.members.iter().enumerate() {
-            if first.is_some_and(|first| first <= at) {
+        for (index, member) in self.members.iter().enumerate() {
+            if first.is_some_and(|first| first <= index) {
                 break;
             }
-            for source in member
-                .sources
-                .iter()
-                .filter(|source| has_credential(source, exchange))
-            {
-                let owner = self.owner(source, at, exchange);
-                first = Some(first.map_or(owner, |first| first.min(owner)));
+            for source in &member.sources {
+                if has_credential(source, exchange) {
+                    let owner = self.owner(source, index, exchange);
+                    first = Some(first.map_or(owner, |first| first.min(owner)));
+                }
             }
         }
         self.members.get(first?)
     }
 
     /// Returns the member that would send a request without credentials to a login, if any.
-    fn login(&self, exchange: &Exchange<'_>) -> Option<&Member> {
-        let asks = |member: &&Member| {
-            authenticators(&member.policy).any(|one| one.asks_to_log_in(exchange))
-        };
+    fn member_with_login(&self, exchange: &Exchange<'_>) -> Option<&Member> {
+        if self.otherwise != Otherwise::Refuse {
+            return None;
+        }
         self.members
             .iter()
-            .find(asks)
-            .filter(|_| self.otherwise == Otherwise::Refuse)
+            .find(|member| member.asks_to_log_in(exchange))
     }
 
     /// Returns the member that owns the credential in `source`. Falls back to `first`, the first
     /// member that reads this source, so that unrecognized credentials are refused.
     fn owner(&self, source: &CredentialSource, first: usize, exchange: &Exchange<'_>) -> usize {
-        let rivals =
-            (first..self.members.len()).filter(|at| self.members[*at].sources.contains(source));
-        if rivals.clone().nth(1).is_none() {
+        let candidates = (first..self.members.len())
+            .filter(|index| self.members[*index].sources.contains(source));
+        if candidates.clone().nth(1).is_none() {
             return first;
         }
-        let fit = |at: &usize| {
-            self.members[*at]
-                .policy
-                .inner()
-                .authenticator()
-                .map_or(Fit::Foreign, |one| one.fit(exchange))
-        };
+
         // On a tie, the first member wins.
-        rivals.rev().max_by_key(fit).unwrap_or(first)
+        candidates
+            .rev()
+            .max_by_key(|index| self.members[*index].fit(exchange))
+            .unwrap_or(first)
     }
 
     fn decide_without_credential(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
@@ -283,16 +292,12 @@ impl AnyOf {
         }
 
         let mut challenges: Vec<HeaderValue> = Vec::new();
-        for challenge in self
-            .members
-            .iter()
-            .flat_map(|member| authenticators(&member.policy))
-        {
-            challenges.extend(
-                challenge
-                    .challenge()
-                    .filter(|challenge| !challenges.contains(challenge)),
-            );
+        for authenticator in self.members.iter().filter_map(Member::authenticator) {
+            if let Some(challenge) = authenticator.challenge()
+                && !challenges.contains(&challenge)
+            {
+                challenges.push(challenge);
+            }
         }
 
         // A 401 needs a challenge (RFC 9110, section 15.5.2). There is none for certificates.

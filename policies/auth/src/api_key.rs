@@ -20,7 +20,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::{
-    credential_source::{self, SourceSpec},
+    credential_source::{self, NotFound, SourceSpec},
     identity::{self, Allow, Identity, OwnFields, WithShared},
     reasons,
     sentence::span,
@@ -29,10 +29,11 @@ use crate::{
 /// The shared fields that don't apply, because an API key has no claims.
 pub(super) const LEFT_OUT: [&str; 3] = ["consumer", "groups", "headers"];
 
-/// What an API key says about the caller.
+/// The facts about the caller that an API key provides.
 pub(super) const FACTS: [CallerFact; 3] =
     [CallerFact::Consumer, CallerFact::Groups, CallerFact::Key];
 
+/// The value of `WWW-Authenticate` in a response with 401.
 const CHALLENGE: HeaderValue = HeaderValue::from_static("ApiKey");
 
 /// Accepts only callers with a valid API key, and sends the consumer's name to the upstream.
@@ -53,15 +54,18 @@ fn source_default() -> SourceSpec {
     SourceSpec::Header("x-api-key".to_owned())
 }
 
-#[derive(Debug)]
-pub(crate) struct ApiKey {
-    sources: [CredentialSource; 1],
-    allow: Option<Allow>,
-    identity: Identity,
-}
-
 impl OwnFields for Spec {
     const LEFT_OUT: &'static [&'static str] = &LEFT_OUT;
+}
+
+/// A compiled `api-key` policy.
+#[derive(Debug)]
+pub(crate) struct ApiKey {
+    /// Where clients send the key.
+    sources: [CredentialSource; 1],
+    /// `None` accepts all consumers.
+    allow: Option<Allow>,
+    identity: Identity,
 }
 
 impl PolicyType for ApiKey {
@@ -78,6 +82,7 @@ impl PolicyType for ApiKey {
         }
         let identity = shared.compile(context.name, &mut violations);
         let source = violations.require(source)?;
+
         Ok(Arc::new(ApiKey {
             sources: [source],
             allow: spec.allow,
@@ -100,9 +105,10 @@ impl PolicyType for ApiKey {
 
 impl Policy for ApiKey {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        let refusal = |reason| refusal(reason, "The request needs a valid API key.", CHALLENGE);
         self.identity.check_request(exchange, &self.sources)?;
-        let caller = self.caller(exchange).map_err(refusal)?;
+        let caller = self
+            .authenticate(exchange)
+            .map_err(|reason| refusal(reason, "The request needs a valid API key.", CHALLENGE))?;
         self.identity.admit(exchange, caller, &self.sources);
         Ok(Verdict::Pass)
     }
@@ -120,21 +126,21 @@ impl Policy for ApiKey {
 
     fn explain(&self, exchange: &Exchange<'_>, refused: Option<Reason>) -> Option<String> {
         let reason = refused?;
-        credential_source::explain(&self.sources, exchange, "API key").or_else(|| {
-            explain(
-                exchange,
-                &credential_source::find(&self.sources, exchange).ok()?,
-                reason,
-            )
-        })
+        match credential_source::find(&self.sources, exchange) {
+            Ok(credential) => explain(exchange, &credential, reason),
+            Err(_) => credential_source::explain(&self.sources, exchange, "API key"),
+        }
     }
 }
 
 impl Authenticator for ApiKey {
     fn fit(&self, exchange: &Exchange<'_>) -> Fit {
-        let is_key =
-            |text: &str| text.starts_with(key::PREFIX) || exchange.directory.key(text).is_some();
-        if credential_source::find(&self.sources, exchange).is_ok_and(|text| is_key(&text)) {
+        let Ok(credential) = credential_source::find(&self.sources, exchange) else {
+            return Fit::Foreign;
+        };
+
+        // An imported key can lack the prefix.
+        if credential.starts_with(key::PREFIX) || exchange.directory.key(&credential).is_some() {
             Fit::Good
         } else {
             Fit::Foreign
@@ -143,6 +149,79 @@ impl Authenticator for ApiKey {
 
     fn challenge(&self) -> Option<HeaderValue> {
         Some(CHALLENGE)
+    }
+}
+
+impl ApiKey {
+    /// Returns the consumer who owns the request's key, if the policy permits the consumer.
+    fn authenticate<'a>(&self, exchange: &mut Exchange<'a>) -> Result<Caller<'a>, Reason> {
+        let credential =
+            credential_source::find(&self.sources, exchange).map_err(NotFound::key_reason)?;
+        let key = find_key(exchange, &credential)?;
+        let caller = identify_owner(exchange, key)?;
+        check_allowed(&caller, self.allow.as_ref())?;
+        Ok(caller)
+    }
+}
+
+/// Looks up the API key that a client has sent.
+///
+/// # Errors
+/// If the key is malformed or unknown.
+pub(super) fn find_key<'a>(
+    exchange: &Exchange<'a>,
+    credential: &str,
+) -> Result<&'a StoredKey, Reason> {
+    if !key::FOREIGN_BYTES.contains(&credential.len()) {
+        return Err(reasons::KEY_MALFORMED);
+    }
+    if let Some(key) = exchange.directory.key(credential) {
+        return Ok(key);
+    }
+
+    // The checksum is only verified for unknown keys; a known key is well-formed.
+    if key::is_well_formed(credential) || key::is_foreign(credential) {
+        Err(reasons::KEY_UNKNOWN)
+    } else {
+        Err(reasons::KEY_MALFORMED)
+    }
+}
+
+/// Returns the owner of an API key as the caller, and records the use of the key.
+///
+/// # Errors
+/// If the key has expired, or its owner may not send requests.
+pub(super) fn identify_owner<'a>(
+    exchange: &mut Exchange<'a>,
+    key: &StoredKey,
+) -> Result<Caller<'a>, Reason> {
+    let (name, consumer) = exchange
+        .directory
+        .consumer(key.consumer.as_str())
+        .ok_or(reasons::KEY_UNKNOWN)?;
+    exchange.verified_consumer = Some(name);
+    if key.is_expired(exchange.now) {
+        return Err(reasons::KEY_EXPIRED);
+    }
+
+    let mut caller = exchange.caller.clone().unwrap_or_default();
+    caller.identify(name, consumer)?;
+    caller.key = Some(key.id().into());
+    exchange.directory.record_use(key, exchange.now);
+    Ok(caller)
+}
+
+/// Checks the caller against the field `allow`, if the policy has it.
+///
+/// # Errors
+/// If `allow` names neither the consumer nor any of its groups.
+pub(super) fn check_allowed(caller: &Caller<'_>, allow: Option<&Allow>) -> Result<(), Reason> {
+    let Some(allow) = allow else {
+        return Ok(());
+    };
+    match &caller.consumer {
+        Some(consumer) if allow.contains(consumer, &caller.groups) => Ok(()),
+        _ => Err(reasons::CONSUMER_NOT_ALLOWED),
     }
 }
 
@@ -159,76 +238,6 @@ pub(super) fn refusal(reason: Reason, text: &'static str, challenge: HeaderValue
     }
 }
 
-impl ApiKey {
-    /// Returns the consumer who owns the request's key, if the policy permits the consumer.
-    fn caller<'a>(&self, exchange: &mut Exchange<'a>) -> Result<Caller<'a>, Reason> {
-        let credential = credential_source::find(&self.sources, exchange)
-            .map_err(|problem| problem.with_key())?;
-        let key = find_key(exchange, &credential)?;
-        check_allowed(owner(exchange, key)?, self.allow.as_ref())
-    }
-}
-
-/// Returns the owner of an API key, if the policy has no `allow` or names the owner there.
-pub(super) fn check_allowed<'a>(
-    caller: Caller<'a>,
-    allow: Option<&Allow>,
-) -> Result<Caller<'a>, Reason> {
-    let is_named = |allow: &Allow| {
-        caller
-            .consumer
-            .as_ref()
-            .is_some_and(|name| allow.contains(name, &caller.groups))
-    };
-    if allow.is_none_or(is_named) {
-        Ok(caller)
-    } else {
-        Err(reasons::CONSUMER_NOT_ALLOWED)
-    }
-}
-
-/// Returns the API key with this credential.
-pub(super) fn find_key<'a>(
-    exchange: &Exchange<'a>,
-    credential: &str,
-) -> Result<&'a StoredKey, Reason> {
-    if !key::FOREIGN_BYTES.contains(&credential.len()) {
-        return Err(reasons::KEY_MALFORMED);
-    }
-    // The checksum is only verified for unknown keys; a known key is well-formed.
-    exchange.directory.key(credential).ok_or_else(|| {
-        let has_form = key::is_well_formed(credential) || key::is_foreign(credential);
-        if has_form {
-            reasons::KEY_UNKNOWN
-        } else {
-            reasons::KEY_MALFORMED
-        }
-    })
-}
-
-/// Returns the owner of an API key.
-///
-/// # Errors
-/// If the key has expired, or its owner may not send requests.
-pub(super) fn owner<'a>(
-    exchange: &mut Exchange<'a>,
-    key: &StoredKey,
-) -> Result<Caller<'a>, Reason> {
-    let (name, consumer) = exchange
-        .directory
-        .consumer(key.consumer.as_str())
-        .ok_or(reasons::KEY_UNKNOWN)?;
-    exchange.verified_consumer = Some(name);
-    if key.is_expired(exchange.now) {
-        return Err(reasons::KEY_EXPIRED);
-    }
-    let mut caller = exchange.caller.clone().unwrap_or_default();
-    caller.identify(name, consumer)?;
-    caller.key = Some(key.id().into());
-    exchange.directory.record_use(key, exchange.now);
-    Ok(caller)
-}
-
 /// Explains why a request with this API key was refused.
 pub(super) fn explain(exchange: &Exchange<'_>, credential: &str, reason: Reason) -> Option<String> {
     let Some(key) = exchange.directory.key(credential) else {
@@ -239,20 +248,21 @@ pub(super) fn explain(exchange: &Exchange<'_>, credential: &str, reason: Reason)
         return Some(text.to_owned());
     };
 
-    let name = key.id();
+    if reason == reasons::KEY_EXPIRED
+        && let Some(expired_at) = key.expires_at()
+    {
+        let id = key.id();
+        let elapsed = span(exchange.now.as_secs().saturating_sub(expired_at.as_secs()));
+        return Some(format!("the API key `{id}` has expired {elapsed} ago"));
+    }
+
     let consumer = key.consumer.as_str();
-    Some(match (reason, key.expires_at()) {
-        (reasons::KEY_EXPIRED, Some(expired_at)) => {
-            format!(
-                "the API key `{name}` has expired {} ago",
-                span(exchange.now.as_secs().saturating_sub(expired_at.as_secs()))
-            )
-        }
-        (reasons::CONSUMER_NOT_ALLOWED, _) => {
-            format!("`allow` names neither the consumer `{consumer}` nor one of its groups")
-        }
-        _ => return identity::explain_consumer(exchange, consumer, reason),
-    })
+    if reason == reasons::CONSUMER_NOT_ALLOWED {
+        return Some(format!(
+            "`allow` names neither the consumer `{consumer}` nor one of its groups"
+        ));
+    }
+    identity::explain_consumer(exchange, consumer, reason)
 }
 
 #[cfg(test)]

@@ -101,16 +101,10 @@ impl PolicyType for Authorize {
         }
 
         let scope = context.scope_with_secrets(body_scope());
-        let mut compile = |rules: Vec<RuleSpec>, field: &str| -> Box<[Rule]> {
-            let rules = rules.into_iter().enumerate();
-            rules
-                .map(|(index, rule)| {
-                    rule.compile(&format!("{field}[{index}]"), &scope, &mut violations)
-                })
-                .collect()
-        };
-        let deny = compile(spec.deny, "deny");
-        let allow = spec.allow.map(|rules| compile(rules, "allow"));
+        let deny = compile_rules(spec.deny, "deny", &scope, &mut violations);
+        let allow = spec
+            .allow
+            .map(|rules| compile_rules(rules, "allow", &scope, &mut violations));
         violations.into_result()?;
 
         let reads_method = deny
@@ -136,26 +130,46 @@ impl PolicyType for Authorize {
     /// Groups and consumers must exist: a mistyped name in `deny` would let everybody pass.
     fn references(spec: &Spec) -> Vec<Reference> {
         let mut references = Vec::new();
-        for (list, rules) in [
-            ("deny", &spec.deny[..]),
-            ("allow", spec.allow.as_deref().unwrap_or_default()),
-        ] {
-            for (at, rule) in rules.iter().enumerate() {
+        let allow = spec.allow.as_deref().unwrap_or_default();
+        for (list, rules) in [("deny", spec.deny.as_slice()), ("allow", allow)] {
+            for (index, rule) in rules.iter().enumerate() {
                 let groups = rule.groups.iter().flatten();
                 let consumers = rule.consumers.iter().flatten();
                 references.extend(Reference::list(
-                    &format!("{list}[{at}].groups"),
+                    &format!("{list}[{index}].groups"),
                     Kind::Group,
                     groups,
                 ));
                 references.extend(Reference::list(
-                    &format!("{list}[{at}].consumers"),
+                    &format!("{list}[{index}].consumers"),
                     Kind::Consumer,
                     consumers,
                 ));
             }
         }
         references
+    }
+}
+
+/// Compiles the rules of the list `field`.
+fn compile_rules(
+    specs: Vec<RuleSpec>,
+    field: &str,
+    scope: &Scope,
+    violations: &mut Violations,
+) -> Box<[Rule]> {
+    let mut rules = Vec::with_capacity(specs.len());
+    for (index, spec) in specs.into_iter().enumerate() {
+        rules.push(spec.compile(&format!("{field}[{index}]"), scope, violations));
+    }
+    rules.into()
+}
+
+/// Parses a method, which must be in upper case.
+fn parse_method(text: &str) -> Result<Method, String> {
+    match Method::from_bytes(text.as_bytes()) {
+        Ok(method) if text == text.to_ascii_uppercase() => Ok(method),
+        _ => Err(format!("{text:?} is not a method: write for example GET")),
     }
 }
 
@@ -169,29 +183,26 @@ impl RuleSpec {
             &format!("{path}.methods"),
             self.methods.as_deref().unwrap_or_default(),
         );
-        if let Some(message) = self
-            .when
-            .as_deref()
-            .and_then(foreign_syntax::condition_warning)
+        if let Some(when) = &self.when
+            && let Some(message) = foreign_syntax::condition_warning(when)
         {
             review.warn(format!("{path}.when"), message);
         }
 
         // Some providers issue such scopes, so they can't be refused.
-        for scope in self
-            .scopes
-            .iter()
-            .flatten()
-            .filter(|scope| scope.contains(['*', ' ', ',']))
-        {
+        for scope in self.scopes.iter().flatten() {
+            if !scope.contains(['*', ' ', ',']) {
+                continue;
+            }
             let message =
                 format!("{scope:?} matches only a scope with exactly this name: list each scope");
             review.warn(format!("{path}.scopes"), message);
         }
     }
 
-    fn compile(self, path: &str, scope: &Scope, violations: &mut Violations) -> Rule {
-        if matches!(
+    /// True if the rule has no condition.
+    fn is_empty(&self) -> bool {
+        matches!(
             self,
             Self {
                 groups: None,
@@ -201,7 +212,11 @@ impl RuleSpec {
                 scopes: None,
                 when: None
             }
-        ) {
+        )
+    }
+
+    fn compile(self, path: &str, scope: &Scope, violations: &mut Violations) -> Rule {
+        if self.is_empty() {
             violations.add(
                 path.to_owned(),
                 "matches every request: add a condition".to_owned(),
@@ -211,21 +226,18 @@ impl RuleSpec {
         let addresses = self.addresses.map(|texts| {
             violations.parse_each(&format!("{path}.addresses"), &texts, str::parse::<Cidr>)
         });
-        let parse_method = |text: &str| {
-            let method = Method::from_bytes(text.as_bytes())
-                .ok()
-                .filter(|_| text == text.to_ascii_uppercase());
-            method.ok_or_else(|| format!("{text:?} is not a method: write for example GET"))
-        };
         let methods = self
             .methods
             .map(|texts| violations.parse_each(&format!("{path}.methods"), &texts, parse_method));
-        let when = self.when.and_then(|text| {
-            let program = Program::compile(&text, scope);
-            program
-                .map_err(|problems| violations.add_problems(&format!("{path}.when"), &problems))
-                .ok()
-        });
+        let when = self
+            .when
+            .and_then(|text| match Program::compile(&text, scope) {
+                Ok(program) => Some(program),
+                Err(problems) => {
+                    violations.add_problems(&format!("{path}.when"), &problems);
+                    None
+                }
+            });
         let scopes = self
             .scopes
             .unwrap_or_default()
@@ -233,6 +245,7 @@ impl RuleSpec {
             .map(Box::from)
             .collect();
         let body = BodyUse::of(when.iter().flat_map(Program::names));
+
         Rule {
             groups: self.groups,
             consumers: self.consumers,
@@ -276,10 +289,8 @@ impl Rule {
     fn needs(&self) -> impl Iterator<Item = CallerFact> {
         let consumer = self.consumers.as_ref().map(|_| CallerFact::Consumer);
         let groups = self.groups.as_ref().map(|_| CallerFact::Groups);
-        consumer
-            .into_iter()
-            .chain(groups)
-            .chain(self.scopes.first().map(|_| CallerFact::Scopes))
+        let scopes = self.scopes.first().map(|_| CallerFact::Scopes);
+        [consumer, groups, scopes].into_iter().flatten()
     }
 
     fn reads_method(&self) -> bool {
@@ -287,19 +298,22 @@ impl Rule {
         self.methods.is_some() || names.any(|name| name.as_str() == "request.method")
     }
 
+    /// True if `methods` or `when` mentions HEAD.
+    fn names_head(&self) -> bool {
+        if let Some(methods) = &self.methods
+            && methods.contains(&Method::HEAD)
+        {
+            return true;
+        }
+        self.when
+            .as_ref()
+            .is_some_and(|when| when.text().contains("HEAD"))
+    }
+
     /// Returns the method to match against this rule. A HEAD request is also checked as GET, unless
     /// the rule mentions HEAD explicitly.
     fn effective_method<'m>(&self, exchange: &Exchange<'_>, method: &'m str) -> &'m str {
-        let names_head = || {
-            self.methods
-                .as_ref()
-                .is_some_and(|methods| methods.contains(&Method::HEAD))
-                || self
-                    .when
-                    .as_ref()
-                    .is_some_and(|when| when.text().contains("HEAD"))
-        };
-        if *exchange.method == Method::HEAD && method == "GET" && names_head() {
+        if *exchange.method == Method::HEAD && method == "GET" && self.names_head() {
             "HEAD"
         } else {
             method
@@ -314,55 +328,37 @@ impl Rule {
         doubt: IfUndecidable,
     ) -> Option<Mismatch> {
         let method = self.effective_method(exchange, method);
-        let consumer = exchange
-            .caller
-            .as_ref()
-            .and_then(|caller| caller.consumer.as_ref());
-        if self
-            .methods
-            .as_ref()
-            .is_some_and(|methods| !methods.iter().any(|one| one.as_str() == method))
+        if let Some(methods) = &self.methods
+            && !methods.iter().any(|listed| listed.as_str() == method)
         {
             return Some(Mismatch::Methods);
         }
-
-        let is_member =
-            |groups: &BTreeSet<Name>| exchange.groups().iter().any(|group| groups.contains(group));
-        if self
-            .groups
-            .as_ref()
-            .is_some_and(|groups| !is_member(groups))
+        if let Some(groups) = &self.groups
+            && !exchange.groups().iter().any(|group| groups.contains(group))
         {
             return Some(Mismatch::Groups);
         }
-
-        let is_named = |consumers: &BTreeSet<Name>| {
-            consumer.is_some_and(|consumer| consumers.contains(consumer))
-        };
-        if self
-            .consumers
-            .as_ref()
-            .is_some_and(|consumers| !is_named(consumers))
+        if let Some(consumers) = &self.consumers
+            && !consumer_name(exchange).is_some_and(|name| consumers.contains(name))
         {
             return Some(Mismatch::Consumers);
         }
-
-        let is_within = |ranges: &[Cidr]| match exchange.client.exact() {
-            Some(client) => ranges.iter().any(|range| range.contains(client)),
-            None => doubt == IfUndecidable::Matches,
-        };
-        if self
-            .addresses
-            .as_ref()
-            .is_some_and(|ranges| !is_within(ranges))
-        {
-            return Some(Mismatch::Addresses);
+        if let Some(ranges) = &self.addresses {
+            let is_within = match exchange.client.exact() {
+                Some(client) => ranges.iter().any(|range| range.contains(client)),
+                None => doubt == IfUndecidable::Matches,
+            };
+            if !is_within {
+                return Some(Mismatch::Addresses);
+            }
         }
+
         if !exchange.is_body_loaded(self.body) {
             return Some(Mismatch::UnreadBody);
         }
         match exchange.condition(self.when.as_ref()?, method) {
-            Ok(Ok(is_true)) => (!is_true).then_some(Mismatch::When),
+            Ok(Ok(true)) => None,
+            Ok(Ok(false)) => Some(Mismatch::When),
             Ok(Err(failure)) => Some(Mismatch::Failed(failure)),
             Err(ambiguous) if ambiguous.is_in_body() => Some(Mismatch::AmbiguousBody(ambiguous)),
             Err(ambiguous) => Some(Mismatch::AmbiguousHead(ambiguous)),
@@ -375,9 +371,14 @@ impl Rule {
             .caller
             .as_ref()
             .and_then(|caller| caller.token.as_ref());
-        let known = token.map_or(&[][..], |token| &token.scopes);
-        self.scopes.iter().all(|scope| known.contains(scope))
+        let granted = token.map_or(&[][..], |token| &token.scopes);
+        self.scopes.iter().all(|scope| granted.contains(scope))
     }
+}
+
+/// Returns the name of the caller's consumer, if there is one.
+fn consumer_name<'e>(exchange: &'e Exchange<'_>) -> Option<&'e Name> {
+    exchange.caller.as_ref()?.consumer.as_ref()
 }
 
 impl Policy for Authorize {
@@ -409,6 +410,7 @@ impl Policy for Authorize {
                 .iter()
                 .any(|name| name.as_str().starts_with(prefix))
         };
+
         let field_names = if rules().any(|rule| rule.body != BodyUse::None) {
             FieldNames::Exact
         } else if reads("request.query") {
@@ -418,6 +420,7 @@ impl Policy for Authorize {
         };
         let reads_content =
             field_names != FieldNames::Unused || self.reads_method || reads("request.path");
+
         let needs = rules().flat_map(Rule::needs).collect();
         let denies_by = self.deny.iter().flat_map(Rule::needs).collect();
         Declaration {
@@ -432,7 +435,7 @@ impl Policy for Authorize {
 
     fn explain(&self, exchange: &Exchange<'_>, _: Option<Reason>) -> Option<String> {
         match self.find_for_methods(exchange, |method| self.check(exchange, method).err()) {
-            // The refusal itself says what is wrong with the body.
+            // The refusal already describes the error in the body.
             Ok(Some(Objection::UnreadBody(_) | Objection::AmbiguousBody(_))) => None,
             _ => Some(self.explain_decision(exchange)),
         }
@@ -465,9 +468,8 @@ impl Authorize {
             .filter_map(|method| str::from_utf8(method).ok());
 
         // Targets usually handle HEAD with their GET handler (RFC 9110, section 9.3.2).
-        Ok(named
-            .chain((sent == "HEAD").then_some("GET"))
-            .find_map(find))
+        let implied = (sent == "HEAD").then_some("GET");
+        Ok(named.chain(implied).find_map(find))
     }
 }
 
@@ -489,9 +491,9 @@ fn refuse(exchange: &mut Exchange<'_>, denial: &Denial<'_>) -> Refusal {
             r#"Bearer error="insufficient_scope", scope="{}""#,
             scopes.join(" ")
         );
-        refusal.headers.extend(
-            HeaderValue::try_from(challenge).map(|value| (header::WWW_AUTHENTICATE, value)),
-        );
+        if let Ok(value) = HeaderValue::try_from(challenge) {
+            refusal.headers.push((header::WWW_AUTHENTICATE, value));
+        }
     }
     refusal
 }

@@ -25,7 +25,8 @@ use serde::Deserialize;
 
 use self::users::{Users, UsersSpec};
 use crate::{
-    api_key, credential_source,
+    api_key,
+    credential_source::{self, NotFound},
     identity::{self, Allow, Identity, OwnFields, WithShared},
     reasons,
     sentence::quoted,
@@ -115,10 +116,11 @@ impl PolicyType for Basic {
 impl Policy for Basic {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         self.identity.check_request(exchange, &SOURCES)?;
-        let (user, password) = find(exchange).map_err(refusal)?;
+        let (user, password) = read_credentials(exchange).map_err(refusal)?;
         if let Some(users) = &self.users {
             return self.check_user(exchange, users, user, password);
         }
+
         let caller = self
             .find_consumer(exchange, &user, &password)
             .map_err(refusal)?;
@@ -127,9 +129,9 @@ impl Policy for Basic {
     }
 
     fn declare(&self) -> Declaration {
-        let of_users = [CallerFact::Issuer, CallerFact::Subject, CallerFact::Claims];
+        let user_facts = [CallerFact::Issuer, CallerFact::Subject, CallerFact::Claims];
         let gives = if self.users.is_some() {
-            of_users
+            user_facts
         } else {
             api_key::FACTS
         };
@@ -148,19 +150,18 @@ impl Policy for Basic {
         if reason == reasons::PASSWORD_WRONG {
             return Some("`users` has no such user, or the password is wrong".to_owned());
         }
-        let what = if self.users.is_some() {
-            "user name and password"
-        } else {
-            "user name and API key"
-        };
-        credential_source::explain(&SOURCES, exchange, what)
-            .or_else(|| explain(exchange, reason).filter(|_| self.users.is_none()))
+
+        if self.users.is_some() {
+            return credential_source::explain(&SOURCES, exchange, "user name and password");
+        }
+        credential_source::explain(&SOURCES, exchange, "user name and API key")
+            .or_else(|| explain(exchange, reason))
     }
 }
 
 impl Authenticator for Basic {
     fn fit(&self, exchange: &Exchange<'_>) -> Fit {
-        let Ok((user, password)) = find(exchange) else {
+        let Ok((user, password)) = read_credentials(exchange) else {
             return Fit::Foreign;
         };
         match &self.users {
@@ -176,7 +177,7 @@ impl Authenticator for Basic {
 }
 
 impl Basic {
-    /// Looks up the consumer by user name, and checks that the password is one of its API keys.
+    /// Returns the consumer whose API key is the password, if the user name names that consumer.
     fn find_consumer<'a>(
         &self,
         exchange: &mut Exchange<'a>,
@@ -184,12 +185,13 @@ impl Basic {
         password: &str,
     ) -> Result<Caller<'a>, Reason> {
         let key = api_key::find_key(exchange, password)?;
-        let caller = api_key::owner(exchange, key)?;
+        let caller = api_key::identify_owner(exchange, key)?;
         let named = exchange.directory.consumer(user).map(|(name, _)| name);
         if named != caller.consumer.as_ref() {
             return Err(reasons::USER_DIFFERS);
         }
-        api_key::check_allowed(caller, self.allow.as_ref())
+        api_key::check_allowed(&caller, self.allow.as_ref())?;
+        Ok(caller)
     }
 
     /// Decides about a request by the users of the policy. Waits if a hash must be computed.
@@ -208,6 +210,7 @@ impl Basic {
             let text = "Too many passwords are being checked. Try again later.";
             return Err(identity::unavailable(Reason::OverBudget, text));
         };
+
         let identity = self.identity.clone();
         let users = users.clone();
         Ok(Verdict::wait(async move {
@@ -225,20 +228,19 @@ fn decide(
     user: &str,
     is_right: bool,
 ) -> Result<Verdict, Refusal> {
-    let found = users
-        .get(user)
-        .filter(|_| is_right)
-        .ok_or(reasons::PASSWORD_WRONG);
-    found
-        .and_then(|caller| identity.accept(exchange, caller, &SOURCES))
+    let caller = match users.get(user) {
+        Some(caller) if is_right => caller,
+        _ => return Err(refusal(reasons::PASSWORD_WRONG)),
+    };
+    identity
+        .accept(exchange, caller, &SOURCES)
         .map_err(refusal)?;
     Ok(Verdict::Pass)
 }
 
 /// Returns the user name and the password of a request.
-fn find(exchange: &Exchange<'_>) -> Result<(String, String), Reason> {
-    let encoded =
-        credential_source::find(&SOURCES, exchange).map_err(|problem| problem.with_key())?;
+fn read_credentials(exchange: &Exchange<'_>) -> Result<(String, String), Reason> {
+    let encoded = credential_source::find(&SOURCES, exchange).map_err(NotFound::key_reason)?;
     decode(&encoded).ok_or(reasons::KEY_MALFORMED)
 }
 
@@ -252,12 +254,14 @@ fn decode(encoded: &str) -> Option<(String, String)> {
 
 /// Explains why a request's user name and key were refused.
 fn explain(exchange: &Exchange<'_>, reason: Reason) -> Option<String> {
-    let Some((user, password)) = decode(&credential_source::find(&SOURCES, exchange).ok()?) else {
+    let encoded = credential_source::find(&SOURCES, exchange).ok()?;
+    let Some((user, password)) = decode(&encoded) else {
         return Some("the text behind `Basic` is not NAME:KEY in Base64".to_owned());
     };
     if reason != reasons::USER_DIFFERS {
         return api_key::explain(exchange, &password, reason);
     }
+
     let key = exchange.directory.key(&password)?;
     Some(format!(
         "the API key belongs to the consumer `{}`, not to {}",

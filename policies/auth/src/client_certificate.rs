@@ -48,11 +48,13 @@ struct Allow {
     /// Alternative names of certificates, as `dns:a.example`, `uri:spiffe://a/b` or `email:a@b`. In
     /// `dns:*.example`, `*` stands for one label; in `uri:spiffe://a/*`, for any text.
     #[serde(default)]
-    #[schemars(length(max = ENTRIES_MAX), inner(pattern("^(dns|uri|email):.")), extend("x-text" = "plain"))]
+    #[schemars(length(max = ENTRIES_MAX), inner(pattern("^(dns|uri|email):.")))]
+    #[schemars(extend("x-text" = "plain"))]
     names: BTreeSet<String>,
     /// SHA-256 fingerprints of certificates in DER form, as 64 hexadecimal digits.
     #[serde(default)]
-    #[schemars(length(max = ENTRIES_MAX), inner(pattern("^[0-9A-Fa-f]{64}$")), extend("x-text" = "plain"))]
+    #[schemars(length(max = ENTRIES_MAX), inner(pattern("^[0-9A-Fa-f]{64}$")))]
+    #[schemars(extend("x-text" = "plain"))]
     fingerprints: BTreeSet<String>,
 }
 
@@ -117,11 +119,11 @@ fn check(allow: &Allow, violations: &mut Violations) {
             "would refuse every request: name subjects, names or fingerprints".to_owned(),
         );
     }
-    for text in allow
-        .subjects
-        .iter()
-        .filter(|text| distinguished_name::canonical(text).is_none())
-    {
+
+    for text in &allow.subjects {
+        if distinguished_name::canonical(text).is_some() {
+            continue;
+        }
         let message = format!(
             "{text:?} is not a distinguished name such as CN=api,O=Acme (RFC 4514); a comma in a \
              value is written \\,"
@@ -130,8 +132,8 @@ fn check(allow: &Allow, violations: &mut Violations) {
     }
 
     for text in &allow.names {
-        if !matches!(text.split_once(':'), Some(("dns" | "uri" | "email", rest)) if !rest.is_empty())
-        {
+        let (kind, name) = text.split_once(':').unwrap_or_default();
+        if !matches!(kind, "dns" | "uri" | "email") || name.is_empty() {
             violations.add(
                 "allow.names",
                 format!("{text:?} must begin with dns:, uri: or email:"),
@@ -162,34 +164,50 @@ impl Allow {
     }
 }
 
+/// True if an alternative name matches an entry of `allow.names`.
 fn pattern_matches(pattern: &str, name: &str) -> bool {
-    if let Some(behind) = pattern.strip_prefix("dns:*.") {
+    if let Some(domain) = pattern.strip_prefix("dns:*.") {
         let labels = name
             .strip_prefix("dns:")
             .and_then(|host| host.split_once('.'));
         return labels
-            .is_some_and(|(first, rest)| !first.is_empty() && rest.eq_ignore_ascii_case(behind));
+            .is_some_and(|(first, rest)| !first.is_empty() && rest.eq_ignore_ascii_case(domain));
     }
-    match pattern
-        .strip_suffix('*')
-        .filter(|pattern| pattern.starts_with("uri:"))
+    if let Some(prefix) = pattern.strip_suffix('*')
+        && prefix.starts_with("uri:")
     {
-        Some(beginning) => name.starts_with(beginning),
-        None if pattern.starts_with("dns:") => pattern.eq_ignore_ascii_case(name),
-        None => pattern == name,
+        return name.starts_with(prefix);
+    }
+
+    if pattern.starts_with("dns:") {
+        pattern.eq_ignore_ascii_case(name)
+    } else {
+        pattern == name
+    }
+}
+
+impl ConsumerBy {
+    /// Returns the part of the certificate that names the consumer.
+    fn read(self, certificate: &ClientCertificate) -> Option<&str> {
+        match self {
+            Self::CommonName => certificate.common_name.as_deref(),
+            Self::DnsName => certificate
+                .names
+                .iter()
+                .find_map(|name| name.strip_prefix("dns:")),
+            Self::Fingerprint => Some(&*certificate.info.fingerprint),
+        }
     }
 }
 
 impl Policy for ClientCertificatePolicy {
     fn declare(&self) -> Declaration {
-        let gives = Some(
-            self.consumer
-                .iter()
-                .flat_map(|_| [CallerFact::Consumer, CallerFact::Groups])
-                .collect(),
-        );
+        let facts = match self.consumer {
+            Some(_) => vec![CallerFact::Consumer, CallerFact::Groups],
+            None => Vec::new(),
+        };
         Declaration {
-            gives,
+            gives: Some(facts),
             credentials: SOURCES.to_vec(),
             requires_credential: true,
             ..Declaration::complete()
@@ -207,35 +225,26 @@ impl Policy for ClientCertificatePolicy {
         if certificate.info.not_after_s <= exchange.now.as_secs() {
             return Err(refuse(reasons::CERTIFICATE_EXPIRED));
         }
-        if self
-            .allow
-            .as_ref()
-            .is_some_and(|allow| !allow.matches(certificate))
+        if let Some(allow) = &self.allow
+            && !allow.matches(certificate)
         {
             return Err(refuse(reasons::CERTIFICATE_NOT_ALLOWED));
         }
         csrf::check(&SOURCES, exchange)?;
 
-        let Some(by) = self.consumer else {
+        let Some(part) = self.consumer else {
             return Ok(Verdict::Pass);
         };
-        let text = match by {
-            ConsumerBy::CommonName => certificate.common_name.as_deref(),
-            ConsumerBy::DnsName => certificate
-                .names
-                .iter()
-                .find_map(|name| name.strip_prefix("dns:")),
-            ConsumerBy::Fingerprint => Some(&*certificate.info.fingerprint),
-        };
-        let directory = exchange.directory;
+        let text = part
+            .read(certificate)
+            .ok_or_else(|| refuse(reasons::CONSUMER_UNKNOWN))?;
 
         // Common names often contain upper-case letters.
-        let found = text.and_then(|text| {
-            directory
-                .consumer(text)
-                .or_else(|| directory.consumer(&text.to_ascii_lowercase()))
-        });
-        let (name, consumer) = found.ok_or_else(|| refuse(reasons::CONSUMER_UNKNOWN))?;
+        let directory = exchange.directory;
+        let (name, consumer) = directory
+            .consumer(text)
+            .or_else(|| directory.consumer(&text.to_ascii_lowercase()))
+            .ok_or_else(|| refuse(reasons::CONSUMER_UNKNOWN))?;
         exchange.verified_consumer = Some(name);
 
         let mut caller = exchange.caller.clone().unwrap_or_default();

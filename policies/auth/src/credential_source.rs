@@ -35,7 +35,7 @@ pub(crate) enum NotFound {
 
 impl NotFound {
     /// Returns the reason for a request that needs an API key.
-    pub(crate) fn with_key(self) -> Reason {
+    pub(crate) fn key_reason(self) -> Reason {
         match self {
             Self::Missing => reasons::KEY_MISSING,
             Self::Repeated => reasons::KEY_REPEATED,
@@ -44,7 +44,7 @@ impl NotFound {
     }
 
     /// Returns the reason for a request that needs a token.
-    pub(crate) fn with_token(self) -> Reason {
+    pub(crate) fn token_reason(self) -> Reason {
         match self {
             Self::Missing => reasons::TOKEN_MISSING,
             Self::Repeated => reasons::TOKEN_REPEATED,
@@ -95,12 +95,6 @@ impl SourceSpec {
         path: &str,
         violations: &mut Violations,
     ) -> Option<CredentialSource> {
-        let is_cookie_name = |name: &str| {
-            !name.is_empty()
-                && name
-                    .bytes()
-                    .all(|byte| byte.is_ascii_graphic() && !b"=;,\"".contains(&byte))
-        };
         match self {
             Self::Bearer => Some(CredentialSource::Bearer),
             Self::Header(name) => {
@@ -134,6 +128,11 @@ impl SourceSpec {
     }
 }
 
+fn is_cookie_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_graphic() && !b"=;,\"".contains(&byte);
+    !name.is_empty() && name.bytes().all(is_allowed)
+}
+
 impl SourcesSpec {
     /// Compiles the sources. Errors are reported below this path.
     pub(crate) fn compile(
@@ -146,8 +145,8 @@ impl SourcesSpec {
             Self::Several(specs) => specs,
         };
         let mut sources = Vec::with_capacity(specs.len());
-        for (at, spec) in specs.into_iter().enumerate() {
-            let path = format!("{path}[{at}]");
+        for (index, spec) in specs.into_iter().enumerate() {
+            let path = format!("{path}[{index}]");
             let Some(source) = spec.compile(&path, violations) else {
                 continue;
             };
@@ -182,74 +181,91 @@ pub(crate) fn has_credential(source: &CredentialSource, exchange: &Exchange<'_>)
 /// Returns the credential of a request.
 ///
 /// # Errors
-/// If there is none, or more than one.
+/// If there is none, if there is more than one, or if it is not UTF-8.
 pub(crate) fn find<'e>(
     sources: &[CredentialSource],
     exchange: &'e Exchange<'_>,
 ) -> Result<Cow<'e, str>, NotFound> {
-    let mut found = None;
-    let mut add = |text: Cow<'e, [u8]>| {
-        if found.is_some() {
-            return Err(NotFound::Repeated);
-        }
-        let text = match text {
-            Cow::Borrowed(bytes) => std::str::from_utf8(bytes).ok().map(Cow::Borrowed),
-            Cow::Owned(bytes) => String::from_utf8(bytes).ok().map(Cow::Owned),
-        };
-        found = Some(text.ok_or(NotFound::Malformed)?);
-        Ok(())
-    };
+    let mut credential = SingleCredential(None);
     for source in sources {
         match source {
             CredentialSource::Bearer => {
-                authorization(exchange.headers, BEARER)?.map_or(Ok(()), |text| add(text.into()))?
+                if let Some(value) = authorization(exchange.headers, BEARER)? {
+                    credential.add(value.into())?;
+                }
             }
             CredentialSource::Basic => {
-                authorization(exchange.headers, BASIC)?.map_or(Ok(()), |text| add(text.into()))?
+                if let Some(value) = authorization(exchange.headers, BASIC)? {
+                    credential.add(value.into())?;
+                }
             }
             CredentialSource::Header(name) => {
-                exchange
-                    .headers
-                    .get_all(name)
-                    .iter()
-                    .try_for_each(|value| add(value.as_bytes().into()))?;
+                for value in exchange.headers.get_all(name) {
+                    credential.add(value.as_bytes().into())?;
+                }
             }
             CredentialSource::Cookie(name) => {
-                let mut values =
-                    cookie::pairs(exchange.headers).filter_map(|pair| cookie_value(pair, name));
-                values.try_for_each(|value| add(value.into()))?;
+                let pairs = cookie::pairs(exchange.headers);
+                for value in pairs.filter_map(|pair| cookie_value(pair, name)) {
+                    credential.add(value.into())?;
+                }
             }
             CredentialSource::Query(name) => {
                 let query = exchange.query.as_deref();
-                parameters(query, name).try_for_each(&mut add)?;
-                // The target could read another credential in `name[]` or `NAME`.
-                let values = reading::parameter(query, name);
-                let mut texts = values.iter();
-                if texts.next().flatten().is_some() && texts.any(|other| other.is_some()) {
+                for value in parameters(query, name) {
+                    credential.add(value)?;
+                }
+                if is_ambiguous_parameter(query, name) {
                     return Err(NotFound::Repeated);
                 }
             }
             CredentialSource::Subprotocol(entry) => {
-                for text in subprotocol::credentials(entry, exchange.headers) {
-                    add(text.ok_or(NotFound::Malformed)?)?;
+                for value in subprotocol::credentials(entry, exchange.headers) {
+                    credential.add(value.ok_or(NotFound::Malformed)?)?;
                 }
             }
             // A certificate has no text form, and was verified in the handshake.
             CredentialSource::Certificate => {}
         }
     }
-    found.ok_or(NotFound::Missing)
+    credential.0.ok_or(NotFound::Missing)
 }
 
-/// Explains why the request has no usable credential, or returns `None` if it has one. `what` names
+/// Collects the credential of a request, and refuses a second one.
+struct SingleCredential<'e>(Option<Cow<'e, str>>);
+
+impl<'e> SingleCredential<'e> {
+    fn add(&mut self, value: Cow<'e, [u8]>) -> Result<(), NotFound> {
+        if self.0.is_some() {
+            return Err(NotFound::Repeated);
+        }
+
+        let text = match value {
+            Cow::Borrowed(bytes) => std::str::from_utf8(bytes).ok().map(Cow::Borrowed),
+            Cow::Owned(bytes) => String::from_utf8(bytes).ok().map(Cow::Owned),
+        };
+        self.0 = Some(text.ok_or(NotFound::Malformed)?);
+        Ok(())
+    }
+}
+
+/// True if a target could read another value for this parameter, as in `name[]` or `NAME`.
+fn is_ambiguous_parameter(query: Option<&str>, name: &str) -> bool {
+    let readings = reading::parameter(query, name);
+    let mut values = readings.iter();
+    let first = values.next().flatten();
+    first.is_some() && values.any(|value| value.is_some())
+}
+
+/// Explains why the request has no usable credential, or returns `None` if it has one. `kind` names
 /// the credential, such as "API key".
 pub(crate) fn explain(
     sources: &[CredentialSource],
     exchange: &Exchange<'_>,
-    what: &str,
+    kind: &str,
 ) -> Option<String> {
     let problem = find(sources, exchange).err()?;
-    let at = list(sources, "or");
+    let locations = list(sources, "or");
     let scheme = sources.iter().find_map(|source| match source {
         CredentialSource::Bearer => Some("Bearer"),
         CredentialSource::Basic => Some("Basic"),
@@ -260,13 +276,15 @@ pub(crate) fn explain(
             if exchange.headers.contains_key(header::AUTHORIZATION) =>
         {
             format!(
-                "the request has no {what}: its `Authorization` header does not begin with \
+                "the request has no {kind}: its `Authorization` header does not begin with \
                  `{scheme}`"
             )
         }
-        (NotFound::Missing, _) => format!("the request has no {what} in {at}"),
-        (NotFound::Repeated, _) => format!("the request has more than one credential in {at}"),
-        (NotFound::Malformed, _) => format!("the {what} in {at} is no text"),
+        (NotFound::Missing, _) => format!("the request has no {kind} in {locations}"),
+        (NotFound::Repeated, _) => {
+            format!("the request has more than one credential in {locations}")
+        }
+        (NotFound::Malformed, _) => format!("the {kind} in {locations} is no text"),
     })
 }
 
@@ -276,10 +294,10 @@ const BASIC: &[u8] = b"basic";
 
 /// Returns the credential in an `Authorization` header, or `None` for other schemes than this one.
 fn strip_scheme<'v>(value: &'v HeaderValue, scheme: &[u8]) -> Option<&'v [u8]> {
-    let (found, credential) = value.as_bytes().split_at_checked(scheme.len())?;
+    let (prefix, credential) = value.as_bytes().split_at_checked(scheme.len())?;
     // Some servers also accept a tab.
     let is_separate = credential.first().is_none_or(u8::is_ascii_whitespace);
-    (is_separate && found.eq_ignore_ascii_case(scheme)).then(|| credential.trim_ascii())
+    (is_separate && prefix.eq_ignore_ascii_case(scheme)).then(|| credential.trim_ascii())
 }
 
 fn has_scheme(headers: &HeaderMap, scheme: &[u8]) -> bool {
@@ -292,22 +310,20 @@ fn has_scheme(headers: &HeaderMap, scheme: &[u8]) -> bool {
 /// Returns the credential of this scheme in the `Authorization` header, which must not be repeated.
 fn authorization<'h>(headers: &'h HeaderMap, scheme: &[u8]) -> Result<Option<&'h [u8]>, NotFound> {
     let lines = headers.get_all(header::AUTHORIZATION);
-    let found = lines.iter().find_map(|value| strip_scheme(value, scheme));
-    if found.is_some() && lines.iter().nth(1).is_some() {
+    let credential = lines.iter().find_map(|value| strip_scheme(value, scheme));
+    if credential.is_some() && lines.iter().nth(1).is_some() {
         Err(NotFound::Repeated)
     } else {
-        Ok(found)
+        Ok(credential)
     }
 }
 
+/// Returns the value of a cookie without its quotes, or `None` if the cookie has another name.
 fn cookie_value<'c>(pair: &'c [u8], name: &str) -> Option<&'c [u8]> {
-    let value = cookie::value(pair, name)?;
-    Some(
-        value
-            .strip_prefix(b"\"")
-            .and_then(|value| value.strip_suffix(b"\""))
-            .unwrap_or(value),
-    )
+    match cookie::value(pair, name)? {
+        [b'"', unquoted @ .., b'"'] => Some(unquoted),
+        value => Some(value),
+    }
 }
 
 /// Removes the credential from the forwarded request.
@@ -339,10 +355,10 @@ pub(crate) fn hide(
     exchange: &mut Exchange<'_>,
     hidden: &mut HiddenCredentials,
 ) {
-    for source in sources
-        .iter()
-        .filter(|source| has_credential(source, exchange))
-    {
+    for source in sources {
+        if !has_credential(source, exchange) {
+            continue;
+        }
         match source {
             CredentialSource::Cookie(name) => {
                 let pair =
@@ -353,9 +369,9 @@ pub(crate) fn hide(
             }
             CredentialSource::Query(name) => {
                 let pairs = exchange.query.as_deref().unwrap_or_default().split('&');
-                pairs
-                    .filter(|pair| query_edit::name(pair) == **name)
-                    .for_each(|pair| hidden.add_parameter(pair));
+                for pair in pairs.filter(|pair| query_edit::name(pair) == **name) {
+                    hidden.add_parameter(pair);
+                }
             }
             _ => {
                 if let Some(name) = source.header()
@@ -378,7 +394,7 @@ pub(crate) fn forward(sources: &[CredentialSource], exchange: &mut Exchange<'_>)
     }
 }
 
-/// Removes the headers, trailers, cookies and parameters that some servers mistake for the
+/// Removes the headers, trailers, cookies and parameters that some servers confuse with the
 /// credential, because they were never verified.
 pub(crate) fn remove_lookalikes(sources: &[CredentialSource], exchange: &mut Exchange<'_>) {
     for source in sources {
@@ -406,11 +422,9 @@ fn remove_parameters(exchange: &mut Exchange<'_>, name: &str, is_removed: impl F
         return;
     };
     let is_removed = |sent: &str| Spelling::Parameter.matches(sent, name) && is_removed(sent);
-    if query
-        .split(['&', ';'])
-        .any(|pair| is_removed(&query_edit::name(pair)))
-    {
-        let left = query_edit::without(query, is_removed).join("&");
-        exchange.query = (!left.is_empty()).then_some(Cow::Owned(left));
+    let mut pairs = query.split(['&', ';']);
+    if pairs.any(|pair| is_removed(&query_edit::name(pair))) {
+        let remaining = query_edit::without(query, is_removed).join("&");
+        exchange.query = (!remaining.is_empty()).then_some(Cow::Owned(remaining));
     }
 }

@@ -17,16 +17,7 @@ use crate::credential_source::has_credential;
 /// # Errors
 /// The response to a forged request.
 pub(crate) fn check(sources: &[CredentialSource], exchange: &Exchange<'_>) -> Result<(), Refusal> {
-    let is_forged = |source: &CredentialSource| {
-        matches!(
-            source,
-            CredentialSource::Cookie(_) | CredentialSource::Basic | CredentialSource::Certificate
-        ) && exchange.is_cross_origin()
-            && can_change_state(exchange)
-            && has_credential(source, exchange)
-            && !is_permitted(source, exchange)
-    };
-    if !sources.iter().any(is_forged) {
+    if !sources.iter().any(|source| is_forged(source, exchange)) {
         return Ok(());
     }
 
@@ -35,28 +26,32 @@ pub(crate) fn check(sources: &[CredentialSource], exchange: &Exchange<'_>) -> Re
     Err(Refusal::new(Code::Denied, Reason::OriginDenied, text))
 }
 
+/// True if a cross-origin page uses the credential in this source without permission.
+fn is_forged(source: &CredentialSource, exchange: &Exchange<'_>) -> bool {
+    let is_added_by_browser = matches!(
+        source,
+        CredentialSource::Cookie(_) | CredentialSource::Basic | CredentialSource::Certificate
+    );
+    let is_at_risk =
+        is_added_by_browser && exchange.is_cross_origin() && can_change_state(exchange);
+    is_at_risk && has_credential(source, exchange) && !is_permitted(source, exchange)
+}
+
 /// True for unsafe methods (RFC 9110, section 9.2.1), WebSockets, and requests that override their
 /// method.
 fn can_change_state(exchange: &Exchange<'_>) -> bool {
-    !exchange.method.is_safe()
-        || exchange.headers.contains_key(header::SEC_WEBSOCKET_KEY)
-        || reading::methods(
-            exchange.method.as_str(),
-            exchange.query.as_deref(),
-            exchange.headers,
-        )
-        .len()
-            > 1
+    if !exchange.method.is_safe() || exchange.headers.contains_key(header::SEC_WEBSOCKET_KEY) {
+        return true;
+    }
+    let query = exchange.query.as_deref();
+    let methods = reading::methods(exchange.method.as_str(), query, exchange.headers);
+    methods.len() > 1
 }
 
+/// True if the route's `cors` policy lets the request's origin use this credential.
 fn is_permitted(source: &CredentialSource, exchange: &Exchange<'_>) -> bool {
-    match exchange
-        .hooks
-        .notes
-        .get::<OriginAccess>()
-        .copied()
-        .unwrap_or_default()
-    {
+    let access = exchange.hooks.notes.get::<OriginAccess>();
+    match access.copied().unwrap_or_default() {
         OriginAccess::None => false,
         // The preflight has forbidden the browser to add credentials, so the page has set this
         // header itself.

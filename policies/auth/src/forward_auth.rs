@@ -131,14 +131,16 @@ impl Policy for ForwardAuthPolicy {
         let policy = self.0.clone();
         policy.identity.check_request(exchange, &[])?;
         let readings = auth_request::readings(exchange)?;
+
         // Ambiguous requests skip the cache, whose key covers only the literal method and path.
-        let decisions = policy.decisions.as_ref().filter(|_| readings.len() == 1);
-        let digest = decisions.and_then(|decisions| decisions.digest(exchange));
-        if let Some(known) = decisions
-            .zip(digest)
-            .and_then(|(decisions, digest)| decisions.get(&digest))
+        let mut digest = None;
+        if let Some(decisions) = &policy.decisions
+            && readings.len() == 1
         {
-            return policy.accept(exchange, &known);
+            digest = decisions.digest(exchange);
+            if let Some(approval) = digest.and_then(|digest| decisions.get(&digest)) {
+                return policy.accept(exchange, &approval);
+            }
         }
 
         let mut calls = Vec::new();
@@ -156,9 +158,9 @@ impl Policy for ForwardAuthPolicy {
         }
 
         Ok(Verdict::wait(async move {
-            let answered =
-                tokio::time::timeout(policy.service.timeout, call_sequentially(calls)).await;
-            let outcome = answered.unwrap_or(Err(Reason::ResponseTimeout));
+            let outcome = tokio::time::timeout(policy.service.timeout, call_sequentially(calls))
+                .await
+                .unwrap_or(Err(Reason::ResponseTimeout));
             move |exchange: &mut Exchange<'_>| policy.decide(exchange, outcome, digest)
         }))
     }
@@ -173,10 +175,8 @@ async fn call_sequentially(calls: Vec<impl Future<Output = Outcome>>) -> Outcome
         if !response.status().is_success() {
             return Ok(response);
         }
-        discard(std::mem::replace(
-            response.body_mut(),
-            ResponseBody::empty(),
-        ));
+        let body = std::mem::replace(response.body_mut(), ResponseBody::empty());
+        discard(body);
         first.get_or_insert(response);
     }
     first.ok_or(Reason::AuthUnavailable)
@@ -187,9 +187,8 @@ fn discard(body: ResponseBody) {
     if !body.is_end_stream() {
         spawn(Operation::Background, async move {
             // A long or slow body closes the connection instead.
-            let _ =
-                tokio::time::timeout(DRAIN_TIMEOUT, Limited::new(body, DRAIN_BYTES_MAX).collect())
-                    .await;
+            let drain = Limited::new(body, DRAIN_BYTES_MAX).collect();
+            let _ = tokio::time::timeout(DRAIN_TIMEOUT, drain).await;
         });
     }
 }
@@ -205,17 +204,21 @@ impl ForwardAuth {
         match outcome {
             Ok(response) if response.status().is_success() => {
                 let approval = Arc::new(self.read(&response));
-                let of_client = response.headers().iter();
-                let of_client =
-                    of_client.filter(|(name, _)| self.service.client_headers.contains(name));
-                let added: Vec<_> = of_client
-                    .map(|(name, value)| (name.clone(), value.clone()))
-                    .collect();
-                if !added.is_empty() {
-                    for (name, value) in added {
-                        exchange.hooks.add_personal_header(name, value);
+                let mut is_cacheable = true;
+                for (name, value) in response.headers() {
+                    if self.service.client_headers.contains(name) {
+                        exchange
+                            .hooks
+                            .add_personal_header(name.clone(), value.clone());
+                        // The cache does not store the headers for the client.
+                        is_cacheable = false;
                     }
-                } else if let (Some(decisions), Some(digest)) = (&self.decisions, digest) {
+                }
+
+                if is_cacheable
+                    && let Some(decisions) = &self.decisions
+                    && let Some(digest) = digest
+                {
                     decisions.insert(digest, approval.clone());
                 }
                 self.accept(exchange, &approval)
@@ -235,18 +238,20 @@ impl ForwardAuth {
     /// Extracts the caller's data from the service's response.
     fn read(&self, response: &Response<ResponseBody>) -> Approval {
         let headers = response.headers();
-        let values = |name: &HeaderName| {
-            headers
-                .get_all(name)
-                .iter()
-                .map(|value| (name.clone(), value.clone()))
-                .collect::<Vec<_>>()
-        };
-        let claims = self.service.take.iter();
-        let claims =
-            claims.filter_map(|name| Some((name.as_str(), facts::header(headers, name.as_str())?)));
+        let mut taken = Vec::new();
+        for name in &*self.service.take {
+            for value in headers.get_all(name) {
+                taken.push((name.clone(), value.clone()));
+            }
+        }
+
+        let claims = self
+            .service
+            .take
+            .iter()
+            .filter_map(|name| Some((name.as_str(), facts::header(headers, name.as_str())?)));
         Approval {
-            taken: self.service.take.iter().flat_map(values).collect(),
+            taken,
             identity: self.identity.read(Value::object(claims), ""),
         }
     }

@@ -55,12 +55,17 @@ impl Identity {
         &self.name
     }
 
-    /// Declares a policy that needs a credential in one of these sources, and reads its claims.
+    /// Declares a policy that needs a credential in any of these sources, and reads its claims.
     pub(super) fn declare(&self, sources: &[CredentialSource]) -> Declaration {
         use CallerFact::{Claims, Client, Consumer, Groups, Issuer, Scopes, Subject};
         let mut gives = vec![Issuer, Subject, Client, Scopes, Claims];
-        gives.extend(self.consumer.iter().flat_map(|_| [Consumer, Groups]));
-        gives.extend(self.groups.as_ref().map(|_| Groups));
+        if self.consumer.is_some() {
+            gives.extend([Consumer, Groups]);
+        }
+        if self.groups.is_some() {
+            gives.push(Groups);
+        }
+
         Declaration {
             gives: Some(gives),
             credentials: sources.to_vec(),
@@ -81,16 +86,13 @@ impl Identity {
         exchange: &Exchange<'_>,
         sources: &[CredentialSource],
     ) -> Result<(), Refusal> {
-        if self
-            .confirmed_within
-            .is_none_or(|time| exchange.freshness.holds_for(time))
+        if let Some(max_age) = self.confirmed_within
+            && !exchange.freshness.holds_for(max_age)
         {
-            return csrf::check(sources, exchange);
+            let text = "Credentials can't be checked at the moment. Try again later.";
+            return Err(unavailable(Reason::Isolated, text));
         }
-        Err(unavailable(
-            Reason::Isolated,
-            "Credentials can't be checked at the moment. Try again later.",
-        ))
+        csrf::check(sources, exchange)
     }
 
     /// Accepts a request if the config permits this caller, and informs the target and later
@@ -101,22 +103,22 @@ impl Identity {
     pub(super) fn accept(
         &self,
         exchange: &mut Exchange<'_>,
-        found: &ClaimedIdentity,
+        claimed: &ClaimedIdentity,
         sources: &[CredentialSource],
     ) -> Result<(), Reason> {
-        if found.omits_groups {
+        if claimed.omits_groups {
             return Err(reasons::GROUPS_OMITTED);
         }
         let directory = exchange.directory;
-        if !found.binding.is_proven(exchange) {
+        if !claimed.binding.is_proven(exchange) {
             return Err(reasons::TOKEN_BINDING);
         }
-        if directory.is_revoked(&found.token) {
+        if directory.is_revoked(&claimed.token) {
             return Err(reasons::TOKEN_REVOKED);
         }
 
         let mut caller = exchange.caller.clone().unwrap_or_default();
-        match &found.consumer {
+        match &claimed.consumer {
             None => {}
             Some(ConsumerClaim::Unreadable) => return Err(reasons::CONSUMER_UNKNOWN),
             Some(ConsumerClaim::Named(text)) => {
@@ -126,10 +128,15 @@ impl Identity {
             }
         }
 
-        caller.add_groups(found.groups.iter().filter_map(|text| directory.group(text)));
-        caller.token.get_or_insert_with(|| found.token.clone());
+        caller.add_groups(
+            claimed
+                .groups
+                .iter()
+                .filter_map(|text| directory.group(text)),
+        );
+        caller.token.get_or_insert_with(|| claimed.token.clone());
         self.admit(exchange, caller, sources);
-        for (name, value) in &found.headers {
+        for (name, value) in &claimed.headers {
             exchange.headers.insert(name.clone(), value.clone());
         }
         Ok(())
@@ -142,11 +149,10 @@ impl Identity {
         mut caller: Caller<'a>,
         sources: &[CredentialSource],
     ) {
-        caller.has_checked_authorization |= sources.iter().any(|source| {
-            source
-                .header()
-                .is_some_and(|name| name == header::AUTHORIZATION)
-        });
+        caller.has_checked_authorization |= sources
+            .iter()
+            .any(|source| source.header() == Some(header::AUTHORIZATION));
+
         exchange.remove_headers(&self.header_names);
         credential_source::remove_lookalikes(sources, exchange);
         if self.hides_credential {

@@ -33,7 +33,7 @@ use crate::{
     provider::{Provider, ProviderFailure, ProviderRequest, Providers, client::Credentials},
     reasons,
     sentence::{list, quoted, span},
-    token::{self, Token},
+    token::{self, Claims},
 };
 
 /// The maximum length of a token, in bytes.
@@ -74,9 +74,8 @@ impl PolicyType for IntrospectPolicy {
         let mut violations = Violations::default();
         let identity = shared.compile(context.name, &mut violations);
         let introspect = spec.compile(identity, context, &mut violations);
-        Ok(Arc::new(IntrospectPolicy(Arc::new(
-            violations.require(introspect)?,
-        ))))
+        let introspect = violations.require(introspect)?;
+        Ok(Arc::new(IntrospectPolicy(Arc::new(introspect))))
     }
 
     fn review(WithShared(_, shared): &Self::Spec, review: &mut Review) {
@@ -105,6 +104,7 @@ impl Policy for IntrospectPolicy {
         if !self.0.needs_discovery(exchange) {
             return self.0.decide(exchange);
         }
+
         let policy = self.0.clone();
         let fetching = policy
             .provider
@@ -166,10 +166,10 @@ impl Introspect {
         let token = match credential_source::find(&self.sources, exchange) {
             Ok(token) if token.len() <= TOKEN_BYTES_MAX => token.into_owned(),
             Ok(_) => return Err(token::refusal(reasons::TOKEN_MALFORMED)),
-            Err(problem) => return Err(token::refusal(problem.with_token())),
+            Err(problem) => return Err(token::refusal(problem.token_reason())),
         };
         let key = token::digest(&token);
-        let last = match self.answers.get(&key) {
+        let stale = match self.answers.get(&key) {
             CacheLookup::Fresh(answer) => return self.finish(exchange, &answer),
             CacheLookup::Stale(answer) => Some(answer),
             CacheLookup::Nothing => None,
@@ -177,34 +177,34 @@ impl Introspect {
 
         // Some providers introspect a refresh token like an access token; only its own claims
         // differ.
-        let own_claims = Token::read(&token).and_then(|mut token| token.claims());
+        let own_claims = Claims::read_unverified(&token);
         if own_claims.is_ok_and(|claims| token::is_refresh_or_event(&claims.0)) {
             return Err(token::refusal(reasons::TOKEN_UNSUPPORTED));
         }
 
         let Some(request) = self.introspection_request(&token) else {
-            return self.finish_without_provider(exchange, last.as_deref());
+            return self.finish_without_provider(exchange, stale.as_deref());
         };
         let sending = || self.providers.send(request, exchange.client.single());
         let pending = self.answers.introspect(key, sending);
         let policy = self.clone();
         Ok(Verdict::wait(async move {
             let answer = pending.await.and_then(|response| policy.read(&response));
-            if policy.has_failed.load(Relaxed) != answer.is_err() && policy.reports.admit() {
-                policy.has_failed.store(answer.is_err(), Relaxed);
-                policy.report(answer.as_ref().err());
-            }
+            policy.report_change(answer.as_ref().err());
             if let Ok(answer) = &answer {
                 policy.answers.insert(key, answer.clone());
             }
 
             // Use a stale answer only if the provider is down. Otherwise, clients could extend a
             // token's life by overloading the gateway.
-            let last = last.filter(|_| matches!(answer, Err(ProviderFailure::Unreachable)));
+            let stale = match answer {
+                Err(ProviderFailure::Unreachable) => stale,
+                _ => None,
+            };
             move |exchange: &mut Exchange<'_>| match answer {
                 Ok(answer) => policy.finish(exchange, &answer),
                 Err(ProviderFailure::Busy) => Err(token::refusal(Reason::OverBudget)),
-                Err(_) => policy.finish_without_provider(exchange, last.as_deref()),
+                Err(_) => policy.finish_without_provider(exchange, stale.as_deref()),
             }
         }))
     }
@@ -227,7 +227,13 @@ impl Introspect {
     }
 
     /// Logs when the provider becomes unreachable or recovers.
-    fn report(&self, failure: Option<&ProviderFailure>) {
+    fn report_change(&self, failure: Option<&ProviderFailure>) {
+        let has_failed = failure.is_some();
+        if self.has_failed.load(Relaxed) == has_failed || !self.reports.admit() {
+            return;
+        }
+        self.has_failed.store(has_failed, Relaxed);
+
         let policy = self.identity.name();
         match failure {
             None => tracing::info!(%policy, "the identity provider answers again"),
@@ -256,17 +262,20 @@ impl Introspect {
         &self,
         response: &http::Response<bytes::Bytes>,
     ) -> Result<Arc<Answer>, ProviderFailure> {
-        let claims = Value::from_json(response.body().to_vec()).ok();
-        let claims = claims.filter(|_| response.status() == StatusCode::OK);
+        let status = response.status();
+        if status.is_server_error() {
+            return Err(ProviderFailure::Unreachable);
+        }
+        let unusable = ProviderFailure::Refused(status.as_u16());
+        if status != StatusCode::OK {
+            return Err(unusable);
+        }
+
+        let claims = Value::from_json(response.body().to_vec()).map_err(|_| unusable)?;
         let is_active = claims
-            .as_ref()
-            .and_then(|claims| claims.member("active")?.as_bool());
-        let (Some(claims), Some(is_active)) = (claims, is_active) else {
-            return Err(match response.status() {
-                status if status.is_server_error() => ProviderFailure::Unreachable,
-                status => ProviderFailure::Refused(status.as_u16()),
-            });
-        };
+            .member("active")
+            .and_then(|value| value.as_bool())
+            .ok_or(unusable)?;
 
         let expires_s = claims.member("exp").and_then(|value| value.as_double());
         #[expect(
@@ -275,6 +284,7 @@ impl Introspect {
             reason = "saturates"
         )]
         let expires_s = expires_s.map_or(u64::MAX, |seconds| seconds as u64);
+
         let problem = if is_active {
             self.problem(&claims)
         } else {
@@ -292,10 +302,9 @@ impl Introspect {
 
     /// Returns the reason to refuse an active token, if there is one.
     fn problem(&self, claims: &Value) -> Option<Reason> {
-        let is = |value: &Value, accepted: &str| value.as_text().as_deref() == Some(accepted);
-        if claims
-            .member("iss")
-            .is_some_and(|issuer| !is(&issuer, &self.issuer))
+        let has_text = |value: &Value, accepted: &str| value.as_text().as_deref() == Some(accepted);
+        if let Some(issuer) = claims.member("iss")
+            && !has_text(&issuer, &self.issuer)
         {
             return Some(reasons::TOKEN_ISSUER);
         }
@@ -308,7 +317,11 @@ impl Introspect {
 
         let audience = claims.member("aud").or_else(|| claims.member("client_id"));
         let values = audience.map(|value| value.elements().unwrap_or_else(|| vec![value]));
-        let is_accepted = |value: &Value| self.audience.iter().any(|accepted| is(value, accepted));
+        let is_accepted = |value: &Value| {
+            self.audience
+                .iter()
+                .any(|accepted| has_text(value, accepted))
+        };
         let is_for_us = values.is_some_and(|values| values.iter().any(is_accepted));
         (!is_for_us).then_some(reasons::TOKEN_AUDIENCE)
     }
@@ -332,9 +345,9 @@ impl Introspect {
     fn finish_without_provider(
         &self,
         exchange: &mut Exchange<'_>,
-        last: Option<&Answer>,
+        stale: Option<&Answer>,
     ) -> Result<Verdict, Refusal> {
-        match last {
+        match stale {
             Some(answer) => self.finish(exchange, answer),
             None => Err(token::refusal(Reason::KeysUnavailable)),
         }
@@ -355,43 +368,55 @@ impl Introspect {
                 format!("the token has another issuer than {}", quoted(&self.issuer))
             }
             reasons::TOKEN_AUDIENCE => {
-                let accepted = list(self.audience.iter().map(|one| quoted(one)), "or");
+                let accepted = list(self.audience.iter().map(|audience| quoted(audience)), "or");
                 format!("the token is valid, but its audience is not {accepted}")
             }
             Reason::KeysUnavailable => {
-                let error = match self.endpoint() {
-                    Some(url) => self.provider.failures.request_error(&url),
-                    None if self.provider.endpoints().is_some() => {
-                        Some("its discovery document has no introspection endpoint".to_owned())
-                    }
-                    None => self.provider.failures.fetch_error(),
-                };
+                let error = self.provider_error();
                 let error = error
                     .as_deref()
                     .unwrap_or("it has sent no valid answer in time");
                 format!("the identity provider does not say whether the token is active: {error}")
             }
-            _ => {
-                let known = self.answers.get(&token::digest(&token));
-                let (CacheLookup::Fresh(answer) | CacheLookup::Stale(answer)) = known else {
-                    return None;
-                };
-                let Answer::Accepted {
-                    identity,
-                    expires_s,
-                    ..
-                } = &*answer
-                else {
-                    return None;
-                };
-                if reason != reasons::TOKEN_EXPIRED {
-                    return self.identity.explain(exchange, identity, reason);
-                }
-                format!(
-                    "the token has expired {} ago",
-                    span(exchange.now.as_secs().saturating_sub(*expires_s))
-                )
-            }
+            _ => return self.explain_active_token(exchange, &token, reason),
         })
+    }
+
+    /// Returns why the provider can't introspect tokens, if the cause is known.
+    fn provider_error(&self) -> Option<String> {
+        match self.endpoint() {
+            Some(url) => self.provider.failures.request_error(&url),
+            None if self.provider.endpoints().is_some() => {
+                Some("its discovery document has no introspection endpoint".to_owned())
+            }
+            None => self.provider.failures.fetch_error(),
+        }
+    }
+
+    /// Explains why a token was refused although the provider has accepted it.
+    fn explain_active_token(
+        &self,
+        exchange: &Exchange<'_>,
+        token: &str,
+        reason: Reason,
+    ) -> Option<String> {
+        let answer = match self.answers.get(&token::digest(token)) {
+            CacheLookup::Fresh(answer) | CacheLookup::Stale(answer) => answer,
+            CacheLookup::Nothing => return None,
+        };
+        let Answer::Accepted {
+            identity,
+            expires_s,
+            ..
+        } = &*answer
+        else {
+            return None;
+        };
+
+        if reason == reasons::TOKEN_EXPIRED {
+            let elapsed = span(exchange.now.as_secs().saturating_sub(*expires_s));
+            return Some(format!("the token has expired {elapsed} ago"));
+        }
+        self.identity.explain(exchange, identity, reason)
     }
 }

@@ -1,5 +1,9 @@
 //! Policy `jwt`: authenticates callers by a JSON Web Token from an identity provider (RFC 7519, RFC
 //! 8725).
+//!
+//! For each request, the policy finds the token, verifies it (`check`), and accepts the caller that
+//! its claims name. If the provider may have rotated its keys, the request waits for a new key set,
+//! and the token is verified again.
 
 mod check;
 mod explain;
@@ -28,22 +32,23 @@ use policy::{
 
 use self::spec::Spec;
 use crate::{
-    credential_source,
+    credential_source::{self, NotFound},
     identity::{Identity, WithShared},
     provider::{Provider, Providers, Refresh},
     reasons,
     token::{
-        self, Expected, LEEWAY_S, Token, cache::CheckedToken, key_set::KeySet, verify::Problem,
+        self, Claims, Expected, LEEWAY_S, cache::CheckedToken, key_set::KeySet, verify::Problem,
     },
 };
 
 /// The maximum number of times a request's token is rechecked after key set changes.
 const CHECKS_MAX: usize = 4;
 
+/// A compiled `jwt` policy.
 #[derive(Debug)]
 struct Jwt {
     /// A unique id of this compiled policy, which scopes its entries in the token cache.
-    number: u64,
+    cache_id: u64,
     rules: Rules,
     identity: Identity,
     providers: Arc<Providers>,
@@ -61,6 +66,7 @@ pub(crate) struct JwtPolicy(Arc<Jwt>);
 struct Rules {
     expected: Expected,
     keys: Keys,
+    /// Where clients send the token.
     sources: Box<[CredentialSource]>,
     /// True if a policy of this cluster issues the tokens.
     is_own_issuer: bool,
@@ -73,7 +79,19 @@ struct Rules {
 enum Keys {
     /// Static keys from the config.
     Config(Arc<KeySet>),
+    /// Keys that are fetched from the identity provider.
     Provider(Arc<Provider>),
+}
+
+/// A fetch of the provider's keys, after which a token may turn out to be valid.
+struct Refetch<'p> {
+    provider: &'p Provider,
+    /// The version of the key set that has failed to verify the token, if there was a key set.
+    keys_version: Option<u64>,
+    /// Why the request is refused if the fetch is rate-limited.
+    reason_if_too_soon: Reason,
+    /// Why the request is refused if the fetch fails.
+    reason_if_failed: Reason,
 }
 
 impl PolicyType for JwtPolicy {
@@ -84,7 +102,8 @@ impl PolicyType for JwtPolicy {
     type Spec = WithShared<Spec>;
 
     fn build(WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
-        static NEXT_NUMBER: AtomicU64 = AtomicU64::new(0);
+        static NEXT_CACHE_ID: AtomicU64 = AtomicU64::new(0);
+
         let providers = Providers::from_context(context);
         let mut violations = Violations::default();
         // The cluster issues tokens for consumers.
@@ -96,15 +115,17 @@ impl PolicyType for JwtPolicy {
         let identity = shared.compile(context.name, &mut violations);
         let rules = spec.compile(&providers, context.config, &mut violations);
         let rules = violations.require(rules)?;
-        let number = NEXT_NUMBER.fetch_add(1, Relaxed);
+
+        let cache_id = NEXT_CACHE_ID.fetch_add(1, Relaxed);
         let waits_for_keys = !context.is_shadow || context.is_trial();
-        Ok(Arc::new(JwtPolicy(Arc::new(Jwt {
-            number,
+        let jwt = Jwt {
+            cache_id,
             rules,
             identity,
             providers,
             waits_for_keys,
-        }))))
+        };
+        Ok(Arc::new(Self(Arc::new(jwt))))
     }
 
     fn review(WithShared(spec, shared): &Self::Spec, review: &mut Review) {
@@ -134,19 +155,19 @@ impl PolicyType for JwtPolicy {
 
 impl Policy for JwtPolicy {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        self.0
-            .identity
-            .check_request(exchange, &self.0.rules.sources)?;
-        self.0.decide(exchange, 1)
+        let Self(jwt) = self;
+        jwt.identity.check_request(exchange, &jwt.rules.sources)?;
+        jwt.decide(exchange, 1)
     }
 
     fn declare(&self) -> Declaration {
-        let mut declaration = self.0.identity.declare(&self.0.rules.sources);
-        // A token of the cluster names the API key that it was issued for.
-        declaration
-            .gives
-            .get_or_insert_default()
-            .extend(self.0.rules.is_own_issuer.then_some(CallerFact::Key));
+        let Self(jwt) = self;
+        let mut declaration = jwt.identity.declare(&jwt.rules.sources);
+        if jwt.rules.is_own_issuer {
+            // A token of the cluster names the API key that it was issued for.
+            let facts = declaration.gives.get_or_insert_default();
+            facts.push(CallerFact::Key);
+        }
         declaration
     }
 
@@ -174,7 +195,7 @@ impl Authenticator for Jwt {
         let Ok(text) = credential_source::find(&self.rules.sources, exchange) else {
             return Fit::Foreign;
         };
-        match Token::read(&text).and_then(|mut token| token.claims()) {
+        match Claims::read_unverified(&text) {
             Ok(claims) if !claims.is_from(&self.rules.expected) => Fit::Foreign,
             Ok(claims) if claims.is_for(&self.rules.expected) => Fit::Good,
             Ok(_) => Fit::Related,
@@ -186,13 +207,9 @@ impl Authenticator for Jwt {
     }
 
     fn challenge(&self) -> Option<HeaderValue> {
-        let challenge = HeaderValue::from_static("Bearer");
-        let extended = self
-            .rules
-            .metadata
-            .as_deref()
-            .and_then(|with| resource::extend(&challenge, with));
-        Some(extended.unwrap_or(challenge))
+        let mut challenge = HeaderValue::from_static("Bearer");
+        self.add_metadata(&mut challenge);
+        Some(challenge)
     }
 }
 
@@ -203,106 +220,141 @@ impl Jwt {
         exchange: &mut Exchange<'_>,
         checks: usize,
     ) -> Result<Verdict, Refusal> {
-        let found = credential_source::find(&self.rules.sources, exchange)
-            .map_err(|problem| Problem::Refused(problem.with_token()));
-        let checked = found.and_then(|text| self.check(&text, exchange.now.as_secs()));
-        let problem = match checked {
-            Ok(checked) => match self.accept(exchange, &checked) {
-                Ok(()) => return Ok(Verdict::Pass),
-                Err(reason) => Problem::Refused(reason),
-            },
-            Err(problem) => problem,
+        let Err(problem) = self.authenticate(exchange) else {
+            return Ok(Verdict::Pass);
+        };
+        let Refetch {
+            provider,
+            keys_version,
+            reason_if_too_soon,
+            reason_if_failed,
+        } = self
+            .plan_refetch(exchange, problem)
+            .map_err(|reason| self.refusal(reason))?;
+
+        let client = exchange.client.single();
+        let may_check_again = checks < CHECKS_MAX;
+        match provider.refresh(keys_version, client, &self.providers.waiting) {
+            Refresh::Changed if may_check_again => self.decide(exchange, checks + 1),
+            Refresh::Wait(fetch) if may_check_again && self.waits_for_keys => {
+                let policy = self.clone();
+                Ok(Verdict::wait(async move {
+                    let is_fetched = fetch.await;
+                    move |exchange: &mut Exchange<'_>| {
+                        if !is_fetched {
+                            return Err(policy.refusal(reason_if_failed));
+                        }
+                        policy.decide(exchange, checks + 1)
+                    }
+                }))
+            }
+            Refresh::TooSoon => Err(self.refusal(reason_if_too_soon)),
+            Refresh::Changed | Refresh::Wait(_) | Refresh::Unavailable => {
+                Err(self.refusal(reason_if_failed))
+            }
+        }
+    }
+
+    /// Verifies the request's token with the current keys, and accepts its caller.
+    fn authenticate(&self, exchange: &mut Exchange<'_>) -> Result<(), Problem> {
+        let text = credential_source::find(&self.rules.sources, exchange)
+            .map_err(NotFound::token_reason)?;
+        let token = self.check(&text, exchange.now.as_secs())?;
+        self.accept(exchange, &token).map_err(Problem::Refused)
+    }
+
+    /// Accepts a request with a valid token, if the caller may use it here.
+    fn accept(&self, exchange: &mut Exchange<'_>, token: &CheckedToken) -> Result<(), Reason> {
+        // A token of the cluster is only valid as long as the API key that it was issued for.
+        if let Some(key_id) = &token.key
+            && !has_valid_key(exchange, key_id)
+        {
+            return Err(reasons::TOKEN_REVOKED);
+        }
+
+        self.identity
+            .accept(exchange, &token.identity, &self.rules.sources)?;
+        if let Some(key_id) = &token.key
+            && let Some(caller) = &mut exchange.caller
+        {
+            caller.key.get_or_insert_with(|| key_id.clone());
+        }
+        Ok(())
+    }
+
+    /// Decides whether newer keys could solve the problem of a token.
+    ///
+    /// # Errors
+    /// The reason to refuse the request, if newer keys can't help.
+    fn plan_refetch(
+        &self,
+        exchange: &Exchange<'_>,
+        problem: Problem,
+    ) -> Result<Refetch<'_>, Reason> {
+        let Keys::Provider(provider) = &self.rules.keys else {
+            return Err(problem.reason());
         };
 
-        // `too_soon` is the refusal reason if a refetch is rate-limited, `failed` if it fails.
-        let (provider, seen, too_soon, failed) = match (problem, &self.rules.keys) {
-            (Problem::UnknownKey(seen), Keys::Provider(provider)) => {
+        match problem {
+            Problem::UnknownKey(keys_version) => {
                 // The token may use a new key that isn't fetched yet, so don't make the client
                 // discard it.
-                let is_newer = self.is_newer_than_keys(exchange, provider);
-                let too_soon = if is_newer {
+                let reason_if_too_soon = if self.is_newer_than_keys(exchange, provider) {
                     reasons::TOKEN_KEY_NEW
                 } else {
                     reasons::TOKEN_KEY_UNKNOWN
                 };
-                (provider, seen, too_soon, Reason::KeysUnavailable)
-            }
-            (Problem::WrongSignature(seen), Keys::Provider(provider))
-                if self.is_newer_than_keys(exchange, provider) =>
-            {
-                (
+                Ok(Refetch {
                     provider,
-                    Some(seen),
-                    reasons::TOKEN_SIGNATURE,
-                    reasons::TOKEN_SIGNATURE,
-                )
+                    keys_version,
+                    reason_if_too_soon,
+                    reason_if_failed: Reason::KeysUnavailable,
+                })
             }
-            (Problem::WrongSignature(_), _) => return Err(self.refusal(reasons::TOKEN_SIGNATURE)),
-            (Problem::UnknownKey(_), _) => return Err(self.refusal(reasons::TOKEN_KEY_UNKNOWN)),
-            (Problem::Refused(reason), _) => return Err(self.refusal(reason)),
-        };
-        match provider.refresh(seen, exchange.client.single(), &self.providers.waiting) {
-            Refresh::Changed if checks < CHECKS_MAX => self.decide(exchange, checks + 1),
-            Refresh::Wait(fetched) if checks < CHECKS_MAX && self.waits_for_keys => {
-                let policy = self.clone();
-                Ok(Verdict::wait(async move {
-                    let is_fetched = fetched.await;
-                    move |exchange: &mut Exchange<'_>| match is_fetched {
-                        true => policy.decide(exchange, checks + 1),
-                        false => Err(policy.refusal(failed)),
-                    }
-                }))
+            // Some providers rotate a key without changing its id.
+            Problem::WrongSignature(version) if self.is_newer_than_keys(exchange, provider) => {
+                Ok(Refetch {
+                    provider,
+                    keys_version: Some(version),
+                    reason_if_too_soon: reasons::TOKEN_SIGNATURE,
+                    reason_if_failed: reasons::TOKEN_SIGNATURE,
+                })
             }
-            Refresh::TooSoon => Err(self.refusal(too_soon)),
-            _ => Err(self.refusal(failed)),
+            Problem::WrongSignature(_) | Problem::Refused(_) => Err(problem.reason()),
         }
     }
 
     /// True if the request's token claims to have been issued after the last key fetch.
     fn is_newer_than_keys(&self, exchange: &Exchange<'_>, provider: &Provider) -> bool {
-        let text = credential_source::find(&self.rules.sources, exchange).ok();
-        let claims =
-            text.and_then(|text| Token::read(&text).and_then(|mut token| token.claims()).ok());
-        let issued_s = claims.and_then(|claims| claims.time("iat").ok().flatten());
-        issued_s.is_some_and(|issued_s| issued_s.saturating_add(LEEWAY_S) > provider.fetched_s())
+        self.claimed_issue_time(exchange)
+            .is_some_and(|issued_s| issued_s.saturating_add(LEEWAY_S) > provider.fetched_s())
+    }
+
+    /// Returns the unverified `iat` of the request's token, in seconds since the Unix epoch.
+    fn claimed_issue_time(&self, exchange: &Exchange<'_>) -> Option<u64> {
+        let text = credential_source::find(&self.rules.sources, exchange).ok()?;
+        let claims = Claims::read_unverified(&text).ok()?;
+        claims.time("iat").ok()?
     }
 
     /// Returns the refusal for a reason. It tells the client where to get a token.
     fn refusal(&self, reason: Reason) -> Refusal {
         let mut refusal = token::refusal(reason);
-        for (_, challenge) in refusal
-            .headers
-            .iter_mut()
-            .filter(|(name, _)| *name == header::WWW_AUTHENTICATE)
-        {
-            let extended = self
-                .rules
-                .metadata
-                .as_deref()
-                .and_then(|with| resource::extend(challenge, with));
-            *challenge = extended.unwrap_or_else(|| challenge.clone());
+        for (name, value) in &mut refusal.headers {
+            if *name == header::WWW_AUTHENTICATE {
+                self.add_metadata(value);
+            }
         }
         refusal
     }
 
-    /// Accepts a request with a valid token, if the caller may use it here.
-    fn accept(&self, exchange: &mut Exchange<'_>, checked: &CheckedToken) -> Result<(), Reason> {
-        let Some(name) = &checked.key else {
-            return self
-                .identity
-                .accept(exchange, &checked.identity, &self.rules.sources);
-        };
-
-        // A token of the cluster is only valid as long as the API key that it was issued for.
-        if !has_valid_key(exchange, name) {
-            return Err(reasons::TOKEN_REVOKED);
+    /// Adds the URL of the protected resource metadata to a challenge, if the policy has metadata.
+    fn add_metadata(&self, challenge: &mut HeaderValue) {
+        if let Some(parameters) = &self.rules.metadata
+            && let Some(extended) = resource::extend(challenge, parameters)
+        {
+            *challenge = extended;
         }
-        self.identity
-            .accept(exchange, &checked.identity, &self.rules.sources)?;
-        if let Some(caller) = &mut exchange.caller {
-            caller.key.get_or_insert_with(|| name.clone());
-        }
-        Ok(())
     }
 }
 

@@ -121,6 +121,15 @@ struct OpenSession {
     caller: AccessToken,
 }
 
+/// When the browser gets new cookies for its session.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Renewal {
+    /// Only to keep an active session from expiring.
+    IfDue,
+    /// With this response, because the session has changed.
+    Now,
+}
+
 impl PolicyType for LoginPolicy {
     const NAME: &'static str = "login";
     const EXAMPLE: &'static str =
@@ -156,7 +165,9 @@ impl PolicyType for LoginPolicy {
     }
 
     fn check_object(kind: Kind, name: &Name, config: &Config, violations: &mut Violations) {
-        if let Some(sso) = config.sso.get(name).filter(|_| kind == Kind::Sso) {
+        if kind == Kind::Sso
+            && let Some(sso) = config.sso.get(name)
+        {
             sso::check(name, &sso.spec, violations);
         }
     }
@@ -182,10 +193,9 @@ impl PolicyType for LoginPolicy {
         let Some(providers) = state.get::<Providers>() else {
             return;
         };
-        control.tasks.push(Box::pin(logouts::store_until_shutdown(
-            cluster.clone(),
-            providers.receive_logouts(),
-        )));
+        let store_logouts =
+            logouts::store_until_shutdown(cluster.clone(), providers.receive_logouts());
+        control.tasks.push(Box::pin(store_logouts));
         refresh_owner::connect(&providers, cluster.clone(), control);
         control.sso = Some(Arc::new(AdminLogins::new(providers)));
     }
@@ -206,10 +216,10 @@ impl PolicyType for LoginPolicy {
 impl Policy for LoginPolicy {
     fn provider_outage(&self) -> Option<ProviderOutage> {
         let provider = &self.0.provider;
-        let of_tokens = provider
+        let token_outage = provider
             .endpoints()
-            .and_then(|all| provider.endpoint_outage(all.token.as_deref()?));
-        of_tokens.or_else(|| provider.fetch_outage())
+            .and_then(|endpoints| provider.endpoint_outage(endpoints.token.as_deref()?));
+        token_outage.or_else(|| provider.fetch_outage())
     }
 
     fn declare(&self) -> Declaration {
@@ -218,13 +228,13 @@ impl Policy for LoginPolicy {
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let login = &self.0;
-        let own = exchange
+        let endpoint = exchange
             .path
             .strip_prefix("/.auth/")
             .and_then(|path| path.strip_prefix(login.identity.name().as_str()));
-        if let Some(own @ ("/callback" | "/logout" | "/backchannel-logout")) = own {
+        if let Some(endpoint @ ("/callback" | "/logout" | "/backchannel-logout")) = endpoint {
             exchange.exempt_decision();
-            return match own {
+            return match endpoint {
                 "/callback" => login.finish(exchange),
                 "/logout" => login.log_out(exchange),
                 _ => login.log_out_by_provider(exchange),
@@ -236,7 +246,7 @@ impl Policy for LoginPolicy {
             Ok(open) if open.session.needs_refresh(exchange.now.as_secs()) => {
                 login.refresh(exchange, open)
             }
-            Ok(open) => login.admit(exchange, open, false),
+            Ok(open) => login.admit(exchange, open, Renewal::IfDue),
             Err(problem) => login.decide_without_session(exchange, problem),
         }
     }
@@ -246,20 +256,17 @@ impl Policy for LoginPolicy {
     }
 
     fn explain(&self, exchange: &Exchange<'_>, refused: Option<Reason>) -> Option<String> {
-        let problem = match self.0.session(exchange) {
-            Ok(open) if refused.is_none() => {
-                return self
-                    .0
-                    .identity
-                    .explain_groups(exchange, &open.caller.claims);
-            }
-            Ok(open) => {
-                let found = self.0.identity.read_token(open.caller);
-                return self.0.identity.explain(exchange, &found, refused?);
-            }
-            Err(problem) => problem,
+        let Self(login) = self;
+        let caller = match login.session(exchange) {
+            Ok(open) => open.caller,
+            Err(problem) => return Some(problem.sentence().to_owned()),
         };
-        Some(problem.sentence().to_owned())
+        let Some(reason) = refused else {
+            return login.identity.explain_groups(exchange, &caller.claims);
+        };
+
+        let claimed = login.identity.read_token(caller);
+        login.identity.explain(exchange, &claimed, reason)
     }
 }
 
@@ -303,55 +310,56 @@ impl Login {
             .cookies
             .session_scope(&site.host)
             .ok_or(SessionProblem::Unreadable)?;
-        let text = self.sealer.open(Purpose::Session, scope, &sealed);
-        let session = text.and_then(|text| serde_json::from_slice::<Session>(&text).ok());
-        let session = session.ok_or(SessionProblem::Unreadable)?;
+        let json = self
+            .sealer
+            .open(Purpose::Session, scope, &sealed)
+            .ok_or(SessionProblem::Unreadable)?;
+        let session: Session =
+            serde_json::from_slice(&json).map_err(|_| SessionProblem::Unreadable)?;
+
         let now_s = exchange.now.as_secs();
         let is_usable = session.needs_refresh(now_s) || !session.lacks_token(&self.rules, now_s);
         if session.left_s(&self.rules, now_s) == 0 || !is_usable {
             return Err(SessionProblem::Ended);
         }
 
-        let caller = session.caller(&self.expected.issuer, &self.client_id);
-        let caller = caller.ok_or(SessionProblem::Unreadable)?;
+        let caller = session
+            .caller(&self.expected.issuer, &self.client_id)
+            .ok_or(SessionProblem::Unreadable)?;
         if exchange.directory.is_revoked(&caller) {
             return Err(SessionProblem::Revoked);
         }
         Ok(OpenSession { session, caller })
     }
 
-    /// Accepts a request with a session, if the caller may send it. `has_changed` is true if the
-    /// browser must store the session again.
+    /// Accepts a request with a session, if the caller may send it.
     fn admit(
         &self,
         exchange: &mut Exchange<'_>,
         open: OpenSession,
-        has_changed: bool,
+        renewal: Renewal,
     ) -> Result<Verdict, Refusal> {
         let OpenSession {
             mut session,
             caller,
         } = open;
-        let found = self.identity.read_token(AccessToken {
+        let claimed = self.identity.read_token(AccessToken {
             rotating_key: self.newest_key.clone(),
             ..caller
         });
         self.identity
-            .accept(exchange, &found, &[])
+            .accept(exchange, &claimed, &[])
             .map_err(identity::denied)?;
 
-        let tokens = session
-            .tokens
-            .as_ref()
-            .filter(|_| self.rules.forwards_token);
-        let token = tokens.and_then(|tokens| tokens.access.as_ref());
-        if let Some(mut value) =
-            token.and_then(|token| HeaderValue::try_from(format!("Bearer {token}")).ok())
+        if self.rules.forwards_token
+            && let Some(token) = session.access_token()
+            && let Ok(mut value) = HeaderValue::try_from(format!("Bearer {token}"))
         {
             value.set_sensitive(true);
             exchange.headers.insert(header::AUTHORIZATION, value);
         }
-        if has_changed || session.needs_renewal(&self.rules, exchange.now.as_secs()) {
+
+        if renewal == Renewal::Now || session.needs_renewal(&self.rules, exchange.now.as_secs()) {
             let cookies = self.store(exchange, &mut session, &return_url::requested(exchange))?;
             for cookie in cookies {
                 exchange
@@ -362,12 +370,12 @@ impl Login {
         Ok(Verdict::Pass)
     }
 
-    /// Encrypts a session into cookies. `again` is the retry link for the error page.
+    /// Encrypts a session into cookies. `retry_url` is the link on the error page.
     fn store(
         &self,
         exchange: &Exchange<'_>,
         session: &mut Session,
-        again: &str,
+        retry_url: &str,
     ) -> Result<Vec<HeaderValue>, Refusal> {
         let now_s = exchange.now.as_secs();
         let site = Site::new(exchange).ok_or_else(page::unavailable)?;
@@ -375,19 +383,20 @@ impl Login {
             .cookies
             .session_scope(&site.host)
             .ok_or_else(page::outside_domain)?;
+
         session.renewed_s = now_s;
         loop {
             let text = serde_json::to_vec(&session).map_err(|_| page::unavailable())?;
-            let sealed = self.sealer.seal(Purpose::Session, scope, now_s, &text);
-            let sealed = sealed.ok_or_else(page::unavailable)?;
+            let sealed = self
+                .sealer
+                .seal(Purpose::Session, scope, now_s, &text)
+                .ok_or_else(page::unavailable)?;
             let left_s = session.left_s(&self.rules, now_s);
-            if let Some(cookies) = self
-                .cookies
-                .session
-                .store(&sealed, left_s, exchange.headers)
-            {
+            let session_cookie = &self.cookies.session;
+            if let Some(cookies) = session_cookie.store(&sealed, left_s, exchange.headers) {
                 return Ok(cookies);
             }
+
             if !session.shorten() {
                 let policy = self.identity.name();
                 let bytes = text.len();
@@ -396,7 +405,7 @@ impl Login {
                     bytes,
                     "a session is too large for cookies: choose what is stored with session.claims"
                 );
-                return Err(page::too_large(session, again));
+                return Err(page::too_large(session, retry_url));
             }
         }
     }
@@ -411,6 +420,7 @@ impl Login {
         if !self.is_shadow && site::is_navigation(exchange) {
             return self.ask_to_log_in(exchange, problem);
         }
+
         let text = "The request has no login session, or its session has expired. Open a page of \
                     this site to log in.";
         let mut refusal = Refusal::new(Code::Unauthenticated, reasons::SESSION_MISSING, text);
@@ -432,6 +442,7 @@ impl Login {
         if let Some(endpoints) = self.provider.endpoints() {
             return next(self, exchange, &endpoints);
         }
+
         let fetching = self
             .provider
             .fetch_endpoints(exchange.client.single(), &self.providers.waiting);
@@ -459,10 +470,8 @@ impl Login {
 
 /// Answers a request with a redirect that also sets cookies.
 fn redirect(to: &str, cookies: impl IntoIterator<Item = HeaderValue>) -> Result<Verdict, Refusal> {
-    Ok(respond(
-        page::redirect(to).ok_or_else(page::unavailable)?,
-        cookies,
-    ))
+    let response = page::redirect(to).ok_or_else(page::unavailable)?;
+    Ok(respond(response, cookies))
 }
 
 /// Answers a request with a response that also sets cookies.

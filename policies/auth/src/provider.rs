@@ -48,14 +48,18 @@ use self::{
 };
 use crate::token::{cache::TokenCache, key_set::KeySet};
 
-/// The minimum interval between fetches: for unknown keys, and after a failed fetch.
-const INTERVAL_MIN: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(1));
-/// The maximum number of requests that wait for a provider's response: per node, and per client
-/// network. Each of them causes a request to the provider.
-const ANSWER_WAITERS_MAX: (usize, usize) = (4_096, 64);
-/// The same limits for requests that wait for keys. They share one fetch, so after a key rotation
+/// The minimum interval between fetches for unknown keys.
+const REFETCH_INTERVAL_MIN: Duration = Duration::from_secs(30);
+/// The minimum interval between fetches after a failure, or while there are no keys.
+const RETRY_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// The maximum number of requests that wait for a provider's response. Each causes a request to the
+/// provider.
+const ANSWER_WAITERS_PER_NODE: usize = 4_096;
+const ANSWER_WAITERS_PER_NETWORK: usize = 64;
+/// The maximum number of requests that wait for keys. They share one fetch, so after a key rotation
 /// all requests of a busy client wait together.
-const KEY_WAITERS_MAX: (usize, usize) = (16_384, 4_096);
+const KEY_WAITERS_PER_NODE: usize = 16_384;
+const KEY_WAITERS_PER_NETWORK: usize = 4_096;
 /// How long a request waits for a provider.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(5);
 
@@ -118,7 +122,10 @@ impl Endpoints {
     /// Returns true if a callback with the parameter `iss` can be from this provider, whose issuer
     /// is `issuer`. Otherwise the provider must not get the code (RFC 9207, section 2.4).
     pub(crate) fn accepts_callback(&self, issuer: &str, iss: Option<&str>) -> bool {
-        iss.map_or(!self.names_issuer, |iss| iss == issuer)
+        match iss {
+            Some(iss) => iss == issuer,
+            None => !self.names_issuer,
+        }
     }
 }
 
@@ -178,10 +185,18 @@ pub(crate) struct Provider {
 #[derive(Debug, Clone, Copy)]
 struct Fetches {
     is_running: bool,
+    /// The number of fetches that have ended.
     finished: u64,
     has_failed: bool,
     /// When a request last caused a fetch.
     requested: Option<Instant>,
+}
+
+impl Fetches {
+    /// True if no request has caused a fetch within this interval.
+    fn may_start(&self, interval: Duration) -> bool {
+        self.requested.is_none_or(|last| last.elapsed() >= interval)
+    }
 }
 
 /// How a request with an unknown key continues.
@@ -245,16 +260,14 @@ impl Provider {
         authorization: Option<HeaderValue>,
         form: String,
     ) -> ProviderRequest {
-        let source = self.source.clone();
-        let failures = self.failures.clone();
         ProviderRequest {
-            source,
+            source: self.source.clone(),
             url,
             authorization,
             form,
             is_repeatable: true,
             timeout: WAIT_MAX,
-            failures,
+            failures: self.failures.clone(),
         }
     }
 
@@ -272,16 +285,11 @@ impl Provider {
         }
 
         let interval = if seen.is_some() && !state.has_failed {
-            INTERVAL_MIN.0
+            REFETCH_INTERVAL_MIN
         } else {
-            INTERVAL_MIN.1
+            RETRY_INTERVAL_MIN
         };
-        let may_start = |state: &Fetches| {
-            state
-                .requested
-                .is_none_or(|last| last.elapsed() >= interval)
-        };
-        if !state.is_running && !may_start(&state) {
+        if !state.is_running && !state.may_start(interval) {
             return if state.has_failed {
                 Refresh::Unavailable
             } else {
@@ -292,22 +300,30 @@ impl Provider {
         let Some(permit) = waiting.try_acquire(client, 1) else {
             return Refresh::Unavailable;
         };
-        let is_new = self.fetches.send_if_modified(|state| {
-            let is_new = !state.is_running && may_start(state);
-            if is_new {
-                state.is_running = true;
-                state.requested = Some(Instant::now());
-            }
-            is_new
-        });
-        if is_new {
-            self.wake.notify_one();
-        }
+        self.request_fetch(interval);
         Refresh::Wait(async move {
             let _permit = permit;
-            let finished = receiver.wait_for(|now| now.finished > state.finished);
-            matches!(tokio::time::timeout(WAIT_MAX, finished).await, Ok(Ok(now)) if !now.has_failed)
+            let finished = receiver.wait_for(|current| current.finished > state.finished);
+            match tokio::time::timeout(WAIT_MAX, finished).await {
+                Ok(Ok(current)) => !current.has_failed,
+                _ => false,
+            }
         })
+    }
+
+    /// Wakes the fetcher, unless a fetch is running or was requested within this interval.
+    fn request_fetch(&self, interval: Duration) {
+        let is_started = self.fetches.send_if_modified(|state| {
+            if state.is_running || !state.may_start(interval) {
+                return false;
+            }
+            state.is_running = true;
+            state.requested = Some(Instant::now());
+            true
+        });
+        if is_started {
+            self.wake.notify_one();
+        }
     }
 
     /// Asks for the discovery document, and waits until the fetch has ended.
@@ -392,7 +408,7 @@ impl Providers {
     /// Returns an empty registry, and the tasks for the thread that talks to the providers.
     fn new() -> (Arc<Self>, ProviderTasks) {
         let (added, added_queue) = mpsc::unbounded_channel();
-        let (requests, request_queue) = mpsc::channel(ANSWER_WAITERS_MAX.0);
+        let (requests, request_queue) = mpsc::channel(ANSWER_WAITERS_PER_NODE);
         let (own_tokens, token_queue) = mpsc::unbounded_channel();
         let providers = Self {
             known: Mutex::default(),
@@ -403,8 +419,8 @@ impl Providers {
             refreshes: OnceLock::new(),
             refreshed: refresh::answers(),
             tokens: TokenCache::new(),
-            waiting: Budget::new(KEY_WAITERS_MAX.0, KEY_WAITERS_MAX.1),
-            request_budget: Budget::new(ANSWER_WAITERS_MAX.0, ANSWER_WAITERS_MAX.1),
+            waiting: Budget::new(KEY_WAITERS_PER_NODE, KEY_WAITERS_PER_NETWORK),
+            request_budget: Budget::new(ANSWER_WAITERS_PER_NODE, ANSWER_WAITERS_PER_NETWORK),
         };
         let tasks = ProviderTasks {
             added: added_queue,
@@ -432,13 +448,16 @@ impl Providers {
         let permit = self.request_budget.try_acquire(client, 1);
         // Without a permit or if the queue is full, the sender is dropped, which ends the wait.
         let is_sent = permit.is_some() && self.requests.try_send((request, sender)).is_ok();
+
         async move {
-            let _permit = permit.filter(|_| is_sent).ok_or(ProviderFailure::Busy)?;
-            let answered = tokio::time::timeout(wait_max, receiver).await;
-            answered
-                .ok()
-                .and_then(Result::ok)
-                .unwrap_or(Err(ProviderFailure::Unreachable))
+            let _permit = permit;
+            if !is_sent {
+                return Err(ProviderFailure::Busy);
+            }
+            match tokio::time::timeout(wait_max, receiver).await {
+                Ok(Ok(response)) => response,
+                _ => Err(ProviderFailure::Unreachable),
+            }
         }
     }
 
@@ -447,14 +466,14 @@ impl Providers {
         self.known.lock().get(source).and_then(Weak::upgrade)
     }
 
-    /// Returns the provider for this source. Its keys are refreshed for as long as it is
-    /// referenced.
+    /// Returns the provider for this source. Its keys are refreshed until the provider is dropped.
     pub(crate) fn watch(&self, source: KeySource) -> Arc<Provider> {
         let mut known = self.known.lock();
         known.retain(|_, provider| provider.strong_count() > 0);
         if let Some(provider) = known.get(&source).and_then(Weak::upgrade) {
             return provider;
         }
+
         let provider = Arc::new(Provider::new(source.clone()));
         known.insert(source, Arc::downgrade(&provider));
         // Fails only if the thread has ended. There are no keys then.

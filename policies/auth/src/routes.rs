@@ -35,18 +35,17 @@ pub(crate) fn not_found(
 
 /// Creates a route on which only this policy runs, so that it can answer the requests.
 pub(crate) fn answered_by(policy: &Name, host: Option<&str>, paths: &[String]) -> PolicyRoute {
-    let mut own = not_found(host, paths.iter().cloned().map(PathMatch::Exact));
-    own.route.policies.push(policy.clone());
-    own
+    let mut endpoint = not_found(host, paths.iter().cloned().map(PathMatch::Exact));
+    endpoint.route.policies.push(policy.clone());
+    endpoint
 }
 
 /// Creates a route that responds with a public JSON document, and to CORS preflights for it.
 pub(crate) fn document(host: &str, paths: &[String], document: &Value) -> PolicyRoute {
-    let mut own = not_found(Some(host), paths.iter().cloned().map(PathMatch::Exact));
-    own.route
-        .matches
-        .iter_mut()
-        .for_each(|one| one.methods = vec!["GET".into(), "HEAD".into(), "OPTIONS".into()]);
+    let mut endpoint = not_found(Some(host), paths.iter().cloned().map(PathMatch::Exact));
+    for condition in &mut endpoint.route.matches {
+        condition.methods = vec!["GET".into(), "HEAD".into(), "OPTIONS".into()];
+    }
 
     let headers = [
         ("content-type", "application/json"),
@@ -57,10 +56,10 @@ pub(crate) fn document(host: &str, paths: &[String], document: &Value) -> Policy
     let headers = headers
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .into();
-    own.route.respond = Some(Box::new(Respond {
+    endpoint.route.respond = Some(Box::new(Respond {
         status: 200,
         headers,
         body: document.to_string(),
     }));
-    own
+    endpoint
 }

@@ -2,12 +2,14 @@
 
 use std::fmt::Display;
 
-/// The maximum number of characters in a quoted string, and of items in a list.
-const MAX: (usize, usize) = (200, 10);
+/// The maximum number of characters in a quoted string.
+const QUOTE_CHARS_MAX: usize = 200;
+/// The maximum number of items in a list.
+const LIST_ITEMS_MAX: usize = 10;
 
 /// Quotes a string from a request.
 pub(crate) fn quoted(text: &str) -> String {
-    match text.char_indices().nth(MAX.0) {
+    match text.char_indices().nth(QUOTE_CHARS_MAX) {
         None => format!("`{text}`"),
         Some((end, _)) => format!("`{}…`", &text[..end]),
     }
@@ -16,8 +18,8 @@ pub(crate) fn quoted(text: &str) -> String {
 /// Joins items with commas, and the last two with `word`.
 pub(crate) fn list(texts: impl IntoIterator<Item = impl Display>, word: &str) -> String {
     let mut texts: Vec<String> = texts.into_iter().map(|text| text.to_string()).collect();
-    if texts.len() > MAX.1 {
-        let left_out = texts.split_off(MAX.1 - 1).len();
+    if texts.len() > LIST_ITEMS_MAX {
+        let left_out = texts.split_off(LIST_ITEMS_MAX - 1).len();
         texts.push(format!("{left_out} more"));
     }
     let Some(last) = texts.pop() else {

@@ -90,31 +90,36 @@ impl<'t> Token<'t> {
         if text.len() > TOKEN_BYTES_MAX {
             return Err(reasons::TOKEN_MALFORMED);
         }
+
         let malformed = reasons::TOKEN_MALFORMED;
         let (message, signature) = text.rsplit_once('.').ok_or(malformed)?;
-        let (head, claims) = message.split_once('.').ok_or(malformed)?;
+        let (header, claims) = message.split_once('.').ok_or(malformed)?;
         let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).map_err(|_| malformed);
-        let head: JoseHeader = serde_json::from_slice(&decode(head)?).map_err(|_| malformed)?;
-        let algorithm = parse_algorithm(&head.alg).ok_or(reasons::TOKEN_UNSUPPORTED)?;
+        let header: JoseHeader = serde_json::from_slice(&decode(header)?).map_err(|_| malformed)?;
+        let algorithm = parse_algorithm(&header.alg).ok_or(reasons::TOKEN_UNSUPPORTED)?;
 
         // Keys in the token itself prove nothing, and unknown extensions must not be ignored (RFC
         // 8725, section 3.10; RFC 7515, section 4.1.11).
-        if head.has_extensions || head.has_key || head.has_key_set_url || head.has_certificate_url {
+        let names_own_key = header.has_key || header.has_key_set_url || header.has_certificate_url;
+        if header.has_extensions || names_own_key {
             return Err(reasons::TOKEN_UNSUPPORTED);
         }
-        if !head.typ.as_deref().is_none_or(is_accepted) {
+        if let Some(media_type) = &header.typ
+            && !is_accepted(media_type)
+        {
             return Err(reasons::TOKEN_UNSUPPORTED);
         }
+
         Ok(Self {
             algorithm,
-            key_id: head.kid,
+            key_id: header.kid,
             message: message.as_bytes(),
             signature: decode(signature)?,
             payload: decode(claims)?,
         })
     }
 
-    /// Reads the claims.
+    /// Reads the claims. This consumes the payload, so a second call fails.
     ///
     /// # Errors
     /// If the payload is not a JSON object.
@@ -132,19 +137,48 @@ impl<'t> Token<'t> {
 /// These can be confused with access tokens (RFC 8725, section 3.12), and introspect as active (RFC
 /// 7662, section 2.1).
 pub(crate) fn is_refresh_or_event(claims: &Value) -> bool {
-    let is_refresh = |value: Value| {
-        let kinds = ["refresh", "refresh_token", "offline"];
-        value
-            .as_text()
-            .is_some_and(|text| kinds.iter().any(|kind| text.eq_ignore_ascii_case(kind)))
-    };
-    let mut kinds = ["typ", "token_use", "token_type"]
+    if claims.member("events").is_some() {
+        return true;
+    }
+    ["typ", "token_use", "token_type"]
         .iter()
-        .filter_map(|name| claims.member(name));
-    claims.member("events").is_some() || kinds.any(is_refresh)
+        .filter_map(|name| claims.member(name))
+        .any(|kind| is_refresh_type(&kind))
+}
+
+fn is_refresh_type(kind: &Value) -> bool {
+    let Some(kind) = kind.as_text() else {
+        return false;
+    };
+    ["refresh", "refresh_token", "offline"]
+        .iter()
+        .any(|name| kind.eq_ignore_ascii_case(name))
 }
 
 impl Claims {
+    /// Reads the claims of an access token without verifying its signature.
+    ///
+    /// # Errors
+    /// If the token is malformed or not supported.
+    pub(crate) fn read_unverified(text: &str) -> Result<Self, Reason> {
+        Token::read(text)?.claims()
+    }
+
+    /// Like [`check`](Self::check), but also refuses refresh tokens and event tokens.
+    ///
+    /// # Errors
+    /// Why the token must be refused.
+    pub(crate) fn check_access_token(
+        &self,
+        expected: &Expected,
+        now_s: u64,
+    ) -> Result<u64, Reason> {
+        if is_refresh_or_event(&self.0) {
+            return Err(reasons::TOKEN_UNSUPPORTED);
+        }
+        self.check(expected, now_s)
+    }
+
     /// Checks the issuer, the audience and the times (RFC 7519, section 4.1). Returns when the
     /// token expires, in seconds since the Unix epoch.
     ///
@@ -162,9 +196,8 @@ impl Claims {
         if is_expired(expires_s, now_s) {
             return Err(reasons::TOKEN_EXPIRED);
         }
-        if self
-            .time("nbf")?
-            .is_some_and(|from_s| from_s > now_s.saturating_add(LEEWAY_S))
+        if let Some(valid_from_s) = self.time("nbf")?
+            && valid_from_s > now_s.saturating_add(LEEWAY_S)
         {
             return Err(reasons::TOKEN_TOO_EARLY);
         }
@@ -182,7 +215,7 @@ impl Claims {
         let is_accepted = |value: &Value| {
             value
                 .as_text()
-                .is_some_and(|text| expected.audience.iter().any(|one| **one == *text))
+                .is_some_and(|text| expected.audience.iter().any(|accepted| **accepted == *text))
         };
         match self.0.member("aud") {
             None if !expected.requires_audience => true,
@@ -216,16 +249,8 @@ impl Claims {
 
 /// Returns the issuer of a JSON Web Token, or `None` if the string is not a JWT.
 pub(crate) fn issuer(text: &str) -> Option<String> {
-    let mut token = Token::read(text).ok()?;
-    Some(
-        token
-            .claims()
-            .ok()?
-            .0
-            .member("iss")?
-            .as_text()?
-            .into_owned(),
-    )
+    let Claims(claims) = Claims::read_unverified(text).ok()?;
+    Some(claims.member("iss")?.as_text()?.into_owned())
 }
 
 /// True if a string looks like a JWT, even a malformed one: it starts with a base64 JSON object.

@@ -117,11 +117,11 @@ fn issuer(host: &str, name: &Name) -> String {
 
 /// Returns the issuer of the tokens of a policy, or `None` if it is not a `token-issuer` policy.
 pub(super) fn find_issuer(config: &Config, name: &Name) -> Option<String> {
-    let policy = &config
-        .policies
-        .get(name)
-        .filter(|entry| entry.spec.kind == TokenIssuer::NAME)?
-        .spec;
+    let policy = &config.policies.get(name)?.spec;
+    if policy.kind != TokenIssuer::NAME {
+        return None;
+    }
+
     // Read only `host`: errors in other fields are reported for the issuer policy itself.
     Some(issuer(policy.body.get("host")?.as_str()?, name))
 }
@@ -167,29 +167,25 @@ impl Policy for TokenIssuer {
                 .insert(header::ALLOW, HeaderValue::from_static("POST"));
             return Ok(Verdict::respond(response));
         }
+
         let form = match exchange.body_content(FORM_BYTES_MAX) {
             Content::Unread => return Ok(Verdict::ReadBody(FORM_BYTES_MAX)),
             Content::TooLarge(_) => {
-                return Ok(Verdict::respond(refusal(TokenError::Request(
-                    "The body has more than 8 KiB.",
-                ))));
+                let error = TokenError::Request("The body has more than 8 KiB.");
+                return Ok(Verdict::respond(refusal(error)));
             }
             Content::Whole(form) => form,
         };
-        match self.issue(exchange, &form) {
-            Ok(verdict) => verdict,
+        match self.authorize(exchange, &form) {
+            Ok(grant) => self.issue(grant, exchange.now.as_secs()),
             Err(error) => Ok(Verdict::respond(refusal(error))),
         }
     }
 }
 
 impl TokenIssuer {
-    /// Checks the request, and issues a token.
-    fn issue(
-        &self,
-        exchange: &Exchange<'_>,
-        form: &[u8],
-    ) -> Result<Result<Verdict, Refusal>, TokenError> {
+    /// Checks a token request, and decides the scopes and the lifetime of the token.
+    fn authorize(&self, exchange: &Exchange<'_>, form: &[u8]) -> Result<Grant, TokenError> {
         let form = std::str::from_utf8(form)
             .map_err(|_| TokenError::Request("The body is not a form."))?;
         let (consumer, key) = credentials::check(exchange, form, self.allow.as_ref())?;
@@ -203,17 +199,20 @@ impl TokenIssuer {
             _ => return Err(TokenError::GrantType),
         }
 
-        let terms = self.terms(
-            exchange
-                .directory
-                .consumer(consumer.as_str())
-                .map(|(_, consumer)| consumer),
-        );
-        let scope = terms
-            .scope(&credentials::field(form, "scope")?)
-            .ok_or(TokenError::Scope)?;
-        let now_s = exchange.now.as_secs();
+        let entry = exchange.directory.consumer(consumer.as_str());
+        let terms = self.terms(entry.map(|(_, consumer)| consumer));
+        let requested_scope = credentials::field(form, "scope")?;
+        let scope = terms.scope(&requested_scope).ok_or(TokenError::Scope)?;
+        Ok(Grant {
+            consumer,
+            key,
+            lifetime_s: terms.lifetime_s,
+            scope,
+        })
+    }
 
+    /// Signs a token, and responds with it.
+    fn issue(&self, grant: Grant, now_s: u64) -> Result<Verdict, Refusal> {
         // Fall back to the first key, because the clock of the node that created it may be ahead.
         let signer = self
             .keys
@@ -223,51 +222,50 @@ impl TokenIssuer {
         let Some(signer) = signer else {
             // The cluster creates the first key right after the policy.
             let text = "The issuer has no signing key yet. Try again in a moment.";
-            return Ok(Err(Refusal::new(
+            return Err(Refusal::new(
                 Code::Unavailable,
                 Reason::KeysUnavailable,
                 text,
-            )));
+            ));
         };
 
         let claims = Claims {
             iss: &self.issuer,
             aud: &self.audience,
-            sub: consumer.as_str(),
-            client_id: consumer.as_str(),
-            key: key.as_str(),
+            sub: grant.consumer.as_str(),
+            client_id: grant.consumer.as_str(),
+            key: grant.key.as_str(),
             jti: crate::identity::random_id(),
             iat: now_s,
-            exp: now_s + terms.lifetime_s,
-            scope: &scope,
+            exp: now_s + grant.lifetime_s,
+            scope: &grant.scope,
         };
         let message = signer.message(&claims);
-        let grant = Grant {
-            lifetime_s: terms.lifetime_s,
-            scope,
-        };
         if !signer.is_slow() {
-            return Ok(Ok(Verdict::respond(grant.response(signer.sign(&message)))));
+            return Ok(Verdict::respond(grant.response(signer.sign(&message))));
         }
 
         let signer = signer.clone();
-        Ok(Ok(Verdict::wait(async move {
+        Ok(Verdict::wait(async move {
             let token = helper::run(move || signer.sign(&message)).await.flatten();
             move |_: &mut Exchange<'_>| Ok(Verdict::respond(grant.response(token)))
-        })))
+        }))
     }
 
     /// Returns the scopes and the token lifetime for this consumer.
     fn terms(&self, consumer: Option<&Consumer>) -> &Terms {
         let mut groups = consumer.into_iter().flat_map(|consumer| &consumer.groups);
-        let own =
+        let group_terms =
             groups.find_map(|group| self.terms.by_group.iter().find(|(name, _)| name == group));
-        own.map_or(&self.terms.default, |(_, terms)| terms)
+        group_terms.map_or(&self.terms.default, |(_, terms)| terms)
     }
 }
 
-/// The token metadata in a token response.
+/// An approved token request.
 struct Grant {
+    consumer: Name,
+    /// The name of the API key that the client has sent.
+    key: Name,
     lifetime_s: u64,
     scope: String,
 }

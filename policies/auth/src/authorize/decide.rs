@@ -31,12 +31,16 @@ impl Authorize {
     /// Checks the request as if it had this method. The first matching rule decides, so the body is
     /// only needed if the request gets as far as a rule that uses it.
     pub(super) fn check(&self, exchange: &Exchange<'_>, method: &str) -> Result<(), Objection<'_>> {
-        for (at, rule) in self
-            .deny
-            .iter()
-            .enumerate()
-            .filter(|(_, rule)| rule.matches_scopes(exchange))
-        {
+        self.check_deny(exchange, method)?;
+        self.check_allow(exchange, method)
+    }
+
+    /// Fails if a rule of `deny` matches, or can't be decided.
+    fn check_deny(&self, exchange: &Exchange<'_>, method: &str) -> Result<(), Objection<'_>> {
+        for (index, rule) in self.deny.iter().enumerate() {
+            if !rule.matches_scopes(exchange) {
+                continue;
+            }
             let doubt = match rule.compare(exchange, method, IfUndecidable::Matches)? {
                 None if rule.addresses.is_some() && exchange.client.exact().is_none() => {
                     Some(Mismatch::Addresses)
@@ -44,24 +48,29 @@ impl Authorize {
                 doubt @ (None | Some(Mismatch::Failed(_) | Mismatch::AmbiguousHead(_))) => doubt,
                 Some(_) => continue,
             };
-            return Err(Objection::Denied(Denial::Deny(at, doubt)));
+            return Err(Objection::Denied(Denial::Deny(index, doubt)));
         }
+        Ok(())
+    }
 
+    /// Fails if the policy has `allow`, and none of its rules matches.
+    fn check_allow(&self, exchange: &Exchange<'_>, method: &str) -> Result<(), Objection<'_>> {
         let Some(allow) = &self.allow else {
             return Ok(());
         };
+
         // The first rule that matches in all fields except `scopes`, and the first that fails.
         let mut missing = None;
         let mut failed = None;
-        for (at, rule) in allow.iter().enumerate() {
+        for (index, rule) in allow.iter().enumerate() {
             let has_scopes = rule.matches_scopes(exchange);
             if !has_scopes && missing.is_some() {
                 continue;
             }
             match rule.compare(exchange, method, IfUndecidable::Differs)? {
                 None if has_scopes => return Ok(()),
-                None => missing = Some(Denial::Scopes(at, &rule.scopes)),
-                Some(Mismatch::Failed(failure)) => failed = failed.or(Some((at, failure))),
+                None => missing = Some(Denial::Scopes(index, &rule.scopes)),
+                Some(Mismatch::Failed(failure)) => failed = failed.or(Some((index, failure))),
                 Some(_) => {}
             }
         }

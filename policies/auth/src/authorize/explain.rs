@@ -6,7 +6,9 @@ use expression::Failure;
 use model::credential;
 use policy::Exchange;
 
-use super::{Authorize, Denial, IfUndecidable, Mismatch, Objection, Rule, TooManyMethods};
+use super::{
+    Authorize, Denial, IfUndecidable, Mismatch, Objection, Rule, TooManyMethods, consumer_name,
+};
 use crate::sentence::{list, quoted};
 
 /// The maximum number of rules in an explanation.
@@ -31,10 +33,10 @@ impl Authorize {
     }
 
     fn explain_decision_for(&self, exchange: &Exchange<'_>, method: &str) -> String {
-        if let Err(Objection::Denied(Denial::Deny(at, doubt))) = self.check(exchange, method) {
+        if let Err(Objection::Denied(Denial::Deny(index, doubt))) = self.check(exchange, method) {
             let doubt =
                 doubt.map(|doubt| format!(", because {}", doubt.describe(exchange, method)));
-            return format!("`deny[{at}]` refuses it{}", doubt.unwrap_or_default());
+            return format!("`deny[{index}]` refuses it{}", doubt.unwrap_or_default());
         }
 
         let Some(allow) = &self.allow else {
@@ -44,14 +46,17 @@ impl Authorize {
             .iter()
             .map(|rule| rule.explain(exchange, method))
             .collect();
-        if let Some(at) = reasons.iter().position(Option::is_none) {
-            return format!("`allow[{at}]` accepts it");
+        if let Some(index) = reasons.iter().position(Option::is_none) {
+            return format!("`allow[{index}]` accepts it");
         }
 
         let left_out = reasons.len().saturating_sub(RULES_MAX);
-        let reasons = reasons.into_iter().flatten().take(RULES_MAX).enumerate();
         let reasons: Vec<String> = reasons
-            .map(|(at, why)| format!("`allow[{at}]`: {why}"))
+            .into_iter()
+            .flatten()
+            .take(RULES_MAX)
+            .enumerate()
+            .map(|(index, why)| format!("`allow[{index}]`: {why}"))
             .collect();
         let more = if left_out > 0 {
             format!("; and {left_out} more")
@@ -68,6 +73,7 @@ impl Rule {
         if let Some(mismatch) = self.mismatch(exchange, method, IfUndecidable::Differs) {
             return Some(mismatch.describe(exchange, method));
         }
+
         let token = exchange
             .caller
             .as_ref()
@@ -91,11 +97,7 @@ impl Mismatch {
                 let groups = exchange.groups().iter().map(|group| quoted(group.as_str()));
                 format!("the caller is only in {}", list(groups, "and"))
             }
-            Self::Consumers => match exchange
-                .caller
-                .as_ref()
-                .and_then(|caller| caller.consumer.as_ref())
-            {
+            Self::Consumers => match consumer_name(exchange) {
                 Some(consumer) => format!("the caller is `{consumer}`"),
                 None => "the caller is no consumer".to_owned(),
             },
@@ -117,31 +119,31 @@ impl Mismatch {
 impl fmt::Display for Denial<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Deny(at, None) => write!(f, "`deny[{at}]` matches"),
-            Self::Deny(at, Some(Mismatch::Failed(failure))) => {
+            Self::Deny(index, None) => write!(f, "`deny[{index}]` matches"),
+            Self::Deny(index, Some(Mismatch::Failed(failure))) => {
                 write!(
                     f,
-                    "`deny[{at}].when` has failed: {}",
+                    "`deny[{index}].when` has failed: {}",
                     without_literals(failure)
                 )
             }
-            Self::Deny(at, Some(Mismatch::Addresses)) => {
+            Self::Deny(index, Some(Mismatch::Addresses)) => {
                 write!(
                     f,
-                    "`deny[{at}]` may match, because the client's address can't be read"
+                    "`deny[{index}]` may match, because the client's address can't be read"
                 )
             }
-            Self::Deny(at, Some(_)) => write!(
+            Self::Deny(index, Some(_)) => write!(
                 f,
-                "`deny[{at}]` may match, because the request is ambiguous"
+                "`deny[{index}]` may match, because the request is ambiguous"
             ),
-            Self::Scopes(at, _) => write!(f, "the token lacks a scope of `allow[{at}]`"),
+            Self::Scopes(index, _) => write!(f, "the token lacks a scope of `allow[{index}]`"),
             Self::NotAllowed(None) => f.write_str("no rule of `allow` matches"),
-            Self::NotAllowed(Some((at, failure))) => {
+            Self::NotAllowed(Some((index, failure))) => {
                 let failure = without_literals(failure);
                 write!(
                     f,
-                    "no rule of `allow` matches, and `allow[{at}].when` has failed: {failure}"
+                    "no rule of `allow` matches, and `allow[{index}].when` has failed: {failure}"
                 )
             }
             Self::TooManyMethods => f.write_str("the request has too many method overrides"),

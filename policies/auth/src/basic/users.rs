@@ -28,6 +28,8 @@ use crate::{
 
 /// The range of bcrypt costs. With the highest cost, a check takes about a second.
 const COSTS: std::ops::RangeInclusive<u32> = 4..=14;
+/// How bcrypt hashes begin.
+const BCRYPT_PREFIXES: [&str; 4] = ["$2a$", "$2b$", "$2x$", "$2y$"];
 /// How the other hashes of htpasswd files begin. They must not be mistaken for passwords.
 const OTHER_HASHES: [&str; 10] = [
     "$1$", "$5$", "$6$", "$7$", "$y$", "$apr1$", "$argon2", "{SHA", "{SSHA", "{PLAIN}",
@@ -40,6 +42,8 @@ static HASHING: Semaphore = Semaphore::const_new(1);
 
 /// After a wrong password, a user's requests from that network wait for their turn for this time.
 const PENALTY_MS: u64 = 10_000;
+/// The size of the table of penalties. Clients whose hashes collide share a penalty.
+const PENALTY_SLOTS: usize = 512;
 
 /// Where the users are stored.
 #[derive(Deserialize, JsonSchema)]
@@ -59,7 +63,7 @@ pub(super) struct Users {
     /// not show which users exist.
     decoy: Option<Box<str>>,
     /// When each penalty ends, in Unix milliseconds, by the hash of user and network.
-    penalties: OnceLock<Box<[AtomicU64; 512]>>,
+    penalties: OnceLock<Box<[AtomicU64; PENALTY_SLOTS]>>,
     hasher: RandomState,
 }
 
@@ -106,11 +110,11 @@ impl UsersSpec {
 impl Users {
     fn parse(text: &str, identity: &Identity) -> Result<Self, String> {
         let mut users = Self::default();
-        for (at, line) in text.lines().enumerate() {
+        for (index, line) in text.lines().enumerate() {
             if !line.trim().is_empty() && !line.starts_with('#') {
                 users
                     .add(line, identity)
-                    .map_err(|problem| format!("line {} {problem}", at + 1))?;
+                    .map_err(|problem| format!("line {} {problem}", index + 1))?;
             }
         }
         if users.by_name.is_empty() {
@@ -131,7 +135,7 @@ impl Users {
             );
         }
 
-        let is_hash = ["$2a$", "$2b$", "$2x$", "$2y$"]
+        let is_hash = BCRYPT_PREFIXES
             .iter()
             .any(|start| password.starts_with(start));
         let is_valid = |hash: bcrypt::HashParts| COSTS.contains(&hash.get_cost());
@@ -141,12 +145,10 @@ impl Users {
 
         // The issuer keeps users of different policies apart, for example in the cache.
         let issuer = format!("policy:{}", identity.name());
-        let claims = Value::from_json(json!({"iss": issuer, "sub": name}).to_string());
+        let claims = Value::from_json(json!({"iss": issuer, "sub": name}).to_string())
+            .map_err(|_| "has a user name that can't be used")?;
         let user = User {
-            caller: identity.read(
-                claims.map_err(|_| "has a user name that can't be used")?,
-                &issuer,
-            ),
+            caller: identity.read(claims, &issuer),
             hash: is_hash.then(|| password.into()),
             digest: if is_hash {
                 OnceLock::new()
@@ -154,6 +156,7 @@ impl Users {
                 OnceLock::from(token::digest(password))
             },
         };
+
         if self.decoy.is_none() {
             self.decoy.clone_from(&user.hash);
         }
@@ -190,18 +193,22 @@ impl Users {
         let slot =
             self.hasher.hash_one((name, client.map(address::network))) % penalties.len() as u64;
         let penalty = penalties.get(usize::try_from(slot).ok()?)?;
+
         let now_ms = Timestamp::now().as_millis();
         if is_right == Some(false) {
             penalty.store(now_ms + PENALTY_MS, Relaxed);
         }
-        is_right.filter(|_| now_ms >= penalty.load(Relaxed))
+        if now_ms < penalty.load(Relaxed) {
+            return None;
+        }
+        is_right
     }
 
     /// Returns whether the password is right, or `None` if the user's digest is unknown.
     fn matches_digest(&self, name: &str, password: &str) -> Option<bool> {
         let sent = token::digest(password);
-        let known = self.by_name.get(name)?.digest.get()?;
-        Some(constant_time::verify_slices_are_equal(known, &sent).is_ok())
+        let expected = self.by_name.get(name)?.digest.get()?;
+        Some(constant_time::verify_slices_are_equal(expected, &sent).is_ok())
     }
 
     /// Returns a future that yields whether the password is right, or `None` if too many requests
@@ -237,6 +244,7 @@ impl Users {
             ..
         }) = self.by_name.get(name)
         else {
+            // Take as long as for a user with a hash.
             std::hint::black_box(self.decoy.as_deref().is_some_and(matches));
             return false;
         };

@@ -36,11 +36,13 @@ pub(super) fn check(source: &Subprotocol, path: &str, violations: &mut Violation
 }
 
 fn read<'h>(source: &Subprotocol, headers: &'h HeaderMap) -> Offer<'h> {
-    let lines = headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter();
-    let entries = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
-    let mut entries = entries
+    let mut entries = headers
+        .get_all(SEC_WEBSOCKET_PROTOCOL)
+        .iter()
+        .flat_map(|line| line.as_bytes().split(|byte| *byte == b','))
         .map(<[u8]>::trim_ascii)
         .filter(|entry| !entry.is_empty());
+
     let mut offer = Offer::default();
     while let Some(entry) = entries.next() {
         match source {
@@ -102,12 +104,13 @@ pub(super) fn remove(source: &Subprotocol, headers: &mut HeaderMap) {
     if offer.credentials.is_empty() {
         return;
     }
-    let left = HeaderValue::try_from(offer.others.join(&b", "[..]))
+
+    let remaining = HeaderValue::try_from(offer.others.join(&b", "[..]))
         .ok()
-        .filter(|left| !left.is_empty());
+        .filter(|remaining| !remaining.is_empty());
     headers.remove(SEC_WEBSOCKET_PROTOCOL);
-    if let Some(left) = left {
-        headers.insert(SEC_WEBSOCKET_PROTOCOL, left);
+    if let Some(remaining) = remaining {
+        headers.insert(SEC_WEBSOCKET_PROTOCOL, remaining);
     }
 }
 

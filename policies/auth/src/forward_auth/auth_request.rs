@@ -1,10 +1,7 @@
 //! Builds the subrequest to the auth service.
 
 use bytes::Bytes;
-use http::{
-    HeaderMap, HeaderName, HeaderValue, Method, Request, Version,
-    header::{self, InvalidHeaderValue},
-};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Version, header};
 use model::Code;
 use policy::{
     Exchange, Reason, Refusal,
@@ -39,7 +36,7 @@ const LEFT_OUT: [HeaderName; 14] = [
 ];
 /// Headers in which other proxies describe the request. A service may prefer them to
 /// `X-Forwarded-*`.
-const OF_OTHER_PROXIES: [&str; 4] = [
+const OTHER_PROXY_HEADERS: [&str; 4] = [
     "x-original-uri",
     "x-original-method",
     "x-original-host",
@@ -69,6 +66,7 @@ pub(super) fn readings(exchange: &Exchange<'_>) -> Result<Vec<(Method, String)>,
         exchange.headers,
     );
     let plain = path::without_parameters(exchange.path);
+
     let mut readings = Vec::new();
     for method in methods.iter().flatten() {
         let method = Method::from_bytes(method).map_err(|_| ambiguous())?;
@@ -81,6 +79,13 @@ pub(super) fn readings(exchange: &Exchange<'_>) -> Result<Vec<(Method, String)>,
         }
     }
     Ok(readings)
+}
+
+/// Sets a header to a part of a valid request, which is always a valid header value.
+fn insert_text(headers: &mut HeaderMap, name: HeaderName, text: impl TryInto<HeaderValue>) {
+    if let Ok(value) = text.try_into() {
+        headers.insert(name, value);
+    }
 }
 
 impl Service {
@@ -106,32 +111,20 @@ impl Service {
             None => path,
         };
         let scheme = exchange.arrival.scheme(exchange.headers).as_str();
-        let mut insert = |name, value: Result<HeaderValue, InvalidHeaderValue>| {
-            // All values are parts of a valid request.
-            value.ok().and_then(|value| headers.insert(name, value))
-        };
-        insert(X_FORWARDED_METHOD, HeaderValue::try_from(method.as_str()));
-        insert(X_FORWARDED_PROTO, HeaderValue::try_from(scheme));
-        insert(X_FORWARDED_URI, HeaderValue::try_from(uri));
-        insert(X_REQUEST_ID, Ok(exchange.id.clone()));
+        insert_text(headers, X_FORWARDED_METHOD, method.as_str());
+        insert_text(headers, X_FORWARDED_PROTO, scheme);
+        insert_text(headers, X_FORWARDED_URI, uri);
+        headers.insert(X_REQUEST_ID, exchange.id.clone());
 
         // `X-Forwarded-Host` is only present if a trusted proxy set it.
-        let hosts = [X_FORWARDED_HOST, header::HOST].map(|name| exchange.headers.get(name));
-        insert(
-            X_FORWARDED_HOST,
-            Ok(hosts
-                .into_iter()
-                .flatten()
-                .next()
-                .cloned()
-                .unwrap_or(NO_HOST)),
-        );
+        let host = exchange
+            .headers
+            .get(X_FORWARDED_HOST)
+            .or_else(|| exchange.headers.get(header::HOST));
+        headers.insert(X_FORWARDED_HOST, host.cloned().unwrap_or(NO_HOST));
 
         match exchange.client.exact() {
-            Some(client) => drop(insert(
-                X_FORWARDED_FOR,
-                HeaderValue::try_from(client.to_string()),
-            )),
+            Some(client) => insert_text(headers, X_FORWARDED_FOR, client.to_string()),
             // Don't fall back to a proxy's address, which could be more privileged than the client.
             None => {
                 headers.remove(X_FORWARDED_FOR);
@@ -147,7 +140,7 @@ impl Service {
             for name in LEFT_OUT {
                 headers.remove(name);
             }
-            for name in OF_OTHER_PROXIES {
+            for name in OTHER_PROXY_HEADERS {
                 headers.remove(name);
             }
 
@@ -164,12 +157,8 @@ impl Service {
         let mut headers = HeaderMap::new();
         // `Via` is needed for loop detection.
         for name in send.iter().chain(&[header::HOST, header::VIA]) {
-            headers.extend(
-                client
-                    .get_all(name)
-                    .iter()
-                    .map(|value| (name.clone(), value.clone())),
-            );
+            let values = client.get_all(name).iter();
+            headers.extend(values.map(|value| (name.clone(), value.clone())));
         }
         headers
     }

@@ -80,11 +80,8 @@ impl Decisions {
         };
 
         // The service always sees the scheme and host, so they are always part of the key.
-        add(exchange
-            .arrival
-            .scheme(exchange.headers)
-            .as_str()
-            .as_bytes());
+        let scheme = exchange.arrival.scheme(exchange.headers);
+        add(scheme.as_str().as_bytes());
         add(exchange.host.as_bytes());
 
         let headers = exchange.headers_with_credentials();
@@ -101,11 +98,8 @@ impl Decisions {
                 KeyPart::Method => add(exchange.method.as_str().as_bytes()),
                 KeyPart::Path => {
                     add(exchange.path.as_bytes());
-                    add(exchange
-                        .query_with_credentials()
-                        .as_deref()
-                        .unwrap_or_default()
-                        .as_bytes());
+                    let query = exchange.query_with_credentials();
+                    add(query.as_deref().unwrap_or_default().as_bytes());
                 }
                 KeyPart::Address => add(exchange.client.exact()?.to_string().as_bytes()),
             }

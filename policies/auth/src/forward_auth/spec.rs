@@ -89,11 +89,11 @@ impl Spec {
         review.refuse_wildcards("client_headers", &self.client_headers);
 
         for claim in used_claims {
-            if !self
+            let is_taken = self
                 .take
                 .iter()
-                .any(|header| header.to_ascii_lowercase() == *claim)
-            {
+                .any(|header| header.to_ascii_lowercase() == *claim);
+            if !is_taken {
                 let message = format!(
                     "an expression reads the claim {claim}, but claims are only the headers in \
                      this list, in lower case: add the header, or correct the expression"
@@ -104,10 +104,8 @@ impl Spec {
 
         let is_header =
             |part: &String| matches!(KeyPart::from_text(part), Some(KeyPart::Header(_)));
-        if self
-            .cache
-            .as_ref()
-            .is_some_and(|cache| !cache.by.iter().any(is_header))
+        if let Some(cache) = &self.cache
+            && !cache.by.iter().any(is_header)
         {
             review.refuse(
                 "cache.by",
@@ -121,11 +119,12 @@ impl Spec {
         self,
         violations: &mut Violations,
     ) -> Option<(Service, Option<Decisions>)> {
-        let uri = self
-            .path
-            .parse::<Uri>()
-            .ok()
-            .filter(|_| self.path.starts_with('/') && !self.path.contains('#'));
+        let is_path = self.path.starts_with('/') && !self.path.contains('#');
+        let uri = if is_path {
+            self.path.parse::<Uri>().ok()
+        } else {
+            None
+        };
         if uri.is_none() {
             let message = format!(
                 "{:?} is not a path: write one that begins with /",
@@ -134,13 +133,16 @@ impl Spec {
             violations.add("path", message);
         }
 
-        let mut names = |field: &str, names: &[String]| header_names(field, names, violations);
-        let send = self.send.as_ref().map(|send| names("send", send));
-        let take = names("take", &self.take);
-        let client_headers = names("client_headers", &self.client_headers);
+        let send = self
+            .send
+            .as_ref()
+            .map(|send| header_names("send", send, violations));
+        let take = header_names("take", &self.take, violations);
+        let client_headers = header_names("client_headers", &self.client_headers, violations);
         let cache = self
             .cache
             .and_then(|cache| cache.compile("cache", send.as_deref(), violations));
+
         let service = Service {
             upstream: self.upstream,
             uri: uri?,

@@ -29,7 +29,7 @@ impl Allow {
         }
     }
 
-    /// True if the field names this consumer, or one of these groups.
+    /// True if the field names this consumer, or any of these groups.
     pub(crate) fn contains(&self, consumer: &Name, groups: &[Name]) -> bool {
         self.consumers.contains(consumer) || groups.iter().any(|group| self.groups.contains(group))
     }

@@ -41,9 +41,9 @@ impl Binding {
     pub(super) fn is_proven(&self, exchange: &Exchange<'_>) -> bool {
         match self {
             Self::None => true,
-            Self::Certificate(fingerprint) => exchange
-                .certificate
-                .is_some_and(|one| one.info.fingerprint.eq_ignore_ascii_case(fingerprint)),
+            Self::Certificate(expected) => exchange.certificate.is_some_and(|certificate| {
+                certificate.info.fingerprint.eq_ignore_ascii_case(expected)
+            }),
             Self::Unsupported => false,
         }
     }

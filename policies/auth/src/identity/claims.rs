@@ -104,18 +104,18 @@ impl Identity {
             .groups
             .as_ref()
             .is_some_and(|program| program.text().contains("groups"));
-        let is_elsewhere = || {
-            claims
-                .member("_claim_names")
-                .and_then(|names| names.member("groups"))
-                .is_some()
-        };
-        let has_more = || {
-            claims
-                .member("hasgroups")
-                .is_some_and(|value| value.to_text().as_deref() == Some("true"))
-        };
-        reads_groups && claims.member("groups").is_none() && (is_elsewhere() || has_more())
+        if !reads_groups || claims.member("groups").is_some() {
+            return false;
+        }
+
+        if let Some(distributed) = claims.member("_claim_names")
+            && distributed.member("groups").is_some()
+        {
+            return true;
+        }
+        claims
+            .member("hasgroups")
+            .is_some_and(|value| value.to_text().as_deref() == Some("true"))
     }
 
     /// Returns the identity headers, omitting any whose claims are missing.
@@ -126,8 +126,8 @@ impl Identity {
                 .ok()
                 .filter(|value| value.len() <= HEADER_BYTES_MAX)
         };
-        let headers = self.headers.iter();
-        headers
+        self.headers
+            .iter()
             .filter_map(|(name, template)| Some((name.clone(), value(template)?)))
             .collect()
     }

@@ -15,35 +15,30 @@ use crate::{
 impl Identity {
     /// Explains why these claims match no configured group, or returns `None` if they match one.
     pub(crate) fn explain_groups(&self, exchange: &Exchange<'_>, claims: &Value) -> Option<String> {
-        if let Err(failure) = self
-            .groups
-            .as_ref()?
-            .run(&ClaimFacts(claims), COST_ON_WORKER)
-        {
+        let program = self.groups.as_ref()?;
+        if let Err(failure) = program.run(&ClaimFacts(claims), COST_ON_WORKER) {
             return Some(format!("`groups` has failed: {failure}"));
         }
 
-        let named = self.claimed_groups(claims);
-        let are_unknown = !named.is_empty()
-            && named
-                .iter()
-                .all(|text| exchange.directory.group(text).is_none());
-        are_unknown.then(|| {
-            format!(
-                "no group has the name or alias {}",
-                list(named.iter().map(|text| quoted(text)), "or")
-            )
-        })
+        let groups = self.claimed_groups(claims);
+        let has_known_group = groups
+            .iter()
+            .any(|name| exchange.directory.group(name).is_some());
+        if groups.is_empty() || has_known_group {
+            return None;
+        }
+        let names = list(groups.iter().map(|name| quoted(name)), "or");
+        Some(format!("no group has the name or alias {names}"))
     }
 
     /// Explains why a request with these claims was refused.
     pub(crate) fn explain(
         &self,
         exchange: &Exchange<'_>,
-        found: &ClaimedIdentity,
+        claimed: &ClaimedIdentity,
         reason: Reason,
     ) -> Option<String> {
-        let text = match (reason, &found.consumer) {
+        let text = match (reason, &claimed.consumer) {
             (reasons::GROUPS_OMITTED, _) => {
                 "the identity provider has left out the groups, because the caller has too many"
             }

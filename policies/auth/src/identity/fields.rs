@@ -30,7 +30,7 @@ pub(crate) struct SharedFields {
     #[schemars(extend("maxProperties" = 64, "x-text" = "template"))]
     headers: BTreeMap<String, String>,
     /// Remove the credential from the request before it is forwarded.
-    #[serde(default = "yes")]
+    #[serde(default = "hide_default")]
     hide: bool,
     /// What to do while this node is partitioned from the cluster, and may miss revocations. The
     /// default is `serve`.
@@ -55,7 +55,7 @@ enum OnPartition {
     Deny,
 }
 
-fn yes() -> bool {
+fn hide_default() -> bool {
     true
 }
 
@@ -79,9 +79,13 @@ impl<T: OwnFields> PolicySpec for WithShared<T> {
 
     fn schema(generator: &mut SchemaGenerator) -> Schema {
         let mut schema = T::json_schema(generator);
-        let shared = SharedFields::json_schema(generator).to_value();
-        let shared = shared["properties"].as_object().into_iter().flatten();
-        let shared = shared.filter(|(name, _)| !T::LEFT_OUT.contains(&name.as_str()));
+        let shared_schema = SharedFields::json_schema(generator).to_value();
+        let shared = shared_schema["properties"]
+            .as_object()
+            .into_iter()
+            .flatten()
+            .filter(|(name, _)| !T::LEFT_OUT.contains(&name.as_str()));
+
         let fields = schema
             .ensure_object()
             .entry("properties")
@@ -141,11 +145,11 @@ impl SharedFields {
 
     /// Compiles the fields.
     pub(crate) fn compile(self, name: &Name, violations: &mut Violations) -> Identity {
-        let headers = templates(&self.headers, "headers", violations);
+        let headers = compile_templates(&self.headers, "headers", violations);
         Identity {
             name: name.clone(),
-            consumer: program(self.consumer, "consumer", violations),
-            groups: program(self.groups, "groups", violations),
+            consumer: compile_program(self.consumer, "consumer", violations),
+            groups: compile_program(self.groups, "groups", violations),
             header_names: headers.iter().map(|(name, _)| name.clone()).collect(),
             headers,
             hides_credential: self.hide,
@@ -157,14 +161,21 @@ impl SharedFields {
     }
 }
 
-fn program(text: Option<String>, path: &str, violations: &mut Violations) -> Option<Program> {
-    let compiled = Program::compile(&text?, &claims_scope());
-    compiled
-        .map_err(|problems| violations.add_problems(path, &problems))
-        .ok()
+fn compile_program(
+    text: Option<String>,
+    path: &str,
+    violations: &mut Violations,
+) -> Option<Program> {
+    match Program::compile(&text?, &claims_scope()) {
+        Ok(program) => Some(program),
+        Err(problems) => {
+            violations.add_problems(path, &problems);
+            None
+        }
+    }
 }
 
-fn templates(
+fn compile_templates(
     headers: &BTreeMap<String, String>,
     path: &str,
     violations: &mut Violations,
@@ -173,8 +184,15 @@ fn templates(
     for (name, text) in headers {
         let path = format!("{path}.{name}");
         let template = Template::compile(text, &claims_scope());
-        let template = template.map_err(|problems| violations.add_problems(&path, &problems));
-        templates.extend(changes::header_name(name, path, violations).zip(template.ok()));
+        if let Err(problems) = &template {
+            violations.add_problems(&path, problems);
+        }
+        let name = changes::header_name(name, path, violations);
+        if let Some(name) = name
+            && let Ok(template) = template
+        {
+            templates.push((name, template));
+        }
     }
     templates
 }

@@ -56,6 +56,7 @@ pub(super) type PendingResponse =
 /// The introspection cache of one policy.
 pub(super) struct Answers {
     durations: CacheSpec,
+    /// The answers for valid tokens, each with the time at which it was stored.
     accepted: Cache<TokenDigest, (Instant, Arc<Answer>), ahash::RandomState>,
     refused: Cache<TokenDigest, Arc<Answer>, ahash::RandomState>,
     pending: Mutex<HashMap<TokenDigest, PendingResponse>>,

@@ -94,11 +94,10 @@ impl Spec {
         let internal_url = self.internal_url.as_deref();
         check_internal_url(internal_url, "internal_url", violations);
         let urls = [("issuer", Some(&self.issuer)), ("url", self.url.as_ref())];
-        for (field, url) in urls
-            .into_iter()
-            .filter_map(|(field, url)| Some((field, url?)))
-        {
-            if let Err(problem) = resolve_url(url, &self.issuer, internal_url) {
+        for (field, url) in urls {
+            if let Some(url) = url
+                && let Err(problem) = resolve_url(url, &self.issuer, internal_url)
+            {
                 violations.add(field, format!("{url:?} {problem}"));
             }
         }
@@ -119,7 +118,6 @@ impl Spec {
             identity,
             issuer: self.issuer.into(),
             audience: self.audience.into_iter().map(Box::from).collect(),
-
             sources,
             provider: providers.watch(source),
             url: self.url.map(Box::from),

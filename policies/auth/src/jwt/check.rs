@@ -1,4 +1,4 @@
-//! Checks a token.
+//! Verifies tokens, and caches the valid ones.
 
 use std::sync::Arc;
 
@@ -10,12 +10,12 @@ use super::{Jwt, Keys};
 use crate::{
     reasons,
     token::{
-        Claims, TOKEN_BYTES_MAX, Token, cache::CheckedToken, is_expired, is_refresh_or_event,
-        key_set::KeySet, verify::Problem,
+        TOKEN_BYTES_MAX, Token, cache::CheckedToken, is_expired, key_set::KeySet, verify::Problem,
     },
 };
 
 impl Keys {
+    /// Returns the key set, or `None` if it could not be fetched yet.
     pub(super) fn current(&self) -> Option<Arc<KeySet>> {
         match self {
             Self::Config(keys) => Some(keys.clone()),
@@ -25,58 +25,71 @@ impl Keys {
 }
 
 impl Jwt {
-    /// Checks everything about a token that does not depend on the request. The signature is last,
-    /// because it takes longest.
+    /// Checks everything about a token that does not depend on the request.
+    ///
+    /// # Errors
+    /// If the token is not valid, or the current keys can't verify it.
     pub(super) fn check(&self, text: &str, now_s: u64) -> Result<Arc<CheckedToken>, Problem> {
         if text.len() > TOKEN_BYTES_MAX {
             return Err(reasons::TOKEN_MALFORMED.into());
         }
+
         let keys = self.rules.keys.current();
+        let cache = &self.providers.tokens;
         if let Some(keys) = &keys
-            && let Some(checked) = self.providers.tokens.get(self.number, text, keys.version())
+            && let Some(cached) = cache.get(self.cache_id, text, keys.version())
         {
-            let is_valid = !is_expired(checked.expires_s, now_s);
-            return is_valid
-                .then_some(checked)
-                .ok_or(reasons::TOKEN_EXPIRED.into());
+            if is_expired(cached.expires_s, now_s) {
+                return Err(reasons::TOKEN_EXPIRED.into());
+            }
+            return Ok(cached);
         }
 
-        let check = |claims: &Claims| match is_refresh_or_event(&claims.0) {
-            true => Err(reasons::TOKEN_UNSUPPORTED),
-            false => claims.check(&self.rules.expected, now_s),
-        };
+        let checked = Arc::new(self.verify(text, keys.as_deref(), now_s)?);
+        cache.insert(self.cache_id, text, checked.clone());
+        Ok(checked)
+    }
+
+    /// Verifies a token that is not cached. The signature is last, because it takes longest.
+    fn verify(
+        &self,
+        text: &str,
+        keys: Option<&KeySet>,
+        now_s: u64,
+    ) -> Result<CheckedToken, Problem> {
         let token = Token::read(text)?;
 
         // Require `kid`, which the cluster always sets. Without it, a stream could outlive its key.
-        let own_key_id = || {
-            token
-                .key_id
-                .as_deref()
-                .map(CompactString::from)
-                .ok_or(reasons::TOKEN_KEY_UNKNOWN)
+        let rotating_key = if self.rules.is_own_issuer {
+            let key_id = token.key_id.as_deref().ok_or(reasons::TOKEN_KEY_UNKNOWN)?;
+            Some(CompactString::from(key_id))
+        } else {
+            None
         };
-        let rotating_key = self.rules.is_own_issuer.then(own_key_id).transpose()?;
-        let (claims, expires_s) = token.verify(keys.as_deref(), check)?;
-        let token = AccessToken {
+
+        let expected = &self.rules.expected;
+        let (claims, expires_s) =
+            token.verify(keys, |claims| claims.check_access_token(expected, now_s))?;
+
+        let access_token = AccessToken {
             rotating_key,
-            ..AccessToken::new(claims, &self.rules.expected.issuer)
+            ..AccessToken::new(claims, &expected.issuer)
         };
-        let checked = Arc::new(CheckedToken {
-            key: self.api_key_id(&token.claims),
-            identity: self.identity.read_token(token),
+        Ok(CheckedToken {
+            key: self.api_key_id(&access_token.claims),
+            identity: self.identity.read_token(access_token),
             expires_s,
-            keys_version: keys.map_or(0, |keys| keys.version()),
+            keys_version: keys.map_or(0, KeySet::version),
             bytes: text.len(),
-        });
-        self.providers
-            .tokens
-            .insert(self.number, text, checked.clone());
-        Ok(checked)
+        })
     }
 
     /// Returns the API key for which the cluster has issued a token.
     pub(super) fn api_key_id(&self, claims: &Value) -> Option<CompactString> {
-        let id = claims.member("key").filter(|_| self.rules.is_own_issuer)?;
+        if !self.rules.is_own_issuer {
+            return None;
+        }
+        let id = claims.member("key")?;
         Some(CompactString::new(id.as_text()?))
     }
 }

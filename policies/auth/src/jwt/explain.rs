@@ -19,13 +19,9 @@ use crate::{
 impl Jwt {
     /// Explains why a request's token was refused.
     pub(super) fn explain(&self, exchange: &Exchange<'_>, reason: Reason) -> Option<String> {
-        if let Some(problem) =
-            credential_source::explain(&self.rules.sources, exchange, "access token")
-        {
-            return Some(problem);
-        }
-
-        let text = credential_source::find(&self.rules.sources, exchange).ok()?;
+        let Ok(text) = credential_source::find(&self.rules.sources, exchange) else {
+            return credential_source::explain(&self.rules.sources, exchange, "access token");
+        };
         if text.len() > TOKEN_BYTES_MAX {
             return Some(format!(
                 "the token has {} bytes; {TOKEN_BYTES_MAX} are possible",
@@ -33,112 +29,104 @@ impl Jwt {
             ));
         }
 
-        let Some((head, claims)) = decode(&text) else {
+        let Some((header, claims)) = decode(&text) else {
             return Some(
                 "the text is no JSON Web Token: one has three parts with dots in between"
                     .to_owned(),
             );
         };
 
-        let expected = &self.rules.expected;
-        Some(match reason {
-            reasons::TOKEN_MALFORMED
-                if ["exp", "nbf"].iter().any(|name| claims.time(name).is_err()) =>
-            {
-                "`exp` or `nbf` of the token is not a number of seconds".to_owned()
-            }
-            reasons::TOKEN_MALFORMED => {
-                "the head or the signature of the token is damaged".to_owned()
-            }
+        let explanation = match reason {
+            reasons::TOKEN_MALFORMED => explain_malformed(&claims).to_owned(),
             reasons::TOKEN_UNSUPPORTED if is_refresh_or_event(&claims.0) => {
                 "it is a refresh token or a logout token, and no access token".to_owned()
             }
-            reasons::TOKEN_UNSUPPORTED => self.explain_header(&head),
-            reasons::TOKEN_ISSUER => {
-                let accepted = quoted(&expected.issuer);
-                format!(
-                    "its issuer is {}, and the policy accepts {accepted}",
-                    format_claim(&claims, "iss")
-                )
-            }
-            reasons::TOKEN_AUDIENCE if expected.audience.is_empty() => {
-                format!(
-                    "its audience is {}, and the policy has no `audience`",
-                    format_claim(&claims, "aud")
-                )
-            }
-            reasons::TOKEN_AUDIENCE => {
-                let accepted = list(expected.audience.iter().map(|one| quoted(one)), "and");
-                format!(
-                    "its audience is {}, and the policy accepts {accepted}",
-                    format_claim(&claims, "aud")
-                )
-            }
+            reasons::TOKEN_UNSUPPORTED => self.explain_header(&header),
+            reasons::TOKEN_ISSUER => self.explain_issuer(&claims),
+            reasons::TOKEN_AUDIENCE => self.explain_audience(&claims),
             reasons::TOKEN_EXPIRED | reasons::TOKEN_TOO_EARLY => {
                 explain_times(&claims, exchange.now.as_secs())
             }
             reasons::TOKEN_KEY_UNKNOWN | reasons::TOKEN_SIGNATURE => {
-                explain_signature(&head, reason)
+                explain_signature(&header, reason)
             }
             reasons::TOKEN_KEY_NEW => {
-                let unknown = explain_signature(&head, reasons::TOKEN_KEY_UNKNOWN);
+                let unknown = explain_signature(&header, reasons::TOKEN_KEY_UNKNOWN);
                 format!("{unknown}. If the key is new, the token passes within 30 s")
             }
-            Reason::KeysUnavailable => {
-                let issuer = quoted(&expected.issuer);
-                let error = match &self.rules.keys {
-                    Keys::Provider(provider) => provider.failures.fetch_error(),
-                    Keys::Config(_) => None,
-                };
-                let error = error
-                    .as_deref()
-                    .unwrap_or("the provider has not answered yet");
-                format!("the keys of {issuer} can't be fetched: {error}")
-            }
-            reasons::TOKEN_BINDING => match Binding::from_claims(&claims.0) {
-                Binding::Certificate(_) => {
-                    "the token is only valid with the client certificate for which it was issued"
-                        .to_owned()
-                }
-                _ => "the token is bound to a key in a way that the gateway can't check (`cnf`)"
-                    .to_owned(),
-            },
-            _ => {
-                let Some(key) = self
-                    .api_key_id(&claims.0)
-                    .filter(|key| !has_valid_key(exchange, key))
-                else {
-                    let found = self.identity.read(claims.0, &expected.issuer);
-                    return self.identity.explain(exchange, &found, reason);
-                };
-                format!(
-                    "the API key `{key}`, for which the token was issued, was revoked or has \
-                     expired"
-                )
-            }
-        })
+            Reason::KeysUnavailable => self.explain_missing_keys(),
+            reasons::TOKEN_BINDING => explain_binding(&claims).to_owned(),
+            _ => return self.explain_caller(exchange, claims, reason),
+        };
+        Some(explanation)
     }
 
     /// Explains why an accepted token puts the caller in no group.
     pub(super) fn explain_groups(&self, exchange: &Exchange<'_>) -> Option<String> {
-        let (_, claims) = decode(&credential_source::find(&self.rules.sources, exchange).ok()?)?;
+        let text = credential_source::find(&self.rules.sources, exchange).ok()?;
+        let (_, claims) = decode(&text)?;
         self.identity.explain_groups(exchange, &claims.0)
     }
 
-    /// Explains why a token's header is refused.
-    fn explain_header(&self, head: &Value) -> String {
-        let text = |name| {
-            head.member(name)
-                .and_then(|value| Some(value.as_text()?.into_owned()))
+    fn explain_issuer(&self, claims: &Claims) -> String {
+        let issuer = format_claim(claims, "iss");
+        let accepted = quoted(&self.rules.expected.issuer);
+        format!("its issuer is {issuer}, and the policy accepts {accepted}")
+    }
+
+    fn explain_audience(&self, claims: &Claims) -> String {
+        let audience = format_claim(claims, "aud");
+        let expected = &self.rules.expected.audience;
+        if expected.is_empty() {
+            return format!("its audience is {audience}, and the policy has no `audience`");
+        }
+        let accepted = list(expected.iter().map(|name| quoted(name)), "and");
+        format!("its audience is {audience}, and the policy accepts {accepted}")
+    }
+
+    fn explain_missing_keys(&self) -> String {
+        let issuer = quoted(&self.rules.expected.issuer);
+        let error = match &self.rules.keys {
+            Keys::Provider(provider) => provider.failures.fetch_error(),
+            Keys::Config(_) => None,
         };
+        let cause = error
+            .as_deref()
+            .unwrap_or("the provider has not answered yet");
+        format!("the keys of {issuer} can't be fetched: {cause}")
+    }
+
+    /// Explains why the caller of a valid token is refused.
+    fn explain_caller(
+        &self,
+        exchange: &Exchange<'_>,
+        Claims(claims): Claims,
+        reason: Reason,
+    ) -> Option<String> {
+        if let Some(key) = self.api_key_id(&claims)
+            && !has_valid_key(exchange, &key)
+        {
+            return Some(format!(
+                "the API key `{key}`, for which the token was issued, was revoked or has expired"
+            ));
+        }
+
+        let claimed = self.identity.read(claims, &self.rules.expected.issuer);
+        self.identity.explain(exchange, &claimed, reason)
+    }
+
+    /// Explains why a token's header is refused.
+    fn explain_header(&self, header: &Value) -> String {
+        let text = |name| Some(header.member(name)?.as_text()?.into_owned());
         let algorithm = text("alg").unwrap_or_default();
         let keys = self.rules.keys.current();
-        if !parse_algorithm(&algorithm).is_some_and(|one| may_verify(keys.as_deref(), one)) {
+        if !parse_algorithm(&algorithm).is_some_and(|parsed| may_verify(keys.as_deref(), parsed)) {
             return format!(
                 "the policy does not accept its algorithm {} (`alg`)",
                 quoted(&algorithm)
             );
         }
+
         match text("typ").filter(|kind| !is_access_token(kind)) {
             Some(kind) => format!(
                 "its type is {} (`typ`), so it is no access token",
@@ -149,54 +137,75 @@ impl Jwt {
     }
 }
 
-fn explain_times(claims: &Claims, now_s: u64) -> String {
-    let time = |name| claims.time(name).ok().flatten();
-    match (time("exp"), time("nbf")) {
-        (None, _) => "the token does not say when it expires (`exp`)".to_owned(),
-        (Some(at_s), _) if at_s <= now_s => {
-            format!("the token has expired {} ago", span(now_s - at_s))
-        }
-        (_, from_s) => {
-            let wait_s = from_s.unwrap_or_default().saturating_sub(now_s);
-            format!("the token becomes valid in {} (`nbf`)", span(wait_s))
-        }
+fn explain_malformed(claims: &Claims) -> &'static str {
+    if claims.time("exp").is_err() || claims.time("nbf").is_err() {
+        "`exp` or `nbf` of the token is not a number of seconds"
+    } else {
+        "the head or the signature of the token is damaged"
     }
 }
 
-fn explain_signature(head: &Value, reason: Reason) -> String {
-    let key = head
+fn explain_binding(claims: &Claims) -> &'static str {
+    match Binding::from_claims(&claims.0) {
+        Binding::Certificate(_) => {
+            "the token is only valid with the client certificate for which it was issued"
+        }
+        _ => "the token is bound to a key in a way that the gateway can't check (`cnf`)",
+    }
+}
+
+fn explain_times(claims: &Claims, now_s: u64) -> String {
+    let Ok(Some(expires_s)) = claims.time("exp") else {
+        return "the token does not say when it expires (`exp`)".to_owned();
+    };
+    if expires_s <= now_s {
+        return format!("the token has expired {} ago", span(now_s - expires_s));
+    }
+
+    let valid_from_s = claims.time("nbf").ok().flatten().unwrap_or_default();
+    let wait_s = valid_from_s.saturating_sub(now_s);
+    format!("the token becomes valid in {} (`nbf`)", span(wait_s))
+}
+
+fn explain_signature(header: &Value, reason: Reason) -> String {
+    let key = header
         .member("kid")
         .and_then(|id| Some(quoted(&id.as_text()?)));
-    match (reason, key) {
-        (reasons::TOKEN_SIGNATURE, Some(id)) => {
-            format!("the key {id} (`kid`) has not signed this token")
-        }
-        (_, Some(id)) => {
-            format!("the issuer has no key {id} (`kid`) for the algorithm of the token")
-        }
-        (_, None) => "no key of the issuer has signed this token".to_owned(),
+    let Some(id) = key else {
+        return "no key of the issuer has signed this token".to_owned();
+    };
+    if reason == reasons::TOKEN_SIGNATURE {
+        format!("the key {id} (`kid`) has not signed this token")
+    } else {
+        format!("the issuer has no key {id} (`kid`) for the algorithm of the token")
     }
 }
 
 /// Decodes the header and the claims of a token without verifying them.
 fn decode(text: &str) -> Option<(Value, Claims)> {
-    let mut parts = text
-        .split('.')
-        .map(|part| Value::from_json(URL_SAFE_NO_PAD.decode(part).ok()?).ok());
-    Some((parts.next()??, Claims(parts.next()??)))
+    let mut parts = text.split('.');
+    let header = decode_part(parts.next()?)?;
+    let claims = decode_part(parts.next()?)?;
+    Some((header, Claims(claims)))
+}
+
+fn decode_part(part: &str) -> Option<Value> {
+    let json = URL_SAFE_NO_PAD.decode(part).ok()?;
+    Value::from_json(json).ok()
 }
 
 /// Formats a claim for a message.
 fn format_claim(claims: &Claims, name: &str) -> String {
-    let value = claims.0.member(name);
-    let values = value.map(|value| value.elements().unwrap_or_else(|| vec![value]));
-    match values {
-        Some(values) if !values.is_empty() => list(
-            values
-                .iter()
-                .map(|value| quoted(&value.to_text().unwrap_or_default())),
-            "and",
-        ),
-        _ => format!("missing (`{name}`)"),
+    let values = match claims.0.member(name) {
+        Some(value) => value.elements().unwrap_or_else(|| vec![value]),
+        None => Vec::new(),
+    };
+    if values.is_empty() {
+        return format!("missing (`{name}`)");
     }
+
+    let texts = values
+        .iter()
+        .map(|value| quoted(&value.to_text().unwrap_or_default()));
+    list(texts, "and")
 }

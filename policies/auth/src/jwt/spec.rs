@@ -20,7 +20,10 @@ use crate::{
     identity::OwnFields,
     provider::{KeySource, Providers, TlsSpec},
     routes,
-    token::{Expected, is_scope, key_set::KeySet},
+    token::{
+        Expected, is_scope,
+        key_set::{KeySet, SkippedKey},
+    },
     token_issuer::{self, keys::published},
 };
 
@@ -187,9 +190,10 @@ impl Spec {
 
         let is_used = match (&self.issuer, &self.keys) {
             (IssuerSpec::Other(_), None) => true,
-            (IssuerSpec::Other(issuer), Some(KeysSpec::Url(url))) => [issuer.as_str(), internal]
-                .iter()
-                .any(|from| replace_origin(url, from, internal).is_some()),
+            (IssuerSpec::Other(issuer), Some(KeysSpec::Url(url))) => {
+                replace_origin(url, issuer, internal).is_some()
+                    || replace_origin(url, internal, internal).is_some()
+            }
             _ => false,
         };
         if !is_used {
@@ -199,18 +203,10 @@ impl Spec {
         }
     }
 
-    /// Compiles the config.
-    pub(super) fn compile(
-        self,
-        providers: &Arc<Providers>,
-        config: Option<&Config>,
-        violations: &mut Violations,
-    ) -> Option<Rules> {
-        let is_own_issuer = self.is_own_issuer();
-        if let Some(Err(problem)) = self
-            .resource
-            .as_deref()
-            .map(MetadataLocation::from_resource)
+    /// Checks the fields for the protected resource metadata.
+    fn check_resource(&self, violations: &mut Violations) {
+        if let Some(resource) = &self.resource
+            && let Err(problem) = MetadataLocation::from_resource(resource)
         {
             violations.add("resource", problem);
         }
@@ -223,12 +219,23 @@ impl Spec {
             let message = "must have only visible ASCII characters, without quotes and backslashes";
             violations.add("resource_scopes", message.to_owned());
         }
+    }
+
+    /// Compiles the config. Returns `None` if there are violations.
+    pub(super) fn compile(
+        self,
+        providers: &Arc<Providers>,
+        config: Option<&Config>,
+        violations: &mut Violations,
+    ) -> Option<Rules> {
+        self.check_resource(violations);
         if self.audience.is_empty() && self.require_audience {
             let message = "needs a value; for tokens without aud, set require_audience: false";
             violations.add("audience", message.to_owned());
         }
         self.check_internal_url(violations);
 
+        let is_own_issuer = self.is_own_issuer();
         let sources = self.sources.compile("in", violations);
         let (issuer, keys) = match self.issuer {
             IssuerSpec::Own(OwnIssuer { policy }) => {
@@ -240,41 +247,37 @@ impl Spec {
                 own_issuer(&policy, config, violations)?
             }
             IssuerSpec::Other(issuer) => {
-                let ca = self.tls.compile(violations);
-                let internal_url = self.internal_url.map(Box::from);
                 let source = KeySource {
-                    ca,
-                    internal_url,
+                    ca: self.tls.compile(violations),
+                    internal_url: self.internal_url.map(Box::from),
                     ..KeySource::new(&issuer)
                 };
-                (
-                    issuer.into_boxed_str(),
-                    keys(self.keys, source, config, violations)?,
-                )
+                let keys = compile_keys(self.keys, source, config, violations)?;
+                (issuer.into_boxed_str(), keys)
             }
         };
         if !violations.is_empty() {
             return None;
         }
 
-        let audience = self.audience.into_iter().map(Box::from).collect();
+        let expected = Expected {
+            issuer,
+            audience: self.audience.into_iter().map(Box::from).collect(),
+            requires_audience: self.require_audience,
+        };
+        let keys = match keys {
+            KeyOrigin::Config(keys) => Keys::Config(Arc::new(keys)),
+            KeyOrigin::Provider(source) => Keys::Provider(providers.watch(source)),
+        };
+        let metadata = self
+            .resource
+            .and_then(|url| resource::challenge_parameters(&url, &self.resource_scopes));
         Some(Rules {
-            expected: Expected {
-                issuer,
-                audience,
-                requires_audience: self.require_audience,
-            },
-            keys: match keys {
-                KeyOrigin::Config(keys) => Keys::Config(Arc::new(keys)),
-                KeyOrigin::Provider(source) => Keys::Provider(providers.watch(source)),
-            },
-
+            expected,
+            keys,
             sources,
             is_own_issuer,
-            metadata: self
-                .resource
-                .as_deref()
-                .and_then(|url| resource::challenge_parameters(url, scopes)),
+            metadata,
         })
     }
 }
@@ -303,10 +306,12 @@ fn own_issuer(
         return None;
     };
 
-    // The cluster creates the first key right after the policy.
     let published = published(config, policy).to_string();
-    let keys = KeySet::read(published.as_bytes())
-        .map_or_else(|_| KeySet::new(Vec::new()), |(keys, _)| keys);
+    let keys = match KeySet::read(published.as_bytes()) {
+        Ok((keys, _)) => keys,
+        // The cluster creates the first key right after the policy.
+        Err(_) => KeySet::new(Vec::new()),
+    };
     Some((issuer.into(), KeyOrigin::Config(keys)))
 }
 
@@ -316,6 +321,7 @@ fn shared_secret(
     config: Option<&Config>,
     violations: &mut Violations,
 ) -> Option<KeyOrigin> {
+    // Without a config, only the syntax is checked.
     let Some(config) = config else {
         return Some(KeyOrigin::Config(KeySet::new(Vec::new())));
     };
@@ -335,43 +341,50 @@ fn shared_secret(
     keys.map(KeyOrigin::Config)
 }
 
-fn keys(
+/// Reads a key set in the config. Each unusable key is an error.
+fn inline_keys(set: &Map<String, Value>, violations: &mut Violations) -> Option<KeyOrigin> {
+    let path = "keys.set";
+    let json = serde_json::to_vec(set).unwrap_or_default();
+    match KeySet::read(&json) {
+        Ok((keys, skipped)) => {
+            for SkippedKey { key, reason } in skipped {
+                violations.add(path, format!("the key {key} {reason}"));
+            }
+            Some(KeyOrigin::Config(keys))
+        }
+        Err(error) => {
+            violations.add(path, error.to_string());
+            None
+        }
+    }
+}
+
+/// Compiles the field `keys` for an issuer outside the cluster.
+fn compile_keys(
     spec: Option<KeysSpec>,
     mut source: KeySource,
     config: Option<&Config>,
     violations: &mut Violations,
 ) -> Option<KeyOrigin> {
-    let (field, url) = match spec {
-        None => ("issuer", source.issuer.to_string()),
+    match spec {
+        None => {
+            let issuer = &source.issuer;
+            if let Err(problem) = source.resolve(issuer) {
+                let hint = "if the issuer has no address, set keys";
+                violations.add("issuer", format!("{issuer:?} {problem}; {hint}"));
+                return None;
+            }
+            Some(KeyOrigin::Provider(source))
+        }
         Some(KeysSpec::Url(url)) => {
-            source.url = Some(url.as_str().into());
-            ("keys.url", url)
+            if let Err(problem) = source.resolve(&url) {
+                violations.add("keys.url", format!("{url:?} {problem}"));
+                return None;
+            }
+            source.url = Some(url.into());
+            Some(KeyOrigin::Provider(source))
         }
-        Some(KeysSpec::Secret(name)) => return shared_secret(&name, config, violations),
-        Some(KeysSpec::Set(set)) => {
-            let path = "keys.set";
-            return match KeySet::read(&serde_json::to_vec(&set).unwrap_or_default()) {
-                Ok((keys, skipped)) => {
-                    for key in skipped {
-                        violations.add(path, format!("the key {} {}", key.key, key.reason));
-                    }
-                    Some(KeyOrigin::Config(keys))
-                }
-                Err(error) => {
-                    violations.add(path, error.to_string());
-                    None
-                }
-            };
-        }
-    };
-    if let Err(problem) = source.resolve(&url) {
-        let hint = if field == "issuer" {
-            "; if the issuer has no address, set keys"
-        } else {
-            ""
-        };
-        violations.add(field, format!("{url:?} {problem}{hint}"));
-        return None;
+        Some(KeysSpec::Secret(name)) => shared_secret(&name, config, violations),
+        Some(KeysSpec::Set(set)) => inline_keys(&set, violations),
     }
-    Some(KeyOrigin::Provider(source))
 }

@@ -20,13 +20,13 @@ use super::{
 use crate::{
     identity::{ClaimFacts, claims_scope},
     provider::{Endpoints, KeySource, Provider, Providers, client::Credentials},
-    token::{Claims, Expected, Token, is_access_token, is_refresh_or_event},
+    token::{Claims, Expected, is_access_token},
 };
 
 /// How long the list of providers waits for a discovery. A hung provider must not hide the others.
 const DISCOVERY_WAIT: Duration = Duration::from_secs(2);
 
-/// A code, with what a client knows about its origin.
+/// An authorization code, and the values that bind it to a login and a provider.
 struct Callback<'a> {
     code: AuthorizationCode<'a>,
     nonce: &'a str,
@@ -41,6 +41,7 @@ pub(super) struct AdminLogins {
     warnings: LogLimit,
 }
 
+/// Returns where the keys of an `sso` come from.
 pub(super) fn source(sso: &Sso) -> KeySource {
     let ca = sso
         .tls
@@ -54,7 +55,10 @@ pub(super) fn source(sso: &Sso) -> KeySource {
 }
 
 fn expected(sso: &Sso, audience: &[String]) -> Expected {
-    let audience = audience.iter().map(|one| Box::from(one.as_str())).collect();
+    let audience = audience
+        .iter()
+        .map(|name| Box::from(name.as_str()))
+        .collect();
     Expected {
         issuer: sso.issuer.as_str().into(),
         audience,
@@ -98,9 +102,7 @@ fn grant_failure(problem: GrantProblem) -> LoginError {
 
 /// Reads the claims of a token without verifying it.
 fn read_claims(token: &str) -> Result<Claims, LoginError> {
-    Token::read(token)
-        .and_then(|mut token| token.claims())
-        .map_err(token_failure)
+    Claims::read_unverified(token).map_err(token_failure)
 }
 
 /// Returns the `sso` whose issuer and audience a JWT claims to have. `name` limits the choice.
@@ -110,14 +112,17 @@ fn select<'c>(
     jwt: &str,
 ) -> Result<(&'c Name, &'c Sso), LoginError> {
     let claims = read_claims(jwt)?;
-    let all = config.sso.iter().map(|(own, entry)| (own, &*entry.spec));
-    let mut fitting = all.filter(|(own, sso)| {
+    let providers = config
+        .sso
+        .iter()
+        .map(|(sso_name, entry)| (sso_name, &*entry.spec));
+    let mut matching = providers.filter(|(sso_name, sso)| {
         let expected = expected(sso, &sso.audience);
-        name.is_none_or(|name| name == *own)
+        name.is_none_or(|name| name == *sso_name)
             && claims.is_from(&expected)
             && claims.is_for(&expected)
     });
-    match (fitting.next(), fitting.next()) {
+    match (matching.next(), matching.next()) {
         (Some(only), None) => Ok(only),
         (Some(_), Some(_)) => Err(refused(
             "several sso objects accept this JWT: name one with --sso",
@@ -131,21 +136,20 @@ fn select<'c>(
 /// Returns the claims of a verified ID token, and those from UserInfo that it lacks.
 fn all_claims(grant: &Grant) -> Result<Value, LoginError> {
     let Claims(claims) = read_claims(grant.id_token.as_deref().unwrap_or_default())?;
-    let others = grant
+    let userinfo = grant
         .other_claims
         .clone()
         .and_then(|json| Value::from_json(json).ok()?.members());
-    let others = others
+    let additions = userinfo
         .into_iter()
         .flatten()
         .filter(|(name, _)| claims.member(name).is_none());
-    Ok(Value::object(
-        claims.members().into_iter().flatten().chain(others),
-    ))
+    let members = claims.members().into_iter().flatten().chain(additions);
+    Ok(Value::object(members))
 }
 
 /// Returns the email address, or else the subject.
-fn who(claims: &Value) -> Option<String> {
+fn display_name(claims: &Value) -> Option<String> {
     let text = |name: &str| {
         Some(claims.member(name)?.to_text()?.into_owned()).filter(|text| !text.is_empty())
     };
@@ -169,8 +173,8 @@ fn role(sso: &Sso, claims: &Value) -> Option<Role> {
 
 fn verified(name: &Name, sso: &Sso, claims: &Value) -> Result<Verified, LoginError> {
     let claims = &without_unverified(claims.clone());
-    let who =
-        who(claims).ok_or_else(|| refused("the token has neither the claim email nor sub"))?;
+    let who = display_name(claims)
+        .ok_or_else(|| refused("the token has neither the claim email nor sub"))?;
     Ok(Verified {
         sso: name.clone(),
         who,
@@ -193,16 +197,14 @@ impl AdminLogins {
         provider: &'a Provider,
         expected: &'a Expected,
     ) -> RelyingParty<'a> {
-        let providers = &*self.providers;
-        let warnings = &self.warnings;
         RelyingParty {
             name,
             provider,
-            providers,
+            providers: &self.providers,
             expected,
             scopes: "",
             refreshes: None,
-            warnings,
+            warnings: &self.warnings,
         }
     }
 
@@ -212,10 +214,10 @@ impl AdminLogins {
         provider: &Provider,
         client: Option<IpAddr>,
     ) -> Option<Arc<Endpoints>> {
-        if provider
+        let is_complete = provider
             .endpoints()
-            .is_none_or(|known| known.authorization.is_none() || known.token.is_none())
-        {
+            .is_some_and(|urls| urls.authorization.is_some() && urls.token.is_some());
+        if !is_complete {
             provider
                 .fetch_endpoints(client, &self.providers.waiting)
                 .await;
@@ -233,11 +235,10 @@ impl AdminLogins {
         let (name, sso) = select(config, name, jwt)?;
         let provider = self.providers.watch(source(sso));
         let expected = expected(sso, &sso.audience);
-        let check = |claims: &Claims| match is_refresh_or_event(&claims.0) {
-            true => Err(crate::reasons::TOKEN_UNSUPPORTED),
-            false => claims
-                .check(&expected, Timestamp::now().as_secs())
-                .map(drop),
+
+        let check = |claims: &Claims| -> Result<(), Reason> {
+            claims.check_access_token(&expected, Timestamp::now().as_secs())?;
+            Ok(())
         };
         let party = self.party(name, &provider, &expected);
         let claims = party
@@ -258,22 +259,21 @@ impl AdminLogins {
         let Callback { code, nonce, iss } = callback;
         let unknown = || refused("there is no such sso for people: GET /v1/login lists them");
         let sso = &*config.sso.get(name).ok_or_else(unknown)?.spec;
-        let own = sso.client.as_ref().ok_or_else(unknown)?;
-        let credentials = match own
-            .secret
-            .as_ref()
-            .and_then(|secret| config.secrets.get(secret))
-        {
-            Some(secret) => Credentials::new(&own.id, &secret.spec.value.0, None),
-            None => Credentials::public(&own.id),
+        let sso_client = sso.client.as_ref().ok_or_else(unknown)?;
+        let secret_name = sso_client.secret.as_ref();
+        let credentials = match secret_name.and_then(|name| config.secrets.get(name)) {
+            Some(secret) => Credentials::new(&sso_client.id, &secret.spec.value.0, None),
+            None => Credentials::public(&sso_client.id),
         };
+
         let provider = self.providers.watch(source(sso));
-        let expected = expected(sso, std::slice::from_ref(&own.id));
+        let expected = expected(sso, std::slice::from_ref(&sso_client.id));
         let scopes = sso.scopes.join(" ");
         let party = RelyingParty {
             scopes: &scopes,
             ..self.party(name, &provider, &expected)
         };
+
         let endpoints = self
             .endpoints(&provider, client)
             .await
@@ -322,12 +322,10 @@ impl SingleSignOn for AdminLogins {
             let endpoints =
                 tokio::time::timeout(DISCOVERY_WAIT, self.endpoints(&provider, client)).await;
             let url = endpoints.ok()??.authorization.clone()?;
+
             // Clients open this URL, so it must not have a scheme such as `javascript:`.
-            provider
-                .source
-                .resolve(&url)
-                .is_ok()
-                .then(|| url.into_string())
+            provider.source.resolve(&url).ok()?;
+            Some(url.into_string())
         })
     }
 
@@ -353,18 +351,13 @@ impl SingleSignOn for AdminLogins {
                     redirect_uri,
                     verifier,
                 };
-                self.verify_code(
-                    config,
-                    sso,
-                    Callback {
-                        code,
-                        nonce,
-                        iss: iss.as_deref(),
-                    },
-                    client,
-                    admit_code,
-                )
-                .boxed()
+                let callback = Callback {
+                    code,
+                    nonce,
+                    iss: iss.as_deref(),
+                };
+                self.verify_code(config, sso, callback, client, admit_code)
+                    .boxed()
             }
         }
     }
@@ -416,7 +409,7 @@ mod tests {
         }
     }
 
-    /// The grant is that of `docs/recipes/admin-sso.md`.
+    /// The grant is from `docs/recipes/admin-sso.md`.
     #[test]
     fn a_grant_can_accept_one_group_or_a_list() {
         let when = "claims.groups == 'platform' || 'platform' in claims.groups";

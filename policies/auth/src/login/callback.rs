@@ -14,7 +14,10 @@ use super::{
     start::State,
     tokens::{AuthorizationCode, GrantProblem},
 };
-use crate::{provider::ProviderResponse, reasons};
+use crate::{
+    provider::{Endpoints, ProviderResponse},
+    reasons,
+};
 
 /// The provider error codes that are safe to display (RFC 6749, section 4.1.2.1; OpenID Connect
 /// Core, section 3.1.2.6). Any other text could come from a forged link.
@@ -38,6 +41,7 @@ impl Login {
         if *exchange.method != Method::GET {
             return Err(page::wrong_method(&Method::GET));
         }
+
         let field = |name| {
             let value = parameter(exchange.query.as_deref(), name)?;
             String::from_utf8(value.into_owned()).ok()
@@ -46,6 +50,7 @@ impl Login {
         let code = field("code");
         let error = field("error");
         let issuer = field("iss");
+
         let Some(sealed) = sealed else {
             // Providers also redirect to this path after a logout.
             return Ok(Verdict::respond(page::logged_out()));
@@ -67,7 +72,7 @@ impl Login {
             return self.resume(exchange, state);
         }
         if let Some(error) = error {
-            self.counts.add(false);
+            self.counts.add_failure();
             let error = KNOWN_ERRORS
                 .into_iter()
                 .find(|known| *known == error)
@@ -77,37 +82,48 @@ impl Login {
         }
 
         self.with_endpoints(exchange, move |login, exchange, endpoints| {
-            let is_right = endpoints.accepts_callback(&login.expected.issuer, issuer.as_deref());
-            let (true, Some(code)) = (is_right, &code) else {
-                return Err(page::failed(
-                    "The answer is not from the identity provider.",
-                    &state.to.short,
-                ));
-            };
-            let (Some(url), Some(proofs), Some(site)) = (
-                endpoints.token.clone(),
-                login.sealer.proofs(&sealed),
-                Site::new(exchange),
-            ) else {
-                return Err(page::unavailable());
-            };
-
-            let client = exchange.client.single();
-            let redirect_uri = login.callback_url(&site);
-            let code = AuthorizationCode {
-                code,
-                redirect_uri: &redirect_uri,
-                verifier: &proofs.verifier,
-            };
-            let sending = login
-                .party()
-                .send_code(url, &login.credentials, &code, client);
-            let login = login.clone();
-            Ok(Verdict::wait(async move {
-                let begun = login.begin_session(sending.await, &proofs, client).await;
-                move |exchange: &mut Exchange<'_>| login.accept_login(exchange, begun, state)
-            }))
+            if endpoints.accepts_callback(&login.expected.issuer, issuer.as_deref())
+                && let Some(code) = &code
+            {
+                return login.redeem_code(exchange, endpoints, code, &sealed, state);
+            }
+            let text = "The answer is not from the identity provider.";
+            Err(page::failed(text, &state.to.short))
         })
+    }
+
+    /// Exchanges an authorization code for tokens, and then answers the callback.
+    fn redeem_code(
+        self: &Arc<Self>,
+        exchange: &Exchange<'_>,
+        endpoints: &Endpoints,
+        code: &str,
+        sealed_state: &str,
+        state: State,
+    ) -> Result<Verdict, Refusal> {
+        let url = endpoints.token.clone().ok_or_else(page::unavailable)?;
+        let proofs = self
+            .sealer
+            .proofs(sealed_state)
+            .ok_or_else(page::unavailable)?;
+        let site = Site::new(exchange).ok_or_else(page::unavailable)?;
+
+        let client = exchange.client.single();
+        let redirect_uri = self.callback_url(&site);
+        let code = AuthorizationCode {
+            code,
+            redirect_uri: &redirect_uri,
+            verifier: &proofs.verifier,
+        };
+        let sending = self
+            .party()
+            .send_code(url, &self.credentials, &code, client);
+
+        let login = self.clone();
+        Ok(Verdict::wait(async move {
+            let session = login.begin_session(sending.await, &proofs, client).await;
+            move |exchange: &mut Exchange<'_>| login.accept_login(exchange, session, state)
+        }))
     }
 
     /// Begins a session with the tokens of a provider.
@@ -129,10 +145,10 @@ impl Login {
     fn accept_login(
         self: &Arc<Self>,
         exchange: &mut Exchange<'_>,
-        begun: Result<Session, GrantProblem>,
+        session: Result<Session, GrantProblem>,
         state: State,
     ) -> Result<Verdict, Refusal> {
-        let stored = match begun {
+        let stored = match session {
             // The browser has sent the callback twice.
             Err(GrantProblem::Ended) => return self.resume(exchange, state),
             Err(GrantProblem::Unavailable) => Err(page::unavailable()),
@@ -143,7 +159,10 @@ impl Login {
             }
             Ok(mut session) => self.store(exchange, &mut session, &state.to.short),
         };
-        self.counts.add(stored.is_ok());
+        match stored {
+            Ok(_) => self.counts.add_success(),
+            Err(_) => self.counts.add_failure(),
+        }
 
         let mut cookies = stored?;
         cookies.extend(self.count_login(exchange));

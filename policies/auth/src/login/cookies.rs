@@ -88,10 +88,9 @@ impl Cookies {
     /// Returns the `Set-Cookie` headers for a logout.
     pub(super) fn remove(&self, headers: &HeaderMap) -> Vec<HeaderValue> {
         let mut cookies = self.session.remove(headers);
-        cookies.extend(
-            self.browser(headers)
-                .and_then(|_| self.store_browser("", 0)),
-        );
+        if self.browser(headers).is_some() {
+            cookies.extend(self.store_browser("", 0));
+        }
         cookies
     }
 }
@@ -125,6 +124,7 @@ impl SplitCookie {
         lifetime_s: u64,
         headers: &HeaderMap,
     ) -> Option<Vec<HeaderValue>> {
+        // Two more bytes are for `=` and the number of parts.
         let overhead = self.names[0].len() + self.scope.len() + 2;
         let part_bytes = COOKIE_BYTES_MAX
             .checked_sub(overhead)
@@ -137,19 +137,16 @@ impl SplitCookie {
             .filter_map(|part| std::str::from_utf8(part).ok())
             .collect();
         let unused = self.names.get(parts.len()..)?;
+
         let mut cookies = Vec::with_capacity(PARTS_MAX);
-        for (at, (name, part)) in self.names.iter().zip(&parts).enumerate() {
-            let count = if at == 0 {
+        for (index, (name, part)) in self.names.iter().zip(&parts).enumerate() {
+            let count = if index == 0 {
                 parts.len().to_string()
             } else {
                 String::new()
             };
-            cookies.push(set(
-                name,
-                &format!("{count}{part}"),
-                &self.scope,
-                lifetime_s,
-            )?);
+            let cookie = set(name, &format!("{count}{part}"), &self.scope, lifetime_s)?;
+            cookies.push(cookie);
         }
         cookies.extend(self.removals(unused, headers));
         Some(cookies)
@@ -162,8 +159,9 @@ impl SplitCookie {
 
     /// Returns the `Set-Cookie` headers that remove these cookies, if the browser has them.
     fn removals(&self, names: &[Box<str>], headers: &HeaderMap) -> Vec<HeaderValue> {
-        let present = names.iter().filter(|name| value(headers, name).is_some());
-        present
+        names
+            .iter()
+            .filter(|name| value(headers, name).is_some())
             .filter_map(|name| set(name, "", &self.scope, 0))
             .collect()
     }
@@ -174,6 +172,7 @@ fn value<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     std::str::from_utf8(value).ok()
 }
 
+/// Returns the value of a `Set-Cookie` header. A lifetime of 0 removes the cookie.
 fn set(name: &str, value: &str, scope: &str, lifetime_s: u64) -> Option<HeaderValue> {
     let cookie =
         format!("{name}={value}; {scope}; Secure; HttpOnly; SameSite=Lax; Max-Age={lifetime_s}");

@@ -86,6 +86,7 @@ impl Logins {
         let sealed = self.sealer.seal(Purpose::Session, HOST, 1, b"{}")?;
         let set = self.cookies.session.store(&sealed, 60, &HeaderMap::new())?;
         let session = set.first()?.as_bytes().split(|byte| *byte == b';').next()?;
+
         let others: Vec<&[u8]> = base::cookie::pairs(&others).collect();
         let with_session = [&[session], &others[..]].concat().join(&b"; "[..]);
         let is_hidden = |cookie: &&[u8]| cookie.is_empty() || cookie.starts_with(b"__Host-auth-");
@@ -112,8 +113,6 @@ impl Logins {
 }
 
 fn headers(cookies: &[u8]) -> Option<HeaderMap> {
-    Some(HeaderMap::from_iter([(
-        header::COOKIE,
-        HeaderValue::from_bytes(cookies).ok()?,
-    )]))
+    let value = HeaderValue::from_bytes(cookies).ok()?;
+    Some(HeaderMap::from_iter([(header::COOKIE, value)]))
 }

@@ -1,7 +1,7 @@
 //! Logout, initiated by the user or by the provider (OpenID Connect Back-Channel Logout 1.0). All
 //! nodes then refuse the session.
 
-use std::sync::Arc;
+use std::{net::IpAddr, sync::Arc};
 
 use base::percent;
 use http::{Method, header};
@@ -26,6 +26,14 @@ const LOGOUT_TOKEN_S_MAX: u64 = 300;
 /// The event in a logout token (section 2.4).
 const LOGOUT_EVENT: &str = "http://schemas.openid.net/event/backchannel-logout";
 
+/// The content of a valid logout token.
+struct LogoutClaims {
+    /// The tokens to revoke.
+    tokens: RevokedTokens,
+    /// When the logout token was issued, in seconds since the Unix epoch.
+    issued_s: u64,
+}
+
 impl Login {
     /// Handles a user's logout: ends the session on all nodes, and at the provider.
     pub(super) fn log_out(
@@ -40,6 +48,7 @@ impl Login {
         }
 
         let Ok(open) = self.session(exchange) else {
+            // Without a session, there is no revocation to store.
             return self.finish_logout(exchange, None, true);
         };
         let revocation = self.revocation(
@@ -67,18 +76,15 @@ impl Login {
             let site = Site::new(exchange).ok_or_else(page::unavailable)?;
             let url = endpoints.end_session.as_ref().map(|endpoint| {
                 let query = login.logout_query(&login.callback_url(&site), id_token.as_deref());
-                format!(
-                    "{endpoint}{}{query}",
-                    if endpoint.contains('?') { '&' } else { '?' }
-                )
+                let separator = if endpoint.contains('?') { '&' } else { '?' };
+                format!("{endpoint}{separator}{query}")
             });
+
             if !is_stored {
                 let mut refusal = page::logout_not_stored(url.as_deref());
-                refusal.headers.extend(
-                    cookies
-                        .into_iter()
-                        .map(|cookie| (header::SET_COOKIE, cookie)),
-                );
+                for cookie in cookies {
+                    refusal.headers.push((header::SET_COOKIE, cookie));
+                }
                 return Err(refusal);
             }
 
@@ -90,18 +96,18 @@ impl Login {
     }
 
     /// Returns the parameters for the logout at the provider (OpenID Connect RP-Initiated Logout
-    /// 1.0, section 2). The person returns to `back`.
-    fn logout_query(&self, back: &str, id_token: Option<&str>) -> String {
+    /// 1.0, section 2). The person returns to `return_url`.
+    fn logout_query(&self, return_url: &str, id_token: Option<&str>) -> String {
         let client = percent::encode_component(&self.client_id);
-        let back = percent::encode_component(back);
+        let return_url = percent::encode_component(return_url);
         // Cognito publishes the endpoint, but rejects the standard parameters.
         if self.expected.issuer.contains("cognito-idp.") {
-            return format!("client_id={client}&logout_uri={back}");
+            return format!("client_id={client}&logout_uri={return_url}");
         }
         let hint = id_token
             .map(|token| format!("&id_token_hint={token}"))
             .unwrap_or_default();
-        format!("client_id={client}&post_logout_redirect_uri={back}{hint}")
+        format!("client_id={client}&post_logout_redirect_uri={return_url}{hint}")
     }
 
     /// Handles a back-channel logout request from the provider.
@@ -112,6 +118,7 @@ impl Login {
         if *exchange.method != Method::POST {
             return Err(page::wrong_method(&Method::POST));
         }
+
         let form = match exchange.body_content(FORM_BYTES_MAX) {
             Content::Unread => return Ok(Verdict::ReadBody(FORM_BYTES_MAX)),
             Content::TooLarge(_) => return Err(invalid_token()),
@@ -119,26 +126,14 @@ impl Login {
         };
         let form = std::str::from_utf8(&form).ok();
         let token = parameter(form, "logout_token")
-            .and_then(|text| String::from_utf8(text.into_owned()).ok());
-        let token = token.ok_or_else(invalid_token)?;
+            .and_then(|text| String::from_utf8(text.into_owned()).ok())
+            .ok_or_else(invalid_token)?;
+
         let login = self.clone();
         let client = exchange.client.single();
         let now_s = exchange.now.as_secs();
         Ok(Verdict::wait(async move {
-            let check = |claims: &Claims| login.check_logout_claims(claims, now_s).map(drop);
-            let checked = login
-                .party()
-                .verify(&token, client, is_logout_token, check)
-                .await;
-            let ended =
-                checked.and_then(|claims| login.check_logout_claims(&Claims(claims), now_s));
-            let stored = match ended {
-                Ok((tokens, issued_s)) => Ok(login
-                    .providers
-                    .revoke(login.revocation(tokens, issued_s))
-                    .await),
-                Err(reason) => Err(reason),
-            };
+            let stored = login.revoke_by_logout_token(&token, client, now_s).await;
             move |_: &mut Exchange<'_>| match stored {
                 Ok(true) => Ok(Verdict::respond(page::uncached(ResponseBody::empty()))),
                 Ok(false) | Err(Reason::KeysUnavailable) => {
@@ -157,13 +152,25 @@ impl Login {
         }))
     }
 
-    /// Checks the claims of a logout token (section 2.6). Returns the tokens to revoke, and when
-    /// the logout token was issued, in seconds since the Unix epoch.
-    fn check_logout_claims(
+    /// Verifies a logout token, and revokes the sessions that it names. Returns `false` if the
+    /// cluster has not stored the revocation.
+    async fn revoke_by_logout_token(
         &self,
-        claims: &Claims,
+        token: &str,
+        client: Option<IpAddr>,
         now_s: u64,
-    ) -> Result<(RevokedTokens, u64), Reason> {
+    ) -> Result<bool, Reason> {
+        let check = |claims: &Claims| self.check_logout_claims(claims, now_s).map(drop);
+        let party = self.party();
+        let claims = party.verify(token, client, is_logout_token, check).await?;
+
+        let logout = self.check_logout_claims(&Claims(claims), now_s)?;
+        let revocation = self.revocation(logout.tokens, logout.issued_s);
+        Ok(self.providers.revoke(revocation).await)
+    }
+
+    /// Checks the claims of a logout token (section 2.6).
+    fn check_logout_claims(&self, claims: &Claims, now_s: u64) -> Result<LogoutClaims, Reason> {
         if !claims.is_from(&self.expected) {
             return Err(reasons::TOKEN_ISSUER);
         }
@@ -171,13 +178,13 @@ impl Login {
             return Err(reasons::TOKEN_AUDIENCE);
         }
 
-        // Some providers leave out `exp`.
         let issued_s = claims.time("iat")?.ok_or(reasons::TOKEN_MALFORMED)?;
-        let is_old = issued_s.saturating_add(LOGOUT_TOKEN_S_MAX) < now_s;
-        if is_old
-            || claims
-                .time("exp")?
-                .is_some_and(|expires_s| is_expired(expires_s, now_s))
+        if issued_s.saturating_add(LOGOUT_TOKEN_S_MAX) < now_s {
+            return Err(reasons::TOKEN_EXPIRED);
+        }
+        // Some providers leave out `exp`.
+        if let Some(expires_s) = claims.time("exp")?
+            && is_expired(expires_s, now_s)
         {
             return Err(reasons::TOKEN_EXPIRED);
         }
@@ -199,8 +206,9 @@ impl Login {
         };
         let tokens = text("sid")
             .map(RevokedTokens::Session)
-            .or_else(|| text("sub").map(RevokedTokens::Subject));
-        Ok((tokens.ok_or(reasons::TOKEN_MALFORMED)?, issued_s))
+            .or_else(|| text("sub").map(RevokedTokens::Subject))
+            .ok_or(reasons::TOKEN_MALFORMED)?;
+        Ok(LogoutClaims { tokens, issued_s })
     }
 
     /// Returns a revocation of the tokens that were issued until this time. It lasts until every
@@ -219,8 +227,8 @@ impl Login {
 }
 
 /// True for the types of logout tokens (section 2.4).
-fn is_logout_token(of: &str) -> bool {
-    let lower = of.to_ascii_lowercase();
+fn is_logout_token(media_type: &str) -> bool {
+    let lower = media_type.to_ascii_lowercase();
     matches!(
         lower.strip_prefix("application/").unwrap_or(&lower),
         "jwt" | "logout+jwt"

@@ -19,14 +19,12 @@ pub(super) struct LoginCounts {
 }
 
 impl LoginCounts {
-    /// Counts a login.
-    pub(super) fn add(&self, is_successful: bool) {
-        let count = if is_successful {
-            &self.successes
-        } else {
-            &self.failures
-        };
-        count.fetch_add(1, Relaxed);
+    pub(super) fn add_success(&self) {
+        self.successes.fetch_add(1, Relaxed);
+    }
+
+    pub(super) fn add_failure(&self) {
+        self.failures.fetch_add(1, Relaxed);
     }
 
     /// Returns the values of [`LOGINS`] for the policy with this name.

@@ -15,15 +15,13 @@ const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");
 const PARTS_MAX: usize = 3;
 
 /// Returns a page with a link by which people can log in again.
-fn html(title: &str, text: &str, again: &str) -> Bytes {
-    html_with_markup(
-        title,
-        text,
-        &format!(
-            "<p><a href=\"{}\">Log in again</a></p>",
-            html::escape(again)
-        ),
-    )
+fn html(title: &str, text: &str, retry_url: &str) -> Bytes {
+    html_with_markup(title, text, &link(retry_url, "Log in again"))
+}
+
+/// Returns a paragraph with a link.
+fn link(url: &str, label: &'static str) -> String {
+    format!("<p><a href=\"{}\">{label}</a></p>", html::escape(url))
 }
 
 /// Returns a page that ends with this markup.
@@ -46,10 +44,10 @@ fn refusal(mut refusal: Refusal, page: Bytes) -> Refusal {
     refusal
 }
 
-fn denied(reason: Reason, title: &str, text: &str, again: &str) -> Refusal {
+fn denied(reason: Reason, title: &str, text: &str, retry_url: &str) -> Refusal {
     refusal(
         Refusal::new(Code::Denied, reason, "The login has failed."),
-        html(title, text, again),
+        html(title, text, retry_url),
     )
 }
 
@@ -62,9 +60,14 @@ pub(super) fn unavailable() -> Refusal {
     )
 }
 
-/// The page for a failed login. `again` is the retry link.
-pub(super) fn failed(text: &str, again: &str) -> Refusal {
-    denied(reasons::LOGIN_FAILED, "The login has failed", text, again)
+/// The page for a failed login.
+pub(super) fn failed(text: &str, retry_url: &str) -> Refusal {
+    denied(
+        reasons::LOGIN_FAILED,
+        "The login has failed",
+        text,
+        retry_url,
+    )
 }
 
 /// The page for a host to which browsers would not send the session.
@@ -80,22 +83,16 @@ pub(super) fn outside_domain() -> Refusal {
 pub(super) fn link_lost(path: &str) -> Response<ResponseBody> {
     let text =
         "The link that you have opened was too long to keep during the login. Open it again.";
-    let link = format!(
-        "<p><a href=\"{}\">Continue without the link</a></p>",
-        html::escape(path)
-    );
-    let mut response = uncached(ResponseBody::full(html_with_markup(
-        "You are logged in",
-        text,
-        &link,
-    )));
+    let markup = link(path, "Continue without the link");
+    let page = html_with_markup("You are logged in", text, &markup);
+    let mut response = uncached(ResponseBody::full(page));
     response.headers_mut().insert(header::CONTENT_TYPE, HTML);
     response
 }
 
 /// The page for a login loop. `problem` is why the last session was rejected, or `None` if the
 /// browser did not even store the login cookie.
-pub(super) fn looping(problem: Option<SessionProblem>, again: &str) -> Refusal {
+pub(super) fn looping(problem: Option<SessionProblem>, retry_url: &str) -> Refusal {
     let text = match problem {
         None | Some(SessionProblem::Missing) => {
             "Your browser does not send back the cookies of this site. Allow cookies for it. If \
@@ -117,12 +114,12 @@ pub(super) fn looping(problem: Option<SessionProblem>, again: &str) -> Refusal {
         reasons::LOGIN_LOOP,
         "The login does not get any further",
         text,
-        again,
+        retry_url,
     )
 }
 
 /// The page for a session that is too large for cookies.
-pub(super) fn too_large(session: &Session, again: &str) -> Refusal {
+pub(super) fn too_large(session: &Session, retry_url: &str) -> Refusal {
     let sizes = session.sizes();
     let total = sizes
         .iter()
@@ -144,7 +141,7 @@ pub(super) fn too_large(session: &Session, again: &str) -> Refusal {
         reasons::SESSION_TOO_LARGE,
         "Your session is too large",
         &text,
-        again,
+        retry_url,
     )
 }
 
@@ -165,17 +162,10 @@ pub(super) fn confirm_logout() -> Refusal {
 pub(super) fn logout_not_stored(provider: Option<&str>) -> Refusal {
     let text = "This browser has forgotten your session, but the gateway could not store the \
                 logout. A copy of your cookies may still work. Tell the people who run this site.";
-    let link = provider.map(|url| {
-        format!(
-            "<p><a href=\"{}\">Log out at the identity provider</a></p>",
-            html::escape(url)
-        )
-    });
-    let page = html_with_markup(
-        "The logout is not complete",
-        text,
-        &link.unwrap_or_default(),
-    );
+    let markup = provider
+        .map(|url| link(url, "Log out at the identity provider"))
+        .unwrap_or_default();
+    let page = html_with_markup("The logout is not complete", text, &markup);
     refusal(identity::unavailable(Reason::KeysUnavailable, text), page)
 }
 
@@ -217,8 +207,8 @@ pub(super) fn wrong_method(supported: &Method) -> Refusal {
         Reason::Invalid,
         "This path does not support the method.",
     );
-    refusal
-        .headers
-        .extend(HeaderValue::from_str(supported.as_str()).map(|value| (header::ALLOW, value)));
+    if let Ok(value) = HeaderValue::from_str(supported.as_str()) {
+        refusal.headers.push((header::ALLOW, value));
+    }
     refusal.with_status(StatusCode::METHOD_NOT_ALLOWED)
 }

@@ -12,7 +12,9 @@ use bytes::Bytes;
 use http::Response;
 use policy::{Exchange, Refusal, Verdict};
 
-use super::{Login, OpenSession, SessionProblem, page, session::Grant, tokens::GrantProblem};
+use super::{
+    Login, OpenSession, Renewal, SessionProblem, page, session::Grant, tokens::GrantProblem,
+};
 use crate::{
     provider::refresh::{self, Answer, Answers, TokenRefresh},
     token,
@@ -65,13 +67,17 @@ impl Login {
         open: OpenSession,
     ) -> Result<Verdict, Refusal> {
         if self.refreshes.is_off {
-            return self.admit(exchange, open, false);
+            return self.admit(exchange, open, Renewal::IfDue);
         }
         if self.refreshes.backoff_until_s.load(Relaxed) > exchange.now.as_secs() {
             return self.admit_without_provider(exchange, open);
         }
+
         self.with_endpoints(exchange, |login, exchange, endpoints| {
-            login.refresh_session(exchange, open, endpoints.token.is_some())
+            if endpoints.token.is_none() {
+                return login.admit_without_provider(exchange, open);
+            }
+            login.refresh_session(exchange, open)
         })
     }
 
@@ -79,11 +85,10 @@ impl Login {
         self: &Arc<Self>,
         exchange: &mut Exchange<'_>,
         open: OpenSession,
-        is_possible: bool,
     ) -> Result<Verdict, Refusal> {
         let tokens = open.session.tokens.as_ref();
         let refresh = tokens.and_then(|tokens| Some((tokens.refresh.clone()?, tokens.expires_s)));
-        let Some((token, expires_s)) = refresh.filter(|_| is_possible) else {
+        let Some((token, expires_s)) = refresh else {
             return self.admit_without_provider(exchange, open);
         };
 
@@ -94,6 +99,7 @@ impl Login {
             .refreshes
             .answers
             .get_with(id, || self.providers.refresh(refresh));
+
         let login = self.clone();
         Ok(Verdict::wait(async move {
             let response = answer.await;
@@ -112,10 +118,8 @@ impl Login {
                 Err(GrantProblem::Invalid) => login.admit_without_provider(exchange, open),
                 Err(GrantProblem::Unavailable) => {
                     login.refreshes.answers.invalidate(&id);
-                    login
-                        .refreshes
-                        .backoff_until_s
-                        .store(exchange.now.as_secs() + BACKOFF_S, Relaxed);
+                    let until_s = exchange.now.as_secs() + BACKOFF_S;
+                    login.refreshes.backoff_until_s.store(until_s, Relaxed);
                     login.admit_without_provider(exchange, open)
                 }
             }
@@ -130,19 +134,14 @@ impl Login {
     ) -> Result<Verdict, Refusal> {
         let OpenSession {
             mut session,
-            caller,
+            caller: previous,
         } = open;
         session.refresh(grant, &self.rules, exchange.now.as_secs());
         match session.caller(&self.expected.issuer, &self.client_id) {
             // The ID token must be for the same person (OpenID Connect Core, section 12.2).
-            Some(now) if is_same_person(&caller.claims, &now.claims) => self.admit(
-                exchange,
-                OpenSession {
-                    session,
-                    caller: now,
-                },
-                true,
-            ),
+            Some(caller) if is_same_person(&previous.claims, &caller.claims) => {
+                self.admit(exchange, OpenSession { session, caller }, Renewal::Now)
+            }
             _ => self.decide_without_session(exchange, SessionProblem::Ended),
         }
     }
@@ -153,13 +152,11 @@ impl Login {
         exchange: &mut Exchange<'_>,
         open: OpenSession,
     ) -> Result<Verdict, Refusal> {
-        if open
-            .session
-            .lacks_token(&self.rules, exchange.now.as_secs())
-        {
+        let now_s = exchange.now.as_secs();
+        if open.session.lacks_token(&self.rules, now_s) {
             return Err(page::unavailable());
         }
-        self.admit(exchange, open, false)
+        self.admit(exchange, open, Renewal::IfDue)
     }
 }
 

@@ -45,13 +45,11 @@ impl ReturnUrl {
         lifetime_s: u64,
     ) -> (Self, Vec<HeaderValue>) {
         if url.len() <= STATE_BYTES_MAX {
-            return (
-                Self {
-                    short: url,
-                    digest: None,
-                },
-                Vec::new(),
-            );
+            let return_url = Self {
+                short: url,
+                digest: None,
+            };
+            return (return_url, Vec::new());
         }
 
         let path = url
@@ -60,13 +58,11 @@ impl ReturnUrl {
             .filter(|path| path.len() <= STATE_BYTES_MAX)
             .unwrap_or("/");
         let cookies = cookie.store(&URL_SAFE_NO_PAD.encode(&url), lifetime_s, &HeaderMap::new());
-        (
-            Self {
-                short: path.to_owned(),
-                digest: Some(digest(&url)),
-            },
-            cookies.unwrap_or_default(),
-        )
+        let return_url = Self {
+            short: path.to_owned(),
+            digest: Some(digest(&url)),
+        };
+        (return_url, cookies.unwrap_or_default())
     }
 
     /// Redirects to the URL after a login, and sets these cookies. If a long URL is lost, a page
@@ -80,12 +76,14 @@ impl ReturnUrl {
         let Some(expected) = &self.digest else {
             return redirect(&self.short, cookies);
         };
+
         let stored = cookie
             .read(headers)
             .and_then(|text| String::from_utf8(URL_SAFE_NO_PAD.decode(text).ok()?).ok());
         let Some(url) = stored.filter(|url| digest(url) == *expected) else {
             return Ok(respond(page::link_lost(&self.short), cookies));
         };
+
         cookies.extend(cookie.remove(headers));
         redirect(&url, cookies)
     }

@@ -30,6 +30,7 @@ pub(super) enum Purpose {
 }
 
 impl Purpose {
+    /// The labels for key derivation, in the order of the variants.
     const ALL: [&[u8]; 3] = [b"session", b"browser", b"state"];
 }
 
@@ -42,6 +43,7 @@ struct Key {
     used_from_s: u64,
     /// The key for each purpose.
     keys: Vec<LessSafeKey>,
+    /// Derives the [`LoginSecrets`].
     proofs: hmac::Key,
 }
 
@@ -112,30 +114,30 @@ impl Sealer {
         if sealed.len() > SEALED_BYTES_MAX {
             return None;
         }
+
         let sealed = URL_SAFE_NO_PAD.decode(sealed).ok()?;
         let (id, rest) = sealed.split_first_chunk::<KEY_ID_BYTES>()?;
         let (nonce, body) = rest.split_first_chunk::<NONCE_LEN>()?;
+
         let mut text = body.to_vec();
         let nonce = Nonce::assume_unique_for_key(*nonce);
         let host = Aad::from(host.as_bytes());
-        let opened = self
-            .key(id)?
-            .keys
-            .get(purpose as usize)?
-            .open_in_place(nonce, host, &mut text);
-        let length = opened.ok()?.len();
+        let key = self.key(id)?.keys.get(purpose as usize)?;
+        let length = key.open_in_place(nonce, host, &mut text).ok()?.len();
         text.truncate(length);
         Some(text)
     }
 
     /// Derives the secrets of the login with this encrypted state.
     pub(super) fn proofs(&self, state: &str) -> Option<LoginSecrets> {
+        // The state begins with the id of its key, so only that part is decoded.
         let start = URL_SAFE_NO_PAD
             .decode(state.get(..2 * KEY_ID_BYTES)?)
             .ok()?;
         let key = &self.key(start.first_chunk()?)?.proofs;
-        let proof =
-            |of: &[u8]| URL_SAFE_NO_PAD.encode(hmac::sign(key, &[of, state.as_bytes()].concat()));
+        let proof = |label: &[u8]| {
+            URL_SAFE_NO_PAD.encode(hmac::sign(key, &[label, state.as_bytes()].concat()))
+        };
         Some(LoginSecrets {
             verifier: proof(b"verifier "),
             nonce: proof(b"nonce "),
@@ -150,19 +152,21 @@ impl Sealer {
 impl Key {
     /// Returns `None` if the key is corrupt or not a session key.
     fn derive(key: &RotatingKey, issuer: &str, client: &str) -> Option<Self> {
-        let bytes = key
-            .bytes()
-            .filter(|_| key.algorithm == KeyAlgorithm::Session)?;
+        if key.algorithm != KeyAlgorithm::Session {
+            return None;
+        }
+        let bytes = key.bytes()?;
         let secret = Salt::new(HKDF_SHA256, DOMAIN).extract(&bytes);
 
         // A change of the provider invalidates the old sessions.
         let client = digest::digest(&digest::SHA256, format!("{issuer}\n{client}").as_bytes());
-        let keys = Purpose::ALL.into_iter().map(|purpose| {
+        let mut keys = Vec::new();
+        for purpose in Purpose::ALL {
             let info = [purpose, client.as_ref()];
-            let key = secret.expand(&info, &AES_256_GCM_SIV).ok()?;
-            Some(LessSafeKey::new(UnboundKey::from(key)))
-        });
-        let keys = keys.collect::<Option<_>>()?;
+            let material = secret.expand(&info, &AES_256_GCM_SIV).ok()?;
+            keys.push(LessSafeKey::new(UnboundKey::from(material)));
+        }
+
         let info = [&b"proofs"[..], client.as_ref()];
         let proofs = hmac::Key::from(secret.expand(&info, hmac::HMAC_SHA256).ok()?);
         let id = *hmac::sign(&proofs, b"id").as_ref().first_chunk()?;

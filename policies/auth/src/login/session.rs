@@ -24,6 +24,8 @@ pub(super) const KEPT_CLAIMS: [&str; 7] = [
 ];
 /// The default lifetime of an access token, in seconds.
 const TOKEN_LIFETIME_S: u64 = 3_600;
+/// How often the cookie of an active session is renewed within one idle timeout.
+const RENEWALS_PER_IDLE_TIMEOUT: u64 = 8;
 
 /// What a session contains, and how long it lasts.
 #[derive(Debug)]
@@ -107,13 +109,26 @@ fn seconds<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u64>, D::Error>
 impl Tokens {
     /// Returns the tokens of a grant that a session needs.
     fn new(grant: Grant, rules: &Rules, now_s: u64) -> Option<Self> {
-        let access = grant.access_token.filter(|_| rules.forwards_token);
-        let refresh = grant.refresh_token.filter(|_| rules.refreshes);
+        let access = if rules.forwards_token {
+            grant.access_token
+        } else {
+            None
+        };
+        let refresh = if rules.refreshes {
+            grant.refresh_token
+        } else {
+            None
+        };
+        if access.is_none() && refresh.is_none() {
+            return None;
+        }
+
         let lifetime_s = grant.expires_in.unwrap_or(TOKEN_LIFETIME_S);
-        (access.is_some() || refresh.is_some()).then(|| Self {
+        Some(Self {
             access,
             refresh,
             expires_s: now_s.saturating_add(lifetime_s),
+            // Refresh after 80 % of the lifetime.
             refreshed_from_s: now_s.saturating_add(lifetime_s / 5 * 4),
         })
     }
@@ -139,13 +154,16 @@ impl Session {
     /// Replaces the tokens by refreshed ones. Providers may leave out tokens that have not changed.
     pub(super) fn refresh(&mut self, mut grant: Grant, rules: &Rules, now_s: u64) {
         if let Some((claims, token_parts)) = read_claims(&grant, rules) {
-            let before = read_sid(&self.claims).or(self.earlier_sid.take());
-            self.earlier_sid = before.filter(|_| read_sid(&claims).is_none());
+            self.earlier_sid = match read_sid(&claims) {
+                Some(_) => None,
+                None => read_sid(&self.claims).or(self.earlier_sid.take()),
+            };
             self.claims = claims;
             self.token_parts = token_parts;
         }
-        let before = self.tokens.take().and_then(|tokens| tokens.refresh);
-        grant.refresh_token = grant.refresh_token.or(before);
+
+        let previous = self.tokens.take().and_then(|tokens| tokens.refresh);
+        grant.refresh_token = grant.refresh_token.or(previous);
         self.tokens = Tokens::new(grant, rules, now_s);
     }
 
@@ -159,14 +177,19 @@ impl Session {
 
     /// True if the cookie should be written again, so that an active session does not expire.
     pub(super) fn needs_renewal(&self, rules: &Rules, now_s: u64) -> bool {
-        now_s.saturating_sub(self.renewed_s) > rules.idle_s / 8
+        now_s.saturating_sub(self.renewed_s) > rules.idle_s / RENEWALS_PER_IDLE_TIMEOUT
     }
 
     /// True if the tokens should be refreshed.
     pub(super) fn needs_refresh(&self, now_s: u64) -> bool {
         self.tokens
             .as_ref()
-            .is_some_and(|one| one.refresh.is_some() && one.refreshed_from_s <= now_s)
+            .is_some_and(|tokens| tokens.refresh.is_some() && tokens.refreshed_from_s <= now_s)
+    }
+
+    /// Returns the stored access token, which may have expired.
+    pub(super) fn access_token(&self) -> Option<&str> {
+        self.tokens.as_ref()?.access.as_deref()
     }
 
     /// True if the targets need an access token, and the session has none that is valid.
@@ -178,17 +201,19 @@ impl Session {
     /// Returns the session's caller. Revocations can match it by its claims, its session id or the
     /// gateway's client id.
     pub(super) fn caller(&self, issuer: &str, client: &str) -> Option<AccessToken> {
-        let mut token =
-            AccessToken::new(Value::from_json(self.claims.get().to_owned()).ok()?, issuer);
-        let own = [
+        let claims = Value::from_json(self.claims.get().to_owned()).ok()?;
+        let mut token = AccessToken::new(claims, issuer);
+
+        let ids = [
             RevokedTokens::Token(self.id.to_string()),
             RevokedTokens::Client(client.to_owned()),
         ];
-        let own = own
+        let earlier_sid = self.earlier_sid.clone().map(RevokedTokens::Session);
+        let session_groups = ids
             .into_iter()
-            .chain(self.earlier_sid.clone().map(RevokedTokens::Session));
-        let own = own.map(|tokens| token_group(issuer, &tokens));
-        token.groups = token.groups.iter().copied().chain(own).collect();
+            .chain(earlier_sid)
+            .map(|tokens| token_group(issuer, &tokens));
+        token.groups = token.groups.iter().copied().chain(session_groups).collect();
 
         // Revocations allow for clock skew, but this time is from our own clock. Cancel that
         // allowance, so that a new login is accepted at once.
@@ -222,15 +247,12 @@ impl Session {
             .map(|(name, value)| (name, value.get().len()))
             .collect();
         if let Some(tokens) = &self.tokens {
-            let tokens = [
-                ("access token", &tokens.access),
-                ("refresh token", &tokens.refresh),
-            ];
-            sizes.extend(
-                tokens
-                    .iter()
-                    .filter_map(|(name, token)| Some(((*name).into(), token.as_ref()?.len()))),
-            );
+            if let Some(token) = &tokens.access {
+                sizes.push(("access token".to_owned(), token.len()));
+            }
+            if let Some(token) = &tokens.refresh {
+                sizes.push(("refresh token".to_owned(), token.len()));
+            }
         }
         sizes.sort_by_key(|(_, size)| std::cmp::Reverse(*size));
         sizes
@@ -239,13 +261,8 @@ impl Session {
 
 /// Returns the provider's id of the session.
 fn read_sid(claims: &RawValue) -> Option<String> {
-    Some(
-        Value::from_json(claims.get().to_owned())
-            .ok()?
-            .member("sid")?
-            .as_text()?
-            .into_owned(),
-    )
+    let claims = Value::from_json(claims.get().to_owned()).ok()?;
+    Some(claims.member("sid")?.as_text()?.into_owned())
 }
 
 /// Returns the claims to store, plus the rest of the ID token if it can be rebuilt from them.
@@ -253,14 +270,12 @@ fn read_claims(grant: &Grant, rules: &Rules) -> Option<(Box<RawValue>, Option<To
     let (rest, signature) = grant.id_token.as_ref()?.rsplit_once('.')?;
     let (head, payload) = rest.split_once('.')?;
     let payload = String::from_utf8(URL_SAFE_NO_PAD.decode(payload).ok()?).ok()?;
-    let length = payload.len();
+
     if rules.claims.is_some() || grant.other_claims.is_some() {
-        let others = grant
-            .other_claims
-            .as_ref()
-            .map(|others| serde_json::from_slice(others));
-        let mut claims: BTreeMap<String, Box<RawValue>> =
-            others.transpose().ok()?.unwrap_or_default();
+        let mut claims: BTreeMap<String, Box<RawValue>> = match &grant.other_claims {
+            Some(json) => serde_json::from_slice(json).ok()?,
+            None => BTreeMap::new(),
+        };
         claims.extend(serde_json::from_str::<BTreeMap<String, Box<RawValue>>>(&payload).ok()?);
         if let Some(names) = &rules.claims {
             claims.retain(|name, _| names.contains(name) || KEPT_CLAIMS.contains(&&**name));
@@ -268,6 +283,7 @@ fn read_claims(grant: &Grant, rules: &Rules) -> Option<(Box<RawValue>, Option<To
         return Some((to_raw_value(&claims).ok()?, None));
     }
 
+    let length = payload.len();
     let claims = RawValue::from_string(payload).ok()?;
     // Parsing trims surrounding whitespace, and then the token can't be rebuilt.
     let is_whole = claims.get().len() == length;

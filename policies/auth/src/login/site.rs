@@ -45,9 +45,8 @@ pub(super) fn is_navigation(exchange: &Exchange<'_>) -> bool {
     match text(exchange, SEC_FETCH_MODE) {
         Some(mode) => mode == "navigate",
         None => {
-            let accepts_html =
-                || text(exchange, header::ACCEPT).is_some_and(|types| types.contains("text/html"));
-            *exchange.method == Method::GET && accepts_html()
+            *exchange.method == Method::GET
+                && text(exchange, header::ACCEPT).is_some_and(|types| types.contains("text/html"))
         }
     }
 }

@@ -136,14 +136,14 @@ pub(super) fn check_scopes(scopes: &[String], path: &str, violations: &mut Viola
 /// of public suffixes are recognized. Browsers have the full list, and drop the cookies of the
 /// others.
 fn check_domain(domain: &str) -> Result<(), &'static str> {
-    if host::canonical(domain).as_deref() != Some(domain)
-        || domain.ends_with(|last: char| last == ']' || last.is_ascii_digit())
-    {
+    let is_ip_address = domain.ends_with(|last: char| last == ']' || last.is_ascii_digit());
+    if host::canonical(domain).as_deref() != Some(domain) || is_ip_address {
         return Err(
             "is not a domain: write it in lower case, without a port or a leading dot, as \
              corp.example",
         );
     }
+
     let is_public = domain.split_once('.').is_none_or(|(first, rest)| {
         rest.len() == 2 && ["ac", "co", "com", "edu", "gov", "net", "org"].contains(&first)
     });
@@ -201,6 +201,14 @@ impl Spec {
         }
     }
 
+    /// True if the login asks the provider for a refresh token.
+    fn requests_offline_access(&self) -> bool {
+        // Google uses a parameter instead of the `offline_access` scope.
+        let access_type = self.parameters.get("access_type");
+        self.scopes.iter().any(|scope| scope == "offline_access")
+            || access_type.is_some_and(|value| value == "offline")
+    }
+
     /// Compiles the config.
     pub(super) fn compile(
         self,
@@ -209,9 +217,8 @@ impl Spec {
         violations: &mut Violations,
     ) -> Option<Login> {
         let name = context.name;
+        let is_offline = self.requests_offline_access();
         self.check(violations);
-        let idle_s = self.session.idle.as_secs();
-        let max_s = self.session.lifetime.as_secs();
         let ca = self.tls.compile(violations);
         let parameters = encode_parameters(
             &self.parameters,
@@ -219,38 +226,43 @@ impl Spec {
             "parameters",
             violations,
         );
-
-        // Google uses a parameter instead of the `offline_access` scope.
-        let is_offline = self.scopes.iter().any(|scope| scope == "offline_access")
-            || self
-                .parameters
-                .get("access_type")
-                .is_some_and(|value| value == "offline");
         let credentials = self.client.credentials(context.config, violations)?;
         let providers = Providers::from_context(context);
-        let keys = context
+
+        let keys: Vec<_> = context
             .config
             .iter()
-            .flat_map(|config| &config.rotating_keys);
-        let keys: Vec<_> = keys.filter(|(_, key)| key.spec.policy == *name).collect();
+            .flat_map(|config| &config.rotating_keys)
+            .filter(|(_, key)| key.spec.policy == *name)
+            .collect();
         let newest_key = keys.iter().max_by_key(|(_, key)| key.spec.used_from_s);
         let sealer = Sealer::new(
             keys.iter().map(|(_, key)| &*key.spec),
             &self.issuer,
             &self.client.id,
         );
+
         let cookies = Cookies::new(name, self.session.domain.as_deref());
-        let internal_url = self.internal_url.map(Box::from);
         let forwards_token = self.forward == Forward::AccessToken;
+        let refreshes = forwards_token || is_offline;
+        let rules = Rules {
+            idle_s: self.session.idle.as_secs(),
+            max_s: self.session.lifetime.as_secs(),
+            claims: self.session.claims,
+            forwards_token,
+            refreshes,
+        };
+        let source = KeySource {
+            ca,
+            internal_url: self.internal_url.map(Box::from),
+            ..KeySource::new(&self.issuer)
+        };
+
         Some(Login {
             counts: context.stats.extension(),
             is_shadow: context.is_shadow,
             identity,
-            provider: providers.watch(KeySource {
-                ca,
-                internal_url,
-                ..KeySource::new(&self.issuer)
-            }),
+            provider: providers.watch(source),
             expected: Expected {
                 issuer: self.issuer.into(),
                 audience: Box::new([self.client.id.as_str().into()]),
@@ -259,13 +271,7 @@ impl Spec {
             client_id: self.client.id.into(),
             credentials,
             parameters,
-            rules: Rules {
-                idle_s,
-                max_s,
-                claims: self.session.claims,
-                forwards_token,
-                refreshes: forwards_token || is_offline,
-            },
+            rules,
             scopes: self.scopes.join(" "),
             sources: [cookies.source()],
             cookies,

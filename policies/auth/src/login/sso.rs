@@ -1,7 +1,11 @@
 //! Checks an `sso` that a change puts into the config.
 
 use expression::{MemberTest, Program};
-use model::{Name, Sso, cluster::Role, sso::default_scopes};
+use model::{
+    Name, Sso,
+    cluster::Role,
+    sso::{SsoGrant, default_scopes},
+};
 use policy::{Violations, support::read_trusted};
 
 use super::{admins::source, spec::check_scopes};
@@ -46,25 +50,20 @@ pub(super) fn check(name: &Name, sso: &Sso, violations: &mut Violations) {
             "has an empty value: write `aud` of the tokens".to_owned(),
         );
     }
-    if sso
-        .client
-        .as_ref()
-        .is_some_and(|client| sso.audience.contains(&client.id))
+    if let Some(client) = &sso.client
+        && sso.audience.contains(&client.id)
     {
         let message = "has the id of client, so an ID token of a person could log in without PKCE \
                        and nonce: give pipelines another audience";
         violations.add(path("audience"), message.to_owned());
     }
 
-    if let Some(Err(error)) = sso
-        .tls
-        .as_ref()
-        .and_then(|tls| tls.ca.as_deref())
-        .map(read_trusted)
+    if let Some(tls) = &sso.tls
+        && let Some(ca) = &tls.ca
+        && let Err(error) = read_trusted(ca)
     {
         violations.add(path("tls.ca"), error.to_string());
     }
-
     if sso.tls.is_some() && sso.issuer.starts_with("http://") {
         let message =
             "has no effect, because issuer begins with http://: delete it, or use https://";
@@ -79,20 +78,24 @@ pub(super) fn check(name: &Name, sso: &Sso, violations: &mut Violations) {
     }
 
     for (index, grant) in sso.grants.iter().enumerate() {
-        let when_path = path(&format!("grants[{index}].when"));
-        match Program::compile(&grant.when, &claims_scope()) {
-            Ok(when) => {
-                if let Err(message) = check_condition(sso, &when) {
-                    violations.add(when_path, message.to_owned());
-                }
+        check_grant(sso, grant, &path(&format!("grants[{index}]")), violations);
+    }
+}
+
+fn check_grant(sso: &Sso, grant: &SsoGrant, path: &str, violations: &mut Violations) {
+    let when_path = format!("{path}.when");
+    match Program::compile(&grant.when, &claims_scope()) {
+        Ok(when) => {
+            if let Err(message) = check_condition(sso, &when) {
+                violations.add(when_path, message.to_owned());
             }
-            Err(problems) => violations.add_problems(&when_path, &problems),
         }
-        if grant.role == Role::Registrar {
-            let message =
-                "must be viewer, operator or admin. A registrar needs `gwctl token create`";
-            violations.add(path(&format!("grants[{index}].role")), message.to_owned());
-        }
+        Err(problems) => violations.add_problems(&when_path, &problems),
+    }
+
+    if grant.role == Role::Registrar {
+        let message = "must be viewer, operator or admin. A registrar needs `gwctl token create`";
+        violations.add(format!("{path}.role"), message.to_owned());
     }
 }
 

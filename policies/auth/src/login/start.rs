@@ -16,10 +16,11 @@ use super::{
     site::Site,
     with_cookies,
 };
-use crate::reasons;
+use crate::{provider::Endpoints, reasons};
 
 /// The maximum number of attempts, and of successful logins of a browser, within [`ATTEMPTS_S`].
 const ATTEMPTS_MAX: u8 = 3;
+/// The window in which attempts and logins are counted, in seconds.
 const ATTEMPTS_S: u64 = 60;
 /// How long a login may take, in seconds.
 const LOGIN_S_MAX: u64 = 3_600;
@@ -61,11 +62,9 @@ impl Login {
         }
 
         let to = return_url::requested(exchange);
-        let is_recent =
-            |browser: &Browser| exchange.now.as_secs().saturating_sub(browser.since_s) < ATTEMPTS_S;
-        if self
-            .browser(exchange)
-            .is_some_and(|one| one.logins >= ATTEMPTS_MAX && is_recent(&one))
+        if let Some(browser) = self.browser(exchange)
+            && browser.logins >= ATTEMPTS_MAX
+            && exchange.now.as_secs().saturating_sub(browser.since_s) < ATTEMPTS_S
         {
             let policy = self.identity.name();
             tracing::warn!(
@@ -75,6 +74,7 @@ impl Login {
             );
             return Err(page::looping(Some(problem), &to));
         }
+
         let (to, cookies) = ReturnUrl::new(to, &self.cookies.return_url, LOGIN_S_MAX);
         self.start(exchange, to, cookies, 1)
     }
@@ -116,32 +116,59 @@ impl Login {
         self.with_endpoints(exchange, move |login, exchange, endpoints| {
             let now_s = exchange.now.as_secs();
             let site = Site::new(exchange).ok_or_else(page::unavailable)?;
-            let known = login.browser(exchange);
-            let is_new = known.is_none();
-            let browser = known.unwrap_or_else(|| Browser { id: random_id(), since_s: now_s, logins: 0 });
-            let state = State { browser: browser.id.clone(), to, since_s: now_s, attempt };
-            let state = login.seal(Purpose::State, &site, now_s, &state);
-            let proofs = state.as_ref().and_then(|state| login.sealer.proofs(state));
-            let (Some(endpoint), Some(state), Some(proofs)) = (&endpoints.authorization, state, proofs)
-            else {
-                return Err(page::unavailable());
-            };
+            let returning = login.browser(exchange);
+            let is_new_browser = returning.is_none();
+            let browser = returning.unwrap_or_else(|| Browser {
+                id: random_id(),
+                since_s: now_s,
+                logins: 0,
+            });
 
-            let challenge = digest::digest(&digest::SHA256, proofs.verifier.as_bytes());
-            let url = format!(
-                "{endpoint}{}response_type=code&client_id={}&redirect_uri={}&scope={}&state={state}&nonce={}&code_challenge={}&code_challenge_method=S256{}",
-                if endpoint.contains('?') { '&' } else { '?' },
-                percent::encode_component(&login.client_id),
-                percent::encode_component(&login.callback_url(&site)),
-                percent::encode_component(&login.scopes),
-                proofs.nonce,
-                URL_SAFE_NO_PAD.encode(challenge),
-                login.parameters,
-            );
-            cookies.extend(is_new.then(|| login.browser_cookie(&site, now_s, &browser)).flatten());
-            let response = page::redirect(&url).ok_or_else(page::unavailable)?;
-            Ok(Verdict::Deny(reasons::SESSION_MISSING, with_cookies(response, cookies)))
+            let state = State {
+                browser: browser.id.clone(),
+                to,
+                since_s: now_s,
+                attempt,
+            };
+            let url = login
+                .authorization_url(endpoints, &site, now_s, &state)
+                .ok_or_else(page::unavailable)?;
+            if is_new_browser {
+                cookies.extend(login.browser_cookie(&site, now_s, &browser));
+            }
+
+            let redirect = page::redirect(&url).ok_or_else(page::unavailable)?;
+            let response = with_cookies(redirect, cookies);
+            Ok(Verdict::Deny(reasons::SESSION_MISSING, response))
         })
+    }
+
+    /// Returns the URL of the provider's login page, with a PKCE challenge (RFC 7636, section 4.3).
+    /// Returns `None` if the session key or the endpoint is not available.
+    fn authorization_url(
+        &self,
+        endpoints: &Endpoints,
+        site: &Site,
+        now_s: u64,
+        state: &State,
+    ) -> Option<String> {
+        let state = self.seal(Purpose::State, site, now_s, state)?;
+        let proofs = self.sealer.proofs(&state)?;
+        let endpoint = endpoints.authorization.as_ref()?;
+
+        let verifier_digest = digest::digest(&digest::SHA256, proofs.verifier.as_bytes());
+        Some(format!(
+            "{endpoint}{separator}response_type=code&client_id={client_id}\
+             &redirect_uri={redirect_uri}&scope={scope}&state={state}&nonce={nonce}\
+             &code_challenge={challenge}&code_challenge_method=S256{parameters}",
+            separator = if endpoint.contains('?') { '&' } else { '?' },
+            client_id = percent::encode_component(&self.client_id),
+            redirect_uri = percent::encode_component(&self.callback_url(site)),
+            scope = percent::encode_component(&self.scopes),
+            nonce = proofs.nonce,
+            challenge = URL_SAFE_NO_PAD.encode(verifier_digest),
+            parameters = self.parameters,
+        ))
     }
 
     /// Returns the redirect URI.
@@ -176,18 +203,13 @@ impl Login {
     }
 
     fn browser(&self, exchange: &Exchange<'_>) -> Option<Browser> {
-        self.open(
-            Purpose::Browser,
-            exchange,
-            self.cookies.browser(exchange.headers)?,
-        )
+        let sealed = self.cookies.browser(exchange.headers)?;
+        self.open(Purpose::Browser, exchange, sealed)
     }
 
     fn browser_cookie(&self, site: &Site, now_s: u64, browser: &Browser) -> Option<HeaderValue> {
-        self.cookies.store_browser(
-            &self.seal(Purpose::Browser, site, now_s, browser)?,
-            LOGIN_S_MAX,
-        )
+        let sealed = self.seal(Purpose::Browser, site, now_s, browser)?;
+        self.cookies.store_browser(&sealed, LOGIN_S_MAX)
     }
 
     fn seal(
@@ -197,8 +219,8 @@ impl Login {
         now_s: u64,
         value: &impl Serialize,
     ) -> Option<String> {
-        self.sealer
-            .seal(purpose, &site.host, now_s, &serde_json::to_vec(value).ok()?)
+        let json = serde_json::to_vec(value).ok()?;
+        self.sealer.seal(purpose, &site.host, now_s, &json)
     }
 
     fn open<T: DeserializeOwned>(
@@ -207,9 +229,8 @@ impl Login {
         exchange: &Exchange<'_>,
         sealed: &str,
     ) -> Option<T> {
-        let text = self
-            .sealer
-            .open(purpose, &Site::new(exchange)?.host, sealed)?;
-        serde_json::from_slice(&text).ok()
+        let site = Site::new(exchange)?;
+        let json = self.sealer.open(purpose, &site.host, sealed)?;
+        serde_json::from_slice(&json).ok()
     }
 }

@@ -13,15 +13,15 @@ use serde::Deserialize;
 
 use super::{refresh::Refreshes, session::Grant};
 use crate::{
-    provider::{
-        Provider, ProviderRequest, ProviderResponse, Providers, Refresh, client::Credentials,
-    },
+    provider::{Provider, ProviderResponse, Providers, Refresh, client::Credentials},
     reasons,
     token::{Claims, Expected, Token, verify::Problem},
 };
 
 /// The maximum number of times a token is rechecked after key set changes.
 const CHECKS_MAX: usize = 4;
+/// The maximum length of a provider's error code in the log.
+const ERROR_CHARS_MAX: usize = 100;
 /// Token endpoint errors that are not specific to one session (RFC 6749, section 5.2).
 const GENERAL_ERRORS: [&str; 5] = [
     "invalid_client",
@@ -84,17 +84,10 @@ impl RelyingParty<'_> {
             percent::encode_component(code.redirect_uri),
             percent::encode_component(code.verifier),
         );
-        let request = self.provider.request(url, credentials, form);
+        let mut request = self.provider.request(url, credentials, form);
         // An authorization code is single-use, so the request must not be retried.
-        self.providers
-            .send(
-                ProviderRequest {
-                    is_repeatable: false,
-                    ..request
-                },
-                client,
-            )
-            .boxed()
+        request.is_repeatable = false;
+        self.providers.send(request, client).boxed()
     }
 
     /// Verifies a token from the provider, waiting for new keys if necessary. `is_type` checks the
@@ -108,15 +101,14 @@ impl RelyingParty<'_> {
     ) -> Result<Value, Reason> {
         for _ in 0..CHECKS_MAX {
             let keys = self.provider.keys();
-            let (seen, reason) = match Token::read_type(token, is_type)
-                .map_err(Problem::from)
-                .and_then(|token| token.verify(keys.as_deref(), &check))
-            {
+            let unverified = Token::read_type(token, is_type)?;
+            let (seen, reason) = match unverified.verify(keys.as_deref(), &check) {
                 Ok((claims, ())) => return Ok(claims),
                 Err(Problem::Refused(reason)) => return Err(reason),
                 Err(Problem::UnknownKey(seen)) => (seen, reasons::TOKEN_KEY_UNKNOWN),
                 Err(Problem::WrongSignature(seen)) => (Some(seen), reasons::TOKEN_SIGNATURE),
             };
+
             let has_new_keys = match self.provider.refresh(seen, client, &self.providers.waiting) {
                 Refresh::Changed => true,
                 Refresh::Wait(fetched) => fetched.await,
@@ -138,9 +130,10 @@ impl RelyingParty<'_> {
         nonce: Option<&str>,
         client: Option<IpAddr>,
     ) -> Result<Grant, GrantProblem> {
-        let mut grant = self.read_grant(response, nonce.is_none())?;
+        let is_refresh = nonce.is_none();
+        let mut grant = self.read_grant(response, is_refresh)?;
         let Some(token) = &grant.id_token else {
-            return if nonce.is_none() {
+            return if is_refresh {
                 Ok(grant)
             } else {
                 Err(self.invalid(reasons::TOKEN_MISSING))
@@ -150,9 +143,9 @@ impl RelyingParty<'_> {
         let claims = self.verify_id_token(token, nonce, client).await?;
         if self.lacks_claims(&claims) {
             grant.other_claims = self
-                .fetch_userinfo(&grant, &claims, client, nonce.is_none())
+                .fetch_userinfo(&grant, &claims, client, is_refresh)
                 .await;
-            if grant.other_claims.is_none() && nonce.is_none() {
+            if grant.other_claims.is_none() && is_refresh {
                 // The session keeps its claims until the next refresh.
                 grant.id_token = None;
             }
@@ -160,6 +153,7 @@ impl RelyingParty<'_> {
         Ok(grant)
     }
 
+    /// Parses a response of the token endpoint. `response` is `None` if the request has failed.
     fn read_grant(
         &self,
         response: Option<&Response<Bytes>>,
@@ -172,12 +166,10 @@ impl RelyingParty<'_> {
             return Ok(grant);
         }
 
-        let error = serde_json::from_slice(response.body()).map(|GrantError { error }| error);
-        let error = error
-            .unwrap_or_default()
-            .chars()
-            .take(100)
-            .collect::<String>();
+        let error: String = match serde_json::from_slice(response.body()) {
+            Ok(GrantError { error }) => error.chars().take(ERROR_CHARS_MAX).collect(),
+            Err(_) => String::new(),
+        };
 
         // Some providers refuse a refresh token with another error, or with none.
         let is_refused = is_refresh && response.status() == StatusCode::BAD_REQUEST;
@@ -210,17 +202,15 @@ impl RelyingParty<'_> {
         nonce: Option<&str>,
         client: Option<IpAddr>,
     ) -> Result<Value, GrantProblem> {
-        let is_type = |of: &str| of.eq_ignore_ascii_case("jwt");
+        let is_type = |media_type: &str| media_type.eq_ignore_ascii_case("jwt");
         let check = |claims: &Claims| {
             claims.check(self.expected, Timestamp::now().as_secs())?;
-            let found = claims.0.member("nonce");
-            let is_ours =
-                |nonce: &str| found.is_some_and(|found| found.as_text().as_deref() == Some(nonce));
-            if nonce.is_none_or(is_ours) {
-                Ok(())
-            } else {
-                Err(reasons::TOKEN_BINDING)
+            if let Some(nonce) = nonce
+                && !has_nonce(claims, nonce)
+            {
+                return Err(reasons::TOKEN_BINDING);
             }
+            Ok(())
         };
         self.verify(token, client, is_type, check)
             .await
@@ -230,6 +220,7 @@ impl RelyingParty<'_> {
             })
     }
 
+    /// Logs why an ID token can't be used, and returns the problem for it.
     pub(super) fn invalid(&self, reason: Reason) -> GrantProblem {
         let policy = self.name;
         let reason = reason.as_str();
@@ -242,17 +233,9 @@ impl RelyingParty<'_> {
     /// True if the ID token lacks a claim for a requested scope. Many providers put only the user's
     /// id into the token (OpenID Connect Core, section 5.4).
     fn lacks_claims(&self, claims: &Value) -> bool {
-        let claim = |scope| match scope {
-            "openid" | "offline_access" => None,
-            "profile" => Some("name"),
-            "phone" => Some("phone_number"),
-            // Entra and Google use URLs as API scopes, which have no claim.
-            other if other.contains("://") => None,
-            other => Some(other),
-        };
         self.scopes
             .split(' ')
-            .filter_map(claim)
+            .filter_map(claim_for_scope)
             .any(|claim| claims.member(claim).is_none())
     }
 
@@ -279,21 +262,12 @@ impl RelyingParty<'_> {
         };
 
         // All requests with the old cookies get the same new token.
-        let response = match self.refreshes.filter(|_| is_refresh) {
-            Some(refreshes) => refreshes.ask_once(token, ask).await?,
-            None => ask().await?,
+        let response = match self.refreshes {
+            Some(refreshes) if is_refresh => refreshes.ask_once(token, ask).await?,
+            _ => ask().await?,
         };
-        let more = Value::from_json(response.body().clone())
-            .ok()
-            .filter(|_| response.status() == StatusCode::OK);
 
-        // The subjects must match, or the claims could belong to another user (section 5.3.2).
-        let subject = |claims: &Value| Some(claims.member("sub")?.to_text()?.into_owned());
-        if more
-            .as_ref()
-            .and_then(subject)
-            .is_none_or(|one| Some(one) != subject(claims))
-        {
+        let Some(userinfo) = read_userinfo(&response, claims) else {
             let policy = self.name;
             let status = response.status().as_u16();
             tracing::warn!(
@@ -302,8 +276,43 @@ impl RelyingParty<'_> {
                 "the identity provider does not return the user's claims"
             );
             return None;
-        }
+        };
         // After the merge, `email_verified` of the ID token would vouch for this address.
-        Some(without_unverified(more?).to_json().into())
+        Some(without_unverified(userinfo).to_json().into())
     }
+}
+
+fn has_nonce(claims: &Claims, expected: &str) -> bool {
+    claims
+        .0
+        .member("nonce")
+        .is_some_and(|nonce| nonce.as_text().as_deref() == Some(expected))
+}
+
+/// Returns a claim that a provider sends for this scope, if there is one.
+fn claim_for_scope(scope: &str) -> Option<&str> {
+    match scope {
+        "openid" | "offline_access" => None,
+        "profile" => Some("name"),
+        "phone" => Some("phone_number"),
+        // Entra and Google use URLs as API scopes, which have no claim.
+        _ if scope.contains("://") => None,
+        _ => Some(scope),
+    }
+}
+
+/// Returns the claims in a UserInfo response, if they are about the subject of the ID token.
+fn read_userinfo(response: &Response<Bytes>, id_claims: &Value) -> Option<Value> {
+    if response.status() != StatusCode::OK {
+        return None;
+    }
+    let userinfo = Value::from_json(response.body().clone()).ok()?;
+
+    // The subjects must match, or the claims could belong to another user (OpenID Connect Core,
+    // section 5.3.2).
+    let subject = |claims: &Value| Some(claims.member("sub")?.to_text()?.into_owned());
+    if subject(&userinfo)? != subject(id_claims)? {
+        return None;
+    }
+    Some(userinfo)
 }

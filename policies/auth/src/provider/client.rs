@@ -103,12 +103,10 @@ impl Credentials {
         form: &mut String,
         endpoints: Option<&Endpoints>,
     ) -> Option<HeaderValue> {
-        let offers = |method: &str| {
-            endpoints
-                .into_iter()
-                .flat_map(|all| all.client_methods.iter().flatten())
-                .any(|one| one == method)
-        };
+        let methods = endpoints
+            .and_then(|endpoints| endpoints.client_methods.as_deref())
+            .unwrap_or_default();
+        let offers = |name: &str| methods.iter().any(|method| method == name);
         let is_in_form = match self.method {
             Some(method) => method == ClientMethod::ClientSecretPost,
             None => offers("client_secret_post") && !offers("client_secret_basic"),
@@ -152,9 +150,10 @@ mod tests {
             let endpoints: Endpoints = serde_json::from_value(document).unwrap();
             let mut form = "a=1".to_owned();
             let header = Credentials::new("gw", "p&q", method).add_to(&mut form, Some(&endpoints));
-            let want = match is_in_form {
-                true => ("a=1&client_id=gw&client_secret=p%26q", None),
-                false => ("a=1", Some(HeaderValue::from_static("Basic Z3c6cCUyNnE="))),
+            let want = if is_in_form {
+                ("a=1&client_id=gw&client_secret=p%26q", None)
+            } else {
+                ("a=1", Some(HeaderValue::from_static("Basic Z3c6cCUyNnE=")))
             };
             assert_eq!((&*form, header), want, "{method:?} {offered:?}");
         }

@@ -18,10 +18,10 @@ const FAILING_FOR: Duration = Duration::from_secs(60);
 
 /// The failures of one provider. The thread that talks to providers records them.
 #[derive(Debug, Default)]
-pub(crate) struct Failures(Mutex<Known>);
+pub(crate) struct Failures(Mutex<FailureState>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct FailureState {
     /// Why the last fetch of the keys and the discovery document has failed.
     fetch: Option<String>,
     /// The endpoints whose last request has failed, by URL.
@@ -37,12 +37,13 @@ struct Streak {
 }
 
 impl Failures {
-    fn lock(&self) -> MutexGuard<'_, Known> {
-        let mut known = self.0.lock();
-        known
+    /// Locks the state, and removes the failures that are too old to count.
+    fn lock(&self) -> MutexGuard<'_, FailureState> {
+        let mut state = self.0.lock();
+        state
             .endpoints
             .retain(|_, streak| streak.last_at.elapsed() < FAILING_FOR);
-        known
+        state
     }
 
     /// Records the error of a fetch, or its success.
@@ -52,22 +53,15 @@ impl Failures {
 
     /// Records the error of a request to an endpoint, or its success.
     pub(super) fn record_request(&self, url: Box<str>, error: Option<String>) {
-        let mut known = self.lock();
-        let before = known
-            .endpoints
-            .remove(&url)
-            .map_or(0, |streak| streak.count);
+        let mut state = self.lock();
+        let previous = state.endpoints.remove(&url);
         if let Some(error) = error {
-            let count = before.saturating_add(1);
-            let last_error = hide_in_urls(&error);
-            known.endpoints.insert(
-                url,
-                Streak {
-                    count,
-                    last_error,
-                    last_at: Instant::now(),
-                },
-            );
+            let streak = Streak {
+                count: previous.map_or(1, |streak| streak.count.saturating_add(1)),
+                last_error: hide_in_urls(&error),
+                last_at: Instant::now(),
+            };
+            state.endpoints.insert(url, streak);
         }
     }
 
@@ -78,10 +72,8 @@ impl Failures {
 
     /// Returns why the last request to this endpoint has failed.
     pub(crate) fn request_error(&self, url: &str) -> Option<String> {
-        self.lock()
-            .endpoints
-            .get(url)
-            .map(|streak| streak.last_error.clone())
+        let state = self.lock();
+        Some(state.endpoints.get(url)?.last_error.clone())
     }
 }
 
@@ -89,18 +81,15 @@ impl Provider {
     /// Returns the outage if the keys or the discovery document can't be fetched.
     pub(crate) fn fetch_outage(&self) -> Option<ProviderOutage> {
         let error = self.failures.fetch_error()?;
-        let is_awaited = self
-            .fetches
-            .borrow()
-            .requested
-            .is_some_and(|at| at.elapsed() < FAILING_FOR);
+        let requested = self.fetches.borrow().requested;
+        let is_awaited = requested.is_some_and(|time| time.elapsed() < FAILING_FOR);
         Some(self.outage(error, is_awaited || self.keys().is_none()))
     }
 
     /// Returns the outage if the requests to this endpoint fail.
     pub(crate) fn endpoint_outage(&self, url: &str) -> Option<ProviderOutage> {
-        let known = self.failures.lock();
-        let streak = known
+        let state = self.failures.lock();
+        let streak = state
             .endpoints
             .get(url)
             .filter(|streak| streak.count >= FAILURES_MIN)?;

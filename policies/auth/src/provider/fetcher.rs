@@ -102,6 +102,7 @@ impl Providers {
         if node.state.get::<Self>().is_some() {
             return Ok(());
         }
+
         let (providers, tasks) = Self::new();
         node.token_source = Some(providers.clone());
         node.state.insert(providers);
@@ -114,6 +115,7 @@ impl Providers {
             .enable_all()
             .build()
             .map_err(Error::Worker)?;
+
         let thread = std::thread::Builder::new().name("gateway-idp".into());
         let work = move || {
             runtime.block_on(async {
@@ -136,6 +138,7 @@ struct Fetcher {
     metrics: ProviderMetrics,
 }
 
+/// Runs the tasks of the thread until the registry is dropped.
 async fn run(mut tasks: ProviderTasks, client: HttpClient, store: Store, metrics: ProviderMetrics) {
     let fetcher = Rc::new(Fetcher {
         client: Client::new(client),
@@ -146,21 +149,23 @@ async fn run(mut tasks: ProviderTasks, client: HttpClient, store: Store, metrics
     let mut providers = FuturesUnordered::new();
     let mut requests = FuturesUnordered::new();
     let mut own_tokens = FuturesUnordered::new();
+
     loop {
         tokio::select! {
-            new = tasks.added.recv() => match new {
-                Some(new) => {
-                    let fetcher = fetcher.clone();
-                    providers.push(panics::restart(move || refresh_periodically(fetcher.clone(), new.clone())));
-                }
-                None => return,
-            },
+            added = tasks.added.recv() => {
+                let Some(provider) = added else { return };
+                let fetcher = fetcher.clone();
+                let task = move || refresh_periodically(fetcher.clone(), provider.clone());
+                providers.push(panics::restart(task));
+            }
             Some((request, sender)) = tasks.requests.recv() => {
-                requests.push(panics::contain(panics::Operation::Background, answer(fetcher.clone(), request, sender)));
+                let task = answer(fetcher.clone(), request, sender);
+                requests.push(panics::contain(panics::Operation::Background, task));
             }
             Some(token) = tasks.own_tokens.recv() => {
                 let fetcher = fetcher.clone();
-                own_tokens.push(panics::restart(move || own_tokens::renew_periodically(fetcher.clone(), token.clone())));
+                let task = move || own_tokens::renew_periodically(fetcher.clone(), token.clone());
+                own_tokens.push(panics::restart(task));
             }
             Some(()) = own_tokens.next() => {}
             Some(()) = providers.next() => {}
@@ -199,20 +204,21 @@ struct LastFetch {
 
 /// Fetches the keys of a provider regularly, until no policy uses it.
 async fn refresh_periodically(fetcher: Rc<Fetcher>, provider: Weak<Provider>) {
-    let mut known = LastFetch::default();
+    let mut last = LastFetch::default();
     let Some(first) = provider.upgrade() else {
         return;
     };
 
     let source = first.source.clone();
     let wake = first.wake.clone();
-    let age = fetcher.load(&first, &mut known);
+    let age = fetcher.load(&first, &mut last);
     drop(first);
     if let Some(left) = age.and_then(|age| INTERVAL.checked_sub(age)) {
         wait(&wake, jitter(left)).await;
     }
+
     while let Some(provider) = provider.upgrade() {
-        let delay = fetcher.refresh(&provider, &mut known).await;
+        let delay = fetcher.refresh(&provider, &mut last).await;
         // Release the provider, so that it can be dropped during the delay.
         drop(provider);
         wait(&wake, delay).await;
@@ -229,6 +235,19 @@ async fn wait(wake: &Notify, delay: Duration) {
     let _ = tokio::time::timeout(delay, wake.notified()).await;
 }
 
+/// False for success, and for the errors that any client can cause with an invalid or huge token.
+fn is_provider_failure(status: StatusCode) -> bool {
+    let is_caused_by_client = matches!(
+        status,
+        StatusCode::BAD_REQUEST
+            | StatusCode::PAYLOAD_TOO_LARGE
+            | StatusCode::URI_TOO_LONG
+            | StatusCode::UNPROCESSABLE_ENTITY
+            | StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE
+    );
+    !status.is_success() && !is_caused_by_client
+}
+
 impl Fetcher {
     /// Sends a form to a provider, and counts the request.
     async fn post(&self, request: ProviderRequest) -> Result<Response<Bytes>, FetchError> {
@@ -237,16 +256,11 @@ impl Fetcher {
         let failures = request.failures.clone();
         let response = self.client.post(request).await;
 
-        // These are no failures of the provider: any client can cause them with an invalid or huge
-        // token.
-        let is_answer = |status: StatusCode| {
-            status.is_success() || matches!(status.as_u16(), 400 | 413 | 414 | 422 | 431)
-        };
         let error = match &response {
-            Ok(response) if is_answer(response.status()) => None,
-            Ok(response) => {
+            Ok(response) if is_provider_failure(response.status()) => {
                 Some(FetchError::Status(url.to_string(), response.status()).to_string())
             }
+            Ok(_) => None,
             Err(error) => Some(error.to_string()),
         };
         self.metrics.count(&issuer, error.is_none());
@@ -255,48 +269,50 @@ impl Fetcher {
     }
 
     /// Loads a provider's keys from disk, and returns their age.
-    fn load(&self, provider: &Provider, known: &mut LastFetch) -> Option<Duration> {
+    fn load(&self, provider: &Provider, last: &mut LastFetch) -> Option<Duration> {
         let now_s = Timestamp::now().as_secs();
         let (documents, fetched_s) = self.store.load(&provider.source, now_s)?;
         let (keys, _) = documents.read_keys().ok()?;
         provider.store(keys);
         provider.store_endpoints(documents.endpoints.clone());
         provider.end_fetch(Some(fetched_s));
-        known.documents = documents;
+        last.documents = documents;
         self.metrics.set_fetched(&provider.source.issuer, fetched_s);
         Some(Duration::from_secs(now_s.saturating_sub(fetched_s)))
     }
 
     /// Fetches the keys of a provider once. Returns the time until the next fetch.
-    async fn refresh(&self, provider: &Arc<Provider>, known: &mut LastFetch) -> Duration {
+    async fn refresh(&self, provider: &Arc<Provider>, last: &mut LastFetch) -> Duration {
         provider.start_fetch();
         let issuer = &*provider.source.issuer;
-        let outcome = match self.slots.acquire().await {
-            Ok(_slot) => document::fetch(&provider.source, &known.documents, &self.client).await,
+        let fetched = match self.slots.acquire().await {
+            Ok(_slot) => document::fetch(&provider.source, &last.documents, &self.client).await,
             Err(_) => return BACKOFF.max,
         };
-        let read = outcome.and_then(|documents| self.accept(provider, documents, known));
-        if read.is_ok() {
-            self.save(provider, known).await;
+        let outcome = fetched.and_then(|documents| self.accept(provider, documents, last));
+        if outcome.is_ok() {
+            self.save(provider, last).await;
         }
-        self.metrics.count(issuer, read.is_ok());
+
+        self.metrics.count(issuer, outcome.is_ok());
         provider
             .failures
-            .record_fetch(read.as_ref().err().map(ToString::to_string));
-        provider.end_fetch(read.is_ok().then(|| Timestamp::now().as_secs()));
-        match read {
+            .record_fetch(outcome.as_ref().err().map(ToString::to_string));
+        provider.end_fetch(outcome.is_ok().then(|| Timestamp::now().as_secs()));
+
+        match outcome {
             Ok(()) => {
-                if known.failures > 0 {
+                if last.failures > 0 {
                     tracing::info!(
                         issuer,
                         "the keys of an identity provider can be fetched again"
                     );
                 }
-                known.failures = 0;
+                last.failures = 0;
                 jitter(INTERVAL)
             }
             Err(error) => {
-                if known.failures == 0 {
+                if last.failures == 0 {
                     let keeps_keys = provider.keys().is_some();
                     tracing::warn!(
                         issuer,
@@ -305,8 +321,8 @@ impl Fetcher {
                         "can't fetch the keys of an identity provider; known keys stay in use"
                     );
                 }
-                let delay = BACKOFF.jittered_delay(known.failures);
-                known.failures = known.failures.saturating_add(1);
+                let delay = BACKOFF.jittered_delay(last.failures);
+                last.failures = last.failures.saturating_add(1);
                 delay
             }
         }
@@ -317,11 +333,11 @@ impl Fetcher {
         &self,
         provider: &Provider,
         documents: Documents,
-        known: &mut LastFetch,
+        last: &mut LastFetch,
     ) -> Result<(), FetchError> {
         let issuer = &*provider.source.issuer;
         provider.store_endpoints(documents.endpoints.clone());
-        if documents.keys != known.documents.keys || provider.keys().is_none() {
+        if documents.keys != last.documents.keys || provider.keys().is_none() {
             let (keys, skipped) = documents.read_keys()?;
             for SkippedKey { key, reason } in skipped {
                 tracing::info!(issuer, key, reason, "skipped a key of an identity provider");
@@ -329,26 +345,28 @@ impl Fetcher {
             tracing::info!(issuer, "an identity provider has new keys");
             provider.store(keys);
         }
-        known.documents = documents;
+        last.documents = documents;
         self.metrics.set_fetched(issuer, Timestamp::now().as_secs());
         Ok(())
     }
 
     /// Stores fetched documents on another thread, because logins wait for this one. Does nothing
     /// while the previous write hangs.
-    async fn save(&self, provider: &Provider, known: &mut LastFetch) {
-        if known
-            .saving
-            .as_ref()
-            .is_some_and(|saving| !saving.is_finished())
+    async fn save(&self, provider: &Provider, last: &mut LastFetch) {
+        if let Some(saving) = &last.saving
+            && !saving.is_finished()
         {
             return;
         }
+
         let store = self.store.clone();
         let source = provider.source.clone();
-        let documents = known.documents.clone();
+        let documents = last.documents.clone();
         let save = move || store.save(&source, &documents, Timestamp::now().as_secs());
-        let saving = tokio::task::spawn_blocking(move || drop(panics::catch(save)));
-        let _ = tokio::time::timeout(SAVE_TIMEOUT, known.saving.insert(saving)).await;
+        let task = tokio::task::spawn_blocking(move || {
+            let _ = panics::catch(save);
+        });
+        let saving = last.saving.insert(task);
+        let _ = tokio::time::timeout(SAVE_TIMEOUT, saving).await;
     }
 }

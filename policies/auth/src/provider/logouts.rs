@@ -48,14 +48,16 @@ impl Providers {
     /// Asks the cluster to refuse the tokens of a session that has ended. Returns `false` if the
     /// cluster has not confirmed that within [`WAIT_MAX`].
     pub(crate) async fn revoke(&self, revocation: Revocation) -> bool {
+        let Some(queue) = self.logouts.get() else {
+            return false;
+        };
         let (stored, confirmation) = oneshot::channel();
-        self.logouts
-            .get()
-            .is_some_and(|queue| queue.try_send(Logout { revocation, stored }).is_ok())
-            && matches!(
-                tokio::time::timeout(WAIT_MAX, confirmation).await,
-                Ok(Ok(()))
-            )
+        if queue.try_send(Logout { revocation, stored }).is_err() {
+            return false;
+        }
+
+        let outcome = tokio::time::timeout(WAIT_MAX, confirmation).await;
+        matches!(outcome, Ok(Ok(())))
     }
 }
 
@@ -87,6 +89,7 @@ async fn store(cluster: &dyn Cluster, logouts: &[Logout]) -> Option<Revision> {
         .map(|logout| operation(&logout.revocation))
         .collect::<Option<_>>()?;
     let count = ops.len();
+
     let mut is_reported = false;
     loop {
         if cluster.config().revocations.len().saturating_add(count) > LOGOUTS_MAX {
@@ -97,18 +100,14 @@ async fn store(cluster: &dyn Cluster, logouts: &[Logout]) -> Option<Revision> {
             );
             return None;
         }
+
         match cluster.change(AUTHOR, ops.clone(), TIMEOUT).await {
             Ok(Outcome::Applied(revision) | Outcome::Unchanged(revision)) => {
                 tracing::debug!(count, "stored the revocations of logouts");
                 return Some(revision);
             }
             Ok(Outcome::Conflict(_)) => {}
-            Err(error)
-                if matches!(
-                    error.code,
-                    Code::Unavailable | Code::Timeout | Code::Conflict
-                ) =>
-            {
+            Err(error) if is_transient(error.code) => {
                 if !is_reported {
                     tracing::warn!(
                         count,
@@ -128,16 +127,18 @@ async fn store(cluster: &dyn Cluster, logouts: &[Logout]) -> Option<Revision> {
     }
 }
 
+/// True if a change that has failed with this code can succeed later.
+fn is_transient(code: Code) -> bool {
+    matches!(code, Code::Unavailable | Code::Timeout | Code::Conflict)
+}
+
 /// Returns the operation that stores a revocation. Its name depends only on the content, so that a
 /// logout that a provider reports twice is stored once.
 fn operation(revocation: &Revocation) -> Option<Op> {
     let doc = document::canonical(&serde_json::to_value(revocation).ok()?);
     let digest = digest::digest(&digest::SHA256, &doc);
-    let name = Name::new(&format!(
-        "v{}",
-        hex::encode(digest.as_ref().first_chunk::<8>()?)
-    ))
-    .ok()?;
+    let id = hex::encode(digest.as_ref().first_chunk::<8>()?);
+    let name = Name::new(&format!("v{id}")).ok()?;
     Some(Op::Put {
         kind: Kind::Revocation,
         name,

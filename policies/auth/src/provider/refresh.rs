@@ -38,10 +38,10 @@ pub(crate) type Answers = Cache<[u8; 32], Answer, ahash::RandomState>;
 
 /// Returns an empty cache for answers.
 pub(crate) fn answers() -> Answers {
-    let answers = Cache::builder()
+    Cache::builder()
         .max_capacity(ANSWERS_MAX)
-        .time_to_live(ANSWER_TTL);
-    answers.build_with_hasher(ahash::RandomState::new())
+        .time_to_live(ANSWER_TTL)
+        .build_with_hasher(ahash::RandomState::new())
 }
 
 /// Returns the cached answer with this id, or calls `ask` once (single flight). The call continues
@@ -134,18 +134,18 @@ impl Providers {
     /// token.
     pub(crate) fn refresh(self: &Arc<Self>, refresh: TokenRefresh) -> Answer {
         let (sender, receiver) = oneshot::channel();
-        let is_asked = self
-            .refreshes
-            .get()
-            .is_some_and(|queue| queue.try_send((refresh.clone(), sender)).is_ok());
+        let is_queued = match self.refreshes.get() {
+            Some(queue) => queue.try_send((refresh.clone(), sender)).is_ok(),
+            // The gateway is not part of a cluster.
+            None => false,
+        };
+
         let providers = self.clone();
         let answer = async move {
-            let refreshed = match is_asked {
-                true => tokio::time::timeout(OTHER_NODE_TIMEOUT, receiver).await,
-                // There is no receiver if the gateway is not part of a cluster.
-                false => Ok(Ok(Refreshed::Here)),
-            };
-            match refreshed {
+            if !is_queued {
+                return providers.refresh_here(refresh).await;
+            }
+            match tokio::time::timeout(OTHER_NODE_TIMEOUT, receiver).await {
                 Ok(Ok(Refreshed::Elsewhere(answer))) => answer.into_response().map(Arc::new),
                 Ok(Ok(Refreshed::Here)) => providers.refresh_here(refresh).await,
                 _ if refresh.expires_s <= Timestamp::now().as_secs() => {
@@ -191,11 +191,11 @@ impl Providers {
             "grant_type=refresh_token&refresh_token={}",
             percent::encode_component(&refresh_token)
         );
-        let request = provider.request(provider.endpoints()?.token.clone()?, &client, form);
+        let url = provider.endpoints()?.token.clone()?;
         let request = ProviderRequest {
             is_repeatable: false,
             timeout: REFRESH_TIMEOUT,
-            ..request
+            ..provider.request(url, &client, form)
         };
         // The client has a valid session, so no per-client limit applies.
         self.send(request, None).await.ok().map(Arc::new)

@@ -66,10 +66,9 @@ async fn ask(cluster: &Arc<dyn Cluster>, refresh: TokenRefresh) -> Refreshed {
     if id == members.me {
         return Refreshed::Here;
     }
-    match cluster
-        .ask(id, &RefreshTokens(refresh), ANSWER_TIMEOUT)
-        .await
-    {
+
+    let question = RefreshTokens(refresh);
+    match cluster.ask(id, &question, ANSWER_TIMEOUT).await {
         Ok(Some(answer)) => Refreshed::Elsewhere(answer),
         Ok(None) => Refreshed::Unreachable,
         Err(error) => {

@@ -35,7 +35,7 @@ fn the_interval_between_fetches_is_short_after_a_failure() {
         provider.end_fetch(fetched_s);
         provider
             .fetches
-            .send_modify(|state| state.requested = Instant::now().checked_sub(INTERVAL_MIN.1));
+            .send_modify(|state| state.requested = Instant::now().checked_sub(RETRY_INTERVAL_MIN));
         assert_eq!(
             matches!(
                 provider.refresh(seen, None, &providers.waiting),

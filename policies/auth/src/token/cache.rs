@@ -21,6 +21,8 @@ const BYTES_MAX: u64 = 64 * 1024 * 1024;
 const RECENT_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// An estimate of the memory for each token, besides its claims.
 const OVERHEAD_BYTES: usize = 512;
+/// The maximum time for which a token is cached. `exp` can be arbitrarily large.
+const TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A token with a valid signature, and the identity in its claims.
 #[derive(Debug)]
@@ -46,7 +48,7 @@ impl CheckedToken {
 /// Identifies a token of a policy.
 type TokenDigest = [u8; 32];
 
-/// Returns the digest of a token for the policy with this number.
+/// Returns the digest of a token for the policy with this id.
 fn digest(policy: u64, token: &str) -> TokenDigest {
     let mut context = Context::new(&SHA256);
     context.update(&policy.to_le_bytes());
@@ -64,7 +66,7 @@ thread_local! {
 /// node's shared cache.
 #[derive(Default)]
 struct RecentTokens {
-    /// Tokens by policy number and keyed hash. Tokens are only compared if their hashes match, and
+    /// Tokens by policy id and keyed hash. Tokens are only compared if their hashes match, and
     /// clients can't compute the hash, so the comparison is no timing side channel.
     tokens: AHashMap<(u64, u64), (Box<str>, Arc<CheckedToken>)>,
     bytes: usize,
@@ -72,9 +74,8 @@ struct RecentTokens {
 
 impl RecentTokens {
     fn get(&self, policy: u64, token: &str) -> Option<Arc<CheckedToken>> {
-        let (text, checked) = self
-            .tokens
-            .get(&(policy, self.tokens.hasher().hash_one(token)))?;
+        let key = (policy, self.tokens.hasher().hash_one(token));
+        let (text, checked) = self.tokens.get(&key)?;
         (**text == *token).then(|| checked.clone())
     }
 
@@ -93,6 +94,7 @@ impl RecentTokens {
 #[derive(Debug)]
 pub(crate) struct TokenCache(Cache<TokenDigest, Arc<CheckedToken>, ahash::RandomState>);
 
+/// Evicts a token from the cache when the token expires.
 struct UntilExpiry;
 
 impl Expiry<TokenDigest, Arc<CheckedToken>> for UntilExpiry {
@@ -107,8 +109,7 @@ impl Expiry<TokenDigest, Arc<CheckedToken>> for UntilExpiry {
             .expires_s
             .saturating_add(LEEWAY_S)
             .saturating_sub(now_s);
-        // Capped, because `exp` can be arbitrarily large.
-        Some(Duration::from_secs(left_s.min(24 * 60 * 60)))
+        Some(Duration::from_secs(left_s).min(TTL_MAX))
     }
 }
 
@@ -124,7 +125,7 @@ impl TokenCache {
         Self(cache.build_with_hasher(ahash::RandomState::new()))
     }
 
-    /// Returns a token that the policy with this number has checked with the keys of this version.
+    /// Returns a token that the policy with this id has checked with the keys of this version.
     pub(crate) fn get(
         &self,
         policy: u64,
@@ -133,15 +134,17 @@ impl TokenCache {
     ) -> Option<Arc<CheckedToken>> {
         let is_current = |checked: &Arc<CheckedToken>| checked.keys_version == keys_version;
         RECENT.with_borrow_mut(|recent| {
-            recent.get(policy, token).filter(is_current).or_else(|| {
-                let checked = self.0.get(&digest(policy, token)).filter(is_current)?;
-                recent.insert(policy, token, checked.clone());
-                Some(checked)
-            })
+            if let Some(checked) = recent.get(policy, token).filter(is_current) {
+                return Some(checked);
+            }
+
+            let checked = self.0.get(&digest(policy, token)).filter(is_current)?;
+            recent.insert(policy, token, checked.clone());
+            Some(checked)
         })
     }
 
-    /// Stores a token that the policy with this number has checked.
+    /// Stores a token that the policy with this id has checked.
     pub(crate) fn insert(&self, policy: u64, token: &str, checked: Arc<CheckedToken>) {
         self.0.insert(digest(policy, token), checked);
     }

@@ -24,6 +24,8 @@ pub(crate) const KEYS_MAX: usize = 100;
 const TRIED_KEYS_MAX: usize = 4;
 /// The sizes of RSA keys that are accepted, in bits (RFC 7518, section 3.3).
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2_048..=8_192;
+/// The first byte of a curve point in uncompressed form (SEC 1, section 2.3.3).
+const UNCOMPRESSED_POINT: u8 = 4;
 /// The algorithms of RSA keys.
 const RSA: [Algorithm; 6] = [
     Algorithm::RS256,
@@ -147,12 +149,12 @@ impl KeySet {
 
         let mut keys = Vec::new();
         let mut skipped = Vec::new();
-        let mut known = HashSet::new();
+        let mut used_ids = HashSet::new();
         for (index, value) in document.keys.into_iter().enumerate() {
             let id = value.get("kid").and_then(Value::as_str).map(str::to_owned);
             let read =
                 serde_json::from_value::<Jwk>(value).map_err(|_| "has a member of a wrong type");
-            match read.and_then(|jwk| Key::new(&jwk, &mut known)) {
+            match read.and_then(|jwk| Key::new(&jwk, &mut used_ids)) {
                 Ok(key) => keys.push(key),
                 Err(reason) => {
                     skipped.push(SkippedKey {
@@ -174,13 +176,16 @@ impl KeySet {
 
     /// Creates a set with this secret, or returns `None` if the secret is too short.
     pub(crate) fn shared(secret: &[u8]) -> Option<Self> {
-        let algorithms = HMAC
-            .iter()
-            .filter(|(_, bytes_min)| secret.len() >= *bytes_min);
-        let verifiers: Option<Vec<_>> = algorithms
-            .map(|(one, _)| Some((*one, DecodingKey::from_secret(secret).ok()?)))
-            .collect();
-        let verifiers = verifiers.filter(|verifiers| !verifiers.is_empty())?;
+        let mut verifiers = Vec::new();
+        for (algorithm, bytes_min) in HMAC {
+            if secret.len() >= bytes_min {
+                verifiers.push((algorithm, DecodingKey::from_secret(secret).ok()?));
+            }
+        }
+        if verifiers.is_empty() {
+            return None;
+        }
+
         Some(Self::new(vec![Key {
             id: None,
             verifiers,
@@ -220,21 +225,31 @@ impl KeySet {
         message: &[u8],
         signature: &[u8],
     ) -> Signature {
-        let has_id = |key: &&Key| match (&key.id, id) {
-            (Some(known), Some(id)) => **known == *id,
-            _ => true,
-        };
-        let mut is_known = false;
-        let candidates = self.keys.iter().filter(has_id).filter_map(|key| {
-            is_known |= id.is_some() && key.id.is_some();
-            key.verifiers.iter().find(|(one, _)| *one == algorithm)
-        });
         let signature = URL_SAFE_NO_PAD.encode(signature);
-        for (_, key) in candidates.take(TRIED_KEYS_MAX) {
-            if crypto::verify(&signature, message, key, algorithm).unwrap_or(false) {
+        let mut is_known = false;
+        let mut tried_keys = 0;
+        for key in &self.keys {
+            if let Some(id) = id
+                && let Some(key_id) = key.id.as_deref()
+            {
+                if key_id != id {
+                    continue;
+                }
+                is_known = true;
+            }
+            let Some(verifier) = key.verifier(algorithm) else {
+                continue;
+            };
+
+            if crypto::verify(&signature, message, verifier, algorithm).unwrap_or(false) {
                 return Signature::Valid;
             }
+            tried_keys += 1;
+            if tried_keys == TRIED_KEYS_MAX {
+                break;
+            }
         }
+
         if is_known {
             Signature::Invalid
         } else {
@@ -244,15 +259,13 @@ impl KeySet {
 }
 
 impl Key {
-    /// Validates and parses a key. `known` has the ids and algorithms of the preceding keys.
-    fn new(jwk: &Jwk, known: &mut HashSet<(String, Algorithm)>) -> Result<Self, &'static str> {
+    /// Validates and parses a key. `used_ids` has the ids and algorithms of the preceding keys.
+    fn new(jwk: &Jwk, used_ids: &mut HashSet<(String, Algorithm)>) -> Result<Self, &'static str> {
         if jwk.usage.as_ref().is_some_and(|usage| usage != "sig") {
             return Err("is not for signatures (`use`)");
         }
-        if jwk
-            .key_ops
-            .as_ref()
-            .is_some_and(|ops| !ops.iter().any(|op| op == "verify"))
+        if let Some(operations) = &jwk.key_ops
+            && !operations.iter().any(|operation| operation == "verify")
         {
             return Err("is not for checking signatures (`key_ops`)");
         }
@@ -265,24 +278,37 @@ impl Key {
 
         let mut verifiers = jwk.verifiers()?;
         if let Some(name) = &jwk.alg {
-            let algorithm = parse_algorithm(name).filter(|one| !is_symmetric(*one));
-            let algorithm = algorithm.ok_or("has an `alg` that is not supported")?;
-            verifiers.retain(|(one, _)| *one == algorithm);
+            let algorithm = parse_algorithm(name)
+                .filter(|algorithm| !is_symmetric(*algorithm))
+                .ok_or("has an `alg` that is not supported")?;
+            verifiers.retain(|(permitted, _)| *permitted == algorithm);
             if verifiers.is_empty() {
                 return Err("has an `alg` that does not fit its type");
             }
         }
 
         if let Some(id) = &jwk.kid {
-            verifiers.retain(|(algorithm, _)| known.insert((id.clone(), *algorithm)));
+            verifiers.retain(|(algorithm, _)| !used_ids.contains(&(id.clone(), *algorithm)));
             if verifiers.is_empty() {
                 return Err("has the `kid` of another key");
             }
+            for (algorithm, _) in &verifiers {
+                used_ids.insert((id.clone(), *algorithm));
+            }
         }
+
         Ok(Self {
             id: jwk.kid.as_deref().map(Box::from),
             verifiers,
         })
+    }
+
+    /// Returns `None` if the key may not be used with this algorithm.
+    fn verifier(&self, algorithm: Algorithm) -> Option<&DecodingKey> {
+        self.verifiers
+            .iter()
+            .find(|(permitted, _)| *permitted == algorithm)
+            .map(|(_, verifier)| verifier)
     }
 }
 
@@ -310,7 +336,7 @@ impl Jwk {
                 Ok(vec![(Algorithm::ES384, DecodingKey::from_ec_der(&point))])
             }
             ("OKP", Some("Ed25519")) => {
-                let key = bytes(&self.x)?;
+                let key = decode_bytes(&self.x)?;
                 check(&ED25519, &key, "is not a key of Ed25519")?;
                 Ok(vec![(Algorithm::EdDSA, DecodingKey::from_ed_der(&key))])
             }
@@ -320,8 +346,8 @@ impl Jwk {
     }
 
     fn rsa(&self) -> Result<Vec<(Algorithm, DecodingKey)>, &'static str> {
-        let n = number(&self.n)?;
-        let e = number(&self.e)?;
+        let n = decode_number(&self.n)?;
+        let e = decode_number(&self.e)?;
         let bits = n
             .first()
             .map_or(0, |first| 8 * n.len() - first.leading_zeros() as usize);
@@ -338,8 +364,8 @@ impl Jwk {
 
     /// Returns the point of a curve in its uncompressed form (SEC 1, section 2.3.3).
     fn point(&self, size: usize) -> Result<Vec<u8>, &'static str> {
-        let mut point = vec![4];
-        for coordinate in [number(&self.x)?, number(&self.y)?] {
+        let mut point = vec![UNCOMPRESSED_POINT];
+        for coordinate in [decode_number(&self.x)?, decode_number(&self.y)?] {
             let zeros = size
                 .checked_sub(coordinate.len())
                 .ok_or("has coordinates of a wrong length")?;
@@ -361,7 +387,7 @@ fn check(
 }
 
 /// Decodes a JWK member. Some providers use standard base64 or padding instead of base64url.
-fn bytes(member: &Option<String>) -> Result<Vec<u8>, &'static str> {
+fn decode_bytes(member: &Option<String>) -> Result<Vec<u8>, &'static str> {
     let text = member.as_ref().ok_or("lacks a member")?;
     let text = text
         .trim_end_matches('=')
@@ -374,8 +400,8 @@ fn bytes(member: &Option<String>) -> Result<Vec<u8>, &'static str> {
 
 /// Decodes a number without its leading zeros. Some providers add one as a sign (RFC 7518, section
 /// 6.3.1.1).
-fn number(member: &Option<String>) -> Result<Vec<u8>, &'static str> {
-    Ok(bytes(member)?
+fn decode_number(member: &Option<String>) -> Result<Vec<u8>, &'static str> {
+    Ok(decode_bytes(member)?
         .into_iter()
         .skip_while(|byte| *byte == 0)
         .collect())

@@ -21,6 +21,17 @@ pub(crate) enum Problem {
     WrongSignature(u64),
 }
 
+impl Problem {
+    /// Returns the reason to refuse the token if no newer keys are fetched.
+    pub(crate) fn reason(self) -> Reason {
+        match self {
+            Self::Refused(reason) => reason,
+            Self::UnknownKey(_) => reasons::TOKEN_KEY_UNKNOWN,
+            Self::WrongSignature(_) => reasons::TOKEN_SIGNATURE,
+        }
+    }
+}
+
 impl From<Reason> for Problem {
     fn from(reason: Reason) -> Self {
         Self::Refused(reason)
@@ -41,13 +52,10 @@ impl Token<'_> {
         }
         let claims = self.claims()?;
         let checked = check(&claims)?;
+
         let keys = keys.ok_or(Problem::UnknownKey(None))?;
-        match keys.verify(
-            self.algorithm,
-            self.key_id.as_deref(),
-            self.message,
-            &self.signature,
-        ) {
+        let key_id = self.key_id.as_deref();
+        match keys.verify(self.algorithm, key_id, self.message, &self.signature) {
             Signature::Valid => Ok((claims.0, checked)),
             Signature::Invalid => Err(Problem::WrongSignature(keys.version())),
             Signature::UnknownKey => Err(Problem::UnknownKey(Some(keys.version()))),

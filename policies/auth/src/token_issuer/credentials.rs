@@ -19,16 +19,18 @@ pub(super) fn check(
     form: &str,
     allow: Option<&Allow>,
 ) -> Result<(Name, Name), TokenError> {
-    let of_form = (field(form, "client_id")?, field(form, "client_secret")?);
+    let form_client = field(form, "client_id")?;
+    let form_secret = field(form, "client_secret")?;
     let (client, secret) = match basic(exchange.headers)? {
-        Some(_) if !of_form.1.is_empty() => {
+        Some(_) if !form_secret.is_empty() => {
             return Err(TokenError::Request(
                 "Send the credentials once: in Authorization or in the form.",
             ));
         }
         Some(credentials) => credentials,
-        None => of_form,
+        None => (form_client, form_secret),
     };
+
     let directory = exchange.directory;
     let key = directory.key(&secret).ok_or(TokenError::Client)?;
     let consumer = directory.consumer(key.consumer.as_str());
@@ -38,6 +40,7 @@ pub(super) fn check(
     if key.consumer.as_str() != client || key.is_expired(exchange.now) || !is_allowed {
         return Err(TokenError::Client);
     }
+
     exchange.directory.record_use(key, exchange.now);
     Ok((key.consumer.clone(), key.name()))
 }
@@ -61,11 +64,10 @@ fn basic(headers: &HeaderMap) -> Result<Option<(String, String)>, TokenError> {
         return Err(TokenError::Client);
     }
 
-    let decoded = STANDARD
+    let bytes = STANDARD
         .decode(encoded.trim())
-        .ok()
-        .and_then(|bytes| String::from_utf8(bytes).ok());
-    let decoded = decoded.ok_or(TokenError::Client)?;
+        .map_err(|_| TokenError::Client)?;
+    let decoded = String::from_utf8(bytes).map_err(|_| TokenError::Client)?;
     let (client, secret) = decoded.split_once(':').ok_or(TokenError::Client)?;
     let decode = |text: &str| {
         String::from_utf8(percent::decode_form(text).into_owned()).map_err(|_| TokenError::Client)

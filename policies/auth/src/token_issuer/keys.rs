@@ -38,11 +38,10 @@ impl fmt::Debug for SigningKey {
 
 /// Returns the signing keys of a policy, in the order in which they are used.
 pub(crate) fn signing_keys(config: &Config, policy: &Name) -> Vec<SigningKey> {
-    let own = config
+    let mut keys: Vec<SigningKey> = config
         .rotating_keys
         .iter()
-        .filter(|(_, entry)| entry.spec.policy == *policy);
-    let mut keys: Vec<SigningKey> = own
+        .filter(|(_, entry)| entry.spec.policy == *policy)
         .filter_map(|(id, entry)| SigningKey::read(id, &entry.spec))
         .collect();
     keys.sort_by_key(|key| key.used_from_s);

@@ -72,7 +72,7 @@ pub(super) struct IssuerTerms {
 }
 
 /// The fields that a group overrides.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 struct Override {
     scopes: Option<Vec<String>>,
     #[serde(default, with = "model::duration::OptionalText")]
@@ -82,23 +82,19 @@ struct Override {
 impl Terms {
     /// Returns the granted scopes, or `None` if the client asks for a scope that it may not have.
     pub(super) fn scope(&self, requested: &str) -> Option<String> {
-        let mut requested = requested
-            .split(' ')
-            .filter(|scope| !scope.is_empty())
-            .peekable();
-        if requested.peek().is_none() {
-            return Some(self.scopes.join(" "));
+        let mut granted = Vec::new();
+        for scope in requested.split(' ').filter(|scope| !scope.is_empty()) {
+            if !self.scopes.iter().any(|permitted| permitted == scope) {
+                return None;
+            }
+            granted.push(scope);
         }
 
-        let granted: Option<Vec<&str>> = requested
-            .map(|scope| {
-                self.scopes
-                    .iter()
-                    .any(|known| known == scope)
-                    .then_some(scope)
-            })
-            .collect();
-        granted.map(|scopes| scopes.join(" "))
+        // A client that names no scope gets all scopes.
+        if granted.is_empty() {
+            return Some(self.scopes.join(" "));
+        }
+        Some(granted.join(" "))
     }
 }
 
@@ -129,12 +125,11 @@ impl Spec {
             );
             violations.add("host", message);
         }
-        for (index, _) in self
-            .scopes
-            .iter()
-            .enumerate()
-            .filter(|(_, scope)| !is_scope(scope))
-        {
+
+        for (index, scope) in self.scopes.iter().enumerate() {
+            if is_scope(scope) {
+                continue;
+            }
             let message = "must have only visible ASCII characters, without quotes and backslashes";
             violations.add(format!("scopes[{index}]"), message.to_owned());
         }
@@ -144,26 +139,26 @@ impl Spec {
         }
         violations.into_result()?;
 
-        let terms = |own: Override| Terms {
-            scopes: own.scopes.unwrap_or_else(|| self.scopes.clone()),
-            lifetime_s: own.lifetime.unwrap_or(self.lifetime).as_secs(),
-        };
-        let groups = config.into_iter().flat_map(|config| &config.groups);
-
-        // Invalid overrides are reported when the policy's per-group variants are built.
-        let by_group = groups.filter_map(|(group, entry)| {
-            let fields = entry.spec.policies.get(name)?.clone();
-            Some((
-                group.clone(),
-                terms(serde_json::from_value(fields.into()).ok()?),
-            ))
-        });
+        let mut by_group = Vec::new();
+        for (group, entry) in config.into_iter().flat_map(|config| &config.groups) {
+            // Invalid overrides are reported when the policy's per-group variants are built.
+            if let Some(fields) = entry.spec.policies.get(name)
+                && let Ok(overrides) = serde_json::from_value(fields.clone().into())
+            {
+                by_group.push((group.clone(), self.terms(overrides)));
+            }
+        }
         Ok(IssuerTerms {
-            by_group: by_group.collect(),
-            default: terms(Override {
-                scopes: None,
-                lifetime: None,
-            }),
+            by_group,
+            default: self.terms(Override::default()),
         })
+    }
+
+    /// Returns the terms of the policy with these overrides.
+    fn terms(&self, overrides: Override) -> Terms {
+        Terms {
+            scopes: overrides.scopes.unwrap_or_else(|| self.scopes.clone()),
+            lifetime_s: overrides.lifetime.unwrap_or(self.lifetime).as_secs(),
+        }
     }
 }

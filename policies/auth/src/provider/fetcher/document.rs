@@ -27,10 +27,10 @@ pub(super) struct Documents {
 impl Documents {
     /// Reads the keys. Unusable keys are returned with the reason.
     pub(super) fn read_keys(&self) -> Result<(KeySet, Vec<SkippedKey>), FetchError> {
-        match self.keys.is_empty() {
-            true => Ok((KeySet::new(Vec::new()), Vec::new())),
-            false => KeySet::read(&self.keys).map_err(FetchError::Keys),
+        if self.keys.is_empty() {
+            return Ok((KeySet::new(Vec::new()), Vec::new()));
         }
+        KeySet::read(&self.keys).map_err(FetchError::Keys)
     }
 }
 
@@ -63,10 +63,10 @@ pub(super) async fn fetch(
 
     // Requests may wait for the keys, whose URL hardly ever changes. So both documents are fetched
     // at the same time.
-    let at_last_url = OptionFuture::from(last.keys_url.as_ref().map(|url| client.get(url, source)));
-    let (document, at_last_url) = join(client.get(&url, source), at_last_url).await;
+    let prefetched = OptionFuture::from(last.keys_url.as_ref().map(|url| client.get(url, source)));
+    let (document, prefetched) = join(client.get(&url, source), prefetched).await;
     let (keys_url, endpoints) = read(source, &document?)?;
-    let keys = match (&keys_url, at_last_url) {
+    let keys = match (&keys_url, prefetched) {
         (_, Some(keys)) if keys_url == last.keys_url => keys?,
         (Some(url), _) => client.get(url, source).await?,
         // A provider without a key set has only opaque tokens.
@@ -91,25 +91,16 @@ fn read(source: &KeySource, document: &[u8]) -> Result<(Option<String>, Endpoint
     if issuer != *source.issuer {
         return Err(FetchError::Issuer(issuer));
     }
-    let Endpoints {
-        authorization,
-        token,
-        introspection,
-        userinfo,
-        end_session,
-        ..
-    } = &mut endpoints;
-    for url in [
+
+    let urls = [
         &mut jwks_uri,
-        authorization,
-        token,
-        introspection,
-        userinfo,
-        end_session,
-    ]
-    .into_iter()
-    .flatten()
-    {
+        &mut endpoints.authorization,
+        &mut endpoints.token,
+        &mut endpoints.introspection,
+        &mut endpoints.userinfo,
+        &mut endpoints.end_session,
+    ];
+    for url in urls.into_iter().flatten() {
         // Some providers name the address at which they were asked. Browsers need the public one.
         if let Some(internal) = &source.internal_url
             && let Some(public) = replace_origin(url, internal, &source.issuer)

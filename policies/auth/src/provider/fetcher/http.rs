@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use policy::{HttpClient, RequestOptions, message::oauth::ProviderUrlError, retry_after};
 
 use crate::{
@@ -59,8 +59,14 @@ pub(super) struct Client {
 
 /// Returns the end of the wait that an overloaded provider asks for (RFC 9110, section 10.2.3).
 pub(super) fn wait_end(response: &Response<Bytes>) -> Option<Instant> {
-    let is_overloaded = matches!(response.status().as_u16(), 429 | 503);
-    let wait = retry_after(response.headers(), SystemTime::now()).filter(|_| is_overloaded)?;
+    let is_overloaded = matches!(
+        response.status(),
+        StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE
+    );
+    if !is_overloaded {
+        return None;
+    }
+    let wait = retry_after(response.headers(), SystemTime::now())?;
     Some(Instant::now() + wait.min(RETRY_AFTER_MAX))
 }
 
@@ -84,9 +90,9 @@ impl Client {
         let response = self
             .send(url, source, Request::default(), false, WAIT_MAX)
             .await?;
-        self.waits
-            .borrow_mut()
-            .extend(wait_end(&response).map(|end| (url.to_owned(), end)));
+        if let Some(end) = wait_end(&response) {
+            self.waits.borrow_mut().insert(url.to_owned(), end);
+        }
         match response.status() {
             StatusCode::OK => Ok(response.into_body()),
             status => Err(FetchError::Status(url.to_owned(), status)),
@@ -112,8 +118,9 @@ impl Client {
 
         let form_type = HeaderValue::from_static("application/x-www-form-urlencoded");
         post.headers_mut().insert(header::CONTENT_TYPE, form_type);
-        post.headers_mut()
-            .extend(authorization.map(|value| (header::AUTHORIZATION, value)));
+        if let Some(value) = authorization {
+            post.headers_mut().insert(header::AUTHORIZATION, value);
+        }
         self.send(&url, &source, post, is_repeatable, timeout).await
     }
 
@@ -135,20 +142,13 @@ impl Client {
         if let Ok(public) = url.parse::<Uri>()
             && public.authority() != uri.authority()
         {
-            let host = public.authority().map(|authority| authority.as_str());
-            for (name, text) in [
-                ("x-forwarded-host", host),
-                ("x-forwarded-proto", public.scheme_str()),
-            ] {
-                if let Some(value) = text.and_then(|text| HeaderValue::from_str(text).ok()) {
-                    headers.insert(name, value);
-                }
-            }
+            add_forwarded_headers(headers, &public);
         }
 
         headers.insert(header::ACCEPT, HeaderValue::from_static("application/json"));
         headers.insert(header::USER_AGENT, HeaderValue::from_static("phalanx"));
         *request.uri_mut() = uri;
+
         let options = RequestOptions {
             ca: source.ca.as_deref(),
             timeout,
@@ -158,6 +158,20 @@ impl Client {
         let response = self.http.send(request, options).await?;
         check_values(url, response.body())?;
         Ok(response)
+    }
+}
+
+/// Adds `X-Forwarded-Host` and `X-Forwarded-Proto` for the public URL of a provider.
+fn add_forwarded_headers(headers: &mut HeaderMap, public: &Uri) {
+    if let Some(authority) = public.authority()
+        && let Ok(value) = HeaderValue::from_str(authority.as_str())
+    {
+        headers.insert("x-forwarded-host", value);
+    }
+    if let Some(scheme) = public.scheme_str()
+        && let Ok(value) = HeaderValue::from_str(scheme)
+    {
+        headers.insert("x-forwarded-proto", value);
     }
 }
 

@@ -23,6 +23,8 @@ const BACKOFF: Backoff = Backoff {
 const LIFETIME_DEFAULT_S: u64 = 60;
 /// The longest time until a new token is fetched, in seconds.
 const LIFETIME_S_MAX: u64 = 24 * 60 * 60;
+/// The maximum length of a provider's response in an error message.
+const ERROR_CHARS_MAX: usize = 200;
 
 /// A successful response (RFC 6749, section 5.1).
 #[derive(Deserialize)]
@@ -49,10 +51,12 @@ pub(super) async fn renew_periodically(fetcher: Rc<Fetcher>, token: Arc<OwnToken
                 jitter(lifetime * 4 / 5)
             }
             Err(error) => {
-                token.error.send_replace(match token.provider.endpoints() {
-                    Some(_) => (failures > 0).then(|| error.clone()),
+                let reported = match token.provider.endpoints() {
+                    Some(_) if failures == 0 => None,
+                    Some(_) => Some(error.clone()),
                     None => token.provider.failures.fetch_error(),
-                });
+                };
+                token.error.send_replace(reported);
 
                 // Don't log the first failure: the discovery document may not be fetched yet.
                 if failures > 0 && error != last_error {
@@ -103,9 +107,9 @@ fn read(response: &Response<Bytes>) -> Result<(HeaderValue, Duration), String> {
     if !status.is_success() {
         // RFC 6749, section 5.2: the body describes the error.
         let text = String::from_utf8_lossy(response.body());
+        let excerpt: String = text.chars().take(ERROR_CHARS_MAX).collect();
         return Err(format!(
-            "the provider answers with the status {status}: {}",
-            text.chars().take(200).collect::<String>()
+            "the provider answers with the status {status}: {excerpt}"
         ));
     }
 

@@ -59,20 +59,20 @@ impl Store {
         } = serde_json::from_slice(&bytes).ok()?;
 
         // A time in the future means that the clock was wrong once.
-        let is_recent = now_s
-            .checked_sub(fetched_s)
-            .is_some_and(|age_s| age_s <= AGE_MAX_S);
+        let age_s = now_s.checked_sub(fetched_s)?;
+        if age_s > AGE_MAX_S {
+            return None;
+        }
+
         let keys = keys
             .map(|keys| Bytes::from(keys.get().to_owned()))
             .unwrap_or_default();
-        is_recent.then_some((
-            Documents {
-                keys,
-                keys_url,
-                endpoints,
-            },
-            fetched_s,
-        ))
+        let documents = Documents {
+            keys,
+            keys_url,
+            endpoints,
+        };
+        Some((documents, fetched_s))
     }
 
     /// Stores the documents of a source.
@@ -80,27 +80,7 @@ impl Store {
         let Some(path) = self.path(source) else {
             return;
         };
-        let Documents {
-            keys,
-            keys_url,
-            endpoints,
-        } = documents;
-
-        // A provider without keys is stored with `null`.
-        let keys: &[u8] = if keys.is_empty() { b"null" } else { keys };
-        let written = serde_json::from_slice(keys)
-            .map_err(io::Error::from)
-            .and_then(|keys| {
-                let stored = serde_json::to_vec(&Stored {
-                    issuer: source.issuer.clone(),
-                    fetched_s,
-                    keys,
-                    keys_url: keys_url.clone(),
-                    endpoints: endpoints.clone(),
-                })?;
-                write_atomically(&path, &stored)
-            });
-        if let Err(error) = written {
+        if let Err(error) = write_documents(&path, source, documents, fetched_s) {
             report(&path, &error);
         }
     }
@@ -113,14 +93,38 @@ impl Store {
     }
 }
 
+fn write_documents(
+    path: &Path,
+    source: &KeySource,
+    documents: &Documents,
+    fetched_s: u64,
+) -> io::Result<()> {
+    let keys = if documents.keys.is_empty() {
+        None
+    } else {
+        serde_json::from_slice(&documents.keys)?
+    };
+    let stored = Stored {
+        issuer: source.issuer.clone(),
+        fetched_s,
+        keys,
+        keys_url: documents.keys_url.clone(),
+        endpoints: documents.endpoints.clone(),
+    };
+    let json = serde_json::to_vec(&stored)?;
+    write_atomically(path, &json)
+}
+
 /// Removes expired files. Errors are ignored, because a leftover file is harmless.
 fn remove_old(directory: &Path) {
-    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        let age = entry
-            .metadata()
-            .and_then(|data| data.modified())
-            .map(|written| written.elapsed());
-        if matches!(age, Ok(Ok(age)) if age.as_secs() > AGE_MAX_S) {
+    let Ok(entries) = fs::read_dir(directory) else {
+        return;
+    };
+    for entry in entries.flatten() {
+        if let Ok(modified) = entry.metadata().and_then(|metadata| metadata.modified())
+            && let Ok(age) = modified.elapsed()
+            && age.as_secs() > AGE_MAX_S
+        {
             let _ = fs::remove_file(entry.path());
         }
     }
