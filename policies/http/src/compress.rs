@@ -104,17 +104,11 @@ impl PolicyType for Compress {
         };
         violations.into_result()?;
 
-        let Spec {
-            encodings,
-            levels,
-            min_size,
-            ..
-        } = spec;
         let settings = Arc::new(Settings {
-            encodings,
-            levels,
+            encodings: spec.encodings,
+            levels: spec.levels,
             types,
-            min_size,
+            min_size: spec.min_size,
             budgets: context.state(),
         });
         Ok(Arc::new(Compress { settings }))
@@ -141,9 +135,9 @@ impl PolicyType for Compress {
             .map(|memory| memory.counts.clone())
             .collect();
         node.state.insert(Arc::new(budgets));
-        Ok(node
-            .registry
-            .add_families(move || metrics::families(&counts))?)
+        node.registry
+            .add_families(move || metrics::families(&counts))?;
+        Ok(())
     }
 }
 
@@ -153,15 +147,18 @@ impl Policy for Compress {
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        let hook = CompressResponse {
-            settings: self.settings.clone(),
-            accepted: accept::accepted_encodings(exchange.headers, &self.settings.encodings),
-            is_head: *exchange.method == Method::HEAD,
-            has_compressed_copy: restore_etags(exchange.headers),
-        };
-        if !hook.accepted.is_empty() {
+        let accepted = accept::accepted_encodings(exchange.headers, &self.settings.encodings);
+        let has_compressed_copy = restore_etags(exchange.headers);
+        if !accepted.is_empty() {
             exchange.hooks.notes.insert(MayBeCompressed);
         }
+
+        let hook = CompressResponse {
+            settings: self.settings.clone(),
+            accepted,
+            is_head: *exchange.method == Method::HEAD,
+            has_compressed_copy,
+        };
         exchange.hooks.on_response(hook);
         Ok(Verdict::Pass)
     }
@@ -175,14 +172,17 @@ const ETAG_END: &str = ";compressed\"";
 /// response.
 fn restore_etags(request: &mut HeaderMap) -> bool {
     let is_marked = |line: &HeaderValue| line.to_str().is_ok_and(|line| line.contains(ETAG_END));
-    let has_any = request.get_all(header::IF_NONE_MATCH).iter().any(is_marked);
-    if has_any {
-        map_tags(request, &header::IF_NONE_MATCH, |tag| {
-            let original = tag.strip_prefix("W/").unwrap_or(tag).strip_suffix(ETAG_END);
-            Some(original.map_or_else(|| tag.to_owned(), |start| format!("{start}\"")))
-        });
+    if !request.get_all(header::IF_NONE_MATCH).iter().any(is_marked) {
+        return false;
     }
-    has_any
+
+    map_tags(request, &header::IF_NONE_MATCH, |tag| {
+        match tag.strip_prefix("W/").unwrap_or(tag).strip_suffix(ETAG_END) {
+            Some(start) => Some(format!("{start}\"")),
+            None => Some(tag.to_owned()),
+        }
+    });
+    true
 }
 
 /// Compresses the response to one request, if the client supports it.
@@ -198,17 +198,7 @@ struct CompressResponse {
 impl ResponseHook for CompressResponse {
     fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
         if response.status() == StatusCode::NOT_MODIFIED {
-            let headers = response.headers_mut();
-            // A 304 has the `Vary` of the 200 (RFC 9110, section 15.4.5), but often lacks its type.
-            if headers
-                .get(header::CONTENT_TYPE)
-                .is_none_or(|kind| self.settings.types.matches(kind))
-            {
-                vary::add(headers, &header::ACCEPT_ENCODING);
-            }
-            if self.has_compressed_copy {
-                weaken_etag(headers);
-            }
+            self.update_not_modified(response.headers_mut());
             return;
         }
 
@@ -217,19 +207,9 @@ impl ResponseHook for CompressResponse {
         }
         vary::add(response.headers_mut(), &header::ACCEPT_ENCODING);
 
-        let encoding = match self.settings.budgets.0.get(facts.worker) {
-            // HEAD gets the headers of GET (RFC 9110, section 9.3.2).
-            _ if self.is_head => self
-                .accepted
-                .first()
-                .copied()
-                .inspect(|_| *response.body_mut() = ResponseBody::omitted()),
-            Some(encoders) if !response.body().is_end_stream() => {
-                self.compress(response.body_mut(), encoders)
-            }
-            _ => None,
+        let Some(encoding) = self.encode_body(response.body_mut(), facts.worker) else {
+            return;
         };
-        let Some(encoding) = encoding else { return };
 
         let headers = response.headers_mut();
         headers.insert(
@@ -240,58 +220,87 @@ impl ResponseHook for CompressResponse {
 
         // Ranges would refer to the uncompressed body.
         headers.remove(header::ACCEPT_RANGES);
-        DIGEST_HEADERS
-            .iter()
-            .for_each(|name| drop(headers.remove(name)));
+        for name in &DIGEST_HEADERS {
+            headers.remove(name);
+        }
         weaken_etag(headers);
     }
 }
 
 impl CompressResponse {
+    /// Gives a 304 the `Vary` and the ETag of the response that the client has cached.
+    fn update_not_modified(&self, headers: &mut HeaderMap) {
+        // A 304 has the `Vary` of the 200 (RFC 9110, section 15.4.5), but often lacks its type.
+        let content_type = headers.get(header::CONTENT_TYPE);
+        if content_type.is_none_or(|kind| self.settings.types.matches(kind)) {
+            vary::add(headers, &header::ACCEPT_ENCODING);
+        }
+        if self.has_compressed_copy {
+            weaken_etag(headers);
+        }
+    }
+
+    /// Replaces the body, and returns its encoding. Returns `None` if the body stays unchanged.
+    fn encode_body(&self, body: &mut ResponseBody, worker: usize) -> Option<Encoding> {
+        if self.is_head {
+            // HEAD gets the headers of GET (RFC 9110, section 9.3.2).
+            let encoding = *self.accepted.first()?;
+            *body = ResponseBody::omitted();
+            return Some(encoding);
+        }
+
+        let memory = self.settings.budgets.0.get(worker)?;
+        if body.is_end_stream() {
+            return None;
+        }
+        self.compress(body, memory)
+    }
+
     /// Compresses a body with the first encoding that has enough memory, or reuses a cached
     /// compressed body. Returns `None` if the body stays unchanged.
-    fn compress(&self, body: &mut ResponseBody, encoders: &Arc<Memory>) -> Option<Encoding> {
+    fn compress(&self, body: &mut ResponseBody, memory: &Arc<Memory>) -> Option<Encoding> {
         let levels = &self.settings.levels;
-        let kept = body.encoded();
+        let cache = body.encoded();
         for encoding in self.accepted.iter().copied() {
             let form = Form {
                 encoding: encoding.name(),
                 level: levels.get(encoding),
             };
-            if let Some(found) = kept.as_ref().and_then(|kept| kept.find(form)) {
-                *body = found;
+            if let Some(cached) = cache.as_ref().and_then(|cache| cache.find(form)) {
+                *body = cached;
                 return Some(encoding);
             }
 
-            let Some(reservation) = encoders.take(encoding.memory_bytes(levels)) else {
+            let Some(reservation) = memory.take(encoding.memory_bytes(levels)) else {
                 continue;
             };
             let encoder = encoding.encoder(levels, body.size_hint().exact()).ok()?;
             body.wrap(|body| CompressedBody::new(body, encoding, encoder, reservation));
-            if let Some(kept) = kept {
-                *body = kept.keep(form, mem::replace(body, ResponseBody::empty()));
+            if let Some(cache) = cache {
+                *body = cache.keep(form, mem::replace(body, ResponseBody::empty()));
             }
             return Some(encoding);
         }
 
         if !self.accepted.is_empty() {
-            encoders.counts.skipped.add(1);
+            memory.counts.skipped.add(1);
         }
         None
     }
 }
 
 /// Makes a strong ETag weak, because the compressed response has other bytes with the same meaning
-/// (RFC 9110, section 8.8.1). The new ETag differs from those that the target itself makes weak.
+/// (RFC 9110, section 8.8.1). The new ETag differs from the target's own weak ETags.
 fn weaken_etag(headers: &mut HeaderMap) {
-    let tag = headers
-        .get(header::ETAG)
-        .map(HeaderValue::as_bytes)
-        .filter(|tag| tag.starts_with(b"\""));
-    let Some(start) = tag.map(|tag| tag.strip_suffix(b"\"").unwrap_or(tag)) else {
+    let Some(tag) = headers.get(header::ETAG).map(HeaderValue::as_bytes) else {
         return;
     };
+    let is_strong = tag.starts_with(b"\"");
+    if !is_strong {
+        return;
+    }
 
+    let start = tag.strip_suffix(b"\"").unwrap_or(tag);
     let weak = [b"W/", start, ETAG_END.as_bytes()].concat();
     match HeaderValue::from_maybe_shared(bytes::Bytes::from(weak)) {
         Ok(weak) => {
@@ -308,12 +317,15 @@ impl Settings {
     fn should_compress(&self, response: &Response<ResponseBody>, is_head: bool) -> bool {
         let headers = response.headers();
         // The response to HEAD gets the same headers as the response to GET.
-        has_whole_body(&Method::GET, response)
-            && !headers.contains_key(header::CONTENT_ENCODING)
-            && !headers.get(header::CONTENT_RANGE).is_some_and(counts_bytes)
-            && headers
-                .get(header::CONTENT_TYPE)
-                .is_some_and(|kind| self.types.matches(kind))
+        if !has_whole_body(&Method::GET, response)
+            || headers.contains_key(header::CONTENT_ENCODING)
+            || headers.get(header::CONTENT_RANGE).is_some_and(counts_bytes)
+        {
+            return false;
+        }
+
+        let content_type = headers.get(header::CONTENT_TYPE);
+        content_type.is_some_and(|kind| self.types.matches(kind))
             && length(response, is_head).is_none_or(|length| length >= self.min_size)
             && !forbids_transformation(headers)
     }
@@ -323,6 +335,7 @@ impl Settings {
 fn length(response: &Response<ResponseBody>, is_head: bool) -> Option<u64> {
     match response.headers().get(header::CONTENT_LENGTH) {
         Some(length) => length.to_str().ok()?.parse().ok(),
+        // The empty body of a response to HEAD says nothing about the length.
         None => response
             .body()
             .size_hint()

@@ -94,6 +94,16 @@ impl Spec {
     fn names_its_origins(&self) -> bool {
         self.origins.iter().all(OriginSpec::is_named)
     }
+
+    /// Compiles the field `methods` or `headers`. The default applies only to named origins.
+    fn allowed(&self, names: Option<&[String]>, default: Allowed) -> Allowed {
+        match names {
+            Some(names) if self.credentials && has_wildcard(names) => Allowed::Requested,
+            Some(names) => join_names(names).map_or(Allowed::None, Allowed::Listed),
+            None if self.names_its_origins() => default,
+            None => Allowed::None,
+        }
+    }
 }
 
 /// The value that browsers assume if the header is missing.
@@ -156,56 +166,23 @@ impl PolicyType for Cors {
             violations.add("credentials", message.to_owned());
         }
 
-        let is_method = |text: &str| Method::from_bytes(text.as_bytes()).is_ok();
-        let is_header = |text: &str| HeaderName::from_bytes(text.as_bytes()).is_ok();
-        let mut names =
-            |field: &str, names: &[String], what: &str, is_one: &dyn Fn(&str) -> bool| {
-                for (index, text) in names.iter().enumerate().filter(|(_, text)| !is_one(text)) {
-                    violations.add(
-                        format!("{field}[{index}]"),
-                        format!("{text:?} is not a {what}"),
-                    );
-                }
-                HeaderValue::try_from(names.join(", "))
-                    .ok()
-                    .filter(|value| !value.is_empty())
-            };
-        let methods = names(
-            "methods",
-            spec.methods.as_deref().unwrap_or_default(),
-            "method",
-            &is_method,
-        );
-        let headers = names(
-            "headers",
-            spec.headers.as_deref().unwrap_or_default(),
-            "header name",
-            &is_header,
-        );
-        let expose = names("expose", &spec.expose, "header name", &is_header);
-        let any = |names: &[String]| spec.credentials && names.iter().any(|name| name == "*");
-        if any(&spec.expose) {
+        let methods = spec.methods.as_deref().unwrap_or_default();
+        let headers = spec.headers.as_deref().unwrap_or_default();
+        check_methods(methods, &mut violations);
+        check_header_names("headers", headers, &mut violations);
+        check_header_names("expose", &spec.expose, &mut violations);
+        if spec.credentials && has_wildcard(&spec.expose) {
             let message =
                 "\"*\" has no effect with credentials: list the headers that pages may read";
             violations.add("expose", message.to_owned());
         }
         violations.into_result()?;
 
-        let methods = match &spec.methods {
-            Some(names) => Allowed::new(methods, any(names)),
-            None if spec.names_its_origins() => Allowed::Listed(USUAL_METHODS),
-            None => Allowed::None,
-        };
-        let headers = match &spec.headers {
-            Some(names) => Allowed::new(headers, any(names)),
-            None if spec.names_its_origins() => Allowed::Requested,
-            None => Allowed::None,
-        };
         let settings = CorsSettings {
             origins,
-            methods,
-            headers,
-            expose,
+            methods: spec.allowed(spec.methods.as_deref(), Allowed::Listed(USUAL_METHODS)),
+            headers: spec.allowed(spec.headers.as_deref(), Allowed::Requested),
+            expose: join_names(&spec.expose),
             credentials: spec.credentials,
             max_age: HeaderValue::from(spec.max_age.as_secs()),
         };
@@ -235,7 +212,7 @@ impl PolicyType for Cors {
         }
 
         if let Some(methods) = &spec.methods
-            && !methods.iter().any(|method| method == "*")
+            && !has_wildcard(methods)
         {
             review.refuse_unused_methods("methods", methods);
         }
@@ -253,14 +230,33 @@ impl PolicyType for Cors {
     }
 }
 
-impl Allowed {
-    fn new(names: Option<HeaderValue>, requested: bool) -> Self {
-        match names {
-            _ if requested => Self::Requested,
-            Some(names) => Self::Listed(names),
-            None => Self::None,
+fn check_methods(methods: &[String], violations: &mut Violations) {
+    for (index, text) in methods.iter().enumerate() {
+        if Method::from_bytes(text.as_bytes()).is_err() {
+            let message = format!("{text:?} is not a method");
+            violations.add(format!("methods[{index}]"), message);
         }
     }
+}
+
+fn check_header_names(field: &str, names: &[String], violations: &mut Violations) {
+    for (index, text) in names.iter().enumerate() {
+        if HeaderName::from_bytes(text.as_bytes()).is_err() {
+            let message = format!("{text:?} is not a header name");
+            violations.add(format!("{field}[{index}]"), message);
+        }
+    }
+}
+
+fn has_wildcard(names: &[String]) -> bool {
+    names.iter().any(|name| name == "*")
+}
+
+/// Returns a header value that lists these names, or `None` if there are none.
+fn join_names(names: &[String]) -> Option<HeaderValue> {
+    HeaderValue::try_from(names.join(", "))
+        .ok()
+        .filter(|value| !value.is_empty())
 }
 
 impl Policy for Cors {
@@ -278,17 +274,15 @@ impl Policy for Cors {
             .cloned();
         let is_unlisted = origin.is_some() && allowed.is_none();
         if allowed.is_some() {
-            exchange
-                .hooks
-                .notes
-                .insert(match self.settings.credentials {
-                    true => OriginAccess::WithCredentials,
-                    false => OriginAccess::WithoutCredentials,
-                });
+            let access = if self.settings.credentials {
+                OriginAccess::WithCredentials
+            } else {
+                OriginAccess::WithoutCredentials
+            };
+            exchange.hooks.notes.insert(access);
         }
 
-        let asks = origin.is_some() && *exchange.method == Method::OPTIONS;
-        let preflight = asks.then(|| Preflight::read(exchange)).flatten();
+        let preflight = Preflight::read(exchange);
         let is_preflight = preflight.is_some();
         let mut written = Vec::new();
         if allowed.is_some() && !is_preflight {
@@ -304,6 +298,7 @@ impl Policy for Cors {
             written,
         };
         exchange.hooks.on_response(hook);
+
         if self.foreign == Foreign::Refuse && is_unlisted && exchange.is_cross_origin() {
             let text = "Requests from this origin are not allowed.";
             return Err(Refusal::new(Code::Denied, Reason::OriginDenied, text));
@@ -327,10 +322,15 @@ struct Preflight {
 }
 
 impl Preflight {
+    /// Returns `None` if the request is not a preflight.
     fn read(exchange: &Exchange<'_>) -> Option<Self> {
         let request = &*exchange.headers;
+        if *exchange.method != Method::OPTIONS || !request.contains_key(header::ORIGIN) {
+            return None;
+        }
         let method = request.get(header::ACCESS_CONTROL_REQUEST_METHOD)?.clone();
         let headers = request.get(header::ACCESS_CONTROL_REQUEST_HEADERS).cloned();
+
         let mut read = Vec::new();
         exchange
             .remaining
@@ -387,17 +387,45 @@ impl ResponseHook for AddCorsHeaders {
         if let Some(names) = &settings.expose {
             headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, names.clone());
         }
+
         match preflight {
             Some(preflight) => settings.answer_preflight(&preflight, headers),
             None if settings.expose.as_ref().is_some_and(|names| names == "*") => {}
             None => {
                 written.retain(|name| !CORS_HEADERS.contains(name) && name != header::SET_COOKIE);
-                written.extend(
-                    GATEWAY_HEADERS
-                        .into_iter()
-                        .filter(|name| headers.contains_key(name)),
-                );
+                for name in GATEWAY_HEADERS {
+                    if headers.contains_key(&name) {
+                        written.push(name);
+                    }
+                }
                 extend_list(headers, header::ACCESS_CONTROL_EXPOSE_HEADERS, &written);
+            }
+        }
+    }
+}
+
+impl Allowed {
+    /// Sets `response_header` in the answer to a preflight, whose `request_header` has the value
+    /// `requested`.
+    fn answer(
+        &self,
+        request_header: &HeaderName,
+        requested: Option<&HeaderValue>,
+        response_header: HeaderName,
+        response: &mut HeaderMap,
+    ) {
+        match self {
+            Self::None => {}
+            Self::Listed(names) => {
+                response.insert(response_header, names.clone());
+            }
+            Self::Requested => {
+                vary::add(response, request_header);
+                if let Some(requested) = requested
+                    && is_list_of_tokens(requested)
+                {
+                    response.insert(response_header, requested.clone());
+                }
             }
         }
     }
@@ -406,36 +434,18 @@ impl ResponseHook for AddCorsHeaders {
 impl CorsSettings {
     /// Adds the headers that answer a preflight request.
     fn answer_preflight(&self, preflight: &Preflight, response: &mut HeaderMap) {
-        let answers = [
-            (
-                &self.methods,
-                Some(&preflight.method),
-                header::ACCESS_CONTROL_ALLOW_METHODS,
-                header::ACCESS_CONTROL_REQUEST_METHOD,
-            ),
-            (
-                &self.headers,
-                preflight.headers.as_ref(),
-                header::ACCESS_CONTROL_ALLOW_HEADERS,
-                header::ACCESS_CONTROL_REQUEST_HEADERS,
-            ),
-        ];
-        for (names, requested, name, depends_on) in answers {
-            match names {
-                Allowed::None => {}
-                Allowed::Listed(names) => {
-                    response.insert(name, names.clone());
-                }
-                Allowed::Requested => {
-                    vary::add(response, &depends_on);
-                    if let Some(requested) =
-                        requested.filter(|requested| is_list_of_tokens(requested))
-                    {
-                        response.insert(name, requested.clone());
-                    }
-                }
-            }
-        }
+        self.methods.answer(
+            &header::ACCESS_CONTROL_REQUEST_METHOD,
+            Some(&preflight.method),
+            header::ACCESS_CONTROL_ALLOW_METHODS,
+            response,
+        );
+        self.headers.answer(
+            &header::ACCESS_CONTROL_REQUEST_HEADERS,
+            preflight.headers.as_ref(),
+            header::ACCESS_CONTROL_ALLOW_HEADERS,
+            response,
+        );
 
         if !matches!(self.headers, Allowed::Requested) {
             // `*` does not include `Authorization` (Fetch standard, section 3.2.3).
@@ -456,12 +466,9 @@ fn extend_list(response: &mut HeaderMap, list: HeaderName, more: &[HeaderName]) 
         .into_iter()
         .flat_map(|names| names.split(", "))
         .collect();
-    for name in more {
-        if !names
-            .iter()
-            .any(|known| known.eq_ignore_ascii_case(name.as_str()))
-        {
-            names.push(name.as_str());
+    for name in more.iter().map(HeaderName::as_str) {
+        if !names.iter().any(|listed| listed.eq_ignore_ascii_case(name)) {
+            names.push(name);
         }
     }
 

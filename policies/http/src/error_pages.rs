@@ -71,8 +71,10 @@ pub(crate) struct ErrorPages {
 struct Pages {
     of: Of,
     by_status: BTreeMap<u16, Page>,
-    /// The pages for `4xx` and `5xx`.
-    by_class: [Option<Page>; 2],
+    /// The page for `4xx`.
+    client_error: Option<Page>,
+    /// The page for `5xx`.
+    server_error: Option<Page>,
 }
 
 impl PolicyType for ErrorPages {
@@ -87,16 +89,19 @@ impl PolicyType for ErrorPages {
         let mut pages = Pages {
             of: spec.of,
             by_status: BTreeMap::new(),
-            by_class: [None, None],
+            client_error: None,
+            server_error: None,
         };
-        for (of, page) in spec.pages {
-            let path = format!("pages.{of}");
+        for (key, page) in spec.pages {
+            let path = format!("pages.{key}");
             let page = page.compile(&path, &mut violations);
-            match (&of[..], of.parse::<u16>()) {
-                ("4xx", _) => pages.by_class[0] = page,
-                ("5xx", _) => pages.by_class[1] = page,
+            match (key.as_str(), key.parse::<u16>()) {
+                ("4xx", _) => pages.client_error = page,
+                ("5xx", _) => pages.server_error = page,
                 (_, Ok(status @ 400..600)) => {
-                    drop(page.map(|page| pages.by_status.insert(status, page)))
+                    if let Some(page) = page {
+                        pages.by_status.insert(status, page);
+                    }
                 }
                 _ => violations.add(
                     path,
@@ -134,14 +139,12 @@ impl Policy for ErrorPages {
 
 impl Pages {
     fn find(&self, status: StatusCode) -> Option<&Page> {
-        let class = match status.as_u16() {
-            400..500 => 0,
-            500..600 => 1,
+        let class_page = match status.as_u16() {
+            400..500 => self.client_error.as_ref(),
+            500..600 => self.server_error.as_ref(),
             _ => return None,
         };
-        self.by_status
-            .get(&status.as_u16())
-            .or(self.by_class[class].as_ref())
+        self.by_status.get(&status.as_u16()).or(class_page)
     }
 }
 
@@ -157,26 +160,25 @@ impl ResponseHook for ReplaceError {
         let Some(page) = self.pages.find(response.status()) else {
             return;
         };
-        if facts.problem.is_none()
-            && (self.pages.of == Of::Gateway || has_configured_body(response))
-        {
+        let is_gateway_error = facts.problem.is_some();
+        if !is_gateway_error && (self.pages.of == Of::Gateway || has_configured_body(response)) {
             return;
         }
         vary::add(response.headers_mut(), &header::ACCEPT);
 
         // The gateway's own problem document counts as a JSON page.
-        let have =
-            |format| page.has(format) || (format == page::Format::Json && facts.problem.is_some());
-        let Some(format) = accept::choose(&self.accept, have) else {
+        let is_available =
+            |format| page.has(format) || (format == page::Format::Json && is_gateway_error);
+        let Some(format) = accept::choose(&self.accept, is_available) else {
             return;
         };
 
-        let facts = PlaceholderValues {
+        let values = PlaceholderValues {
             status: response.status(),
             code: facts.problem.unwrap_or(UPSTREAM_CODE),
             request_id: facts.id.to_str().unwrap_or_default(),
         };
-        let Some(text) = page.text(format, &facts) else {
+        let Some(text) = page.text(format, &values) else {
             return;
         };
         replace(response, format, text);
@@ -190,10 +192,9 @@ fn has_configured_body(response: &Response<ResponseBody>) -> bool {
 
 fn replace(response: &mut Response<ResponseBody>, format: page::Format, text: String) {
     let headers: &mut HeaderMap = response.headers_mut();
-    BODY_HEADERS
-        .iter()
-        .chain(&DIGEST_HEADERS)
-        .for_each(|name| drop(headers.remove(name)));
+    for name in BODY_HEADERS.iter().chain(&DIGEST_HEADERS) {
+        headers.remove(name);
+    }
     headers.insert(header::CONTENT_TYPE, format.content_type());
     *response.body_mut() = ResponseBody::full(Bytes::from(text));
 }

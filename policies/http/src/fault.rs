@@ -88,12 +88,12 @@ struct Conditions {
 }
 
 /// A delay.
-#[derive(Deserialize, JsonSchema)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(inline)]
 struct DelaySpec {
     /// The percentage of requests to delay.
-    #[serde(default = "all")]
+    #[serde(default = "percent_default")]
     #[schemars(range(min = 0, max = 100))]
     percent: f64,
     /// How long to delay a request.
@@ -108,7 +108,7 @@ struct DelaySpec {
 #[schemars(inline)]
 struct AbortSpec {
     /// The percentage of requests to answer with the error.
-    #[serde(default = "all")]
+    #[serde(default = "percent_default")]
     #[schemars(range(min = 0, max = 100))]
     percent: f64,
     /// An HTTP status.
@@ -119,15 +119,15 @@ struct AbortSpec {
     grpc: Option<String>,
 }
 
-fn all() -> f64 {
+fn percent_default() -> f64 {
     100.0
 }
 
 #[derive(Debug)]
 pub(crate) struct FaultInjection {
     when: CompiledMatch,
-    delay: Option<(f64, Duration)>,
-    abort: Option<(f64, Abort)>,
+    delay: Option<DelaySpec>,
+    abort: Option<Abort>,
     panic: Option<PanicSpec>,
     delays: Arc<Delays>,
 }
@@ -136,8 +136,15 @@ pub(crate) struct FaultInjection {
 #[derive(Debug, Default)]
 struct Delays(AtomicU64);
 
+/// Answers a share of the requests with an error.
+#[derive(Debug)]
+struct Abort {
+    percent: f64,
+    status: AbortStatus,
+}
+
 #[derive(Debug, Clone, Copy)]
-enum Abort {
+enum AbortStatus {
     Http(StatusCode),
     Grpc(u8),
 }
@@ -151,6 +158,7 @@ impl PolicyType for FaultInjection {
 
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
         panic::trigger_while_compiling(context.name, context.purpose == Purpose::Check);
+
         let mut violations = Violations::default();
         let Conditions {
             methods,
@@ -173,7 +181,7 @@ impl PolicyType for FaultInjection {
             .and_then(|abort| abort.compile("abort", &mut violations));
         Ok(Arc::new(FaultInjection {
             when: violations.require(when)?,
-            delay: spec.delay.map(|delay| (delay.percent, delay.duration)),
+            delay: spec.delay,
             abort,
             panic: spec.panic,
             delays: context.state(),
@@ -187,24 +195,24 @@ impl PolicyType for FaultInjection {
     fn start(node: &mut StartContext<'_>) -> Result<(), Error> {
         let delays = Arc::<Delays>::default();
         node.state.insert(delays.clone());
+
         let metric = (
             "phalanx_fault_delays_total",
             "Requests that a `fault` policy has delayed.",
         );
-        Ok(node
-            .registry
-            .add(MetricType::COUNTER, metric, &[], move || {
-                vec![counter(&[], delays.0.load(Relaxed))]
-            })?)
+        let collect = move || vec![counter(&[], delays.0.load(Relaxed))];
+        node.registry
+            .add(MetricType::COUNTER, metric, &[], collect)?;
+        Ok(())
     }
 }
 
 impl AbortSpec {
-    fn compile(self, path: &str, violations: &mut Violations) -> Option<(f64, Abort)> {
-        let abort = match (self.status, self.grpc) {
-            (Some(status), None) => Abort::Http(StatusCode::from_u16(status).ok()?),
+    fn compile(self, path: &str, violations: &mut Violations) -> Option<Abort> {
+        let status = match (self.status, self.grpc) {
+            (Some(status), None) => AbortStatus::Http(StatusCode::from_u16(status).ok()?),
             (None, Some(name)) => match (1..).zip(GRPC_CODES).find(|(_, known)| *known == name) {
-                Some((code, _)) => Abort::Grpc(code),
+                Some((code, _)) => AbortStatus::Grpc(code),
                 None => {
                     let message = format!(
                         "{name:?} is not a gRPC status: use one of {}",
@@ -219,13 +227,17 @@ impl AbortSpec {
                 return None;
             }
         };
-        Some((self.percent, abort))
+        Some(Abort {
+            percent: self.percent,
+            status,
+        })
     }
 }
 
 /// Returns `true` with this probability in percent.
 fn is_selected(percent: f64) -> bool {
-    const BITS: u32 = 53;
+    // An `f64` represents integers with this many bits exactly.
+    const BITS: u32 = f64::MANTISSA_DIGITS;
     let fraction = (random::number() >> (u64::BITS - BITS)) as f64 / (1_u64 << BITS) as f64;
     fraction * 100.0 < percent
 }
@@ -247,41 +259,37 @@ impl Policy for FaultInjection {
             headers: exchange.headers,
             arrival: exchange.arrival,
         };
-        if !self
-            .when
-            .matches_other_conditions(&head, &Reading::default())
-        {
+        let reading = Reading::default();
+        if !self.when.matches_other_conditions(&head, &reading) {
             exchange.exempt_decision();
             return Ok(Verdict::Pass);
         }
-        if let Some(panic) = self
-            .panic
-            .as_ref()
-            .filter(|panic| is_selected(panic.percent))
+
+        if let Some(panic) = &self.panic
+            && is_selected(panic.percent)
         {
             return Ok(panic.trigger(exchange));
         }
 
-        let abort = self
-            .abort
-            .as_ref()
-            .filter(|(percent, _)| is_selected(*percent))
-            .map(|(_, abort)| *abort);
-        let end = move || abort.map_or(Ok(Verdict::Pass), Abort::response);
+        let status = match &self.abort {
+            Some(abort) if is_selected(abort.percent) => Some(abort.status),
+            _ => None,
+        };
+        let finish = move || status.map_or(Ok(Verdict::Pass), AbortStatus::response);
         match self.delay {
-            Some((percent, duration)) if is_selected(percent) => {
+            Some(DelaySpec { percent, duration }) if is_selected(percent) => {
                 self.delays.0.fetch_add(1, Relaxed);
                 Ok(Verdict::wait(async move {
                     tokio::time::sleep(duration).await;
-                    move |_: &mut Exchange<'_>| end()
+                    move |_: &mut Exchange<'_>| finish()
                 }))
             }
-            _ => end(),
+            _ => finish(),
         }
     }
 }
 
-impl Abort {
+impl AbortStatus {
     fn response(self) -> Result<Verdict, Refusal> {
         match self {
             Self::Http(status) => {

@@ -63,30 +63,36 @@ struct ContentType<'t> {
 
 impl<'t> ContentType<'t> {
     fn parse(text: &'t str) -> Option<Self> {
-        let after = |prefix: &str| {
-            let beginning = text.get(..prefix.len())?;
-            let rest = &text[prefix.len()..];
-            let ends = rest.is_empty() || rest.starts_with(['+', ';', ' ']);
-            (beginning.eq_ignore_ascii_case(prefix) && ends).then_some(rest)
-        };
-        let text = after(TEXT).map(|rest| Self {
-            is_text: true,
-            rest,
-        });
-        text.or_else(|| {
-            after(WEB).map(|rest| Self {
-                is_text: false,
+        if let Some(rest) = strip_media_type(text, TEXT) {
+            return Some(Self {
+                is_text: true,
                 rest,
-            })
+            });
+        }
+        let rest = strip_media_type(text, WEB)?;
+        Some(Self {
+            is_text: false,
+            rest,
         })
     }
 }
 
+/// Returns the suffix and the parameters of a content type, if it begins with this media type.
+fn strip_media_type<'t>(text: &'t str, media_type: &str) -> Option<&'t str> {
+    let (start, rest) = text.split_at_checked(media_type.len())?;
+    let is_at_boundary = rest.is_empty() || rest.starts_with(['+', ';', ' ']);
+    (start.eq_ignore_ascii_case(media_type) && is_at_boundary).then_some(rest)
+}
+
 impl Policy for GrpcWeb {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        let kind = exchange.headers.get(header::CONTENT_TYPE).cloned();
-        let kind = kind.as_ref().filter(|_| *exchange.method == Method::POST);
-        let Some(kind) = kind.and_then(|kind| ContentType::parse(kind.to_str().ok()?)) else {
+        if *exchange.method != Method::POST {
+            return Ok(Verdict::Pass);
+        }
+        let Some(content_type) = exchange.headers.get(header::CONTENT_TYPE).cloned() else {
+            return Ok(Verdict::Pass);
+        };
+        let Some(kind) = content_type.to_str().ok().and_then(ContentType::parse) else {
             return Ok(Verdict::Pass);
         };
 
@@ -126,17 +132,15 @@ impl Policy for GrpcWeb {
     }
 }
 
-/// True if the client's `Accept` asks for Base64, false if it asks for binary data, `None` if it
-/// lists no gRPC-Web type.
+/// Returns whether the client's `Accept` asks for Base64, or `None` if it lists no gRPC-Web type.
 fn accepts_text(headers: &HeaderMap) -> Option<bool> {
-    let accepted = headers
+    headers
         .get_all(header::ACCEPT)
         .iter()
-        .filter_map(|value| value.to_str().ok());
-    let mut kinds = accepted
+        .filter_map(|value| value.to_str().ok())
         .flat_map(|value| value.split(','))
-        .filter_map(|kind| ContentType::parse(kind.trim()));
-    kinds.next().map(|kind| kind.is_text)
+        .find_map(|kind| ContentType::parse(kind.trim()))
+        .map(|kind| kind.is_text)
 }
 
 /// Converts a gRPC response to gRPC-Web.
@@ -150,15 +154,16 @@ struct ToGrpcWeb {
 impl ToGrpcWeb {
     /// True if the client can read the compressed messages of a response with these headers.
     fn reads_compressed(&self, headers: &HeaderMap) -> bool {
-        self.encodings
-            .as_ref()
-            .zip(headers.get(GRPC_ENCODING))
-            .is_some_and(|(accepted, used)| {
-                accepted
-                    .as_bytes()
-                    .split(|byte| *byte == b',')
-                    .any(|name| name.trim_ascii() == used.as_bytes())
-            })
+        let Some(accepted) = &self.encodings else {
+            return false;
+        };
+        let Some(used) = headers.get(GRPC_ENCODING) else {
+            return false;
+        };
+        accepted
+            .as_bytes()
+            .split(|byte| *byte == b',')
+            .any(|name| name.trim_ascii() == used.as_bytes())
     }
 }
 
@@ -177,23 +182,25 @@ impl ResponseHook for ToGrpcWeb {
             return;
         }
 
-        let kind =
-            HeaderValue::try_from(format!("{}{rest}", if self.is_text { TEXT } else { WEB }));
+        let media_type = if self.is_text { TEXT } else { WEB };
+        let kind = HeaderValue::try_from(format!("{media_type}{rest}"));
         let headers = response.headers_mut();
         if let Ok(kind) = kind {
             headers.insert(header::CONTENT_TYPE, kind);
         }
 
         let is_trailers_only = headers.contains_key(GRPC_STATUS) && response.body().is_end_stream();
-        if !is_trailers_only {
-            if !self.reads_compressed(response.headers()) {
-                grpc::decompress(response, MESSAGE_BYTES_MAX, facts.memory);
-            }
-            response.headers_mut().remove(header::CONTENT_LENGTH);
-            response
-                .body_mut()
-                .wrap(|body| GrpcWebBody::new(grpc::WithStatus::new(body), self.is_text));
+        if is_trailers_only {
+            return;
         }
+
+        if !self.reads_compressed(response.headers()) {
+            grpc::decompress(response, MESSAGE_BYTES_MAX, facts.memory);
+        }
+        response.headers_mut().remove(header::CONTENT_LENGTH);
+        response
+            .body_mut()
+            .wrap(|body| GrpcWebBody::new(grpc::WithStatus::new(body), self.is_text));
     }
 }
 

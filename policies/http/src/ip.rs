@@ -29,6 +29,7 @@ pub(crate) struct Spec {
 
 #[derive(Debug)]
 pub(crate) struct Ip {
+    /// An empty list allows all addresses.
     allow: Box<[Cidr]>,
     deny: Box<[Cidr]>,
 }
@@ -101,8 +102,9 @@ impl Policy for Ip {
                 text,
             ));
         };
-        let within = |ranges: &[Cidr]| ranges.iter().any(|range| range.contains(client));
-        if within(&self.deny) || !self.allow.is_empty() && !within(&self.allow) {
+
+        let is_within = |ranges: &[Cidr]| ranges.iter().any(|range| range.contains(client));
+        if is_within(&self.deny) || (!self.allow.is_empty() && !is_within(&self.allow)) {
             let text = "Requests from this address are not allowed.";
             return Err(Refusal::new(Code::Denied, reasons::ADDRESS_DENIED, text));
         }

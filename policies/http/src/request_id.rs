@@ -78,22 +78,23 @@ impl PolicyType for RequestId {
     }
 }
 
+impl RequestId {
+    /// Returns the id that the client has sent, if the policy accepts it.
+    fn accepted_id(&self, exchange: &Exchange<'_>) -> Option<HeaderValue> {
+        if !self.accept {
+            return None;
+        }
+        let id = exchange.headers.get(&self.header)?;
+        forwarded::is_id(id).then(|| id.clone())
+    }
+}
+
 impl Policy for RequestId {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        let accepted = self
-            .accept
-            .then(|| exchange.headers.get(&self.header))
-            .flatten();
-        let accepted = accepted
-            .filter(|accepted| forwarded::is_id(accepted))
-            .cloned();
+        let accepted = self.accepted_id(exchange);
         if let Some(accepted) = &accepted {
-            exchange
-                .hooks
-                .notes
-                .get_or_insert_default::<AcceptedIds>()
-                .0
-                .push(accepted.clone());
+            let ids = exchange.hooks.notes.get_or_insert_default::<AcceptedIds>();
+            ids.0.push(accepted.clone());
         }
 
         let id = accepted.unwrap_or_else(|| exchange.id.clone());
@@ -109,12 +110,14 @@ impl Policy for RequestId {
     }
 
     fn declare(&self) -> Declaration {
-        let header = |is_used: bool| is_used.then(|| self.header.clone()).into_iter().collect();
-        Declaration {
-            reads: header(self.accept),
-            response_headers: header(self.response),
-            ..Declaration::complete()
+        let mut declaration = Declaration::complete();
+        if self.accept {
+            declaration.reads = vec![self.header.clone()];
         }
+        if self.response {
+            declaration.response_headers = vec![self.header.clone()];
+        }
+        declaration
     }
 }
 

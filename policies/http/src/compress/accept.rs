@@ -16,30 +16,26 @@ pub(super) type Accepted = SmallVec<[Encoding; ENCODINGS.len()]>;
 /// rarely support it.
 pub(super) fn accepted_encodings(request: &HeaderMap, offered: &[Encoding]) -> Accepted {
     let mut named = [None; ENCODINGS.len()];
-    let mut others = None;
+    let mut wildcard = None;
     let mut identity = None;
     for value in request.get_all(header::ACCEPT_ENCODING) {
-        for weight::Element {
-            name: coding,
-            weight,
-        } in weight::elements(value.as_bytes())
-        {
-            if coding == b"*" {
-                others = Some(weight);
-            } else if coding.eq_ignore_ascii_case(b"identity") {
+        for weight::Element { name, weight } in weight::elements(value.as_bytes()) {
+            if name == b"*" {
+                wildcard = Some(weight);
+            } else if name.eq_ignore_ascii_case(b"identity") {
                 identity = Some(weight);
-            } else if let Some(encoding) = Encoding::from_name(coding) {
+            } else if let Some(encoding) = Encoding::from_name(name) {
                 named[encoding as usize] = Some(weight);
             }
         }
     }
 
-    let weight = |encoding: Encoding| named[encoding as usize].or(others).unwrap_or(0);
-    let least = identity.unwrap_or(0).max(1);
+    let weight = |encoding: Encoding| named[encoding as usize].or(wildcard).unwrap_or(0);
+    let weight_min = identity.unwrap_or(0).max(1);
     let mut accepted: Accepted = offered
         .iter()
         .copied()
-        .filter(|encoding| weight(*encoding) >= least)
+        .filter(|encoding| weight(*encoding) >= weight_min)
         .collect();
 
     // A stable sort keeps the order of equal weights.
@@ -112,18 +108,31 @@ mod tests {
 
     proptest! {
         #[test]
-        fn only_encodings_in_the_header_are_used(bytes in proptest::collection::vec(32_u8..127, 0..80)) {
+        fn only_encodings_in_the_header_are_used(
+            bytes in proptest::collection::vec(32_u8..127, 0..80),
+        ) {
             let text = String::from_utf8(bytes).unwrap();
             let named = |encoding: &Encoding| text.to_ascii_lowercase().contains(encoding.name());
-            prop_assert!(accepted(&[&text]).iter().all(|encoding| named(encoding) || text.contains('*')));
+            for encoding in accepted(&[&text]) {
+                prop_assert!(named(&encoding) || text.contains('*'));
+            }
         }
 
         #[test]
-        fn encodings_are_sorted_by_weight(weights in proptest::array::uniform3(0_u16..=1_000), star in proptest::option::of(0_u16..=1_000), named in proptest::array::uniform3(any::<bool>())) {
+        fn encodings_are_sorted_by_weight(
+            weights in proptest::array::uniform3(0_u16..=1_000),
+            star in proptest::option::of(0_u16..=1_000),
+            named in proptest::array::uniform3(any::<bool>()),
+        ) {
             let all = [Zstd, Br, Gzip];
             let written = |weight: u16| format!("{}.{:03}", weight / 1_000, weight % 1_000);
-            let mut list: Vec<String> = all.iter().zip(weights).zip(named).filter(|(_, named)| *named)
-                .map(|((encoding, weight), _)| format!("{};q={}", encoding.name(), written(weight))).collect();
+            let mut list: Vec<String> = all
+                .iter()
+                .zip(weights)
+                .zip(named)
+                .filter(|(_, named)| *named)
+                .map(|((encoding, weight), _)| format!("{};q={}", encoding.name(), written(weight)))
+                .collect();
             list.extend(star.map(|weight| format!("*;q={}", written(weight))));
             let weight = |at: usize| if named[at] { weights[at] } else { star.unwrap_or(0) };
             let mut expected: Vec<usize> = (0..3).filter(|at| weight(*at) > 0).collect();

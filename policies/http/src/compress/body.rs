@@ -78,7 +78,11 @@ impl CompressedBody {
         self.reservation.counts().bytes_in[self.encoding as usize].add(slice.len() as u64);
         self.worked_bytes += slice.len();
         self.unflushed = Unflushed::Some;
-        Ok((encoder.output().len() >= OUTPUT_BYTES_MIN).then(|| take(encoder)))
+
+        if encoder.output().len() < OUTPUT_BYTES_MIN {
+            return Ok(None);
+        }
+        Ok(Some(take(encoder)))
     }
 
     fn flush(&mut self) -> Result<Bytes, BodyError> {
@@ -98,6 +102,17 @@ impl CompressedBody {
         Ok(encoder.finish().map_err(BodyError::Encode)?.into())
     }
 
+    /// Keeps the trailers for after the last data, without the digests of the uncompressed body.
+    fn store_trailers(&mut self, mut trailers: Frame<Bytes>) {
+        if let Some(fields) = trailers.trailers_mut() {
+            for name in &DIGEST_HEADERS {
+                fields.remove(name);
+            }
+        }
+        self.trailers = Some(trailers);
+    }
+
+    /// Counts compressed bytes, and returns them as a frame.
     fn emit(&self, bytes: Bytes) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         self.reservation.counts().bytes_out[self.encoding as usize].add(bytes.len() as u64);
         Poll::Ready(Some(Ok(Frame::data(bytes))))
@@ -122,6 +137,7 @@ impl Body for CompressedBody {
             if this.encoder.is_none() {
                 return Poll::Ready(this.trailers.take().map(Ok));
             }
+
             if !this.input.is_empty() {
                 if this.worked_bytes >= YIELD_BYTES {
                     this.worked_bytes = 0;
@@ -133,16 +149,12 @@ impl Body for CompressedBody {
                     None => continue,
                 }
             }
+
             match Pin::new(&mut this.source).poll_frame(cx) {
                 Poll::Ready(Some(Ok(frame))) => match frame.into_data() {
                     Ok(data) => this.input = data,
-                    Err(mut trailers) => {
-                        if let Some(fields) = trailers.trailers_mut() {
-                            DIGEST_HEADERS
-                                .iter()
-                                .for_each(|name| drop(fields.remove(name)));
-                        }
-                        this.trailers = Some(trailers);
+                    Err(trailers) => {
+                        this.store_trailers(trailers);
                         let last = this.finish()?;
                         return this.emit(last);
                     }

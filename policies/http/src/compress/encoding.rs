@@ -73,9 +73,12 @@ impl Encoding {
 
     /// Returns the encoding with this name. `x-gzip` is an alias for gzip.
     pub(super) fn from_name(name: &[u8]) -> Option<Self> {
-        let named = |encoding: &Self| encoding.name().as_bytes().eq_ignore_ascii_case(name);
-        let alias = name.eq_ignore_ascii_case(b"x-gzip").then_some(Self::Gzip);
-        ENCODINGS.into_iter().find(named).or(alias)
+        if name.eq_ignore_ascii_case(b"x-gzip") {
+            return Some(Self::Gzip);
+        }
+        ENCODINGS
+            .into_iter()
+            .find(|encoding| encoding.name().as_bytes().eq_ignore_ascii_case(name))
     }
 
     /// Returns an encoder's peak memory use, as measured with a counting allocator (zlib-rs 0.6,

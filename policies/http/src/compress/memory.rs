@@ -13,11 +13,8 @@ pub(super) struct Budgets(pub(super) Box<[Arc<Memory>]>);
 impl Budgets {
     /// Divides the memory for encoders evenly among the workers.
     pub(super) fn new(bytes: usize, workers: usize) -> Self {
-        Self(
-            (0..workers)
-                .map(|_| Memory::new(bytes / workers, Arc::default()))
-                .collect(),
-        )
+        let budgets = (0..workers).map(|_| Memory::new(bytes / workers, Arc::default()));
+        Self(budgets.collect())
     }
 }
 
@@ -46,12 +43,14 @@ impl Memory {
     /// Reserves memory. Returns `None` if there is not enough left.
     pub(super) fn take(self: &Arc<Self>, bytes: usize) -> Option<MemoryReservation> {
         let bytes = bytes as u64;
-        (bytes <= self.left_bytes.get()).then(|| {
-            self.left_bytes.sub(bytes);
-            MemoryReservation {
-                memory: self.clone(),
-                bytes,
-            }
+        if bytes > self.left_bytes.get() {
+            return None;
+        }
+
+        self.left_bytes.sub(bytes);
+        Some(MemoryReservation {
+            memory: self.clone(),
+            bytes,
         })
     }
 }

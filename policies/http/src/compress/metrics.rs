@@ -19,7 +19,7 @@ pub(super) struct CompressCounts {
 }
 
 /// Returns the metrics with the sums of all workers.
-pub(super) fn families(all: &[Arc<CompressCounts>]) -> Vec<Family> {
+pub(super) fn families(workers: &[Arc<CompressCounts>]) -> Vec<Family> {
     let help = "Bytes of response bodies before compression, by encoding.";
     let mut bytes_in = Family::counter("phalanx_compress_in_bytes_total", &["encoding"], help);
     let help = "Bytes of response bodies after compression, by encoding.";
@@ -27,16 +27,16 @@ pub(super) fn families(all: &[Arc<CompressCounts>]) -> Vec<Family> {
     for encoding in ENCODINGS {
         bytes_in.add(
             &[encoding.name()],
-            Count::sum(all, |counts| &counts.bytes_in[encoding as usize]),
+            Count::sum(workers, |counts| &counts.bytes_in[encoding as usize]),
         );
         bytes_out.add(
             &[encoding.name()],
-            Count::sum(all, |counts| &counts.bytes_out[encoding as usize]),
+            Count::sum(workers, |counts| &counts.bytes_out[encoding as usize]),
         );
     }
 
     let help = "Responses left uncompressed because `compression_memory` was used up.";
-    let skipped = Count::sum(all, |counts| &counts.skipped);
+    let skipped = Count::sum(workers, |counts| &counts.skipped);
     vec![
         bytes_in,
         bytes_out,

@@ -406,9 +406,9 @@ fn without_enough_memory_a_cheaper_encoding_or_none_is_used() {
     let mut responses: Vec<_> = (0..3)
         .map(|_| response("text/plain", vec![data(b"text")]))
         .collect();
-    responses
-        .iter_mut()
-        .for_each(|response| hook().respond(response, &facts));
+    for response in &mut responses {
+        hook().respond(response, &facts);
+    }
 
     let encodings: Vec<&str> = responses
         .iter()
@@ -472,7 +472,10 @@ proptest! {
     #[test]
     fn the_client_decodes_exactly_what_the_target_sent(
         pieces in proptest::collection::vec(
-            proptest::option::weighted(0.8, proptest::collection::vec(prop_oneof![Just(b'a'), any::<u8>()], 0..6000)),
+            proptest::option::weighted(
+                0.8,
+                proptest::collection::vec(prop_oneof![Just(b'a'), any::<u8>()], 0..6000),
+            ),
             0..24,
         ),
         encoding in prop_oneof![Just("gzip"), Just("br"), Just("zstd")],

@@ -47,12 +47,8 @@ enum Type {
 
 impl Types {
     pub(super) fn default_types() -> Self {
-        Self(
-            DEFAULT_TYPES
-                .iter()
-                .filter_map(|text| Type::read(text))
-                .collect(),
-        )
+        let types = DEFAULT_TYPES.iter().filter_map(|text| Type::read(text));
+        Self(types.collect())
     }
 
     pub(super) fn compile(texts: &[String], path: &str, violations: &mut Violations) -> Self {
@@ -67,23 +63,30 @@ impl Types {
     /// True if a body with this `Content-Type` should be compressed.
     pub(super) fn matches(&self, kind: &HeaderValue) -> bool {
         let essence = media_type::essence(kind.as_bytes());
-        !starts_with_ignoring_case(essence, GRPC) && self.0.iter().any(|one| one.matches(essence))
+        !starts_with_ignoring_case(essence, GRPC)
+            && self.0.iter().any(|pattern| pattern.matches(essence))
     }
 }
 
-fn starts_with_ignoring_case(text: &[u8], with: &[u8]) -> bool {
-    text.get(..with.len())
-        .is_some_and(|beginning| beginning.eq_ignore_ascii_case(with))
+fn starts_with_ignoring_case(text: &[u8], prefix: &[u8]) -> bool {
+    text.get(..prefix.len())
+        .is_some_and(|beginning| beginning.eq_ignore_ascii_case(prefix))
+}
+
+fn ends_with_ignoring_case(text: &[u8], suffix: &[u8]) -> bool {
+    text.len()
+        .checked_sub(suffix.len())
+        .is_some_and(|start| text[start..].eq_ignore_ascii_case(suffix))
+}
+
+/// True if the text can be a type, a subtype or a suffix.
+fn is_token(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$&^_.+-".contains(&byte);
+    !text.is_empty() && text.bytes().all(is_allowed)
 }
 
 impl Type {
     fn read(text: &str) -> Option<Self> {
-        let is_token = |text: &str| {
-            !text.is_empty()
-                && text
-                    .bytes()
-                    .all(|byte| byte.is_ascii_alphanumeric() || b"!#$&^_.+-".contains(&byte))
-        };
         if let Some(suffix) = text.strip_prefix('+') {
             return is_token(suffix).then(|| Self::Suffix(text.as_bytes().into()));
         }
@@ -102,11 +105,7 @@ impl Type {
         match self {
             Self::Any => essence.contains(&b'/'),
             Self::Group(kind) => starts_with_ignoring_case(essence, kind),
-            Self::Suffix(suffix) => {
-                let at = essence.len().checked_sub(suffix.len());
-                at.and_then(|at| essence.get(at..))
-                    .is_some_and(|end| end.eq_ignore_ascii_case(suffix))
-            }
+            Self::Suffix(suffix) => ends_with_ignoring_case(essence, suffix),
             Self::Exact(exact) => essence.eq_ignore_ascii_case(exact),
         }
     }

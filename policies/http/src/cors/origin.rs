@@ -72,11 +72,8 @@ impl Origins {
             let path = format!("{path}[{index}]");
             match spec {
                 OriginSpec::Regex { regex } => {
-                    origins.regexes.extend(matcher::regex(
-                        regex,
-                        &format!("{path}.regex"),
-                        violations,
-                    ));
+                    let compiled = matcher::regex(regex, &format!("{path}.regex"), violations);
+                    origins.regexes.extend(compiled);
                 }
                 OriginSpec::Text(text) => origins.add(text, path, violations),
             }
@@ -93,6 +90,7 @@ impl Origins {
             self.exact.push(text.as_bytes().into());
             return;
         }
+
         match parse(text) {
             Ok((scheme, authority)) => match authority.strip_prefix('*') {
                 Some(domain) => self.wildcards.push(Wildcard {
@@ -109,14 +107,14 @@ impl Origins {
     /// in only one way (HTML standard, "ASCII serialization of an origin").
     pub(super) fn contains(&self, origin: &HeaderValue) -> bool {
         let origin = origin.as_bytes();
-        self.any
-            || self.exact.iter().any(|exact| **exact == *origin)
-            || self
-                .wildcards
-                .iter()
-                .any(|wildcard| wildcard.matches(origin))
-            || std::str::from_utf8(origin)
-                .is_ok_and(|origin| self.regexes.iter().any(|regex| regex.is_match(origin)))
+        if self.any || self.exact.iter().any(|exact| **exact == *origin) {
+            return true;
+        }
+        if self.wildcards.iter().any(|pattern| pattern.matches(origin)) {
+            return true;
+        }
+        std::str::from_utf8(origin)
+            .is_ok_and(|origin| self.regexes.iter().any(|regex| regex.is_match(origin)))
     }
 }
 
@@ -146,6 +144,7 @@ fn parse(text: &str) -> Result<(String, String), &'static str> {
         .map(str::parse::<u16>)
         .transpose()
         .map_err(|_| "has an invalid port")?;
+
     let plain = host.strip_prefix("*.").unwrap_or(host);
     let is_address = plain == host && host.starts_with('[') && host.ends_with(']');
     if plain.contains('*') {
@@ -156,9 +155,11 @@ fn parse(text: &str) -> Result<(String, String), &'static str> {
     }
 
     // Browsers omit the default port.
-    let port = port.filter(|port| !matches!((scheme, port), ("http", 80) | ("https", 443)));
-    let port = port.map_or_else(String::new, |port| format!(":{port}"));
-    Ok((format!("{scheme}://"), format!("{host}{port}")))
+    let authority = match (scheme, port) {
+        (_, None) | ("http", Some(80)) | ("https", Some(443)) => host.to_owned(),
+        (_, Some(port)) => format!("{host}:{port}"),
+    };
+    Ok((format!("{scheme}://"), authority))
 }
 
 #[cfg(test)]

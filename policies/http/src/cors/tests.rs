@@ -224,8 +224,9 @@ fn requests_from_other_origins_can_be_refused() {
 fn errors_of_the_gateway_get_cors_headers() {
     let policy = KIT.policy(SHOP).unwrap();
     let origin = HeaderValue::from_static("https://shop.example");
-    let prepare =
-        |exchange: &mut Exchange<'_>| drop(exchange.headers.insert(header::ORIGIN, origin));
+    let prepare = |exchange: &mut Exchange<'_>| {
+        exchange.headers.insert(header::ORIGIN, origin);
+    };
     let mut response = empty();
     *response.status_mut() = StatusCode::BAD_GATEWAY;
     let response = respond(&policy, prepare, response);

@@ -15,19 +15,27 @@ fn types(format: Format) -> &'static [(&'static str, &'static str)] {
 }
 
 /// Returns the available format that the client prefers, or `None` if it accepts none.
-pub(super) fn choose(accepted: &[HeaderValue], have: impl Fn(Format) -> bool) -> Option<Format> {
+pub(super) fn choose(
+    accepted: &[HeaderValue],
+    is_available: impl Fn(Format) -> bool,
+) -> Option<Format> {
     let mut best = None;
-    for format in Format::ALL.into_iter().filter(|format| have(*format)) {
+    let mut best_weight = 0;
+    for format in Format::ALL {
+        if !is_available(format) {
+            continue;
+        }
         let weight = types(format)
             .iter()
-            .map(|of| accept::weight(accepted.iter(), *of))
+            .map(|media_type| accept::weight(accepted.iter(), *media_type))
             .max()
             .unwrap_or(0);
-        if weight > best.map_or(0, |(_, best)| best) {
-            best = Some((format, weight));
+        if weight > best_weight {
+            best = Some(format);
+            best_weight = weight;
         }
     }
-    best.map(|(format, _)| format)
+    best
 }
 
 #[cfg(test)]

@@ -74,10 +74,13 @@ impl PageSpec {
             violations.add(path.to_owned(), "needs html, json or text".to_owned());
             return None;
         }
-        let mut compile = |field: &str, text: Option<String>| {
-            parse_template(&text?)
-                .map_err(|error| violations.add(format!("{path}.{field}"), error))
-                .ok()
+
+        let mut compile = |field: &str, text: Option<String>| match parse_template(&text?) {
+            Ok(pieces) => Some(pieces),
+            Err(error) => {
+                violations.add(format!("{path}.{field}"), error);
+                None
+            }
         };
         Some(Page([
             compile("json", self.json),
@@ -92,14 +95,8 @@ fn parse_template(text: &str) -> Result<Box<[Piece]>, String> {
     let mut pieces = Vec::new();
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("{{") {
-        // Other double braces are text: JSON can contain them too.
-        let name = after
-            .split_once("}}")
-            .map(|(name, after)| (name.trim(), after));
-        let is_name = |name: &str| {
-            !name.is_empty() && name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_')
-        };
-        let Some((name, after)) = name.filter(|(name, _)| is_name(name)) else {
+        let Some((name, after)) = split_placeholder(after) else {
+            // Other double braces are text: JSON can contain them too.
             pieces.push(Piece::Text(format!("{before}{{{{").into()));
             rest = after;
             continue;
@@ -123,26 +120,37 @@ fn parse_template(text: &str) -> Result<Box<[Piece]>, String> {
     Ok(pieces.into())
 }
 
+/// Splits the text after `{{` into the name of a placeholder and the text after `}}`.
+fn split_placeholder(text: &str) -> Option<(&str, &str)> {
+    let (inner, rest) = text.split_once("}}")?;
+    let name = inner.trim();
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte == b'_';
+    if name.is_empty() || !name.bytes().all(is_allowed) {
+        return None;
+    }
+    Some((name, rest))
+}
+
 impl Page {
     pub(super) fn has(&self, format: Format) -> bool {
         self.0[format as usize].is_some()
     }
 
     /// Renders the page in this format, and escapes the placeholder values accordingly.
-    pub(super) fn text(&self, format: Format, facts: &PlaceholderValues<'_>) -> Option<String> {
+    pub(super) fn text(&self, format: Format, values: &PlaceholderValues<'_>) -> Option<String> {
         let pieces = self.0[format as usize].as_deref()?;
         let mut text = String::new();
         for piece in pieces {
             match piece {
                 Piece::Text(piece) => text.push_str(piece),
-                Piece::Status => text.push_str(facts.status.as_str()),
+                Piece::Status => text.push_str(values.status.as_str()),
                 Piece::Title => escape(
-                    facts.status.canonical_reason().unwrap_or("Error"),
+                    values.status.canonical_reason().unwrap_or("Error"),
                     format,
                     &mut text,
                 ),
-                Piece::Code => escape(facts.code, format, &mut text),
-                Piece::RequestId => escape(facts.request_id, format, &mut text),
+                Piece::Code => escape(values.code, format, &mut text),
+                Piece::RequestId => escape(values.request_id, format, &mut text),
             }
         }
         Some(text)
@@ -151,18 +159,19 @@ impl Page {
 
 /// Escapes a placeholder value. A request id is client-controlled if a trusted proxy has accepted
 /// it.
-fn escape(fact: &str, format: Format, to: &mut String) {
-    if matches!(format, Format::Html) {
-        return to.push_str(&html::escape(fact));
+fn escape(value: &str, format: Format, output: &mut String) {
+    if format == Format::Html {
+        output.push_str(&html::escape(value));
+        return;
     }
-    for character in fact.chars() {
+    for character in value.chars() {
         match (format, character) {
-            (Format::Json, '"' | '\\') => to.extend(['\\', character]),
+            (Format::Json, '"' | '\\') => output.extend(['\\', character]),
             (Format::Json, control) if control.is_control() => {
                 // Writing to a `String` can't fail.
-                let _ = write!(to, "\\u{:04x}", u32::from(control));
+                let _ = write!(output, "\\u{:04x}", u32::from(control));
             }
-            (_, other) => to.push(other),
+            (_, other) => output.push(other),
         }
     }
 }

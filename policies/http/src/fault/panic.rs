@@ -22,7 +22,7 @@ use serde::Deserialize;
 #[schemars(inline)]
 pub(super) struct PanicSpec {
     /// The percentage of requests that cause a panic.
-    #[serde(default = "super::all")]
+    #[serde(default = "super::percent_default")]
     #[schemars(range(min = 0, max = 100))]
     pub(super) percent: f64,
     /// When the policy panics. The default is `request`.

@@ -16,6 +16,8 @@ use policy::{
 
 /// The flags byte of an uncompressed trailers frame (grpc/doc/PROTOCOL-WEB.md).
 const TRAILERS: u8 = 0x80;
+/// The size of a frame's header: the flags byte and the length.
+const FRAME_HEADER_BYTES: usize = 5;
 
 /// A response body that ends with the trailers as a frame.
 #[derive(Debug)]
@@ -97,9 +99,10 @@ fn trailers_frame(trailers: &HeaderMap) -> Bytes {
         frame.put_slice(value.as_bytes());
         frame.put_slice(b"\r\n");
     }
+
     // Always fits, because the size of trailers is limited.
-    let length = u32::try_from(frame.len() - 5).unwrap_or(u32::MAX);
-    frame[1..5].copy_from_slice(&length.to_be_bytes());
+    let length = u32::try_from(frame.len() - FRAME_HEADER_BYTES).unwrap_or(u32::MAX);
+    frame[1..FRAME_HEADER_BYTES].copy_from_slice(&length.to_be_bytes());
     frame.freeze()
 }
 
@@ -118,15 +121,16 @@ impl BodyFilter for Base64Decoder {
         self.left.extend_from_slice(&text);
         let whole = self.left.len() / 4 * 4;
         let mut bytes = BytesMut::with_capacity(whole / 4 * 3);
+
         let mut groups = &self.left[..whole];
         while !groups.is_empty() {
             // Padding ends a part that was encoded separately.
             let end = groups
                 .iter()
                 .position(|byte| *byte == b'=')
-                .map_or(groups.len(), |at| at / 4 * 4 + 4);
-            let (together, rest) = groups.split_at(end);
-            bytes.extend_from_slice(&STANDARD.decode(together).map_err(|_| BodyError::Base64)?);
+                .map_or(groups.len(), |padding| padding / 4 * 4 + 4);
+            let (part, rest) = groups.split_at(end);
+            bytes.extend_from_slice(&STANDARD.decode(part).map_err(|_| BodyError::Base64)?);
             groups = rest;
         }
         self.left.drain(..whole);
@@ -151,7 +155,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn base64_can_be_split_anywhere(parts in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..20), 0..6), cut in 1_usize..9) {
+        fn base64_can_be_split_anywhere(
+            parts in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..20), 0..6),
+            cut in 1_usize..9,
+        ) {
             let text: String = parts.iter().map(|part| STANDARD.encode(part)).collect();
             let mut decoder = Base64Decoder::default();
             let mut bytes = Vec::new();
