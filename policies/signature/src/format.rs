@@ -80,49 +80,59 @@ impl Format {
     /// Reads the signatures of a request. Signatures of other versions than `v1` are ignored.
     pub(crate) fn parse(self, headers: &HeaderMap) -> Result<Signatures, Reason> {
         match self {
-            Self::Github => {
-                let hex = single_value(headers, GITHUB_SIGNATURE)?.strip_prefix("sha256=");
-                let tags = decode_tags(hex.into_iter(), &HEXLOWER_PERMISSIVE)?;
-                Ok(Signatures {
-                    timestamp: None,
-                    prefix: String::new(),
-                    tags,
-                })
-            }
-            Self::Stripe => {
-                let items = single_value(headers, STRIPE_SIGNATURE)?.split(',');
-                let mut times = items.clone().filter_map(|item| item.strip_prefix("t="));
-                let (Some(time), None) = (times.next(), times.next()) else {
-                    return Err(reasons::MALFORMED);
-                };
-                let tags = decode_tags(
-                    items.filter_map(|item| item.strip_prefix("v1=")),
-                    &HEXLOWER_PERMISSIVE,
-                )?;
-                Ok(Signatures {
-                    timestamp: Some(parse_time(time)?),
-                    prefix: format!("{time}."),
-                    tags,
-                })
-            }
-            Self::StandardWebhooks => {
-                let items = single_value(headers, WEBHOOK_SIGNATURE)?.split(' ');
-                let id = single_value(headers, WEBHOOK_ID)?;
-                let time = single_value(headers, WEBHOOK_TIMESTAMP)?;
-                // With a dot in the id, the same signed bytes could be split into another id, time
-                // and body.
-                if id.is_empty() || id.contains('.') {
-                    return Err(reasons::MALFORMED);
-                }
-                let tags = decode_tags(items.filter_map(|item| item.strip_prefix("v1,")), &BASE64)?;
-                Ok(Signatures {
-                    timestamp: Some(parse_time(time)?),
-                    prefix: format!("{id}.{time}."),
-                    tags,
-                })
-            }
+            Self::Github => parse_github(headers),
+            Self::Stripe => parse_stripe(headers),
+            Self::StandardWebhooks => parse_standard_webhooks(headers),
         }
     }
+}
+
+/// Reads `X-Hub-Signature-256: sha256=HEX`.
+fn parse_github(headers: &HeaderMap) -> Result<Signatures, Reason> {
+    let hex = single_value(headers, GITHUB_SIGNATURE)?.strip_prefix("sha256=");
+    let tags = decode_tags(hex.into_iter(), &HEXLOWER_PERMISSIVE)?;
+    Ok(Signatures {
+        timestamp: None,
+        prefix: String::new(),
+        tags,
+    })
+}
+
+/// Reads `Stripe-Signature: t=TIME,v1=HEX,v1=HEX`.
+fn parse_stripe(headers: &HeaderMap) -> Result<Signatures, Reason> {
+    let items = single_value(headers, STRIPE_SIGNATURE)?.split(',');
+    let mut times = items.clone().filter_map(|item| item.strip_prefix("t="));
+    let time = times.next().ok_or(reasons::MALFORMED)?;
+    if times.next().is_some() {
+        return Err(reasons::MALFORMED);
+    }
+
+    let encoded = items.filter_map(|item| item.strip_prefix("v1="));
+    let tags = decode_tags(encoded, &HEXLOWER_PERMISSIVE)?;
+    Ok(Signatures {
+        timestamp: Some(parse_time(time)?),
+        prefix: format!("{time}."),
+        tags,
+    })
+}
+
+/// Reads `webhook-signature: v1,BASE64 v1,BASE64`, and the headers with the id and the time.
+fn parse_standard_webhooks(headers: &HeaderMap) -> Result<Signatures, Reason> {
+    let items = single_value(headers, WEBHOOK_SIGNATURE)?.split(' ');
+    let id = single_value(headers, WEBHOOK_ID)?;
+    let time = single_value(headers, WEBHOOK_TIMESTAMP)?;
+    // With a dot in the id, the same signed bytes could be split into another id, time
+    // and body.
+    if id.is_empty() || id.contains('.') {
+        return Err(reasons::MALFORMED);
+    }
+
+    let tags = decode_tags(items.filter_map(|item| item.strip_prefix("v1,")), &BASE64)?;
+    Ok(Signatures {
+        timestamp: Some(parse_time(time)?),
+        prefix: format!("{id}.{time}."),
+        tags,
+    })
 }
 
 impl Signatures {
@@ -153,11 +163,10 @@ fn single_value<'h>(headers: &'h HeaderMap, name: &str) -> Result<&'h str, Reaso
 
 /// Parses seconds since the Unix epoch. Only digits are allowed.
 fn parse_time(text: &str) -> Result<u64, Reason> {
-    let is_digits = text.bytes().all(|byte| byte.is_ascii_digit());
-    text.parse()
-        .ok()
-        .filter(|_| is_digits)
-        .ok_or(reasons::MALFORMED)
+    if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err(reasons::MALFORMED);
+    }
+    text.parse().map_err(|_| reasons::MALFORMED)
 }
 
 /// Decodes the signatures, and skips any value that can't be an HMAC-SHA256. At least one must
@@ -170,9 +179,11 @@ fn decode_tags<'t>(
     if texts.len() > SIGNATURES_MAX {
         return Err(reasons::MALFORMED);
     }
+
     let length = encoding.encode_len(aws_lc_rs::digest::SHA256_OUTPUT_LEN);
-    let fitting = texts.into_iter().filter(|text| text.len() == length);
-    let tags: Vec<Vec<u8>> = fitting
+    let tags: Vec<Vec<u8>> = texts
+        .into_iter()
+        .filter(|text| text.len() == length)
         .filter_map(|text| encoding.decode(text.as_bytes()).ok())
         .collect();
     if tags.is_empty() {

@@ -66,22 +66,22 @@ impl PolicyType for Signature {
             tolerance,
         } = spec;
         let mut violations = Violations::default();
-        let mut error = |field: &str, message: String| violations.add(field, message);
         if format == Format::Github && tolerance.is_some() {
-            error(
+            violations.add(
                 "tolerance",
                 "has no effect, because GitHub signs no timestamp: remove it".to_owned(),
             );
         }
 
         let mut keys = Vec::new();
-        for (at, secret) in secrets.iter().enumerate() {
+        for (index, secret) in secrets.iter().enumerate() {
             match load_key(format, secret, context) {
                 Ok(key) => keys.push(key),
-                Err(message) => error(&format!("secrets[{at}]"), message),
+                Err(message) => violations.add(format!("secrets[{index}]"), message),
             }
         }
         violations.into_result()?;
+
         Ok(Arc::new(Self {
             format,
             keys: keys.into(),
@@ -127,6 +127,7 @@ impl Policy for Signature {
             return decide(signatures.is_valid(&self.keys, &body));
         }
 
+        // Hashing this much would block the worker.
         let keys = self.keys.clone();
         Ok(Verdict::wait(async move {
             let is_valid = helper::run(move || signatures.is_valid(&keys, &body)).await;
