@@ -70,6 +70,22 @@ pub(crate) struct Protocols {
     pub(crate) floating: Arc<FloatingIps>,
 }
 
+/// The inputs of [`Gossip::start`].
+pub(crate) struct GossipParts<'a> {
+    pub(crate) node_id: NodeId,
+    pub(crate) cluster_id: &'a str,
+    pub(crate) boot: LocalBoot,
+    /// Asks other members for their [`Session`].
+    pub(crate) ask: Ask,
+    pub(crate) removed_senders: RemovedSenderLog,
+    pub(crate) socket: UdpSocket,
+    /// The source of the members and the gossip keys.
+    pub(crate) cluster: watch::Receiver<Arc<Cluster>>,
+    /// The facts that this node announces first.
+    pub(crate) facts: Facts,
+    pub(crate) protocols: Protocols,
+}
+
 /// The gossip of this node.
 pub(crate) struct Gossip {
     announced: watch::Sender<Facts>,
@@ -82,25 +98,21 @@ pub(crate) struct Gossip {
 }
 
 impl Gossip {
-    /// Starts gossiping on this UDP socket with the members of the cluster, which may change at any
-    /// time. Sends nothing while there is no gossip key. `ask` asks other members for their
-    /// [`Session`].
-    #[expect(
-        clippy::too_many_arguments,
-        reason = "the parts that a node is made of"
-    )]
-    pub(crate) async fn start(
-        node_id: NodeId,
-        cluster_id: &str,
-        boot: LocalBoot,
-        ask: Ask,
-        removed_senders: RemovedSenderLog,
-        socket: UdpSocket,
-        cluster: watch::Receiver<Arc<Cluster>>,
-        facts: Facts,
-        protocols: Protocols,
-        registry: &Registry,
-    ) -> anyhow::Result<Self> {
+    /// Starts gossiping with the members of the cluster, which may change at any time. Sends
+    /// nothing while there is no gossip key.
+    pub(crate) async fn start(parts: GossipParts<'_>, registry: &Registry) -> anyhow::Result<Self> {
+        let GossipParts {
+            node_id,
+            cluster_id,
+            boot,
+            ask,
+            removed_senders,
+            socket,
+            cluster,
+            facts,
+            protocols,
+        } = parts;
+
         let metrics = Metrics::new(registry).context("gossip metrics")?;
         let address = socket.local_addr().context("the gossip socket")?;
         // Otherwise, the first heartbeats would count as lost.

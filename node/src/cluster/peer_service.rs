@@ -35,7 +35,8 @@ pub(crate) fn routes(
     identity: &NodeIdentity,
     boot: LocalBoot,
     responders: Responders,
-    (auth_failures, secret): (Arc<AuthFailures>, Option<JoinSecret>),
+    auth_failures: Arc<AuthFailures>,
+    secret: Option<JoinSecret>,
 ) -> tonic::service::Routes {
     let joins = JoinService::new(
         consensus.clone(),

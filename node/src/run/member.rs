@@ -275,16 +275,13 @@ async fn start_member(
     let consensus = start_consensus(node, storage, &identity, &tls).await?;
 
     let boot = gossip::record_start(&node.data)?;
-    let joining = (
-        node.auth_failures.clone(),
-        node.settings.join_secret.clone(),
-    );
     let routes = peer_service::routes(
         &consensus,
         &identity,
         boot.clone(),
         responders.clone(),
-        joining,
+        node.auth_failures.clone(),
+        node.settings.join_secret.clone(),
     );
     let server = serve_peer_port(node, consensus.clone(), tcp, tls, routes);
 
@@ -300,22 +297,22 @@ async fn start_member(
     counters.begin(move || Roles::read(&roles));
 
     let members = consensus.clone();
-    let starting = Gossip::start(
-        identity.node_id,
-        &identity.cluster_id,
-        boot.clone(),
-        member::ask(&consensus, &boot),
-        RemovedSenderLog::new(move |node| members.is_gone(node)),
-        udp,
+    let parts = gossip::GossipParts {
+        node_id: identity.node_id,
+        cluster_id: &identity.cluster_id,
+        boot: boot.clone(),
+        ask: member::ask(&consensus, &boot),
+        removed_senders: RemovedSenderLog::new(move |node| members.is_gone(node)),
+        socket: udp,
         cluster,
         facts,
-        gossip::Protocols {
+        protocols: gossip::Protocols {
             counters,
             health,
             floating: node.floating.clone(),
         },
-        &node.registry,
-    );
+    };
+    let starting = Gossip::start(parts, &node.registry);
     // Boxed, because the future is large.
     let gossip = Box::pin(starting).await.context("start gossip")?;
     tracing::info!(address = %gossip.address(), "gossiping");

@@ -124,20 +124,18 @@ impl Ring {
             floating: Arc::default(),
         };
         let removed = RemovedSenderLog::new(|_| false);
-        Gossip::start(
-            id,
-            "c",
+        let parts = GossipParts {
+            node_id: id,
+            cluster_id: "c",
             boot,
             ask,
-            removed,
+            removed_senders: removed,
             socket,
-            watch,
-            facts("starting"),
+            cluster: watch,
+            facts: facts("starting"),
             protocols,
-            &registry,
-        )
-        .await
-        .unwrap()
+        };
+        Gossip::start(parts, &registry).await.unwrap()
     }
 
     /// Checks that nodes 1 and 2 still run and receive each other's new facts.

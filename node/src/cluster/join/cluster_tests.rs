@@ -83,7 +83,8 @@ async fn start(
         &identity,
         boot.clone(),
         responders,
-        (auth_failures, None),
+        auth_failures,
+        None,
     );
     let serving = consensus.clone();
     tokio::spawn(async move {
@@ -113,19 +114,18 @@ async fn start(
     };
     let ask = member::ask(&consensus, &boot);
     let removed = RemovedSenderLog::new(|_| false);
-    let starting = Gossip::start(
-        id,
-        &name,
-        boot.clone(),
+    let parts = gossip::GossipParts {
+        node_id: id,
+        cluster_id: &name,
+        boot: boot.clone(),
         ask,
-        removed,
+        removed_senders: removed,
         socket,
         cluster,
         facts,
         protocols,
-        &registry,
-    );
-    let gossip = starting.await.unwrap();
+    };
+    let gossip = Gossip::start(parts, &registry).await.unwrap();
     Member {
         identity,
         consensus,
