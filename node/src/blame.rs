@@ -158,7 +158,7 @@ impl Change {
         }
         match object {
             (Kind::Route, _) => self.differs(object, &["/policies"]),
-            // Only the upstreams of policies count, not those of the route itself.
+            // Only the upstreams of policies count, not the route's own upstreams.
             (Kind::Upstream, name) => config
                 .routes
                 .get(route)

@@ -41,7 +41,8 @@ impl Checks {
         }
     }
 
-    /// Returns the `admin_certificate` of this node, and those that other members have announced.
+    /// Returns the `admin_certificate` of this node, and the names that other members have
+    /// announced.
     fn admin_certificates(&self) -> Vec<Name> {
         let peers = self
             .member

@@ -111,7 +111,7 @@ impl Timekeeper {
             has_one_voter,
         } = *readings;
 
-        // The clock of a follower may confirm that of a single voter. It outvotes nobody.
+        // The clock of a follower may confirm the clock of a single voter. It outvotes nobody.
         let own = (is_voter || others.len() < 2).then_some(own_ms);
         let majority_ms = majority(others.values().copied().chain(own).collect());
         let only_voter_ms = if !has_one_voter {

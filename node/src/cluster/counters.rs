@@ -45,7 +45,7 @@ pub(crate) struct Counters {
     metrics: Metrics,
     roles: Box<dyn Fn() -> Roles + Send + Sync>,
     peers: BTreeMap<NodeId, Peer>,
-    /// The other members, without those that have stopped and are silent.
+    /// The other members, except for stopped members that are silent.
     receivers: Vec<NodeId>,
     /// When this node began to listen.
     began_at: Instant,

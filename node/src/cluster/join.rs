@@ -289,7 +289,7 @@ async fn connect(
         .map_err(|error| explain_connect_error(address, error))
 }
 
-/// Converts the error of a connection to one that names the likely cause.
+/// Returns an error that names the likely cause of a failed connection.
 fn explain_connect_error(address: &str, error: io::Error) -> Error {
     match tls_error(&error) {
         Some(rustls::Error::InvalidCertificate(

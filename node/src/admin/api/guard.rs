@@ -336,7 +336,7 @@ async fn check_change(node: Arc<Node>, question: CheckChange) -> Result<Checked,
     Ok(checked)
 }
 
-/// Checks operations on this node. Returns what they do to requests.
+/// Checks operations on this node. Returns their effect on requests.
 async fn preview(node: &Node, ops: Vec<Op>) -> Result<Preview, Vec<Violation>> {
     let config = node.config.borrow().clone();
     let catalog = node.catalog.clone();

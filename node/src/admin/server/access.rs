@@ -221,7 +221,7 @@ fn identify(
             "this is only possible on the node's local socket: gwctl --socket DIR/admin.sock",
         ));
     }
-    // Of the public operations, only those of the session depend on the caller.
+    // Of the public operations, only the session operations depend on the caller.
     let requires_token = operation.role.is_some();
     if !requires_token && operation.path != GetSession::declaration().path {
         return Ok(None);

@@ -16,7 +16,7 @@ const FILE: StoredFile = StoredFile("rate-limits");
 /// The maximum size of the snapshots in an answer. In Base64, they take 7.2 MB.
 const ANSWER_BYTES_MAX: usize = 5_400_000;
 
-/// Asks a member for the counts that it has heard from this node, for those of nodes that are
+/// Asks a member for the counts that it has heard from this node, for the counts of nodes that are
 /// silent now, and for its own.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct GetWindows(pub(crate) NodeId);

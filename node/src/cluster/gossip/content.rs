@@ -431,7 +431,7 @@ impl<'m> Input<'m> {
         std::str::from_utf8(self.part()?).ok()
     }
 
-    /// Reads a chitchat id. The inner `None` means that the id is well-formed but not one of ours.
+    /// Reads a chitchat id. The inner `None` means that the id is well-formed but has no node id.
     fn start(&mut self) -> Option<Option<Start>> {
         let name = self.text()?;
         let started_ms = self.read_u64()?;

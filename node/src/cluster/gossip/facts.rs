@@ -120,8 +120,8 @@ impl Exchange {
         }
     }
 
-    /// At intervals, passes this node's facts to chitchat, copies those of the other members, and
-    /// starts a round with each member that is out of date. Never returns.
+    /// At intervals, passes this node's facts to chitchat, copies the facts of the other members,
+    /// and starts a round with each member that is out of date. Never returns.
     async fn sync_facts<R>(&mut self) -> R {
         let mut ticks = tokio::time::interval(COPY_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -136,7 +136,7 @@ impl Exchange {
                 }
             }
 
-            // States are ordered by node id and then by start time, so the last one of a node is
+            // States are ordered by node id and then by start time, so the last state of a node is
             // the newest.
             let states = chitchat.node_states();
             let known = states

@@ -33,7 +33,7 @@ impl Window {
     /// Marks a counter as accepted.
     pub(super) fn accept(&mut self, counter: u64) {
         if counter > self.newest {
-            // The counters that enter the window reuse the bits of those that leave it.
+            // The counters that enter the window reuse the bits of the oldest counters.
             let first_entering = counter.saturating_sub(WINDOW - 1).max(self.newest + 1);
             for entering in first_entering..=counter {
                 let (word, bit) = Self::bit_position(entering);

@@ -59,7 +59,7 @@ const ANY_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 /// The author of changes in the audit log.
 const AUTHOR: &str = "join";
 
-/// Who has sent a request to this node.
+/// The direct sender of a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Caller {
     JoiningNode,

@@ -80,9 +80,9 @@ async fn remove_one(
     seen
 }
 
-/// Returns the voters without those that have stopped, if a member that `answers` can take a vote.
-/// The last member of a zone keeps its vote until it is removed. A voter that is only silent is
-/// needed, because it may run behind a failed link.
+/// Returns the voters that have not stopped, if a member that `answers` can take a vote. The last
+/// member of a zone keeps its vote until it is removed. A voter that is only silent is needed,
+/// because it may run behind a failed link.
 fn needed_voters(
     cluster: &Cluster,
     mut voters: Vec<NodeId>,
