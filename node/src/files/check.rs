@@ -49,31 +49,22 @@ impl Files {
                 };
             }
         };
-        let (document, found) = Document::read_leniently(&text);
-        let mut before = Config::default();
+
+        let (document, parse_errors) = Document::read_leniently(&text);
         let mut after = Config::default();
-        let ops = document.change(&before, false).ops;
+        let ops = document.change(&Config::default(), false).ops;
         apply(&mut after, ops.clone());
 
         let references = outside_references(&after, catalog);
         let must_exist: BTreeSet<NamedObject> = references
             .iter()
-            .map(|to| NamedObject {
-                kind: to.kind,
-                name: to.name.clone(),
+            .map(|reference| NamedObject {
+                kind: reference.kind,
+                name: reference.name.clone(),
             })
             .collect();
-        let doc = document::canonical(&json!({"value": STAND_IN}));
-        let secrets = must_exist
-            .iter()
-            .filter(|object| object.kind == Kind::Secret);
-        let secrets: Vec<Op> = secrets
-            .map(|secret| Op::Put {
-                kind: Kind::Secret,
-                name: secret.name.clone(),
-                doc: doc.clone(),
-            })
-            .collect();
+        let secrets = stand_in_secrets(&must_exist);
+        let mut before = Config::default();
         apply(&mut before, secrets.clone());
         apply(&mut after, secrets);
 
@@ -81,13 +72,14 @@ impl Files {
         // object. An expression can have errors of its own.
         let unchecked: BTreeSet<&str> = references
             .iter()
-            .filter(|to| !to.is_in_expression)
-            .map(|to| to.field.as_str())
+            .filter(|reference| !reference.is_in_expression)
+            .map(|reference| reference.field.as_str())
             .collect();
         let is_error = |violation: &Violation| {
-            !unchecked.contains(violation.path.as_str()) || found.contains(violation)
+            !unchecked.contains(violation.path.as_str()) || parse_errors.contains(violation)
         };
-        let mut violations = admin::document_violations(catalog, &before, &document, found.clone());
+        let mut violations =
+            admin::document_violations(catalog, &before, &document, parse_errors.clone());
         violations.extend(model::check::ownership(&ops, None));
 
         let errors: Vec<String> = violations
@@ -95,9 +87,10 @@ impl Files {
             .filter(is_error)
             .map(|violation| origins.locate_error(&violation.to_string()))
             .collect();
-        let warnings = match errors.is_empty() {
-            true => Plan::new(catalog.clone()).warnings(&after, &ops),
-            false => Vec::new(),
+        let warnings = if errors.is_empty() {
+            Plan::new(catalog.clone()).warnings(&after, &ops)
+        } else {
+            Vec::new()
         };
         Report {
             errors,
@@ -106,6 +99,20 @@ impl Files {
             objects: document.objects.len(),
         }
     }
+}
+
+/// Returns the operations that create each secret in `objects` with the value [`STAND_IN`].
+fn stand_in_secrets(objects: &BTreeSet<NamedObject>) -> Vec<Op> {
+    let doc = document::canonical(&json!({"value": STAND_IN}));
+    objects
+        .iter()
+        .filter(|object| object.kind == Kind::Secret)
+        .map(|secret| Op::Put {
+            kind: Kind::Secret,
+            name: secret.name.clone(),
+            doc: doc.clone(),
+        })
+        .collect()
 }
 
 fn apply(config: &mut Config, ops: Vec<Op>) {
@@ -129,10 +136,9 @@ mod tests {
         };
         let mut report = files.check(&policies_standard::standard());
         let prefix = format!("{}/", folder.path().display());
-        report
-            .errors
-            .iter_mut()
-            .for_each(|error| *error = error.replace(&prefix, ""));
+        for error in &mut report.errors {
+            *error = error.replace(&prefix, "");
+        }
         report
     }
 

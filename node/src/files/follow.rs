@@ -20,8 +20,26 @@ const NAMED_MAX: usize = 5;
 struct Failure {
     errors: Vec<String>,
     /// The revision of the config with which the files are invalid. Another revision may cure that,
-    /// such as one with a missing secret. `None` if the cause passes by itself.
+    /// such as one with a missing secret. `None` if the cause is transient.
     invalid_at: Option<Revision>,
+}
+
+impl Failure {
+    /// The files are invalid with this config.
+    fn invalid(errors: Vec<String>, config: &Config) -> Self {
+        Self {
+            errors,
+            invalid_at: Some(config.revision),
+        }
+    }
+
+    /// The same attempt may succeed later.
+    fn transient(error: impl ToString) -> Self {
+        Self {
+            errors: vec![error.to_string()],
+            invalid_at: None,
+        }
+    }
 }
 
 /// Why the node applies the files.
@@ -44,18 +62,21 @@ pub(super) async fn follow(node: &Arc<Node>, member: &Member, files: &Files) {
         let may_work = failure
             .as_ref()
             .is_some_and(|failure| failure.invalid_at != Some(config.revision));
+
         if watcher.is_quiet() && (is_saved || may_work) {
             let read = block_in_place(|| files.read());
             block_in_place(|| watcher.poll());
             // Otherwise the next save has begun, and the text may be incomplete.
             if watcher.is_quiet() {
-                let previous = failure
-                    .take()
-                    .filter(|_| !is_saved)
-                    .map(|failure| failure.errors);
+                // A new save logs its errors even if they have not changed.
+                let previous = match failure.take() {
+                    Some(failure) if !is_saved => Some(failure.errors),
+                    _ => None,
+                };
                 if is_saved && tried.is_some() {
                     trigger = Trigger::Save;
                 }
+
                 failure = Box::pin(apply(node, &config, files, read, trigger))
                     .await
                     .err();
@@ -63,6 +84,7 @@ pub(super) async fn follow(node: &Arc<Node>, member: &Member, files: &Files) {
                 tried = Some(watcher.stamps.clone());
             }
         }
+
         tokio::time::sleep(POLL_INTERVAL).await;
         block_in_place(|| watcher.poll());
     }
@@ -74,9 +96,9 @@ fn report(node: &Node, files: &Files, failure: Option<&Failure>, previous: Optio
         .map(|failure| failure.errors.clone())
         .unwrap_or_default();
     if !errors.is_empty() && previous != Some(&errors) {
-        errors
-            .iter()
-            .for_each(|error| tracing::error!(target: LOG_TARGET, "{error}"));
+        for error in &errors {
+            tracing::error!(target: LOG_TARGET, "{error}");
+        }
         let name = files.name();
         let revision = node.config.borrow().revision;
         tracing::error!(
@@ -101,26 +123,21 @@ async fn apply(
     read: Result<(String, model_files::Origins), Vec<String>>,
     trigger: Trigger,
 ) -> Result<(), Failure> {
-    let invalid_at = Some(config.revision);
-    let (text, origins) = read.map_err(|errors| Failure { errors, invalid_at })?;
+    let (text, origins) = read.map_err(|errors| Failure::invalid(errors, config))?;
     let invalid = |violations: Vec<Violation>| {
         let errors = violations
             .iter()
-            .map(|violation| origins.locate_error(&violation.to_string()));
-        Failure {
-            errors: errors.collect(),
-            invalid_at,
-        }
+            .map(|violation| origins.locate_error(&violation.to_string()))
+            .collect();
+        Failure::invalid(errors, config)
     };
-    let passing = |error: String| Failure {
-        errors: vec![error],
-        invalid_at: None,
-    };
+
     let data = &node.data;
     let owned = ownership::load(data).unwrap_or_default();
     let document =
         block_in_place(|| read_document(node, config, &text, &owned)).map_err(invalid)?;
     let objects: Objects = document.objects.keys().cloned().collect();
+
     let last = LastSave::load(data);
     let mut effect = block_in_place(|| SaveEffect::new(config, document, &owned, &last));
     let ops = std::mem::take(&mut effect.ops);
@@ -134,37 +151,30 @@ async fn apply(
              {summary}",
             files.name()
         );
-        return Err(Failure {
-            errors: vec![error],
-            invalid_at,
-        });
+        return Err(Failure::invalid(vec![error], config));
     }
 
-    let store = |objects: &Objects| {
-        node.served.lock().objects.clone_from(objects);
-        ownership::store(data, objects).map_err(|error| passing(error.to_string()))
-    };
     let mut revision = config.revision;
     if ops.is_empty() {
-        store(&objects)?;
+        store_ownership(node, &objects)?;
     } else {
         // After a crash, either version may be the config.
-        store(&(&owned | &objects))?;
+        store_ownership(node, &(&owned | &objects))?;
         let written = admin::write_served(node, ops, config.revision).await;
-        store(if written.is_ok() { &objects } else { &owned })?;
-        let written =
-            written.map_err(|refusal| refusal.into_violations().map_or_else(passing, invalid))?;
+        store_ownership(node, if written.is_ok() { &objects } else { &owned })?;
+        let written = written.map_err(|refusal| match refusal.into_violations() {
+            Ok(violations) => invalid(violations),
+            Err(error) => Failure::transient(error),
+        })?;
 
         revision = written.revision;
         tracing::info!(target: LOG_TARGET, "Revision {revision}: {summary}");
-        written
-            .unprotected
-            .iter()
-            .for_each(|loss| tracing::warn!(target: LOG_TARGET, "route {loss}"));
-        written
-            .warnings
-            .iter()
-            .for_each(|warning| tracing::warn!(target: LOG_TARGET, "{warning}"));
+        for loss in &written.unprotected {
+            tracing::warn!(target: LOG_TARGET, "route {loss}");
+        }
+        for warning in &written.warnings {
+            tracing::warn!(target: LOG_TARGET, "{warning}");
+        }
     }
 
     node.served.lock().disabled.clone_from(&effect.disabled);
@@ -174,7 +184,13 @@ async fn apply(
         revision,
         disabled: effect.disabled,
     };
-    save.store(data).map_err(|error| passing(error.to_string()))
+    save.store(data).map_err(Failure::transient)
+}
+
+/// Records which objects come from the files, in memory and on disk.
+fn store_ownership(node: &Node, objects: &Objects) -> Result<(), Failure> {
+    node.served.lock().objects.clone_from(objects);
+    ownership::store(&node.data, objects).map_err(Failure::transient)
 }
 
 /// Logs the consumers that differ from the files after a save.
@@ -203,13 +219,13 @@ fn read_document(
     text: &str,
     owned: &Objects,
 ) -> Result<Document, Vec<Violation>> {
-    let (document, found) = Document::read_leniently(text);
-    if !found.is_empty() {
+    let (document, parse_errors) = Document::read_leniently(text);
+    if !parse_errors.is_empty() {
         return Err(admin::document_violations(
             &node.catalog,
             config,
             &document,
-            found,
+            parse_errors,
         ));
     }
 
@@ -237,6 +253,8 @@ fn summarize(config: &Config, ops: &[Op]) -> String {
         format!("{verb} {kind} {name}")
     };
     let mut parts: Vec<String> = ops.iter().take(NAMED_MAX).map(describe).collect();
-    parts.extend((ops.len() > NAMED_MAX).then(|| format!("and {} more", ops.len() - NAMED_MAX)));
+    if ops.len() > NAMED_MAX {
+        parts.push(format!("and {} more", ops.len() - NAMED_MAX));
+    }
     parts.join(", ")
 }

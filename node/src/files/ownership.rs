@@ -107,9 +107,12 @@ impl SaveEffect {
         effect.keep_blocks(config, &mut document, last);
 
         effect.ops = document.change(config, true).ops;
-        effect
-            .ops
-            .retain(|op| !matches!(op, Op::Delete { kind, name } if !owned.contains(&(*kind, name.clone()))));
+        effect.ops.retain(|op| {
+            let Op::Delete { kind, name } = op else {
+                return true;
+            };
+            owned.contains(&(*kind, name.clone()))
+        });
         effect.keep_consumers(config, last);
         effect
     }
@@ -135,10 +138,8 @@ impl SaveEffect {
             }
 
             // The end of a block leaves `disabled: false`, which is no difference to the files.
-            if let Some(old) = config
-                .consumers
-                .get(name)
-                .filter(|old| *old.spec == consumer)
+            if let Some(old) = config.consumers.get(name)
+                && *old.spec == consumer
             {
                 *doc = Arc::clone(&old.doc);
             }

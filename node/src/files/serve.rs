@@ -1,6 +1,6 @@
 //! `gwnode serve`: a cluster of one node that follows files.
 
-use std::{sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use anyhow::{anyhow, bail, ensure};
 use base::contexts::{self, Context};
@@ -35,16 +35,18 @@ const CONTEXT: &str = "serve";
 /// The label of the context's admin token. Each start replaces the token.
 const TOKEN_LABEL: &str = "serve-context";
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a starting node checks whether it can change the config.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Checks the settings, with the defaults of `serve`.
-pub(crate) fn settings(given: RawSettings) -> anyhow::Result<Settings> {
+pub(crate) fn settings(raw: RawSettings) -> anyhow::Result<Settings> {
     // No other node can join without an address, so the port need not be open to the network.
-    let given = if given.has("advertise") {
-        given
+    let raw = if raw.has("advertise") {
+        raw
     } else {
-        given.or("peer", "127.0.0.1:7000")
+        raw.or("peer", "127.0.0.1:7000")
     };
-    let mut settings = given.or("bootstrap", "init").or("log", LOG).check()?;
+    let mut settings = raw.or("bootstrap", "init").or("log", LOG).check()?;
     ensure!(
         settings.bootstrap == Bootstrap::Init,
         "serve forms a cluster by itself: leave out the setting bootstrap, or use `gwnode run`"
@@ -53,6 +55,20 @@ pub(crate) fn settings(given: RawSettings) -> anyhow::Result<Settings> {
         .advertise
         .get_or_insert_with(|| format!("127.0.0.1:{}", settings.peer.port()));
     Ok(settings)
+}
+
+/// True if reading `folder` would also read the data directory. Hidden directories are skipped.
+fn includes_data_dir(folder: &str, real_data: &Path) -> bool {
+    let Ok(folder) = std::fs::canonicalize(folder) else {
+        return false;
+    };
+    let Ok(relative) = real_data.strip_prefix(folder) else {
+        return false;
+    };
+    let is_hidden = relative
+        .iter()
+        .any(|name| name.as_encoded_bytes().starts_with(b"."));
+    !is_hidden
 }
 
 impl Files {
@@ -72,14 +88,8 @@ impl Files {
                 path != "-" && !is_stream,
                 "{path}: serve reads its files again, so it can't use a pipe"
             );
-
-            let inner = std::fs::canonicalize(path)
-                .ok()
-                .and_then(|folder| real_data.strip_prefix(folder).ok());
             ensure!(
-                inner.is_none_or(|inner| inner
-                    .iter()
-                    .any(|name| name.as_encoded_bytes().starts_with(b"."))),
+                !includes_data_dir(path, &real_data),
                 "{path}: this folder contains the data directory {}, whose files are no \
                  documents. Name the files, or choose another directory with --data",
                 data.path().display()
@@ -133,11 +143,11 @@ impl Files {
         let (text, _) = self.read().map_err(|errors| anyhow!(errors.join("\n  ")))?;
         let (document, _violations) = Document::read_leniently(&text);
         let ops = document.change(config, false).ops;
-        match ops
+        let overwritten = ops
             .iter()
             .map(Op::target)
-            .find(|(kind, name)| config.get(*kind, name).is_some())
-        {
+            .find(|(kind, name)| config.get(*kind, name).is_some());
+        match overwritten {
             Some((kind, object)) => bail!(
                 "{} has a config that is not from files, and {name} would overwrite its {kind} \
                  {object}. {ADVICE}. Or serve the output of `gwctl export`, or choose another \
@@ -151,16 +161,7 @@ impl Files {
 
 /// Follows the files from the time that the node leads its cluster, until another node joins.
 pub(crate) async fn run((node, files): (Arc<Node>, Files)) {
-    let can_write = |member: &Arc<Member>| {
-        member.consensus.status().leader.is_some()
-            && member.consensus.cluster().borrow().founding.is_some()
-    };
-    let member = loop {
-        match node.member.get().filter(can_write) {
-            Some(member) => break member,
-            None => tokio::time::sleep(Duration::from_millis(20)).await,
-        }
-    };
+    let member = wait_until_writable(&node).await;
     let context = Box::pin(install_context(&node, &member)).await;
     match &context {
         Ok(_) => {
@@ -194,6 +195,19 @@ pub(crate) async fn run((node, files): (Arc<Node>, Files)) {
     }
 }
 
+/// Waits until the cluster is formed and has a leader.
+async fn wait_until_writable(node: &Node) -> Arc<Member> {
+    loop {
+        if let Some(member) = node.member.get()
+            && member.consensus.status().leader.is_some()
+            && member.consensus.cluster().borrow().founding.is_some()
+        {
+            return member;
+        }
+        tokio::time::sleep(LEADER_POLL_INTERVAL).await;
+    }
+}
+
 /// Makes this node the current context of gwctl, with a new admin token.
 async fn install_context(node: &Node, member: &Member) -> anyhow::Result<Installed> {
     let token = tokens::Admin::generate();
@@ -204,18 +218,19 @@ async fn install_context(node: &Node, member: &Member) -> anyhow::Result<Install
         ca: member.identity.ca_pem(),
     };
     let installed = Installed::new(&contexts::path()?, CONTEXT, context)?;
-    let cluster = member.consensus.cluster().borrow().clone();
-    let old = cluster
-        .admin_tokens
-        .iter()
-        .filter(|(_, old)| old.label == TOKEN_LABEL);
-    let deletions = old.map(|(id, _)| ClusterChange::DeleteAdminToken { id: id.clone() });
+
     let stored = token.stored(Role::Admin, TOKEN_LABEL.to_owned(), None);
     let mut changes = vec![ClusterChange::PutAdminToken {
         id: token.id.clone(),
         token: stored,
     }];
-    changes.extend(deletions);
+    let cluster = member.consensus.cluster().borrow().clone();
+    for (id, old) in &cluster.admin_tokens {
+        if old.label == TOKEN_LABEL {
+            changes.push(ClusterChange::DeleteAdminToken { id: id.clone() });
+        }
+    }
+
     for change in changes {
         member
             .consensus

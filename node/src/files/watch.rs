@@ -17,8 +17,29 @@ const QUIET_POLLS: u32 = 2;
 /// The same, while a program that has written to a file still has it open.
 const OPEN_QUIET_POLLS: u32 = 120;
 
-/// The path of each file, with its inode, size and time of change. A save changes one of them.
-pub(super) type Stamps = Vec<(String, Option<(u64, u64, i64, i64)>)>;
+/// The path of each file, with its stamp if the file exists.
+pub(super) type Stamps = Vec<(String, Option<Stamp>)>;
+
+/// The metadata of a file. Each save changes at least one field.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Stamp {
+    inode: u64,
+    size: u64,
+    ctime: i64,
+    ctime_nsec: i64,
+}
+
+impl Stamp {
+    fn read(path: &str) -> Option<Self> {
+        let metadata = std::fs::metadata(path).ok()?;
+        Some(Self {
+            inode: metadata.ino(),
+            size: metadata.size(),
+            ctime: metadata.ctime(),
+            ctime_nsec: metadata.ctime_nsec(),
+        })
+    }
+}
 
 pub(super) struct Watcher {
     /// The files and folders of the options.
@@ -51,34 +72,30 @@ impl Watcher {
 
     /// True if no save is in progress.
     pub(super) fn is_quiet(&self) -> bool {
-        self.quiet_polls
-            >= if self.open.is_empty() {
-                QUIET_POLLS
-            } else {
-                OPEN_QUIET_POLLS
-            }
+        let required = if self.open.is_empty() {
+            QUIET_POLLS
+        } else {
+            OPEN_QUIET_POLLS
+        };
+        self.quiet_polls >= required
     }
 
     /// Looks at the files again. Blocks on the disk.
     pub(super) fn poll(&mut self) {
         let mut problems = Vec::new();
-        let listed = self
-            .paths
-            .iter()
-            .filter_map(|path| model_files::folder::files(path, &mut problems).ok());
-        let files: Vec<String> = listed.flatten().collect();
+        let mut files: Vec<String> = Vec::new();
+        for path in &self.paths {
+            files.extend(model_files::folder::files(path, &mut problems).unwrap_or_default());
+        }
         self.track_writers(&files);
 
-        let stamp = |path: String| {
-            let file = std::fs::metadata(&path).ok();
-            (
-                path,
-                file.map(|file| (file.ino(), file.size(), file.ctime(), file.ctime_nsec())),
-            )
-        };
-
         // Removing a file with a doubtful name also counts as a save.
-        let stamps: Stamps = files.into_iter().chain(problems).map(stamp).collect();
+        let mut stamps = Stamps::new();
+        for path in files.into_iter().chain(problems) {
+            let stamp = Stamp::read(&path);
+            stamps.push((path, stamp));
+        }
+
         self.quiet_polls = if stamps == self.stamps {
             self.quiet_polls.saturating_add(1)
         } else {
@@ -95,13 +112,15 @@ impl Watcher {
             .iter()
             .filter_map(|file| inotify::add_watch(events, file, flags).ok())
             .collect();
+
         let mut buffer = [MaybeUninit::uninit(); 1_024];
         let mut reader = inotify::Reader::new(events, &mut buffer);
         while let Ok(event) = reader.next() {
-            match event.events().contains(ReadFlags::MODIFY) {
-                true => self.open.insert(event.wd()),
-                false => self.open.remove(&event.wd()),
-            };
+            if event.events().contains(ReadFlags::MODIFY) {
+                self.open.insert(event.wd());
+            } else {
+                self.open.remove(&event.wd());
+            }
         }
         self.open.retain(|descriptor| watched.contains(descriptor));
     }
