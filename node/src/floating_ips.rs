@@ -7,7 +7,7 @@ pub(crate) mod reach;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, SocketAddr, TcpListener},
+    net::{IpAddr, TcpListener},
     sync::Arc,
     time::Duration,
 };
@@ -79,11 +79,12 @@ pub(crate) async fn run(outputs: Arc<Outputs>, node: Arc<Node>, member: Arc<Memb
         outputs.handovers.send_replace(Handovers::new());
         outputs.is_handed_over.send_replace(true);
         outputs.held.reset();
-        if config
+
+        let is_closed = config
             .wait_for(|config| !config.floating_ips.is_empty())
             .await
-            .is_err()
-        {
+            .is_err();
+        if is_closed {
             return std::future::pending().await;
         }
 
@@ -96,13 +97,62 @@ pub(crate) async fn run(outputs: Arc<Outputs>, node: Arc<Node>, member: Arc<Memb
     }
 }
 
+/// Where the data plane accepts connections.
+#[derive(Default)]
+struct Listeners {
+    ports: Vec<u16>,
+    accepts_any_ipv4: bool,
+    accepts_any_ipv6: bool,
+}
+
+impl Listeners {
+    fn from_sockets(sockets: &[TcpListener]) -> Self {
+        let mut listeners = Self::default();
+        for socket in sockets {
+            let Ok(address) = socket.local_addr() else {
+                continue;
+            };
+            listeners.ports.push(address.port());
+
+            if address.ip().is_unspecified() {
+                let is_v6_only = SockRef::from(socket).only_v6().unwrap_or(false);
+                listeners.accepts_any_ipv4 |= !is_v6_only;
+                listeners.accepts_any_ipv6 |= address.is_ipv6();
+            }
+        }
+        listeners
+    }
+
+    fn accepts(&self, ip: IpAddr) -> bool {
+        match ip {
+            IpAddr::V4(_) => self.accepts_any_ipv4,
+            IpAddr::V6(_) => self.accepts_any_ipv6,
+        }
+    }
+}
+
+/// The result of one tick of the state machine.
+struct TickResult {
+    packets: Vec<(IpAddr, Packet)>,
+    before: Report,
+    after: Report,
+    steps: Handovers,
+}
+
+/// Returns the addresses for which a packet of this kind is due.
+fn addresses_with(packets: &[(IpAddr, Packet)], kind: Packet) -> impl Iterator<Item = IpAddr> {
+    packets
+        .iter()
+        .filter(move |(_, packet)| *packet == kind)
+        .map(|(ip, _)| *ip)
+}
+
+/// Does the I/O for the state machine while the config has floating IPs.
 struct Driver<'a> {
     node: &'a Node,
     outputs: &'a Outputs,
     announcer: AnnouncerClient,
-    /// True if a listener accepts connections to any IPv4 address, and to any IPv6 address.
-    listens: [bool; 2],
-    ports: Vec<u16>,
+    listeners: Listeners,
     /// The running search for open connections. It returns its start, and the addresses without
     /// any.
     search: JoinSet<(Duration, BTreeSet<IpAddr>)>,
@@ -112,32 +162,14 @@ struct Driver<'a> {
 
 impl<'a> Driver<'a> {
     fn new(node: &'a Node, outputs: &'a Outputs) -> Self {
-        let describe = |listener: &TcpListener| {
-            Some((
-                listener.local_addr().ok()?,
-                SockRef::from(listener).only_v6().is_ok_and(|only| only),
-            ))
-        };
-        let listeners: Vec<(SocketAddr, bool)> = node
-            .with_gateway(|gateway| gateway.listeners().iter().filter_map(describe).collect())
+        let listeners = node
+            .with_gateway(|gateway| Listeners::from_sockets(gateway.listeners()))
             .unwrap_or_default();
-        let wildcards = || {
-            listeners
-                .iter()
-                .filter(|(address, _)| address.ip().is_unspecified())
-        };
         Self {
             node,
             outputs,
             announcer: AnnouncerClient::new(node.settings.announcer.clone()),
-            listens: [
-                wildcards().any(|(_, only_v6)| !only_v6),
-                wildcards().any(|(address, _)| address.is_ipv6()),
-            ],
-            ports: listeners
-                .iter()
-                .map(|(address, _)| address.port())
-                .collect(),
+            listeners,
             search: JoinSet::new(),
             long_search: JoinSet::new(),
         }
@@ -161,8 +193,11 @@ impl<'a> Driver<'a> {
             () = tokio::time::sleep(TICK) => {}
             () = floating.tick_due.notified() => {}
             conflicts = self.announcer.next_conflicts() => {
-                if let Some(machine) = &mut *floating.machine.lock() {
-                    conflicts.into_iter().for_each(|(ip, mac)| machine.record_conflict(ip, mac, floating.now()));
+                let mut machine = floating.machine.lock();
+                if let Some(machine) = &mut *machine {
+                    for (ip, mac) in conflicts {
+                        machine.record_conflict(ip, mac, floating.now());
+                    }
                 }
             }
         }
@@ -170,70 +205,72 @@ impl<'a> Driver<'a> {
 
     fn tick(&mut self, member: &Member, watch: BTreeSet<IpAddr>) {
         let node = self.node;
-        let is_draining = self.node.phase() == Phase::Draining;
-        let me = member.identity.node_id;
-        let voters = member.consensus.status().voters;
-        let state = match node.ready() {
-            Ok(()) => None,
-            // The phase may have changed since it was read.
-            Err(_) if node.phase() == Phase::Draining => Some(Obstacle::Stopping),
-            Err(_) => Some(Obstacle::NotReady),
-        };
-        let obstacle = |ip: IpAddr| {
-            let no_listener =
-                (!self.listens[usize::from(ip.is_ipv6())]).then_some(Obstacle::NoListener);
-            self.announcer.obstacle(ip).or(no_listener).or(state)
-        };
-        let addresses = watch.iter().map(|ip| (*ip, obstacle(*ip))).collect();
-        let inputs = Inputs {
-            voters: voters.iter().map(|id| id.0).collect(),
-            addresses,
-        };
-        let (packets, before, report, steps) = self.advance(me, &inputs);
+        let is_draining = node.phase() == Phase::Draining;
+        let inputs = self.collect_inputs(member, &watch);
+        let TickResult {
+            packets,
+            before,
+            after,
+            steps,
+        } = self.advance(member.identity.node_id, &inputs);
 
-        let packets_of = |kind| {
-            packets
-                .iter()
-                .filter(|(_, packet)| *packet == kind)
-                .map(|(ip, _)| *ip)
-                .collect()
-        };
-        let held = report
+        let hold: BTreeSet<IpAddr> = after
             .entries
             .iter()
-            .filter(|(_, entry)| entry.role.holds());
-        let hold: BTreeSet<IpAddr> = held.map(|(ip, _)| *ip).collect();
-        let is_leaving = report
+            .filter(|(_, entry)| entry.role.holds())
+            .map(|(ip, _)| *ip)
+            .collect();
+        let is_leaving = after
             .entries
             .values()
             .any(|entry| matches!(entry.role, Role::Leaving(_)));
-        self.outputs
-            .is_handed_over
-            .send_replace(hold.is_empty() || is_draining && !is_leaving);
-        self.wait_for_long_requests(steps.values().any(|step| *step == HandoverStep::Notify));
-        self.follow_steps(steps, &hold);
+        let is_handed_over = hold.is_empty() || (is_draining && !is_leaving);
+        self.outputs.is_handed_over.send_replace(is_handed_over);
 
-        let probe = packets_of(Packet::Probe);
-        let announce = packets_of(Packet::Announcement);
+        self.wait_for_long_requests(&steps);
+        self.follow_steps(steps, &hold);
         self.announcer.update(Update {
             watch,
             hold,
-            probe,
-            announce,
+            probe: addresses_with(&packets, Packet::Probe).collect(),
+            announce: addresses_with(&packets, Packet::Announcement).collect(),
             timeout: node.settings.takeover_after,
         });
-        if report != before {
+
+        if after != before {
             node.floating.heartbeat_due.notify_one();
-            self.record_changes(&before, &report);
+            self.record_changes(&before, &after);
         }
     }
 
-    /// Ticks the state machine. Returns its packets, its reports before and after, and its steps.
-    fn advance(
-        &mut self,
-        me: NodeId,
-        inputs: &Inputs,
-    ) -> (Vec<(IpAddr, Packet)>, Report, Report, Handovers) {
+    fn collect_inputs(&self, member: &Member, addresses: &BTreeSet<IpAddr>) -> Inputs {
+        let voters = member.consensus.status().voters;
+        let node_obstacle = match self.node.ready() {
+            Ok(()) => None,
+            // The phase may have changed since the tick began.
+            Err(_) if self.node.phase() == Phase::Draining => Some(Obstacle::Stopping),
+            Err(_) => Some(Obstacle::NotReady),
+        };
+
+        Inputs {
+            voters: voters.iter().map(|id| id.0).collect(),
+            addresses: addresses
+                .iter()
+                .map(|ip| (*ip, self.obstacle(*ip).or(node_obstacle)))
+                .collect(),
+        }
+    }
+
+    /// Returns why this node can't hold the address, even if the node is ready.
+    fn obstacle(&self, ip: IpAddr) -> Option<Obstacle> {
+        match self.announcer.obstacle(ip) {
+            None if !self.listeners.accepts(ip) => Some(Obstacle::NoListener),
+            obstacle => obstacle,
+        }
+    }
+
+    /// Ticks the state machine.
+    fn advance(&mut self, me: NodeId, inputs: &Inputs) -> TickResult {
         let mut machine = self.node.floating.machine.lock();
         let now = self.node.floating.now();
         let machine = machine.get_or_insert_with(|| {
@@ -246,17 +283,19 @@ impl<'a> Driver<'a> {
         }
 
         let before = machine.report().clone();
-        (
-            machine.tick(inputs, now),
+        let packets = machine.tick(inputs, now);
+        TickResult {
+            packets,
             before,
-            machine.report().clone(),
-            machine.steps(),
-        )
+            after: machine.report().clone(),
+            steps: machine.steps(),
+        }
     }
 
     /// Reports long requests to the state machine while a handover is in its first step. Each
     /// response closes its connection then, so an old connection is idle or has a long request.
-    fn wait_for_long_requests(&mut self, is_notifying: bool) {
+    fn wait_for_long_requests(&mut self, steps: &Handovers) {
+        let is_notifying = steps.values().any(|step| *step == HandoverStep::Notify);
         let now = self.node.floating.now();
         let finished = self.long_search.try_join_next();
         if !is_notifying || !self.long_search.is_empty() {
@@ -270,7 +309,7 @@ impl<'a> Driver<'a> {
             }
         }
 
-        let ports = self.ports.clone();
+        let ports = self.listeners.ports.clone();
         self.long_search.spawn(async move {
             tokio::time::sleep(LONG_SEARCH_INTERVAL).await;
             let search = move || {
@@ -285,10 +324,11 @@ impl<'a> Driver<'a> {
 
     /// Applies the steps of the handovers to the data plane and its listeners.
     fn follow_steps(&mut self, steps: Handovers, hold: &BTreeSet<IpAddr>) {
-        let draining = steps
+        let draining: BTreeSet<IpAddr> = steps
             .iter()
-            .filter(|(ip, step)| hold.contains(ip) && **step >= HandoverStep::Drain);
-        let draining: BTreeSet<IpAddr> = draining.map(|(ip, _)| *ip).collect();
+            .filter(|(ip, step)| hold.contains(ip) && **step >= HandoverStep::Drain)
+            .map(|(ip, _)| *ip)
+            .collect();
 
         // A released address keeps its filter until the announcer has removed it.
         let filtered = self
@@ -299,15 +339,19 @@ impl<'a> Driver<'a> {
             .copied()
             .collect();
         self.drop_syns(filtered);
+
         if !draining.is_empty() && self.search.is_empty() {
             let now = self.node.floating.now();
-            let ports = self.ports.clone();
+            let ports = self.listeners.ports.clone();
             self.search
                 .spawn_blocking(move || (now, connections::without_connections(draining, &ports)));
         }
-        self.outputs
-            .handovers
-            .send_if_modified(|sent| std::mem::replace(sent, steps) != *sent);
+
+        self.outputs.handovers.send_if_modified(|sent| {
+            let has_changed = *sent != steps;
+            *sent = steps;
+            has_changed
+        });
     }
 
     fn drop_syns(&mut self, addresses: BTreeSet<IpAddr>) {
@@ -317,20 +361,19 @@ impl<'a> Driver<'a> {
             .with_gateway(|gateway| self.announcer.drop_syns(addresses, gateway.listeners()));
     }
 
+    /// Logs the changes of roles, and updates the metric.
     fn record_changes(&self, before: &Report, after: &Report) {
-        let roles = |report: &Report| -> BTreeMap<IpAddr, Role> {
-            report
-                .entries
-                .iter()
-                .map(|(ip, entry)| (*ip, entry.role))
-                .collect()
-        };
-        let mut before = roles(before);
+        let mut before: BTreeMap<IpAddr, Role> = before
+            .entries
+            .iter()
+            .map(|(ip, entry)| (*ip, entry.role))
+            .collect();
         for (ip, entry) in &after.entries {
             self.outputs
                 .held
                 .with_label_values(&[ip.to_string()])
                 .set(entry.role.holds().into());
+
             match (before.remove(ip).unwrap_or(Role::Idle), entry.role) {
                 (old, new) if old == new => {}
                 (_, Role::Holder) => {

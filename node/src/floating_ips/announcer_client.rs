@@ -56,11 +56,11 @@ impl AnnouncerClient {
             .session
             .as_ref()
             .and_then(|session| session.status.get(&ip).copied());
-        status.unwrap_or(Some(if self.path.is_some() {
-            Obstacle::AnnouncerSilent
-        } else {
-            Obstacle::NoAnnouncer
-        }))
+        match status {
+            Some(obstacle) => obstacle,
+            None if self.path.is_some() => Some(Obstacle::AnnouncerSilent),
+            None => Some(Obstacle::NoAnnouncer),
+        }
     }
 
     /// Returns the filtered addresses whose removal the announcer has not confirmed.
@@ -73,12 +73,7 @@ impl AnnouncerClient {
     /// Sends the update if it has news, or the last one is too old.
     pub(super) fn update(&mut self, update: Update) {
         let Some(path) = &self.path else { return };
-        let has_packets = !update.probe.is_empty() || !update.announce.is_empty();
-        if self.last.as_ref().is_some_and(|(last, at)| {
-            at.elapsed() < UPDATE_INTERVAL
-                && !has_packets
-                && (&last.watch, &last.hold) == (&update.watch, &update.hold)
-        }) {
+        if !self.is_due(&update) {
             return;
         }
 
@@ -93,21 +88,20 @@ impl AnnouncerClient {
         self.last = Some((update, Instant::now()));
     }
 
+    fn is_due(&self, update: &Update) -> bool {
+        let Some((last, sent_at)) = &self.last else {
+            return true;
+        };
+        let has_packets = !update.probe.is_empty() || !update.announce.is_empty();
+        let has_changed = last.watch != update.watch || last.hold != update.hold;
+        has_packets || has_changed || sent_at.elapsed() >= UPDATE_INTERVAL
+    }
+
     /// Makes the listeners drop SYNs to these addresses, and no others. Call it at each tick.
     pub(super) fn drop_syns(&mut self, addresses: BTreeSet<IpAddr>, listeners: &[TcpListener]) {
-        let Some(session) = self.session.as_ref().filter(|_| !addresses.is_empty()) else {
-            // Removing a filter needs no capability, and fails if there is none. It is repeated,
-            // because the announcer may not have read the last request yet.
-            let timeout = self
-                .last
-                .as_ref()
-                .map_or(TIMEOUT, |(update, _)| update.timeout);
-            if !self.filtered.is_empty() || self.filter_sent_at.elapsed() < 2 * timeout {
-                listeners
-                    .iter()
-                    .for_each(|listener| drop(SockRef::from(listener).detach_filter()));
-            }
-            return self.filtered.clear();
+        let session = match &self.session {
+            Some(session) if !addresses.is_empty() => session,
+            _ => return self.remove_filters(listeners),
         };
         if addresses == self.filtered {
             return;
@@ -117,12 +111,28 @@ impl AnnouncerClient {
         let request = Request::DropSyns(addresses.clone());
         let sent = descriptors
             .chunks(DESCRIPTORS_MAX)
-            .try_for_each(|some| session.channel.send(&request, some));
+            .try_for_each(|chunk| session.channel.send(&request, chunk));
         self.filtered = addresses;
         self.filter_sent_at = Instant::now();
         if let Err(error) = sent {
             self.fail(&error);
         }
+    }
+
+    fn remove_filters(&mut self, listeners: &[TcpListener]) {
+        let timeout = self
+            .last
+            .as_ref()
+            .map_or(TIMEOUT, |(update, _)| update.timeout);
+
+        // The removal is repeated, because the announcer may not have read the last request yet.
+        if !self.filtered.is_empty() || self.filter_sent_at.elapsed() < 2 * timeout {
+            for listener in listeners {
+                // This needs no capability, and fails if there is no filter.
+                let _ = SockRef::from(listener).detach_filter();
+            }
+        }
+        self.filtered.clear();
     }
 
     /// Reads the announcer's messages until other machines claim addresses. Returns these with the
@@ -138,7 +148,8 @@ impl AnnouncerClient {
                         .pop_front()
                         .map(|(_, hold)| hold)
                         .unwrap_or_default();
-                    if std::mem::take(&mut self.has_logged_failure) {
+                    if self.has_logged_failure {
+                        self.has_logged_failure = false;
                         tracing::info!("the announcer answers again");
                     }
                 }
@@ -150,7 +161,8 @@ impl AnnouncerClient {
 
     fn fail(&mut self, error: &io::Error) {
         self.session = None;
-        if !std::mem::replace(&mut self.has_logged_failure, true) {
+        if !self.has_logged_failure {
+            self.has_logged_failure = true;
             tracing::warn!(
                 socket = ?self.path,
                 %error,
@@ -171,13 +183,12 @@ impl Session {
     }
 
     fn send(&mut self, update: &Update) -> io::Result<()> {
-        if self
-            .unanswered
-            .front()
-            .is_some_and(|(sent_at, _)| sent_at.elapsed() >= update.timeout)
+        if let Some((sent_at, _)) = self.unanswered.front()
+            && sent_at.elapsed() >= update.timeout
         {
             return Err(io::ErrorKind::TimedOut.into());
         }
+
         self.unanswered
             .push_back((Instant::now(), update.hold.clone()));
         self.channel.send(&Request::Update(update.clone()), &[])

@@ -6,6 +6,7 @@ use std::{
     fs::File,
     io::{self, BufRead, BufReader},
     net::{IpAddr, SocketAddr},
+    ops::ControlFlow,
 };
 
 use base::hex;
@@ -15,6 +16,9 @@ use base::hex;
 const OPEN_STATES: [&str; 6] = ["01", "03", "04", "08", "09", "0B"];
 /// A handover may cut a request that takes longer.
 const LONG_MS: u64 = 2_000;
+const LOCAL_COLUMN: usize = 1;
+const REMOTE_COLUMN: usize = 2;
+const STATE_COLUMN: usize = 3;
 /// The columns that count unanswered retransmissions, and unanswered keepalive or window probes.
 const UNANSWERED_COLUMNS: [usize; 2] = [6, 8];
 
@@ -24,13 +28,20 @@ pub(super) fn without_connections(
     mut addresses: BTreeSet<IpAddr>,
     ports: &[u16],
 ) -> BTreeSet<IpAddr> {
-    let is_read = scan(|Connection { local, .. }| {
+    let scanned = scan(|Connection { local, .. }| {
         if ports.contains(&local.port()) {
             addresses.remove(&local.ip());
         }
-        !addresses.is_empty()
+        if addresses.is_empty() {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
     });
-    if is_read { addresses } else { BTreeSet::new() }
+    match scanned {
+        Ok(()) => addresses,
+        Err(_) => BTreeSet::new(),
+    }
 }
 
 /// Returns the remote addresses that have open connections, of which none is stalled. Blocks.
@@ -39,19 +50,14 @@ pub(super) fn without_connections(
 pub(super) fn answering_peers() -> BTreeSet<SocketAddr> {
     let mut healthy = BTreeSet::new();
     let mut stalled = BTreeSet::new();
-    scan(
-        |Connection {
-             remote, is_stalled, ..
-         }| {
-            let peers = if is_stalled {
-                &mut stalled
-            } else {
-                &mut healthy
-            };
-            peers.insert(remote);
-            true
-        },
-    );
+    let _ = scan(|connection| {
+        if connection.is_stalled {
+            stalled.insert(connection.remote);
+        } else {
+            healthy.insert(connection.remote);
+        }
+        ControlFlow::Continue(())
+    });
     &healthy - &stalled
 }
 
@@ -65,38 +71,49 @@ impl Ages {
     pub(super) fn find_long(&mut self, ports: &[u16], now_ms: u64) -> BTreeSet<IpAddr> {
         let mut open = HashMap::new();
         let mut long = BTreeSet::new();
-        scan(|Connection { local, remote, .. }| {
+        let _ = scan(|Connection { local, remote, .. }| {
             if !ports.contains(&local.port()) {
-                return true;
+                return ControlFlow::Continue(());
             }
+
             let key = (local, remote);
-            let long_at = self.0.as_ref().map_or(0, |known| {
-                known.get(&key).copied().unwrap_or(now_ms + LONG_MS)
-            });
-            long.extend((long_at <= now_ms).then_some(local.ip()));
+            let long_at = match &self.0 {
+                Some(previous) => previous.get(&key).copied().unwrap_or(now_ms + LONG_MS),
+                None => 0,
+            };
+            if long_at <= now_ms {
+                long.insert(local.ip());
+            }
             open.insert(key, long_at);
-            true
+            ControlFlow::Continue(())
         });
         self.0 = Some(open);
         long
     }
 }
 
-/// Calls `visit` with each open connection, until it returns `false`. Returns `false` if the table
-/// can't be read.
-fn scan(mut visit: impl FnMut(Connection) -> bool) -> bool {
-    let mut read = |path| -> io::Result<()> {
-        for line in BufReader::new(File::open(path)?).lines() {
-            if parse_open(&line?).is_some_and(|connection| !visit(connection)) {
-                break;
-            }
+/// Calls `on_connection` with each open connection. `Break` skips the rest of an address family.
+fn scan(mut on_connection: impl FnMut(Connection) -> ControlFlow<()>) -> io::Result<()> {
+    scan_table("/proc/self/net/tcp", &mut on_connection)?;
+    match scan_table("/proc/self/net/tcp6", on_connection) {
+        // The file is missing if IPv6 is disabled.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
+}
+
+fn scan_table(
+    path: &str,
+    mut on_connection: impl FnMut(Connection) -> ControlFlow<()>,
+) -> io::Result<()> {
+    for line in BufReader::new(File::open(path)?).lines() {
+        if let Some(connection) = parse_open(&line?)
+            && on_connection(connection).is_break()
+        {
+            break;
         }
-        Ok(())
-    };
-    // The second file is missing if IPv6 is disabled.
-    let scanned = read("/proc/self/net/tcp")
-        .map(|()| read("/proc/self/net/tcp6").map_err(|error| error.kind()));
-    matches!(scanned, Ok(Ok(()) | Err(io::ErrorKind::NotFound)))
+    }
+    Ok(())
 }
 
 struct Connection {
@@ -110,12 +127,15 @@ struct Connection {
 /// (`Documentation/networking/proc_net_tcp.rst` of Linux).
 fn parse_open(line: &str) -> Option<Connection> {
     let column = |index: usize| line.split_ascii_whitespace().nth(index);
-    column(3).filter(|state| OPEN_STATES.contains(state))?;
+    if !OPEN_STATES.contains(&column(STATE_COLUMN)?) {
+        return None;
+    }
+
     let mut unanswered = UNANSWERED_COLUMNS.into_iter().filter_map(column);
     let is_stalled = unanswered.any(|count| !matches!(count.trim_start_matches('0'), "" | "1"));
     Some(Connection {
-        local: parse_address(column(1)?)?,
-        remote: parse_address(column(2)?)?,
+        local: parse_address(column(LOCAL_COLUMN)?)?,
+        remote: parse_address(column(REMOTE_COLUMN)?)?,
         is_stalled,
     })
 }
@@ -130,14 +150,13 @@ fn parse_address(text: &str) -> Option<SocketAddr> {
         .iter()
         .flat_map(|word| u32::from_be_bytes(*word).to_ne_bytes())
         .collect();
-    let ipv4 = <[u8; 4]>::try_from(&octets[..]).map(IpAddr::from);
-    let ip = ipv4
-        .or_else(|_| <[u8; 16]>::try_from(&octets[..]).map(IpAddr::from))
-        .ok()?;
-    Some(SocketAddr::new(
-        ip.to_canonical(),
-        u16::from_str_radix(port, 16).ok()?,
-    ))
+
+    let ip = match <[u8; 4]>::try_from(&octets[..]) {
+        Ok(ipv4) => IpAddr::from(ipv4),
+        Err(_) => IpAddr::from(<[u8; 16]>::try_from(&octets[..]).ok()?),
+    };
+    let port = u16::from_str_radix(port, 16).ok()?;
+    Some(SocketAddr::new(ip.to_canonical(), port))
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use gateway_proxy::Gateway;
+use gateway_proxy::{Gateway, Plan};
 use model::{Name, NodeId};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
@@ -95,7 +95,8 @@ async fn reach_any(addresses: Vec<SocketAddr>, served_ago: Option<Duration>) -> 
         .into_iter()
         .flatten()
         .max();
-    // An overloaded target drops connections at random, or those of its busiest source.
+
+    // An overloaded target drops connections at random, or from its busiest source.
     let is_serving = served_ago.is_some_and(|ago| ago < SERVING_FOR);
     reach.filter(|is_reached| *is_reached || !is_serving)
 }
@@ -125,12 +126,7 @@ pub(crate) async fn watch(node: Arc<Node>, member: Arc<Member>) {
     let mut unreached = Vec::new();
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let peers: Vec<u64> = match &*node.floating.machine.lock() {
-            Some(machine) if node.settings.announcer.is_some() => {
-                machine.able_peers().take(PEERS_MAX).collect()
-            }
-            _ => Vec::new(),
-        };
+        let peers = choose_peers(&node);
         let names = if peers.is_empty() {
             Vec::new()
         } else {
@@ -142,21 +138,22 @@ pub(crate) async fn watch(node: Arc<Node>, member: Arc<Member>) {
         if answers.iter().any(|theirs| wins(theirs, &own)) {
             excuse_connected(&node, &names, &mut own).await;
         }
+
         let previous = std::mem::take(&mut scores);
         for (id, theirs) in peers.into_iter().zip(answers) {
-            scores.insert(
-                id,
-                next_score(previous.get(&id).copied().unwrap_or(0), &own, &theirs),
-            );
+            let score = previous.get(&id).copied().unwrap_or(0);
+            scores.insert(id, next_score(score, &own, &theirs));
         }
+
         if scores.values().all(|score| *score == 0) {
             unreached.clear();
         } else if own.contains(&Some(false)) {
-            let failed = names
+            unreached = names
                 .into_iter()
                 .zip(own)
-                .filter(|(_, reach)| *reach == Some(false));
-            unreached = failed.map(|(name, _)| name).collect();
+                .filter(|(_, reach)| *reach == Some(false))
+                .map(|(name, _)| name)
+                .collect();
         }
 
         let better = scores
@@ -170,6 +167,30 @@ pub(crate) async fn watch(node: Arc<Node>, member: Arc<Member>) {
     }
 }
 
+/// Returns the nodes that could take over this node's addresses.
+fn choose_peers(node: &Node) -> Vec<u64> {
+    let machine = node.floating.machine.lock();
+    match &*machine {
+        Some(machine) if node.settings.announcer.is_some() => {
+            machine.able_peers().take(PEERS_MAX).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+fn has_only_failing_targets(plan: &Plan, name: &Name) -> bool {
+    let Some(upstream) = plan.upstream(name) else {
+        return false;
+    };
+    let total = upstream
+        .endpoints
+        .all()
+        .iter()
+        .filter(|endpoint| endpoint.weight > 0)
+        .count();
+    upstream.failing_targets().len() >= total.max(1)
+}
+
 /// Returns the upstreams of routes whose targets all fail. `unreached` has the upstreams by which
 /// another node leads. They stay in the list, because a node without addresses gets no requests.
 /// The remaining upstreams follow then, because that node must be worse at none.
@@ -178,18 +199,9 @@ fn choose_upstreams(node: &Node, unreached: &[Name]) -> Vec<Name> {
         return Vec::new();
     };
     let config = plan.config();
-    let is_suspect = |name: &&Name| {
-        unreached.contains(name)
-            || plan.upstream(name).is_some_and(|upstream| {
-                let total = upstream
-                    .endpoints
-                    .all()
-                    .iter()
-                    .filter(|endpoint| endpoint.weight > 0)
-                    .count();
-                upstream.failing_targets().len() >= total.max(1)
-            })
-    };
+
+    let is_suspect =
+        |name: &&Name| unreached.contains(name) || has_only_failing_targets(&plan, name);
     let (mut names, others): (Vec<&Name>, Vec<&Name>) =
         config.upstreams.keys().partition(is_suspect);
     if names.is_empty() {
@@ -227,11 +239,13 @@ async fn ask(
     if names.is_empty() {
         return (Vec::new(), Vec::new());
     }
+
     let question = Probe(names.to_vec());
     let mut asking = Vec::new();
     for id in peers {
         asking.push(member.ask_one(NodeId(*id), &question, ANSWER_TIMEOUT));
     }
+
     let (own, answers) = tokio::join!(probe(node.clone(), Probe(names.to_vec())), join_all(asking));
     (
         own.unwrap_or_default(),
@@ -248,6 +262,7 @@ async fn excuse_connected(node: &Node, names: &[Name], own: &mut [Reach]) {
     let Ok(plan) = node.with_gateway(Gateway::plan) else {
         return;
     };
+
     for (name, reach) in names.iter().zip(own) {
         let mut endpoints = plan
             .upstream(name)
@@ -260,20 +275,28 @@ async fn excuse_connected(node: &Node, names: &[Name], own: &mut [Reach]) {
     }
 }
 
-/// True if `one` reaches an upstream that `other` does not.
-fn wins(one: &[Reach], other: &[Reach]) -> bool {
-    one.iter()
-        .zip(other)
+/// True if `challenger` reaches an upstream that `rival` does not.
+fn wins(challenger: &[Reach], rival: &[Reach]) -> bool {
+    challenger
+        .iter()
+        .zip(rival)
         .any(|pair| pair == (&Some(true), &Some(false)))
 }
 
 /// Returns the score of another node after a round. The node is better from [`WINS_MIN`] on.
 fn next_score(score: u32, own: &[Reach], theirs: &[Reach]) -> u32 {
-    match (wins(theirs, own), wins(own, theirs)) {
-        (true, false) if score + 1 >= WINS_MIN => WINS_MIN + HOLD_ROUNDS,
-        (true, false) => score + 1,
-        (false, false) if score > WINS_MIN => score - 1,
-        _ => 0,
+    if wins(own, theirs) {
+        return 0;
+    }
+    if !wins(theirs, own) {
+        // A draw uses up the lead of a better node, and ends any shorter series of wins.
+        return if score > WINS_MIN { score - 1 } else { 0 };
+    }
+
+    if score + 1 >= WINS_MIN {
+        WINS_MIN + HOLD_ROUNDS
+    } else {
+        score + 1
     }
 }
 
