@@ -21,6 +21,7 @@ use raft::PublicKeys;
 
 pub(crate) use ca::{Authority, Key, csr_public_key, leaf_public_key, sha256};
 pub(crate) use csr::BYTES_MAX as CSR_BYTES_MAX;
+pub(crate) use store::{read as read_file, remove as remove_file, write as write_file};
 use tls::{Certificate, LiveCertificate};
 pub(crate) use tls::{ServerCheck, chain, client_checked_by, server_for_dial_back};
 
@@ -133,21 +134,14 @@ pub(crate) struct NodeInfo {
 impl NodeInfo {
     /// Returns the entry of this node for the list of members.
     pub(crate) fn entry(&self, public_key: String, joined_at_ms: u64) -> Node {
-        let Self {
-            name,
-            advertise: address,
-            admin,
-            voting,
-        } = self.clone();
-        let version = env!("CARGO_PKG_VERSION").to_owned();
         Node {
-            name,
-            address,
-            admin,
+            name: self.name.clone(),
+            address: self.advertise.clone(),
+            admin: self.admin.clone(),
             public_key,
-            version,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
             joined_at_ms,
-            voting,
+            voting: self.voting.clone(),
             presence: Presence::Running,
         }
     }
@@ -169,12 +163,14 @@ pub(crate) fn found(data: &DataDir, info: &NodeInfo) -> Result<Founded, Error> {
     let cluster_id = hex::encode(&tokens::random::<16>());
     let node_id = NodeId(1);
     let authority = Authority::generate(&cluster_id)?;
-    let (identity, node) = first_member(data, info, &authority, (&cluster_id, 1), node_id)?;
+    let epoch = 1;
+    let (identity, node) = first_member(data, info, &authority, &cluster_id, epoch, node_id)?;
+
     let admin = tokens::Admin::generate();
     let change = ClusterChange::Form {
         founding: Founding {
             cluster_id,
-            epoch: 1,
+            epoch,
             ca_certificate: authority.certificate_pem.clone(),
             ca_key: authority.key(),
             pepper: tokens::secret(),
@@ -202,16 +198,10 @@ pub(crate) fn found_restored(
     cluster: &Cluster,
     node_id: NodeId,
 ) -> Result<(NodeIdentity, Node), Error> {
-    let Founding {
-        cluster_id, epoch, ..
-    } = founding(cluster)?;
-    first_member(
-        data,
-        info,
-        &authority(cluster)?,
-        (cluster_id, epoch + 1),
-        node_id,
-    )
+    let founding = founding(cluster)?;
+    let authority = Authority::load(founding)?;
+    let epoch = founding.epoch + 1;
+    first_member(data, info, &authority, &founding.cluster_id, epoch, node_id)
 }
 
 /// Creates the key and the certificate of the first member of a cluster in this epoch.
@@ -219,7 +209,8 @@ fn first_member(
     data: &DataDir,
     info: &NodeInfo,
     authority: &Authority,
-    (cluster_id, epoch): (&str, u64),
+    cluster_id: &str,
+    epoch: u64,
     node_id: NodeId,
 ) -> Result<(NodeIdentity, Node), Error> {
     check_address("the advertised address", &info.advertise)?;
@@ -243,11 +234,11 @@ impl NodeIdentity {
         let Some(stored) = store::read::<store::Stored>(data, FILE)? else {
             return Ok(None);
         };
-        let made = Self::new(stored, data);
-        made.map(Some).map_err(|error| Error::Corrupt {
+        let identity = Self::new(stored, data).map_err(|error| Error::Corrupt {
             file: data.path().join(FILE),
             reason: error.to_string(),
-        })
+        })?;
+        Ok(Some(identity))
     }
 
     fn new(stored: store::Stored, data: &DataDir) -> Result<Self, Error> {
@@ -303,12 +294,13 @@ impl NodeIdentity {
     /// Installs and saves a renewed node certificate and its CA certificate. The key is unchanged.
     /// Open connections keep the old node certificate.
     pub(crate) fn renew(&self, certificate_pem: &str, ca_pem: &str) -> Result<(), Error> {
-        let before = self.live.0.swap(Arc::new(Certificate::new(
-            &self.key,
-            certificate_pem,
-            ca_pem,
-        )?));
-        self.store().inspect_err(|_| self.live.0.store(before))
+        let renewed = Certificate::new(&self.key, certificate_pem, ca_pem)?;
+        let previous = self.live.0.swap(Arc::new(renewed));
+        if let Err(error) = self.store() {
+            self.live.0.store(previous);
+            return Err(error);
+        }
+        Ok(())
     }
 
     /// A signing request for this node's key.
@@ -346,13 +338,10 @@ impl NodeIdentity {
 
     /// The identity of this node in the Raft group. Other members reach it at `address`.
     pub(crate) fn raft_identity(&self, address: String) -> raft::Identity {
-        let node_id = self.node_id;
-        let cluster_id = self.cluster_id.clone();
-        let epoch = self.epoch;
         raft::Identity {
-            node_id,
-            cluster_id,
-            epoch,
+            node_id: self.node_id,
+            cluster_id: self.cluster_id.clone(),
+            epoch: self.epoch,
             address,
         }
     }
@@ -397,33 +386,29 @@ fn founding(cluster: &Cluster) -> Result<&Founding, Error> {
         .ok_or_else(|| Error::refused(Code::Unavailable, "the cluster is not formed yet"))
 }
 
-/// Fails if this is not a `host:port` that others can connect to.
-pub(crate) fn check_address(what: &str, address: &str) -> Result<(), Error> {
-    let bad = |reason: &str| {
-        Err(Error::refused(
-            Code::Invalid,
-            format!("{what} {address:?} {reason}"),
-        ))
+/// Fails if this is not a `host:port` that others can connect to. `label` names it in the error.
+pub(crate) fn check_address(label: &str, address: &str) -> Result<(), Error> {
+    let invalid = |reason: &str| {
+        let message = format!("{label} {address:?} {reason}");
+        Err(Error::refused(Code::Invalid, message))
     };
     let Some((host, port)) = address.rsplit_once(':') else {
-        return bad("is not HOST:PORT");
+        return invalid("is not HOST:PORT");
     };
     if !port.parse::<u16>().is_ok_and(|port| port != 0) {
-        return bad("needs a port between 1 and 65535");
+        return invalid("needs a port between 1 and 65535");
     }
 
     let bare = base::address::without_brackets(host);
     match bare.parse::<std::net::IpAddr>() {
         Ok(ip) if ip.is_unspecified() || ip.is_multicast() => {
-            bad("can't be reached from other nodes")
+            invalid("can't be reached from other nodes")
         }
         Ok(_) => Ok(()),
         Err(_) if rustls_pki_types::DnsName::try_from(bare).is_ok() => Ok(()),
-        Err(_) => bad("needs a DNS name or an IP address before the port"),
+        Err(_) => invalid("needs a DNS name or an IP address before the port"),
     }
 }
-
-pub(crate) use store::{read as read_file, remove as remove_file, write as write_file};
 
 #[cfg(test)]
 mod tests;

@@ -11,12 +11,15 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// Returns when the process receives SIGTERM or SIGINT.
 pub(crate) async fn shutdown_signal() {
-    let (Ok(mut terminate), Ok(mut interrupt)) = (
-        signal(SignalKind::terminate()),
-        signal(SignalKind::interrupt()),
-    ) else {
+    let terminate = signal(SignalKind::terminate());
+    let interrupt = signal(SignalKind::interrupt());
+    let Ok(mut terminate) = terminate else {
         return std::future::pending().await;
     };
+    let Ok(mut interrupt) = interrupt else {
+        return std::future::pending().await;
+    };
+
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}

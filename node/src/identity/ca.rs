@@ -27,9 +27,8 @@ pub(crate) struct Key(KeyPair);
 
 impl Key {
     pub(crate) fn generate() -> Result<Self, Error> {
-        Ok(Self(
-            KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(certificate_error)?,
-        ))
+        let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(certificate_error)?;
+        Ok(Self(pair))
     }
 
     pub(crate) fn from_pem(pem: &str) -> Result<Self, Error> {
@@ -55,22 +54,18 @@ impl Key {
     pub(crate) fn csr(&self) -> Result<Vec<u8>, Error> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
-        Ok(params
+        let request = params
             .serialize_request(&self.0)
-            .map_err(certificate_error)?
-            .der()
-            .to_vec())
+            .map_err(certificate_error)?;
+        Ok(request.der().to_vec())
     }
 
     /// A self-signed certificate. It only proves that its holder has the private key.
     pub(super) fn self_signed(&self) -> Result<CertificateDer<'static>, Error> {
         let params = CertificateParams::new(vec!["joining.phalanx.internal".to_owned()])
             .map_err(certificate_error)?;
-        Ok(params
-            .self_signed(&self.0)
-            .map_err(certificate_error)?
-            .der()
-            .clone())
+        let signed = params.self_signed(&self.0).map_err(certificate_error)?;
+        Ok(signed.der().clone())
     }
 }
 
@@ -118,9 +113,9 @@ impl Authority {
 
     /// Signs a certificate (PEM) for the key in this request, with the names of this node.
     pub(crate) fn sign(&self, csr_der: &[u8], id: NodeId, node: &Node) -> Result<String, Error> {
-        let key =
-            SubjectPublicKeyInfo::from_der(csr::public_key(csr_der).map_err(certificate_error)?)
-                .map_err(certificate_error)?;
+        let key_der = csr::public_key(csr_der).map_err(certificate_error)?;
+        let key = SubjectPublicKeyInfo::from_der(key_der).map_err(certificate_error)?;
+
         // Nodes are identified by the node id in the subject. The names of the CA and of this
         // certificate contain the cluster id.
         let cluster_id = self.cluster_id()?;
@@ -138,10 +133,11 @@ impl Authority {
         params.not_after = (now + Duration::from_secs(LIFETIME_S)).into();
         params.serial_number = Some(serial());
         params.use_authority_key_identifier_extension = true;
-        Ok(params
+
+        let signed = params
             .signed_by(&key, &self.issuer)
-            .map_err(certificate_error)?
-            .pem())
+            .map_err(certificate_error)?;
+        Ok(signed.pem())
     }
 
     fn cluster_id(&self) -> Result<String, Error> {
@@ -189,9 +185,8 @@ pub(super) fn names(cluster_id: &str, id: NodeId, node: &Node) -> Vec<String> {
 /// Checks the signature of a signing request. Returns the SHA-256 digest of its key
 /// (SubjectPublicKeyInfo) as 64 hexadecimal digits.
 pub(crate) fn csr_public_key(csr_der: &[u8]) -> Result<String, Error> {
-    Ok(tokens::sha256_hex(
-        csr::public_key(csr_der).map_err(certificate_error)?,
-    ))
+    let key_der = csr::public_key(csr_der).map_err(certificate_error)?;
+    Ok(tokens::sha256_hex(key_der))
 }
 
 /// The SHA-256 digest of a certificate's key (SubjectPublicKeyInfo), as 64 hexadecimal digits.
@@ -201,15 +196,13 @@ pub(crate) fn leaf_public_key(der: &[u8]) -> Result<String, Error> {
 
 /// Returns when a certificate expires, in milliseconds since the Unix epoch.
 pub(super) fn expires_at_ms(der: &[u8]) -> Result<u64, Error> {
-    Ok(u64::try_from(parse(der)?.validity().not_after.timestamp())
-        .unwrap_or(0)
-        .saturating_mul(1000))
+    let not_after_s = parse(der)?.validity().not_after.timestamp();
+    Ok(u64::try_from(not_after_s).unwrap_or(0).saturating_mul(1000))
 }
 
 fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Error> {
-    Ok(x509_parser::parse_x509_certificate(der)
-        .map_err(certificate_error)?
-        .1)
+    let (_, parsed) = x509_parser::parse_x509_certificate(der).map_err(certificate_error)?;
+    Ok(parsed)
 }
 
 /// The first certificate of a PEM text.
@@ -231,7 +224,7 @@ fn named(name: &str) -> DistinguishedName {
     distinguished
 }
 
-/// 127 random bits, positive and not 0 (RFC 5280, section 4.1.2.2).
+/// 126 random bits, positive and not 0 (RFC 5280, section 4.1.2.2).
 fn serial() -> SerialNumber {
     let mut bytes = tokens::random::<16>();
     bytes[0] = bytes[0] & 0x3f | 0x40;

@@ -60,11 +60,10 @@ pub fn public_key(request: &[u8]) -> Result<&[u8], SigningRequestError> {
     if algorithm.algorithm != OID_SIG_ECDSA_WITH_SHA256 || algorithm.parameters.is_some() {
         return Err(SigningRequestError::UnsupportedAlgorithm);
     }
-    UnparsedPublicKey::new(
-        &ECDSA_P256_SHA256_ASN1,
-        &info.subject_pki.subject_public_key.data,
-    )
-    .verify(info.raw, &parsed.signature_value.data)
-    .map_err(|_| SigningRequestError::BadSignature)?;
+
+    let point = &info.subject_pki.subject_public_key.data;
+    UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, point)
+        .verify(info.raw, &parsed.signature_value.data)
+        .map_err(|_| SigningRequestError::BadSignature)?;
     Ok(key)
 }

@@ -19,6 +19,11 @@ use crate::{
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The backoff after a failed attempt.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+const LIFETIME_MS: u64 = LIFETIME_S * 1000;
+/// Scales a random `u16` to at most 12 hours.
+const JITTER_STEP_MS: u64 = 659;
+/// How far the remaining validity may exceed the lifetime before the certificate is renewed.
+const CLOCK_TOLERANCE_MS: u64 = 3_600_000;
 
 /// Keeps this node's certificate valid.
 pub(crate) async fn keep_renewed(
@@ -26,12 +31,12 @@ pub(crate) async fn keep_renewed(
     mut cluster: watch::Receiver<Arc<Cluster>>,
 ) {
     // Up to 12 hours of jitter, so that nodes that joined together do not all renew at once.
-    let jitter_ms = u64::from(u16::from_be_bytes(tokens::random())) * 659;
+    let jitter_ms = u64::from(u16::from_be_bytes(tokens::random())) * JITTER_STEP_MS;
     loop {
-        let now = cluster.borrow_and_update().clone();
+        let current = cluster.borrow_and_update().clone();
         let mut wait = CHECK_INTERVAL;
-        if is_due(&identity, &now, jitter_ms) {
-            match renew(&identity, &now) {
+        if is_due(&identity, &current, jitter_ms) {
+            match renew(&identity, &current) {
                 Ok(()) => {
                     let ends_at_ms = identity.certificate_expires_at_ms();
                     tracing::info!(ends_at_ms, "renewed the certificate of this node");
@@ -66,25 +71,27 @@ fn is_due(identity: &NodeIdentity, cluster: &Cluster, jitter_ms: u64) -> bool {
     };
     let now_ms = Timestamp::now().as_millis();
     let left_ms = identity.certificate_expires_at_ms().saturating_sub(now_ms);
-    left_ms < LIFETIME_S * 1000 / 3 + jitter_ms
-        // The clock was ahead when it was signed.
-        || left_ms > LIFETIME_S * 1000 + 3_600_000
-        || !has_current_ca(identity, cluster)
-        || !identity.covers_addresses_of(node)
+
+    let expires_soon = left_ms < LIFETIME_MS / 3 + jitter_ms;
+    let was_clock_ahead = left_ms > LIFETIME_MS + CLOCK_TOLERANCE_MS;
+    if expires_soon || was_clock_ahead {
+        return true;
+    }
+    !has_current_ca(identity, cluster) || !identity.covers_addresses_of(node)
 }
 
 /// Signs a new certificate for this node, stores it, and uses it from then on.
 pub(crate) fn renew(identity: &NodeIdentity, cluster: &Cluster) -> Result<(), Error> {
     let refused = |reason: &str| Error::refused(Code::Denied, reason);
-    let node = cluster.nodes.get(&identity.node_id);
-    let node = node.ok_or_else(|| refused("the node is no longer a member of the cluster"))?;
+    let Some(node) = cluster.nodes.get(&identity.node_id) else {
+        return Err(refused("the node is no longer a member of the cluster"));
+    };
     let csr_der = identity.csr()?;
     if identity::csr_public_key(&csr_der)? != node.public_key {
         return Err(refused("the key is not the one that the node joined with"));
     }
+
     let authority = identity::authority(cluster)?;
-    identity.renew(
-        &authority.sign(&csr_der, identity.node_id, node)?,
-        &authority.certificate_pem,
-    )
+    let certificate_pem = authority.sign(&csr_der, identity.node_id, node)?;
+    identity.renew(&certificate_pem, &authority.certificate_pem)
 }

@@ -38,25 +38,25 @@ pub(crate) fn read<T: DeserializeOwned>(data: &DataDir, name: &str) -> Result<Op
             return Err(Error::File { file, source });
         }
     };
-    let corrupt = |reason: String| Error::Corrupt {
-        file: file.clone(),
-        reason,
-    };
 
     // JSON alone does not detect damage: with a flipped bit, the file could name another node or
     // cluster.
-    let sealed = text
-        .len()
-        .checked_sub(SEAL_BYTES)
-        .map(|at| text.split_at(at));
-    match sealed {
-        Some((json, sum)) if sum == seal(json).as_bytes() => serde_json::from_slice(json)
-            .map(Some)
-            .map_err(|error| corrupt(error.to_string())),
-        _ => Err(corrupt(
-            "the checksum in its last line does not match the rest".to_owned(),
-        )),
-    }
+    let Some(json) = unseal(&text) else {
+        let reason = "the checksum in its last line does not match the rest".to_owned();
+        return Err(Error::Corrupt { file, reason });
+    };
+    serde_json::from_slice(json)
+        .map(Some)
+        .map_err(|error| Error::Corrupt {
+            file,
+            reason: error.to_string(),
+        })
+}
+
+/// Returns the JSON of a file, if its checksum is correct.
+fn unseal(text: &[u8]) -> Option<&[u8]> {
+    let (json, checksum) = text.split_at(text.len().checked_sub(SEAL_BYTES)?);
+    (checksum == seal(json).as_bytes()).then_some(json)
 }
 
 /// The last line of a file, with the CRC-32 of everything before it.
@@ -78,15 +78,13 @@ pub(crate) fn write<T: Serialize>(data: &DataDir, name: &str, value: &T) -> Resu
 
 /// Removes the file durably, if it exists.
 pub(crate) fn remove(file: &Path) -> Result<(), Error> {
-    match fs::remove_file(file) {
-        Ok(()) => sync_parent(file).map_err(|source| Error::File {
-            file: file.to_owned(),
-            source,
-        }),
+    let removed = match fs::remove_file(file) {
+        Ok(()) => sync_parent(file),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        Err(source) => Err(Error::File {
-            file: file.to_owned(),
-            source,
-        }),
-    }
+        Err(error) => Err(error),
+    };
+    removed.map_err(|source| Error::File {
+        file: file.to_owned(),
+        source,
+    })
 }

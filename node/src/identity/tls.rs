@@ -66,9 +66,9 @@ impl Certificate {
         }
 
         let expires_at_ms = ca::expires_at_ms(&leaf)?;
-        let inside =
-            UnixTime::since_unix_epoch(Duration::from_millis(expires_at_ms.saturating_sub(60_000)));
-        chain(&leaf, &root, inside).map_err(|error| {
+        let before_expiry =
+            Duration::from_millis(expires_at_ms).saturating_sub(Duration::from_secs(60));
+        chain(&leaf, &root, UnixTime::since_unix_epoch(before_expiry)).map_err(|error| {
             Error::Certificate(format!(
                 "the certificate was not signed by the cluster's CA: {error}"
             ))
@@ -86,15 +86,14 @@ impl Certificate {
 
     /// True if the certificate contains this DNS name or IP address.
     pub(super) fn is_valid_for(&self, name: String) -> bool {
-        let parsed = self
-            .certified
-            .cert
-            .first()
-            .map(rustls::server::ParsedCertificate::try_from);
-        let (Some(Ok(parsed)), Ok(name)) = (parsed, ServerName::try_from(name)) else {
+        let Some(leaf) = self.certified.cert.first() else {
             return false;
         };
-        rustls::client::verify_server_name(&parsed, &name).is_ok()
+        let Ok(parsed) = rustls::server::ParsedCertificate::try_from(leaf) else {
+            return false;
+        };
+        ServerName::try_from(name)
+            .is_ok_and(|name| rustls::client::verify_server_name(&parsed, &name).is_ok())
     }
 }
 
@@ -110,7 +109,7 @@ fn certify(key: &Key, chain: Vec<CertificateDer<'static>>) -> Result<CertifiedKe
 pub(crate) fn chain(
     leaf: &CertificateDer<'_>,
     ca: &CertificateDer<'_>,
-    at: UnixTime,
+    time: UnixTime,
 ) -> Result<(), rustls::Error> {
     let mut roots = RootCertStore::empty();
     roots.add(ca.clone().into_owned())?;
@@ -119,7 +118,7 @@ pub(crate) fn chain(
         &parsed,
         &roots,
         &[],
-        at,
+        time,
         supported().all,
     )
 }
@@ -242,16 +241,17 @@ pub(crate) fn server_for_dial_back(key: &Key) -> Result<Arc<ServerConfig>, Error
 }
 
 /// Checks the certificate of a server and the rest of its chain, at this time.
-pub(crate) type ServerCheck = dyn Fn(&CertificateDer<'_>, &[CertificateDer<'_>], UnixTime) -> Result<(), rustls::Error>
-    + Send
-    + Sync;
+pub(crate) type ServerCheck =
+    dyn Fn(&CertificateDer<'_>, &[CertificateDer<'_>], UnixTime) -> CheckResult + Send + Sync;
+type CheckResult = Result<(), rustls::Error>;
 
 /// TLS to a server whose certificates are only checked by `check`. TLS still verifies that the
 /// server has the private key.
 pub(crate) fn client_checked_by(check: Box<ServerCheck>) -> Result<ClientConfig, Error> {
-    let config = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
-    let config = config.map_err(certificate_error)?.dangerous();
-    let mut config = config
+    let mut config = ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&TLS13])
+        .map_err(certificate_error)?
+        .dangerous()
         .with_custom_certificate_verifier(Arc::new(CallbackVerifier(check)))
         .with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec()];
@@ -271,12 +271,12 @@ impl ServerCertVerifier for CallbackVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         _: &ServerName<'_>,
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        (self.0)(leaf, others, now).map(|()| ServerCertVerified::assertion())
+        (self.0)(leaf, intermediates, now).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

@@ -41,10 +41,12 @@ impl Installed {
 
     fn remove(&self) -> Result<(), Error> {
         let mut contexts = Contexts::load(&self.path)?;
-        // Another process may have replaced it.
-        if contexts.contexts.remove(self.name) != self.context || self.context.is_none() {
+        let removed = contexts.contexts.remove(self.name);
+        // Another process may have replaced the context.
+        if self.context.is_none() || removed != self.context {
             return Ok(());
         }
+
         // The user may have chosen another context in the meantime.
         if contexts.current.as_deref() == Some(self.name) {
             contexts.current.clone_from(&self.previous);

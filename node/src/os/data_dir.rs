@@ -20,6 +20,8 @@ pub(crate) const OLD_DIR_PREFIX: &str = "removed-";
 const SECRET_FILES: [&str; 5] = ["identity.json", "forming.json", "log", "snapshots", "store"];
 /// The permission bits of all users except the owner.
 const NON_OWNER_BITS: u32 = 0o077;
+/// The owner's permission bits, with the setuid, setgid and sticky bits.
+const OWNER_BITS: u32 = 0o7700;
 /// The sticky bit, which world-writable directories such as `/tmp` have.
 const STICKY: u32 = 0o1000;
 
@@ -46,7 +48,7 @@ pub(crate) fn make_private(folder: &Path) -> io::Result<()> {
 /// still private.
 fn restrict_to_owner(folder: &Path) -> io::Result<()> {
     let mode = match fs::metadata(folder) {
-        Ok(found) => found.permissions().mode(),
+        Ok(metadata) => metadata.permissions().mode(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return DirBuilder::new().recursive(true).mode(0o700).create(folder);
         }
@@ -57,9 +59,10 @@ fn restrict_to_owner(folder: &Path) -> io::Result<()> {
     }
 
     let is_shared = mode & STICKY != 0 || fs::canonicalize(folder)?.parent().is_none();
-    let closed = match is_shared {
-        true => Err(io::Error::other("all users of this machine need it")),
-        false => fs::set_permissions(folder, Permissions::from_mode(mode & 0o7700)),
+    let closed = if is_shared {
+        Err(io::Error::other("all users of this machine need it"))
+    } else {
+        fs::set_permissions(folder, Permissions::from_mode(mode & OWNER_BITS))
     };
     match closed {
         Ok(()) => {
@@ -79,35 +82,34 @@ fn restrict_to_owner(folder: &Path) -> io::Result<()> {
     // Restrict the files too, because another process may already have the directory open, or
     // restricting the directory may have failed.
     for name in SECRET_FILES {
-        close(&folder.join(name));
+        restrict_recursively(&folder.join(name));
     }
     Ok(())
 }
 
 /// Recursively removes the group and other permissions from a path. Skips files that other users
 /// own.
-fn close(path: &Path) {
-    let Ok(found) = fs::symlink_metadata(path) else {
+fn restrict_recursively(path: &Path) {
+    let Ok(metadata) = fs::symlink_metadata(path) else {
         return;
     };
-    if found.is_symlink() {
+    if metadata.is_symlink() {
         return;
     }
-    if found.permissions().mode() & NON_OWNER_BITS != 0
-        && let Err(error) = fs::set_permissions(
-            path,
-            Permissions::from_mode(found.permissions().mode() & 0o7700),
-        )
+
+    let mode = metadata.permissions().mode();
+    if mode & NON_OWNER_BITS != 0
+        && let Err(error) = fs::set_permissions(path, Permissions::from_mode(mode & OWNER_BITS))
     {
         tracing::warn!(path = %path.display(), %error, "other users may be able to read this");
     }
 
-    if found.is_dir() {
-        fs::read_dir(path)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .for_each(|entry| close(&entry.path()));
+    if metadata.is_dir()
+        && let Ok(entries) = fs::read_dir(path)
+    {
+        for entry in entries.flatten() {
+            restrict_recursively(&entry.path());
+        }
     }
 }
 
@@ -116,25 +118,25 @@ fn close(path: &Path) {
 /// # Errors
 /// Fails if another process uses the directory, or the directory can't be used.
 pub(crate) fn lock(data: &Path) -> anyhow::Result<fs::File> {
-    let what = || format!("use the data directory {}", data.display());
-    make_private(data).with_context(what)?;
-    let file = fs::File::create(data.join("lock")).with_context(what)?;
+    let action = || format!("use the data directory {}", data.display());
+    make_private(data).with_context(action)?;
+    let file = fs::File::create(data.join("lock")).with_context(action)?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(fs::TryLockError::WouldBlock) => {
             bail!("{} is in use by another gwnode", data.display())
         }
-        Err(fs::TryLockError::Error(error)) => Err(error).with_context(what),
+        Err(fs::TryLockError::Error(error)) => Err(error).with_context(action),
     }
 }
 
 /// Opens the local socket for the admin API.
 pub(crate) fn listen(path: &Path) -> anyhow::Result<UnixListener> {
-    let what = || format!("listen on {}", path.display());
+    let action = || format!("listen on {}", path.display());
     // Remove the stale socket of a killed process. Holding the lock proves that it no longer runs.
     let _ = fs::remove_file(path);
-    let listener = UnixListener::bind(path).with_context(what)?;
-    fs::set_permissions(path, Permissions::from_mode(0o600)).with_context(what)?;
+    let listener = UnixListener::bind(path).with_context(action)?;
+    fs::set_permissions(path, Permissions::from_mode(0o600)).with_context(action)?;
     Ok(listener)
 }
 

@@ -72,6 +72,12 @@ struct Wrapped {
     is_complete: bool,
 }
 
+/// The data key that wraps the stored key of a directory.
+enum WrappedBy {
+    CurrentKey,
+    PreviousKey,
+}
+
 impl DataKey {
     /// Reads a key file. The error never contains a part of it.
     pub(crate) fn read(file: PathBuf) -> Result<Self, String> {
@@ -105,7 +111,10 @@ impl DataKey {
 
 /// True if `path` exists, and leads into the directory `data`.
 pub(crate) fn is_inside(path: &Path, data: &Path) -> bool {
-    matches!((fs::canonicalize(path), fs::canonicalize(data)), (Ok(path), Ok(data)) if path.starts_with(&data))
+    let Ok(path) = fs::canonicalize(path) else {
+        return false;
+    };
+    fs::canonicalize(data).is_ok_and(|data| path.starts_with(data))
 }
 
 impl Wrapped {
@@ -126,9 +135,8 @@ impl Wrapped {
     }
 }
 
-/// Returns the key of an encrypted directory, and whether the current data key wraps it.
-/// Returns `None` for a plain directory.
-fn unwrap_key(data: &Path, key: Option<&DataKey>) -> anyhow::Result<Option<(Wrapped, bool)>> {
+/// Returns the key of an encrypted directory, or `None` for a plain directory.
+fn unwrap_key(data: &Path, key: Option<&DataKey>) -> anyhow::Result<Option<(Wrapped, WrappedBy)>> {
     let locked = |reason: String| Locked {
         data: data.to_owned(),
         reason,
@@ -139,6 +147,7 @@ fn unwrap_key(data: &Path, key: Option<&DataKey>) -> anyhow::Result<Option<(Wrap
              away and join as a new node"
         ))
     };
+
     let record = match fs::read(data.join(FILE)) {
         Ok(record) => record,
         Err(error) if is_absent(&error) && has_encrypted_file(data) => {
@@ -154,17 +163,22 @@ fn unwrap_key(data: &Path, key: Option<&DataKey>) -> anyhow::Result<Option<(Wrap
     let key = key.ok_or_else(|| {
         locked("and needs its data key: give it with --data-key-file FILE".to_owned())
     })?;
-    let by_current = Wrapped::decrypt(&key.current, message).map(|wrapped| (wrapped, true));
-    let found =
-        by_current.or_else(|| Some((Wrapped::decrypt(key.previous.as_ref()?, message)?, false)));
-    let (wrapped, is_current) = found.ok_or_else(|| {
-        locked(format!(
-            "but not with the data key in {}. Give the right key. For a rotation, put the old key \
-             in the second line",
-            key.file.display()
-        ))
-    })?;
-    Ok(Some((wrapped, is_current)))
+
+    if let Some(wrapped) = Wrapped::decrypt(&key.current, message) {
+        return Ok(Some((wrapped, WrappedBy::CurrentKey)));
+    }
+    if let Some(previous) = &key.previous
+        && let Some(wrapped) = Wrapped::decrypt(previous, message)
+    {
+        return Ok(Some((wrapped, WrappedBy::PreviousKey)));
+    }
+
+    let reason = format!(
+        "but not with the data key in {}. Give the right key. For a rotation, put the old key in \
+         the second line",
+        key.file.display()
+    );
+    Err(locked(reason).into())
 }
 
 /// Opens a data directory for reading, which may be encrypted. Changes nothing. To write files,
@@ -191,34 +205,33 @@ pub(crate) fn unlock(data: &Path, key: Option<&DataKey>) -> anyhow::Result<Unloc
 /// # Errors
 /// [`Locked`] if the key is missing or wrong. Also fails if the disk does.
 pub(crate) fn encrypt(data: &Path, key: Option<&DataKey>) -> anyhow::Result<DataDir> {
-    let found = unwrap_key(data, key)?;
+    let stored = unwrap_key(data, key)?;
     let Some(key) = key else {
         // Without a key, `unwrap_key` has refused an encrypted directory.
         return Ok(DataDir::plain(data));
     };
 
-    let what = || format!("encrypt the data directory {}", data.display());
-    let (mut wrapped, is_current) = found.unwrap_or_else(|| {
-        (
-            Wrapped {
-                key: tokens::random(),
-                is_complete: false,
-            },
-            false,
-        )
-    });
+    let action = || format!("encrypt the data directory {}", data.display());
+    let is_current = matches!(stored, Some((_, WrappedBy::CurrentKey)));
+    let mut wrapped = match stored {
+        Some((wrapped, _)) => wrapped,
+        None => Wrapped {
+            key: tokens::random(),
+            is_complete: false,
+        },
+    };
     if is_current {
         // An earlier process may have been killed before the name of the file was durable.
-        sync_parent(&data.join(FILE)).with_context(what)?;
+        sync_parent(&data.join(FILE)).with_context(action)?;
     } else {
-        wrapped.store(data, key).with_context(what)?;
+        wrapped.store(data, key).with_context(action)?;
     }
 
     let cipher = Cipher::new(&wrapped.key);
     if !wrapped.is_complete {
-        rewrite(data, &cipher).with_context(what)?;
+        rewrite(data, &cipher).with_context(action)?;
         wrapped.is_complete = true;
-        wrapped.store(data, key).with_context(what)?;
+        wrapped.store(data, key).with_context(action)?;
         tracing::info!(folder = %data.display(), "encrypted the data directory");
     }
     Ok(DataDir::encrypted(data, cipher))
@@ -253,12 +266,8 @@ fn with_old_data(data: &Path) -> io::Result<Vec<PathBuf>> {
     let mut folders = vec![data.to_owned()];
     for entry in fs::read_dir(data)? {
         let entry = entry?;
-        if entry
-            .file_name()
-            .to_string_lossy()
-            .starts_with(OLD_DIR_PREFIX)
-            && entry.path().is_dir()
-        {
+        let name = entry.file_name();
+        if name.to_string_lossy().starts_with(OLD_DIR_PREFIX) && entry.path().is_dir() {
             folders.push(entry.path());
         }
     }
@@ -268,14 +277,14 @@ fn with_old_data(data: &Path) -> io::Result<Vec<PathBuf>> {
 /// Lists the files in the entries [`REWRITTEN`].
 fn secret_files(data: &Path) -> io::Result<Vec<PathBuf>> {
     let mut pending = Vec::new();
-    let mut files = Vec::new();
     for folder in with_old_data(data)? {
-        pending.extend(
-            REWRITTEN
-                .iter()
-                .flat_map(|name| [folder.join(name), folder.join(format!("{name}.tmp"))]),
-        );
+        for name in REWRITTEN {
+            pending.push(folder.join(name));
+            pending.push(folder.join(format!("{name}.tmp")));
+        }
     }
+
+    let mut files = Vec::new();
     while let Some(path) = pending.pop() {
         if path.is_dir() {
             for entry in fs::read_dir(&path)? {

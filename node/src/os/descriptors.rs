@@ -63,12 +63,14 @@ impl Descriptors {
     fn divide(limit: u64) -> Self {
         // If the limit is very low, half of the descriptors are reserved.
         let end = |reserved: u64| limit - reserved.min(limit / 2);
+
         // A low limit is too small for a large cluster anyway.
         let members = if limit >= 8 * RESERVED_FOR_MEMBERS {
             RESERVED_FOR_MEMBERS
         } else {
             0
         };
+
         let fd = |end: u64| RawFd::try_from(end).unwrap_or(RawFd::MAX);
         let clients_max = usize::try_from(end(RESERVED + members) / DESCRIPTORS_PER_CLIENT)
             .unwrap_or(usize::MAX)

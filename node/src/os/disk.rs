@@ -28,7 +28,8 @@ pub(crate) async fn until_writable(data: PathBuf, node: NodeId) {
             break;
         };
         tracing::debug!(%error, "the disk does not accept writes yet");
-        delay = TURN * (u32::try_from(node.0.saturating_sub(1)).unwrap_or_default() % TURNS);
+        let turn = u32::try_from(node.0.saturating_sub(1)).unwrap_or_default() % TURNS;
+        delay = TURN * turn;
         tokio::time::sleep(INTERVAL).await;
     }
     tokio::time::sleep(delay).await;

@@ -42,24 +42,20 @@ impl StoredFile {
     /// Replaces the file. Logs an error, and returns `false` then. Blocks on file I/O.
     pub(crate) fn save(self, data: &DataDir, content: &[u8]) -> bool {
         let file = data.path().join(self.0);
-        data.encode(&journal::seal(self.0.as_bytes(), content))
-            .and_then(|stored| write_atomically(&file, &stored))
-            .inspect_err(
-                |error| tracing::warn!(%error, file = %file.display(), "can't store a file"),
-            )
-            .is_ok()
+        let sealed = journal::seal(self.0.as_bytes(), content);
+        let written = data
+            .encode(&sealed)
+            .and_then(|stored| write_atomically(&file, &stored));
+        if let Err(error) = &written {
+            tracing::warn!(%error, file = %file.display(), "can't store a file");
+        }
+        written.is_ok()
     }
 
     /// Returns the time since the file was last saved or touched. Blocks on file I/O.
     pub(crate) fn age(self, data: &DataDir) -> Option<Duration> {
-        data.path()
-            .join(self.0)
-            .metadata()
-            .ok()?
-            .modified()
-            .ok()?
-            .elapsed()
-            .ok()
+        let metadata = data.path().join(self.0).metadata().ok()?;
+        metadata.modified().ok()?.elapsed().ok()
     }
 
     /// Records that the file is still up to date, if it exists.
@@ -82,17 +78,18 @@ impl StoredFile {
         value: T,
         written: &mut T,
     ) -> bool {
-        if value != *written {
-            let data = data.clone();
-            let json = serde_json::to_vec(&value);
-            let saving =
-                panics::spawn_blocking(move || json.is_ok_and(|json| self.save(&data, &json)));
-            if !saving.await.unwrap_or(false) {
-                return false;
-            }
+        if value == *written {
+            return true;
+        }
+
+        let data = data.clone();
+        let json = serde_json::to_vec(&value);
+        let saving = panics::spawn_blocking(move || json.is_ok_and(|json| self.save(&data, &json)));
+        let is_saved = saving.await.unwrap_or(false);
+        if is_saved {
             *written = value;
         }
-        true
+        is_saved
     }
 }
 
