@@ -1,8 +1,9 @@
 //! Notifies webhooks of problems and reverted changes, once for the cluster and without Raft (ADR
 //! 0120).
 //!
-//! The reachable node with the lowest id is the sender. `tracker` decides what is due, `ledger` is
-//! the shared record of deliveries, and `message` is the format. This file does the I/O.
+//! The reachable node with the lowest id is the sender. `tracker` finds the due notifications,
+//! `ledger` is the shared record of deliveries, and `message` is the format. This file does the
+//! I/O.
 
 mod ledger;
 mod message;
@@ -71,13 +72,9 @@ impl Notifier {
     /// Exchanges the ledger with all nodes.
     async fn share(&self, member: &Member) {
         let question = ShareLedger(self.ledger.lock().clone());
-        for known in member
-            .ask_within(&question, ANSWER_TIMEOUT)
-            .await
-            .answers
-            .into_values()
-        {
-            self.ledger.lock().merge(known);
+        let received = member.ask_within(&question, ANSWER_TIMEOUT).await;
+        for ledger in received.answers.into_values() {
+            self.ledger.lock().merge(ledger);
         }
     }
 }
@@ -91,7 +88,7 @@ impl Question for CanSend {
     type Answer = bool;
 }
 
-/// Tells a node what was delivered, and asks what that node knows.
+/// Sends this node's ledger to another node, which answers with the merged ledger.
 #[derive(Serialize, Deserialize)]
 struct ShareLedger(Ledger);
 
@@ -127,11 +124,11 @@ async fn can_send(node: Arc<Node>, _: CanSend) -> Result<bool, String> {
     let has_webhooks = node
         .with_gateway(Gateway::webhooks)
         .is_ok_and(|webhooks| !webhooks.is_empty());
-    Ok(has_webhooks
-        && node
-            .member
-            .get()
-            .is_some_and(|member| !member.draining.is_cancelled()))
+    let is_active = node
+        .member
+        .get()
+        .is_some_and(|member| !member.draining.is_cancelled());
+    Ok(has_webhooks && is_active)
 }
 
 async fn merge_ledger(
@@ -143,6 +140,7 @@ async fn merge_ledger(
         .iter()
         .map(subscriber)
         .collect();
+
     let mut ledger = notifier.ledger.lock();
     ledger.merge(question.0);
     ledger.prune(
@@ -178,26 +176,19 @@ pub(crate) async fn run(notifier: Arc<Notifier>, node: Arc<Node>, member: Arc<Me
     loop {
         let begun = Instant::now();
         let webhooks = node.with_gateway(Gateway::webhooks).unwrap_or_default();
-        let mut finished = None;
+        let mut has_finished = false;
         if !webhooks.is_empty() && !member.consensus.was_removed_itself() {
-            finished = member
-                .draining
-                .run_until_cancelled(Box::pin(sender.round(&member, &webhooks)))
-                .await;
+            let round = Box::pin(sender.round(&member, &webhooks));
+            has_finished = member.draining.run_until_cancelled(round).await.is_some();
         }
-        if finished.is_none() {
+
+        if has_finished {
+            tokio::time::sleep_until(begun + INTERVAL).await;
+        } else {
             sender.tracker = Tracker::default();
             sender.notifier.doctor.webhooks.retain(|_| false);
+            tokio::time::sleep_until(begun + IDLE_INTERVAL).await;
         }
-        tokio::time::sleep_until(
-            begun
-                + if finished.is_some() {
-                    INTERVAL
-                } else {
-                    IDLE_INTERVAL
-                },
-        )
-        .await;
     }
 }
 
@@ -245,36 +236,19 @@ impl Sender {
             self.busy.remove(&sink);
         }
         let subscribers: Vec<Subscriber> = webhooks.iter().map(subscriber).collect();
-        let due = self
-            .tracker
-            .advance(&observation, &subscribers, &self.notifier.ledger.lock());
+        let due = {
+            let ledger = self.notifier.ledger.lock();
+            self.tracker.advance(&observation, &subscribers, &ledger)
+        };
+
         let mut waiting = BTreeSet::new();
-        for (webhook, records) in webhooks
-            .iter()
-            .zip(due)
-            .filter(|(_, records)| !records.is_empty())
-        {
+        for (webhook, records) in webhooks.iter().zip(due) {
+            if records.is_empty() {
+                continue;
+            }
             waiting.insert(&webhook.name);
-            if self.busy.insert(webhook.name.clone()) {
-                let notifications: Vec<&Notification> =
-                    records.iter().map(|record| &record.notification).collect();
-                let body = message::body(
-                    webhook.spec.format,
-                    &member.identity.cluster_id,
-                    &self.node.settings.name,
-                    &notifications,
-                );
-                let notifier = self.notifier.clone();
-                let node = self.node.clone();
-                let member = member.clone();
-                self.deliveries.spawn(Box::pin(deliver(
-                    notifier,
-                    node,
-                    member,
-                    webhook.clone(),
-                    body,
-                    records,
-                )));
+            if !self.busy.contains(&webhook.name) {
+                self.start_delivery(member, webhook, records);
             }
         }
 
@@ -282,6 +256,28 @@ impl Sender {
             .doctor
             .webhooks
             .retain(|sink| waiting.contains(sink));
+    }
+
+    fn start_delivery(&mut self, member: &Arc<Member>, webhook: &Webhook, records: Vec<Record>) {
+        self.busy.insert(webhook.name.clone());
+
+        let notifications: Vec<&Notification> =
+            records.iter().map(|record| &record.notification).collect();
+        let body = message::body(
+            webhook.spec.format,
+            &member.identity.cluster_id,
+            &self.node.settings.name,
+            &notifications,
+        );
+        let delivery = deliver(
+            self.notifier.clone(),
+            self.node.clone(),
+            member.clone(),
+            webhook.clone(),
+            body,
+            records,
+        );
+        self.deliveries.spawn(Box::pin(delivery));
     }
 }
 
@@ -298,10 +294,8 @@ async fn is_sender(member: &Member) -> bool {
     };
     let lower: Vec<NodeId> = others.into_iter().filter(|id| *id < me).collect();
     for ids in lower.chunks(ASKED_AT_ONCE) {
-        if join_all(ids.iter().copied().map(can_send))
-            .await
-            .contains(&true)
-        {
+        let answers = join_all(ids.iter().copied().map(can_send)).await;
+        if answers.contains(&true) {
             return false;
         }
     }
@@ -329,8 +323,9 @@ async fn observe(node: &Node, member: &Member) -> Observation {
         .events()
         .take_while(|event| now_ms.saturating_sub(event.at_ms) < REVERT_AGE_MAX_MS);
     let reverts = recent
-        .filter_map(|event| event.revision.zip(Notification::reverted(event)))
+        .filter_map(|event| Some((event.revision?, Notification::reverted(event)?)))
         .collect();
+
     let members = member
         .consensus
         .cluster()
@@ -358,36 +353,30 @@ async fn deliver(
     body: String,
     records: Vec<Record>,
 ) -> Name {
-    let outcome = post_or_relay(
-        &node,
-        &member,
-        &Relay {
-            sink: webhook.name.clone(),
-            body,
-        },
-    )
-    .await;
-    let backoff = outcome
-        .as_ref()
-        .err()
-        .and_then(|failure| failure.retry_after)
-        .unwrap_or_default();
-    let outcome = outcome.map_err(|failure| failure.reason);
-    if let Err(reason) = &outcome {
-        tracing::warn!(
-            sink = %webhook.name,
-            %reason,
-            "notifications were not delivered, and are sent again"
-        );
-    } else {
-        notifier
-            .ledger
-            .lock()
-            .add(&subscriber(&webhook).id, records);
-        notifier.share(&member).await;
-    }
+    let request = Relay {
+        sink: webhook.name.clone(),
+        body,
+    };
+    let statuses = &notifier.doctor.webhooks;
+    let backoff = match post_or_relay(&node, &member, &request).await {
+        Ok(()) => {
+            let sink_id = subscriber(&webhook).id;
+            notifier.ledger.lock().add(&sink_id, records);
+            notifier.share(&member).await;
+            statuses.record(&webhook.name, Ok(()));
+            Duration::ZERO
+        }
+        Err(failure) => {
+            tracing::warn!(
+                sink = %webhook.name,
+                reason = %failure.reason,
+                "notifications were not delivered, and are sent again"
+            );
+            statuses.record(&webhook.name, Err(failure.reason));
+            failure.retry_after.unwrap_or_default()
+        }
+    };
 
-    notifier.doctor.webhooks.record(&webhook.name, outcome);
     tokio::time::sleep(backoff.min(RETRY_AFTER_MAX)).await;
     webhook.name
 }
@@ -407,16 +396,13 @@ pub(crate) async fn send_test(
         &node.settings.name,
         &[&Notification::test(&webhook.name)],
     );
-    Box::pin(post_or_relay(
-        node,
-        member,
-        &Relay {
-            sink: webhook.name.clone(),
-            body,
-        },
-    ))
-    .await
-    .map_err(|failure| failure.reason)
+    let request = Relay {
+        sink: webhook.name.clone(),
+        body,
+    };
+    Box::pin(post_or_relay(node, member, &request))
+        .await
+        .map_err(|failure| failure.reason)
 }
 
 async fn post(node: &Node, request: &Relay) -> Result<(), WebhookFailure> {
@@ -432,10 +418,12 @@ async fn post_or_relay(
     member: &Member,
     request: &Relay,
 ) -> Result<(), WebhookFailure> {
+    // A failure has `retry_after` only if the receiver has responded.
     let own = match post(node, request).await {
         Err(failure) if failure.retry_after.is_none() => failure,
         answered => return answered,
     };
+
     let mut relays = member::others(
         &member.consensus.cluster().borrow(),
         member.identity.node_id,

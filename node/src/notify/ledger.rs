@@ -41,13 +41,14 @@ impl Ledger {
 
     /// Adds delivered records. The higher counter wins.
     pub(super) fn add(&mut self, sink: &str, records: impl IntoIterator<Item = Record>) {
-        let known = self.0.entry(sink.to_owned()).or_default();
+        let latest = self.0.entry(sink.to_owned()).or_default();
         for record in records {
-            if known
-                .get(&record.notification.key)
-                .is_none_or(|old| old.counter < record.counter)
-            {
-                known.insert(record.notification.key.clone(), record);
+            let key = &record.notification.key;
+            let is_newer = latest
+                .get(key)
+                .is_none_or(|old| old.counter < record.counter);
+            if is_newer {
+                latest.insert(key.clone(), record);
             }
         }
     }
@@ -61,12 +62,12 @@ impl Ledger {
 
     /// Removes old records, except for the open problems of sinks that exist.
     pub(super) fn prune(&mut self, exists: impl Fn(&str) -> bool, now_ms: u64) {
-        self.0.retain(|sink, records| {
+        for (sink, records) in &mut self.0 {
             records.retain(|_, record| {
-                now_ms.saturating_sub(record.counter) < RETENTION_MS
-                    || (record.notification.is_open() && exists(sink))
+                let is_recent = now_ms.saturating_sub(record.counter) < RETENTION_MS;
+                is_recent || (record.notification.is_open() && exists(sink))
             });
-            !records.is_empty()
-        });
+        }
+        self.0.retain(|_, records| !records.is_empty());
     }
 }

@@ -166,13 +166,14 @@ pub(super) fn body(
     let lines: Vec<String> = notifications
         .iter()
         .take(LINES_MAX)
-        .map(|one| one.line())
+        .map(|notification| notification.line())
         .collect();
     let text = match notifications.len() - lines.len() {
         0 => lines.join("\n"),
         more => format!("{} (and {more} more notifications)", lines.join("\n")),
     };
     let text = format!("Cluster {cluster_id:.8}, from node {sender}:\n{text}");
+
     let body = if format == Some(WebhookFormat::Slack) {
         json!({"text": text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")})
     } else {

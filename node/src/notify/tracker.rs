@@ -28,6 +28,12 @@ pub(super) struct Subscriber {
     pub(super) ignore: Vec<String>,
 }
 
+impl Subscriber {
+    fn wants(&self, record: &Record) -> bool {
+        !self.ignore.contains(&record.notification.problem)
+    }
+}
+
 /// The input of one round.
 pub(super) struct Observation {
     /// The problems of `gwctl doctor`.
@@ -81,23 +87,20 @@ impl Tracker {
             .flat_map(|sink| ledger.open(&sink.id))
             .collect();
         let mut present: BTreeMap<String, &FoundProblem> = BTreeMap::new();
-        for problem in round
-            .problems
-            .iter()
-            .filter(|problem| problem.ended_ms.is_none() || is_event(problem))
-        {
-            present.entry(key_of(problem, &open)).or_insert(problem);
+        for problem in &round.problems {
+            if problem.ended_ms.is_none() || is_event(problem) {
+                present.entry(key_of(problem, &open)).or_insert(problem);
+            }
         }
         self.count_misses(round, &open, &present);
 
         let mut confirmed = Vec::new();
         for (key, problem) in &present {
             let is_old = round.now_ms.saturating_sub(problem.since_ms) >= SEEN_AGE_MS;
-            if is_event(problem) || self.seen.contains(key) || (self.is_taking_over && is_old) {
-                confirmed.push((
-                    Notification::found(key.clone(), problem),
-                    problem.nodes.clone(),
-                ));
+            let was_seen = self.seen.contains(key) || (self.is_taking_over && is_old);
+            if was_seen || is_event(problem) {
+                let notification = Notification::found(key.clone(), problem);
+                confirmed.push((notification, problem.nodes.clone()));
             }
         }
 
@@ -114,6 +117,7 @@ impl Tracker {
         due
     }
 
+    /// Counts for each open problem in how many rounds in a row it was missing.
     fn count_misses(
         &mut self,
         round: &Observation,
@@ -147,6 +151,7 @@ impl Tracker {
         }
     }
 
+    /// Returns the due notifications of one sink. `confirmed` has the problems with their finders.
     fn collect_due(
         &mut self,
         sink: &Subscriber,
@@ -164,45 +169,42 @@ impl Tracker {
                 finders,
             }
         };
-        let is_wanted = |record: &Record| !sink.ignore.contains(&record.notification.problem);
+
         let unsent = self.unsent.entry(sink.id.clone()).or_default();
-        let reverts = round
-            .reverts
-            .iter()
-            .filter(|(revision, _)| *revision > sink.created);
-        let reverts = reverts.map(|(_, notification)| (notification.clone(), Vec::new()));
-        for (notification, finders) in confirmed.iter().cloned().chain(reverts) {
+        for (notification, finders) in confirmed.iter().cloned() {
             unsent.insert(notification.key.clone(), record(notification, finders));
+        }
+        for (revision, revert) in &round.reverts {
+            if *revision > sink.created {
+                unsent.insert(revert.key.clone(), record(revert.clone(), Vec::new()));
+            }
         }
         unsent.retain(|key, waiting| {
             let is_delivered = ledger
                 .get(&sink.id, key)
                 .is_some_and(|last| last.notification.state == State::Found);
-            is_wanted(waiting)
-                && !is_delivered
-                && round.now_ms.saturating_sub(waiting.counter) < RETENTION_MS
+            let is_recent = round.now_ms.saturating_sub(waiting.counter) < RETENTION_MS;
+            sink.wants(waiting) && !is_delivered && is_recent
         });
 
         let mut due: Vec<Record> = unsent
             .values()
             .map(|waiting| record(waiting.notification.clone(), waiting.finders.clone()))
             .collect();
-        for last in ledger
-            .open(&sink.id)
-            .into_iter()
-            .filter(|last| is_wanted(last))
-        {
-            if self
-                .watches
-                .get(&last.notification.key)
-                .is_some_and(|watch| watch.misses >= MISSES_MIN)
-            {
+        for last in ledger.open(&sink.id) {
+            if sink.wants(last) && self.is_resolved(&last.notification.key) {
                 let mut notification = last.notification.clone();
                 notification.state = State::Resolved;
                 due.push(record(notification, Vec::new()));
             }
         }
         due
+    }
+
+    fn is_resolved(&self, key: &str) -> bool {
+        self.watches
+            .get(key)
+            .is_some_and(|watch| watch.misses >= MISSES_MIN)
     }
 }
 
@@ -239,12 +241,12 @@ fn key_of(problem: &FoundProblem, open: &[&Record]) -> String {
     if !problem.subject.is_empty() {
         return format!("{kind}/{}", problem.subject);
     }
-    let known = open.iter().find(|record| {
+    let same_problem = open.iter().find(|record| {
         record.notification.problem == kind
             && record.notification.subject.is_empty()
             && record.finders.iter().any(|id| problem.nodes.contains(id))
     });
-    match known {
+    match same_problem {
         Some(record) => record.notification.key.clone(),
         None => format!("{kind}/node-{}", problem.nodes.first().map_or(0, |id| id.0)),
     }
