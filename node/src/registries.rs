@@ -15,14 +15,11 @@ pub(crate) async fn follow(node: Arc<Node>) {
     let Ok(sources) = node.with_gateway(Gateway::sources) else {
         return;
     };
-    let config = node.config.clone();
-    let failures = node.registry_failures.clone();
-    Clients {
-        config,
+    let clients = Clients {
+        config: node.config.clone(),
         sources,
         connector: node.settings.options.connector(),
-        failures,
-    }
-    .run()
-    .await;
+        failures: node.registry_failures.clone(),
+    };
+    clients.run().await;
 }

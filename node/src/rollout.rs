@@ -57,7 +57,7 @@ struct LocalState {
     measurements: LocalMeasurements,
     /// Why this process has stopped serving a revision as its first node.
     fault: Option<(Revision, String)>,
-    /// What this node found when it last judged as the leader.
+    /// The result of this node's last round as the leader.
     findings: Findings,
 }
 
@@ -72,7 +72,7 @@ struct Findings {
 struct Finding {
     /// The time until the phase or step may end, in milliseconds.
     left_ms: u64,
-    /// What else it waits for.
+    /// Why the phase or step waits, apart from its time.
     note: Option<String>,
     /// The indexes of the rows that are worse.
     worse: Vec<usize>,
@@ -115,21 +115,18 @@ pub(crate) async fn lead(
     let node = &*node;
     let member = &*member;
     let round = |(phase, mut steps): (Option<PhaseWatch>, StepWatches)| async move {
-        let (config, mut findings) = (
-            member.consensus.config().borrow().clone(),
-            Findings::default(),
-        );
+        let config = member.consensus.config().borrow().clone();
         let mut phase = PhaseWatch::current(member, phase);
         steps.follow(&config);
+
+        let mut findings = Findings::default();
         if phase.is_some() || !steps.is_empty() {
             // All nodes have counted their requests up to this time.
             let now_s = Timestamp::now().as_millis().saturating_sub(JUDGE_DELAY_MS) / 1_000;
             let reports = Reports::collect(member).await;
             if let Some(phase) = &mut phase {
-                findings.phase = Some((
-                    phase.revision,
-                    phase.advance(node, member, &reports, now_s).await,
-                ));
+                let finding = phase.advance(node, member, &reports, now_s).await;
+                findings.phase = Some((phase.revision, finding));
             }
             findings.steps = steps.advance(node, member, &reports, now_s).await;
         }
@@ -169,12 +166,12 @@ pub(crate) async fn status(member: &Member) -> (Option<OpenChange>, Vec<CanarySt
 /// enough to judge it.
 fn is_over(began: Instant, duration: Duration, from_s: u64, now_s: u64) -> bool {
     let is_judged = now_s >= from_s.saturating_add(JUDGED_MIN_S);
-    began.elapsed()
-        >= if is_judged {
-            duration
-        } else {
-            duration + OVERTIME_MAX
-        }
+    let limit = if is_judged {
+        duration
+    } else {
+        duration + OVERTIME_MAX
+    };
+    began.elapsed() >= limit
 }
 
 /// Says why harm decides nothing, as the end of a sentence. `others` names the side that is no
@@ -190,13 +187,16 @@ fn explain(doubt: &Doubt, others: &str) -> String {
 
 /// Returns the responses without those to a client that alone is harmed.
 fn without_own_harm<'h>(responses: &Responses, harms: impl Iterator<Item = &'h Harm>) -> Responses {
-    harms.fold(responses.clone(), |rest, harm| match &harm.doubt {
-        Some(Doubt::OneClient(client)) => rest.without(client),
-        _ => rest,
-    })
+    let mut rest = responses.clone();
+    for harm in harms {
+        if let Some(Doubt::OneClient(client)) = &harm.doubt {
+            rest = rest.without(client);
+        }
+    }
+    rest
 }
 
-/// Returns the numbers that users see.
+/// Returns the response counts that users see.
 fn counts(responses: &Responses) -> ResponseCounts {
     let sum = responses.sum();
     ResponseCounts {

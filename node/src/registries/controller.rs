@@ -41,18 +41,20 @@ pub(crate) async fn lead(node: Arc<Node>, member: Arc<Member>) {
             member: member.clone(),
         }),
     };
-    let mut configs = member.consensus.config();
-    while configs
-        .wait_for(|config| controller::has_work(config))
-        .await
-        .is_ok()
-    {
+
+    let consensus = &member.consensus;
+    let mut configs = consensus.config();
+    loop {
+        let is_closed = configs
+            .wait_for(|config| controller::has_work(config))
+            .await
+            .is_err();
+        if is_closed {
+            return;
+        }
+
         if let Some(term) = member.leading_term()
-            && member
-                .consensus
-                .read_barrier(CATCH_UP_TIMEOUT)
-                .await
-                .is_ok()
+            && consensus.read_barrier(CATCH_UP_TIMEOUT).await.is_ok()
         {
             tokio::select! {
                 () = controllers.run() => {}
@@ -69,6 +71,10 @@ async fn until_term_ends(member: &Member, term: u64) {
     }
 }
 
+fn is_transient(code: Code) -> bool {
+    matches!(code, Code::Unavailable | Code::Timeout | Code::Conflict)
+}
+
 /// The cluster, as the controllers see it.
 struct Leader {
     node: Arc<Node>,
@@ -76,13 +82,14 @@ struct Leader {
 }
 
 impl Leader {
-    /// Returns the members, except those that `doctor` reports as `NodeDown`.
+    /// Returns the members that `doctor` does not report as `NodeDown`.
     async fn running_members(&self, limit: Duration) -> Vec<NodeId> {
         let member = &self.member;
         let consensus = &self.member.consensus;
         let followers = consensus.followers(limit).await;
         let status = consensus.status();
         let cluster = consensus.cluster().borrow().clone();
+
         let silence = member.silences();
         let is_down = |id: NodeId| {
             Reachability::new(
@@ -94,6 +101,7 @@ impl Leader {
             )
             .is_down()
         };
+
         let scaled_in = member.scaled_in(self.node.settings.cluster_size);
         cluster
             .nodes
@@ -115,9 +123,11 @@ impl Cluster for Leader {
             base: config.revision,
             ops: ops.to_vec(),
         };
+
         // A bug in the check of one object must not block the others.
-        panics::catch(|| admission::violations(&self.node.catalog, config, &change)).unwrap_or_else(
-            |panic| {
+        match panics::catch(|| admission::violations(&self.node.catalog, config, &change)) {
+            Ok(violations) => violations,
+            Err(panic) => {
                 let message = format!(
                     "a bug at {} has ended the check. Please report it",
                     panic.location()
@@ -127,8 +137,8 @@ impl Cluster for Leader {
                     path: String::new(),
                     message,
                 }]
-            },
-        )
+            }
+        }
     }
 
     async fn propose(
@@ -154,12 +164,7 @@ impl Cluster for Leader {
             Ok(Outcome::Conflict(_)) | Err(raft::Error::Conflict { .. }) => {
                 Err(Rejection::Outdated)
             }
-            Err(error)
-                if matches!(
-                    error.code(),
-                    Code::Unavailable | Code::Timeout | Code::Conflict
-                ) =>
-            {
+            Err(error) if is_transient(error.code()) => {
                 tracing::debug!(author, %error, "the controller's change is repeated later");
                 Err(Rejection::Unavailable)
             }
@@ -170,15 +175,9 @@ impl Cluster for Leader {
     async fn wait_until_served(&self, revision: Revision, limit: Duration) -> bool {
         let limit = limit + self.member.consensus.distance_allowance();
         let members = self.running_members(limit).await;
-        wait::for_members(
-            &self.member,
-            members,
-            usize::MAX,
-            Goal::Installed(revision),
-            limit,
-        )
-        .await
-        .is_empty()
+        let goal = Goal::Installed(revision);
+        let late = wait::for_members(&self.member, members, usize::MAX, goal, limit).await;
+        late.is_empty()
     }
 
     async fn lost_requests(&self) -> BTreeMap<Name, String> {

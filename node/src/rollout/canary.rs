@@ -11,7 +11,7 @@ use model::{
     rollout::{CanaryProgress, CanaryState, REQUESTS_MIN},
 };
 use tokio::time::Instant;
-use traffic::{Doubt, Measurement, Variant};
+use traffic::{Doubt, Harm, Measurement, Variant};
 
 use super::{
     Finding, counts, explain, fallback::find_obstacle_to_abort, is_over, measurements::Reports,
@@ -21,17 +21,14 @@ use crate::{blame::describe_symptom, cluster::member::Member, doctor::percent, n
 
 /// A step that lasts this many times its `every` is a problem.
 const OVERDUE_FACTOR: u32 = 3;
+/// The number of recent slices in which an outage holds a step.
+const OUTAGE_SLICES: usize = 27;
 
 /// Returns each route that has a canary, with its progress.
 fn all(config: &Config) -> impl Iterator<Item = (&Name, CanaryProgress)> {
-    let routes = config.routes.iter();
-    routes.filter_map(|(name, route)| {
-        Some((
-            name,
-            config
-                .canaries
-                .progress(name, route.spec.canary.as_deref()?),
-        ))
+    config.routes.iter().filter_map(|(name, route)| {
+        let canary = route.spec.canary.as_deref()?;
+        Some((name, config.canaries.progress(name, canary)))
     })
 }
 
@@ -43,7 +40,7 @@ pub(super) fn running(config: &Config) -> impl Iterator<Item = (&Name, CanaryPro
 #[derive(Default)]
 pub(super) struct StepWatches(BTreeMap<Name, (CanaryProgress, Instant)>);
 
-/// What becomes of a step.
+/// The result of judging a step.
 #[derive(Debug, PartialEq)]
 enum Decision {
     /// It continues, and may wait for something besides its time.
@@ -56,9 +53,11 @@ impl StepWatches {
     pub(super) fn follow(&mut self, config: &Config) {
         let mut old = std::mem::take(&mut self.0);
         for (route, progress) in running(config) {
-            let known = old.remove(route).filter(|(known, _)| *known == progress);
-            self.0
-                .insert(route.clone(), known.unwrap_or((progress, Instant::now())));
+            let began = match old.remove(route) {
+                Some((previous, began)) if previous == progress => began,
+                _ => Instant::now(),
+            };
+            self.0.insert(route.clone(), (progress, began));
         }
     }
 
@@ -98,44 +97,41 @@ impl StepWatches {
                     continue;
                 }
             };
-            let left_ms = clock::millis(progress.spec.every.saturating_sub(began.elapsed()));
-            findings.insert(
-                route.clone(),
-                Finding {
-                    left_ms,
-                    note,
-                    worse: Vec::new(),
-                },
-            );
+
+            let finding = Finding {
+                left_ms: clock::millis(progress.spec.every.saturating_sub(began.elapsed())),
+                note,
+                worse: Vec::new(),
+            };
+            findings.insert(route.clone(), finding);
         }
         findings
     }
 
     /// Returns a problem for each step that has waited too long.
     pub(super) fn find_overdue(&self, findings: &BTreeMap<Name, Finding>) -> Vec<FoundProblem> {
-        let overdue = self.0.iter().filter(|(_, (progress, began))| {
-            began.elapsed() >= progress.spec.every * OVERDUE_FACTOR
-        });
-        let describe = |(route, (progress, _)): (&Name, &(CanaryProgress, Instant))| {
-            let upstream = &progress.spec.upstream;
-            let at = progress.percent();
-            let note = findings.get(route)?.note.as_ref()?;
-            let what = format!("the canary {upstream} of route {route} stays at {at} %: {note}");
-            let next =
-                format!("gwctl rollout status. Then `gwctl rollout promote {route}` or `abort`");
-            let problem = FoundProblem::new(
-                ProblemKind::CanaryWaits,
-                route,
-                what,
-                "stay on their version",
-                next,
-            );
-            Some(FoundProblem {
-                routes: vec![route.clone()],
-                ..problem
-            })
-        };
-        overdue.filter_map(describe).collect()
+        let mut problems = Vec::new();
+        for (route, (progress, began)) in &self.0 {
+            if began.elapsed() >= progress.spec.every * OVERDUE_FACTOR
+                && let Some(finding) = findings.get(route)
+                && let Some(note) = &finding.note
+            {
+                problems.push(describe_overdue(route, progress, note));
+            }
+        }
+        problems
+    }
+}
+
+fn describe_overdue(route: &Name, progress: &CanaryProgress, note: &str) -> FoundProblem {
+    let upstream = &progress.spec.upstream;
+    let weight = progress.percent();
+    let what = format!("the canary {upstream} of route {route} stays at {weight} %: {note}");
+    let clients = "stay on their version";
+    let next = format!("gwctl rollout status. Then `gwctl rollout promote {route}` or `abort`");
+    FoundProblem {
+        routes: vec![route.clone()],
+        ..FoundProblem::new(ProblemKind::CanaryWaits, route, what, clients, next)
     }
 }
 
@@ -153,104 +149,106 @@ async fn commit(member: &Member, route: &Name, progress: Box<CanaryProgress>, de
         &format!("POST /v1/rollouts/{route}/{verb}"),
         message.clone(),
     );
-    match member
-        .consensus
-        .decide(
-            ClusterChange::SetCanary {
-                route: route.clone(),
-                progress,
-            },
-            action,
-        )
-        .await
-    {
+
+    let change = ClusterChange::SetCanary {
+        route: route.clone(),
+        progress,
+    };
+    match member.consensus.decide(change, action).await {
         Ok(()) => tracing::info!(target: "audit", "{message}"),
         Err(error) => tracing::debug!(%error, "a canary is judged again"),
     }
 }
 
-/// `is_due` says that the time of the step is over.
+/// Decides whether a step holds, fails or passes. `is_due` says that its time is over.
 fn judge(
     progress: &CanaryProgress,
     measurement: &Measurement,
     is_due: bool,
     now_s: u64,
 ) -> Decision {
-    let at = progress.percent();
+    let is_last_step = progress.percent() == 100;
     let canary = measurement.after.of_side(Variant::Canary);
-    let mut harms = measurement.judge_canary(at == 100, Some(Timestamp::from_secs(now_s)));
+    let mut harms = measurement.judge_canary(is_last_step, Some(Timestamp::from_secs(now_s)));
     if is_due && canary.sum().requests() >= REQUESTS_MIN {
-        harms.extend(measurement.judge_canary(at == 100, None));
+        harms.extend(measurement.judge_canary(is_last_step, None));
     }
 
-    let next = end_step(progress, measurement);
-    let is_own = |doubt: &Doubt| matches!(doubt, Doubt::OneClient(_));
+    // Harm without a doubt is the worst, and harm to a single client the mildest.
     let worst = harms
         .iter()
-        .min_by_key(|harm| harm.doubt.as_ref().map(is_own));
-    let note = match worst {
-        None => None,
-        Some(harm) => {
-            let (reason, symptom) = describe_symptom(harm.symptom);
-            let share = percent(harm.share);
-            let usual = percent(harm.usual);
-            let comparison = format!("it had {share} {symptom}, and the stable version {usual}");
-            let Some(doubt) = &harm.doubt else {
-                let failed = CanaryProgress {
-                    failure: Some(reason),
-                    ..next
-                };
-                return Decision::Move(
-                    Box::new(failed),
-                    format!("has failed at {at} %: {comparison}"),
-                );
-            };
-
-            let note = format!(
-                "{comparison}, but {}",
-                explain(doubt, "the stable version does")
-            );
-            if !is_own(doubt) {
-                return Decision::Hold(Some(note));
-            }
-            Some(note)
+        .min_by_key(|harm| harm.doubt.as_ref().map(is_one_client));
+    let mut note = None;
+    if let Some(harm) = worst {
+        let Some(doubt) = &harm.doubt else {
+            return fail_step(progress, measurement, harm);
+        };
+        let excuse = explain(doubt, "the stable version does");
+        note = Some(format!("{}, but {excuse}", compare_versions(harm)));
+        if !is_one_client(doubt) {
+            return Decision::Hold(note);
         }
-    };
+    }
+
     let tested = without_own_harm(&canary, harms.iter());
     let requests = tested.sum().requests();
     if requests < REQUESTS_MIN {
-        let all = measurement.after.sum().requests();
-        let hint = if requests == 0 && all >= REQUESTS_MIN {
-            ". Its `by` may have too few different values"
-        } else {
-            ""
-        };
-        let waits = format!(
-            "the canary needs {REQUESTS_MIN} requests, and has had {requests} of the route's \
-             {all}{hint}"
-        );
-        return Decision::Hold(note.or(Some(waits)));
+        let shortfall = describe_shortfall(requests, measurement.after.sum().requests());
+        return Decision::Hold(note.or(Some(shortfall)));
     }
 
     // An outage of both versions says nothing good about the canary. The last slice shows an outage
     // that is too new for the judge.
-    if [1, 27]
-        .into_iter()
-        .any(|slices| tested.last(slices).is_failing())
-    {
+    if tested.last(1).is_failing() || tested.last(OUTAGE_SLICES).is_failing() {
         return Decision::Hold(Some("most requests to the canary fail".to_owned()));
     }
     if !is_due {
         return Decision::Hold(note);
     }
+    pass_step(progress, measurement)
+}
 
-    let next = CanaryProgress {
-        step: next.step + 1,
-        ..next
+fn is_one_client(doubt: &Doubt) -> bool {
+    matches!(doubt, Doubt::OneClient(_))
+}
+
+fn compare_versions(harm: &Harm) -> String {
+    let (_, symptom) = describe_symptom(harm.symptom);
+    let share = percent(harm.share);
+    let usual = percent(harm.usual);
+    format!("it had {share} {symptom}, and the stable version {usual}")
+}
+
+/// Says that the canary has had too few `requests`, out of the route's `total`.
+fn describe_shortfall(requests: u64, total: u64) -> String {
+    let hint = if requests == 0 && total >= REQUESTS_MIN {
+        ". Its `by` may have too few different values"
+    } else {
+        ""
     };
+    format!(
+        "the canary needs {REQUESTS_MIN} requests, and has had {requests} of the route's \
+         {total}{hint}"
+    )
+}
+
+fn fail_step(progress: &CanaryProgress, measurement: &Measurement, harm: &Harm) -> Decision {
+    let (reason, _) = describe_symptom(harm.symptom);
+    let mut failed = end_step(progress, measurement);
+    failed.failure = Some(reason);
+
+    let weight = progress.percent();
+    let detail = format!("has failed at {weight} %: {}", compare_versions(harm));
+    Decision::Move(Box::new(failed), detail)
+}
+
+fn pass_step(progress: &CanaryProgress, measurement: &Measurement) -> Decision {
+    let mut next = end_step(progress, measurement);
+    next.step += 1;
+
     let stable = next.stable;
     let canary = next.canary;
-    let result = if at == 100 {
+    let result = if progress.percent() == 100 {
         "has passed".to_owned()
     } else {
         format!("goes to {} %", next.percent())
@@ -285,31 +283,30 @@ pub(crate) async fn next_step(
     config: &Config,
     route: &Name,
 ) -> Option<CanaryProgress> {
-    let progress = config
-        .canaries
-        .progress(route, config.routes.get(route)?.spec.canary.as_deref()?);
-    Some(end_step(
-        &progress,
-        &Reports::collect(member).await.step(route, &progress),
-    ))
+    let canary = config.routes.get(route)?.spec.canary.as_deref()?;
+    let progress = config.canaries.progress(route, canary);
+    let reports = Reports::collect(member).await;
+    Some(end_step(&progress, &reports.step(route, &progress)))
 }
 
 /// Describes all canaries.
 pub(super) fn describe_all(config: &Config, reports: &Reports) -> Vec<CanaryStatus> {
-    let status = |(route, progress): (&Name, CanaryProgress)| {
-        let status = end_step(&progress, &reports.step(route, &progress)).status(route);
-        let finding = reports.findings().and_then(|found| found.steps.get(route));
-        let left_ms = finding.map_or(clock::millis(progress.spec.every), |finding| {
-            finding.left_ms
-        });
-        match status.state {
-            CanaryState::Running => CanaryStatus {
-                left_ms: Some(left_ms),
-                note: finding.and_then(|one| one.note.clone()),
-                ..status
-            },
-            _ => status,
-        }
-    };
-    all(config).map(status).collect()
+    all(config)
+        .map(|(route, progress)| describe(route, &progress, reports))
+        .collect()
+}
+
+fn describe(route: &Name, progress: &CanaryProgress, reports: &Reports) -> CanaryStatus {
+    let mut status = end_step(progress, &reports.step(route, progress)).status(route);
+    if status.state != CanaryState::Running {
+        return status;
+    }
+
+    let finding = reports
+        .findings()
+        .and_then(|findings| findings.steps.get(route));
+    let whole_step_ms = clock::millis(progress.spec.every);
+    status.left_ms = Some(finding.map_or(whole_step_ms, |finding| finding.left_ms));
+    status.note = finding.and_then(|finding| finding.note.clone());
+    status
 }

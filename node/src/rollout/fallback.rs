@@ -114,14 +114,8 @@ async fn find_moves(
 
     let mut moves: Vec<Vec<String>> = Vec::new();
     for reroute in routing.await.ok()? {
-        moves.push(
-            reroute
-                .from
-                .iter()
-                .chain(&reroute.to)
-                .map(Name::to_string)
-                .collect(),
-        );
+        let routes = reroute.from.iter().chain(&reroute.to);
+        moves.push(routes.map(Name::to_string).collect());
     }
     (!moves.is_empty()).then_some(moves)
 }
@@ -166,8 +160,11 @@ impl Revert<'_> {
 
         for kind in [Kind::Route, Kind::TcpRoute] {
             for name in self.old.names(kind) {
-                let route = self.old.routes.get(&name).filter(|_| kind == Kind::Route);
-                let is_dead = dead.iter().any(|other| other == name.as_str());
+                let route = match kind {
+                    Kind::Route => self.old.routes.get(&name),
+                    _ => None,
+                };
+                let is_dead = dead.iter().any(|route| route == name.as_str());
                 if route.is_some() && (is_dead || self.was_deleted_while_idle(&name)) {
                     continue;
                 }
@@ -178,9 +175,10 @@ impl Revert<'_> {
                     let gets_more =
                         is_displaced || current.get(&upstream).is_none_or(|now| share > *now);
                     if gets_more || !self.has_same_targets(&upstream) {
-                        let check = route.map_or(DefaultCheck::Tcp, |route| {
-                            http_check(&route.spec, &upstream)
-                        });
+                        let check = match route {
+                            Some(route) => http_check(&route.spec, &upstream),
+                            None => DefaultCheck::Tcp,
+                        };
                         checks.entry(upstream).or_insert(check);
                     }
                 }
@@ -212,12 +210,13 @@ impl Revert<'_> {
 
     /// True if an upstream reaches the same targets in the same way in both configs.
     fn has_same_targets(&self, upstream: &Name) -> bool {
-        let (Some(now), Some(old)) = (
-            self.now.upstreams.get(upstream),
-            self.old.upstreams.get(upstream),
-        ) else {
+        let Some(now) = self.now.upstreams.get(upstream) else {
             return false;
         };
+        let Some(old) = self.old.upstreams.get(upstream) else {
+            return false;
+        };
+
         now.spec.targets == old.spec.targets
             && now.spec.tls == old.spec.tls
             && now.spec.protocol == old.spec.protocol
@@ -239,7 +238,7 @@ fn shares(
         *shares.entry(Name::clone(upstream)).or_insert(0.0) += f64::from(*weight) / total;
     }
 
-    // The other upstreams, such as those of policies and steps, may be called for each request.
+    // Policies and steps may call their upstreams for each request.
     let weighted: BTreeSet<&Name> = weights.iter().map(|(upstream, _)| *upstream).collect();
     for (kind, used) in dependencies.used_by(kind, name) {
         if kind == Kind::Upstream && !weighted.contains(&used) {
@@ -263,7 +262,9 @@ fn weights<'c>(config: &'c Config, kind: Kind, name: &Name) -> Vec<(&'c Name, u1
     let Some(route) = config.routes.get(name).map(|entry| &entry.spec) else {
         return Vec::new();
     };
-    if let (Some(stable), Some(canary)) = (&route.upstream, &route.canary) {
+    if let Some(stable) = &route.upstream
+        && let Some(canary) = &route.canary
+    {
         let percent = u16::from(config.canaries.percent(name, canary));
         return vec![
             (stable, 100_u16.saturating_sub(percent)),

@@ -12,9 +12,9 @@ use model::{
     rollout::{Guard, GuardReport, GuardRow, REQUESTS_MIN, Reason, Verdict},
     usage::NodeProcess,
 };
-use raft::{Error, PendingChange};
+use raft::{Error, Past, PendingChange};
 use tokio::time::Instant;
-use traffic::{Doubt, Harm};
+use traffic::{Doubt, Harm, Measurement};
 
 use super::{
     Finding, counts, explain,
@@ -36,6 +36,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 const IDLE_WAIT: Duration = Duration::from_secs(3);
 /// The maximum number of routes in a sentence.
 const NAMED_MAX: usize = 3;
+/// The maximum length of the fault that a first node reports.
+const FAULT_CHARS_MAX: usize = 100;
 
 /// A phase of a guard, as one leader watches it.
 pub(super) struct PhaseWatch {
@@ -54,7 +56,7 @@ enum Decision {
     End(Verdict, Option<Reason>, String),
 }
 
-/// What the harm of a row means for the change. The most serious meaning comes first.
+/// The meaning of a row's harm for the change, by falling severity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Meaning {
     /// The change has caused it.
@@ -72,6 +74,62 @@ struct RowHarm {
     index: usize,
     harm: Harm,
     sentence: String,
+}
+
+/// Decides whether a change is the cause of harm in one row.
+struct Attribution<'a> {
+    node: &'a Node,
+    past: &'a Past,
+    /// `None` if the history no longer has the change.
+    change: Option<&'a Change>,
+    routes: &'a [String],
+    measurement: &'a Measurement,
+    /// The meaning of harm with another cause.
+    unrelated: Meaning,
+}
+
+impl Attribution<'_> {
+    /// Returns the meaning of the harm, and the excuse of the change. The excuse is empty if the
+    /// change is the cause.
+    fn classify(&self, harm: &Harm) -> (Meaning, String) {
+        let config = &self.past.config;
+        let catalog = &self.node.catalog;
+        if self.any_route(|change, route| change.intends(config, catalog, route, harm)) {
+            return (Meaning::Tolerated, "the change intends that".to_owned());
+        }
+
+        if let Some(doubt) = &harm.doubt {
+            let meaning = match doubt {
+                Doubt::OneClient(_) => Meaning::Tolerated,
+                _ => self.unrelated,
+            };
+            return (meaning, explain(doubt, "the nodes without the change do"));
+        }
+
+        let sides = [&self.measurement.before, &self.measurement.after];
+        if self
+            .any_route(|change, _| change.is_excused_by_targets(self.node, self.past, harm, sides))
+        {
+            let excuse = "the targets have changed after the revision";
+            return (self.unrelated, excuse.to_owned());
+        }
+        if self.any_route(|change, route| change.can_cause(config, catalog, route, harm)) {
+            return (Meaning::Caused, String::new());
+        }
+
+        // Consumers use up their quotas, and keys expire.
+        let meaning = if harm.is_minor {
+            Meaning::Tolerated
+        } else {
+            self.unrelated
+        };
+        (meaning, other_cause(harm))
+    }
+
+    fn any_route(&self, predicate: impl Fn(&Change, &str) -> bool) -> bool {
+        self.change
+            .is_some_and(|change| self.routes.iter().any(|route| predicate(change, route)))
+    }
 }
 
 impl PhaseWatch {
@@ -108,6 +166,7 @@ impl PhaseWatch {
             is_serving: false,
             ..phase
         });
+
         let duration = Duration::from_millis(self.guard.duration_ms).min(duration::MAX);
         let from_s = rows
             .iter()
@@ -115,52 +174,42 @@ impl PhaseWatch {
             .map(|(_, measurement)| measurement.from_s)
             .max();
         let is_over = is_over(self.began, duration, from_s.unwrap_or_default(), now_s);
-        let times_s = [Some(now_s), None];
-        let times_s = &times_s[..=usize::from(is_over)];
-        let harms = rows
-            .as_ref()
-            .map(|rows| self.find_harms(node, member, rows, control.as_ref(), times_s));
-        let mut harms = harms.unwrap_or_default();
-        let fault = self.guard.first_node.and_then(|first| {
-            let fault = self.find_fault(member, first, reports)?;
-            Some(format!(
-                "node {}, which went first, {fault}",
-                member.name_of(first.node)
-            ))
-        });
-        let decision = match (
-            harms
-                .first_mut()
-                .filter(|worst| worst.meaning == Meaning::Caused),
-            fault,
-        ) {
-            // No node serves the change any more, so this revert moves no client.
-            (_, Some(fault)) => Some(Decision::End(Verdict::Reverted, Some(Reason::Node), fault)),
-            (Some(worst), None) => {
-                self.decide_by_harm(node, member, rows.as_ref(), worst)
-                    .await
-            }
-            (None, None) => self.decide_by_time(reports, rows.as_ref(), &harms, is_over),
+
+        // The totals are only judged at the end of the phase.
+        let times_s: &[Option<u64>] = if is_over {
+            &[Some(now_s), None]
+        } else {
+            &[Some(now_s)]
         };
-        let worse: Vec<usize> = harms.iter().map(|one| one.index).collect();
-        if let Some(decision) = decision {
-            match self
-                .commit(member, decision, list(&rows.unwrap_or_default(), &worse))
+        let mut harms = match &rows {
+            Some(rows) => self.find_harms(node, member, rows, control.as_ref(), times_s),
+            None => Vec::new(),
+        };
+
+        let decision = if let Some(fault) = self.check_first_node(member, reports) {
+            // No node serves the change any more, so this revert moves no client.
+            Some(Decision::End(Verdict::Reverted, Some(Reason::Node), fault))
+        } else if let Some(worst) = harms.first_mut()
+            && worst.meaning == Meaning::Caused
+        {
+            self.decide_by_harm(node, member, rows.as_ref(), worst)
                 .await
+        } else {
+            self.decide_by_time(reports, rows.as_ref(), &harms, is_over)
+        };
+
+        let worse: Vec<usize> = harms.iter().map(|harm| harm.index).collect();
+        if let Some(decision) = decision {
+            let listed = list(&rows.unwrap_or_default(), &worse);
+            let committed = self.commit(member, decision, listed).await;
+            if let Err(error) = committed
+                && !is_transient(&error)
             {
-                // A person was faster, or the next round tries again.
-                Ok(()) | Err(Error::NoQuorum | Error::TimedOut(_) | Error::Conflict { .. }) => {}
-                Err(Error::Refused {
-                    code: Code::Conflict,
-                    ..
-                }) => {}
-                Err(error) => {
-                    tracing::error!(
-                        revision = %self.revision,
-                        %error,
-                        "a guard can't end. Run `gwctl confirm` and correct the config"
-                    );
-                }
+                tracing::error!(
+                    revision = %self.revision,
+                    %error,
+                    "a guard can't end. Run `gwctl confirm` and correct the config"
+                );
             }
         }
 
@@ -172,7 +221,7 @@ impl PhaseWatch {
         }
     }
 
-    /// Returns the harm of all rows, the most serious first. `control` has the rows of the nodes
+    /// Returns the harm of all rows, by falling severity. `control` has the rows of the nodes
     /// without the change. A time of `None` stands for the totals.
     fn find_harms(
         &self,
@@ -184,73 +233,50 @@ impl PhaseWatch {
     ) -> Vec<RowHarm> {
         let past = member.consensus.past();
         let change = LazyCell::new(|| Change::new(&past, self.revision));
-        let mut found = Vec::new();
-        for ((index, (row, measurement)), now_s) in rows
-            .iter()
-            .flat_map(|row| times_s.iter().map(move |now_s| (row, *now_s)))
-        {
+
+        let mut harms = Vec::new();
+        for (index, (row, measurement)) in rows {
             let control = control
                 .and_then(|rows| rows.get(index))
                 .map(|(_, measurement)| measurement);
-            let sides = [&measurement.before, &measurement.after];
-            for harm in measurement.judge_change(control, now_s.map(Timestamp::from_secs)) {
-                let any_route = |test: &dyn Fn(&Change, &str) -> bool| {
-                    change
-                        .iter()
-                        .any(|change| row.routes.iter().any(|route| test(change, route)))
+            for now_s in times_s {
+                let unrelated = match now_s {
+                    Some(_) => Meaning::Outage,
+                    None => Meaning::Unclear,
                 };
-                let other = if now_s.is_some() {
-                    Meaning::Outage
-                } else {
-                    Meaning::Unclear
-                };
-                let (meaning, excuse) = match &harm.doubt {
-                    _ if any_route(&|change, route| {
-                        change.intends(&past.config, &node.catalog, route, &harm)
-                    }) =>
-                    {
-                        (Meaning::Tolerated, "the change intends that".to_owned())
-                    }
-                    Some(doubt @ Doubt::OneClient(_)) => (Meaning::Tolerated, explain(doubt, "")),
-                    Some(doubt) => (other, explain(doubt, "the nodes without the change do")),
-                    None if any_route(&|change, _| {
-                        change.is_excused_by_targets(node, &past, &harm, sides)
-                    }) =>
-                    {
-                        (
-                            other,
-                            "the targets have changed after the revision".to_owned(),
-                        )
-                    }
-                    None if any_route(&|change, route| {
-                        change.can_cause(&past.config, &node.catalog, route, &harm)
-                    }) =>
-                    {
-                        (Meaning::Caused, String::new())
-                    }
-                    // Consumers use up their quotas, and keys expire.
-                    None => (
-                        if harm.is_minor {
-                            Meaning::Tolerated
-                        } else {
-                            other
-                        },
-                        other_cause(&harm),
-                    ),
-                };
-                let sentence = describe_harm(&row.routes, &harm, &excuse);
-                found.push(RowHarm {
-                    meaning,
-                    index: *index,
-                    harm,
-                    sentence,
-                });
+                for harm in measurement.judge_change(control, now_s.map(Timestamp::from_secs)) {
+                    let attribution = Attribution {
+                        node,
+                        past: &past,
+                        change: change.as_ref(),
+                        routes: &row.routes,
+                        measurement,
+                        unrelated,
+                    };
+                    let (meaning, excuse) = attribution.classify(&harm);
+                    let sentence = describe_harm(&row.routes, &harm, &excuse);
+                    harms.push(RowHarm {
+                        meaning,
+                        index: *index,
+                        harm,
+                        sentence,
+                    });
+                }
             }
         }
 
-        found.sort_by(|one, other| other.harm.share.total_cmp(&one.harm.share));
-        found.sort_by_key(|one| (one.meaning, one.harm.consumer.is_some(), one.harm.symptom));
-        found
+        // The second sort is stable, so the larger share wins a tie.
+        harms.sort_by(|left, right| right.harm.share.total_cmp(&left.harm.share));
+        harms.sort_by_key(|row| (row.meaning, row.harm.consumer.is_some(), row.harm.symptom));
+        harms
+    }
+
+    /// Returns a sentence about the fault of the first node, if it has one.
+    fn check_first_node(&mut self, member: &Member, reports: &Reports) -> Option<String> {
+        let first = self.guard.first_node?;
+        let fault = self.find_fault(member, first, reports)?;
+        let name = member.name_of(first.node);
+        Some(format!("node {name}, which went first, {fault}"))
     }
 
     /// Returns the fault of the first node, as the end of a sentence.
@@ -270,16 +296,14 @@ impl PhaseWatch {
             Some(report) if report.process != first => Some("has restarted".to_owned()),
             Some(report) => {
                 self.heard = Instant::now();
-                let fault = report
-                    .fault
-                    .as_ref()
-                    .filter(|(revision, _)| *revision == self.revision);
-                fault.map(|(_, fault)| fault.chars().take(100).collect())
+                let (revision, fault) = report.fault.as_ref()?;
+                (*revision == self.revision).then(|| fault.chars().take(FAULT_CHARS_MAX).collect())
             }
             None if !is_serving => Some("has stopped or left the cluster".to_owned()),
-            None => {
-                (self.heard.elapsed() >= SILENCE_MAX).then(|| "has not answered for 5s".to_owned())
+            None if self.heard.elapsed() >= SILENCE_MAX => {
+                Some("has not answered for 5s".to_owned())
             }
+            None => None,
         }
     }
 
@@ -295,9 +319,14 @@ impl PhaseWatch {
         if let Some(obstacle) = find_obstacle_to_revert(node, member, rows).await {
             worst.sentence = format!("{}, but {obstacle}", worst.sentence);
             // A first phase holds, because its end would bring the harm to all nodes.
-            let is_on_all_nodes = self.guard.first_node.is_none();
-            return is_on_all_nodes
-                .then(|| Decision::End(Verdict::Undecided, None, worst.sentence.clone()));
+            if self.guard.first_node.is_some() {
+                return None;
+            }
+            return Some(Decision::End(
+                Verdict::Undecided,
+                None,
+                worst.sentence.clone(),
+            ));
         }
 
         let (reason, _) = describe_symptom(worst.harm.symptom);
@@ -324,7 +353,7 @@ impl PhaseWatch {
         };
         if let Some(first) = &self.guard.first_node {
             // An outage hides what the change does.
-            let is_held = harms.iter().any(|one| one.meaning == Meaning::Outage);
+            let is_held = harms.iter().any(|row| row.meaning == Meaning::Outage);
             return (is_over && serves(&first.node) && !is_held)
                 .then_some(Decision::ServeOnAllNodes);
         }
@@ -344,17 +373,20 @@ impl PhaseWatch {
         let is_tested = own_rows.any(|(index, (_, measurement))| {
             let own_harms = harms
                 .iter()
-                .filter(|one| one.index == *index)
-                .map(|one| &one.harm);
-            measurement.before.sum().requests().min(
-                without_own_harm(&measurement.after, own_harms)
-                    .sum()
-                    .requests(),
-            ) >= REQUESTS_MIN
+                .filter(|row| row.index == *index)
+                .map(|row| &row.harm);
+            let before = measurement.before.sum().requests();
+            let after = without_own_harm(&measurement.after, own_harms)
+                .sum()
+                .requests();
+            before.min(after) >= REQUESTS_MIN
         });
+        if !is_over {
+            return None;
+        }
+
         let passed = |detail: String| Some(Decision::End(Verdict::Passed, None, detail));
         match harms.first() {
-            _ if !is_over => None,
             Some(worst) if worst.meaning < Meaning::Tolerated || !is_tested => {
                 undecided(&worst.sentence)
             }
@@ -402,6 +434,15 @@ impl PhaseWatch {
     }
 }
 
+/// True if a person has ended the guard first, or the next round may succeed.
+fn is_transient(error: &Error) -> bool {
+    match error {
+        Error::NoQuorum | Error::TimedOut(_) | Error::Conflict { .. } => true,
+        Error::Refused { code, .. } => *code == Code::Conflict,
+        _ => false,
+    }
+}
+
 /// Says that a change can't have caused this harm, as the end of a sentence.
 fn other_cause(Harm { failure, .. }: &Harm) -> String {
     match (&failure.policy, &failure.upstream) {
@@ -427,7 +468,7 @@ fn describe_harm(routes: &[String], harm: &Harm, excuse: &str) -> String {
         .map(|name| format!(" for consumer {name}"))
         .unwrap_or_default();
     let routes = routes[..routes.len().min(NAMED_MAX)].join(", ");
-    let symptom = describe_symptom(harm.symptom).1;
+    let (_, symptom) = describe_symptom(harm.symptom);
     let usual = percent(harm.usual);
     let share = percent(harm.share);
     let but = if excuse.is_empty() { "" } else { ", but " };
@@ -435,15 +476,15 @@ fn describe_harm(routes: &[String], harm: &Harm, excuse: &str) -> String {
 }
 
 fn sentence(member: &Member, revision: Revision, verdict: Verdict, detail: &str) -> String {
-    let made_ms = member
+    let committed_ms = member
         .consensus
         .past()
         .history
         .event_of(revision)
         .map_or(u64::MAX, |event| event.at_ms);
-    let age = duration::format(Duration::from_secs(
-        (Timestamp::now().as_millis().saturating_sub(made_ms) / 1_000).max(1),
-    ));
+    let age_s = Timestamp::now().as_millis().saturating_sub(committed_ms) / 1_000;
+    let age = duration::format(Duration::from_secs(age_s.max(1)));
+
     match verdict {
         Verdict::Reverted => format!("revision {revision} was reverted after {age}: {detail}"),
         Verdict::Undecided => format!("revision {revision} stays undecided: {detail}"),
@@ -459,24 +500,21 @@ fn list(rows: &Rows, worse: &[usize]) -> Vec<GuardRow> {
     listed.sort_by_cached_key(|(index, (row, measurement))| {
         let rank = worse
             .iter()
-            .position(|one| one == *index)
+            .position(|harmed| harmed == *index)
             .unwrap_or(usize::MAX);
-        (
-            rank,
-            row.is_neighbour,
-            Reverse(measurement.before.sum().requests() + measurement.after.sum().requests()),
-        )
+        let requests = measurement.before.sum().requests() + measurement.after.sum().requests();
+        (rank, row.is_neighbour, Reverse(requests))
     });
 
-    let rows = listed
+    listed
         .into_iter()
         .take(LISTED_MAX)
         .map(|(_, (row, measurement))| GuardRow {
             routes: row.routes.clone(),
             before: counts(&measurement.before),
             after: counts(&measurement.after),
-        });
-    rows.collect()
+        })
+        .collect()
 }
 
 /// Describes the open change.
@@ -490,14 +528,20 @@ pub(super) fn describe(member: &Member, reports: &Reports) -> Option<OpenChange>
     let event = past.history.event_of(open.revision);
     let node = open.first_node().map(|first| member.name_of(first.node));
     let guard_ms = open.guard.map(|guard| guard.duration_ms);
-    let found = reports.findings().and_then(|found| found.phase.clone());
-    let unjudged = Finding {
-        left_ms: guard_ms.unwrap_or(clock::millis(left)),
-        ..Finding::default()
+
+    let judged = reports
+        .findings()
+        .and_then(|findings| findings.phase.clone());
+    let finding = match judged {
+        Some((judged_revision, finding)) if judged_revision == revision && guard_ms.is_some() => {
+            finding
+        }
+        _ => Finding {
+            left_ms: guard_ms.unwrap_or(clock::millis(left)),
+            ..Finding::default()
+        },
     };
-    let finding = found
-        .filter(|(own, _)| *own == revision && guard_ms.is_some())
-        .map_or(unjudged, |(_, one)| one);
+
     let rows = reports
         .rows(Phase {
             revision,
