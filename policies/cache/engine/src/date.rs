@@ -5,6 +5,10 @@ use std::time::{Duration, UNIX_EPOCH};
 use base::clock::Timestamp;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
+use crate::single::single;
+
+/// The start of the year 10000, in seconds since the Unix epoch. An HTTP date has four-digit years.
+const YEAR_10000_S: u64 = 253_402_300_800;
 /// The longest valid date has 33 bytes.
 const BYTES_MAX: usize = 40;
 const DAYS: [&str; 7] = [
@@ -23,10 +27,12 @@ fn parse(text: &str) -> Option<u64> {
     if text.len() > BYTES_MAX || !text.is_ascii() {
         return None;
     }
-    parse_seconds(text).or_else(|| {
-        let text = normalize_case(text);
-        parse_seconds(&text).or_else(|| parse_ignoring_weekday(&text))
-    })
+    if let Some(seconds) = parse_seconds(text) {
+        return Some(seconds);
+    }
+
+    let text = normalize_case(text);
+    parse_seconds(&text).or_else(|| parse_ignoring_weekday(&text))
 }
 
 fn parse_seconds(text: &str) -> Option<u64> {
@@ -37,53 +43,47 @@ fn parse_seconds(text: &str) -> Option<u64> {
 /// Parses a date whose weekday is wrong. The weekday is redundant, so it is ignored.
 fn parse_ignoring_weekday(text: &str) -> Option<u64> {
     let (day, rest) = text.split_at(text.find([',', ' '])?);
-    let short = |day: &'static str| &day[..3];
-    if DAYS.contains(&day) {
-        DAYS.iter()
-            .find_map(|day| parse_seconds(&format!("{day}{rest}")))
-    } else if DAYS.iter().any(|known| short(known) == day) {
-        DAYS.iter()
-            .find_map(|day| parse_seconds(&format!("{}{rest}", short(day))))
-    } else {
-        None
-    }
+    let spellings = [DAYS, DAYS.map(|name| &name[..3])];
+    let names = spellings.iter().find(|names| names.contains(&day))?;
+    names
+        .iter()
+        .find_map(|name| parse_seconds(&format!("{name}{rest}")))
 }
 
 /// Formats a time as an HTTP date.
 #[must_use]
 pub fn format(time: Timestamp) -> Option<HeaderValue> {
     let seconds = time.as_secs();
+    if seconds >= YEAR_10000_S {
+        return None;
+    }
     let time = UNIX_EPOCH.checked_add(Duration::from_secs(seconds))?;
-    // The format only allows four-digit years.
-    let has_four_digits = seconds < 253_402_300_800;
-    HeaderValue::try_from(has_four_digits.then(|| httpdate::fmt_http_date(time))?).ok()
+    HeaderValue::try_from(httpdate::fmt_http_date(time)).ok()
 }
 
 /// Normalizes the case: capitalized day and month names, and `GMT` in upper case.
 fn normalize_case(text: &str) -> String {
-    let mut is_inside = false;
-    let usual = text.chars().map(|character| {
-        let was_inside = std::mem::replace(&mut is_inside, character.is_ascii_alphabetic());
-        if was_inside {
-            character.to_ascii_lowercase()
+    let mut normalized = String::with_capacity(text.len());
+    let mut is_in_word = false;
+    for character in text.chars() {
+        if is_in_word {
+            normalized.push(character.to_ascii_lowercase());
         } else {
-            character.to_ascii_uppercase()
+            normalized.push(character.to_ascii_uppercase());
         }
-    });
-    let text: String = usual.collect();
-    match text.strip_suffix("Gmt") {
+        is_in_word = character.is_ascii_alphabetic();
+    }
+
+    match normalized.strip_suffix("Gmt") {
         Some(start) => format!("{start}GMT"),
-        None => text,
+        None => normalized,
     }
 }
 
 /// Returns the date in this header, or `None` if the header is missing, invalid or repeated.
 pub(crate) fn from_header(headers: &HeaderMap, name: &HeaderName) -> Option<u64> {
-    let mut lines = headers.get_all(name).iter();
-    let (Some(first), None) = (lines.next(), lines.next()) else {
-        return None;
-    };
-    parse(first.to_str().ok()?)
+    let line = single(headers.get_all(name))?;
+    parse(line.to_str().ok()?)
 }
 
 #[cfg(test)]

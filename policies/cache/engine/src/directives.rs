@@ -43,27 +43,27 @@ impl Directives {
     /// Reads `Cache-Control`.
     #[must_use]
     pub fn from_headers(headers: &HeaderMap) -> Self {
-        let mut found = Self::default();
+        let mut directives = Self::default();
         for line in headers.get_all(header::CACHE_CONTROL) {
             let mut rest = line.as_bytes();
             while !rest.is_empty() {
                 let (member, after) = split_member(rest);
                 rest = after;
                 match member {
-                    Some(member) => found.add_text(member),
+                    Some(member) => directives.add_text(member),
                     // An unterminated quote could hide any directive, so assume `no-store`.
-                    None => found.no_store = true,
+                    None => directives.no_store = true,
                 }
             }
         }
-        found
+        directives
     }
 
     /// Parses the directives for this cache. A valid `CDN-Cache-Control` overrides `Cache-Control`
     /// (RFC 9213, section 2.2); the returned flag is `true` in that case.
     pub(crate) fn for_shared_cache(headers: &HeaderMap) -> (Self, bool) {
         match Self::from_cdn(headers) {
-            Some(found) => (found, true),
+            Some(directives) => (directives, true),
             None => (Self::from_headers(headers), false),
         }
     }
@@ -76,12 +76,17 @@ impl Directives {
             .iter()
             .map(|line| line.as_bytes())
             .collect();
-        let text = (!lines.is_empty()).then(|| lines.join(&b", "[..]))?;
-        let members = Parser::new(&text)
-            .parse::<Dictionary>()
-            .ok()
-            .filter(|members| !members.is_empty())?;
-        let mut found = Self::default();
+        if lines.is_empty() {
+            return None;
+        }
+
+        let text = lines.join(&b", "[..]);
+        let members = Parser::new(&text).parse::<Dictionary>().ok()?;
+        if members.is_empty() {
+            return None;
+        }
+
+        let mut directives = Self::default();
         for (name, member) in &members {
             let ListEntry::Item(item) = member else {
                 continue;
@@ -93,15 +98,15 @@ impl Directives {
                 }
                 _ => None,
             };
-            found.add(name.as_str().as_bytes(), seconds);
+            directives.add(name.as_str().as_bytes(), seconds);
         }
-        Some(found)
+        Some(directives)
     }
 
     /// Adds a member of `Cache-Control`.
     fn add_text(&mut self, member: &[u8]) {
         let (name, value) = match member.iter().position(|byte| *byte == b'=') {
-            Some(at) => (&member[..at], Some(&member[at + 1..])),
+            Some(offset) => (&member[..offset], Some(&member[offset + 1..])),
             None => (member, None),
         };
         self.add(name, value.and_then(parse_seconds));
@@ -116,16 +121,6 @@ impl Directives {
         lowercase.copy_from_slice(name);
         lowercase.make_ascii_lowercase();
 
-        // An invalid duration, or two conflicting ones, make the response stale (RFC 9111, section
-        // 4.2.1).
-        let add_seconds = |to: &mut Option<u32>| {
-            let seconds = seconds.unwrap_or(0);
-            *to = Some(if to.is_some_and(|known| known != seconds) {
-                0
-            } else {
-                seconds
-            });
-        };
         match &*lowercase {
             b"no-store" => self.no_store = true,
             b"no-cache" => self.no_cache = true,
@@ -134,13 +129,26 @@ impl Directives {
             b"must-revalidate" => self.must_revalidate = true,
             b"proxy-revalidate" => self.proxy_revalidate = true,
             b"must-understand" => self.must_understand = true,
-            b"max-age" => add_seconds(&mut self.max_age),
-            b"s-maxage" => add_seconds(&mut self.s_maxage),
-            b"stale-while-revalidate" => add_seconds(&mut self.stale_while_revalidate),
-            b"stale-if-error" => add_seconds(&mut self.stale_if_error),
+            b"max-age" => merge_seconds(&mut self.max_age, seconds),
+            b"s-maxage" => merge_seconds(&mut self.s_maxage, seconds),
+            b"stale-while-revalidate" => merge_seconds(&mut self.stale_while_revalidate, seconds),
+            b"stale-if-error" => merge_seconds(&mut self.stale_if_error, seconds),
             _ => {}
         }
     }
+}
+
+/// Sets the duration of a directive. An invalid duration, or two conflicting ones, make the
+/// response stale (RFC 9111, section 4.2.1).
+fn merge_seconds(directive: &mut Option<u32>, seconds: Option<u32>) {
+    let seconds = seconds.unwrap_or(0);
+    let has_conflict = directive.is_some_and(|previous| previous != seconds);
+    *directive = Some(if has_conflict { 0 } else { seconds });
+}
+
+/// Limits a number of seconds to [`SECONDS_MAX`].
+pub(crate) fn clamp_seconds(seconds: u64) -> u32 {
+    u32::try_from(seconds).unwrap_or(u32::MAX).min(SECONDS_MAX)
 }
 
 /// Reads a number of seconds (RFC 9111, section 1.2.2). It can be quoted.
@@ -166,12 +174,12 @@ pub(crate) fn parse_seconds(value: &[u8]) -> Option<u32> {
 fn split_member(list: &[u8]) -> (Option<&[u8]>, &[u8]) {
     let mut is_quoted = false;
     let mut is_escaped = false;
-    for (at, byte) in list.iter().enumerate() {
+    for (offset, byte) in list.iter().enumerate() {
         match byte {
             _ if is_escaped => is_escaped = false,
             b'\\' if is_quoted => is_escaped = true,
             b'"' => is_quoted = !is_quoted,
-            b',' if !is_quoted => return (Some(list[..at].trim_ascii()), &list[at + 1..]),
+            b',' if !is_quoted => return (Some(list[..offset].trim_ascii()), &list[offset + 1..]),
             _ => {}
         }
     }

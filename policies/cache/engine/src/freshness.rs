@@ -92,22 +92,18 @@ impl Freshness {
     fn age_s(&self, now: Timestamp) -> u32 {
         let resident_s = now.since(self.received_at).as_secs();
         let age_s = u64::from(self.initial_age_s).saturating_add(resident_s);
-        u32::try_from(age_s)
-            .unwrap_or(u32::MAX)
-            .min(directives::SECONDS_MAX)
+        directives::clamp_seconds(age_s)
     }
 
     /// Decides whether the response can be used now.
     #[must_use]
     pub fn at(&self, now: Timestamp) -> Usable {
         let age_s = self.age_s(now);
-        if let Some(left_s) = self
-            .lifetime_s
-            .checked_sub(age_s)
-            .filter(|left_s| *left_s > 0)
-        {
+        if age_s < self.lifetime_s {
+            let left_s = self.lifetime_s - age_s;
             return Usable::Fresh(Duration::from_secs(left_s.into()));
         }
+
         let stale_s = age_s - self.lifetime_s;
         if stale_s < self.while_revalidate_s {
             Usable::WhileRevalidating(Duration::from_secs(stale_s.into()))
@@ -143,9 +139,7 @@ pub(crate) fn age_s(headers: &HeaderMap, times: Times) -> u32 {
         directives::parse_seconds(first)
     });
     let corrected_s = u64::from(reported_s.unwrap_or(0)).saturating_add(delay_s);
-    u32::try_from(corrected_s.max(apparent_s))
-        .unwrap_or(u32::MAX)
-        .min(directives::SECONDS_MAX)
+    directives::clamp_seconds(corrected_s.max(apparent_s))
 }
 
 #[cfg(test)]

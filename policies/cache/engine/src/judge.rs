@@ -7,7 +7,7 @@ use http::{HeaderMap, StatusCode, header};
 
 use crate::{
     date,
-    directives::{self, Directives},
+    directives::{Directives, clamp_seconds},
     freshness::{Freshness, Source, Times, age_s},
     variant,
 };
@@ -56,6 +56,13 @@ pub struct Storable {
     pub is_public: bool,
 }
 
+/// How long a stale response may be served, in seconds (RFC 5861).
+#[derive(Default)]
+struct StaleWindows {
+    while_revalidate_s: u32,
+    if_error_s: u32,
+}
+
 macro_rules! reasons {
     ($($(#[$doc:meta])* $name:ident => $word:literal, $text:literal;)*) => {
         /// Why a response is not stored.
@@ -84,7 +91,8 @@ reasons! {
     /// The status is never stored.
     Status => "status", "responses with this status are not stored";
     /// The response is a range, and another request gets the whole body.
-    Filling => "filling", "the response is a range, and the cache has asked the target for the whole body";
+    Filling => "filling",
+        "the response is a range, and the cache has asked the target for the whole body";
     /// The target forbids it.
     NoStore => "no-store", "the target sends `Cache-Control: no-store`";
     /// The response is for one caller.
@@ -97,23 +105,27 @@ reasons! {
     Request => "request", "the request has a body, Upgrade, If-Match, If-Unmodified-Since, a \
                            Range that is not in bytes, or a method override";
     /// The cache is partitioned by caller, and the caller is unknown.
-    UnknownCaller => "unknown-caller", "no policy has found the consumer, group or subject that `by` names";
+    UnknownCaller => "unknown-caller",
+        "no policy has found the consumer, group or subject that `by` names";
     /// The response is a stream of events.
     EventStream => "event-stream", "the response is a stream of server-sent events";
     /// The response sets cookies.
     Cookies => "set-cookie", "the response sets a cookie, and the policy has `set_cookie: pass`";
     /// The request had a credential or a cookie.
-    Identified => "identified", "the request has a credential or cookie, and the target does not send `public`";
+    Identified => "identified",
+        "the request has a credential or cookie, and the target does not send `public`";
     /// The response has `Vary: *`, or varies on too many headers.
     Varies => "vary", "the response depends on more than the cache can compare (`Vary`)";
     /// The response has no freshness lifetime.
-    NoLifetime => "no-lifetime", "neither the target nor the policy says how long the response is fresh";
+    NoLifetime => "no-lifetime",
+        "neither the target nor the policy says how long the response is fresh";
     /// The response is already stale and can't be revalidated.
     Stale => "stale", "the response is already stale, and has neither an ETag nor Last-Modified";
     /// The body is larger than the policy allows.
     TooLarge => "too-large", "the body is larger than `max`";
     /// The response has too many tags, or an invalid one.
-    Tags => "tags", "the response has more than 256 tags, or a tag that is malformed or longer than 1 KiB";
+    Tags => "tags",
+        "the response has more than 256 tags, or a tag that is malformed or longer than 1 KiB";
     /// The body is close-delimited, so truncation can't be detected.
     Unframed => "unframed", "the body ends with its connection, so it could be incomplete";
     /// The body was incomplete.
@@ -137,19 +149,22 @@ impl Rules {
         times: Times,
         needs_consent: bool,
     ) -> Result<Storable, Unstorable> {
-        if !may_have_status(status) && !self.ttl.iter().any(|(named, _)| *named == status) {
+        if !may_have_status(status) && self.ttl_for(status).is_none() {
             return Err(Unstorable::Status);
         }
-        let (said, is_cdn) = Directives::for_shared_cache(headers);
-        if !self.overrides && said.no_store && !(said.must_understand && is_known(status)) {
+
+        let (directives, is_cdn) = Directives::for_shared_cache(headers);
+        // `must-understand` overrides `no-store` (RFC 9111, section 5.2.2.3).
+        let is_understood = directives.must_understand && is_known(status);
+        if directives.no_store && !is_understood && !self.overrides {
             return Err(Unstorable::NoStore);
         }
 
         // A private response stays private, unless the policy overrides the target.
-        if said.private && !(self.overrides && self.is_public) {
+        if directives.private && !(self.overrides && self.is_public) {
             return Err(Unstorable::Private);
         }
-        let is_public = self.is_public || said.public || said.s_maxage.is_some();
+        let is_public = self.is_public || directives.public || directives.s_maxage.is_some();
         if needs_consent && !is_public {
             return Err(Unstorable::Identified);
         }
@@ -162,9 +177,12 @@ impl Rules {
         variant::names(headers).ok_or(Unstorable::Varies)?;
 
         let (lifetime_s, source) = self
-            .lifetime(status, headers, times, (&said, is_cdn))
+            .lifetime(status, headers, times, &directives, is_cdn)
             .ok_or(Unstorable::NoLifetime)?;
-        let (while_revalidate_s, if_error_s) = self.stale_limits(&said);
+        let StaleWindows {
+            while_revalidate_s,
+            if_error_s,
+        } = self.stale_windows(&directives);
         let freshness = Freshness {
             received_at: times.received_at,
             initial_age_s: age_s(headers, times),
@@ -173,10 +191,11 @@ impl Rules {
             if_error_s,
             source,
         };
+
         let has_validator =
             headers.contains_key(header::ETAG) || headers.contains_key(header::LAST_MODIFIED);
-        let left_s = u64::from(lifetime_s) + u64::from(while_revalidate_s.max(if_error_s));
-        if !has_validator && u64::from(freshness.initial_age_s) >= left_s {
+        let usable_s = u64::from(lifetime_s) + u64::from(while_revalidate_s.max(if_error_s));
+        if !has_validator && u64::from(freshness.initial_age_s) >= usable_s {
             return Err(Unstorable::Stale);
         }
         Ok(Storable {
@@ -185,23 +204,32 @@ impl Rules {
         })
     }
 
-    /// Returns the freshness lifetime of a response, and its source.
+    /// Returns the lifetime that the policy gives to responses with this status.
+    fn ttl_for(&self, status: StatusCode) -> Option<Duration> {
+        let (_, ttl) = self.ttl.iter().find(|(listed, _)| *listed == status)?;
+        Some(*ttl)
+    }
+
+    /// Returns the freshness lifetime of a response in seconds, and its source. `is_cdn` says that
+    /// the directives are from `CDN-Cache-Control`, which also overrides `Expires`.
     fn lifetime(
         &self,
         status: StatusCode,
         headers: &HeaderMap,
         times: Times,
-        (said, is_cdn): (&Directives, bool),
+        directives: &Directives,
+        is_cdn: bool,
     ) -> Option<(u32, Source)> {
-        let by_policy = self.ttl.iter().find(|(one, _)| *one == status);
-        let by_policy = by_policy.map(|(_, ttl)| (whole_seconds(*ttl), Source::Policy));
+        let by_policy = self
+            .ttl_for(status)
+            .map(|ttl| (whole_seconds(ttl), Source::Policy));
         if self.overrides {
             return by_policy;
         }
-        if said.no_cache {
+        if directives.no_cache {
             return Some((0, Source::Target));
         }
-        if let Some(seconds) = said.s_maxage.or(said.max_age) {
+        if let Some(seconds) = directives.s_maxage.or(directives.max_age) {
             return Some((seconds, Source::Target));
         }
 
@@ -210,47 +238,58 @@ impl Rules {
         if !is_cdn && headers.contains_key(header::EXPIRES) {
             // A date that is not valid is in the past (RFC 9111, section 5.3).
             let expires_s = date::from_header(headers, &header::EXPIRES).unwrap_or(0);
-            let seconds = u32::try_from(expires_s.saturating_sub(date_s)).unwrap_or(u32::MAX);
-            return Some((seconds.min(directives::SECONDS_MAX), Source::Expires));
+            let seconds = clamp_seconds(expires_s.saturating_sub(date_s));
+            return Some((seconds, Source::Expires));
         }
-        by_policy.or_else(|| {
-            let may_guess = said.public || is_heuristically_cacheable(status);
-            let changed_s = date::from_header(headers, &header::LAST_MODIFIED)?;
-            let seconds = date_s.saturating_sub(changed_s) as f64 * self.heuristic;
-            #[expect(
-                clippy::cast_possible_truncation,
-                clippy::cast_sign_loss,
-                reason = "it saturates"
-            )]
-            let seconds = (seconds as u64).min(HEURISTIC_S_MAX) as u32;
-            (may_guess && seconds > 0).then_some((seconds, Source::Heuristic))
-        })
+        if by_policy.is_some() {
+            return by_policy;
+        }
+
+        if !directives.public && !is_heuristically_cacheable(status) {
+            return None;
+        }
+        let seconds = self.heuristic_lifetime_s(headers, date_s)?;
+        Some((seconds, Source::Heuristic))
     }
 
-    /// Returns the `stale-while-revalidate` and `stale-if-error` windows, in seconds.
-    fn stale_limits(&self, said: &Directives) -> (u32, u32) {
-        let by_policy = (
-            whole_seconds(self.while_revalidate),
-            whole_seconds(self.if_error),
-        );
+    /// Estimates a lifetime from the time since the last change (RFC 9111, section 4.2.2).
+    fn heuristic_lifetime_s(&self, headers: &HeaderMap, date_s: u64) -> Option<u32> {
+        let changed_s = date::from_header(headers, &header::LAST_MODIFIED)?;
+        let seconds = date_s.saturating_sub(changed_s) as f64 * self.heuristic;
+        #[expect(
+            clippy::cast_possible_truncation,
+            clippy::cast_sign_loss,
+            reason = "it saturates"
+        )]
+        let seconds = (seconds as u64).min(HEURISTIC_S_MAX) as u32;
+        (seconds > 0).then_some(seconds)
+    }
+
+    fn stale_windows(&self, directives: &Directives) -> StaleWindows {
+        let by_policy = StaleWindows {
+            while_revalidate_s: whole_seconds(self.while_revalidate),
+            if_error_s: whole_seconds(self.if_error),
+        };
         if self.overrides {
             return by_policy;
         }
-        if said.no_cache || said.must_revalidate || said.proxy_revalidate {
-            return (0, 0);
+        if directives.no_cache || directives.must_revalidate || directives.proxy_revalidate {
+            return StaleWindows::default();
         }
 
         // `s-maxage` forbids serving stale responses (RFC 9111, section 5.2.2.10), unless the
         // target explicitly allows it.
-        let by_policy = if said.s_maxage.is_some() {
-            (0, 0)
+        let fallback = if directives.s_maxage.is_some() {
+            StaleWindows::default()
         } else {
             by_policy
         };
-        (
-            said.stale_while_revalidate.unwrap_or(by_policy.0),
-            said.stale_if_error.unwrap_or(by_policy.1),
-        )
+        StaleWindows {
+            while_revalidate_s: directives
+                .stale_while_revalidate
+                .unwrap_or(fallback.while_revalidate_s),
+            if_error_s: directives.stale_if_error.unwrap_or(fallback.if_error_s),
+        }
     }
 }
 

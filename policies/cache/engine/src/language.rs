@@ -3,16 +3,18 @@
 use base::weight;
 use http::{HeaderMap, header};
 
+use crate::single::single;
+
+/// The weight of a language without `q`, in thousandths.
+const WEIGHT_DEFAULT: u16 = 1000;
+
 /// Returns the response's language if the response can be reused for every request that prefers
 /// this language. `request` is the original request.
 #[must_use]
 pub fn of_response(request: &HeaderMap, response: &HeaderMap) -> Option<Box<str>> {
     // A malformed `Accept-Language` could be reflected in the page, so don't share it.
     languages(request)?;
-    let mut lines = response.get_all(header::CONTENT_LANGUAGE).iter();
-    let (Some(line), None) = (lines.next(), lines.next()) else {
-        return None;
-    };
+    let line = single(response.get_all(header::CONTENT_LANGUAGE))?;
     let language = line.to_str().ok()?.trim();
     is_language(language).then(|| language.to_ascii_lowercase().into())
 }
@@ -21,10 +23,7 @@ pub fn of_response(request: &HeaderMap, response: &HeaderMap) -> Option<Box<str>
 pub(crate) fn preferred(request: &HeaderMap) -> Option<String> {
     let languages = languages(request)?;
     let highest = languages.iter().map(|(_, weight)| *weight).max()?;
-    let mut best = languages.iter().filter(|(_, weight)| *weight == highest);
-    let (Some((language, _)), None) = (best.next(), best.next()) else {
-        return None;
-    };
+    let (language, _) = single(languages.iter().filter(|(_, weight)| *weight == highest))?;
     (*language != "*" && highest > 0).then(|| language.to_ascii_lowercase())
 }
 
@@ -35,16 +34,16 @@ fn languages(request: &HeaderMap) -> Option<Vec<(&str, u16)>> {
     for line in request.get_all(header::ACCEPT_LANGUAGE) {
         for member in line.to_str().ok()?.split(',') {
             let (language, weight) = match member.split_once(';') {
-                Some((language, weight)) => (
-                    language,
-                    weight::read(weight.trim().strip_prefix("q=")?.as_bytes())?,
-                ),
-                None => (member, 1000),
+                Some((language, parameter)) => {
+                    let quality = parameter.trim().strip_prefix("q=")?;
+                    (language.trim(), weight::read(quality.as_bytes())?)
+                }
+                None => (member.trim(), WEIGHT_DEFAULT),
             };
-            languages.push((
-                Some(language.trim()).filter(|language| is_language(language))?,
-                weight,
-            ));
+            if !is_language(language) {
+                return None;
+            }
+            languages.push((language, weight));
         }
     }
     Some(languages)

@@ -7,7 +7,7 @@
 //! 4. [`condition`] and [`range`] answer conditions and ranges of clients from a stored response.
 //! 5. [`update`] merges a 304 into a stored response.
 //!
-//! This crate has no clock and stores nothing. The policy `cache` of the crate `gateway` does.
+//! This crate has no clock and stores nothing. The policy `cache` does.
 
 pub mod condition;
 mod date;
@@ -16,6 +16,7 @@ mod freshness;
 mod judge;
 pub mod language;
 pub mod range;
+mod single;
 pub mod status;
 pub mod tags;
 pub mod update;

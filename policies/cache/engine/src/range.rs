@@ -4,6 +4,8 @@ use std::ops::Range;
 
 use http::{HeaderMap, header};
 
+use crate::{single::single, update::is_strong};
+
 /// The answer to a request for a range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Part {
@@ -19,14 +21,12 @@ pub enum Part {
 /// the whole body.
 #[must_use]
 pub fn requested(request: &HeaderMap, response: &HeaderMap, length: u64) -> Part {
-    let mut lines = request.get_all(header::RANGE).iter();
-    let (Some(line), None) = (lines.next(), lines.next()) else {
+    let Some(line) = single(request.get_all(header::RANGE)) else {
         return Part::Whole;
     };
     if let Some(condition) = request.get(header::IF_RANGE) {
         // `If-Range` needs a strong ETag: only that guarantees byte-identical content.
-        let is_strong = condition.as_bytes().starts_with(b"\"");
-        if !is_strong || response.get(header::ETAG) != Some(condition) {
+        if !is_strong(condition) || response.get(header::ETAG) != Some(condition) {
             return Part::Whole;
         }
     }
@@ -56,8 +56,10 @@ pub fn received(response: &HeaderMap) -> Option<ContentRange> {
         .strip_prefix("bytes ")?;
     let (range, length) = text.split_once('/')?;
     let (first, last) = range.split_once('-')?;
+    let first: u64 = first.parse().ok()?;
+    let last: u64 = last.parse().ok()?;
     Some(ContentRange {
-        part: first.parse().ok()?..last.parse::<u64>().ok()?.checked_add(1)?,
+        part: first..last.checked_add(1)?,
         length: length.parse().ok()?,
     })
 }
@@ -71,19 +73,15 @@ fn parse(line: &str, length: u64) -> Option<Part> {
     }
 
     let (first, last) = range.trim().split_once('-')?;
-    let number = |text: &str| {
-        let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-        is_number.then(|| text.parse::<u64>().unwrap_or(u64::MAX))
-    };
     let range = match (first.trim(), last.trim()) {
-        ("", last) => match number(last)? {
+        ("", last) => match parse_offset(last)? {
             0 => return Some(Part::Unsatisfiable),
             last => length.saturating_sub(last)..length,
         },
-        (first, "") => number(first)?..length,
+        (first, "") => parse_offset(first)?..length,
         (first, last) => {
-            let first = number(first)?;
-            let last = number(last)?;
+            let first = parse_offset(first)?;
+            let last = parse_offset(last)?;
             if last < first {
                 return None;
             }
@@ -95,6 +93,12 @@ fn parse(line: &str, length: u64) -> Option<Part> {
     } else {
         Part::Bytes(range)
     })
+}
+
+/// Parses decimal digits. A number that is too large saturates.
+fn parse_offset(text: &str) -> Option<u64> {
+    let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    is_number.then(|| text.parse().unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]

@@ -30,21 +30,19 @@ pub fn has_conditions(request: &HeaderMap) -> bool {
 
 /// Removes the conditional and range headers, so that the target sends the full response.
 pub fn remove_conditions(request: &mut HeaderMap) {
-    CONDITIONAL_HEADERS
-        .iter()
-        .for_each(|name| drop(request.remove(name)));
+    for name in &CONDITIONAL_HEADERS {
+        request.remove(name);
+    }
 }
 
 /// Makes the request conditional, using the validators of the stored response.
 pub fn add_validators(request: &mut HeaderMap, stored: &HeaderMap) {
     remove_conditions(request);
-    for (from, to) in [
-        (header::ETAG, header::IF_NONE_MATCH),
-        (header::LAST_MODIFIED, header::IF_MODIFIED_SINCE),
-    ] {
-        if let Some(value) = stored.get(from) {
-            request.insert(to, value.clone());
-        }
+    if let Some(tag) = stored.get(header::ETAG) {
+        request.insert(header::IF_NONE_MATCH, tag.clone());
+    }
+    if let Some(date) = stored.get(header::LAST_MODIFIED) {
+        request.insert(header::IF_MODIFIED_SINCE, date.clone());
     }
 }
 
@@ -75,10 +73,10 @@ pub fn merged(stored: &HeaderMap, not_modified: &HeaderMap) -> HeaderMap {
     let mut merged = stored.clone();
     // The stored `Age` was relative to the old `Date`.
     merged.remove(header::AGE);
-    for name in not_modified
-        .keys()
-        .filter(|name| !NOT_UPDATED.contains(name))
-    {
+    for name in not_modified.keys() {
+        if NOT_UPDATED.contains(name) {
+            continue;
+        }
         merged.remove(name);
         for value in not_modified.get_all(name) {
             // Can't fail, because `confirms` limits the number of stored headers.

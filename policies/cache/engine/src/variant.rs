@@ -9,6 +9,11 @@ use crate::language;
 /// The maximum number of request headers on which a stored response can depend.
 const NAMES_MAX: usize = 16;
 
+// An encoded header is either `ABSENT`, or `PRESENT` followed by the length and the value.
+const ABSENT: u8 = 0;
+const PRESENT: u8 = 1;
+const LENGTH_BYTES: usize = size_of::<u32>();
+
 /// Returns the request headers on which a response depends. Returns `None` if they can't be
 /// compared: the response depends on something else (`Vary: *`), or on too many headers.
 #[must_use]
@@ -20,12 +25,8 @@ pub fn names(response: &HeaderMap) -> Option<Vec<HeaderName>> {
         }
     };
     for line in response.get_all(header::VARY) {
-        for name in line
-            .as_bytes()
-            .split(|byte| *byte == b',')
-            .map(<[u8]>::trim_ascii)
-        {
-            match name {
+        for name in line.as_bytes().split(|byte| *byte == b',') {
+            match name.trim_ascii() {
                 b"" => {}
                 b"*" => return None,
                 name => add(HeaderName::from_bytes(name).ok()?),
@@ -38,10 +39,8 @@ pub fn names(response: &HeaderMap) -> Option<Vec<HeaderName>> {
     if response.contains_key(header::CONTENT_ENCODING) {
         add(header::ACCEPT_ENCODING);
     }
-    if response
-        .get(header::ACCESS_CONTROL_ALLOW_ORIGIN)
-        .is_some_and(|origin| origin != "*")
-    {
+    let allowed_origin = response.get(header::ACCESS_CONTROL_ALLOW_ORIGIN);
+    if allowed_origin.is_some_and(|origin| origin != "*") {
         add(header::ORIGIN);
     }
     (names.len() <= NAMES_MAX).then_some(names)
@@ -53,10 +52,12 @@ pub fn write_values(names: &[HeaderName], request: &HeaderMap, out: &mut Vec<u8>
     for name in names {
         let mut lines = request.get_all(name).iter().map(|line| line.as_bytes());
         let Some(first) = lines.next() else {
-            out.push(0);
+            out.push(ABSENT);
             continue;
         };
-        out.push(1);
+        out.push(PRESENT);
+        let length_start = out.len();
+        out.extend_from_slice(&[0; LENGTH_BYTES]);
 
         let ignores_case = matches!(
             *name,
@@ -65,18 +66,18 @@ pub fn write_values(names: &[HeaderName], request: &HeaderMap, out: &mut Vec<u8>
                 | header::ACCEPT_ENCODING
                 | header::ACCEPT_LANGUAGE
         );
-        let start = out.len();
-        out.extend_from_slice(&[0; 4]);
+        let value_start = out.len();
         write_list(first, out);
         for line in lines {
             out.push(b',');
             write_list(line, out);
         }
         if ignores_case {
-            out[start + 4..].make_ascii_lowercase();
+            out[value_start..].make_ascii_lowercase();
         }
-        let length = u32::try_from(out.len() - start - 4).unwrap_or(u32::MAX);
-        out[start..start + 4].copy_from_slice(&length.to_le_bytes());
+
+        let length = u32::try_from(out.len() - value_start).unwrap_or(u32::MAX);
+        out[length_start..value_start].copy_from_slice(&length.to_le_bytes());
     }
 }
 
@@ -91,32 +92,49 @@ pub fn fits(
 ) -> bool {
     let mut stored = selected_by;
     let mut value = Vec::new();
-    names.iter().all(|name| {
-        value.clear();
-        write_values(std::slice::from_ref(name), request, &mut value);
-        let length = match stored {
-            [1, length @ ..] => length
-                .first_chunk()
-                .map_or(0, |length| 5 + u32::from_le_bytes(*length) as usize),
-            _ => 1,
-        };
-        let Some((own, rest)) = stored.split_at_checked(length) else {
+    for name in names {
+        let Some((stored_value, rest)) = split_first_value(stored) else {
             return false;
         };
         stored = rest;
-        let is_wanted = |language| language::preferred(request).as_deref() == Some(language);
-        own == value || (*name == header::ACCEPT_LANGUAGE && language.is_some_and(is_wanted))
-    })
+
+        value.clear();
+        write_values(std::slice::from_ref(name), request, &mut value);
+        if stored_value == value {
+            continue;
+        }
+
+        let is_preferred_language = *name == header::ACCEPT_LANGUAGE
+            && language.is_some()
+            && language::preferred(request).as_deref() == language;
+        if !is_preferred_language {
+            return false;
+        }
+    }
+    true
+}
+
+/// Splits the output of [`write_values`] after its first header.
+fn split_first_value(values: &[u8]) -> Option<(&[u8], &[u8])> {
+    let end = match values {
+        [PRESENT, rest @ ..] => match rest.first_chunk() {
+            Some(length) => 1 + LENGTH_BYTES + u32::from_le_bytes(*length) as usize,
+            None => 0,
+        },
+        _ => 1,
+    };
+    values.split_at_checked(end)
 }
 
 /// Writes a list without the white space around its commas. Text in quotes is not changed.
 fn write_list(line: &[u8], out: &mut Vec<u8>) {
     let line = line.trim_ascii();
     if !line.contains(&b',') || line.contains(&b'"') {
-        return out.extend_from_slice(line);
+        out.extend_from_slice(line);
+        return;
     }
-    for (at, member) in line.split(|byte| *byte == b',').enumerate() {
-        if at > 0 {
+    for (index, member) in line.split(|byte| *byte == b',').enumerate() {
+        if index > 0 {
             out.push(b',');
         }
         out.extend_from_slice(member.trim_ascii());
@@ -127,23 +145,8 @@ fn write_list(line: &[u8], out: &mut Vec<u8>) {
 /// variants of a page. Returns an empty string if the client accepts none of them.
 #[must_use]
 pub fn common_encodings(request: &HeaderMap) -> Cow<'static, str> {
-    let is_accepted = |name: &str| {
-        let members = request
-            .get_all(header::ACCEPT_ENCODING)
-            .iter()
-            .filter_map(|line| line.to_str().ok());
-        let mut members = members.flat_map(|line| line.split(','));
-        members.any(|member| {
-            let (coding, weight) = member.split_once(';').unwrap_or((member, ""));
-            let weight = weight.trim().strip_prefix(['q', 'Q']).map(str::trim_start);
-            let weight = weight
-                .and_then(|weight| weight.strip_prefix('='))
-                .map_or("1", str::trim);
-            let is_zero = weight.bytes().all(|byte| matches!(byte, b'0' | b'.'));
-            coding.trim().eq_ignore_ascii_case(name) && !is_zero
-        })
-    };
-    match ["zstd", "br", "gzip"].map(is_accepted) {
+    // The table avoids an allocation.
+    match ["zstd", "br", "gzip"].map(|name| accepts_encoding(request, name)) {
         [false, false, false] => "".into(),
         [false, false, true] => "gzip".into(),
         [false, true, false] => "br".into(),
@@ -153,6 +156,30 @@ pub fn common_encodings(request: &HeaderMap) -> Cow<'static, str> {
         [true, true, false] => "zstd, br".into(),
         [true, true, true] => "zstd, br, gzip".into(),
     }
+}
+
+fn accepts_encoding(request: &HeaderMap, name: &str) -> bool {
+    request
+        .get_all(header::ACCEPT_ENCODING)
+        .iter()
+        .filter_map(|line| line.to_str().ok())
+        .flat_map(|line| line.split(','))
+        .any(|member| {
+            let (coding, parameter) = member.split_once(';').unwrap_or((member, ""));
+            coding.trim().eq_ignore_ascii_case(name) && !is_zero_weight(parameter)
+        })
+}
+
+/// True for the parameter `q=0` in any spelling.
+fn is_zero_weight(parameter: &str) -> bool {
+    let Some((name, weight)) = parameter.split_once('=') else {
+        return false;
+    };
+    let is_zero = weight
+        .trim()
+        .bytes()
+        .all(|byte| matches!(byte, b'0' | b'.'));
+    name.trim().eq_ignore_ascii_case("q") && is_zero
 }
 
 #[cfg(test)]
