@@ -142,21 +142,19 @@ fn read(request: &PurgeRequest) -> Result<Vec<Purge>, String> {
         marks.extend(address.prefix_marks().map_err(|error| error.to_string())?);
     }
     marks.extend(routes.iter().map(|route| Mark::route(route.as_str())));
-    Ok(marks
-        .into_iter()
-        .map(|mark| Purge {
-            mark: mark.0,
-            is_soft: *soft,
-        })
-        .collect())
+
+    let purges = marks.into_iter().map(|mark| Purge {
+        mark: mark.0,
+        is_soft: *soft,
+    });
+    Ok(purges.collect())
 }
 
 async fn usage(call: Call<GetCacheReport>) -> Result<CacheReport, Failure> {
     let policy = call.parameters.policy;
     let config = call.cluster.config();
-    if let Some(name) = policy
-        .as_ref()
-        .filter(|name| !config.policies.contains_key(*name))
+    if let Some(name) = &policy
+        && !config.policies.contains_key(name)
     {
         return Err(Failure::new(
             Code::NotFound,
@@ -195,12 +193,10 @@ fn hide_in_pages(pages: &mut [StoredPage]) {
         if let Some(mark) = page.url.find('?') {
             page.url.replace_range(mark + 1.., HIDDEN);
         }
-        for variant in page
-            .variants
-            .iter_mut()
-            .filter(|variant| !variant.tags.is_empty())
-        {
-            variant.tags = vec![HIDDEN.to_owned()];
+        for variant in &mut page.variants {
+            if !variant.tags.is_empty() {
+                variant.tags = vec![HIDDEN.to_owned()];
+            }
         }
     }
     // Sort after redacting: URL order would let a viewer guess a query by adding pages around it.

@@ -73,10 +73,8 @@ pub(crate) fn key(exchange: &Exchange<'_>, version: u64, owners: &[Owner]) -> Op
     write(exchange.path.as_bytes(), &mut key);
     // An empty query differs from no query.
     key.push(u8::from(exchange.query.is_some()));
-    write(
-        exchange.query.as_deref().unwrap_or_default().as_bytes(),
-        &mut key,
-    );
+    let query = exchange.query.as_deref().unwrap_or_default();
+    write(query.as_bytes(), &mut key);
 
     let is_keyed = |name: &str| is_original_url_header(name) || SHAPING_HEADERS.contains(&name);
     write_headers(headers, |name| is_keyed(name.as_str()), &mut key);
@@ -85,53 +83,60 @@ pub(crate) fn key(exchange: &Exchange<'_>, version: u64, owners: &[Owner]) -> Op
         write_headers(headers, |sent| is_same_for_some(sent, name), &mut key);
     }
 
-    let changes = exchange.hooks.notes.get::<PersonalChanges>();
-    let is_removed = |name: &HeaderName| {
-        changes.is_some_and(|changes| changes.headers.contains(name))
-            && !exchange.headers_with_credentials().contains_key(name)
-    };
     for owner in owners {
-        let caller = exchange.caller.as_ref();
-        match owner {
-            // Without the value, all callers would get one key.
-            Owner::Header(name) if is_removed(name) => return None,
-            Owner::Header(name) => write_headers(
-                &exchange.headers_with_credentials(),
-                |sent| is_same_for_some(sent, name),
-                &mut key,
-            ),
-            Owner::Consumer => write(caller?.consumer.as_ref()?.as_str().as_bytes(), &mut key),
-            Owner::Group => write_groups(&caller?.groups, &mut key)?,
-            Owner::Subject => {
-                // A subject is only unique for its issuer.
-                for fact in [CallerFact::Issuer, CallerFact::Subject] {
-                    write(caller?.fact(fact)?.as_text()?.as_bytes(), &mut key);
-                }
-            }
-        }
+        write_owner(exchange, owner, &mut key)?;
     }
     Some(key)
 }
 
-/// Returns the request headers with credentials and identities: those that the policies of the
-/// route declare, and those that they have changed without a declaration.
+/// Appends the caller or header for which a response is stored. Returns `None` if it is unknown.
+fn write_owner(exchange: &Exchange<'_>, owner: &Owner, key: &mut KeyBytes) -> Option<()> {
+    let caller = exchange.caller.as_ref();
+    match owner {
+        Owner::Header(name) => {
+            let headers = exchange.headers_with_credentials();
+            let changes = exchange.hooks.notes.get::<PersonalChanges>();
+            let is_changed = changes.is_some_and(|changes| changes.headers.contains(name));
+            // A policy has removed the header. Without its value, all callers would get one key.
+            if is_changed && !headers.contains_key(name) {
+                return None;
+            }
+            write_headers(&headers, |sent| is_same_for_some(sent, name), key);
+        }
+        Owner::Consumer => write(caller?.consumer.as_ref()?.as_str().as_bytes(), key),
+        Owner::Group => {
+            let groups = &caller?.groups;
+            if groups.is_empty() {
+                return None;
+            }
+            write_groups(groups, key);
+        }
+        Owner::Subject => {
+            // A subject is only unique for its issuer.
+            for fact in [CallerFact::Issuer, CallerFact::Subject] {
+                write(caller?.fact(fact)?.as_text()?.as_bytes(), key);
+            }
+        }
+    }
+    Some(())
+}
+
+/// Returns the request headers with credentials and identities. The policies of the route have
+/// either declared these headers, or changed them without a declaration.
 pub(crate) fn identity_headers(exchange: &Exchange<'_>) -> SmallVec<[HeaderName; 4]> {
-    let changes = exchange.hooks.notes.get::<PersonalChanges>();
-    let mut names = changes.map_or_else(SmallVec::new, |changes| {
-        SmallVec::from(&changes.headers[..])
-    });
+    let mut names: SmallVec<[HeaderName; 4]> = SmallVec::new();
+    if let Some(changes) = exchange.hooks.notes.get::<PersonalChanges>() {
+        names.extend(changes.headers.iter().cloned());
+    }
     exchange.remaining.for_each_declaration(&mut |policy| {
-        names.extend(
-            policy
-                .credential_headers()
-                .chain(policy.identity_headers.iter().cloned()),
-        );
+        names.extend(policy.credential_headers());
+        names.extend(policy.identity_headers.iter().cloned());
     });
     names
 }
 
 /// Appends everything about the caller that shapes the response. One consumer can stand for many
-/// people, and the gateway may name each of them to the target. `dependence` is that of the rest of
+/// people, and the gateway may name each of them to the target. `dependence` describes the rest of
 /// the route.
 pub(crate) fn write_identity(
     exchange: &Exchange<'_>,
@@ -151,45 +156,38 @@ pub(crate) fn write_identity(
     };
     write_headers(exchange.headers, identifies, key);
 
-    let certificate = exchange.certificate.filter(|_| names_member);
-    write(
-        certificate.map_or(&[], |certificate| certificate.info.fingerprint.as_bytes()),
-        key,
-    );
-    if let Some(caller) = exchange.caller.as_ref().filter(|_| reads_caller) {
+    match exchange.certificate {
+        Some(certificate) if names_member => write(certificate.info.fingerprint.as_bytes(), key),
+        _ => write(b"", key),
+    }
+
+    if reads_caller && let Some(caller) = exchange.caller.as_ref() {
         for fact in [
             CallerFact::Consumer,
             CallerFact::Groups,
             CallerFact::Key,
             CallerFact::Claims,
         ] {
-            write(
-                &caller
-                    .fact(fact)
-                    .map(|value| value.to_json())
-                    .unwrap_or_default(),
-                key,
-            );
+            let json = caller.fact(fact).map(|value| value.to_json());
+            write(&json.unwrap_or_default(), key);
         }
-        // A step can send them.
+        // A step can send the hidden credentials to its target.
         for value in caller.hidden.values() {
             write(value, key);
         }
     }
 }
 
-/// Appends the whole set of groups, since each can affect the response. Returns `None` if it is
-/// empty.
-fn write_groups(groups: &[Name], key: &mut KeyBytes) -> Option<()> {
+/// Appends the whole set of groups, since each can affect the response.
+fn write_groups(groups: &[Name], key: &mut KeyBytes) {
     let mut names: SmallVec<[&str; 8]> = groups.iter().map(Name::as_str).collect();
     names.sort_unstable();
     names.dedup();
     // One part per name, terminated by an empty part. Group names are never empty.
-    names
-        .iter()
-        .chain([&""])
-        .for_each(|name| write(name.as_bytes(), key));
-    (!names.is_empty()).then_some(())
+    for name in names {
+        write(name.as_bytes(), key);
+    }
+    write(b"", key);
 }
 
 /// The URL in a key, and the route.
@@ -206,32 +204,22 @@ pub(crate) struct KeyUrl<'k> {
 impl<'k> KeyUrl<'k> {
     /// Decodes the route and URL at the start of a key.
     pub(crate) fn read(key: &'k [u8]) -> Option<Self> {
-        let mut rest = key.get(8..)?;
-        let byte = |rest: &mut &'k [u8]| {
-            let (byte, after) = rest.split_first()?;
-            *rest = after;
-            Some(*byte)
-        };
-        let part = |rest: &mut &'k [u8]| {
-            let (length, after) = rest.split_first_chunk::<4>()?;
-            let (part, after) = after.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-            *rest = after;
-            std::str::from_utf8(part).ok()
-        };
-        let route = part(&mut rest)?;
-        let is_https = byte(&mut rest)? == Scheme::Https as u8;
+        let mut reader = KeyReader { rest: key };
+        let _version = u64::from_le_bytes(reader.read_array()?);
+        let route = reader.read_part()?;
+        let is_https = reader.read_byte()? == Scheme::Https as u8;
 
         // An HTTP/1.0 request can have no host.
-        let (hosts, after) = rest.split_first_chunk::<2>()?;
-        rest = after;
-        let host = if u16::from_le_bytes(*hosts) == 1 {
-            part(&mut rest)?
+        let host_lines = u16::from_le_bytes(reader.read_array()?);
+        let host = if host_lines == 1 {
+            reader.read_part()?
         } else {
             ""
         };
-        let path = part(&mut rest)?;
-        let has_query = byte(&mut rest)? == 1;
-        let query = part(&mut rest)?;
+
+        let path = reader.read_part()?;
+        let has_query = reader.read_byte()? == 1;
+        let query = reader.read_part()?;
         Some(Self {
             route,
             is_https,
@@ -239,6 +227,31 @@ impl<'k> KeyUrl<'k> {
             path,
             query: has_query.then_some(query),
         })
+    }
+}
+
+/// A cursor in an encoded key.
+struct KeyReader<'k> {
+    rest: &'k [u8],
+}
+
+impl<'k> KeyReader<'k> {
+    fn read_array<const N: usize>(&mut self) -> Option<[u8; N]> {
+        let (bytes, rest) = self.rest.split_first_chunk::<N>()?;
+        self.rest = rest;
+        Some(*bytes)
+    }
+
+    fn read_byte(&mut self) -> Option<u8> {
+        self.read_array().map(u8::from_le_bytes)
+    }
+
+    /// Reads a length-prefixed part as text.
+    fn read_part(&mut self) -> Option<&'k str> {
+        let length = u32::from_le_bytes(self.read_array()?);
+        let (part, rest) = self.rest.split_at_checked(length as usize)?;
+        self.rest = rest;
+        std::str::from_utf8(part).ok()
     }
 }
 
@@ -269,18 +282,15 @@ fn write_headers(headers: &HeaderMap, is_wanted: impl Fn(&HeaderName) -> bool, k
 /// Writes `host` and `proto` of `Forwarded` (RFC 7239), but not the addresses of clients. Targets
 /// read the first or the last element, so the positions count too.
 fn write_forwarded(headers: &HeaderMap, key: &mut KeyBytes) {
-    let lines = || {
-        headers
-            .get_all(header::FORWARDED)
-            .iter()
-            .map(HeaderValue::as_bytes)
-    };
-    if lines()
+    let lines = headers.get_all(header::FORWARDED);
+    let is_relevant = lines
+        .iter()
+        .map(HeaderValue::as_bytes)
         .flat_map(|line| line.split(|byte| matches!(byte, b',' | b';')))
-        .any(affects_url)
-    {
-        for line in lines() {
-            for element in line.split(|byte| *byte == b',') {
+        .any(affects_url);
+    if is_relevant {
+        for line in &lines {
+            for element in line.as_bytes().split(|byte| *byte == b',') {
                 let pairs = element
                     .split(|byte| *byte == b';')
                     .filter(|pair| affects_url(pair));
@@ -302,9 +312,8 @@ fn affects_url(pair: &[u8]) -> bool {
         pair.windows(word.len())
             .any(|part| part.eq_ignore_ascii_case(word))
     };
-    let has_open_quote = pair
-        .iter()
-        .fold(false, |is_open, byte| is_open != (*byte == b'"'));
+    let quotes = pair.iter().filter(|byte| **byte == b'"').count();
+    let has_open_quote = quotes % 2 == 1;
     has(b"host") || has(b"proto") || has_open_quote || pair.contains(&b'\\')
 }
 

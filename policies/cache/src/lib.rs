@@ -1,5 +1,5 @@
-//! Policy `cache`: stores responses of targets, and answers requests with them. The crate `cache`
-//! has the rules of HTTP for that.
+//! Policy `cache`: stores responses of targets, and answers requests with them. The crate
+//! `cache_engine` has the rules of HTTP for that.
 //!
 //! The modules, from top to bottom:
 //!

@@ -130,13 +130,14 @@ impl NodeCache {
                 .iter()
                 .any(|entry| entry.purged(&self.purges) != Purged::Hard),
             Page::Unstorable {
-                reason: known,
+                reason: recorded,
                 until,
                 is_for_all: was_for_all,
             } => {
-                let is_same = (known, was_for_all) == (reason, is_for_all);
-                (was_for_all && !is_for_all && now < until)
-                    || (is_same && now + UNSTORABLE_TTL / 2 < until)
+                let is_broader = was_for_all && !is_for_all && now < until;
+                let is_same = recorded == reason && was_for_all == is_for_all;
+                let is_recent = now + UNSTORABLE_TTL / 2 < until;
+                is_broader || (is_same && is_recent)
             }
         };
 
@@ -149,11 +150,13 @@ impl NodeCache {
             until: now + UNSTORABLE_TTL,
             is_for_all,
         };
-        self.store.update(key, |page| {
-            Some(page.filter(|page| is_kept(page)).cloned().unwrap_or(new))
+        self.store.update(key, |page| match page {
+            Some(page) if is_kept(page) => Some(page.clone()),
+            _ => Some(new),
         });
     }
 
+    /// Starts the thread that removes purged entries. It ends when the sender is dropped.
     fn start_maintenance(self: &Arc<Self>) -> Option<Sender<()>> {
         let (end, ended) = channel::<()>();
         let cache = Arc::downgrade(self);
@@ -168,24 +171,24 @@ impl NodeCache {
                 }
             }
         };
+
         let thread = std::thread::Builder::new()
             .name("gateway-cache".into())
             .spawn(run);
-        thread
-            .map_err(|error| tracing::error!(%error, "can't start the thread of the cache"))
-            .ok()?;
+        if let Err(error) = thread {
+            tracing::error!(%error, "can't start the thread of the cache");
+            return None;
+        }
         Some(end)
     }
 
     /// Removes all purged entries.
     fn remove_purged(&self) {
         for (key, page) in self.store.pages() {
-            for entry in page
-                .variants()
-                .iter()
-                .filter(|entry| entry.purged(&self.purges) == Purged::Hard)
-            {
-                self.remove(&key, entry);
+            for entry in page.variants() {
+                if entry.purged(&self.purges) == Purged::Hard {
+                    self.remove(&key, entry);
+                }
             }
         }
     }

@@ -38,6 +38,7 @@ impl PolicyType for CachePolicy {
         let mut violations = Violations::default();
         let settings = spec.compile(&mut violations);
         violations.into_result()?;
+
         let version = changed_body::version(&context.fields_json());
         let counts = context.stats.extension();
         let node = context.state();
@@ -86,15 +87,16 @@ impl Policy for CachePolicy {
             }
         }
 
+        let response_headers = if settings.has_status_header {
+            vec![CACHE_STATUS]
+        } else {
+            Vec::new()
+        };
         Declaration {
             needs,
             reads: varies_by.clone(),
             varies_by,
-            response_headers: settings
-                .has_status_header
-                .then_some(CACHE_STATUS)
-                .into_iter()
-                .collect(),
+            response_headers,
             dependence: settings.dependence(),
             ..Declaration::complete()
         }

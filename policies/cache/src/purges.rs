@@ -66,12 +66,8 @@ impl Mark {
     pub(crate) fn of_response(route: &str, host: &str, path: &str, tags: &[String]) -> Box<[Self]> {
         let page = Self::url(host, path);
         let path = path::equivalent(path);
-        let slashes = path
-            .bytes()
-            .enumerate()
-            .filter(|(_, byte)| *byte == b'/')
-            .take(SEGMENTS_MAX);
-        let prefixes = slashes.map(|(at, _)| Self::new(b'p', &[host, &path[..=at]]));
+        let slashes = path.match_indices('/').take(SEGMENTS_MAX);
+        let prefixes = slashes.map(|(end, _)| Self::new(b'p', &[host, &path[..=end]]));
         let tags = tags.iter().map(|tag| Self::tag(tag));
         [Self::route(route), page]
             .into_iter()
@@ -103,46 +99,62 @@ pub(crate) enum Purged {
 pub struct Purges {
     /// The number of the newest purge.
     newest: AtomicU64,
-    known: RwLock<PurgeIndex>,
+    index: RwLock<PurgeIndex>,
 }
 
 #[derive(Debug, Default)]
 struct PurgeIndex {
-    /// The numbers of the newest hard and the newest soft purge for each mark.
-    by_mark: HashMap<Mark, [u64; 2], ahash::RandomState>,
+    by_mark: HashMap<Mark, NewestPurges, ahash::RandomState>,
     /// The purges, sorted by number.
     order: VecDeque<(u64, Mark)>,
     /// Responses from before this purge can't be checked any more.
     floor: u64,
 }
 
+/// The numbers of the newest purges of a mark. 0 stands for none.
+#[derive(Debug, Default)]
+struct NewestPurges {
+    hard: u64,
+    soft: u64,
+}
+
+impl PurgeIndex {
+    fn forget_oldest(&mut self) {
+        let Some((oldest, mark)) = self.order.pop_front() else {
+            return;
+        };
+        self.floor = oldest;
+        if let Some(newest) = self.by_mark.get(&mark)
+            && newest.hard.max(newest.soft) <= oldest
+        {
+            self.by_mark.remove(&mark);
+        }
+    }
+}
+
 impl Purges {
     /// Adds a purge. It applies to all requests once this returns.
     pub fn add(&self, mark: Mark, kind: PurgeKind) {
-        let mut known = self.known.write();
+        let mut index = self.index.write();
         let number = self.newest.load(SeqCst) + 1;
-        known.by_mark.entry(mark).or_default()[kind as usize] = number;
-        known.order.push_back((number, mark));
-        if known.order.len() > PURGES_MAX
-            && let Some((oldest, mark)) = known.order.pop_front()
-        {
-            known.floor = oldest;
-            if known
-                .by_mark
-                .get(&mark)
-                .is_some_and(|numbers| numbers.iter().all(|number| *number <= oldest))
-            {
-                known.by_mark.remove(&mark);
-            }
+        let newest = index.by_mark.entry(mark).or_default();
+        match kind {
+            PurgeKind::Hard => newest.hard = number,
+            PurgeKind::Soft => newest.soft = number,
+        }
+
+        index.order.push_back((number, mark));
+        if index.order.len() > PURGES_MAX {
+            index.forget_oldest();
         }
         self.newest.store(number, SeqCst);
     }
 
     /// Drops everything that is stored, because purges may have been missed.
     pub(crate) fn purge_all(&self) {
-        let mut known = self.known.write();
+        let mut index = self.index.write();
         let number = self.newest.load(SeqCst) + 1;
-        *known = PurgeIndex {
+        *index = PurgeIndex {
             floor: number,
             ..PurgeIndex::default()
         };
@@ -160,21 +172,21 @@ impl Purges {
         if since == self.newest() {
             return Purged::No;
         }
-        let known = self.known.read();
-        if since < known.floor {
+        let index = self.index.read();
+        if since < index.floor {
             return Purged::Hard;
         }
 
-        let mut found = Purged::No;
-        for [hard, soft] in marks.iter().filter_map(|mark| known.by_mark.get(mark)) {
-            if *hard > since {
+        let mut purged = Purged::No;
+        for newest in marks.iter().filter_map(|mark| index.by_mark.get(mark)) {
+            if newest.hard > since {
                 return Purged::Hard;
             }
-            if *soft > since {
-                found = Purged::Soft;
+            if newest.soft > since {
+                purged = Purged::Soft;
             }
         }
-        found
+        purged
     }
 }
 

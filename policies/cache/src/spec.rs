@@ -130,6 +130,19 @@ enum StoredFor {
     Header(#[schemars(extend("x-text" = "plain"))] String),
 }
 
+impl StoredFor {
+    fn compile(&self, violations: &mut Violations) -> Option<Owner> {
+        match self {
+            Self::Consumer => Some(Owner::Consumer),
+            Self::Group => Some(Owner::Group),
+            Self::Subject => Some(Owner::Subject),
+            Self::Header(name) => {
+                changes::header_name(name, "by".to_owned(), violations).map(Owner::Header)
+            }
+        }
+    }
+}
+
 /// For how long stale responses are used.
 #[derive(Deserialize, JsonSchema, Default)]
 #[serde(
@@ -208,12 +221,8 @@ impl Spec {
     pub(crate) fn review(&self, review: &mut Review) {
         self.query.review(review);
         review.refuse_wildcards("tags", &self.tags);
-        if self
-            .by
-            .0
-            .iter()
-            .any(|owner| matches!(owner, StoredFor::Header(name) if name.contains('*')))
-        {
+        let mut owners = self.by.0.iter();
+        if owners.any(|owner| matches!(owner, StoredFor::Header(name) if name.contains('*'))) {
             review.refuse("by", "`*` is not a wildcard here: list each header");
         }
 
@@ -239,13 +248,8 @@ impl Spec {
             let message = "needs ttl: without it, no response would be stored";
             violations.add("override", message.to_owned());
         }
-        if !self.query.ignore.is_empty()
-            && self
-                .query
-                .only
-                .as_ref()
-                .is_some_and(|only| !only.is_empty())
-        {
+        let only = self.query.only.as_deref().unwrap_or_default();
+        if !self.query.ignore.is_empty() && !only.is_empty() {
             let message = "excludes only: name the parameters that count, or the others";
             violations.add("query.ignore", message.to_owned());
         }
@@ -255,20 +259,16 @@ impl Spec {
     pub(crate) fn compile(self, violations: &mut Violations) -> Settings {
         self.check(violations);
         let ttl = self.ttl.compile("ttl", violations);
-        let mut name = |text: &str, path: String| changes::header_name(text, path, violations);
-        let owners = self.by.0.iter().filter_map(|one| {
-            Some(match one {
-                StoredFor::Consumer => Owner::Consumer,
-                StoredFor::Group => Owner::Group,
-                StoredFor::Subject => Owner::Subject,
-                StoredFor::Header(text) => Owner::Header(name(text, "by".to_owned())?),
-            })
-        });
-        let owners: Vec<Owner> = owners.collect();
-        let tags = self.tags.iter().enumerate();
-        let tags: Vec<HeaderName> = tags
-            .filter_map(|(at, text)| name(text, format!("tags[{at}]")))
-            .collect();
+        let mut owners = Vec::new();
+        for owner in &self.by.0 {
+            owners.extend(owner.compile(violations));
+        }
+        let mut tags = Vec::new();
+        for (index, name) in self.tags.iter().enumerate() {
+            let path = format!("tags[{index}]");
+            tags.extend(changes::header_name(name, path, violations));
+        }
+
         let rules = Rules {
             ttl,
             overrides: self.overrides,

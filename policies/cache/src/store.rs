@@ -82,11 +82,11 @@ impl Lifecycle<Key, PageRef> for TakeEvicted {
 impl Store {
     /// Creates a store for this many bytes.
     pub(crate) fn new(bytes_max: usize) -> Self {
-        let parts = (bytes_max / SHARD_BYTES_MIN).clamp(1, SHARDS_MAX);
+        let shards = (bytes_max / SHARD_BYTES_MIN).clamp(1, SHARDS_MAX);
         let mut options = OptionsBuilder::new();
         // The crate would round the shard count up to a power of two, so round it down.
         options
-            .shards(1 << parts.ilog2())
+            .shards(1 << shards.ilog2())
             .weight_capacity(bytes_max as u64);
         let options = options.build().expect("the capacity is set");
         Self {
@@ -105,12 +105,11 @@ impl Store {
     /// Replaces the page with this key. `change` gets the current page, and returns the new one, or
     /// `None` to remove it. No other change of this key happens in between.
     pub(crate) fn update(&self, key: &[u8], change: impl FnOnce(Option<&Page>) -> Option<Page>) {
-        // Declared first, so that old pages are dropped after the lock is released.
-        let (mut evicted, current);
-        let lock = usize::try_from(self.hasher.hash_one(key) % UPDATE_LOCKS as u64).unwrap_or(0);
-        let changing = self.changes[lock].lock();
-        evicted = Vec::new();
-        current = self.pages.peek(key);
+        let mut evicted = Vec::new();
+        let stripe = usize::try_from(self.hasher.hash_one(key) % UPDATE_LOCKS as u64).unwrap_or(0);
+
+        let guard = self.changes[stripe].lock();
+        let current = self.pages.peek(key);
         match change(current.as_deref()) {
             Some(page) => {
                 let bytes = (key.len() + page.bytes()) as u64;
@@ -118,10 +117,14 @@ impl Store {
                 self.pages
                     .insert_with_lifecycle(key.into(), page, &mut evicted);
             }
-            None => drop(current.is_some().then(|| self.pages.remove(key))),
+            None if current.is_some() => {
+                self.pages.remove(key);
+            }
+            None => {}
         }
+        // Release the lock before the old pages are freed.
+        drop(guard);
 
-        drop(changing);
         // The replaced page is in the list too.
         let others = evicted.iter().filter(|(other, _)| **other != *key).count();
         self.evictions.fetch_add(others as u64, Relaxed);

@@ -38,17 +38,9 @@ impl NodeCache {
     /// worker must not call it.
     pub fn explain(&self, address: &PageAddress) -> Vec<StoredPage> {
         let now = Timestamp::now().truncate_to_millis();
-        let is_wanted = |url: KeyUrl<'_>| {
-            address
-                .paths
-                .iter()
-                .any(|path| *path == path::equivalent(url.path))
-                && (url.host.is_empty()
-                    || host::canonical(url.host).is_some_and(|host| host == address.host))
-        };
         let pages = self.store.pages().filter(|(key, page)| {
             let has_expired = matches!(**page, Page::Unstorable { until, .. } if until <= now);
-            !has_expired && KeyUrl::read(key).is_some_and(is_wanted)
+            !has_expired && KeyUrl::read(key).is_some_and(|url| has_address(&url, address))
         });
         let mut pages: Vec<_> = pages.collect();
 
@@ -56,29 +48,12 @@ impl NodeCache {
         // adding pages before it.
         pages.sort_by_key(|(key, _)| key.len());
         pages.truncate(STORED_PAGES_MAX);
-        pages.sort_unstable_by(|(one, _), (other, _)| (one.len(), one).cmp(&(other.len(), other)));
-        let pages = pages.iter().filter_map(|(key, page)| {
-            let url = KeyUrl::read(key)?;
-            let scheme = if url.is_https { "https" } else { "http" };
-            let query = url
-                .query
-                .map(|query| format!("?{query}"))
-                .unwrap_or_default();
-            Some(StoredPage {
-                route: url.route.to_owned(),
-                url: format!("{scheme}://{}{}{query}", url.host, url.path),
-                variants: page
-                    .variants()
-                    .iter()
-                    .map(|entry| self.describe(entry, now))
-                    .collect(),
-                not_stored: match **page {
-                    Page::Unstorable { reason, .. } => Some(not_stored(reason)),
-                    Page::Variants(_) => None,
-                },
-            })
-        });
-        pages.collect()
+        pages.sort_unstable_by(|(a, _), (b, _)| (a.len(), a).cmp(&(b.len(), b)));
+
+        pages
+            .iter()
+            .filter_map(|(key, page)| self.describe_page(key, page, now))
+            .collect()
     }
 
     /// Like [`explain`](Self::explain), but if nothing is stored, also says why `config` or the
@@ -92,38 +67,55 @@ impl NodeCache {
         config: &Config,
         explain_route: impl FnOnce(&ExplainRequest) -> Result<Explanation, NodeStopping>,
     ) -> Result<Vec<StoredPage>, ExplainUrlError> {
-        let mut pages = self.explain(&PageAddress::parse(&url)?);
-        if pages.is_empty() {
-            let has_scheme = url
-                .split('?')
-                .next()
-                .is_some_and(|start| start.contains("://"));
-            let absolute = if has_scheme {
-                url.clone()
-            } else {
-                format!("https://{url}")
-            };
-            let request = ExplainRequest {
-                method: "GET".into(),
-                url: absolute,
-                ..ExplainRequest::default()
-            };
-            let (route, obstacle) = find_obstacle(config, explain_route(&request)?);
-            if let Some(obstacle) =
-                obstacle.or_else(|| (!self.is_on()).then(|| not_stored(Unstorable::Off)))
-            {
-                pages.push(StoredPage {
-                    route,
-                    url,
-                    variants: Vec::new(),
-                    not_stored: Some(obstacle),
-                });
-            }
+        let pages = self.explain(&PageAddress::parse(&url)?);
+        if !pages.is_empty() {
+            return Ok(pages);
         }
-        Ok(pages)
+
+        let request = ExplainRequest {
+            method: "GET".into(),
+            url: with_scheme(&url),
+            ..ExplainRequest::default()
+        };
+        let (route, obstacle) = find_obstacle(config, explain_route(&request)?);
+        let obstacle = match obstacle {
+            Some(obstacle) => obstacle,
+            None if !self.is_on() => not_stored(Unstorable::Off),
+            None => return Ok(Vec::new()),
+        };
+        Ok(vec![StoredPage {
+            route,
+            url,
+            variants: Vec::new(),
+            not_stored: Some(obstacle),
+        }])
     }
 
-    fn describe(&self, entry: &Entry, now: Timestamp) -> StoredVariant {
+    fn describe_page(&self, key: &[u8], page: &Page, now: Timestamp) -> Option<StoredPage> {
+        let url = KeyUrl::read(key)?;
+        let scheme = if url.is_https { "https" } else { "http" };
+        let query = url
+            .query
+            .map(|query| format!("?{query}"))
+            .unwrap_or_default();
+        let variants = page
+            .variants()
+            .iter()
+            .map(|entry| self.describe_variant(entry, now))
+            .collect();
+
+        Some(StoredPage {
+            route: url.route.to_owned(),
+            url: format!("{scheme}://{}{}{query}", url.host, url.path),
+            variants,
+            not_stored: match page {
+                Page::Unstorable { reason, .. } => Some(not_stored(*reason)),
+                Page::Variants(_) => None,
+            },
+        })
+    }
+
+    fn describe_variant(&self, entry: &Entry, now: Timestamp) -> StoredVariant {
         let age_s = u32::try_from(entry.freshness.age(now).as_secs()).unwrap_or(u32::MAX);
         StoredVariant {
             status: entry.status.as_u16(),
@@ -139,21 +131,37 @@ impl NodeCache {
     }
 }
 
+/// True if a stored URL has this address. A URL without a host matches any host.
+fn has_address(url: &KeyUrl<'_>, address: &PageAddress) -> bool {
+    let stored_path = path::equivalent(url.path);
+    if !address.paths.iter().any(|path| *path == stored_path) {
+        return false;
+    }
+    url.host.is_empty() || host::canonical(url.host).is_some_and(|host| host == address.host)
+}
+
+/// Adds `https://` to a URL without a scheme.
+fn with_scheme(url: &str) -> String {
+    let before_query = url.split('?').next().unwrap_or_default();
+    if before_query.contains("://") {
+        url.to_owned()
+    } else {
+        format!("https://{url}")
+    }
+}
+
 /// Returns the matched route's name, and why the config prevents caching its responses.
-fn find_obstacle(config: &Config, found: Explanation) -> (String, Option<NotStored>) {
-    let Some((name, route)) = found
+fn find_obstacle(config: &Config, explanation: Explanation) -> (String, Option<NotStored>) {
+    let matched = explanation
         .route
-        .and_then(|name| config.routes.get_key_value(&name))
-    else {
-        let why =
-            "no route takes a GET request without headers; see `gwctl route explain`".to_owned();
-        return (
-            String::new(),
-            found.refused.is_none().then(|| NotStored {
-                reason: "no-route".into(),
-                why,
-            }),
-        );
+        .and_then(|name| config.routes.get_key_value(&name));
+    let Some((name, route)) = matched else {
+        let why = "no route takes a GET request without headers; see `gwctl route explain`";
+        let obstacle = explanation.refused.is_none().then(|| NotStored {
+            reason: "no-route".into(),
+            why: why.to_owned(),
+        });
+        return (String::new(), obstacle);
     };
 
     // The explanation also has the required policies, but none if the route redirects to HTTPS.
@@ -161,19 +169,20 @@ fn find_obstacle(config: &Config, found: Explanation) -> (String, Option<NotStor
         .spec
         .policies
         .iter()
-        .chain(found.policies.iter().map(|policy| &policy.name));
+        .chain(explanation.policies.iter().map(|policy| &policy.name));
     let mut policies = names.filter_map(|name| config.policies.get(name));
-    let has_cache = policies.any(|policy| policy.spec.kind == TYPE_NAME);
+    if policies.any(|policy| policy.spec.kind == TYPE_NAME) {
+        return (name.to_string(), None);
+    }
+
     let why = format!(
         "a GET request without headers takes the route {name}, which has no `cache` policy"
     );
-    (
-        name.to_string(),
-        (!has_cache).then(|| NotStored {
-            reason: "no-policy".into(),
-            why,
-        }),
-    )
+    let obstacle = NotStored {
+        reason: "no-policy".into(),
+        why,
+    };
+    (name.to_string(), Some(obstacle))
 }
 
 fn not_stored(reason: Unstorable) -> NotStored {

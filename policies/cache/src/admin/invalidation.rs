@@ -77,12 +77,10 @@ async fn announce(cluster: Arc<dyn Cluster>, mut changed: mpsc::Receiver<Mark>) 
             is_soft: false,
         });
         let question = DropPages(purges.collect());
-        for node in cluster
-            .members()
-            .into_iter()
-            .flat_map(|members| members.others)
-        {
-            notify(cluster.clone(), node, question.clone(), permits.clone());
+        if let Some(members) = cluster.members() {
+            for node in members.others {
+                notify(cluster.clone(), node, question.clone(), permits.clone());
+            }
         }
         tokio::time::sleep(INTERVAL).await;
     }

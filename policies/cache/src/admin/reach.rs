@@ -9,6 +9,14 @@ use model::{
 
 use crate::{purges::address::PageAddress, spec::TYPE_NAME};
 
+/// The pages that a URL in a purge selects.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Extent {
+    Page,
+    /// All pages below the path.
+    Prefix,
+}
+
 /// Checks that each route of the request has a cache, and that such a route can take each URL.
 ///
 /// # Errors
@@ -25,41 +33,48 @@ pub(super) fn check(config: &Config, request: &PurgeRequest) -> Result<(), Strin
     }
 
     // Steps store responses under the URLs of their targets, which can have any host.
-    if config
-        .routes
-        .values()
-        .any(|route| has_cached_step(config, &route.spec))
-    {
+    let mut routes = config.routes.values();
+    if routes.any(|route| has_cached_step(config, &route.spec)) {
         return Ok(());
     }
 
-    let urls = request.urls.iter().map(|url| (url, false));
-    for (url, is_prefix) in urls.chain(request.prefixes.iter().map(|prefix| (prefix, true))) {
-        let PageAddress { host, paths } =
-            PageAddress::parse(url).map_err(|error| error.to_string())?;
-        let routes = || config.routes.values().map(|entry| &*entry.spec);
-        let mut of_host = routes().filter(|route| takes_host(route, &host)).peekable();
-        let is_routed = of_host.peek().is_some();
-        let takes_path = |route: &Route| {
-            paths
-                .iter()
-                .any(|path| may_take_path(route, path, is_prefix))
-        };
-        if of_host.any(|route| takes_path(route) && has_cache(config, route)) {
-            continue;
-        }
-
-        let hosts = || routes().flat_map(|route| &route.hosts).map(String::as_str);
-        let similar = most_similar(&host, hosts()).filter(|similar| *similar != host);
-        let advice = similar
-            .map(|similar| format!(": did you mean {similar}?"))
-            .unwrap_or_default();
-        return Err(match is_routed {
-            true => format!("no route with a `cache` policy takes {url}{advice}"),
-            false => format!("no route has the host {host}{advice}"),
-        });
+    for url in &request.urls {
+        check_url(config, url, Extent::Page)?;
+    }
+    for prefix in &request.prefixes {
+        check_url(config, prefix, Extent::Prefix)?;
     }
     Ok(())
+}
+
+/// Checks that a route with a cache can take this URL.
+fn check_url(config: &Config, url: &str, extent: Extent) -> Result<(), String> {
+    let PageAddress { host, paths } = PageAddress::parse(url).map_err(|error| error.to_string())?;
+
+    let mut is_host_routed = false;
+    for route in config.routes.values().map(|entry| &*entry.spec) {
+        if !takes_host(route, &host) {
+            continue;
+        }
+        is_host_routed = true;
+        let takes_path = paths.iter().any(|path| may_take_path(route, path, extent));
+        if takes_path && has_cache(config, route) {
+            return Ok(());
+        }
+    }
+
+    let hosts = config.routes.values().flat_map(|route| &route.spec.hosts);
+    let advice = match most_similar(&host, hosts.map(String::as_str)) {
+        Some(similar) if similar != host => format!(": did you mean {similar}?"),
+        _ => String::new(),
+    };
+    if is_host_routed {
+        Err(format!(
+            "no route with a `cache` policy takes {url}{advice}"
+        ))
+    } else {
+        Err(format!("no route has the host {host}{advice}"))
+    }
 }
 
 fn is_cache(config: &Config, policy: &Name) -> bool {
@@ -95,11 +110,11 @@ fn takes_host(route: &Route, host: &str) -> bool {
     route.hosts.is_empty() || route.hosts.iter().any(is_match)
 }
 
-/// False only if the route certainly takes no request for `path`, or below it with `is_prefix`.
+/// False only if the route certainly takes no request for `path`, or below it for a prefix.
 /// The router can't decide this, because headers may choose between several routes.
-fn may_take_path(route: &Route, path: &str, is_prefix: bool) -> bool {
-    route.matches_or_any().any(|one| {
-        let start = match &one.path {
+fn may_take_path(route: &Route, path: &str, extent: Extent) -> bool {
+    route.matches_or_any().any(|matcher| {
+        let start = match &matcher.path {
             Some(PathMatch::Exact(start) | PathMatch::Prefix(start)) => start.as_str(),
             Some(PathMatch::Template(template)) => template.split('{').next().unwrap_or_default(),
             Some(PathMatch::Regex(_)) | None => "",
@@ -110,6 +125,7 @@ fn may_take_path(route: &Route, path: &str, is_prefix: bool) -> bool {
             .split(|char: char| !is_plain(char))
             .next()
             .unwrap_or_default();
-        path.starts_with(start.trim_end_matches('/')) || is_prefix && start.starts_with(path)
+        path.starts_with(start.trim_end_matches('/'))
+            || (extent == Extent::Prefix && start.starts_with(path))
     })
 }

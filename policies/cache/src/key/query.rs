@@ -47,10 +47,7 @@ impl QueryRules {
             ("query.only", only),
             ("query.ignore", self.ignore.as_slice()),
         ] {
-            if names
-                .iter()
-                .any(|name| name.strip_suffix('*').unwrap_or(name).contains(['*', '^']))
-            {
+            if names.iter().any(|name| has_unsupported_wildcard(name)) {
                 review.refuse(
                     field,
                     "the only wildcard is a `*` at the end of a name, as in utm_*",
@@ -85,6 +82,11 @@ impl QueryRules {
         }
         Cow::Owned(kept.join("&"))
     }
+}
+
+fn has_unsupported_wildcard(pattern: &str) -> bool {
+    let start = pattern.strip_suffix('*').unwrap_or(pattern);
+    start.contains(['*', '^'])
 }
 
 fn matches(pattern: &str, name: &str) -> bool {

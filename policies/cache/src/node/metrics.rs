@@ -68,13 +68,20 @@ impl CacheCounts {
 
     /// Returns the name of each outcome with its number of requests.
     fn requests(&self) -> [(&'static str, u64); CacheOutcome::ALL.len()] {
-        let sum = |at: usize| {
+        let sum = |index: usize| {
             self.0
                 .iter()
-                .map(|stripe| stripe.requests[at].load(Relaxed))
+                .map(|stripe| stripe.requests[index].load(Relaxed))
                 .sum::<u64>()
         };
         CacheOutcome::ALL.map(|outcome| (outcome.as_str(), sum(outcome as usize)))
+    }
+
+    fn sent_bytes(&self) -> u64 {
+        self.0
+            .iter()
+            .map(|stripe| stripe.sent_bytes.load(Relaxed))
+            .sum()
     }
 }
 
@@ -109,38 +116,14 @@ impl NodeCache {
             let cache = self.clone();
             registry.add(kind, metric, labels, move || read(&cache))
         };
+
         add(
             MetricType::COUNTER,
             REQUESTS,
             &["policy", "outcome"],
-            |cache| {
-                let policies = cache.policies.with::<CacheCounts>();
-                let by_outcome = policies.iter().flat_map(|(name, counts)| {
-                    let with_labels = |(outcome, count)| {
-                        counter(&[("policy", name.as_str()), ("outcome", outcome)], count)
-                    };
-                    counts.requests().map(with_labels)
-                });
-                by_outcome.collect()
-            },
+            Self::request_metrics,
         )?;
-
-        add(MetricType::COUNTER, SAVED, &["policy"], |cache| {
-            let saved = cache
-                .policies
-                .with::<CacheCounts>()
-                .into_iter()
-                .map(|(name, counts)| {
-                    let bytes = counts
-                        .0
-                        .iter()
-                        .map(|stripe| stripe.sent_bytes.load(Relaxed))
-                        .sum();
-                    counter(&[("policy", name.as_str())], bytes)
-                });
-            saved.collect()
-        })?;
-
+        add(MetricType::COUNTER, SAVED, &["policy"], Self::saved_metrics)?;
         add(MetricType::GAUGE, BYTES, &[], |cache| {
             vec![gauge(&[], cache.store.bytes() as f64)]
         })?;
@@ -156,5 +139,24 @@ impl NodeCache {
         add(MetricType::GAUGE, WAITING, &[], |cache| {
             vec![gauge(&[], cache.fetches.waiting() as f64)]
         })
+    }
+
+    fn request_metrics(&self) -> Vec<Metric> {
+        let mut metrics = Vec::new();
+        for (name, counts) in self.policies.with::<CacheCounts>() {
+            for (outcome, count) in counts.requests() {
+                let labels = [("policy", name.as_str()), ("outcome", outcome)];
+                metrics.push(counter(&labels, count));
+            }
+        }
+        metrics
+    }
+
+    fn saved_metrics(&self) -> Vec<Metric> {
+        let policies = self.policies.with::<CacheCounts>();
+        policies
+            .iter()
+            .map(|(name, counts)| counter(&[("policy", name.as_str())], counts.sent_bytes()))
+            .collect()
     }
 }

@@ -58,47 +58,32 @@ impl PageAddress {
     /// # Errors
     /// Fails if the scheme, the host or the path is invalid.
     pub fn parse(url: &str) -> Result<Self, ParseAddressError> {
-        let has_scheme = |(scheme, _): &(&str, &str)| !scheme.contains(['/', '?', '#']);
-        let rest = match url.split_once("://").filter(has_scheme) {
-            Some((scheme, rest))
-                if ["http", "https"]
-                    .iter()
-                    .any(|known| scheme.eq_ignore_ascii_case(known)) =>
-            {
-                rest
-            }
-            Some((scheme, _)) => {
-                return Err(ParseAddressError::Scheme {
-                    url: url.to_owned(),
-                    scheme: scheme.to_owned(),
-                });
-            }
-            None => url,
-        };
+        let rest = strip_scheme(url)?;
+
         let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
         let (authority, rest) = rest.split_at(end);
         let path = rest.split(['?', '#']).next().unwrap_or_default();
         let host =
             host::canonical(authority).ok_or_else(|| ParseAddressError::Host(url.to_owned()))?;
-        let path = &encode(if path.is_empty() { "/" } else { path });
-        let normal = path::normalise(path).map(|path| path.into_owned());
-        let mut paths: Vec<String> = normal.iter().cloned().collect();
-        paths.extend(
-            RawPath::read(path)
-                .ok()
-                .map(|raw| raw.equivalent)
-                .filter(|raw| normal.as_ref() != Ok(raw)),
-        );
-        match normal {
-            Err(error) if paths.is_empty() => Err(ParseAddressError::Path {
-                url: url.to_owned(),
-                error,
-            }),
-            _ => Ok(Self {
-                host: host.into_owned(),
-                paths,
-            }),
-        }
+
+        let path = encode(if path.is_empty() { "/" } else { path });
+        let normalized = path::normalise(&path).map(|path| path.into_owned());
+        let raw = RawPath::read(&path).ok().map(|raw| raw.equivalent);
+        let paths = match (normalized, raw) {
+            (Ok(normalized), Some(raw)) if raw != normalized => vec![normalized, raw],
+            (Ok(normalized), _) => vec![normalized],
+            (Err(_), Some(raw)) => vec![raw],
+            (Err(error), None) => {
+                return Err(ParseAddressError::Path {
+                    url: url.to_owned(),
+                    error,
+                });
+            }
+        };
+        Ok(Self {
+            host: host.into_owned(),
+            paths,
+        })
     }
 
     /// Resolves a URL reference in a response, such as `Location`. Returns `None` for another host,
@@ -139,6 +124,26 @@ impl PageAddress {
                 .ok_or_else(|| PrefixError::TooManySegments(format!("{host}{path}")))
         });
         marks.collect()
+    }
+}
+
+/// Returns a URL without its scheme, which is optional.
+fn strip_scheme(url: &str) -> Result<&str, ParseAddressError> {
+    let Some((scheme, rest)) = url.split_once("://") else {
+        return Ok(url);
+    };
+    // The separator belongs to the path, the query or the fragment.
+    if scheme.contains(['/', '?', '#']) {
+        return Ok(url);
+    }
+
+    if scheme.eq_ignore_ascii_case("http") || scheme.eq_ignore_ascii_case("https") {
+        Ok(rest)
+    } else {
+        Err(ParseAddressError::Scheme {
+            url: url.to_owned(),
+            scheme: scheme.to_owned(),
+        })
     }
 }
 

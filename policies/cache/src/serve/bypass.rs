@@ -33,14 +33,13 @@ impl Cache {
                 path: exchange.path.into(),
             });
         }
-        self.bypass(
-            exchange,
-            CacheStatus::Forwarded {
-                why: Forwarded::Method,
-                status: None,
-                stored: None,
-            },
-        )
+
+        let status = CacheStatus::Forwarded {
+            why: Forwarded::Method,
+            status: None,
+            stored: None,
+        };
+        self.bypass(exchange, status)
     }
 
     /// Forwards a GET or HEAD request, and records the reason for `gwctl cache explain`.
@@ -53,15 +52,13 @@ impl Cache {
             self.node
                 .record_unstorable(&key, reason, false, exchange.now.truncate_to_millis());
         }
-        let stored = Some(Err(reason));
-        self.bypass(
-            exchange,
-            CacheStatus::Forwarded {
-                why: Forwarded::Bypass,
-                status: None,
-                stored,
-            },
-        )
+
+        let status = CacheStatus::Forwarded {
+            why: Forwarded::Bypass,
+            status: None,
+            stored: Some(Err(reason)),
+        };
+        self.bypass(exchange, status)
     }
 
     fn bypass(self: &Arc<Self>, exchange: &mut Exchange<'_>, status: CacheStatus) -> Verdict {
@@ -90,17 +87,18 @@ impl ResponseHook for Invalidate {
             return;
         }
 
-        let named = [header::LOCATION, header::CONTENT_LOCATION]
-            .into_iter()
-            .filter_map(|name| {
-                let reference = response.headers().get(name)?.to_str().ok()?;
-                PageAddress::from_reference(reference, &self.host, &self.path)
-            });
-        let mut marks: SmallVec<[Mark; 3]> =
-            SmallVec::from_iter([Mark::url(&self.host, &self.path)]);
-        for page in named {
-            marks.extend(page.page());
+        let mut marks = SmallVec::<[Mark; 3]>::new();
+        marks.push(Mark::url(&self.host, &self.path));
+        for name in [header::LOCATION, header::CONTENT_LOCATION] {
+            if let Some(value) = response.headers().get(name)
+                && let Ok(reference) = value.to_str()
+                && let Some(address) =
+                    PageAddress::from_reference(reference, &self.host, &self.path)
+            {
+                marks.extend(address.page());
+            }
         }
+
         for mark in marks {
             self.cache.purges.add(mark, PurgeKind::Hard);
             // If the queue is full, the other nodes keep the page until it expires.

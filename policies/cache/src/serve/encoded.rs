@@ -55,6 +55,7 @@ impl Cache {
         {
             return;
         }
+
         let forms = StoredForms {
             cache: self.node.clone(),
             key: request.key[..].into(),

@@ -50,8 +50,8 @@ pub(super) struct StoreResponse {
     pub(super) policy: Arc<Cache>,
     pub(super) request: Request,
     pub(super) route: Name,
-    /// The host and the path.
-    pub(super) url: (Box<str>, Box<str>),
+    pub(super) host: Box<str>,
+    pub(super) path: Box<str>,
     pub(super) method: Method,
     /// The headers of the request, before the cache has added validators.
     pub(super) headers: HeaderMap,
@@ -69,6 +69,7 @@ pub(super) struct StoreResponse {
     /// The request without conditions and range, in case a 304 does not match the stored response,
     /// or a 206 has only a part of the body.
     pub(super) repeat: Option<Repeat>,
+    /// The response to `repeat`, which replaces the 304.
     pub(super) repeated: Option<Repeated>,
     /// True for a background refresh, which has no client.
     pub(super) is_in_background: bool,
@@ -88,14 +89,21 @@ impl ResponseHook for StoreResponse {
         response: &Response<ResponseBody>,
         _: &ResponseFacts<'_>,
     ) -> Option<Pin<Box<dyn Future<Output = ()> + 'h>>> {
-        let repeat = self.repeat.take_if(|_| self.is_validation)?;
+        if !self.is_validation {
+            return None;
+        }
+        let repeat = self.repeat.take()?;
         let stale = self.stale.as_ref()?;
-        let is_other = response.status() == StatusCode::NOT_MODIFIED
+
+        // A 304 for another version of the page is useless, so the request is sent again.
+        let is_other_version = response.status() == StatusCode::NOT_MODIFIED
             && !update::confirms(&stale.headers, response.headers());
-        is_other.then(|| {
-            Box::pin(async move { self.repeated = repeat.send().await })
-                as Pin<Box<dyn Future<Output = ()>>>
-        })
+        if !is_other_version {
+            return None;
+        }
+        Some(Box::pin(async move {
+            self.repeated = repeat.send().await;
+        }))
     }
 
     fn respond(
@@ -110,6 +118,7 @@ impl ResponseHook for StoreResponse {
             *response = repeated.response;
             is_from_target = repeated.is_from_target;
         }
+
         if let Some(stale) = self.stale_for_error(response.status(), now)
             && let Some(mut answer) = stale.respond(&self.method, &self.headers, now)
         {
@@ -118,21 +127,15 @@ impl ResponseHook for StoreResponse {
                 *answer.body_mut() = ResponseBody::empty();
             }
 
-            let status = answer.status();
-            let target = response.status();
+            let target_status = response.status();
+            let replaced_status = (target_status != answer.status()).then_some(target_status);
             *response = answer;
             facts.has_recovered.set(true);
-            self.finish(
-                response,
-                facts,
-                CacheOutcome::Stale,
-                (target != status).then_some(target),
-                None,
-            );
-        } else if is_from_target
-            && self.is_validation
-            && response.status() == StatusCode::NOT_MODIFIED
-        {
+            self.finish(response, facts, CacheOutcome::Stale, replaced_status, None);
+            return;
+        }
+
+        if is_from_target && self.is_validation && response.status() == StatusCode::NOT_MODIFIED {
             self.confirm(response, facts, now);
         } else if is_from_target && self.method == Method::GET {
             self.receive(response, Some(facts), now);
@@ -151,12 +154,13 @@ impl StoreResponse {
     }
 
     fn notify(&self, progress: Progress) {
-        self.fetch
-            .iter()
-            .for_each(|fetch| fetch.notify(progress.clone()));
+        if let Some(fetch) = &self.fetch {
+            fetch.notify(progress);
+        }
     }
 
-    /// Records the cache outcome.
+    /// Records the cache outcome in the metrics, the access log and `Cache-Status`. `status` is the
+    /// target's status if the client gets another response.
     fn finish(
         &self,
         response: &mut Response<ResponseBody>,
@@ -187,10 +191,10 @@ impl StoreResponse {
 
     /// Returns the stale response if it may replace this error.
     fn stale_for_error(&self, status: StatusCode, now: Timestamp) -> Option<&Arc<Entry>> {
-        let stale = self
-            .stale
-            .as_ref()
-            .filter(|_| matches!(status.as_u16(), 500 | 502..=504))?;
+        if !matches!(status.as_u16(), 500 | 502..=504) {
+            return None;
+        }
+        let stale = self.stale.as_ref()?;
         stale
             .covers_error(&self.policy.node.purges, now)
             .then_some(stale)
@@ -208,16 +212,15 @@ impl StoreResponse {
         };
         let merged = update::merged(&stale.headers, response.headers());
         let is_confirmed = update::confirms(&stale.headers, response.headers());
-        let accepted = match response.extensions().get::<NotShared>() {
-            _ if !is_confirmed => Err(Unstorable::Incomplete),
-            Some(_) => Err(Unstorable::Personal),
-            None => self.accept(
-                stale.status,
-                &self.without_added_private(response, &merged),
-                Some(&stale),
-                now,
-            ),
+        let accepted = if !is_confirmed {
+            Err(Unstorable::Incomplete)
+        } else if response.extensions().get::<NotShared>().is_some() {
+            Err(Unstorable::Personal)
+        } else {
+            let headers = self.without_added_private(response, &merged);
+            self.accept(stale.status, &headers, Some(&stale), now)
         };
+
         let stored = accepted.as_ref().map(drop).map_err(|reason| *reason);
         let entry = match accepted {
             Ok(accepted) => {
@@ -232,6 +235,7 @@ impl StoreResponse {
                 stale
             }
         };
+
         let Some(mut answer) = entry.respond(&self.method, &self.headers, now) else {
             return;
         };
@@ -240,6 +244,7 @@ impl StoreResponse {
             *answer.headers_mut() = update::merged(answer.headers(), response.headers());
             tags::remove(answer.headers_mut(), &self.policy.settings.tags);
         }
+
         self.policy
             .offer_encoded(&self.request, &entry, &mut answer);
         *response = answer;
@@ -276,22 +281,30 @@ impl StoreResponse {
         }
         match accepted {
             Ok(accepted) => self.store(response, accepted, now),
-            Err(reason) => {
-                if obsoletes_page(response.status(), reason)
-                    && let Some(stale) = &self.stale
-                {
-                    self.policy.node.remove(&self.request.key, stale);
-                }
-                // `Identified` is specific to this request: another one may have no credential.
-                let is_for_all = self.fetch.is_some() && reason != Unstorable::Identified;
-                self.policy
-                    .node
-                    .record_unstorable(&self.request.key, reason, is_for_all, now);
-                self.notify(Progress::NotShared);
-                if self.is_in_background {
-                    *response.body_mut() = ResponseBody::empty();
-                }
-            }
+            Err(reason) => self.pass_unstored(response, reason, now),
+        }
+    }
+
+    /// Records why a response is not stored, and releases the requests that wait for it.
+    fn pass_unstored(
+        &self,
+        response: &mut Response<ResponseBody>,
+        reason: Unstorable,
+        now: Timestamp,
+    ) {
+        let cache = &self.policy.node;
+        if obsoletes_page(response.status(), reason)
+            && let Some(stale) = &self.stale
+        {
+            cache.remove(&self.request.key, stale);
+        }
+
+        // `Identified` is specific to this request: another one may have no credential.
+        let is_for_all = self.fetch.is_some() && reason != Unstorable::Identified;
+        cache.record_unstorable(&self.request.key, reason, is_for_all, now);
+        self.notify(Progress::NotShared);
+        if self.is_in_background {
+            *response.body_mut() = ResponseBody::empty();
         }
     }
 
@@ -307,6 +320,7 @@ impl StoreResponse {
         }
         let headers = self.without_added_private(response, response.headers());
         let accepted = self.accept(status, &headers, None, now)?;
+
         let was_unframed = response.extensions().get::<Unframed>().is_some();
         let body = response.body_mut();
         if body.size_hint().lower() > self.policy.settings.bytes_max {
@@ -340,9 +354,9 @@ impl StoreResponse {
             .filter(|word| word.trim() != "private")
             .collect();
         let mut headers = headers.clone();
-        headers.extend(
-            HeaderValue::try_from(kept.join(",")).map(|value| (Some(header::CACHE_CONTROL), value)),
-        );
+        if let Ok(value) = HeaderValue::try_from(kept.join(",")) {
+            headers.insert(header::CACHE_CONTROL, value);
+        }
         Cow::Owned(headers)
     }
 
@@ -363,8 +377,11 @@ impl StoreResponse {
         let storable = settings
             .rules
             .judge(status, headers, times, self.request.needs_consent)?;
-        let vary = variant::names(headers).filter(|vary| !vary.iter().any(forwarded::is_added));
-        let mut vary = vary.ok_or(Unstorable::Varies)?;
+        let mut vary = variant::names(headers).ok_or(Unstorable::Varies)?;
+        if vary.iter().any(forwarded::is_added) {
+            return Err(Unstorable::Varies);
+        }
+
         let mut tags = tags::read(headers, &settings.tags)?;
         if let Some(confirmed) = confirmed {
             // The body is unchanged, so the stored `Vary` still applies even if the 304 omits it.
@@ -376,7 +393,7 @@ impl StoreResponse {
         // The target may treat `x_a` like `x-a`, so vary on such spellings too.
         let others: Vec<HeaderName> = other_spellings(&self.headers, &vary).cloned().collect();
         vary.extend(others);
-        let marks = Mark::of_response(self.route.as_str(), &self.url.0, &self.url.1, &tags);
+        let marks = Mark::of_response(self.route.as_str(), &self.host, &self.path, &tags);
         Ok(Accepted {
             storable,
             vary,
@@ -414,10 +431,13 @@ impl StoreResponse {
             entry::is_stored_header(name) && !is_stripped(name)
         });
         tags::remove(&mut headers, &settings.tags);
-        if !headers.contains_key(header::DATE) {
-            // A cache adds the date of the response (RFC 9110, section 6.6.1).
-            headers.extend(format_date(freshness.received_at).map(|date| (header::DATE, date)));
+        // A cache adds the date of the response (RFC 9110, section 6.6.1).
+        if !headers.contains_key(header::DATE)
+            && let Some(date) = format_date(freshness.received_at)
+        {
+            headers.insert(header::DATE, date);
         }
+
         Arc::new(Entry {
             status,
             headers,
@@ -449,7 +469,7 @@ impl StoreResponse {
             content.clone(),
             accepted,
         );
-        let is_in_background = self.is_in_background;
+
         let body = mem::replace(response.body_mut(), ResponseBody::empty());
         if self.has_withheld_conditions()
             && let Some(mut answer) = entry.respond(&self.method, &self.headers, now)
@@ -465,7 +485,7 @@ impl StoreResponse {
             *response.body_mut() = ResponseBody::stream(reader);
         }
 
-        if !is_in_background {
+        if !self.is_in_background {
             self.policy.offer_encoded(&self.request, &entry, response);
         }
         self.notify(Progress::Found(entry.clone()));

@@ -73,15 +73,16 @@ impl Cache {
     ) -> Result<Verdict, Refusal> {
         let now = Timestamp::now().truncate_to_millis();
         let mut fetch = None;
-        let (page, stale, why) = loop {
+        // A request that begins a fetch looks at the store a second time.
+        let (stale, why) = loop {
             let page = self.node.store.get(&request.key);
             let (stale, why) = match self.find(exchange, &request, page.as_deref(), now) {
                 StoredResponse::Usable(entry, usable) => {
-                    let is_answered = match usable {
+                    let may_serve = match usable {
                         Usable::WhileRevalidating(_) => self.refresh(exchange, &request, &entry),
                         _ => true,
                     };
-                    if is_answered
+                    if may_serve
                         && let Some(verdict) = self.answer(exchange, &request, &entry, usable, now)
                     {
                         return Ok(verdict);
@@ -92,26 +93,27 @@ impl Cache {
                 StoredResponse::Nothing(why) => (None, why),
             };
             if fetch.is_some() || !self.may_share(&request, page.as_deref(), now) {
-                break (page, stale, why);
+                break (stale, why);
             }
 
             let key = request.fetch_key(page.as_deref(), exchange.headers);
             let fetches = &self.node.fetches;
-            let role = match can_be_shared(exchange, stale.as_deref()) {
-                true => Some(fetches.join(&key)),
-                false => fetches.find(&key).map(FetchRole::Later),
+            let role = if can_be_shared(exchange, stale.as_deref()) {
+                Some(fetches.join(&key))
+            } else {
+                fetches.find(&key).map(FetchRole::Later)
             };
             match role {
                 // The response may have been stored since the lookup.
                 Some(FetchRole::First(first)) => fetch = Some(first),
-                Some(FetchRole::Later(other)) if request.may_wait(now) => {
-                    return Ok(self.wait(request, other, now));
+                Some(FetchRole::Later(progress)) if request.may_wait(now) => {
+                    return Ok(self.wait(request, progress, now));
                 }
-                _ => break (page, stale, why),
+                _ => break (stale, why),
             }
         };
-        drop(page);
-        self.forward(exchange, request, (stale, why), fetch, now);
+
+        self.forward(exchange, request, stale, why, fetch, now);
         Ok(Verdict::Pass)
     }
 
@@ -148,19 +150,19 @@ impl Cache {
             },
             Purged::No => entry.freshness.at(now),
         };
-        if self
-            .settings
-            .confirmed_within
-            .is_some_and(|time| !exchange.freshness.holds_for(time))
+
+        // A partitioned node may have missed purges.
+        if let Some(time) = self.settings.confirmed_within
+            && !exchange.freshness.holds_for(time)
         {
             return StoredResponse::Stale(entry.clone(), Forwarded::Stale);
         }
         if self.settings.honors_clients {
-            let said = Directives::from_headers(exchange.headers);
-            let is_too_old = said
+            let directives = Directives::from_headers(exchange.headers);
+            let is_too_old = directives
                 .max_age()
                 .is_some_and(|max_age| entry.freshness.age(now) > max_age);
-            if said.no_cache || is_too_old {
+            if directives.no_cache || is_too_old {
                 return StoredResponse::Stale(entry.clone(), Forwarded::Request);
             }
         }
@@ -245,7 +247,8 @@ impl Cache {
             policy: self.clone(),
             request: request.clone(),
             route: exchange.route.clone(),
-            url: (exchange.host.into(), exchange.path.into()),
+            host: exchange.host.into(),
+            path: exchange.path.into(),
             method: Method::GET,
             headers: exchange.headers.clone(),
             requested_at: Timestamp::now().truncate_to_millis(),
@@ -271,19 +274,14 @@ impl Cache {
         self: &Arc<Self>,
         exchange: &mut Exchange<'_>,
         request: Request,
-        (stale, why): (Option<Arc<Entry>>, Forwarded),
+        stale: Option<Arc<Entry>>,
+        why: Forwarded,
         fetch: Option<Fetch>,
         now: Timestamp,
     ) {
         let headers = exchange.headers.clone();
-        let is_strong = |stale: &Entry| {
-            stale
-                .headers
-                .get(header::ETAG)
-                .is_some_and(update::is_strong)
-        };
-        let is_validation =
-            *exchange.method == Method::GET && stale.as_deref().is_some_and(has_validator);
+        let is_get = *exchange.method == Method::GET;
+        let is_validation = is_get && stale.as_deref().is_some_and(has_validator);
         match &stale {
             Some(stale) if is_validation => {
                 update::add_validators(exchange.headers, &stale.headers)
@@ -293,19 +291,17 @@ impl Cache {
             _ => {}
         }
 
-        let is_partial =
-            *exchange.method == Method::GET && exchange.headers.contains_key(header::RANGE);
-        let repeat = is_partial
-            || stale
-                .as_deref()
-                .is_some_and(|stale| is_validation && is_strong(stale));
-        let repeat = repeat.then(|| Repeat::prepare(self, exchange));
+        let is_partial = is_get && exchange.headers.contains_key(header::RANGE);
+        let may_mismatch = is_validation && stale.as_deref().is_some_and(has_strong_etag);
+        let repeat = (is_partial || may_mismatch).then(|| Repeat::prepare(self, exchange));
+
         exchange.hooks.share_response();
         exchange.hooks.on_response(StoreResponse {
             policy: self.clone(),
             request,
             route: exchange.route.clone(),
-            url: (exchange.host.into(), exchange.path.into()),
+            host: exchange.host.into(),
+            path: exchange.path.into(),
             method: exchange.method.clone(),
             headers,
             requested_at: now,
@@ -341,6 +337,11 @@ impl Cache {
 
 fn has_validator(entry: &Entry) -> bool {
     entry.headers.contains_key(header::ETAG) || entry.headers.contains_key(header::LAST_MODIFIED)
+}
+
+fn has_strong_etag(entry: &Entry) -> bool {
+    let tag = entry.headers.get(header::ETAG);
+    tag.is_some_and(update::is_strong)
 }
 
 /// True if other requests may share this fetch. A range request for an uncached page is not shared,

@@ -7,9 +7,13 @@ use http::{Response, StatusCode, header};
 use http_body::Body;
 use panics::Operation;
 use policy::{ResponseBody, support::spawn};
+use tokio::sync::OwnedSemaphorePermit;
 
-use super::{hook::StoreResponse, repeat::Repeated};
-use crate::store::{entry::Page, fetch::FetchRole};
+use super::{hook::StoreResponse, repeat::Repeat};
+use crate::store::{
+    entry::Page,
+    fetch::{Fetch, FetchRole},
+};
 
 impl StoreResponse {
     /// Handles a 206. If its whole body can be stored and it has all bytes, it becomes a 200. If
@@ -25,9 +29,10 @@ impl StoreResponse {
         // Some targets answer a range with 200.
         let has_range =
             self.repeat.is_some() && response.headers().contains_key(header::CONTENT_RANGE);
-        if response.status() != StatusCode::PARTIAL_CONTENT
-            && !(has_range && response.status().is_success())
-        {
+        let status = response.status();
+        let is_partial =
+            status == StatusCode::PARTIAL_CONTENT || (has_range && status.is_success());
+        if !is_partial {
             return Ok(());
         }
 
@@ -52,10 +57,8 @@ impl StoreResponse {
         }
 
         // From here, other requests wait for this fetch.
-        let FetchRole::First(fetch) = node
-            .fetches
-            .join(&self.request.fetch_key(page.as_deref(), &self.headers))
-        else {
+        let fetch_key = self.request.fetch_key(page.as_deref(), &self.headers);
+        let FetchRole::First(fetch) = node.fetches.join(&fetch_key) else {
             return Err(Unstorable::Filling);
         };
 
@@ -75,6 +78,18 @@ impl StoreResponse {
         let Ok(permit) = node.refreshes.clone().try_acquire_owned() else {
             return Err(Unstorable::Status);
         };
+        self.fetch_whole(repeat, fetch, permit, now);
+        Err(Unstorable::Filling)
+    }
+
+    /// Fetches and stores the whole body in the background.
+    fn fetch_whole(
+        &self,
+        repeat: Repeat,
+        fetch: Fetch,
+        permit: OwnedSemaphorePermit,
+        now: Timestamp,
+    ) {
         let mut headers = self.headers.clone();
         update::remove_conditions(&mut headers);
 
@@ -82,11 +97,12 @@ impl StoreResponse {
             policy: self.policy.clone(),
             request: self.request.clone(),
             route: self.route.clone(),
-            url: self.url.clone(),
+            host: self.host.clone(),
+            path: self.path.clone(),
             method: self.method.clone(),
             headers,
             requested_at: now,
-            known_purge: node.purges.newest(),
+            known_purge: self.policy.node.purges.newest(),
             stale: None,
             is_validation: false,
             why: self.why,
@@ -97,14 +113,12 @@ impl StoreResponse {
         });
         spawn(Operation::Background, async move {
             let _permit = permit;
-            if let Some(Repeated {
-                mut response,
-                is_from_target: true,
-            }) = repeat.send().await
+            if let Some(mut repeated) = repeat.send().await
+                && repeated.is_from_target
             {
-                whole.receive(&mut response, None, Timestamp::now().truncate_to_millis());
+                let now = Timestamp::now().truncate_to_millis();
+                whole.receive(&mut repeated.response, None, now);
             }
         });
-        Err(Unstorable::Filling)
     }
 }

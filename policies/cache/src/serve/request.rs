@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use base::clock::Timestamp;
 use cache_engine::{Unstorable, condition, variant};
-use http::{HeaderValue, header};
+use http::{HeaderMap, HeaderValue, header};
 use policy::{
     Dependence, Exchange,
     message::{changed_body::counts_bytes, headers, reading},
@@ -26,9 +26,10 @@ pub(super) struct Request {
     pub(super) needs_consent: bool,
     /// The deadline for waiting on other fetches.
     pub(super) waits_until: Timestamp,
+    /// The number of fetches that the request has waited for.
     pub(super) waits: usize,
     /// The response for which the request has waited, if it is another variant or was purged.
-    pub(super) other: Option<Arc<Entry>>,
+    pub(super) awaited: Option<Arc<Entry>>,
     /// The number of the newest purge when the request arrived.
     pub(super) known_purge: u64,
     /// Set after waiting for a response that was then purged: the newest purge number that the
@@ -61,21 +62,7 @@ impl Cache {
         if effect.dependence > self.settings.dependence() {
             return Err(Unstorable::Personal);
         }
-
-        // Neither the key nor a background request has a path or method that an earlier policy has
-        // set.
-        if exchange.body.is_some()
-            || exchange.new_path.is_some()
-            || exchange.new_method.is_some()
-            || exchange.headers.contains_key(header::UPGRADE)
-            || !exchange
-                .headers
-                .get_all(header::RANGE)
-                .iter()
-                .all(counts_bytes)
-            || overrides_method(exchange)
-            || condition::has_write_precondition(exchange.headers)
-        {
+        if !is_plain_read(exchange) {
             return Err(Unstorable::Request);
         }
 
@@ -87,24 +74,7 @@ impl Cache {
                 exchange.query = (!counted.is_empty()).then(|| counted.into_owned().into());
             }
         }
-        if let Some(host) = exchange.headers.get_mut(header::HOST)
-            && host.as_bytes().iter().any(u8::is_ascii_uppercase)
-            && let Ok(lower) = HeaderValue::try_from(host.as_bytes().to_ascii_lowercase())
-        {
-            // The target gets this spelling too, because it may put the host into links.
-            *host = lower;
-        }
-        if exchange.headers.contains_key(header::ACCEPT_ENCODING) {
-            // Forward the normalized value too, so that the response depends only on what is keyed.
-            match HeaderValue::try_from(&*variant::common_encodings(exchange.headers)) {
-                Ok(value) if !value.is_empty() => {
-                    drop(exchange.headers.insert(header::ACCEPT_ENCODING, value))
-                }
-                _ => {
-                    exchange.headers.remove(header::ACCEPT_ENCODING);
-                }
-            }
-        }
+        normalize_headers(exchange.headers);
 
         let owners = &self.settings.owners;
         let mut key =
@@ -117,7 +87,7 @@ impl Cache {
             needs_consent: self.needs_consent(exchange),
             waits_until: exchange.now.truncate_to_millis() + self.node.wait_timeout,
             waits: 0,
-            other: None,
+            awaited: None,
             known_purge: self.node.purges.newest(),
             purged_after: None,
             is_compressed: exchange.hooks.notes.get::<MayBeCompressed>().is_some()
@@ -152,15 +122,51 @@ impl Cache {
     }
 }
 
+/// True if a stored response can answer this GET or HEAD request.
+fn is_plain_read(exchange: &Exchange<'_>) -> bool {
+    // Neither the key nor a background request has a path or method that an earlier policy has set.
+    if exchange.new_path.is_some() || exchange.new_method.is_some() {
+        return false;
+    }
+    let headers = &*exchange.headers;
+    if exchange.body.is_some() || headers.contains_key(header::UPGRADE) {
+        return false;
+    }
+
+    let has_only_byte_ranges = headers.get_all(header::RANGE).iter().all(counts_bytes);
+    has_only_byte_ranges
+        && !overrides_method(exchange)
+        && !condition::has_write_precondition(headers)
+}
+
+/// Normalizes `Host` and `Accept-Encoding`. The target gets the new values too, so that its
+/// response depends only on the key. For example, it may put the host into links.
+fn normalize_headers(headers: &mut HeaderMap) {
+    if let Some(host) = headers.get_mut(header::HOST)
+        && host.as_bytes().iter().any(u8::is_ascii_uppercase)
+        && let Ok(lower) = HeaderValue::try_from(host.as_bytes().to_ascii_lowercase())
+    {
+        *host = lower;
+    }
+
+    if headers.contains_key(header::ACCEPT_ENCODING) {
+        let encodings = variant::common_encodings(headers);
+        if let Ok(value) = HeaderValue::try_from(&*encodings)
+            && !value.is_empty()
+        {
+            headers.insert(header::ACCEPT_ENCODING, value);
+        } else {
+            headers.remove(header::ACCEPT_ENCODING);
+        }
+    }
+}
+
 /// True if the request has a method override. The key does not include it, so any value counts: a
 /// target could refuse even `get`.
 fn overrides_method(exchange: &Exchange<'_>) -> bool {
-    exchange.headers.keys().any(reading::is_method_override)
-        || reading::methods(
-            exchange.method.as_str(),
-            exchange.query.as_deref(),
-            exchange.headers,
-        )
-        .len()
-            > 1
+    if exchange.headers.keys().any(reading::is_method_override) {
+        return true;
+    }
+    let query = exchange.query.as_deref();
+    reading::methods(exchange.method.as_str(), query, exchange.headers).len() > 1
 }

@@ -30,14 +30,14 @@ impl Request {
     /// Returns the key of a fetch. Requests for another variant of the same page don't wait for it.
     pub(super) fn fetch_key(&self, page: Option<&Page>, headers: &HeaderMap) -> Vec<u8> {
         let mut key = self.key.to_vec();
-        if let Some(newest) = page
-            .and_then(|page| page.variants().first())
-            .or(self.other.as_ref())
-        {
+        let stored = page.and_then(|page| page.variants().first());
+        if let Some(newest) = stored.or(self.awaited.as_ref()) {
             variant::write_values(&newest.vary, headers, &mut key);
         }
         // Use a new key, because the fetch of the purged response may still be running.
-        key.extend(self.purged_after.into_iter().flat_map(u64::to_le_bytes));
+        if let Some(purge) = self.purged_after {
+            key.extend_from_slice(&purge.to_le_bytes());
+        }
         key
     }
 
@@ -87,12 +87,12 @@ impl Cache {
         let purges = &self.node.purges;
         let (entry, outcome, status) = match progress {
             Progress::Found(entry) | Progress::Failed(entry) if !entry.fits(exchange.headers) => {
-                request.other = Some(entry);
+                request.awaited = Some(entry);
                 return None;
             }
             Progress::Found(entry) if request.must_refetch(&entry, purges) => {
                 request.purged_after = Some(entry.checked.load(Relaxed));
-                request.other = Some(entry);
+                request.awaited = Some(entry);
                 return None;
             }
             Progress::Found(entry) if entry.freshness.at(now) != Usable::AfterValidation => {

@@ -62,42 +62,47 @@ impl Ttl {
             }
             Self::ByStatus(durations) => durations,
         };
+
         let mut ttl = BTreeMap::new();
         for (status, duration) in durations {
             let path = format!("{path}.{status}");
-            match (
-                StatusPattern::parse(status),
-                model::duration::parse(duration),
-            ) {
-                (Some(StatusPattern::Exact(206 | 304)), _) => {
-                    violations.add(
-                        path,
-                        "has no effect: such responses are only parts of others".to_owned(),
-                    );
-                }
-                (Some(pattern), Ok(duration)) => {
+            let Some(pattern) = StatusPattern::parse(status) else {
+                let message = "is not a status from 200 to 599, or a class such as 2xx";
+                violations.add(path, message.to_owned());
+                continue;
+            };
+            if matches!(pattern, StatusPattern::Exact(206 | 304)) {
+                let message = "has no effect: such responses are only parts of others";
+                violations.add(path, message.to_owned());
+                continue;
+            }
+
+            match model::duration::parse(duration) {
+                Ok(duration) => {
                     let lifetime = whole_seconds(duration, path, violations);
-                    for status in pattern
-                        .statuses()
-                        .filter_map(|status| StatusCode::from_u16(status).ok())
-                    {
-                        if matches!(pattern, StatusPattern::Exact(_)) {
-                            ttl.insert(status, lifetime);
-                        } else if cache_engine::may_have_status(status) {
-                            ttl.entry(status).or_insert(lifetime);
-                        }
-                    }
+                    insert_lifetime(&mut ttl, pattern, lifetime);
                 }
-                (None, _) => {
-                    violations.add(
-                        path,
-                        "is not a status from 200 to 599, or a class such as 2xx".to_owned(),
-                    );
-                }
-                (_, Err(error)) => violations.add(path, error.to_string()),
+                Err(error) => violations.add(path, error.to_string()),
             }
         }
         ttl.into_iter().collect()
+    }
+}
+
+fn insert_lifetime(
+    ttl: &mut BTreeMap<StatusCode, Duration>,
+    pattern: StatusPattern,
+    lifetime: Duration,
+) {
+    for status in pattern.statuses() {
+        let Ok(status) = StatusCode::from_u16(status) else {
+            continue;
+        };
+        if matches!(pattern, StatusPattern::Exact(_)) {
+            ttl.insert(status, lifetime);
+        } else if cache_engine::may_have_status(status) {
+            ttl.entry(status).or_insert(lifetime);
+        }
     }
 }
 

@@ -66,11 +66,20 @@ struct PartialBody {
     end: Option<End>,
     /// Why the body is not stored. If set, chunks are dropped once all readers have read them.
     passing: Option<Unstorable>,
-    /// The offset and waker of each reader.
-    readers: Vec<Option<(u64, Option<Waker>)>>,
+    /// One slot for each reader. The slots of dropped readers are reused.
+    readers: Vec<Option<ReaderState>>,
+    /// Wakes the task that fills the body, while it waits for the slowest reader.
     writer: Option<Waker>,
     /// The memory permit for chunks that are still unread when the body ends.
     memory: Option<Permit>,
+}
+
+/// The progress of a reader of an arriving body.
+#[derive(Debug)]
+struct ReaderState {
+    position: u64,
+    /// Set while the reader waits for the next part.
+    waker: Option<Waker>,
 }
 
 /// How a body that is not stored has ended.
@@ -83,27 +92,41 @@ enum End {
 }
 
 impl PartialBody {
+    /// Registers a reader at this position, and returns its slot.
+    fn add_reader(&mut self, position: u64) -> usize {
+        let reader = Some(ReaderState {
+            position,
+            waker: None,
+        });
+        if let Some(slot) = self.readers.iter().position(Option::is_none) {
+            self.readers[slot] = reader;
+            return slot;
+        }
+        self.readers.push(reader);
+        self.readers.len() - 1
+    }
+
     fn wake_readers(&mut self) {
-        self.readers
-            .iter_mut()
-            .flatten()
-            .filter_map(|(_, waker)| waker.take())
-            .for_each(Waker::wake);
+        for reader in self.readers.iter_mut().flatten() {
+            if let Some(waker) = reader.waker.take() {
+                waker.wake();
+            }
+        }
+    }
+
+    fn wake_writer(&mut self) {
+        if let Some(waker) = self.writer.take() {
+            waker.wake();
+        }
     }
 
     /// Drops the chunks that all readers have read, if the body is not stored. Returns the number
     /// of buffered bytes, or `None` if there are no readers.
     fn drop_read_parts(&mut self) -> Option<u64> {
-        let slowest = self
-            .readers
-            .iter()
-            .flatten()
-            .map(|(position, _)| *position)
-            .min()?;
-        while self
-            .parts
-            .front()
-            .is_some_and(|(start, part)| start + part.len() as u64 <= slowest)
+        let readers = self.readers.iter().flatten();
+        let slowest = readers.map(|reader| reader.position).min()?;
+        while let Some((start, part)) = self.parts.front()
+            && start + part.len() as u64 <= slowest
         {
             self.parts.pop_front();
         }
@@ -111,16 +134,12 @@ impl PartialBody {
     }
 }
 
+/// Returns the bytes from this position to the end of its part.
 fn part_at(parts: &[Part], position: u64) -> Option<Bytes> {
-    let (start, part) = parts.get(
-        parts
-            .partition_point(|(start, _)| *start <= position)
-            .checked_sub(1)?,
-    )?;
-    let skipped = usize::try_from(position - start)
-        .ok()
-        .filter(|skipped| *skipped < part.len())?;
-    Some(part.slice(skipped..))
+    let next = parts.partition_point(|(start, _)| *start <= position);
+    let (start, part) = parts[..next].last()?;
+    let skipped = usize::try_from(position - start).ok()?;
+    (skipped < part.len()).then(|| part.slice(skipped..))
 }
 
 impl Content {
@@ -147,12 +166,11 @@ impl Content {
 
     /// Returns the whole body if it is complete, and has only one part and no trailers.
     fn single(&self) -> Option<Bytes> {
-        match &*self
-            .complete
-            .get()
-            .filter(|complete| complete.trailers.is_none())?
-            .parts
-        {
+        let complete = self.complete.get()?;
+        if complete.trailers.is_some() {
+            return None;
+        }
+        match &*complete.parts {
             [] => Some(Bytes::new()),
             [(_, part)] => Some(part.clone()),
             _ => None,
@@ -184,16 +202,7 @@ impl Content {
                 if arriving.end.is_some() || arriving.passing.is_some() {
                     return None;
                 }
-                let slot = arriving
-                    .readers
-                    .iter()
-                    .position(Option::is_none)
-                    .unwrap_or_else(|| {
-                        arriving.readers.push(None);
-                        arriving.readers.len() - 1
-                    });
-                arriving.readers[slot] = Some((start, None));
-                reader.slot = Some(slot);
+                reader.slot = Some(arriving.add_reader(start));
             }
         }
         Some(reader)
@@ -219,9 +228,10 @@ impl Content {
             let mut data = match frame.into_data() {
                 Ok(data) => data,
                 Err(frame) => {
-                    self.arriving.lock().trailers = frame
+                    let trailers = frame
                         .trailers_ref()
                         .map(|trailers| copy_headers(trailers, |_| true));
+                    self.arriving.lock().trailers = trailers;
                     continue;
                 }
             };
@@ -233,9 +243,8 @@ impl Content {
         }
 
         let mut arriving = self.arriving.lock();
-        if self
-            .announced
-            .is_some_and(|announced| announced != arriving.length)
+        if let Some(announced) = self.announced
+            && announced != arriving.length
         {
             return Err(Unstorable::Incomplete);
         }
@@ -267,7 +276,7 @@ impl Content {
         memory: &mut Permit,
     ) -> Result<(), Unstorable> {
         let length = part.len();
-        let is_passing = {
+        let passing = {
             let mut arriving = self.arriving.lock();
             if arriving.passing.is_none() {
                 if arriving.length + length as u64 > bytes_max {
@@ -282,10 +291,12 @@ impl Content {
             arriving.wake_readers();
             arriving.passing
         };
-        match is_passing {
-            Some(reason) if !self.wait_for_readers().await => Err(reason),
-            _ => Ok(()),
-        }
+
+        let Some(reason) = passing else {
+            return Ok(());
+        };
+        let has_readers = self.wait_for_readers().await;
+        if has_readers { Ok(()) } else { Err(reason) }
     }
 
     /// Waits until the slowest reader is near the end. Returns `false` if nobody reads the body.
@@ -312,29 +323,28 @@ pub(crate) struct EncodedForms(Mutex<Vec<(Form, Arc<Content>)>>);
 impl EncodedForms {
     /// Returns the memory of all forms, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
-        self.0
-            .lock()
-            .iter()
-            .filter_map(|(_, body)| body.length())
-            .sum()
+        let forms = self.0.lock();
+        forms.iter().filter_map(|(_, body)| body.length()).sum()
     }
 
     pub(crate) fn find(&self, form: Form) -> Option<Arc<Content>> {
-        self.0
-            .lock()
+        let forms = self.0.lock();
+        forms
             .iter()
-            .find(|(known, _)| *known == form)
+            .find(|(stored, _)| *stored == form)
             .map(|(_, body)| body.clone())
     }
 
     pub(crate) fn insert(&self, form: Form, body: Arc<Content>) {
         let mut forms = self.0.lock();
-        forms.retain(|(known, _)| known.encoding != form.encoding);
+        forms.retain(|(stored, _)| stored.encoding != form.encoding);
         forms.push((form, body));
     }
 
     pub(crate) fn remove(&self, body: &Arc<Content>) {
-        self.0.lock().retain(|(_, known)| !Arc::ptr_eq(known, body));
+        self.0
+            .lock()
+            .retain(|(_, stored)| !Arc::ptr_eq(stored, body));
     }
 }
 
@@ -370,7 +380,8 @@ fn merge_small_parts(parts: VecDeque<Part>) -> Box<[Part]> {
     let mut buffer = Vec::with_capacity(size);
     for (_, mut part) in parts {
         while !part.is_empty() {
-            buffer.extend_from_slice(&part.split_to(part.len().min(size - buffer.len())));
+            let taken = part.len().min(size - buffer.len());
+            buffer.extend_from_slice(&part.split_to(taken));
             if buffer.len() == size {
                 let end = start + size;
                 size = (length - end).min(PART_BYTES_MAX);

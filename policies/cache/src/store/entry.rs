@@ -73,25 +73,22 @@ impl Entry {
             return true;
         }
         // A target may treat `x_tenant` like the `X-Tenant` in its `Vary`.
-        headers::other_spellings(request, &self.vary)
-            .next()
-            .is_none()
-            && variant::fits(
-                &self.vary,
-                &self.selected_by,
-                self.language.as_deref(),
-                request,
-            )
+        let mut other_spellings = headers::other_spellings(request, &self.vary);
+        if other_spellings.next().is_some() {
+            return false;
+        }
+        let language = self.language.as_deref();
+        variant::fits(&self.vary, &self.selected_by, language, request)
     }
 
     /// Checks whether the response was purged.
     pub(crate) fn purged(&self, purges: &Purges) -> Purged {
         let newest = purges.newest();
-        let found = purges.check(&self.marks, self.checked.load(Relaxed));
-        if found == Purged::No {
+        let purged = purges.check(&self.marks, self.checked.load(Relaxed));
+        if purged == Purged::No {
             self.checked.fetch_max(newest, Relaxed);
         }
-        found
+        purged
     }
 
     /// Returns the seconds until the response is stale, which are negative after that.
@@ -141,65 +138,70 @@ impl Entry {
         let age = self.freshness.age(now);
         headers.insert(header::AGE, HeaderValue::from(age.as_secs()));
 
-        let mut status = self.status;
-        let mut body = None;
         // Conditions and ranges apply only to a successful response (RFC 9110, section 13.2.1).
-        if status.is_success() && condition::is_unchanged(request, &self.headers) {
-            status = StatusCode::NOT_MODIFIED;
-            headers.remove(header::CONTENT_LENGTH);
-            body = Some(ResponseBody::empty());
-        } else if *method == Method::HEAD {
-            if let Some(length) = self.content.length().filter(|_| may_have_length(status)) {
-                headers.insert(header::CONTENT_LENGTH, length.into());
-            }
-            body = Some(ResponseBody::empty());
-        } else if status == StatusCode::OK
-            && request.contains_key(header::RANGE)
-            && let Some(length) = self.content.length()
-        {
-            match range::requested(request, &self.headers, length) {
-                Part::Whole => {}
-                Part::Unsatisfiable => {
-                    status = StatusCode::RANGE_NOT_SATISFIABLE;
-                    insert(
-                        &mut headers,
-                        header::CONTENT_RANGE,
-                        &format!("bytes */{length}"),
-                    );
-                    headers.remove(header::CONTENT_LENGTH);
-                    headers.remove(header::CONTENT_TYPE);
-                    body = Some(ResponseBody::empty());
+        let (status, body) =
+            if self.status.is_success() && condition::is_unchanged(request, &self.headers) {
+                headers.remove(header::CONTENT_LENGTH);
+                (StatusCode::NOT_MODIFIED, ResponseBody::empty())
+            } else if *method == Method::HEAD {
+                if may_have_length(self.status)
+                    && let Some(length) = self.content.length()
+                {
+                    headers.insert(header::CONTENT_LENGTH, length.into());
                 }
-                Part::Bytes(part) => {
-                    status = StatusCode::PARTIAL_CONTENT;
-                    let text = format!("bytes {}-{}/{length}", part.start, part.end - 1);
-                    insert(&mut headers, header::CONTENT_RANGE, &text);
-                    headers.insert(header::CONTENT_LENGTH, (part.end - part.start).into());
-                    body = Some(ResponseBody::stream(
-                        self.content.reader(part.start, Some(part.end))?,
-                    ));
-                }
-            }
-        }
+                (self.status, ResponseBody::empty())
+            } else if self.status == StatusCode::OK
+                && request.contains_key(header::RANGE)
+                && let Some(length) = self.content.length()
+            {
+                self.select_range(request, length, &mut headers)?
+            } else {
+                (self.status, self.content.whole()?)
+            };
 
-        if status != self.status && status != StatusCode::NOT_MODIFIED {
-            // Only these two describe the whole representation (RFC 9530, sections 2 and 3).
-            let of_content = DIGEST_HEADERS
-                .into_iter()
-                .filter(|name| !matches!(name.as_str(), "repr-digest" | "digest"));
-            for name in of_content {
-                headers.remove(name);
-            }
-        }
-
-        let body = match body {
-            Some(body) => body,
-            None => self.content.whole()?,
-        };
         let mut response = Response::new(body);
         *response.status_mut() = status;
         *response.headers_mut() = headers;
         Some(response)
+    }
+
+    /// Returns the status and the body for a range request, and adapts the response `headers`.
+    /// `length` is the length of the whole body.
+    fn select_range(
+        &self,
+        request: &HeaderMap,
+        length: u64,
+        headers: &mut HeaderMap,
+    ) -> Option<(StatusCode, ResponseBody)> {
+        match range::requested(request, &self.headers, length) {
+            Part::Whole => Some((self.status, self.content.whole()?)),
+            Part::Unsatisfiable => {
+                insert(headers, header::CONTENT_RANGE, &format!("bytes */{length}"));
+                headers.remove(header::CONTENT_LENGTH);
+                headers.remove(header::CONTENT_TYPE);
+                remove_content_digests(headers);
+                Some((StatusCode::RANGE_NOT_SATISFIABLE, ResponseBody::empty()))
+            }
+            Part::Bytes(part) => {
+                let text = format!("bytes {}-{}/{length}", part.start, part.end - 1);
+                insert(headers, header::CONTENT_RANGE, &text);
+                headers.insert(header::CONTENT_LENGTH, (part.end - part.start).into());
+                remove_content_digests(headers);
+
+                let reader = self.content.reader(part.start, Some(part.end))?;
+                Some((StatusCode::PARTIAL_CONTENT, ResponseBody::stream(reader)))
+            }
+        }
+    }
+}
+
+/// Removes the digests that are wrong for a part of the body.
+fn remove_content_digests(headers: &mut HeaderMap) {
+    for name in DIGEST_HEADERS {
+        // Only these two describe the whole representation (RFC 9530, sections 2 and 3).
+        if !matches!(name.as_str(), "repr-digest" | "digest") {
+            headers.remove(name);
+        }
     }
 }
 
@@ -240,9 +242,10 @@ impl Page {
     /// Returns the page with another variant. It replaces the variant that answers the same
     /// requests.
     pub(crate) fn with(&self, new: Arc<Entry>) -> Self {
-        let others = self.variants().iter();
-        let others =
-            others.filter(|old| old.vary != new.vary || old.selected_by != new.selected_by);
+        let others = self
+            .variants()
+            .iter()
+            .filter(|old| old.vary != new.vary || old.selected_by != new.selected_by);
         let variants = [new.clone()]
             .into_iter()
             .chain(others.cloned())
@@ -263,12 +266,8 @@ impl Page {
 
     /// Returns roughly the memory that the page needs, in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        PAGE_BYTES
-            + self
-                .variants()
-                .iter()
-                .map(|entry| entry.bytes())
-                .sum::<usize>()
+        let entries: usize = self.variants().iter().map(|entry| entry.bytes()).sum();
+        PAGE_BYTES + entries
     }
 }
 

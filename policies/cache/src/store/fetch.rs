@@ -97,10 +97,10 @@ impl Fetches {
     ) -> Option<Progress> {
         self.waiting.fetch_add(1, Relaxed);
         let _counted = Waiting(&self);
-        let found = fetch
+        let result = fetch
             .wait_for(|progress| !matches!(progress, Progress::Waiting))
             .await;
-        found.ok().map(|progress| progress.clone())
+        result.ok().map(|progress| progress.clone())
     }
 }
 

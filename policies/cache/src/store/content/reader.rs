@@ -3,7 +3,7 @@
 use std::{
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll, Waker},
+    task::{Context, Poll},
 };
 
 use bytes::Bytes;
@@ -40,11 +40,15 @@ impl Reader {
     }
 
     fn take_trailers(&mut self, trailers: Option<&HeaderMap>) -> Option<Frame<Bytes>> {
-        let trailers = trailers.filter(|_| !self.has_sent_trailers)?;
+        if self.has_sent_trailers {
+            return None;
+        }
+        let trailers = trailers?;
         self.has_sent_trailers = true;
         Some(Frame::trailers(trailers.clone()))
     }
 
+    /// Cuts a part at the end of the range, and advances past it.
     fn take(&mut self, mut part: Bytes) -> Frame<Bytes> {
         let left = self.end().map_or(u64::MAX, |end| end - self.position);
         part.truncate(usize::try_from(left).unwrap_or(usize::MAX));
@@ -74,34 +78,30 @@ impl Body for Reader {
         }
 
         let mut arriving = content.arriving.lock();
+        // The body may have been completed in the meantime.
         if let Some(complete) = content.complete.get() {
             return Poll::Ready(this.next(complete).map(Ok));
         }
 
         let part = part_at(arriving.parts.make_contiguous(), this.position);
-        let end = arriving.end;
         let frame = part.map(|part| this.take(part));
-        if let Some((position, waker)) = this
-            .slot
-            .and_then(|slot| arriving.readers.get_mut(slot)?.as_mut())
+        if let Some(slot) = this.slot
+            && let Some(Some(state)) = arriving.readers.get_mut(slot)
         {
-            *position = this.position;
-            *waker = frame.is_none().then(|| cx.waker().clone());
+            state.position = this.position;
+            state.waker = frame.is_none().then(|| cx.waker().clone());
         }
-        match frame {
-            Some(frame) => {
-                if arriving.passing.is_some() {
-                    arriving.writer.take().into_iter().for_each(Waker::wake);
-                }
-                Poll::Ready(Some(Ok(frame)))
+
+        if let Some(frame) = frame {
+            if arriving.passing.is_some() {
+                arriving.wake_writer();
             }
-            None => match end {
-                None => Poll::Pending,
-                Some(End::Whole) => {
-                    Poll::Ready(this.take_trailers(arriving.trailers.as_ref()).map(Ok))
-                }
-                Some(End::Broken) => Poll::Ready(Some(Err(BodyError::Short))),
-            },
+            return Poll::Ready(Some(Ok(frame)));
+        }
+        match arriving.end {
+            None => Poll::Pending,
+            Some(End::Whole) => Poll::Ready(this.take_trailers(arriving.trailers.as_ref()).map(Ok)),
+            Some(End::Broken) => Poll::Ready(Some(Err(BodyError::Short))),
         }
     }
 
@@ -127,7 +127,8 @@ impl Body for Reader {
             .complete
             .get()
             .is_some_and(|complete| complete.trailers.is_some());
-        if self.end().is_some() && (self.end.is_some() || !has_trailers) {
+        let is_range = self.end.is_some();
+        if is_range || (self.content.length().is_some() && !has_trailers) {
             hint.set_exact(left);
         }
         hint
@@ -141,6 +142,6 @@ impl Drop for Reader {
         if let Some(reader) = arriving.readers.get_mut(slot) {
             *reader = None;
         }
-        arriving.writer.take().into_iter().for_each(Waker::wake);
+        arriving.wake_writer();
     }
 }
