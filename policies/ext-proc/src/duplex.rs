@@ -3,6 +3,7 @@
 use std::{
     cell::RefCell,
     collections::VecDeque,
+    future::poll_fn,
     pin::Pin,
     rc::Rc,
     task::{Context, Poll, Waker, ready},
@@ -91,11 +92,10 @@ impl DuplexStream {
                 Received::Head(head.status, head.headers)
             }
             Receiving::Body(body) => {
-                let frame = ready!(Pin::new(body).poll_frame(cx)).transpose();
-                match frame
-                    .map_err(|_| Reason::ResponseIncomplete)?
-                    .map(Frame::into_data)
-                {
+                let frame = ready!(Pin::new(body).poll_frame(cx))
+                    .transpose()
+                    .map_err(|_| Reason::ResponseIncomplete)?;
+                match frame.map(Frame::into_data) {
                     Some(Ok(data)) => Received::Data(data),
                     Some(Err(frame)) => Received::End(frame.into_trailers().unwrap_or_default()),
                     None => Received::End(HeaderMap::new()),
@@ -112,21 +112,21 @@ impl DuplexStream {
     /// Ends the request body, and discards the rest of the response in the background.
     pub(crate) fn finish(mut self) {
         self.update(|outbox| outbox.is_finished = true);
-        if let Receiving::Body(mut body) = std::mem::replace(&mut self.receiving, Receiving::Ended)
-        {
-            let draining = async move {
-                while let Some(Ok(_)) =
-                    std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await
-                {
-                }
-            };
-            spawn(Operation::Background, async move {
-                // If the time runs out, the stream is cancelled.
-                let _ = tokio::time::timeout(FINISH_TIMEOUT, draining).await;
-            });
-        }
+        let receiving = std::mem::replace(&mut self.receiving, Receiving::Ended);
+        let Receiving::Body(mut body) = receiving else {
+            return;
+        };
+
+        let draining = async move {
+            while let Some(Ok(_)) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {}
+        };
+        spawn(Operation::Background, async move {
+            // If the time runs out, the stream is cancelled.
+            let _ = tokio::time::timeout(FINISH_TIMEOUT, draining).await;
+        });
     }
 
+    /// Changes the outbox, and wakes the connection that sends it.
     fn update(&self, change: impl FnOnce(&mut Outbox)) {
         let mut outbox = self.outbox.borrow_mut();
         change(&mut outbox);

@@ -42,10 +42,10 @@ fn read(stream: &[u8], chunk_bytes: usize, answers: &mut Vec<HeaderMap>) -> Resu
                 answers.push(immediate.into_response(None).into_parts().0.headers);
                 return Ok(());
             }
-            for changes in directions
-                .into_iter()
-                .filter_map(|direction| conversation.take_answer(direction))
-            {
+            for direction in directions {
+                let Some(changes) = conversation.take_answer(direction) else {
+                    continue;
+                };
                 let mut headers = HeaderMap::new();
                 changes.apply_to_headers(&mut headers);
                 answers.push(headers);

@@ -23,6 +23,7 @@ pub(crate) struct PartFilter {
     direction: Direction,
     /// The rest of the last chunk.
     unsent: Bytes,
+    /// The parts that wait for their answers, each with the memory permit of its message.
     unanswered: VecDeque<(Bytes, Option<Permit>)>,
     unanswered_bytes: usize,
     is_complete: bool,

@@ -84,9 +84,8 @@ impl Conversation {
         lines: impl Iterator<Item = (&'l str, &'l [u8])>,
         end_of_stream: bool,
     ) -> Bytes {
-        let headers = Some(messages::encode_header_map(lines));
         let headers = Some(HttpHeaders {
-            headers,
+            headers: Some(messages::encode_header_map(lines)),
             end_of_stream,
         });
         let message = match direction {
@@ -128,15 +127,12 @@ impl Conversation {
         mut message: ProcessingRequest,
     ) -> Bytes {
         self.unanswered[direction as usize].push_back(phase);
-        if !std::mem::replace(&mut self.has_begun, true) {
-            let [request_body_mode, response_body_mode] = self.modes.map(|mode| match mode {
-                Mode::None | Mode::Headers => messages::BODY_NONE,
-                Mode::Streamed => messages::BODY_STREAMED,
-                Mode::Buffered => messages::BODY_BUFFERED,
-            });
+        // Only the first message announces the modes.
+        if !self.has_begun {
+            self.has_begun = true;
             message.protocol_config = Some(ProtocolConfiguration {
-                request_body_mode,
-                response_body_mode,
+                request_body_mode: encode_body_mode(self.mode(Direction::Request)),
+                response_body_mode: encode_body_mode(self.mode(Direction::Response)),
             });
         }
         framing::encode(&message)
@@ -155,26 +151,26 @@ impl Conversation {
             return Immediate::read(immediate).map(Some);
         }
 
-        let answers = [
-            (Direction::Request, Phase::Headers, message.request_headers),
-            (
-                Direction::Response,
-                Phase::Headers,
-                message.response_headers,
-            ),
-            (Direction::Request, Phase::Body, message.request_body),
-            (Direction::Response, Phase::Body, message.response_body),
-        ];
-        let answer = answers
-            .into_iter()
-            .find_map(|(direction, phase, answer)| Some((direction, phase, answer?)));
-        let (direction, phase, answer) = answer.ok_or(WRONG_ANSWER)?;
-        if self.unanswered[direction as usize].pop_front() != Some(phase) {
+        let (direction, phase, answer) = if let Some(answer) = message.request_headers {
+            (Direction::Request, Phase::Headers, answer)
+        } else if let Some(answer) = message.response_headers {
+            (Direction::Response, Phase::Headers, answer)
+        } else if let Some(answer) = message.request_body {
+            (Direction::Request, Phase::Body, answer)
+        } else if let Some(answer) = message.response_body {
+            (Direction::Response, Phase::Body, answer)
+        } else {
+            return Err(WRONG_ANSWER);
+        };
+        let expected = self.unanswered[direction as usize].pop_front();
+        if expected != Some(phase) {
             return Err(WRONG_ANSWER);
         }
 
         let changes = Changes::read(answer.response.unwrap_or_default(), phase)?;
-        if let (Phase::Headers, Some(modes)) = (phase, message.mode_override) {
+        if phase == Phase::Headers
+            && let Some(modes) = message.mode_override
+        {
             self.override_modes(direction, &modes)?;
         }
         self.answers[direction as usize].push_back(changes);
@@ -188,18 +184,12 @@ impl Conversation {
 
     /// Applies the `mode_override` of the answer to the headers of this direction.
     fn override_modes(&mut self, direction: Direction, new: &ProcessingMode) -> Result<(), Fault> {
-        let with_body = |body: i32| match body {
-            messages::BODY_NONE => Ok(Mode::Headers),
-            messages::BODY_STREAMED => Ok(Mode::Streamed),
-            messages::BODY_BUFFERED => Ok(Mode::Buffered),
-            _ => Err(UNSUPPORTED_MODE),
-        };
         if [new.request_trailer_mode, new.response_trailer_mode].contains(&messages::HEADERS_SEND) {
             return Err(UNSUPPORTED_MODE);
         }
 
-        let request = with_body(new.request_body_mode)?;
-        let response = with_body(new.response_body_mode)?;
+        let request = decode_body_mode(new.request_body_mode)?;
+        let response = decode_body_mode(new.response_body_mode)?;
         if direction == Direction::Response {
             self.set_mode(direction, response);
             return Ok(());
@@ -214,6 +204,23 @@ impl Conversation {
         };
         self.modes = [request, response];
         Ok(())
+    }
+}
+
+fn encode_body_mode(mode: Mode) -> i32 {
+    match mode {
+        Mode::None | Mode::Headers => messages::BODY_NONE,
+        Mode::Streamed => messages::BODY_STREAMED,
+        Mode::Buffered => messages::BODY_BUFFERED,
+    }
+}
+
+fn decode_body_mode(mode: i32) -> Result<Mode, Fault> {
+    match mode {
+        messages::BODY_NONE => Ok(Mode::Headers),
+        messages::BODY_STREAMED => Ok(Mode::Streamed),
+        messages::BODY_BUFFERED => Ok(Mode::Buffered),
+        _ => Err(UNSUPPORTED_MODE),
     }
 }
 
