@@ -27,6 +27,9 @@ use crate::{
     },
 };
 
+const SNAPSHOT_DIRECTORY: &str = "/snapshots";
+const HIGH_WATER: &str = "/high-water";
+
 fn text(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
@@ -64,6 +67,7 @@ pub fn message_again(sort: u8, bytes: &[u8]) -> Result<Vec<u8>, String> {
             .map(|message| message.encode_to_vec())
             .map_err(text)
     }
+
     match sort % MESSAGES {
         0 => again::<VoteRecord>(bytes),
         1 => again::<LogIdRecord>(bytes),
@@ -79,14 +83,13 @@ pub fn message_again(sort: u8, bytes: &[u8]) -> Result<Vec<u8>, String> {
 /// # Errors
 /// If it is too large.
 pub fn log_entry(term: u64, index: u64, kind: u8, body: &[u8]) -> Result<Vec<u8>, String> {
-    EntryV1 {
+    let entry = EntryV1 {
         term,
         index,
         kind,
         body: body.to_vec(),
-    }
-    .encode()
-    .map_err(text)
+    };
+    entry.encode().map_err(text)
 }
 
 /// Decodes a stored log entry and encodes it again.
@@ -211,7 +214,7 @@ impl Machine {
     /// If it can't be written.
     pub fn snapshot(&self) -> Result<Vec<u8>, String> {
         let files = Arc::new(MemoryFiles::default());
-        let snapshots = Snapshots::open(files.clone(), FOLDER.into()).map_err(text)?;
+        let snapshots = Snapshots::open(files.clone(), SNAPSHOT_DIRECTORY.into()).map_err(text)?;
         let file = snapshots.write(&self.state).map_err(text)?;
         Ok(files.bytes(file.path()))
     }
@@ -222,9 +225,10 @@ impl Machine {
     /// If it is damaged.
     pub fn of_snapshot(snapshot: &[u8]) -> Result<Self, String> {
         let files = Arc::new(MemoryFiles::default());
-        files.put(&Path::new(FOLDER).join("current"), snapshot);
-        let snapshots = Snapshots::open(files, FOLDER.into()).map_err(text)?;
+        files.put(&Path::new(SNAPSHOT_DIRECTORY).join("current"), snapshot);
+        let snapshots = Snapshots::open(files, SNAPSHOT_DIRECTORY.into()).map_err(text)?;
         let file = snapshots.current().ok_or("there is no snapshot")?;
+
         let read = file.read().map_err(text);
         // Snapshots are verified before they are read, so `check` must accept every readable one.
         assert!(
@@ -238,9 +242,6 @@ impl Machine {
     }
 }
 
-const FOLDER: &str = "/snapshots";
-const HIGH_WATER: &str = "/high-water";
-
 /// Opens a high-water file with these bytes, and raises its mark by a vote in the next term.
 /// Returns the new bytes of the file.
 ///
@@ -251,13 +252,14 @@ pub fn raise_high_water(bytes: &[u8]) -> Result<Vec<u8>, String> {
     let path = Path::new(HIGH_WATER);
     files.put(path, bytes);
     let mut file = HighWater::open(&files, path, false).map_err(text)?;
+
     let before = file.mark().clone();
     let term = before.vote.as_ref().map_or(0, |vote| vote.term);
-
     // Real nodes never reach these numbers.
     if before.sequence == u64::MAX || term == u64::MAX {
         return Err("no higher number exists".into());
     }
+
     let vote = Some(VoteRecord {
         term: term + 1,
         ..VoteRecord::default()
@@ -268,13 +270,14 @@ pub fn raise_high_water(bytes: &[u8]) -> Result<Vec<u8>, String> {
     };
     file.write(raised.clone()).map_err(text)?;
 
-    let read = HighWater::open(&files, path, false).map_err(text)?;
+    let reopened = HighWater::open(&files, path, false).map_err(text)?;
+    let expected = Mark {
+        sequence: before.sequence + 1,
+        ..raised
+    };
     assert_eq!(
-        *read.mark(),
-        Mark {
-            sequence: before.sequence + 1,
-            ..raised
-        },
+        *reopened.mark(),
+        expected,
         "the raised mark was not read back"
     );
     Ok(files.bytes(path))

@@ -1,9 +1,9 @@
 //! Rate limits, quotas and concurrency limits that all nodes of a cluster count together, without
 //! a central store (docs/inside/rate-limits.md).
 //!
-//! Each node has a sliding log for each key, with its own requests and those that its peers have
-//! reported. It refuses a request only if this log has no room. So a node that lacks news admits
-//! too much, and never too little.
+//! Each node has a sliding log for each key, with its own requests and the requests that its peers
+//! have reported. It refuses a request only if this log has no room. So a node that has missed
+//! reports admits too much, and never too little.
 //!
 //! This crate has no clock and does no IO. Workers call [`Limiter::acquire`], [`Limiter::hold`] or
 //! [`Limiter::reserve`]. One task owns the [`Pusher`], and carries its datagrams to the other

@@ -75,7 +75,7 @@ impl Period {
         Timestamp::EPOCH + Duration::from_mins(self.ends_at_minute.into())
     }
 
-    /// True if the period ended so long ago that no node adds counts anymore.
+    /// True if the period and its [`Self::END_GRACE`] have ended, so no node adds counts anymore.
     pub fn is_over(self, now: Timestamp) -> bool {
         self.ends_at() + Self::END_GRACE < now
     }
@@ -106,12 +106,12 @@ impl Rule {
 
     /// Creates a rule. Returns `None` if the limit or the window is 0 or too large.
     pub fn new(limit: u32, span: Span, policy: PolicyId) -> Option<Self> {
-        Some(Self {
+        let rule = Self {
             limit,
             span,
             policy,
-        })
-        .filter(|rule| rule.is_valid())
+        };
+        rule.is_valid().then_some(rule)
     }
 
     /// True if [`Self::new`] accepts the numbers. Peers may send any.

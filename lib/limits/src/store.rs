@@ -7,14 +7,14 @@ use crate::{Key, KeyName, Process, Rule, Timestamp, counter::Counter, log::Entry
 
 /// One version of the stored usage. Requests read it, so it must not block.
 pub trait UsageStore: Send + Sync {
-    /// Returns what is stored about a key.
+    /// Returns the stored usage of a key.
     fn get(&self, key: Key) -> Option<StoredUsage>;
 
     /// True if the store accepts no further keys.
     fn is_full(&self) -> bool;
 }
 
-/// What is stored about a key.
+/// The stored resets and counts of a key.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StoredUsage {
     /// How often an admin has reset the key.
@@ -62,12 +62,13 @@ impl ProcessCount {
 impl StoredUsage {
     /// True if the count of this process is part of the sum of its node's old processes.
     fn is_summed(&self, process: Process) -> bool {
-        let mut has_sum = false;
-        for count in self
+        let node_counts = self
             .counts
             .iter()
-            .filter(|count| count.process.node == process.node)
-        {
+            .filter(|count| count.process.node == process.node);
+
+        let mut has_sum = false;
+        for count in node_counts {
             if count.process.started_at == Timestamp::EPOCH {
                 has_sum = true;
             } else if count.process.started_at <= process.started_at {
@@ -79,14 +80,11 @@ impl StoredUsage {
 
     /// True if an entry has usage that is not stored.
     pub(crate) fn lacks(&self, entry: &Entry) -> bool {
-        match self
-            .counts
-            .iter()
-            .find(|count| count.process == entry.process())
-        {
+        let process = entry.process();
+        match self.counts.iter().find(|count| count.process == process) {
             Some(stored) => entry.is_newer_than(&stored.to_entry()),
             // Requests that were refunded at once must not fill the store.
-            None => entry.cost > 0 && !self.is_summed(entry.process()),
+            None => entry.cost > 0 && !self.is_summed(process),
         }
     }
 

@@ -31,9 +31,8 @@ impl Consensus {
     }
 
     pub(super) fn set_longest_round_trip(&self, round_trip: Duration) {
-        self.inner
-            .round_trip_ms
-            .store(millis(round_trip.min(ROUND_TRIP_MAX)), Ordering::Relaxed);
+        let capped_ms = millis(round_trip.min(ROUND_TRIP_MAX));
+        self.inner.round_trip_ms.store(capped_ms, Ordering::Relaxed);
     }
 
     /// Returns how many bytes of large changes and snapshots this process has sent and received. A
@@ -54,10 +53,10 @@ impl Consensus {
 
         let sent = Instant::now();
         let limit = PING_TIMEOUT + self.distance_allowance();
-        let reply = timeout(limit, self.probe(node, ProbeDetail::None, None))
-            .await
-            .ok()?
-            .ok()?;
+        let probe = self.probe(node, ProbeDetail::None, None);
+        let Ok(Ok(reply)) = timeout(limit, probe).await else {
+            return None;
+        };
         Some(Ping {
             round_trip: sent.elapsed(),
             transfer: Report::from(reply.health?).transfer,

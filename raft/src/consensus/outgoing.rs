@@ -35,20 +35,22 @@ pub(super) async fn send_entries(
         .and_then(|entry| entry.log_id.as_ref())
         .map_or(0, |id| id.index);
     let key = Bytes::from([uploader.term.to_be_bytes(), first.to_be_bytes()].concat());
-    let data = Bytes::from(
-        AppendRequest {
-            entries,
-            ..AppendRequest::default()
-        }
-        .encode_to_vec(),
-    );
+    let data = encode_entries(entries);
+
     let to = NodeId(uploader.header.to);
     peers.set_uploading(to, true);
-
-    // After a failure, the member still waits for the entries.
+    // After a failure the flag stays set, because the member still waits for the entries.
     let upload = uploader.send(UploadKind::Changes, key, data).await?;
     peers.set_uploading(to, false);
     Ok(upload)
+}
+
+fn encode_entries(entries: Vec<Entry>) -> Bytes {
+    let request = AppendRequest {
+        entries,
+        ..AppendRequest::default()
+    };
+    Bytes::from(request.encode_to_vec())
 }
 
 /// Uploads a snapshot, and waits until the member has installed it. That takes longer the larger
@@ -67,11 +69,14 @@ pub(super) async fn send_snapshot(
         membership: Some(wire::stored_membership(&snapshot.meta.last_membership)),
         upload: Some(upload.clone()),
     };
+
     let mut client = uploader.client();
     let reply = client.snapshot(request.clone()).await?.into_inner();
     let Some(received) = reply.received else {
         return Ok(reply);
     };
+
+    // The member does not have the whole snapshot yet.
     uploader
         .send_rest(UploadKind::Snapshot, &upload, source, received)
         .await?;

@@ -56,7 +56,7 @@ impl Default for Settings {
 
 impl Settings {
     pub(super) fn openraft(&self, cluster_id: &str) -> Result<openraft::Config, Error> {
-        openraft::Config {
+        let config = openraft::Config {
             cluster_name: cluster_id.to_owned(),
             heartbeat_interval: millis(self.heartbeat),
             election_timeout_min: millis(self.election_min),
@@ -71,8 +71,9 @@ impl Settings {
             // A member whose disk was rolled back gets its entries again (docs/adr/0094).
             allow_log_reversion: Some(true),
             ..openraft::Config::default()
-        }
-        .validate()
-        .map_err(|error| Error::Fatal(format!("the timing of the Raft group is invalid: {error}")))
+        };
+        config.validate().map_err(|error| {
+            Error::Fatal(format!("the timing of the Raft group is invalid: {error}"))
+        })
     }
 }

@@ -21,7 +21,7 @@ pub(super) type Callers = watch::Sender<BTreeMap<NodeId, Instant>>;
 /// Records the probe of a member. If it is listed as stopped, its replication resumes.
 pub(super) fn record_call(callers: &Callers, from: NodeId, is_stopped: bool) {
     callers.send_if_modified(|callers| {
-        callers.retain(|_, at| at.elapsed() < SILENT_AFTER);
+        callers.retain(|_, probed_at| probed_at.elapsed() < SILENT_AFTER);
         callers.insert(from, Instant::now());
         is_stopped
     });
@@ -33,6 +33,7 @@ pub(super) struct Pause {
     callers: watch::Receiver<BTreeMap<NodeId, Instant>>,
     /// When the member last answered, or else when the replication began.
     answered_at: Instant,
+    /// When the last message to the member was let through.
     called_at: Instant,
 }
 
@@ -59,13 +60,16 @@ impl Pause {
             && self.answered_at.elapsed() >= SILENT_AFTER
             && self.called_at.elapsed() < CALL_INTERVAL
         {
-            let calling = self
-                .callers
-                .wait_for(|all| all.get(&node).is_some_and(|at| at.elapsed() < SILENT_AFTER));
-            if timeout(WAIT_MAX, calling).await.is_err() {
+            let probed = self.callers.wait_for(|callers| {
+                callers
+                    .get(&node)
+                    .is_some_and(|probed_at| probed_at.elapsed() < SILENT_AFTER)
+            });
+            if timeout(WAIT_MAX, probed).await.is_err() {
                 return Err("the member has stopped");
             }
         }
+
         self.called_at = Instant::now();
         Ok(())
     }

@@ -46,7 +46,6 @@ impl Authenticator {
             probe.await;
             *probed_at = Some(Instant::now());
         });
-
         // The task only fails if the node stops.
         let _ = probing.await;
         self.directory.status(certificate)

@@ -67,8 +67,10 @@ impl<R: AsyncRead + Unpin> AsyncRead for LimitedReader<R> {
             grace,
         } = self.get_mut();
         if reader.limit() == 0 {
-            let lifted = || Box::pin(timeout(GRACE, limit.lifted.clone().cancelled_owned()));
-            if ready!(grace.get_or_insert_with(lifted).as_mut().poll(context)).is_err() {
+            let lifted = grace.get_or_insert_with(|| {
+                Box::pin(timeout(GRACE, limit.lifted.clone().cancelled_owned()))
+            });
+            if ready!(lifted.as_mut().poll(context)).is_err() {
                 let reason =
                     format!("a caller that is not a member may send {PREAUTH_BYTES_MAX} bytes");
                 return Poll::Ready(Err(io::Error::other(reason)));

@@ -30,12 +30,12 @@ pub(crate) struct StoredOutcome {
 }
 
 impl From<&StoredOutcome> for OutcomeRecord {
-    fn from(kept: &StoredOutcome) -> Self {
+    fn from(outcome: &StoredOutcome) -> Self {
         let StoredOutcome {
             key,
             fingerprint,
             response,
-        } = kept;
+        } = outcome;
         Self {
             key: key.clone(),
             response: Some(response.into()),
@@ -64,41 +64,42 @@ impl TryFrom<OutcomeRecord> for StoredOutcome {
 /// The newest outcomes, by the index of their log entry. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Outcomes {
-    kept: OrdMap<u64, StoredOutcome>,
+    by_index: OrdMap<u64, StoredOutcome>,
     /// The log index for each idempotency key.
-    index: HashMap<String, u64>,
+    index_by_key: HashMap<String, u64>,
 }
 
 impl Outcomes {
     /// Returns the outcome of the request with this key, if it is stored. Returns an error if the
     /// key was used for a different request.
     pub(crate) fn find(&self, key: &str, fingerprint: u32) -> Option<Result<Response, Error>> {
-        let kept = self.kept.get(self.index.get(key)?)?;
-        Some(if kept.fingerprint == fingerprint {
-            Ok(kept.response.clone())
-        } else {
-            Err(key_reused())
-        })
+        let index = self.index_by_key.get(key)?;
+        let outcome = self.by_index.get(index)?;
+        if outcome.fingerprint != fingerprint {
+            return Some(Err(key_reused()));
+        }
+        Some(Ok(outcome.response.clone()))
     }
 
-    pub(crate) fn insert(&mut self, index: u64, kept: StoredOutcome) {
-        self.index.insert(kept.key.clone(), index);
-        self.kept.insert(index, kept);
+    pub(crate) fn insert(&mut self, index: u64, outcome: StoredOutcome) {
+        self.index_by_key.insert(outcome.key.clone(), index);
+        self.by_index.insert(index, outcome);
     }
 
     /// Removes the oldest outcome if there are too many. Returns its log index.
     pub(crate) fn evict(&mut self) -> Option<u64> {
-        if self.kept.len() <= OUTCOMES_MAX {
+        if self.by_index.len() <= OUTCOMES_MAX {
             return None;
         }
-        let (oldest, kept) = self.kept.get_min().cloned()?;
-        self.kept.remove(&oldest);
-        self.index.remove(&kept.key);
+
+        let (oldest, outcome) = self.by_index.get_min().cloned()?;
+        self.by_index.remove(&oldest);
+        self.index_by_key.remove(&outcome.key);
         Some(oldest)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&u64, &StoredOutcome)> {
-        self.kept.iter()
+        self.by_index.iter()
     }
 }
 

@@ -23,19 +23,20 @@ pub(crate) enum Step {
 impl Step {
     /// Returns the step that stores a record with this payload, or deletes the record for `None`.
     pub(crate) fn set(key: Vec<u8>, payload: Option<impl AsRef<[u8]>>) -> Self {
-        match payload.map(|payload| seal(&key, payload.as_ref())) {
-            Some(record) => Self::Put(key, record),
-            None => Self::Delete(key),
-        }
+        let Some(payload) = payload else {
+            return Self::Delete(key);
+        };
+        let record = seal(&key, payload.as_ref());
+        Self::Put(key, record)
     }
 
     /// The memory that the step needs.
     pub(crate) fn bytes(&self) -> usize {
-        size_of::<Self>()
-            + match self {
-                Self::Put(key, value) => key.len() + value.len(),
-                Self::Delete(key) => key.len(),
-            }
+        let heap_bytes = match self {
+            Self::Put(key, value) => key.len() + value.len(),
+            Self::Delete(key) => key.len(),
+        };
+        size_of::<Self>() + heap_bytes
     }
 }
 

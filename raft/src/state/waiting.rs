@@ -27,12 +27,8 @@ impl PendingConfirmation {
     /// Restores the deadline of a change that was applied before a restart.
     pub(crate) fn after_restart(change: &Unconfirmed) -> Self {
         let passed_ms = now().as_millis().saturating_sub(change.at_ms);
-        let left = Duration::from_millis(
-            change
-                .within_ms
-                .unwrap_or_default()
-                .saturating_sub(passed_ms),
-        );
+        let within_ms = change.within_ms.unwrap_or_default();
+        let left = Duration::from_millis(within_ms.saturating_sub(passed_ms));
         Self {
             change: change.clone(),
             until: Instant::now() + left,
@@ -41,15 +37,16 @@ impl PendingConfirmation {
 
     /// Follows the open change. The verdict of its guard doesn't move the deadline.
     pub(crate) fn update(old: Option<&Self>, change: Unconfirmed) -> Self {
-        match old.filter(|old| {
-            (old.change.revision, old.change.at_ms) == (change.revision, change.at_ms)
-        }) {
-            Some(old) => Self {
+        if let Some(old) = old
+            && old.change.revision == change.revision
+            && old.change.at_ms == change.at_ms
+        {
+            return Self {
                 change,
                 until: old.until,
-            },
-            None => Self::from_now(change),
+            };
         }
+        Self::from_now(change)
     }
 
     /// The time that is left.

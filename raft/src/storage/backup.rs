@@ -27,25 +27,25 @@ pub struct Backup {
     config: Config,
     cluster: Arc<Cluster>,
     file: Arc<dyn OpenFile>,
-    _file: SnapshotFile,
+    /// Deletes the temporary file when it is dropped.
+    _snapshot: SnapshotFile,
 }
 
 impl Backup {
     /// Writes a backup of `state` next to the snapshots. Blocks the thread.
     pub(crate) fn write(state: &State, snapshots: &Snapshots) -> Result<Self, Error> {
         let snapshot = snapshots.write_temporary(state)?;
-        let failed = |error: io::Error| Error::io(snapshot.path(), &error);
-        let file = snapshot.open().map_err(failed)?;
-        let bytes = file.length().map_err(failed)?;
-        let config = state.config.clone();
-        let cluster = state.cluster.clone();
+        let io_error = |error: io::Error| Error::io(snapshot.path(), &error);
+        let file = snapshot.open().map_err(io_error)?;
+        let bytes = file.length().map_err(io_error)?;
+
         Ok(Self {
-            revision: config.revision,
+            revision: state.config.revision,
             bytes,
-            config,
-            cluster,
+            config: state.config.clone(),
+            cluster: state.cluster.clone(),
             file,
-            _file: snapshot,
+            _snapshot: snapshot,
         })
     }
 
@@ -54,11 +54,11 @@ impl Backup {
         secrets::list(&self.config, &self.cluster, catalog, NAMES_MAX)
     }
 
-    /// Reads from byte `at` on. Returns the number of bytes read, which is 0 at the end.
+    /// Reads from byte `offset` on. Returns the number of bytes read, which is 0 at the end.
     ///
     /// # Errors
     /// The error of the operating system if the file can't be read.
-    pub fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<usize> {
-        self.file.read_at(bytes, at)
+    pub fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.file.read_at(bytes, offset)
     }
 }

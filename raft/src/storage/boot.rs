@@ -2,7 +2,7 @@
 //! store may be lost, and later writes may have reached the disk without earlier ones.
 
 use std::{
-    io,
+    io::{self, Read},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -32,7 +32,7 @@ impl Boot {
         Self { files, path }
     }
 
-    fn io(&self, error: &io::Error) -> Error {
+    fn io_error(&self, error: &io::Error) -> Error {
         Error::io(&self.path, error)
     }
 
@@ -42,20 +42,22 @@ impl Boot {
 
     /// True if the store was created under this boot.
     pub(crate) fn is(&self, boot: Option<&str>) -> Result<bool, Error> {
-        use io::Read;
-        let Some(boot) = boot.filter(|_| self.files.exists(&self.path)) else {
+        let Some(boot) = boot else { return Ok(false) };
+        if !self.files.exists(&self.path) {
             return Ok(false);
-        };
-        let file = self
-            .files
-            .open(&self.path)
-            .map_err(|error| self.io(&error))?;
+        }
+
+        let id = self.read_id().map_err(|error| self.io_error(&error))?;
+        Ok(id == boot.as_bytes())
+    }
+
+    fn read_id(&self) -> io::Result<Vec<u8>> {
+        let file = self.files.open(&self.path)?;
         let mut id = Vec::new();
         Sequential::new(file)
             .take(ID_BYTES_MAX)
-            .read_to_end(&mut id)
-            .map_err(|error| self.io(&error))?;
-        Ok(id == boot.as_bytes())
+            .read_to_end(&mut id)?;
+        Ok(id)
     }
 
     /// Records durably that there is no complete store.
@@ -63,20 +65,20 @@ impl Boot {
         if !self.files.exists(&self.path) {
             return Ok(());
         }
-        let forgotten = self
-            .files
+        self.files
             .remove(&self.path)
-            .and_then(|()| self.files.sync_folder(self.folder()));
-        forgotten.map_err(|error| self.io(&error))
+            .and_then(|()| self.files.sync_folder(self.folder()))
+            .map_err(|error| self.io_error(&error))
     }
 
     /// Records that the store is complete and was created under this boot.
     pub(crate) fn remember(&self, boot: Option<&str>) -> Result<(), Error> {
         let Some(boot) = boot else { return Ok(()) };
         // If a crash leaves only a part of the id, it matches no boot.
-        let file = self.files.create(&self.path);
-        file.and_then(|file| file.write_at(boot.as_bytes(), 0))
-            .map_err(|error| self.io(&error))
+        self.files
+            .create(&self.path)
+            .and_then(|file| file.write_at(boot.as_bytes(), 0))
+            .map_err(|error| self.io_error(&error))
     }
 }
 

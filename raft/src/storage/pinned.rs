@@ -30,11 +30,13 @@ impl Pinned {
     pub(super) fn check(&self) -> Result<(), Error> {
         let is_in_place = match (fs::metadata(&self.path), self.file.metadata()) {
             (Ok(named), Ok(open)) => (named.dev(), named.ino()) == (open.dev(), open.ino()),
+            // Other errors don't prove that the file is gone.
             (Err(error), _) | (_, Err(error)) => error.kind() != io::ErrorKind::NotFound,
         };
         if is_in_place {
             return Ok(());
         }
+
         let reason = "it was deleted or replaced while the node was running; replace this node";
         Err(Error::io(&self.path, &io::Error::other(reason)))
     }

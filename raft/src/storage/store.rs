@@ -57,18 +57,21 @@ pub(crate) fn load(store: &dyn Store) -> Result<State, Error> {
     let Some(applied) = store.get(APPLIED)? else {
         return Ok(State::default());
     };
-    let bad = |location: &str, error| Error::bad_record(store.file(), location, error);
-    let applied: AppliedRecord = record::open_message(APPLIED, &applied)
-        .map_err(|error| bad("the applied record", error))?;
-    let mut state = State::begin(applied).map_err(|error| bad("the applied record", error))?;
+    let mut state = record::open_message::<AppliedRecord>(APPLIED, &applied)
+        .and_then(State::begin)
+        .map_err(|error| Error::bad_record(store.file(), "the applied record", error))?;
+
     for space in SPACES {
         for pair in store.scan(&[space], &[space + 1]) {
             let (key, value) = pair?;
-            let location = || format!("record {}", String::from_utf8_lossy(&key[1..]));
-            let payload = record::open(&key, &value).map_err(|error| bad(&location(), error))?;
-            state
-                .load(space, &key[1..], payload)
-                .map_err(|error| bad(&location(), error))?;
+            let name = &key[1..];
+            let bad_record = |error| {
+                let location = format!("record {}", String::from_utf8_lossy(name));
+                Error::bad_record(store.file(), location, error)
+            };
+
+            let payload = record::open(&key, &value).map_err(bad_record)?;
+            state.load(space, name, payload).map_err(bad_record)?;
         }
     }
     Ok(state)

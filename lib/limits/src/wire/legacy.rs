@@ -13,7 +13,7 @@ use crate::{
     log::{EntryId, Kind},
 };
 
-/// The first bytes of its datagrams. This version ignores them.
+/// The first bytes of the datagrams of version 0.2.0. This version ignores such datagrams.
 pub(super) const FORMATS: RangeInclusive<u8> = 1..=5;
 /// The start of a snapshot.
 pub(crate) const HEADER: [u8; 8] = [0; 8];
@@ -25,7 +25,7 @@ const COUNT_WORD: usize = 3;
 const LIMIT_WORD: usize = 6;
 const WINDOW_MS_WORD: usize = 7;
 const RESETS_WORD: usize = 8;
-/// The bit above the limit, which told two kinds of [`Scope::Cluster`] apart.
+/// The bit above the limit, which distinguished two kinds of [`Scope::Cluster`].
 const REACHABLE_BIT: u32 = 1 << 31;
 /// The bit above the length of the window, which means [`Scope::Node`].
 const NODE_SCOPE_BIT: u32 = 1 << 27;
@@ -56,11 +56,8 @@ fn decode_record(bytes: &[u8; RECORD_BYTES], now: Timestamp) -> Option<Record> {
     };
     let length_ms = word(WINDOW_MS_WORD) & !NODE_SCOPE_BIT;
     let limit = word(LIMIT_WORD) & !REACHABLE_BIT;
-    let rule = Rule::new(
-        limit,
-        Span::Window { length_ms, scope },
-        PolicyId::default(),
-    )?;
+    let span = Span::Window { length_ms, scope };
+    let rule = Rule::new(limit, span, PolicyId::default())?;
 
     let started_at = Timestamp::EPOCH + rule.window()?.saturating_mul(word(WINDOW_NUMBER_WORD));
     let entry = SentEntry {

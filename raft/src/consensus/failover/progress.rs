@@ -16,14 +16,28 @@ use crate::{
 /// A follower may need this many disk operations before it acknowledges a message.
 const DISK_OPERATIONS: u32 = 4;
 
-/// The end of this node's log, and the bytes of all uploads that it has received.
-type Received = (Option<LogId>, u64);
+/// How much this node has received from leaders.
+#[derive(Clone, Copy, Default, PartialEq)]
+struct Received {
+    /// The end of this node's log.
+    last_entry: Option<LogId>,
+    /// The size of all uploads.
+    upload_bytes: u64,
+}
 
-/// On a voter: checks the leader at intervals, and helps replace one that keeps failing the check.
+/// Consecutive failed checks of the same leader.
+#[derive(Clone, Copy)]
+struct FailureStreak {
+    /// The vote of the leader.
+    vote: Vote,
+    /// The start of the first failed check.
+    since: Instant,
+}
+
+/// On a voter: checks the leader at intervals, and helps replace it if the checks keep failing.
 pub(super) async fn watch(consensus: &Consensus) {
     let mut received = Received::default();
-    // The vote of the leader, and the start of the first check that it has failed in a row.
-    let mut failing: Option<(Vote, Instant)> = None;
+    let mut streak: Option<FailureStreak> = None;
     loop {
         sleep(consensus.inner.settings.election_min).await;
         let began = Instant::now();
@@ -31,19 +45,25 @@ pub(super) async fn watch(consensus: &Consensus) {
             continue;
         };
 
-        let works = check(consensus, &contact, &mut received).await;
-        let earlier = failing.filter(|(vote, _)| *vote == contact.vote);
-        failing = (!works).then(|| earlier.unwrap_or((contact.vote, began)));
+        let is_working = check(consensus, &contact, &mut received).await;
+        if is_working {
+            streak = None;
+        } else if streak.is_none_or(|streak| streak.vote != contact.vote) {
+            streak = Some(FailureStreak {
+                vote: contact.vote,
+                since: began,
+            });
+        }
+
         let is_failing =
-            failing.is_some_and(|(_, since)| since.elapsed() >= patience(consensus, &contact));
+            streak.is_some_and(|streak| streak.since.elapsed() >= patience(consensus, &contact));
         consensus.inner.contact.send_if_modified(|current| {
             if let Some(current) = current
-                .as_mut()
-                .filter(|current| current.vote == contact.vote)
+                && current.vote == contact.vote
             {
                 current.is_failing = is_failing;
             }
-            // This is not a message of the leader.
+            // Watchers wait for messages of the leader, so don't wake them.
             false
         });
 
@@ -70,10 +90,15 @@ async fn check(consensus: &Consensus, contact: &Contact, received: &mut Received
     let Ok(own) = consensus.leader_state(contact.leader()).await else {
         return true;
     };
-    let last = own.last.map(wire::read_log_id);
-    let bytes = consensus.inner.inbox.received();
-    let has_advanced = std::mem::replace(received, (last, bytes)) != (last, bytes);
-    let is_waiting = leader.is_uploading && leader.last.map(wire::read_log_id) > last;
+
+    let current = Received {
+        last_entry: own.last.map(wire::read_log_id),
+        upload_bytes: consensus.inner.inbox.received(),
+    };
+    let has_advanced = current != *received;
+    *received = current;
+
+    let is_waiting = leader.is_uploading && leader.last.map(wire::read_log_id) > current.last_entry;
     leader.has_quorum && (has_advanced || !is_waiting)
 }
 

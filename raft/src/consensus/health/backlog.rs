@@ -16,15 +16,17 @@ const MISSING_MAX: usize = 64;
 pub(super) struct Backlog(VecDeque<(Revision, Instant)>);
 
 impl Backlog {
-    /// Records the revision that this node serves, and the `newest` one that others serve.
+    /// Records the revision that this node serves, and the `newest` revision of the other members.
     pub(super) fn update(&mut self, installed: Revision, newest: Revision) {
         if installed >= newest {
-            return self.0.clear();
+            self.0.clear();
+            return;
         }
         self.0
             .retain(|(missing, _)| installed < *missing && *missing <= newest);
-        if self.0.len() < MISSING_MAX && self.0.back().is_none_or(|(missing, _)| *missing < newest)
-        {
+
+        let is_new = self.0.back().is_none_or(|(missing, _)| *missing < newest);
+        if is_new && self.0.len() < MISSING_MAX {
             self.0.push_back((newest, Instant::now()));
         }
     }

@@ -56,64 +56,69 @@ impl From<Report> for HealthReport {
             Fault::RolledBack => health_report::Fault::RolledBack(true),
             Fault::Behind => health_report::Fault::Behind(true),
         });
-        let transfer = report.transfer.map(
-            |TransferStatus {
-                 kind,
-                 done_bytes,
-                 total_bytes,
-             }| {
-                let kind = if kind == TransferKind::Snapshot {
-                    UploadKind::Snapshot
-                } else {
-                    UploadKind::Changes
-                };
-                Transfer {
-                    kind: kind.into(),
-                    done_bytes,
-                    total_bytes,
-                }
-            },
-        );
         Self {
             fault,
             disk_delay_ms: millis(report.disk_delay),
             installed: report.installed.0,
-            transfer,
+            transfer: report.transfer.map(transfer_message),
         }
     }
 }
 
 impl From<HealthReport> for Report {
     fn from(report: HealthReport) -> Self {
-        let clean = |text: String| -> String {
-            text.chars()
-                .filter(|c| !c.is_control())
-                .take(TEXT_CHARS_MAX)
-                .collect()
-        };
         let fault = report.fault.map(|fault| match fault {
-            health_report::Fault::Stalled(operation) => Fault::Stalled(clean(operation)),
-            health_report::Fault::Failed(error) => Fault::Failed(clean(error)),
+            health_report::Fault::Stalled(operation) => Fault::Stalled(sanitize(&operation)),
+            health_report::Fault::Failed(error) => Fault::Failed(sanitize(&error)),
             health_report::Fault::RolledBack(_) => Fault::RolledBack,
             health_report::Fault::Behind(_) => Fault::Behind,
         });
-        let disk_delay = Duration::from_millis(report.disk_delay_ms);
-        let transfer = report.transfer.map(|transfer| TransferStatus {
-            kind: if transfer.kind() == UploadKind::Snapshot {
-                TransferKind::Snapshot
-            } else {
-                TransferKind::Changes
-            },
-            done_bytes: transfer.done_bytes,
-            total_bytes: transfer.total_bytes,
-        });
         Self {
             fault,
-            disk_delay,
+            disk_delay: Duration::from_millis(report.disk_delay_ms),
             installed: Revision(report.installed),
-            transfer,
+            transfer: report.transfer.map(read_transfer),
             at: Instant::now(),
         }
+    }
+}
+
+/// Removes control characters from the text of another member, and limits its length.
+fn sanitize(text: &str) -> String {
+    text.chars()
+        .filter(|c| !c.is_control())
+        .take(TEXT_CHARS_MAX)
+        .collect()
+}
+
+fn transfer_message(status: TransferStatus) -> Transfer {
+    let TransferStatus {
+        kind,
+        done_bytes,
+        total_bytes,
+    } = status;
+    let kind = if kind == TransferKind::Snapshot {
+        UploadKind::Snapshot
+    } else {
+        UploadKind::Changes
+    };
+    Transfer {
+        kind: kind.into(),
+        done_bytes,
+        total_bytes,
+    }
+}
+
+fn read_transfer(message: Transfer) -> TransferStatus {
+    let kind = if message.kind() == UploadKind::Snapshot {
+        TransferKind::Snapshot
+    } else {
+        TransferKind::Changes
+    };
+    TransferStatus {
+        kind,
+        done_bytes: message.done_bytes,
+        total_bytes: message.total_bytes,
     }
 }
 

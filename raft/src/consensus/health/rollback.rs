@@ -35,18 +35,19 @@ impl Rollbacks {
             .retain(|node, _| matched.contains_key(node));
         self.lost.retain(|node, _| matched.contains_key(&node.0));
 
-        let mut found = Vec::new();
+        let mut rolled_back = Vec::new();
         for (node, matched) in matched {
             let acknowledged = self.acknowledged.entry(*node).or_default();
             if *matched >= *acknowledged {
                 *acknowledged = *matched;
-            } else if let Some(entry) = *acknowledged
-                && self.lost.insert(NodeId(*node), entry).is_none()
-            {
-                found.push(NodeId(*node));
+            } else if let Some(entry) = *acknowledged {
+                let previous = self.lost.insert(NodeId(*node), entry);
+                if previous.is_none() {
+                    rolled_back.push(NodeId(*node));
+                }
             }
         }
-        found
+        rolled_back
     }
 }
 

@@ -37,7 +37,11 @@ impl Revisions {
     fn pop_excess(&mut self) -> Option<Revision> {
         let has_excess =
             self.count() > CHANGES_MAX || (self.bytes > OLD_BYTES_MAX && self.count() > 1);
-        let (revision, bytes) = self.sizes.get_min().copied().filter(|_| has_excess)?;
+        if !has_excess {
+            return None;
+        }
+
+        let (revision, bytes) = self.sizes.get_min().copied()?;
         self.sizes.remove(&revision);
         self.bytes -= bytes;
         Some(revision)
@@ -48,11 +52,10 @@ impl History {
     /// Returns the oldest revision from which only controllers have changed the config up to
     /// `current`. For all other authors, the revisions in this range are the same base.
     pub fn oldest_base(&self, current: Revision) -> Revision {
-        let series = self
-            .head
-            .controller_series
-            .filter(|(base, last)| (*base..=*last).contains(&current));
-        series.map_or(current, |(base, _)| base)
+        match self.head.controller_series {
+            Some((base, last)) if (base..=last).contains(&current) => base,
+            _ => current,
+        }
     }
 
     /// Records that a controller has made `revision` from `base`.

@@ -33,7 +33,7 @@ impl Contents {
     }
 }
 
-/// An index of all events, except those of controllers.
+/// An index of all events, except the events of controllers.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Pools(BTreeMap<Pool, Contents>);
 
@@ -75,11 +75,18 @@ impl History {
         let newest = self.newest_number();
 
         let mut from = 0_u64;
-        while let Some(contents) = self.pools.0.get(&pool)
-            && (contents.numbers.len() as u64 > count_max || contents.bytes > EVENT_BYTES_MAX)
-            && let Some(oldest) = contents.first_from(from)
-            && oldest + CHANGES_MAX as u64 <= newest
-        {
+        while let Some(contents) = self.pools.0.get(&pool) {
+            if contents.numbers.len() as u64 <= count_max && contents.bytes <= EVENT_BYTES_MAX {
+                break;
+            }
+            let Some(oldest) = contents.first_from(from) else {
+                break;
+            };
+            // The latest events always stay.
+            if oldest + CHANGES_MAX as u64 > newest {
+                break;
+            }
+
             self.drop_event(oldest, touched);
             from = oldest + 1;
         }

@@ -18,14 +18,12 @@ impl History {
     /// Adds and removes positions, so that exactly the sinks with `audit` have one.
     pub(super) fn follow_sinks(&mut self, config: &Config, touched: &mut Vec<HistoryKey>) {
         let start = self.newest_number().saturating_sub(FIRST_EVENTS);
-        let sinks = config.sinks.iter().filter(|(_, sink)| sink.spec.audit);
-        let positions = sinks.map(|(name, _)| {
-            (
-                name.clone(),
-                *self.head.delivered.get(name).unwrap_or(&start),
-            )
-        });
-        let positions: BTreeMap<Name, u64> = positions.collect();
+        let mut positions = BTreeMap::new();
+        for (name, _) in config.sinks.iter().filter(|(_, sink)| sink.spec.audit) {
+            let position = self.head.delivered.get(name).copied().unwrap_or(start);
+            positions.insert(name.clone(), position);
+        }
+
         if positions != self.head.delivered {
             self.head.delivered = positions;
             touched.push(HistoryKey::Head);
@@ -41,10 +39,9 @@ impl History {
     ) {
         let newest = self.newest_number();
         for (name, position) in &mut self.head.delivered {
-            *position = reported
-                .get(name)
-                .map_or(0, |number| newest.min(*number))
-                .max(*position);
+            if let Some(&delivered) = reported.get(name) {
+                *position = delivered.min(newest).max(*position);
+            }
         }
         touched.push(HistoryKey::Head);
     }
