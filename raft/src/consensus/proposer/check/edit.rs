@@ -1,0 +1,226 @@
+//! Checks an edit of the config, and turns it into the request to propose.
+
+use model::{Change, Code, Config, Kind, Op, Revision, cluster::ConfigFreeze};
+
+use super::{ProjectedState, catch_panic};
+use crate::{
+    Error,
+    consensus::{Edit, random, unconfirmed},
+    runtime::now,
+    state::{
+        history::Unconfirmed,
+        types::{Command, Link, Request},
+        waiting::PendingConfirmation,
+    },
+};
+
+impl ProjectedState<'_> {
+    /// Returns the config with the edit applied.
+    pub(super) fn check_edit(&self, edit: &Edit) -> Result<Config, Error> {
+        let ownership_violations = model::check::ownership(&edit.ops, edit.controller());
+        if !ownership_violations.is_empty() {
+            return Err(Error::Invalid(ownership_violations));
+        }
+
+        // A certificate must not expire because admins have stopped their own changes.
+        if !self.is_renewal(edit) {
+            self.check_freeze(edit)?;
+            self.check_unconfirmed(edit)?;
+        }
+        self.check_expectations(edit)?;
+
+        let change = Change {
+            base: self.config.revision,
+            ops: edit.ops.clone(),
+        };
+        let checked = catch_panic(|| edit.check(self.admission, &self.config, &change))?;
+        let mut violations = checked.as_ref().err().cloned().unwrap_or_default();
+
+        // A member that has joined in the meantime must not block an automatic revert.
+        if edit.reverts_unconfirmed.is_none() {
+            violations.extend(model::check::floating_ips_of_members(
+                &edit.ops,
+                self.cluster,
+            ));
+        }
+        match checked {
+            Ok(after) if violations.is_empty() => Ok(after),
+            _ => Err(Error::Invalid(violations)),
+        }
+    }
+
+    /// Fails if the config is frozen, unless the edit reverts the open change or revokes access.
+    fn check_freeze(&self, edit: &Edit) -> Result<(), Error> {
+        let Some(ConfigFreeze { reason, by, .. }) = &self.cluster.freeze else {
+            return Ok(());
+        };
+        if edit.reverts_unconfirmed.is_some() || self.only_revokes_access(edit) {
+            return Ok(());
+        }
+
+        let reason = format!(
+            "the config is frozen by {by}: {reason}. To allow changes again: gwctl cluster unfreeze"
+        );
+        Err(Error::Refused {
+            code: Code::Unavailable,
+            reason,
+        })
+    }
+
+    /// Continues with the config `after` from the check of an edit, and returns the request to
+    /// propose.
+    pub(super) fn admit_edit(&mut self, edit: &Edit, after: Config) -> Request {
+        let change = Change {
+            base: self.config.revision,
+            ops: edit.ops.clone(),
+        };
+        let link = Link {
+            id: random(),
+            after: self.made_by,
+        };
+        let before = std::mem::replace(&mut self.config, after);
+
+        let mut request = Request {
+            idempotency_key: edit.idempotency_key.clone(),
+            link,
+            action: edit.action.clone(),
+            reverts_unconfirmed: edit.reverts_unconfirmed,
+            ..Request::new(&edit.author, Command::Change(change))
+        };
+        // An edit that creates and deletes the same object produces a revision that can't be
+        // reverted. Waiting for its confirmation would block all other changes.
+        if edit.is_tentative() && has_effect(edit, &before, &self.config) {
+            request.confirm_within_ms = edit
+                .confirm_within
+                .and_then(|within| u64::try_from(within.as_millis()).ok());
+            request.guard.clone_from(&edit.guard);
+        }
+
+        if edit.reverts_unconfirmed.is_some() {
+            self.waiting = None;
+        }
+        if self.config.revision != before.revision {
+            self.made_by = link.id;
+            if edit.controller().is_none() {
+                self.oldest_base = self.config.revision;
+            }
+            if let Some(change) = Unconfirmed::new(self.config.revision, &request) {
+                self.waiting = Some(PendingConfirmation::from_now(change));
+                self.before_open = Some(before);
+            }
+        }
+        request
+    }
+
+    /// True if the edit only revokes access. An automatic revert would restore that access.
+    fn only_revokes_access(&self, edit: &Edit) -> bool {
+        let now = now();
+        !edit.is_tentative()
+            && !edit.ops.is_empty()
+            && edit.ops.iter().all(|op| {
+                self.config
+                    .only_revokes_access(op, self.admission.catalog(), now)
+            })
+    }
+
+    /// True if the cluster itself stores a certificate that an ACME authority has issued.
+    fn is_renewal(&self, edit: &Edit) -> bool {
+        let [
+            Op::Put {
+                kind: Kind::Certificate,
+                name,
+                doc,
+            },
+        ] = &edit.ops[..]
+        else {
+            return false;
+        };
+        if edit.action.is_some() || edit.is_tentative() || edit.reverts_unconfirmed.is_some() {
+            return false;
+        }
+
+        let Some(old) = self.config.certificates.get(name) else {
+            return false;
+        };
+        serde_json::from_slice(doc).is_ok_and(|new| old.spec.is_renewed_by(new))
+    }
+
+    /// True if `revision` is the open change, and the edit may revert it.
+    fn may_revert(&self, edit: &Edit, revision: Revision) -> bool {
+        self.waiting
+            .as_ref()
+            .is_some_and(|open| open.change.takes(revision, edit.action.as_ref()))
+    }
+
+    /// Checks the edit against the change that waits for its confirmation, if any.
+    fn check_unconfirmed(&self, edit: &Edit) -> Result<(), Error> {
+        if let Some(revision) = edit.reverts_unconfirmed
+            && !self.may_revert(edit, revision)
+        {
+            return Err(Error::Conflict {
+                what: format!("revision {revision} does not wait for a confirmation any more"),
+                current: self.config.revision,
+            });
+        }
+
+        let Some(waiting) = &self.waiting else {
+            return Ok(());
+        };
+        let before = || match &self.before_open {
+            Some(before) => before.clone(),
+            None => self.past.without_open_change(),
+        };
+        unconfirmed::check_edit(
+            waiting,
+            edit,
+            &self.config,
+            before,
+            self.admission.catalog(),
+        )
+    }
+
+    /// Checks that the config and its objects are at the expected revisions.
+    fn check_expectations(&self, edit: &Edit) -> Result<(), Error> {
+        let current = self.config.revision;
+        let conflict = |what: String| Err(Error::Conflict { what, current });
+
+        // Controllers change only their own objects, so a busy one must not starve other authors.
+        let oldest = if edit.controller().is_some() {
+            current
+        } else {
+            self.oldest_base
+        };
+        if let Some(base) = edit.base
+            && !(oldest..=current).contains(&base)
+        {
+            return conflict(format!("the change was made for revision {base}"));
+        }
+
+        for expect in &edit.expect {
+            let kind = expect.kind;
+            let name = &expect.name;
+            let changed = self.config.get(kind, name).map(|stored| stored.changed);
+            let reason = match (changed, expect.changed) {
+                (Some(changed), None) => {
+                    format!("{kind} {name} already exists, last changed in revision {changed}")
+                }
+                (None, Some(_)) => format!("there is no {kind} {name}"),
+                (Some(changed), Some(expected)) if changed != expected => {
+                    format!("{kind} {name} was last changed in revision {changed}, not {expected}")
+                }
+                _ => continue,
+            };
+            return conflict(reason);
+        }
+        Ok(())
+    }
+}
+
+/// True if the edit has changed an object that config documents contain.
+fn has_effect(edit: &Edit, before: &Config, after: &Config) -> bool {
+    edit.ops
+        .iter()
+        .map(Op::target)
+        .filter(|(kind, _)| kind.is_in_documents())
+        .any(|(kind, name)| before.get(kind, name) != after.get(kind, name))
+}
