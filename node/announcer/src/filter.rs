@@ -14,13 +14,20 @@ const PACKET_TYPE: u32 = 0xffff_f004;
 const INTERFACE: u32 = 0xffff_f008;
 /// The type of a packet for another machine, or for an unknown VLAN (`PACKET_OTHERHOST`).
 const OTHER_HOST: u32 = 3;
+
 const LOAD_WORD: u16 = 0x20;
 const LOAD_BYTE: u16 = 0x30;
 const AND: u16 = 0x54;
 const JUMP_IF_EQUAL: u16 = 0x15;
 const RETURN: u16 = 0x06;
+
 const DROP: SockFilter = SockFilter::new(RETURN, 0, 0, 0);
 const ACCEPT: SockFilter = SockFilter::new(RETURN, 0, 0, u32::MAX);
+/// The offset of the hop limit in the IPv6 header.
+const IPV6_HOP_LIMIT: u32 = 7;
+/// The bits of the IP header's first byte that hold the version.
+const IP_VERSION_MASK: u32 = 0xf0;
+/// The offset of the flags in the TCP header.
 const TCP_FLAGS: u32 = 13;
 const SYN: u32 = 0x02;
 const ACK: u32 = 0x10;
@@ -43,7 +50,7 @@ pub(crate) fn drop_syns(addresses: impl Iterator<Item = IpAddr>) -> Vec<SockFilt
         ACCEPT,
     ];
     for address in addresses {
-        let (version, offset, octets) = match address {
+        let (version, destination_offset, octets) = match address {
             IpAddr::V4(address) => (0x40, 16, address.octets().to_vec()),
             IpAddr::V6(address) => (0x60, 24, address.octets().to_vec()),
         };
@@ -52,10 +59,12 @@ pub(crate) fn drop_syns(addresses: impl Iterator<Item = IpAddr>) -> Vec<SockFilt
         let mut left = if address.is_ipv4() { 3 } else { 9 };
         program.extend([
             statement(LOAD_BYTE, IP_HEADER),
-            statement(AND, 0xf0),
+            statement(AND, IP_VERSION_MASK),
             skip_unless(version, left),
         ]);
-        for (word, offset) in octets.as_chunks::<4>().0.iter().zip((offset..).step_by(4)) {
+
+        let (words, _) = octets.as_chunks::<4>();
+        for (word, offset) in words.iter().zip((destination_offset..).step_by(4)) {
             left -= 2;
             program.extend([
                 statement(LOAD_WORD, IP_HEADER + offset),
@@ -74,7 +83,7 @@ pub(crate) fn advertisements() -> [SockFilter; 6] {
     [
         statement(LOAD_BYTE, 0),
         skip_unless(ADVERTISEMENT.into(), 3),
-        statement(LOAD_BYTE, IP_HEADER + 7),
+        statement(LOAD_BYTE, IP_HEADER + IPV6_HOP_LIMIT),
         skip_unless(HOP_LIMIT, 1),
         ACCEPT,
         DROP,

@@ -11,7 +11,6 @@ use std::{
 use base::{cidr::Cidr, log_limit::LogLimit};
 use floating::{Obstacle, Packet};
 use futures::future::select_all;
-use rustix::io::Errno;
 use socket2::Socket;
 use tokio::time::sleep_until;
 
@@ -71,10 +70,10 @@ impl<'a> Host<'a> {
 
     /// Adds, renews and removes addresses, and then sends the packets.
     pub(crate) fn update(&mut self, update: &Update) -> io::Result<Event> {
-        for (ip, mut watched) in self
+        let unwatched = self
             .watched
-            .extract_if(.., |ip, _| !update.watch.contains(ip))
-        {
+            .extract_if(.., |ip, _| !update.watch.contains(ip));
+        for (ip, mut watched) in unwatched {
             watched.remove(ip);
         }
         self.interfaces = Interfaces::read()?;
@@ -83,28 +82,38 @@ impl<'a> Host<'a> {
         let mut used = Vec::new();
         for ip in update.watch.iter().copied() {
             let mut watched = self.watched.remove(&ip).unwrap_or_default();
-            let result = self.find_interface(ip, &watched).and_then(|interface| {
-                used.push((interface.clone(), ip.is_ipv6()));
-                self.apply(ip, interface, &mut watched, update).map_err(|error| {
-                    if self.log_limit.admit() {
-                        tracing::error!(%ip, %error, "can't add, probe or announce a floating IP");
+            let obstacle = match self.find_interface(ip, &watched) {
+                Ok(interface) => {
+                    used.push((interface.clone(), ip));
+                    match self.apply(ip, interface, &mut watched, update) {
+                        Ok(()) => None,
+                        Err(error) => {
+                            self.record_failure(ip, &mut watched, &error);
+                            Some(Obstacle::Failed)
+                        }
                     }
-                    watched.failed_at = Some(Instant::now());
-                    Obstacle::Failed
-                })
-            });
-            if result.is_err() || !update.hold.contains(&ip) {
+                }
+                Err(obstacle) => Some(obstacle),
+            };
+            if obstacle.is_some() || !update.hold.contains(&ip) {
                 watched.remove(ip);
             }
             self.watched.insert(ip, watched);
-            status.insert(ip, result.err());
+            status.insert(ip, obstacle);
         }
 
         self.links.retain(|link| {
             used.iter()
-                .any(|(one, is_ipv6)| (one, *is_ipv6) == (&link.interface, link.is_ipv6))
+                .any(|(interface, ip)| link.serves(interface, *ip))
         });
         Ok(Event::Status(status))
+    }
+
+    fn record_failure(&mut self, ip: IpAddr, watched: &mut Watched, error: &io::Error) {
+        if self.log_limit.admit() {
+            tracing::error!(%ip, %error, "can't add, probe or announce a floating IP");
+        }
+        watched.failed_at = Some(Instant::now());
     }
 
     fn is_allowed(&self, ip: IpAddr) -> bool {
@@ -120,26 +129,39 @@ impl<'a> Host<'a> {
         if watched.added.is_none() && self.interfaces.has_ip(ip) {
             return Err(Obstacle::Configured);
         }
-        if watched
-            .failed_at
-            .is_some_and(|at| at.elapsed() < FAILURE_BACKOFF)
+        if let Some(failed_at) = watched.failed_at
+            && failed_at.elapsed() < FAILURE_BACKOFF
         {
             return Err(Obstacle::Failed);
         }
 
         // The route of a held address is local. On any interface but the route's, reverse
         // path filtering would drop the clients' packets.
-        let index = watched
-            .added
-            .as_ref()
-            .map(|added| added.interface.index)
-            .or_else(|| netlink::on_link_interface(ip));
+        let index = match &watched.added {
+            Some(added) => Some(added.interface.index),
+            None => netlink::on_link_interface(ip),
+        };
         index
             .and_then(|index| self.interfaces.get(index))
             .cloned()
             .ok_or(Obstacle::NoInterface)
     }
 
+    /// Returns the index in `links` of the link for `ip` on this interface.
+    fn find_or_open_link(&mut self, interface: &Interface, ip: IpAddr) -> io::Result<usize> {
+        let existing = self
+            .links
+            .iter()
+            .position(|link| link.serves(interface, ip));
+        if let Some(index) = existing {
+            return Ok(index);
+        }
+        self.links
+            .push(Link::open(interface.clone(), ip.is_ipv6())?);
+        Ok(self.links.len() - 1)
+    }
+
+    /// Probes, adds, renews and announces one address, as far as `update` requests it.
     fn apply(
         &mut self,
         ip: IpAddr,
@@ -147,45 +169,19 @@ impl<'a> Host<'a> {
         watched: &mut Watched,
         update: &Update,
     ) -> io::Result<()> {
-        let is_match = |link: &Link| link.interface == interface && link.is_ipv6 == ip.is_ipv6();
-        let position = self
-            .links
-            .iter()
-            .position(is_match)
-            .unwrap_or(self.links.len());
-        if position == self.links.len() {
-            self.links
-                .push(Link::open(interface.clone(), ip.is_ipv6())?);
-        }
-
-        let send = |packet| match self.links[position].send(ip, packet) {
-            // A full queue loses the packet like the network may. Later packets replace it.
-            Err(error)
-                if matches!(
-                    Errno::from_io_error(&error),
-                    Some(Errno::NOBUFS | Errno::AGAIN)
-                ) =>
-            {
-                Ok(())
-            }
-            sent => sent,
-        };
+        let link_index = self.find_or_open_link(&interface, ip)?;
+        let link = &self.links[link_index];
         if update.probe.contains(&ip) {
-            send(Packet::Probe)?;
+            link.send(ip, Packet::Probe)?;
         }
         if !update.hold.contains(&ip) {
             return Ok(());
         }
 
+        let added = watched.added.as_ref();
         // A new MAC address, for example after a bond has failed over, needs an announcement too.
-        let is_new = watched
-            .added
-            .as_ref()
-            .is_none_or(|added| added.interface != interface);
-        let is_due = watched
-            .added
-            .as_ref()
-            .is_none_or(|added| added.renewed_at.elapsed() >= RENEW_INTERVAL);
+        let is_new = added.is_none_or(|added| added.interface != interface);
+        let is_due = added.is_none_or(|added| added.renewed_at.elapsed() >= RENEW_INTERVAL);
         if is_new || is_due || !self.interfaces.has_ip(ip) {
             netlink::add(interface.index, ip)?;
             if is_new {
@@ -198,7 +194,7 @@ impl<'a> Host<'a> {
         }
 
         if is_new || update.announce.contains(&ip) {
-            send(Packet::Announcement)?;
+            link.send(ip, Packet::Announcement)?;
         }
         Ok(())
     }
@@ -224,19 +220,25 @@ impl<'a> Host<'a> {
         if self.links.is_empty() {
             return std::future::pending().await;
         }
+
         while self.conflicts.is_empty() || Instant::now() < self.conflicts_due_at {
+            let next_packet = select_all(self.links.iter().map(|link| Box::pin(link.receive())));
+            let has_conflicts = !self.conflicts.is_empty();
             let claim = tokio::select! {
-                (claim, ..) = select_all(self.links.iter().map(|link| Box::pin(link.receive()))) => claim,
-                () = sleep_until(self.conflicts_due_at.into()), if !self.conflicts.is_empty() => None,
+                (claim, ..) = next_packet => claim,
+                () = sleep_until(self.conflicts_due_at.into()), if has_conflicts => None,
             };
             // Another interface of this machine may answer a probe.
-            let is_conflict = |(ip, mac): &(IpAddr, Mac)| {
-                self.watched.contains_key(ip) && !self.interfaces.has_mac(*mac)
-            };
-            self.conflicts.extend(claim.filter(is_conflict));
+            if let Some((ip, mac)) = claim
+                && self.watched.contains_key(&ip)
+                && !self.interfaces.has_mac(mac)
+            {
+                self.conflicts.insert(ip, mac);
+            }
             // A flood of packets must not delay the node's requests.
             tokio::task::yield_now().await;
         }
+
         self.conflicts_due_at = Instant::now() + CONFLICT_INTERVAL;
         Event::Conflicts(std::mem::take(&mut self.conflicts))
     }
@@ -258,8 +260,8 @@ impl Watched {
 
 impl Drop for Host<'_> {
     fn drop(&mut self) {
-        self.watched
-            .iter_mut()
-            .for_each(|(ip, watched)| watched.remove(*ip));
+        for (ip, watched) in &mut self.watched {
+            watched.remove(*ip);
+        }
     }
 }

@@ -38,17 +38,13 @@ impl Interfaces {
             let Some(address) = entry.address else {
                 continue;
             };
-            if let Some(link) = address
-                .as_link_addr()
-                .filter(|link| link.hatype() == ETHERNET)
-                && let (Some(mac), Ok(index)) = (link.addr(), u32::try_from(link.ifindex()))
+            if let Some(link) = address.as_link_addr()
+                && link.hatype() == ETHERNET
+                && let Some(mac) = link.addr()
+                && let Ok(index) = u32::try_from(link.ifindex())
             {
                 all.macs.push(mac);
-                if entry
-                    .flags
-                    .contains(InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING)
-                    && !entry.flags.contains(InterfaceFlags::IFF_NOARP)
-                {
+                if is_usable(entry.flags) {
                     all.usable.push(Interface {
                         name: entry.interface_name,
                         index,
@@ -78,6 +74,12 @@ impl Interfaces {
             .iter()
             .find(|interface| interface.index == index)
     }
+}
+
+/// True if the interface is up, has a carrier, and uses ARP.
+fn is_usable(flags: InterfaceFlags) -> bool {
+    flags.contains(InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING)
+        && !flags.contains(InterfaceFlags::IFF_NOARP)
 }
 
 fn ip_of(address: &SockaddrStorage) -> Option<IpAddr> {

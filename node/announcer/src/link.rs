@@ -2,11 +2,12 @@
 
 use std::{
     io,
-    net::{IpAddr, Ipv4Addr, SocketAddrV6},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6},
     os::fd::AsRawFd,
 };
 
 use floating::Packet;
+use rustix::io::Errno;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use tokio::net::UdpSocket;
 
@@ -16,11 +17,13 @@ use crate::{
     packet::{self, ALL_NODES, ETHERTYPE_ARP, HOP_LIMIT, Mac},
 };
 
+const ETHERNET_MTU: usize = 1500;
+
 /// Sends and reads the packets of one IP version on one interface.
 #[derive(Debug)]
 pub(crate) struct Link {
-    pub(crate) interface: Interface,
-    pub(crate) is_ipv6: bool,
+    interface: Interface,
+    is_ipv6: bool,
     /// tokio has no type for raw sockets. They are read like UDP sockets.
     socket: UdpSocket,
 }
@@ -57,15 +60,15 @@ impl Link {
         })
     }
 
+    /// True if this link carries the packets about `ip` on `interface`.
+    pub(crate) fn serves(&self, interface: &Interface, ip: IpAddr) -> bool {
+        self.interface == *interface && self.is_ipv6 == ip.is_ipv6()
+    }
+
+    /// Sends a packet about `ip`, without waiting.
     pub(crate) fn send(&self, ip: IpAddr, packet: Packet) -> io::Result<()> {
         let socket = SockRef::from(&self.socket);
         let mac = self.interface.mac;
-        let multicast = |(message, group): (Vec<u8>, _)| {
-            socket.send_to(
-                &message,
-                &SocketAddrV6::new(group, 0, 0, self.interface.index).into(),
-            )
-        };
         let sent = match (ip, packet) {
             (IpAddr::V4(ip), Packet::Probe) => {
                 socket.send(&packet::arp_request(mac, Ipv4Addr::UNSPECIFIED, ip))
@@ -73,24 +76,40 @@ impl Link {
             (IpAddr::V4(ip), Packet::Announcement) => {
                 socket.send(&packet::arp_request(mac, ip, ip))
             }
-            (IpAddr::V6(ip), Packet::Probe) => multicast(packet::solicitation(mac, ip)),
+            (IpAddr::V6(ip), Packet::Probe) => {
+                let (message, group) = packet::solicitation(mac, ip);
+                self.multicast(&message, group)
+            }
             (IpAddr::V6(ip), Packet::Announcement) => {
-                multicast((packet::advertisement(mac, ip), ALL_NODES))
+                self.multicast(&packet::advertisement(mac, ip), ALL_NODES)
             }
         };
-        sent.map(drop)
+
+        let Err(error) = sent else {
+            return Ok(());
+        };
+        match Errno::from_io_error(&error) {
+            // A full queue loses the packet like the network may. Later packets replace it.
+            Some(Errno::NOBUFS | Errno::AGAIN) => Ok(()),
+            _ => Err(error),
+        }
+    }
+
+    fn multicast(&self, message: &[u8], group: Ipv6Addr) -> io::Result<usize> {
+        let destination = SocketAddrV6::new(group, 0, 0, self.interface.index);
+        SockRef::from(&self.socket).send_to(message, &destination.into())
     }
 
     /// Waits for a packet. Returns the address that its sender claims, if any.
     pub(crate) async fn receive(&self) -> Option<(IpAddr, Mac)> {
-        let mut buffer = [0; 1500];
+        let mut buffer = [0; ETHERNET_MTU];
         // The socket reports once that its interface is down.
         let length = self.socket.recv(&mut buffer).await.ok()?;
-        let read = if self.is_ipv6 {
-            packet::read_advertisement
+        let received = &buffer[..length];
+        if self.is_ipv6 {
+            packet::read_advertisement(received)
         } else {
-            packet::read_arp
-        };
-        read(&buffer[..length])
+            packet::read_arp(received)
+        }
     }
 }

@@ -36,65 +36,68 @@ pub(crate) fn add(index: u32, ip: IpAddr) -> io::Result<()> {
             AddressFlags::Nodad | AddressFlags::Noprefixroute,
         ));
     }
+
     request(
         RouteNetlinkMessage::NewAddress(message),
         NLM_F_CREATE | NLM_F_REPLACE,
-    )
-    .map(drop)
+    )?;
+    Ok(())
 }
 
 /// Removes an address. It is no error if the address or the interface does not exist.
 pub(crate) fn remove(index: u32, ip: IpAddr) -> io::Result<()> {
-    match request(RouteNetlinkMessage::DelAddress(address(index, ip)), 0) {
-        Err(error)
-            if matches!(
-                Errno::from_io_error(&error),
-                Some(Errno::ADDRNOTAVAIL | Errno::NODEV)
-            ) =>
-        {
-            Ok(())
-        }
-        result => result.map(drop),
+    let Err(error) = request(RouteNetlinkMessage::DelAddress(address(index, ip)), 0) else {
+        return Ok(());
+    };
+    match Errno::from_io_error(&error) {
+        Some(Errno::ADDRNOTAVAIL | Errno::NODEV) => Ok(()),
+        _ => Err(error),
     }
 }
 
 /// Returns the index of the interface through which the kernel reaches `ip` without a router. That
 /// is `None` for the addresses of this machine, and for broadcast addresses.
 pub(crate) fn on_link_interface(ip: IpAddr) -> Option<u32> {
-    let mut question = RouteMessage::default();
-    (
-        question.header.address_family,
-        question.header.destination_prefix_length,
-    ) = family(ip);
-    question
+    let mut query = RouteMessage::default();
+    query.header.address_family = family(ip);
+    query.header.destination_prefix_length = length_in_bits(ip);
+    query
         .attributes
         .push(RouteAttribute::Destination(ip.into()));
 
-    let route =
-        RouteMessage::parse(&request(RouteNetlinkMessage::GetRoute(question), 0).ok()?[..]).ok()?;
+    let response = request(RouteNetlinkMessage::GetRoute(query), 0).ok()?;
+    let route = RouteMessage::parse(&response[..]).ok()?;
+    if route.header.kind != RouteType::Unicast {
+        return None;
+    }
+
     let mut index = None;
     for attribute in route.attributes {
         match attribute {
             RouteAttribute::Gateway(_) | RouteAttribute::Via(_) => return None,
-            RouteAttribute::Oif(found) => index = Some(found),
+            RouteAttribute::Oif(outgoing) => index = Some(outgoing),
             _ => {}
         }
     }
-    index.filter(|_| route.header.kind == RouteType::Unicast)
+    index
 }
 
-/// Returns the family of the address, and its length in bits.
-fn family(ip: IpAddr) -> (AddressFamily, u8) {
+fn family(ip: IpAddr) -> AddressFamily {
     if ip.is_ipv4() {
-        (AddressFamily::Inet, 32)
+        AddressFamily::Inet
     } else {
-        (AddressFamily::Inet6, 128)
+        AddressFamily::Inet6
     }
+}
+
+fn length_in_bits(ip: IpAddr) -> u8 {
+    if ip.is_ipv4() { 32 } else { 128 }
 }
 
 fn address(index: u32, ip: IpAddr) -> AddressMessage {
     let mut message = AddressMessage::default();
-    (message.header.family, message.header.prefix_len) = family(ip);
+    message.header.family = family(ip);
+    message.header.prefix_len = length_in_bits(ip);
     message.header.index = index;
     message.attributes = vec![AddressAttribute::Local(ip), AddressAttribute::Address(ip)];
     message
@@ -124,10 +127,10 @@ fn request(message: RouteNetlinkMessage, flags: u16) -> io::Result<Vec<u8>> {
     if response.message_type() != NLMSG_ERROR {
         return Ok(response.payload().to_vec());
     }
-    match ErrorBuffer::new_checked(response.payload())
-        .map_err(io::Error::other)?
-        .code()
-    {
+
+    // An acknowledgement is an error message without a code.
+    let error = ErrorBuffer::new_checked(response.payload()).map_err(io::Error::other)?;
+    match error.code() {
         None => Ok(Vec::new()),
         Some(code) => Err(io::Error::from_raw_os_error(-code.get())),
     }

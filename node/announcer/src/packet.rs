@@ -16,6 +16,12 @@ pub(crate) const HOP_LIMIT: u32 = 255;
 pub(crate) const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 /// The EtherType, and then ARP for Ethernet and IPv4 with their address lengths.
 const ARP_HEAD: [u8; 8] = [0x08, 0x06, 0, 1, 0x08, 0x00, 6, 4];
+/// The offset of the EtherType in a frame, after the two MAC addresses.
+const ETHERTYPE_OFFSET: usize = 12;
+/// The last 24 bits of an address complete this prefix to its solicited-node multicast group.
+const SOLICITED_NODE_PREFIX: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00, 0);
+/// The length of an option of neighbour discovery is given in units of this size.
+const OPTION_UNIT_BYTES: usize = 8;
 const ARP_REQUEST: u8 = 1;
 const ARP_REPLY: u8 = 2;
 const SOLICITATION: u8 = 135;
@@ -41,7 +47,8 @@ pub fn arp_request(mac: Mac, sender: Ipv4Addr, target: Ipv4Addr) -> Vec<u8> {
 
 /// Returns the address that the sender of an ARP packet uses, and its MAC address.
 pub fn read_arp(frame: &[u8]) -> Option<(IpAddr, Mac)> {
-    let [0, ARP_REQUEST | ARP_REPLY, rest @ ..] = frame.get(12..)?.strip_prefix(&ARP_HEAD)? else {
+    let body = frame.get(ETHERTYPE_OFFSET..)?.strip_prefix(&ARP_HEAD)?;
+    let [0, ARP_REQUEST | ARP_REPLY, rest @ ..] = body else {
         return None;
     };
     let (mac, rest) = rest.split_first_chunk::<6>()?;
@@ -52,19 +59,16 @@ pub fn read_arp(frame: &[u8]) -> Option<(IpAddr, Mac)> {
 /// Returns a neighbour solicitation, and the multicast group to send it to (RFC 4861, section 4.3;
 /// RFC 4291, section 2.7.1).
 pub(crate) fn solicitation(mac: Mac, target: Ipv6Addr) -> (Vec<u8>, Ipv6Addr) {
-    let group =
-        Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00, 0).to_bits() | target.to_bits() & 0xff_ffff;
+    let group = SOLICITED_NODE_PREFIX.to_bits() | (target.to_bits() & 0xff_ffff);
     let head = [SOLICITATION, 0, 0, 0, 0, 0, 0, 0];
-    (
-        [
-            &head[..],
-            &target.octets(),
-            &[SOURCE_ADDRESS_OPTION, 1],
-            &mac,
-        ]
-        .concat(),
-        Ipv6Addr::from_bits(group),
-    )
+    let message = [
+        &head[..],
+        &target.octets(),
+        &[SOURCE_ADDRESS_OPTION, 1],
+        &mac,
+    ]
+    .concat();
+    (message, Ipv6Addr::from_bits(group))
 }
 
 /// Returns an unsolicited neighbour advertisement (RFC 4861, sections 4.4 and 7.2.6).
@@ -86,10 +90,15 @@ pub fn read_advertisement(message: &[u8]) -> Option<(IpAddr, Mac)> {
         return None;
     };
     let (target, mut options) = rest.split_first_chunk::<16>()?;
+
     let mut mac = Mac::default();
     while !options.is_empty() {
-        let units = usize::from(*options.get(1).filter(|units| **units > 0)?);
-        if let [TARGET_ADDRESS_OPTION, 1, address @ ..] = options.split_off(..8 * units)? {
+        let units = usize::from(*options.get(1)?);
+        if units == 0 {
+            return None;
+        }
+        let option = options.split_off(..units * OPTION_UNIT_BYTES)?;
+        if let [TARGET_ADDRESS_OPTION, 1, address @ ..] = option {
             mac = address.try_into().ok()?;
         }
     }

@@ -102,12 +102,11 @@ impl Channel {
         let socket = Socket::new(Domain::UNIX, Type::SEQPACKET.nonblocking(), None)?;
         socket.connect(&SockAddr::unix(path)?)?;
         let channel = Self::new(UnixStream::from_std(socket.into())?);
-        channel.send(
-            &Request::Hello {
-                namespace: network_namespace(),
-            },
-            &[],
-        )?;
+
+        let hello = Request::Hello {
+            namespace: network_namespace(),
+        };
+        channel.send(&hello, &[])?;
         Ok(channel)
     }
 
@@ -128,12 +127,10 @@ impl Channel {
         if !descriptors.is_empty() && !control.push(SendAncillaryMessage::ScmRights(descriptors)) {
             return Err(io::ErrorKind::ArgumentListTooLong.into());
         }
-        sendmsg(
-            &self.socket,
-            &[IoSlice::new(&serde_json::to_vec(message)?)],
-            &mut control,
-            SendFlags::NOSIGNAL,
-        )?;
+
+        let json = serde_json::to_vec(message)?;
+        let parts = [IoSlice::new(&json)];
+        sendmsg(&self.socket, &parts, &mut control, SendFlags::NOSIGNAL)?;
         Ok(())
     }
 
@@ -156,6 +153,7 @@ impl Channel {
             }
             Ok(received.bytes)
         };
+
         match self.socket.async_io(Interest::READABLE, receive).await? {
             0 => Err(io::Error::new(
                 io::ErrorKind::UnexpectedEof,

@@ -7,6 +7,7 @@ use std::{
     net::Ipv4Addr,
     os::unix::fs::{FileTypeExt, PermissionsExt},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use base::cidr::Cidr;
@@ -58,6 +59,7 @@ pub async fn run(path: &Path, allowed: &[Cidr]) -> Result<Infallible, Error> {
         .and_then(|socket| UnixListener::from_std(socket.into()))
         .map_err(listen_error)?;
     tracing::info!(socket = %path.display(), "waiting for the node");
+
     loop {
         let (socket, _) = listener.accept().await.map_err(listen_error)?;
         match serve(Channel::new(socket), Host::new(allowed)).await {
@@ -69,9 +71,9 @@ pub async fn run(path: &Path, allowed: &[Cidr]) -> Result<Infallible, Error> {
 
 /// Binds the socket for its owner and group. It replaces the socket of an announcer that has ended.
 fn listen(path: &Path) -> io::Result<Socket> {
-    if let Some(folder) = path
-        .parent()
-        .filter(|folder| !folder.as_os_str().is_empty() && !folder.exists())
+    if let Some(folder) = path.parent()
+        && !folder.as_os_str().is_empty()
+        && !folder.exists()
     {
         fs::create_dir(folder)?;
         fs::set_permissions(folder, Permissions::from_mode(0o755))?;
@@ -104,10 +106,10 @@ async fn serve(mut channel: Channel, mut host: Host<'_>) -> io::Result<Error> {
     let mut timeout = TIMEOUT;
     let mut deadline = Instant::now() + TIMEOUT;
     loop {
-        let received = tokio::select! {
+        let (request, listeners) = tokio::select! {
             biased;
-            () = sleep_until(deadline) => None,
-            received = channel.receive() => Some(received?),
+            () = sleep_until(deadline) => return Err(timeout_error(timeout)),
+            received = channel.receive() => received?,
             conflicts = host.next_conflicts() => {
                 channel.send(&conflicts, &[])?;
                 continue;
@@ -115,28 +117,34 @@ async fn serve(mut channel: Channel, mut host: Host<'_>) -> io::Result<Error> {
         };
 
         // If this process was paused, the request is stale, and another node has the addresses.
-        let Some((request, listeners)) = received.filter(|_| Instant::now() < deadline) else {
-            return Err(io::Error::new(
-                ErrorKind::TimedOut,
-                format!("no request for {timeout:?}"),
-            ));
-        };
+        if Instant::now() >= deadline {
+            return Err(timeout_error(timeout));
+        }
         if let Request::Update(update) = &request {
             timeout = update.timeout.clamp(TIMEOUT, TIMEOUT_MAX);
         }
         deadline = Instant::now() + timeout;
+
         match request {
-            Request::Hello { namespace }
-                if namespace
-                    .zip(network_namespace())
-                    .is_some_and(|(node, own)| node != own) =>
-            {
+            Request::Hello { namespace } if is_foreign_namespace(namespace) => {
                 return Ok(Error::Namespace);
             }
             Request::Hello { .. } => tracing::info!("the node has connected"),
             Request::Update(update) => channel.send(&host.update(&update)?, &[])?,
             Request::DropSyns(addresses) => host.drop_syns(&addresses, listeners),
         }
+    }
+}
+
+fn timeout_error(timeout: Duration) -> io::Error {
+    io::Error::new(ErrorKind::TimedOut, format!("no request for {timeout:?}"))
+}
+
+/// True if the node is known to run in another network namespace than this process.
+fn is_foreign_namespace(node_namespace: Option<u64>) -> bool {
+    match (node_namespace, network_namespace()) {
+        (Some(node), Some(own)) => node != own,
+        _ => false,
     }
 }
 
