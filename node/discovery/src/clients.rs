@@ -53,8 +53,8 @@ impl Settings {
             gateway_api: None,
             ..Registry::clone(&config.registries.get(name)?.spec)
         };
-        let secret = registry.kubeconfig.as_ref().or(registry.token.as_ref());
-        let secret = secret
+        let secret_name = registry.kubeconfig.as_ref().or(registry.token.as_ref());
+        let secret = secret_name
             .and_then(|name| config.secrets.get(name))
             .map(|entry| entry.spec.value.0.clone());
         Some(Self { registry, secret })
@@ -70,13 +70,13 @@ impl Clients {
         let mut agents = HashMap::new();
         loop {
             let config = self.config.borrow_and_update().clone();
-            started.retain(|name, (settings, client)| {
-                let is_current = Settings::read(&config, name).as_ref() == Some(&*settings);
-                if !is_current {
-                    client.abort();
-                }
-                is_current
+            let outdated = started.extract_if(.., |name, (settings, _)| {
+                Settings::read(&config, name).as_ref() != Some(&*settings)
             });
+            for (_, (_, client)) in outdated {
+                client.abort();
+            }
+
             for name in config.registries.keys() {
                 if !started.contains_key(name)
                     && let Some(settings) = Settings::read(&config, name)
@@ -119,20 +119,29 @@ impl Clients {
                 Box::pin(slices::follow(context, secrets))
             }
             RegistryKind::Consul => {
-                let url = context
-                    .registry
-                    .address
-                    .as_deref()
-                    .unwrap_or_default()
-                    .trim_end_matches('/');
-                agents.retain(|_, agent| agent.strong_count() > 0);
-                let agent = agents.get(url).and_then(Weak::upgrade);
-                let agent =
-                    agent.unwrap_or_else(|| Arc::new(Agent::new(url, self.connector.clone())));
-                agents.insert(url.to_owned(), Arc::downgrade(&agent));
+                let agent = self.share_agent(&context.registry, agents);
                 Box::pin(consul::follow(context, agent, settings.secret.clone()))
             }
         };
         on_own_thread(client)
+    }
+
+    /// Returns the Consul agent at the registry's address. Creates it unless a client uses it.
+    fn share_agent(
+        &self,
+        registry: &Registry,
+        agents: &mut HashMap<String, Weak<Agent>>,
+    ) -> Arc<Agent> {
+        agents.retain(|_, agent| agent.strong_count() > 0);
+
+        let address = registry.address.as_deref().unwrap_or_default();
+        let url = address.trim_end_matches('/');
+        if let Some(agent) = agents.get(url).and_then(Weak::upgrade) {
+            return agent;
+        }
+
+        let agent = Arc::new(Agent::new(url, self.connector.clone()));
+        agents.insert(url.to_owned(), Arc::downgrade(&agent));
+        agent
     }
 }

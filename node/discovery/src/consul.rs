@@ -11,9 +11,8 @@ use futures::{
     StreamExt,
     stream::{self, AbortHandle, Abortable, BoxStream, SelectAll},
 };
-use model::registry::ServiceQuery;
 use tokio::time::{Instant, sleep, timeout_at};
-use upstream::sources::{NoInstance, ServiceError};
+use upstream::sources::{NoInstance, ServiceError, UsedService};
 
 pub(crate) use self::agent::Agent;
 use self::{
@@ -35,7 +34,7 @@ type Answers = BoxStream<'static, (String, Answer)>;
 
 /// A service that upstreams use.
 struct PolledService {
-    queries: Vec<(ServiceQuery, bool)>,
+    queries: Vec<UsedService>,
     /// `None` before the first response.
     answer: Option<Answer>,
     reporter: Reporter,
@@ -52,7 +51,7 @@ impl PolledService {
     fn publish(&self, context: &Context) {
         let Some(answer) = &self.answer else { return };
         let mut failure = None;
-        for (query, _) in &self.queries {
+        for UsedService { query, .. } in &self.queries {
             let selected = match answer {
                 Ok(instances) => health::select(
                     instances,
@@ -80,26 +79,24 @@ impl PolledService {
 
 /// Publishes the instances of the registry's services. Never returns.
 pub(crate) async fn follow(context: Context, agent: Arc<Agent>, token: Option<String>) {
-    let datacenter = context.registry.datacenter.clone();
-    let ca = context.registry.ca.clone();
     let access = Arc::new(Access {
         token,
-        datacenter,
-        ca,
+        datacenter: context.registry.datacenter.clone(),
+        ca: context.registry.ca.clone(),
     });
     let mut services = HashMap::<String, PolledService>::new();
     let mut answers = SelectAll::<Abortable<Answers>>::new();
     let mut new_services = context.sources.new_services();
-    let mut cleanup = Instant::now();
+    let mut cleanup_at = Instant::now();
     loop {
         tokio::select! {
-            _ = timeout_at(cleanup, new_services.changed()) => {}
+            _ = timeout_at(cleanup_at, new_services.changed()) => {}
             Some((name, answer)) = answers.next() => {
                 record(&context, &mut services, name, answer);
                 continue;
             }
         }
-        cleanup = Instant::now() + CLEANUP_INTERVAL;
+        cleanup_at = Instant::now() + CLEANUP_INTERVAL;
 
         let used = context.queries();
         services.retain(|name, _| used.contains_key(name));
@@ -118,13 +115,14 @@ pub(crate) async fn follow(context: Context, agent: Arc<Agent>, token: Option<St
                 }
             });
             service.queries = queries;
-            if service.queries.iter().any(|(_, is_answered)| !is_answered) {
+            if service.queries.iter().any(|query| !query.is_answered) {
                 service.publish(&context);
             }
         }
     }
 }
 
+/// Stores and publishes an answer, if its service is still used.
 fn record(
     context: &Context,
     services: &mut HashMap<String, PolledService>,
@@ -138,7 +136,7 @@ fn record(
     service.publish(context);
 }
 
-/// The stream never ends.
+/// Queries a service again and again, with a backoff after failures. The stream never ends.
 fn poll(subscription: Subscription) -> Answers {
     let answers = stream::unfold(
         (subscription, 0_u32),
@@ -152,10 +150,8 @@ fn poll(subscription: Subscription) -> Answers {
             } else {
                 failures.saturating_add(1)
             };
-            Some((
-                (subscription.service.clone(), answer),
-                (subscription, failures),
-            ))
+            let named_answer = (subscription.service.clone(), answer);
+            Some((named_answer, (subscription, failures)))
         },
     );
     answers.boxed()

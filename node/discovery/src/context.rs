@@ -3,16 +3,13 @@
 use std::{collections::HashMap, sync::Arc};
 
 use gateway_core::outside::Connector;
-use model::{
-    Name,
-    registry::{Registry, ServiceQuery},
-};
+use model::{Name, registry::Registry};
 use upstream::sources::{Sources, UsedService};
 
 use crate::failures::Failures;
 
-/// For each service, its queries. A query has `true` if it has been answered.
-pub(crate) type Queries = HashMap<String, Vec<(ServiceQuery, bool)>>;
+/// The queries of upstreams, by the name of the service.
+pub(crate) type Queries = HashMap<String, Vec<UsedService>>;
 
 pub(crate) struct Context {
     /// The name of the registry.
@@ -28,12 +25,10 @@ impl Context {
     /// node, so don't call it for each answer.
     pub(crate) fn queries(&self) -> Queries {
         let mut queries = Queries::new();
-        for UsedService { query, is_answered } in self.sources.services() {
-            if query.registry == self.name {
-                queries
-                    .entry(query.service.clone())
-                    .or_default()
-                    .push((query, is_answered));
+        for used in self.sources.services() {
+            if used.query.registry == self.name {
+                let service = used.query.service.clone();
+                queries.entry(service).or_default().push(used);
             }
         }
         queries

@@ -52,17 +52,15 @@ pub fn has_work(config: &Config) -> bool {
 /// Returns the registries that have `gateway_api`, or still have objects from the time when they
 /// had it. A name can occur twice.
 fn controlled_registries(config: &Config) -> Vec<Name> {
-    let is_controlled = |name: &Name, registry: &Registry| {
-        registry.gateway_api.is_some() || changes::owned_objects(config, name).next().is_some()
-    };
-    let registries = config
-        .registries
-        .iter()
-        .filter(|(name, entry)| is_controlled(name, &entry.spec));
-    registries
-        .map(|(name, _)| name.clone())
-        .chain(changes::registries_of_routes(config))
-        .collect()
+    let mut names = Vec::new();
+    for (name, entry) in config.registries.iter() {
+        if entry.spec.gateway_api.is_some() || changes::owned_objects(config, name).next().is_some()
+        {
+            names.push(name.clone());
+        }
+    }
+    names.extend(changes::registries_of_routes(config));
+    names
 }
 
 /// The controllers of all registries.
@@ -124,13 +122,12 @@ impl Controllers {
                     Err(reason) => reporter.fail(reason),
                 }
             } else {
-                match proposer
-                    .propose(&config, &BTreeMap::new())
-                    .await
-                    .map(|_| proposer.refusal())
-                {
-                    Ok(None) => return,
-                    Ok(Some(reason)) => reporter.fail(reason),
+                let no_objects = BTreeMap::new();
+                match proposer.propose(&config, &no_objects).await {
+                    Ok(_) => match proposer.refusal() {
+                        Some(reason) => reporter.fail(reason),
+                        None => return,
+                    },
                     Err(_) => reporter.recover(),
                 }
             }
@@ -149,6 +146,7 @@ impl Controllers {
         let (store, stored) = watch::channel(Store::default());
         let (proposed, received) = watch::channel(Statuses::default());
         let (marked, writable) = watch::channel(Statuses::default());
+
         let reporter = |part: &str| self.failures.reporter(name, part);
         let writer = Writer::new(status::sender(client.clone()), writable, reporter("status"));
         let watching = watcher::run(&client, registry, &self.failures, name, store, writer);
@@ -159,6 +157,7 @@ impl Controllers {
             config,
             reporter("Gateway API"),
         );
+
         tokio::select! {
             // The watcher comes first, so that events that arrive together share a revision.
             biased;

@@ -46,6 +46,14 @@ struct Outage {
     reason: String,
 }
 
+impl Outage {
+    /// True if a failure at this moment continues the outage.
+    fn is_recent(&self) -> bool {
+        self.ended
+            .is_none_or(|ended| ended.elapsed() < RELAPSE_WINDOW)
+    }
+}
+
 impl Failures {
     /// Returns the reporter for one part of a registry.
     pub(crate) fn reporter(&self, registry: &Name, part: &str) -> Reporter {
@@ -64,7 +72,8 @@ impl Failures {
     pub fn current(&self) -> BTreeMap<Name, Failure> {
         let now = Instant::now();
         let mut longest = BTreeMap::<Name, Failure>::new();
-        for part in self.0.lock().iter().filter_map(Weak::upgrade) {
+        let parts = self.0.lock();
+        for part in parts.iter().filter_map(Weak::upgrade) {
             let outage = part.outage.lock();
             let Some(Outage {
                 began,
@@ -76,10 +85,8 @@ impl Failures {
             };
 
             let duration = now.saturating_duration_since(*began);
-            if longest
-                .get(&part.registry)
-                .is_none_or(|other| other.duration < duration)
-            {
+            let longest_so_far = longest.get(&part.registry);
+            if longest_so_far.is_none_or(|failure| failure.duration < duration) {
                 let failure = Failure {
                     part: part.name.clone(),
                     reason: reason.clone(),
@@ -102,9 +109,7 @@ impl Reporter {
     pub(crate) fn fail(&self, reason: String) {
         let reason = shorten(&reason.replace(char::is_control, " "), REASON_CHARS_MAX);
         let mut outage = self.0.outage.lock();
-        let previous = outage
-            .take()
-            .filter(|last| last.ended.is_none_or(|at| at.elapsed() < RELAPSE_WINDOW));
+        let previous = outage.take().filter(Outage::is_recent);
         if previous.is_none() {
             tracing::warn!(
                 registry = %self.0.registry,
@@ -124,7 +129,8 @@ impl Reporter {
 
     /// Records a successful attempt.
     pub(crate) fn recover(&self) {
-        if let Some(outage) = self.0.outage.lock().as_mut() {
+        let mut outage = self.0.outage.lock();
+        if let Some(outage) = outage.as_mut() {
             outage.ended.get_or_insert_with(Instant::now);
         }
     }

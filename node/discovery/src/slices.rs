@@ -8,12 +8,13 @@ use std::{collections::BTreeSet, time::Duration};
 use futures::{StreamExt, future::join_all};
 use model::{Config, Name};
 use tokio::time::timeout;
-use upstream::sources::{NoInstance, ServiceError};
+use upstream::sources::{NoInstance, ServiceError, UsedService};
 
 use self::table::Table;
 use crate::{
     api_server::{self, Collection, Event},
     context::{Context, Queries},
+    failures::Reporter,
 };
 
 /// How often unusable credentials are read again. The files of a service account can appear late.
@@ -44,11 +45,9 @@ async fn connect(context: &Context, secrets: &Config) -> kube::Client {
             Ok(client) => return client,
             Err(reason) => reason,
         };
-        for (query, _) in context.queries().values().flatten() {
-            context.sources.publish(
-                query,
-                Err(ServiceError::new(NoInstance::Failure, reason.clone())),
-            );
+        for UsedService { query, .. } in context.queries().values().flatten() {
+            let error = ServiceError::new(NoInstance::Failure, reason.clone());
+            context.sources.publish(query, Err(error));
         }
         reporter.fail(reason);
         let _ = timeout(CREDENTIALS_INTERVAL, new_services.changed()).await;
@@ -82,6 +81,7 @@ impl<'c> Follower<'c> {
             None => "EndpointSlices".to_owned(),
         };
         let reporter = self.context.failures.reporter(&self.context.name, &part);
+
         let collection = Collection {
             group: "discovery.k8s.io",
             version: "v1",
@@ -95,22 +95,13 @@ impl<'c> Follower<'c> {
         let mut batches = api_server::watch(client, collection)
             .boxed()
             .ready_chunks(BATCH_MAX);
+
         let mut new_services = self.context.sources.new_services();
         new_services.mark_changed();
         loop {
             let changed = tokio::select! {
                 Ok(()) = new_services.changed() => self.read_queries(),
-                Some(batch) = batches.next() => {
-                    let mut changed = BTreeSet::<String>::new();
-                    for event in batch {
-                        match &event {
-                            Event::Failed(reason) => reporter.fail(reason.clone()),
-                            _ => reporter.recover(),
-                        }
-                        changed.extend(self.apply(event));
-                    }
-                    changed
-                }
+                Some(batch) = batches.next() => self.apply_batch(batch, &reporter),
                 else => return,
             };
             for service in &changed {
@@ -126,14 +117,28 @@ impl<'c> Follower<'c> {
             queries.retain(|service, _| service.split('/').next() == Some(namespace.as_str()));
         }
         self.queries = queries;
+
         let mut unanswered = BTreeSet::new();
         for (service, queries) in &self.queries {
             // An answer can be from a previous client, but then the first list replaces it.
-            if queries.iter().any(|(_, is_answered)| !is_answered) {
+            if queries.iter().any(|query| !query.is_answered) {
                 unanswered.insert(service.clone());
             }
         }
         unanswered
+    }
+
+    /// Applies events, and reports whether the watch works. Returns the affected services.
+    fn apply_batch(&mut self, batch: Vec<Event>, reporter: &Reporter) -> BTreeSet<String> {
+        let mut changed = BTreeSet::new();
+        for event in batch {
+            match &event {
+                Event::Failed(reason) => reporter.fail(reason.clone()),
+                _ => reporter.recover(),
+            }
+            changed.extend(self.apply(event));
+        }
+        changed
     }
 
     /// Returns the services whose answers may have changed.
@@ -153,7 +158,7 @@ impl<'c> Follower<'c> {
 
     fn publish(&self, service: &str) {
         let Some(table) = &self.table else { return };
-        for (query, _) in self.queries.get(service).into_iter().flatten() {
+        for UsedService { query, .. } in self.queries.get(service).into_iter().flatten() {
             let answer = match table {
                 Ok(table) => table.answer(query),
                 Err(reason) => Err(ServiceError::new(NoInstance::Failure, reason.clone())),

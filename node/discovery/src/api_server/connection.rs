@@ -79,12 +79,12 @@ pub(super) fn read_kubeconfig(text: &str) -> Result<kube::Config, String> {
     model::kubeconfig::check(text).map_err(|error| error.to_string())?;
     // The parser's error would quote the text.
     let mut file = Kubeconfig::from_yaml(text).map_err(|_| "it is not a valid kubeconfig")?;
+
     // `kube` has its own YAML parser, which must not find a file or program that the check missed.
-    for user in file
-        .auth_infos
-        .iter_mut()
-        .filter_map(|named| named.auth_info.as_mut())
-    {
+    for entry in &mut file.auth_infos {
+        let Some(user) = &mut entry.auth_info else {
+            continue;
+        };
         user.exec = None;
         user.auth_provider = None;
         user.token_file = None;
@@ -92,11 +92,10 @@ pub(super) fn read_kubeconfig(text: &str) -> Result<kube::Config, String> {
         user.client_key = None;
     }
 
-    for cluster in file
-        .clusters
-        .iter_mut()
-        .filter_map(|named| named.cluster.as_mut())
-    {
+    for entry in &mut file.clusters {
+        let Some(cluster) = &mut entry.cluster else {
+            continue;
+        };
         cluster.certificate_authority = None;
         // Never used. Without it, `kube` reads `HTTPS_PROXY`.
         cluster.proxy_url = Some("http://unused.invalid".to_owned());
@@ -126,9 +125,11 @@ async fn open(connector: Connector, uri: Uri) -> io::Result<TokioIo<TcpStream>> 
     let is_tls = uri.scheme_str() == Some("https");
     let port = uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
     let address = format!("{}:{port}", uri.host().unwrap_or_default());
-    let stream = connector.connect(&address, is_tls).await;
-    let stream =
-        stream.map_err(|error| io::Error::other(format!("can't connect to {address}: {error}")))?;
+
+    let stream = connector
+        .connect(&address, is_tls)
+        .await
+        .map_err(|error| io::Error::other(format!("can't connect to {address}: {error}")))?;
     stream.set_nodelay(true)?;
     SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
     Ok(TokioIo::new(stream))

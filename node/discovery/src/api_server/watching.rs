@@ -96,7 +96,7 @@ pub(crate) fn watch(
         uses_older_api: false,
         resource: collection.resource(collection.version),
         is_optional: collection.is_optional,
-        listed: None,
+        listed_at: None,
         retry: 0,
     };
     let events = stream::unfold(watch, |mut watch| async move {
@@ -115,7 +115,8 @@ struct Watch {
     is_optional: bool,
     events: BoxStream<'static, watcher::Result<watcher::Event<DynamicObject>>>,
     /// When the current watcher completed its list.
-    listed: Option<Instant>,
+    listed_at: Option<Instant>,
+    /// The number of the next retry, which sets its backoff.
     retry: u32,
 }
 
@@ -141,7 +142,7 @@ impl Watch {
                 }
                 Ok(watcher::Event::InitApply(object)) => list.push(self.convert(object)),
                 Ok(watcher::Event::InitDone) => {
-                    self.listed = Some(Instant::now());
+                    self.listed_at = Some(Instant::now());
                     return Event::Listed(list);
                 }
                 Ok(watcher::Event::Apply(object)) => return Event::Put(self.convert(object)),
@@ -154,8 +155,10 @@ impl Watch {
                     self.restart(Duration::ZERO);
                 }
                 Err(error) if self.is_optional && is_missing_kind(&error) => {
-                    if let Some(api) = self.older_api.clone().filter(|_| !self.uses_older_api) {
-                        self.events = watcher::watcher(api, self.settings.clone()).boxed();
+                    if !self.uses_older_api
+                        && let Some(api) = &self.older_api
+                    {
+                        self.events = watcher::watcher(api.clone(), self.settings.clone()).boxed();
                         self.uses_older_api = true;
                         continue;
                     }
@@ -168,8 +171,8 @@ impl Watch {
     }
 
     fn is_stable(&self) -> bool {
-        self.listed
-            .is_some_and(|listed| listed.elapsed() >= STABLE_AFTER)
+        self.listed_at
+            .is_some_and(|listed_at| listed_at.elapsed() >= STABLE_AFTER)
     }
 
     fn fail(&mut self, reason: &str) -> Event {
@@ -190,7 +193,7 @@ impl Watch {
             events
         };
         self.events = stream::once(delayed).flatten().boxed();
-        self.listed = None;
+        self.listed_at = None;
     }
 
     fn convert(&self, object: DynamicObject) -> Value {
@@ -203,6 +206,7 @@ impl Watch {
         } else {
             serde_json::Map::new()
         };
+
         // The items of a list of a built-in kind lack these two fields.
         fields.insert("apiVersion".to_owned(), json!(self.resource.api_version));
         fields.insert("kind".to_owned(), json!(self.resource.kind));
@@ -231,6 +235,7 @@ fn describe(error: &watcher::Error) -> String {
         }
         NoResourceVersion => return UNREADABLE.to_owned(),
     };
+
     match cause {
         // The advice comes first, because a long reason is cut off.
         kube::Error::Api(status) if status.code == 403 => {

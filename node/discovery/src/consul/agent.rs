@@ -15,7 +15,7 @@ use tokio::{
 use super::health::{self, TaggedInstance};
 
 /// By default, Consul allows a client 200 connections. We use at most 100, and leave room for
-/// those that are just closing.
+/// connections that are just closing.
 const CONNECTIONS_MAX: usize = 96;
 /// The time after which the agent must end a blocking query.
 const WAIT: Duration = Duration::from_secs(30);
@@ -107,7 +107,10 @@ impl Subscription {
     pub(super) async fn next_answer(&mut self) -> Result<Vec<TaggedInstance>, String> {
         // After a failure the index stays 0, so that a recovery shows at once.
         let previous = std::mem::take(&mut self.index);
-        let (index, entries) = health::read(&self.query(HEALTH_PATH, previous).await?)?;
+        let response = self.query(HEALTH_PATH, previous).await?;
+        let (index, entries) = health::read(&response)?;
+        // The body can be large, and the next steps may wait.
+        drop(response);
         if entries.is_empty()
             && self.query(PERMISSION_PATH, 0).await?.status() == StatusCode::FORBIDDEN
         {
@@ -115,11 +118,12 @@ impl Subscription {
         }
 
         let instances = health::resolve(entries, &self.agent.resolver).await?;
-        self.wait = if instances.iter().all(|one| one.is_resolved) {
+        self.wait = if instances.iter().all(|instance| instance.is_resolved) {
             WAIT
         } else {
             WAIT_FOR_DNS
         };
+        // Consul requires a reset if the index goes backwards.
         self.index = if index < previous { 0 } else { index };
         Ok(instances)
     }
@@ -131,6 +135,7 @@ impl Subscription {
             sleep_until(self.not_before).await;
             let _permit = agent.connections.acquire().await;
             self.not_before = Instant::now() + QUERY_INTERVAL;
+
             let takes_turns = *agent.services.borrow() > CONNECTIONS_MAX;
             let wait = if takes_turns {
                 WAIT_IN_TURNS
@@ -143,9 +148,12 @@ impl Subscription {
                 bytes_max: RESPONSE_BYTES_MAX,
                 is_repeatable: true,
             };
+
             let request = self.request(path, index, wait)?;
             tokio::select! {
-                response = agent.client.send(request, options) => return response.map_err(|error| error.to_string()),
+                response = agent.client.send(request, options) => {
+                    return response.map_err(|error| error.to_string());
+                }
                 // A long query gives up its connection, or a new service would wait for its end.
                 () = agent.until_crowded(), if !takes_turns && index > 0 => {}
             }
@@ -157,12 +165,9 @@ impl Subscription {
         if index > 0 {
             parameters.push(format!("index={index}&wait={}s", wait.as_secs()));
         }
-        parameters.extend(
-            self.access
-                .datacenter
-                .as_deref()
-                .map(|name| format!("dc={}", encode_component(name))),
-        );
+        if let Some(datacenter) = self.access.datacenter.as_deref() {
+            parameters.push(format!("dc={}", encode_component(datacenter)));
+        }
 
         let base = &self.agent.url;
         let service = encode_component(&self.service);

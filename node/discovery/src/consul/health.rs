@@ -15,6 +15,8 @@ use upstream::sources::{NoInstance, ServiceAnswer, ServiceError};
 
 /// The maximum number of concurrent lookups for the host names of one service.
 const LOOKUPS_MAX: usize = 16;
+/// The maximum size of the part of an error response that a failure quotes.
+const QUOTE_BYTES_MAX: usize = 200;
 const UNREADABLE: &str = "the response is not that of a Consul agent";
 /// Consul answers 200, and leaves out the instances that a client may not read.
 pub(super) const HIDDEN: &str =
@@ -67,12 +69,19 @@ pub(super) struct TaggedInstance {
     tags: Vec<String>,
 }
 
+impl TaggedInstance {
+    fn has_tags(&self, tags: &[String]) -> bool {
+        tags.iter()
+            .all(|tag| self.tags.iter().any(|own| own.eq_ignore_ascii_case(tag)))
+    }
+}
+
 /// Returns the index and the entries of a response.
 pub(super) fn read(response: &Response<Bytes>) -> Result<(u64, Vec<Entry>), String> {
     let status = response.status();
     let body = response.body();
     if status != StatusCode::OK {
-        let text = String::from_utf8_lossy(&body[..body.len().min(200)]);
+        let text = String::from_utf8_lossy(&body[..body.len().min(QUOTE_BYTES_MAX)]);
         return Err(format!(
             "Consul answers {}: {}",
             status.as_u16(),
@@ -96,7 +105,7 @@ pub(super) fn read(response: &Response<Bytes>) -> Result<(u64, Vec<Entry>), Stri
     Ok((index, entries))
 }
 
-/// Returns the instances of the entries, without those that have no port.
+/// Returns the instances of the entries that have a port.
 ///
 /// # Errors
 /// Fails if there are entries, but none is usable. That is no empty answer.
@@ -118,9 +127,11 @@ pub(super) async fn resolve(
             Err(reason) => failure = Some(reason),
         }
     }
-    failure
-        .filter(|_| instances.is_empty())
-        .map_or(Ok(instances), Err)
+
+    match failure {
+        Some(reason) if instances.is_empty() => Err(reason),
+        _ => Ok(instances),
+    }
 }
 
 impl Entry {
@@ -135,33 +146,32 @@ impl Entry {
         } else {
             service.address
         };
-        let port = u16::try_from(service.port).ok().filter(|port| *port > 0);
-        let port = port.ok_or_else(|| format!("the instance at {host} has no port"))?;
+        let Ok(port @ 1..) = u16::try_from(service.port) else {
+            return Err(format!("the instance at {host} has no port"));
+        };
         let (ip, host) = match host.parse::<IpAddr>() {
             Ok(ip) => (Some(ip), None),
             Err(_) => {
-                let found = Box::pin(resolver.lookup_ips(&host)).await;
+                let answer = Box::pin(resolver.lookup_ips(&host)).await;
                 // The lowest address, because name servers rotate their answers.
-                (
-                    found.ok().and_then(|answer| answer.ips.into_iter().min()),
-                    Some(host),
-                )
+                let ip = answer.ok().and_then(|answer| answer.ips.into_iter().min());
+                (ip, Some(host))
             }
         };
         let address = SocketAddr::new(ip.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)), port);
+
         let has_status = |status: &str| checks.iter().flatten().any(|check| check.status == status);
         let readiness = if has_status("critical") {
             Readiness::NotReady
         } else {
             Readiness::Ready
         };
-        let weight = service.weights.map_or(1, |both| {
-            if has_status("warning") {
-                both.warning
-            } else {
-                both.passing
-            }
-        });
+        let weight = match service.weights {
+            Some(weights) if has_status("warning") => weights.warning,
+            Some(weights) => weights.passing,
+            None => 1,
+        };
+
         let instance = Instance {
             address,
             readiness,
@@ -178,40 +188,36 @@ impl Entry {
 }
 
 /// Returns the instances that have all `tags`. As in Consul's own filter, case does not matter.
-/// A host whose lookup has failed keeps its address in `known`, or else is left out.
+/// A host whose lookup has failed keeps its address in `last_ips`, or else is left out.
 pub(super) fn select(
     instances: &[TaggedInstance],
     tags: &[String],
-    known: &HashMap<String, IpAddr>,
+    last_ips: &HashMap<String, IpAddr>,
 ) -> ServiceAnswer {
-    let fits = |one: &TaggedInstance| {
-        tags.iter()
-            .all(|tag| one.tags.iter().any(|own| own.eq_ignore_ascii_case(tag)))
-    };
     let mut selected = Vec::new();
-    let mut lost = Vec::new();
-    for TaggedInstance {
-        instance,
-        is_resolved,
-        ..
-    } in instances.iter().filter(|one| fits(one))
-    {
+    let mut unresolved = Vec::new();
+    for tagged in instances.iter().filter(|tagged| tagged.has_tags(tags)) {
+        let instance = &tagged.instance;
         let host = instance.host.as_deref().unwrap_or_default();
-        match is_resolved
-            .then_some(instance.address.ip())
-            .or_else(|| known.get(host).copied())
-        {
+        let ip = if tagged.is_resolved {
+            Some(instance.address.ip())
+        } else {
+            last_ips.get(host).copied()
+        };
+        match ip {
             Some(ip) => selected.push(Instance {
                 address: (ip, instance.address.port()).into(),
                 ..instance.clone()
             }),
-            None => lost.push((instance.readiness, host)),
+            None => unresolved.push((instance.readiness, host)),
         }
     }
 
     // The DNS must not take the last ready instance from a service, nor make it look empty.
-    if let Some((readiness, host)) = lost.into_iter().min()
-        && selected.iter().all(|one| one.readiness > readiness)
+    if let Some((readiness, host)) = unresolved.into_iter().min()
+        && selected
+            .iter()
+            .all(|instance| instance.readiness > readiness)
     {
         return Err(ServiceError::new(
             NoInstance::Failure,

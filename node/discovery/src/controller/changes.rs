@@ -49,7 +49,7 @@ pub(super) fn owned_objects(
         .take_while(move |(_, name)| name.controller() == Some(registry.as_str()))
 }
 
-/// Returns the registries from which routes were generated, also those that were deleted since.
+/// Returns the registries from which routes were generated, including deleted registries.
 pub(super) fn registries_of_routes(config: &Config) -> Vec<Name> {
     let mut registries = Vec::new();
     for kind in [Kind::Route, Kind::TcpRoute] {
@@ -58,8 +58,11 @@ pub(super) fn registries_of_routes(config: &Config) -> Vec<Name> {
             && let Some(registry) = name.controller()
         {
             // An older version may have stored a person's route under such a name.
-            registries
-                .extend(stored_source(config, kind, &name).and_then(|_| Name::new(registry).ok()));
+            if stored_source(config, kind, &name).is_some()
+                && let Ok(registry) = Name::new(registry)
+            {
+                registries.push(registry);
+            }
             // `/` follows `.`, so this skips the other routes of the registry.
             after = format!("{NAME_PREFIX}{registry}/");
         }
@@ -94,18 +97,14 @@ struct Step {
 fn find_steps(config: &Config, registry: &Name, wanted: &WantedObjects) -> Vec<Step> {
     let mut changed = Vec::new();
     for ((kind, name), Generated { doc, source }) in wanted {
-        if config
-            .get(*kind, name)
-            .is_none_or(|stored| stored.doc != *doc)
-        {
-            changed.push((
-                Op::Put {
-                    kind: *kind,
-                    name: name.clone(),
-                    doc: doc.clone(),
-                },
-                Some(source.to_string()),
-            ));
+        let stored = config.get(*kind, name);
+        if stored.is_none_or(|stored| stored.doc != *doc) {
+            let put = Op::Put {
+                kind: *kind,
+                name: name.clone(),
+                doc: doc.clone(),
+            };
+            changed.push((put, Some(source.to_string())));
         }
     }
 
@@ -117,10 +116,10 @@ fn find_steps(config: &Config, registry: &Name, wanted: &WantedObjects) -> Vec<S
     let mut steps = BTreeMap::<String, Step>::new();
     for (op, source) in changed {
         let (kind, name) = op.target();
-        let shared = source
-            .clone()
-            .filter(|_| matches!(kind, Kind::Route | Kind::TcpRoute));
-        let subject = shared.unwrap_or_else(|| format!("{kind} {name}"));
+        let subject = match (kind, &source) {
+            (Kind::Route | Kind::TcpRoute, Some(source)) => source.clone(),
+            _ => format!("{kind} {name}"),
+        };
         let phase = find_phase(config, &op);
         let step = steps.entry(subject.clone()).or_insert(Step {
             phase,
@@ -148,28 +147,33 @@ fn stored_source(config: &Config, kind: Kind, name: &Name) -> Option<String> {
 }
 
 fn find_phase(config: &Config, op: &Op) -> Phase {
+    let is_delete = matches!(op, Op::Delete { .. });
+    match op.kind() {
+        Kind::Route if changes_restricted_route(config, op) => {
+            if is_delete {
+                Phase::DeleteRestrictedRoutes
+            } else {
+                Phase::PutRestrictedRoutes
+            }
+        }
+        Kind::Route | Kind::TcpRoute => Phase::ChangeRoutes,
+        _ if is_delete => Phase::DeleteDependency,
+        _ => Phase::PutDependency,
+    }
+}
+
+/// True if an operation on a route puts or deletes a route that restricts access.
+fn changes_restricted_route(config: &Config, op: &Op) -> bool {
     let is_restricted = |route: &Route| !route.policies.is_empty() || route.respond.is_some();
     match op {
-        Op::Put {
-            kind: Kind::Route,
-            doc,
-            ..
-        } if serde_json::from_slice::<Route>(doc).is_ok_and(|route| is_restricted(&route)) => {
-            Phase::PutRestrictedRoutes
+        Op::Put { doc, .. } => {
+            serde_json::from_slice::<Route>(doc).is_ok_and(|route| is_restricted(&route))
         }
-        Op::Delete {
-            kind: Kind::Route,
-            name,
-        } if config
+        Op::Delete { name, .. } => config
             .routes
             .get(name)
-            .is_some_and(|entry| is_restricted(&entry.spec)) =>
-        {
-            Phase::DeleteRestrictedRoutes
-        }
-        _ if matches!(op.kind(), Kind::Route | Kind::TcpRoute) => Phase::ChangeRoutes,
-        Op::Delete { .. } => Phase::DeleteDependency,
-        _ => Phase::PutDependency,
+            .is_some_and(|entry| is_restricted(&entry.spec)),
+        _ => false,
     }
 }
 
@@ -190,25 +194,23 @@ fn describe(steps: &[Step]) -> String {
         if message.len() + source.len() + MESSAGE_END_BYTES > MESSAGE_BYTES_MAX {
             return format!("{message} and {} more", sources.len() - index);
         }
-        message.push_str(if index == 0 { "" } else { ", " });
+        if index > 0 {
+            message.push_str(", ");
+        }
         message.extend(source.chars().filter(|character| !character.is_control()));
     }
     message
 }
 
 fn count_bytes(steps: &[Step]) -> usize {
-    let doc_bytes = |op: &Op| {
+    let mut bytes = 0;
+    for op in steps.iter().flat_map(|step| &step.ops) {
+        bytes += op.name().as_str().len();
         if let Op::Put { doc, .. } = op {
-            doc.len()
-        } else {
-            0
+            bytes += doc.len();
         }
-    };
-    steps
-        .iter()
-        .flat_map(|step| &step.ops)
-        .map(|op| op.name().as_str().len() + doc_bytes(op))
-        .sum()
+    }
+    bytes
 }
 
 /// Proposes the changes of one controller.
@@ -228,8 +230,8 @@ impl<'a> Proposer<'a> {
         }
     }
 
-    /// Changes the controller's objects from those in `config` to `wanted`, except for those that
-    /// the cluster refuses. Returns the revision that has them.
+    /// Changes the controller's objects from their state in `config` to `wanted`, and leaves out
+    /// objects that the cluster refuses. Returns the resulting revision.
     pub(super) async fn propose(
         &mut self,
         config: &Config,
@@ -249,25 +251,24 @@ impl<'a> Proposer<'a> {
         while let Some(batch) = batches.pop_front() {
             if batch.len() == 1 || count_bytes(batch) <= CHANGE_BYTES_MAX {
                 let ops: Vec<Op> = batch.iter().flat_map(|step| step.ops.clone()).collect();
-                match (
-                    self.cluster
-                        .propose(&self.registry, ops, revision, describe(batch))
-                        .await,
-                    batch,
-                ) {
-                    (Ok(applied), _) => {
+                let message = describe(batch);
+                let proposal = self.cluster.propose(&self.registry, ops, revision, message);
+                match proposal.await {
+                    Ok(applied) => {
                         revision = applied;
                         continue;
                     }
-                    (Err(Rejection::Invalid(reason)), [step]) => {
-                        refused.insert(step.subject.clone(), reason);
-                        continue;
+                    Err(Rejection::Invalid(reason)) => {
+                        if let [step] = batch {
+                            refused.insert(step.subject.clone(), reason);
+                            continue;
+                        }
                     }
-                    (Err(Rejection::Invalid(_)), _) => {}
-                    (Err(rejection), _) => return Err(rejection),
+                    Err(rejection) => return Err(rejection),
                 }
             }
 
+            // The batch is too large or has an invalid step, so try its halves.
             let (first, second) = batch.split_at(batch.len() / 2);
             batches.push_front(second);
             batches.push_front(first);
@@ -286,8 +287,9 @@ impl<'a> Proposer<'a> {
         }
         let is_refused =
             |(kind, name): &(Kind, Name)| self.refused.contains_key(&format!("{kind} {name}"));
-        let dependencies = wanted.iter().filter(|(key, _)| is_refused(key));
-        dependencies
+        wanted
+            .iter()
+            .filter(|(key, _)| is_refused(key))
             .map(|(_, object)| object.source.to_string())
             .chain(self.refused.keys().cloned())
             .collect()

@@ -55,6 +55,14 @@ impl Checker for Baseline<'_> {
     }
 }
 
+/// When the next round begins, unless an object changes earlier.
+struct NextRound {
+    /// The newest known revision. A newer one starts a round.
+    revision: Revision,
+    /// Set if the round must be repeated even without a change.
+    backoff: Option<Duration>,
+}
+
 /// Changes the config for one registry.
 pub(super) struct Reconciler<'a> {
     name: &'a Name,
@@ -111,10 +119,14 @@ impl<'a> Reconciler<'a> {
             // The watcher runs in this task and writes to the store, so the borrow must end before
             // the next `await`.
             let translated = self.translate(&store.borrow_and_update());
-            let (revision, backoff) = match translated {
+            let NextRound { revision, backoff } = match translated {
                 Some((version, translation)) => self.propose(version, translation, &proposed).await,
-                None => (self.config.revision, None),
+                None => NextRound {
+                    revision: self.config.revision,
+                    backoff: None,
+                },
             };
+
             let is_newer = async {
                 configs
                     .wait_for(|config| config.revision > revision)
@@ -132,30 +144,34 @@ impl<'a> Reconciler<'a> {
     }
 
     fn has_new_settings(&self, config: &Config) -> bool {
-        let has_changed =
-            |secret: &Name| config.secrets.get(secret) != self.config.secrets.get(secret);
-        config
-            .registries
-            .get(self.name)
-            .is_none_or(|entry| *entry.spec != *self.registry)
-            || self.registry.kubeconfig.as_ref().is_some_and(has_changed)
+        let entry = config.registries.get(self.name);
+        if entry.is_none_or(|entry| *entry.spec != *self.registry) {
+            return true;
+        }
+        let Some(secret) = &self.registry.kubeconfig else {
+            return false;
+        };
+        config.secrets.get(secret) != self.config.secrets.get(secret)
     }
 
     /// True if the checks of generated objects may have other results in `config`. Any policy
     /// counts, because requirements and other policies can name it.
     fn affects_checks(&self, config: &Config) -> bool {
         let old = &self.config;
-        let mut usable = self
-            .registry
+        if old.requirements != config.requirements {
+            return true;
+        }
+
+        let mut changed_policies = old.policies.diff(&config.policies);
+        if changed_policies.any(|diff| !diff.name().belongs_to_controller()) {
+            return true;
+        }
+
+        self.registry
             .gateway_api
             .iter()
-            .flat_map(|api| &api.uses.upstreams);
-        old.requirements != config.requirements
-            || old
-                .policies
-                .diff(&config.policies)
-                .any(|diff| !diff.name().belongs_to_controller())
-            || usable.any(|name| old.upstreams.get(name) != config.upstreams.get(name))
+            .flat_map(|api| &api.uses.upstreams)
+            .any(|name| old.upstreams.get(name) != config.upstreams.get(name))
     }
 
     /// Returns the version of the store with its translation, or `None` if the config must stay as
@@ -178,22 +194,27 @@ impl<'a> Reconciler<'a> {
         Some((store.version, translation))
     }
 
-    /// Proposes a translation. Returns the newest known revision, and the backoff if the round must
-    /// be repeated.
+    /// Proposes a translation, and sends its statuses to `proposed`.
     async fn propose(
         &mut self,
         version: u64,
         translation: Arc<Translation>,
         proposed: &watch::Sender<Statuses>,
-    ) -> (Revision, Option<Duration>) {
+    ) -> NextRound {
         let result = self
             .proposer
             .propose(&self.config, &translation.objects)
             .await;
         let refusal = self.proposer.refusal();
-        let outcome = match &result {
-            Ok(revision) => (*revision, refusal.as_ref().map(|_| REFUSED_BACKOFF)),
-            Err(_) => (self.config.revision, Some(UNAVAILABLE_BACKOFF)),
+        let next_round = match &result {
+            Ok(revision) => NextRound {
+                revision: *revision,
+                backoff: refusal.is_some().then_some(REFUSED_BACKOFF),
+            },
+            Err(_) => NextRound {
+                revision: self.config.revision,
+                backoff: Some(UNAVAILABLE_BACKOFF),
+            },
         };
         match refusal {
             Some(reason) => self.reporter.fail(reason),
@@ -210,7 +231,7 @@ impl<'a> Reconciler<'a> {
                 is_served: false,
             });
         }
-        outcome
+        next_round
     }
 }
 
@@ -225,7 +246,9 @@ pub(super) async fn mark_served(
     let mut lost_requests = BTreeMap::new();
     while proposed.changed().await.is_ok() {
         let mut statuses = proposed.borrow_and_update().clone();
-        if let Some(revision) = statuses.revision.filter(|_| statuses.revision > served) {
+        if let Some(revision) = statuses.revision
+            && served.is_none_or(|served| revision > served)
+        {
             if cluster.wait_until_served(revision, SERVED_TIMEOUT).await {
                 served = Some(revision);
                 lost_requests = cluster.lost_requests().await;

@@ -56,16 +56,14 @@ pub(super) fn collections(registry: &Registry) -> Vec<(ResourceKind, Collection)
         }
 
         let mut namespaces: BTreeSet<&str> = registry.namespaces.iter().map(Name::as_str).collect();
-        namespaces.extend(
-            load_balancer
-                .filter(|_| kind == ResourceKind::Service)
-                .map(|(namespace, _)| namespace),
-        );
-        collections.extend(
-            namespaces
-                .into_iter()
-                .map(|name| (kind, collection(kind, Some(name.to_owned())))),
-        );
+        if kind == ResourceKind::Service
+            && let Some((namespace, _)) = load_balancer
+        {
+            namespaces.insert(namespace);
+        }
+        for namespace in namespaces {
+            collections.push((kind, collection(kind, Some(namespace.to_owned()))));
+        }
     }
     collections
 }

@@ -68,6 +68,7 @@ pub(super) fn sender(client: kube::Client) -> StatusSender {
             } else {
                 format!("namespaces/{namespace}/")
             };
+
             let metadata =
                 json!({"namespace": namespace, "name": name, "resourceVersion": resource_version});
             let body = json!({
@@ -76,19 +77,15 @@ pub(super) fn sender(client: kube::Client) -> StatusSender {
                 "metadata": metadata,
                 "status": status,
             });
-            put(
-                client.clone(),
-                format!("/apis/{group}/{version}/{scope}{plural}/{name}/status"),
-                body,
-            )
-            .boxed()
+            let path = format!("/apis/{group}/{version}/{scope}{plural}/{name}/status");
+            put(client.clone(), path, body).boxed()
         },
     )
 }
 
 async fn put(client: kube::Client, path: String, body: Value) -> WriteResult {
-    let request = http::Request::put(path).header(http::header::CONTENT_TYPE, "application/json");
-    let request = request
+    let request = http::Request::put(path)
+        .header(http::header::CONTENT_TYPE, "application/json")
         .body(body.to_string().into_bytes())
         .map_err(|error| error.to_string())?;
     match timeout(WRITE_TIMEOUT, client.request_text(request)).await {
@@ -190,11 +187,7 @@ impl Writer {
     /// Starts writes, and handles the next event. Cancel-safe.
     pub(super) async fn advance(&mut self) {
         while self.writes.len() < WRITES_MAX
-            && let Some(key) = self
-                .pending
-                .iter()
-                .find(|key| !self.in_flight.contains_key(*key))
-                .cloned()
+            && let Some(key) = self.next_pending()
         {
             self.pending.remove(&key);
             if self.start_write(&key).is_none() {
@@ -205,6 +198,7 @@ impl Writer {
             self.retries = 0;
             self.reporter.recover();
         }
+
         tokio::select! {
             Ok(()) = self.wanted.changed() => self.find_pending(),
             Some((key, result)) = self.writes.next() => self.finish_write(key, result),
@@ -217,13 +211,20 @@ impl Writer {
         }
     }
 
+    /// Returns the first pending object that has no write in flight.
+    fn next_pending(&self) -> Option<ObjectKey> {
+        self.pending
+            .iter()
+            .find(|key| !self.in_flight.contains_key(*key))
+            .cloned()
+    }
+
+    /// Marks the objects whose wanted status has changed as pending.
     fn find_pending(&mut self) {
         let wanted = self.wanted.borrow();
         for (key, status) in &wanted.translation.statuses {
-            if self
-                .observed
-                .get(key)
-                .is_some_and(|observed| !observed.was_compared_with(status, wanted.is_served))
+            if let Some(observed) = self.observed.get(key)
+                && !observed.was_compared_with(status, wanted.is_served)
             {
                 self.pending.insert(key.clone());
             }
@@ -241,8 +242,10 @@ impl Writer {
         let is_served = wanted.is_served && !wanted.refused.contains(&key.to_string());
         observed.compared = Some((status.clone(), is_served));
 
-        let now = jiff::Timestamp::from_second(Timestamp::now().as_secs().try_into().ok()?).ok()?;
+        let now_s = i64::try_from(Timestamp::now().as_secs()).ok()?;
+        let now = jiff::Timestamp::from_second(now_s).ok()?;
         let merged = status.merge(&observed.status, is_served, &now.to_string())?;
+
         let write = (self.send)(key, &observed.resource_version, merged);
         let key = key.clone();
         self.in_flight
@@ -258,7 +261,8 @@ impl Writer {
             Ok(written) => {
                 self.failed.remove(&key);
                 // The watch brings any other state of the object, and may have done so already.
-                if let Some((object, observed)) = written.zip(self.observed.get_mut(&key))
+                if let Some(object) = written
+                    && let Some(observed) = self.observed.get_mut(&key)
                     && written_version.as_ref() == Some(&observed.resource_version)
                 {
                     observed.update(&object);

@@ -80,7 +80,9 @@ impl WatchState {
             return;
         };
         let has_changed = store.objects.put(key.clone(), object);
-        store.version += u64::from(has_changed);
+        if has_changed {
+            store.version += 1;
+        }
         if resources::has_status(self.kind) {
             writer.observe(&key, object, has_changed.then_some(store.version));
         }
@@ -88,7 +90,10 @@ impl WatchState {
     }
 
     fn remove(&mut self, key: &ObjectKey, store: &mut Store, writer: &mut Writer) {
-        store.version += u64::from(store.objects.remove(key));
+        let was_stored = store.objects.remove(key);
+        if was_stored {
+            store.version += 1;
+        }
         writer.forget(key);
         self.keys.remove(key);
     }
@@ -106,18 +111,14 @@ pub(super) async fn run(
     let mut watches = Vec::<WatchState>::new();
     let mut events = SelectAll::<BoxStream<'static, (usize, Event)>>::new();
     for (kind, collection) in resources::collections(registry) {
-        let scope = collection
-            .namespace
-            .as_ref()
-            .map(|namespace| format!(" in {namespace}"));
-        let part = format!("{}{}", collection.plural, scope.unwrap_or_default());
+        let part = match &collection.namespace {
+            Some(namespace) => format!("{} in {namespace}", collection.plural),
+            None => collection.plural.to_owned(),
+        };
         let index = watches.len();
         watches.push(WatchState::new(kind, failures.reporter(name, &part)));
-        events.push(
-            api_server::watch(client.clone(), collection)
-                .map(move |event| (index, event))
-                .boxed(),
-        );
+        let changes = api_server::watch(client.clone(), collection);
+        events.push(changes.map(move |event| (index, event)).boxed());
     }
 
     loop {

@@ -46,48 +46,53 @@ struct Port {
 
 impl Slice {
     fn endpoints(&self) -> &[Endpoint] {
-        self.endpoints
-            .as_deref()
-            .filter(|_| self.address_type != "FQDN")
-            .unwrap_or_default()
+        if self.address_type == "FQDN" {
+            return &[];
+        }
+        self.endpoints.as_deref().unwrap_or_default()
     }
 
     /// Returns the name and number of each TCP port. The only port of a Service may have an empty
     /// name.
     fn ports(&self) -> impl Iterator<Item = (&str, u16)> {
-        let ports = self.ports.iter().flatten();
-        ports
-            .filter(|port| {
-                port.protocol
-                    .as_deref()
-                    .is_none_or(|protocol| protocol == "TCP")
-            })
+        self.ports
+            .iter()
+            .flatten()
+            .filter(|port| port.is_tcp())
             .filter_map(|port| {
-                Some((
-                    port.name.as_deref().unwrap_or_default(),
-                    NonZeroU16::new(port.port?)?.get(),
-                ))
+                let name = port.name.as_deref().unwrap_or_default();
+                let number = NonZeroU16::new(port.port?)?;
+                Some((name, number.get()))
             })
+    }
+}
+
+impl Port {
+    fn is_tcp(&self) -> bool {
+        matches!(self.protocol.as_deref(), None | Some("TCP"))
+    }
+}
+
+impl Conditions {
+    /// A missing `ready` or `serving` means true.
+    fn readiness(&self) -> Readiness {
+        if self.ready.unwrap_or(true) {
+            Readiness::Ready
+        } else if self.terminating.unwrap_or(false) && self.serving.unwrap_or(true) {
+            Readiness::Terminating
+        } else {
+            Readiness::NotReady
+        }
     }
 }
 
 impl Endpoint {
     fn instance(&self, port: u16) -> Option<Instance> {
         let ip: IpAddr = self.addresses.first()?.parse().ok()?;
-        // A missing `ready` or `serving` means true.
-        let readiness = match &self.conditions {
-            None
-            | Some(Conditions {
-                ready: None | Some(true),
-                ..
-            }) => Readiness::Ready,
-            Some(Conditions {
-                terminating: Some(true),
-                serving: None | Some(true),
-                ..
-            }) => Readiness::Terminating,
-            Some(_) => Readiness::NotReady,
-        };
+        let readiness = self
+            .conditions
+            .as_ref()
+            .map_or(Readiness::Ready, Conditions::readiness);
         let zone = self.zone.clone().filter(|zone| !zone.is_empty());
         Some(Instance {
             address: SocketAddr::new(ip, port),
@@ -109,11 +114,33 @@ pub(super) struct Table {
 }
 
 fn qualified_name(slice: &Value, name: &Value) -> Option<String> {
-    Some(format!(
-        "{}/{}",
-        slice["metadata"]["namespace"].as_str()?,
-        name.as_str()?
-    ))
+    let namespace = slice["metadata"]["namespace"].as_str()?;
+    let name = name.as_str()?;
+    Some(format!("{namespace}/{name}"))
+}
+
+/// Explains why a query selects none of the ports with these names.
+fn wrong_port_error(port_names: BTreeSet<&str>) -> ServiceError {
+    let reason = match Vec::from_iter(port_names).as_slice() {
+        [] => "the Service's endpoints have no TCP port".to_owned(),
+        [""] => "the Service's only port has no name, so leave `port` out".to_owned(),
+        names => format!(
+            "`port` must name one of the Service's ports: {}",
+            names.join(", ")
+        ),
+    };
+    ServiceError::new(NoInstance::WrongPort, reason)
+}
+
+/// Keeps one instance for each endpoint. A dual-stack Service keeps only its IPv4 addresses.
+fn remove_duplicates(instances: &mut Vec<Instance>) {
+    if instances.iter().any(|instance| instance.address.is_ipv4()) {
+        instances.retain(|instance| instance.address.is_ipv4());
+    }
+
+    // An address can be in two slices while it moves. The best state sorts first.
+    instances.sort_unstable();
+    instances.dedup_by_key(|instance| instance.address);
 }
 
 impl Table {
@@ -154,10 +181,11 @@ impl Table {
         Some(service)
     }
 
+    /// Returns the instances of the query's Service and port.
     pub(super) fn answer(&self, query: &ServiceQuery) -> ServiceAnswer {
         let Some(all) = self.services.get(&query.service) else {
-            let why = "no EndpointSlice belongs to this Service; check its namespace and name";
-            return Err(ServiceError::new(NoInstance::Empty, why.to_owned()));
+            let reason = "no EndpointSlice belongs to this Service; check its namespace and name";
+            return Err(ServiceError::new(NoInstance::Empty, reason.to_owned()));
         };
 
         let slices: Vec<&Slice> = all
@@ -165,63 +193,47 @@ impl Table {
             .flatten()
             .filter(|slice| !slice.endpoints().is_empty())
             .collect();
-        let names: BTreeSet<&str> = slices
+        let port_names: BTreeSet<&str> = slices
             .iter()
             .flat_map(|slice| slice.ports())
             .map(|(name, _)| name)
             .collect();
-        let wanted = query
-            .port
-            .as_deref()
-            .or(names.first().copied().filter(|_| names.len() == 1));
+        let wanted_port = match query.port.as_deref() {
+            None if port_names.len() == 1 => port_names.first().copied(),
+            port => port,
+        };
 
-        let mut found: Vec<Option<Instance>> = Vec::new();
+        let mut instances = Vec::new();
+        let mut has_unreadable = all.values().any(Option::is_none);
         for slice in &slices {
-            if let Some((_, port)) = slice.ports().find(|(name, _)| Some(*name) == wanted) {
-                found.extend(
-                    slice
-                        .endpoints()
-                        .iter()
-                        .map(|endpoint| endpoint.instance(port)),
-                );
+            let Some((_, port)) = slice.ports().find(|(name, _)| Some(*name) == wanted_port) else {
+                continue;
+            };
+            for endpoint in slice.endpoints() {
+                match endpoint.instance(port) {
+                    Some(instance) => instances.push(instance),
+                    None => has_unreadable = true,
+                }
             }
         }
 
-        if found.iter().all(Option::is_none)
-            && (!found.is_empty() || all.values().any(Option::is_none))
-        {
+        if instances.is_empty() && has_unreadable {
             return Err(ServiceError::new(
                 NoInstance::Failure,
                 "an EndpointSlice of this Service can't be read".to_owned(),
             ));
         }
-
         if slices.is_empty() {
             return Err(ServiceError::new(
                 NoInstance::Empty,
                 "the Service has no endpoints".to_owned(),
             ));
         }
-        if found.is_empty() {
-            let why = match Vec::from_iter(names).as_slice() {
-                [] => "the Service's endpoints have no TCP port".to_owned(),
-                [""] => "the Service's only port has no name, so leave `port` out".to_owned(),
-                names => format!(
-                    "`port` must name one of the Service's ports: {}",
-                    names.join(", ")
-                ),
-            };
-            return Err(ServiceError::new(NoInstance::WrongPort, why));
+        if instances.is_empty() {
+            return Err(wrong_port_error(port_names));
         }
 
-        let mut instances: Vec<Instance> = found.into_iter().flatten().collect();
-        if instances.iter().any(|instance| instance.address.is_ipv4()) {
-            instances.retain(|instance| instance.address.is_ipv4());
-        }
-
-        // An address can be in two slices while it moves. The best state sorts first.
-        instances.sort_unstable();
-        instances.dedup_by_key(|instance| instance.address);
+        remove_duplicates(&mut instances);
         Ok(instances)
     }
 }
