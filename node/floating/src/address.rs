@@ -2,7 +2,7 @@
 
 mod hold;
 
-use std::net::IpAddr;
+use std::{cmp::Reverse, net::IpAddr};
 
 use base::handover::HandoverStep;
 
@@ -57,21 +57,41 @@ pub(crate) struct Context<'a> {
     pub(crate) now: u64,
 }
 
+/// The node that holds an address, or will hold it after a handover.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Owner {
+    Holder(NodeId),
+    Successor(NodeId),
+}
+
+impl Owner {
+    pub(crate) fn id(self) -> NodeId {
+        match self {
+            Self::Holder(id) | Self::Successor(id) => id,
+        }
+    }
+}
+
 #[derive(Debug)]
 enum State {
     /// Nobody is known to hold the address.
-    Free {
-        since: u64,
-        probe: Option<Probe>,
-    },
+    Free { since: u64, probe: Option<Probe> },
     /// Another node holds the address, or is about to.
     Elsewhere,
+    /// This node holds the address.
     Held(Hold),
+    /// This node has just handed the address over.
     Released {
         successor: NodeId,
         claim: u32,
         until: u64,
     },
+}
+
+impl State {
+    fn free_since(since: u64) -> Self {
+        Self::Free { since, probe: None }
+    }
 }
 
 /// A running attempt to find another machine with the address.
@@ -109,10 +129,7 @@ impl Address {
     pub(crate) fn new(ip: IpAddr, now: u64) -> Self {
         Self {
             ip,
-            state: State::Free {
-                since: now + LISTEN_MS,
-                probe: None,
-            },
+            state: State::free_since(now + LISTEN_MS),
             obstacle: Some(Obstacle::NotReady),
             able_since: None,
             listens_until: now + LISTEN_MS,
@@ -137,13 +154,9 @@ impl Address {
             State::Free { probe, .. } => *probe = None,
             State::Held(hold) if peers.has_majority() || now < hold.defends_until => hold.defend(),
             // The other machine may be the majority's holder.
-            State::Held(_) => {
-                self.state = State::Free {
-                    since: now,
-                    probe: None,
-                }
-            }
+            State::Held(_) => self.state = State::free_since(now),
         }
+
         let since = self.conflict.map_or(now, |conflict| conflict.since);
         self.conflict = Some(Conflict {
             mac,
@@ -154,68 +167,106 @@ impl Address {
 
     /// Follows the reports: finds out who holds the address, and yields to a better holder.
     pub(crate) fn observe(&mut self, obstacle: Option<Obstacle>, context: &Context<'_>) {
-        let Context { me, peers, now } = *context;
+        let Context { peers, now, .. } = *context;
         self.obstacle = obstacle;
         self.able_since = obstacle.is_none().then(|| self.able_since.unwrap_or(now));
         self.conflict = self
             .conflict
             .filter(|conflict| now < conflict.last_at + CONFLICT_MS);
 
-        let mut has_rival = false;
+        self.record_claims(peers);
+        if self.is_best_holder(context) {
+            self.keep_holding(peers);
+        } else {
+            self.follow_reports(context);
+        }
+    }
+
+    /// Updates the highest claim number and the last holder from the reports.
+    fn record_claims(&mut self, peers: &Peers) {
         for (id, entry) in peers.entries(self.ip) {
             self.highest_claim = self.highest_claim.max(entry.claim);
-            has_rival |= entry.role.holds();
             if entry.role.holds() {
                 self.last_holder = Some(id);
             } else if self.last_holder == Some(id) {
                 self.last_holder = None;
             }
         }
+    }
 
-        let holder = peers.holder(self.ip);
-        let witnessed = peers.witnessed_claim(self.ip);
-        if let State::Held(hold) = &mut self.state {
-            let wins = |(id, rival): (NodeId, Entry)| (rival.claim, me) > (hold.claim, id);
-            if !holder.is_some_and(wins) && witnessed.is_none_or(|claim| claim <= hold.claim) {
-                hold.track_rival(has_rival || peers.has_new_arrival());
-                if hold.claim == 0 && peers.has_stable_majority() {
-                    self.highest_claim = self.highest_claim.saturating_add(1);
-                    hold.claim = self.highest_claim;
-                }
-                self.last_holder = None;
-                return;
-            }
+    /// True if this node holds the address, and knows of no better claim.
+    fn is_best_holder(&self, context: &Context<'_>) -> bool {
+        let Context { me, peers, .. } = *context;
+        let State::Held(hold) = &self.state else {
+            return false;
+        };
+
+        // The higher claim wins, and then the lower id.
+        if let Some((id, rival)) = peers.holder(self.ip)
+            && (rival.claim, Reverse(id)) > (hold.claim, Reverse(me))
+        {
+            return false;
+        }
+        peers
+            .witnessed_claim(self.ip)
+            .is_none_or(|claim| claim <= hold.claim)
+    }
+
+    /// Watches for rivals, and replaces a provisional claim once the majority is stable.
+    fn keep_holding(&mut self, peers: &Peers) {
+        let State::Held(hold) = &mut self.state else {
+            return;
+        };
+
+        let has_rival = peers.entries(self.ip).any(|(_, entry)| entry.role.holds());
+        hold.track_rival(has_rival || peers.has_new_arrival());
+        if hold.claim == 0 && peers.has_stable_majority() {
+            self.highest_claim = self.highest_claim.saturating_add(1);
+            hold.claim = self.highest_claim;
+        }
+        self.last_holder = None;
+    }
+
+    /// Sets the state of an address that this node does not hold, or must yield.
+    fn follow_reports(&mut self, context: &Context<'_>) {
+        let Context { me, peers, now } = *context;
+        if peers.holder(self.ip).is_some() {
+            self.mark_elsewhere();
+            return;
         }
 
-        let release = peers.release(self.ip).filter(|_| holder.is_none());
-        match (&self.state, release) {
-            // A node that has released the address again must not follow the older report.
-            (
-                State::Released {
-                    successor, until, ..
-                },
-                _,
-            ) if holder.is_none() && now < *until && peers.is_able(*successor, self.ip) => {}
-            (_, Some((successor, claim)))
-                if successor == me && obstacle.is_none() && now >= self.listens_until =>
-            {
-                self.take(Some(claim), context);
-            }
-            _ if holder.is_some()
-                || witnessed.is_some()
-                || release.is_some_and(|(successor, _)| peers.is_able(successor, self.ip)) =>
-            {
-                self.state = State::Elsewhere;
-                self.conflict = None;
-            }
-            (State::Free { .. }, _) => {}
-            _ => {
-                self.state = State::Free {
-                    since: now.max(self.listens_until),
-                    probe: None,
-                }
-            }
+        // A node that has released the address again must not follow the older report.
+        if let State::Released {
+            successor, until, ..
+        } = self.state
+            && now < until
+            && peers.is_able(successor, self.ip)
+        {
+            return;
         }
+
+        let release = peers.release(self.ip);
+        let can_take = self.obstacle.is_none() && now >= self.listens_until;
+        if let Some(release) = release
+            && release.successor == me
+            && can_take
+        {
+            self.take(Some(release.claim), context);
+            return;
+        }
+
+        let has_successor =
+            release.is_some_and(|release| peers.is_able(release.successor, self.ip));
+        if has_successor || peers.witnessed_claim(self.ip).is_some() {
+            self.mark_elsewhere();
+        } else if !matches!(self.state, State::Free { .. }) {
+            self.state = State::free_since(now.max(self.listens_until));
+        }
+    }
+
+    fn mark_elsewhere(&mut self) {
+        self.state = State::Elsewhere;
+        self.conflict = None;
     }
 
     /// Takes a free address, or gives up a held one. Calls `send` for each packet that is due.
@@ -234,10 +285,10 @@ impl Address {
         let State::Held(hold) = &mut self.state else {
             return;
         };
-        let successor = hold.successor().filter(|id| peers.is_able(*id, self.ip));
-        let must_leave = self.obstacle.is_some();
-        let successor =
-            successor.or_else(|| must_leave.then(|| placement.assign_successor(self.ip))?);
+        let mut successor = hold.successor().filter(|id| peers.is_able(*id, self.ip));
+        if successor.is_none() && self.obstacle.is_some() {
+            successor = placement.assign_successor(self.ip);
+        }
         hold.set_successor(successor, now);
 
         let can_serve = match self.obstacle {
@@ -248,6 +299,7 @@ impl Address {
         if can_serve && !hold.is_handed_over(now) {
             return hold.send_due(self.conflict.is_some(), now, send);
         }
+
         self.conflict = None;
         self.state = match successor {
             Some(successor) => State::Released {
@@ -255,10 +307,7 @@ impl Address {
                 claim: hold.claim,
                 until: now + RELEASED_MS,
             },
-            None => State::Free {
-                since: now,
-                probe: None,
-            },
+            None => State::free_since(now),
         };
     }
 
@@ -273,7 +322,11 @@ impl Address {
         let State::Free { since, probe } = &mut self.state else {
             return;
         };
-        let (Some(rank), Some(able_since)) = (rank, self.able_since) else {
+        let Some(able_since) = self.able_since else {
+            *probe = None;
+            return;
+        };
+        let Some(rank) = rank else {
             *probe = None;
             return;
         };
@@ -287,6 +340,7 @@ impl Address {
         if peers.has_stable_majority() && self.last_holder.is_some_and(|id| peers.is_isolated(id)) {
             return self.take(None, context);
         }
+
         // The jitter separates nodes that don't hear each other.
         let jitter = placement::hash(self.ip, me) % PROBE_MS;
         let backoff = if now < *since + LINGER_MS {
@@ -295,9 +349,8 @@ impl Address {
             RETRY_MS - jitter
         };
         if probe.is_none()
-            && self
-                .conflict
-                .is_some_and(|conflict| now < conflict.last_at + backoff + delay.min(RETRY_MS))
+            && let Some(conflict) = self.conflict
+            && now < conflict.last_at + backoff + delay.min(RETRY_MS)
         {
             return;
         }
@@ -330,9 +383,12 @@ impl Address {
         self.highest_claim = self.highest_claim.max(claim);
         self.last_holder = None;
         self.conflict = None;
+
         let mut hold = Hold::new(claim, context.now);
-        // If the announcer of that node was killed, its kernel still has the address.
-        hold.defends_until = inherited.map_or(0, |_| context.now + LINGER_MS);
+        if inherited.is_some() {
+            // If the announcer of the former holder was killed, its kernel still has the address.
+            hold.defends_until = context.now + LINGER_MS;
+        }
         self.state = State::Held(hold);
     }
 
@@ -352,26 +408,24 @@ impl Address {
 
     /// Postpones a handover that only spreads the addresses.
     pub(crate) fn record_long_request(&mut self, now: u64) {
-        if let (State::Held(hold), None) = (&mut self.state, self.obstacle) {
+        if let State::Held(hold) = &mut self.state
+            && self.obstacle.is_none()
+        {
             hold.postpone(now);
         }
     }
 
     /// Returns the entry for this node's report.
     pub(crate) fn entry(&self, peers: &Peers) -> Entry {
-        let (role, claim) = match (&self.state, peers.holder(self.ip)) {
-            (State::Held(hold), _) => (
-                hold.successor().map_or(Role::Holder, Role::Leaving),
-                hold.claim,
-            ),
-            (
-                State::Released {
-                    successor, claim, ..
-                },
-                _,
-            ) => (Role::Released(*successor), *claim),
-            (_, Some((_, holder))) => (Role::Witness, holder.claim),
-            (_, None) => (Role::Idle, self.highest_claim),
+        let (role, claim) = match &self.state {
+            State::Held(hold) => (hold.role(), hold.claim),
+            State::Released {
+                successor, claim, ..
+            } => (Role::Released(*successor), *claim),
+            State::Free { .. } | State::Elsewhere => match peers.holder(self.ip) {
+                Some((_, holder)) => (Role::Witness, holder.claim),
+                None => (Role::Idle, self.highest_claim),
+            },
         };
         Entry {
             obstacle: self.obstacle,
@@ -380,25 +434,22 @@ impl Address {
         }
     }
 
-    /// Returns the node that holds the address, or will hold it after a handover. The flag is
-    /// `true` if there is no handover.
-    pub(crate) fn owner(&self, context: &Context<'_>) -> Option<(NodeId, bool)> {
+    /// Returns the node that holds the address, or will hold it after a handover.
+    pub(crate) fn owner(&self, context: &Context<'_>) -> Option<Owner> {
         let (id, role) = match self.state {
             State::Free { .. } => return None,
             State::Held(_) | State::Released { .. } => (context.me, self.entry(context.peers).role),
             State::Elsewhere => match context.peers.holder(self.ip) {
                 Some((id, holder)) => (id, holder.role),
                 None => {
-                    return context
-                        .peers
-                        .release(self.ip)
-                        .map(|(successor, _)| (successor, false));
+                    let release = context.peers.release(self.ip)?;
+                    return Some(Owner::Successor(release.successor));
                 }
             },
         };
         Some(match role {
-            Role::Leaving(successor) | Role::Released(successor) => (successor, false),
-            _ => (id, true),
+            Role::Leaving(successor) | Role::Released(successor) => Owner::Successor(successor),
+            _ => Owner::Holder(id),
         })
     }
 
@@ -433,13 +484,13 @@ impl Address {
             }
             (State::Free { .. }, Some(conflict)) => Some(Trouble::Conflict(conflict.mac)),
             (State::Free { since, .. }, None) if now >= since + LISTEN_MS => {
-                let others = peers
-                    .entries(self.ip)
-                    .map(|(id, entry)| (id, entry.obstacle));
-                let obstacles = others
-                    .chain([(me, self.obstacle)])
-                    .map(|(id, obstacle)| Some((id, obstacle?)));
-                obstacles.collect::<Option<_>>().map(Trouble::NoCandidate)
+                // A single node without an obstacle means that there is no trouble.
+                let mut obstacles = Vec::new();
+                for (id, entry) in peers.entries(self.ip) {
+                    obstacles.push((id, entry.obstacle?));
+                }
+                obstacles.push((me, self.obstacle?));
+                Some(Trouble::NoCandidate(obstacles))
             }
             _ => None,
         }

@@ -5,9 +5,9 @@ use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 use base::{clock, handover::HandoverStep};
 
 use crate::{
-    address::{Address, Context, Packet, Trouble},
+    address::{Address, Context, Owner, Packet, Trouble},
     peers::Peers,
-    placement::Placement,
+    placement::{HeldAddress, Placement},
     report::{NodeId, Obstacle, Report},
 };
 
@@ -108,9 +108,9 @@ impl Machine {
         let now = clock::millis(now);
         if is_paused {
             self.peers = Peers::new(self.peers.timeout_ms);
-            self.addresses
-                .values_mut()
-                .for_each(|address| address.restart(now));
+            for address in self.addresses.values_mut() {
+                address.restart(now);
+            }
         }
         self.ticked_at = now;
         self.peers.update(self.me, &inputs.voters, now);
@@ -124,11 +124,7 @@ impl Machine {
             .retain(|ip, _| inputs.addresses.contains_key(ip));
         for (ip, obstacle) in &inputs.addresses {
             // Without a better node that can hold the address, this node is still the best choice.
-            let has_better = self
-                .peers
-                .better
-                .iter()
-                .any(|id| self.peers.is_able(*id, *ip));
+            let has_better = self.peers.has_better_node(*ip);
             let obstacle = obstacle.or(has_better.then_some(Obstacle::NoTargets));
             self.addresses
                 .entry(*ip)
@@ -140,7 +136,7 @@ impl Machine {
             .addresses
             .values()
             .filter_map(|address| address.owner(&context));
-        let mut placement = Placement::new(self.me, &self.peers, owners.map(|(owner, _)| owner));
+        let mut placement = Placement::new(self.me, &self.peers, owners.map(Owner::id));
         let mut packets = Vec::new();
         for (ip, address) in &mut self.addresses {
             address.act(&context, &mut placement, |packet| {
@@ -163,31 +159,31 @@ impl Machine {
     /// Starts the next handover that evens out the nodes, if it is this node's turn.
     fn spread(&mut self) {
         let context = self.context();
-        if self
-            .addresses
-            .values()
-            .any(|address| address.is_unsettled(&context))
-        {
-            return;
+        let mut owners = Vec::new();
+        let mut held = Vec::new();
+        for (ip, address) in &self.addresses {
+            if address.is_unsettled(&context) {
+                return;
+            }
+            let Some(owner) = address.owner(&context) else {
+                continue;
+            };
+            owners.push(owner.id());
+            if let Owner::Holder(holder) = owner {
+                held.push(HeldAddress {
+                    ip: *ip,
+                    holder,
+                    able_since: address.able_since,
+                });
+            }
         }
 
-        let owners = self
-            .addresses
-            .iter()
-            .filter_map(|(ip, address)| Some((*ip, address.owner(&context)?, address)));
-        let placement = Placement::new(
-            self.me,
-            &self.peers,
-            owners.clone().map(|(_, (owner, _), _)| owner),
-        );
-        let held = owners.filter_map(|(ip, (owner, stays), address)| {
-            stays.then_some((ip, owner, address.able_since))
-        });
-        if let Some((ip, holder, successor)) = placement.next_move(held, self.ticked_at)
-            && holder == self.me
-            && let Some(address) = self.addresses.get_mut(&ip)
+        let placement = Placement::new(self.me, &self.peers, owners.into_iter());
+        if let Some(next) = placement.next_move(&held, self.ticked_at)
+            && next.holder == self.me
+            && let Some(address) = self.addresses.get_mut(&next.ip)
         {
-            address.hand_over(successor, self.ticked_at);
+            address.hand_over(next.successor, self.ticked_at);
         }
     }
 

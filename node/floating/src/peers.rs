@@ -24,6 +24,21 @@ pub(crate) struct Peer {
     pub(crate) able_since: BTreeMap<IpAddr, u64>,
 }
 
+impl Peer {
+    /// True if the node's last report is new enough to count towards a majority.
+    fn is_recent(&self, now: u64) -> bool {
+        now <= self.heard_at + MAJORITY_WINDOW_MS
+    }
+}
+
+/// A node has just given up an address.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Release {
+    pub(crate) successor: NodeId,
+    /// The claim number of the former holder.
+    pub(crate) claim: u32,
+}
+
 /// The other nodes, as this node hears them.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
@@ -48,11 +63,7 @@ impl Peers {
 
     /// Stores a report. Returns `true` if it differs from the previous one.
     pub(crate) fn receive(&mut self, from: NodeId, report: Report, now: u64) -> bool {
-        if self
-            .heard
-            .get(&from)
-            .is_none_or(|peer| now > peer.heard_at + MAJORITY_WINDOW_MS)
-        {
+        if !self.was_heard_recently(from, now) {
             self.arrival_at = now;
         }
 
@@ -70,15 +81,18 @@ impl Peers {
             return false;
         }
 
-        let able = report
+        peer.able_since = report
             .entries
             .iter()
-            .filter(|(_, entry)| entry.obstacle.is_none());
-        peer.able_since = able
+            .filter(|(_, entry)| entry.obstacle.is_none())
             .map(|(ip, _)| (*ip, *peer.able_since.get(ip).unwrap_or(&now)))
             .collect();
         peer.report = report;
         true
+    }
+
+    fn was_heard_recently(&self, id: NodeId, now: u64) -> bool {
+        self.heard.get(&id).is_some_and(|peer| peer.is_recent(now))
     }
 
     /// Forgets silent nodes, and counts the voters.
@@ -86,10 +100,10 @@ impl Peers {
         self.now = now;
         self.heard
             .retain(|_, peer| now < peer.heard_at + self.timeout_ms);
-        let is_recent = |peer: &Peer| now <= peer.heard_at + MAJORITY_WINDOW_MS;
+
         let heard = voters
             .iter()
-            .filter(|id| **id == me || self.heard.get(id).is_some_and(is_recent));
+            .filter(|id| **id == me || self.was_heard_recently(**id, now));
         let has_majority = 2 * heard.count() > voters.len();
         self.majority_since = has_majority.then(|| self.majority_since.unwrap_or(now));
     }
@@ -114,11 +128,14 @@ impl Peers {
     /// True if the node is silent, or hears no majority although this node does. Such a node
     /// misses changes of the config.
     pub(crate) fn is_isolated(&self, id: NodeId) -> bool {
-        self.heard.get(&id).is_none_or(|peer| {
-            self.majority_since.is_some_and(|since| {
-                self.now >= since.max(peer.majority_at) + self.timeout_ms + ISOLATED_AFTER_MS
-            })
-        })
+        let Some(peer) = self.heard.get(&id) else {
+            return true;
+        };
+        let Some(majority_since) = self.majority_since else {
+            return false;
+        };
+        let in_minority_since = majority_since.max(peer.majority_at);
+        self.now >= in_minority_since + self.timeout_ms + ISOLATED_AFTER_MS
     }
 
     /// Returns what each node reports about the address.
@@ -144,13 +161,21 @@ impl Peers {
         witnesses.map(|(_, entry)| entry.claim).max()
     }
 
-    /// Returns the successor and the claim number, if a node has just released the address.
-    pub(crate) fn release(&self, ip: IpAddr) -> Option<(NodeId, u32)> {
+    /// Returns the newest release, if a node has just released the address.
+    pub(crate) fn release(&self, ip: IpAddr) -> Option<Release> {
         let released = self.entries(ip).filter_map(|(_, entry)| match entry.role {
-            Role::Released(successor) => Some((successor, entry.claim)),
+            Role::Released(successor) => Some(Release {
+                successor,
+                claim: entry.claim,
+            }),
             _ => None,
         });
-        released.max_by_key(|(_, claim)| *claim)
+        released.max_by_key(|release| release.claim)
+    }
+
+    /// True if a node that reaches more targets than this node can hold the address.
+    pub(crate) fn has_better_node(&self, ip: IpAddr) -> bool {
+        self.better.iter().any(|id| self.is_able(*id, ip))
     }
 
     /// True if the node is heard and can hold the address.

@@ -8,6 +8,23 @@ use crate::{peers::Peers, report::NodeId};
 
 /// Spreading moves an address only to a node that has been able to hold it for this long.
 const SETTLED_AFTER_MS: u64 = 10_000;
+/// A move evens out two nodes only if their numbers of addresses differ by at least this much.
+const IMBALANCE_MIN: usize = 2;
+
+/// An address that is in no handover.
+pub(crate) struct HeldAddress {
+    pub(crate) ip: IpAddr,
+    pub(crate) holder: NodeId,
+    /// Since when this node can hold the address.
+    pub(crate) able_since: Option<u64>,
+}
+
+/// A handover that spreads the addresses.
+pub(crate) struct Move {
+    pub(crate) ip: IpAddr,
+    pub(crate) holder: NodeId,
+    pub(crate) successor: NodeId,
+}
 
 /// A node that can hold an address.
 #[derive(Debug, Clone, Copy)]
@@ -63,7 +80,7 @@ impl<'a> Placement<'a> {
             })
         });
         let mut all: Vec<Candidate> = others.chain(own).collect();
-        all.sort_by_key(|one| (!one.has_majority, self.load(one.id), hash(ip, one.id)));
+        all.sort_by_key(|node| (!node.has_majority, self.load(node.id), hash(ip, node.id)));
         all
     }
 
@@ -72,54 +89,56 @@ impl<'a> Placement<'a> {
     pub(crate) fn assign_free(&mut self, ip: IpAddr, able_since: Option<u64>) -> Option<u64> {
         let candidates = self.candidates(ip, able_since);
         self.add(candidates.first()?.id);
-        (0..)
-            .zip(candidates)
-            .find_map(|(rank, one)| (one.id == self.me).then_some(rank))
+        let rank = candidates.iter().position(|node| node.id == self.me)?;
+        u64::try_from(rank).ok()
     }
 
     /// Returns the best other node for an address that this node gives up, and counts the address
     /// for that node.
     pub(crate) fn assign_successor(&mut self, ip: IpAddr) -> Option<NodeId> {
         let candidates = self.candidates(ip, None);
-        let successor = candidates
+        let better = candidates
             .iter()
-            .min_by_key(|one| !self.peers.better.contains(&one.id))?
-            .id;
+            .find(|node| self.peers.better.contains(&node.id));
+        let successor = better.or(candidates.first())?.id;
         self.add(successor);
         Some(successor)
     }
 
-    /// Returns the next move that spreads the addresses: address, holder and successor. `held`
-    /// lists the addresses that are in no handover, with their holder and since when this node can
-    /// hold them.
-    pub(crate) fn next_move(
-        &self,
-        held: impl Iterator<Item = (IpAddr, NodeId, Option<u64>)>,
-        now: u64,
-    ) -> Option<(IpAddr, NodeId, NodeId)> {
-        let fewest = self
-            .peers
-            .heard
-            .keys()
-            .chain([&self.me])
-            .map(|id| self.load(*id))
-            .min()?;
-        let moves = held.filter(|(_, holder, _)| self.load(*holder) >= fewest + 2);
-        let moves = moves.filter_map(|(ip, holder, able_since)| {
-            let successor = self.candidates(ip, able_since).into_iter().find(|one| {
-                now >= one.able_since + SETTLED_AFTER_MS
-                    && !(one.id != self.me && self.peers.is_isolated(one.id))
-                    && self.load(holder) >= self.load(one.id) + 2
-            })?;
-            Some((ip, holder, successor.id))
-        });
-        moves.min_by_key(|(ip, holder, successor)| {
-            (
-                Reverse(self.load(*holder)),
-                *holder,
-                self.load(*successor),
-                hash(*ip, *successor),
-            )
+    /// Returns the next move that spreads the addresses. The most loaded holder goes first.
+    pub(crate) fn next_move(&self, held: &[HeldAddress], now: u64) -> Option<Move> {
+        let nodes = self.peers.heard.keys().chain([&self.me]);
+        let lowest_load = nodes.map(|id| self.load(*id)).min()?;
+        held.iter()
+            .filter(|address| self.load(address.holder) >= lowest_load + IMBALANCE_MIN)
+            .filter_map(|address| self.find_move(address, now))
+            .min_by_key(|next| {
+                (
+                    Reverse(self.load(next.holder)),
+                    next.holder,
+                    self.load(next.successor),
+                    hash(next.ip, next.successor),
+                )
+            })
+    }
+
+    /// Returns the move of an address to the best candidate that would even out the loads.
+    fn find_move(&self, address: &HeldAddress, now: u64) -> Option<Move> {
+        let HeldAddress {
+            ip,
+            holder,
+            able_since,
+        } = *address;
+        let successor = self.candidates(ip, able_since).into_iter().find(|node| {
+            let is_settled = now >= node.able_since + SETTLED_AFTER_MS;
+            let is_isolated = node.id != self.me && self.peers.is_isolated(node.id);
+            let evens_out = self.load(holder) >= self.load(node.id) + IMBALANCE_MIN;
+            is_settled && !is_isolated && evens_out
+        })?;
+        Some(Move {
+            ip,
+            holder,
+            successor: successor.id,
         })
     }
 }

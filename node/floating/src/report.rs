@@ -21,6 +21,9 @@ pub type NodeId = u64;
 const BYTES_MAX: usize = 4096;
 const HAS_MAJORITY: u8 = 1;
 const IS_IPV6: u8 = 0x80;
+const ROLE_MASK: u8 = 0x70;
+const ROLE_SHIFT: u8 = 4;
+const OBSTACLE_MASK: u8 = 0x0f;
 
 /// Why a node can't hold an address. The discriminant is sent in reports.
 #[derive(
@@ -116,13 +119,17 @@ impl Report {
                 Role::Released(successor) => (4, Some(successor)),
             };
             let family = if ip.is_ipv6() { IS_IPV6 } else { 0 };
-            out.push(family | role << 4 | entry.obstacle.map_or(0, |obstacle| obstacle as u8));
+            let obstacle = entry.obstacle.map_or(0, |obstacle| obstacle as u8);
+
+            out.push(family | (role << ROLE_SHIFT) | obstacle);
             match ip {
                 IpAddr::V4(ip) => out.extend(ip.octets()),
                 IpAddr::V6(ip) => out.extend(ip.octets()),
             }
             out.extend(entry.claim.to_be_bytes());
-            out.extend(successor.into_iter().flat_map(NodeId::to_be_bytes));
+            if let Some(successor) = successor {
+                out.extend(successor.to_be_bytes());
+            }
         }
     }
 
@@ -148,7 +155,7 @@ impl Report {
                 _ => IpAddr::from(take::<16>(&mut bytes)?),
             };
             let claim = u32::from_be_bytes(take(&mut bytes)?);
-            let role = match head >> 4 & 7 {
+            let role = match (head & ROLE_MASK) >> ROLE_SHIFT {
                 0 => Role::Idle,
                 1 => Role::Witness,
                 2 => Role::Holder,
@@ -156,17 +163,16 @@ impl Report {
                 4 => Role::Released(NodeId::from_be_bytes(take(&mut bytes)?)),
                 _ => return Err(Malformed),
             };
-            let code = head & 15;
-            let obstacle =
-                (code != 0).then(|| Obstacle::from_repr(code).unwrap_or(Obstacle::Failed));
-            report.entries.insert(
-                ip,
-                Entry {
-                    obstacle,
-                    role,
-                    claim,
-                },
-            );
+            let obstacle = match head & OBSTACLE_MASK {
+                0 => None,
+                code => Some(Obstacle::from_repr(code).unwrap_or(Obstacle::Failed)),
+            };
+            let entry = Entry {
+                obstacle,
+                role,
+                claim,
+            };
+            report.entries.insert(ip, entry);
         }
         Ok(report)
     }

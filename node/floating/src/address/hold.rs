@@ -3,7 +3,7 @@
 use base::handover::HandoverStep;
 
 use super::Packet;
-use crate::report::NodeId;
+use crate::report::{NodeId, Role};
 
 /// The minimum time between two announcements.
 const FAST_INTERVAL_MS: u64 = 1_000;
@@ -67,7 +67,10 @@ impl Hold {
     /// Records whether another node may hold the address too. A rival may have announced the
     /// address before it was heard, and until it has yielded.
     pub(super) fn track_rival(&mut self, has_rival: bool) {
-        self.must_defend |= std::mem::replace(&mut self.has_rival, has_rival) || has_rival;
+        if self.has_rival || has_rival {
+            self.defend();
+        }
+        self.has_rival = has_rival;
     }
 
     /// Calls `send` for each packet that is due.
@@ -79,7 +82,7 @@ impl Hold {
         } else {
             SLOW_INTERVAL_MS
         };
-        if self.announced_at.is_some_and(|at| now < at + interval) {
+        if self.announced_at.is_some_and(|last| now < last + interval) {
             return;
         }
 
@@ -90,6 +93,10 @@ impl Hold {
         send(Packet::Announcement);
         self.announced_at = Some(now);
         self.must_defend = false;
+    }
+
+    pub(super) fn role(&self) -> Role {
+        self.successor().map_or(Role::Holder, Role::Leaving)
     }
 
     pub(super) fn successor(&self) -> Option<NodeId> {
@@ -134,12 +141,11 @@ impl Hold {
     }
 
     pub(super) fn step(&self, now: u64) -> Option<HandoverStep> {
-        self.handover
-            .as_ref()
-            .map(|handover| match now.saturating_sub(handover.since) {
-                ..DRAIN_AT_MS => HandoverStep::Notify,
-                DRAIN_AT_MS..CLOSE_AT_MS => HandoverStep::Drain,
-                _ => HandoverStep::Close,
-            })
+        let handover = self.handover.as_ref()?;
+        Some(match now.saturating_sub(handover.since) {
+            ..DRAIN_AT_MS => HandoverStep::Notify,
+            DRAIN_AT_MS..CLOSE_AT_MS => HandoverStep::Drain,
+            _ => HandoverStep::Close,
+        })
     }
 }

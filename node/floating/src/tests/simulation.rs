@@ -104,8 +104,11 @@ fn after_any_faults_each_address_has_one_holder_and_the_nodes_are_even() {
             .ok()
             .map(|value| value.parse::<u64>().unwrap())
     };
-    match variable("FLOATING_SEED") {
-        Some(seed) => simulate(seed),
-        None => (0..variable("FLOATING_RUNS").unwrap_or(500)).for_each(simulate),
+    if let Some(seed) = variable("FLOATING_SEED") {
+        simulate(seed);
+        return;
+    }
+    for seed in 0..variable("FLOATING_RUNS").unwrap_or(500) {
+        simulate(seed);
     }
 }

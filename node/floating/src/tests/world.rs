@@ -117,9 +117,9 @@ impl World {
         let until = self.now + LIFETIME_MS;
         let node = self.node(id);
         node.obstacle = Some(Obstacle::AnnouncerSilent);
-        node.kernel
-            .values_mut()
-            .for_each(|expires_at| *expires_at = until);
+        for expires_at in node.kernel.values_mut() {
+            *expires_at = until;
+        }
     }
 
     /// Returns the machines that answer for the address.
@@ -143,7 +143,10 @@ impl World {
     /// True if a report is on its way that makes its receiver the holder.
     pub(super) fn is_being_passed(&self, ip: IpAddr) -> bool {
         self.in_flight.iter().any(|(_, _, to, message)| {
-            matches!(message, Message::Report(report) if report.entries[&ip].role == Role::Released(*to))
+            let Message::Report(report) = message else {
+                return false;
+            };
+            report.entries[&ip].role == Role::Released(*to)
         })
     }
 
@@ -294,12 +297,12 @@ impl World {
             node.heartbeat_at = now + HEARTBEAT_MS;
         }
         for to in 1..=self.nodes.len() as u64 {
-            report
-                .iter()
-                .for_each(|report| self.send(id, to, Message::Report(report.clone())));
-            packets
-                .iter()
-                .for_each(|(ip, packet)| self.send(id, to, Message::Arp(*ip, *packet)));
+            if let Some(report) = &report {
+                self.send(id, to, Message::Report(report.clone()));
+            }
+            for (ip, packet) in &packets {
+                self.send(id, to, Message::Arp(*ip, *packet));
+            }
         }
 
         for (ip, packet) in packets {
@@ -308,7 +311,7 @@ impl World {
                     self.send(FOREIGN, id, Message::Arp(ip, Packet::Announcement))
                 }
                 Packet::Announcement if !self.nodes[&id].is_unplugged => {
-                    drop(self.cache.insert(ip, id))
+                    self.cache.insert(ip, id);
                 }
                 _ => {}
             }
