@@ -8,7 +8,7 @@ mod sources;
 mod values;
 
 use std::{
-    net::{IpAddr, SocketAddr, UdpSocket},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
     path::PathBuf,
     time::Duration,
 };
@@ -48,9 +48,11 @@ model::declare_settings! {
         /// [encrypts it](../recipes/encryption-at-rest.md): 64 hexadecimal digits. For a rotation,
         /// the second line has the old key [default: the systemd credential `data-key`, if it
         /// exists]
-        pub(crate) data_key: Option<DataKey> = optional(Node, values::data_key()).named("data_key_file"),
+        pub(crate) data_key: Option<DataKey> =
+            optional(Node, values::data_key()).named("data_key_file"),
         /// Name of the node in messages and lists [default: the host's name]
-        pub(crate) name: String = optional(Node, text("NAME")).map(|name| name.unwrap_or_else(host_name)),
+        pub(crate) name: String =
+            optional(Node, text("NAME")).map(|name| name.unwrap_or_else(host_name)),
         /// Address for clients, without TLS
         pub(crate) proxy: SocketAddr = setting(Node, values::address(8080), "0.0.0.0:8080"),
         /// Address for clients with [TLS](tls.md), over HTTP/2 and HTTP/1.1
@@ -83,7 +85,8 @@ model::declare_settings! {
         /// Keys that rate limits, quotas and concurrency limits count at the same time, 1,000 to
         /// 16,777,216. With more, the least used ones are forgotten. A key in use needs 200 to 850
         /// bytes
-        pub(crate) rate_limit_keys: usize = setting(Memory, number_in(1_000..=16_777_216), "262144"),
+        pub(crate) rate_limit_keys: usize =
+            setting(Memory, number_in(1_000..=16_777_216), "262144"),
         pub(crate) options: gateway_proxy::Options = group(),
         pub(crate) limits: gateway_proxy::Limits = group(),
         /// How long the node continues to accept connections after a SIGTERM, while `/readyz`
@@ -116,17 +119,20 @@ model::declare_settings! {
         pub(crate) log: String = setting(Logs, values::log_filter(), LOG),
         /// Format of the log and the access log: `text` or `json`. The log goes to stderr
         pub(crate) log_json: bool =
-            setting(Logs, one_of("LOG_FORMAT", &[("text", false), ("json", true)]), "text").named("log_format"),
+            setting(Logs, one_of("LOG_FORMAT", &[("text", false), ("json", true)]), "text")
+                .named("log_format"),
         /// Where to write a line for each request and each TCP connection: `off`, `stdout`,
         /// `stderr`, or a file to append to. Routes can
         /// [override this](../recipes/logs.md#access-log)
-        pub(crate) access_log: Option<Destination> = setting(Logs, values::log_destination(), "off"),
+        pub(crate) access_log: Option<Destination> =
+            setting(Logs, values::log_destination(), "off"),
         /// What a node with an empty data directory does: `auto`
         /// [finds the others](#peer-discovery), `init` forms a cluster, `join` joins
         /// one, `none` waits for `gwctl` [default: `none`]
         pub(crate) bootstrap: Bootstrap = setting(Forming, Bootstrap::parser(), "none"),
         /// For `auto` and `join`: `HOST:PORT` of the first nodes, with commas between them
-        pub(crate) join: Vec<String> = optional(Forming, values::addresses()).map(Option::unwrap_or_default),
+        pub(crate) join: Vec<String> =
+            optional(Forming, values::addresses()).map(Option::unwrap_or_default),
         /// File with a secret of at least 32 characters, for `auto` and `join`. With it, anyone can
         /// add a node
         pub(crate) join_secret: Option<JoinSecret> =
@@ -138,7 +144,8 @@ model::declare_settings! {
         pub(crate) admin_token_file: Option<PathBuf> = optional(Forming, values::token_file()),
         /// The maximum number of [voters](#voters): `3`, `5` or `7`. The highest value that a
         /// member sets counts [default: 3 if `cluster_size` is below 5, and else 5]
-        pub(crate) voters_max: Option<u32> = optional(Forming, one_of("3|5|7", &[("3", 3_u32), ("5", 5), ("7", 7)])),
+        pub(crate) voters_max: Option<u32> =
+            optional(Forming, one_of("3|5|7", &[("3", 3_u32), ("5", 5), ("7", 7)])),
         /// With `off`, the node serves clients, but never votes or leads
         pub(crate) may_vote: bool = setting(Forming, switch(), "on"),
         /// How long a node must be up to date before it votes, unless it replaces a lost voter. The
@@ -180,19 +187,21 @@ impl Settings {
 
     /// Returns the settings that decide who votes, for this node's entry in the list of members.
     pub(crate) fn voting(&self) -> Voting {
+        let default_voters_max = match self.cluster_size {
+            Some(..5) => Some(3),
+            _ => None,
+        };
         Voting {
             zone: self.options.zone.clone().unwrap_or_default(),
             never_votes: !self.may_vote,
-            voters_max: self
-                .voters_max
-                .or(self.cluster_size.filter(|size| *size < 5).map(|_| 3)),
+            voters_max: self.voters_max.or(default_voters_max),
         }
     }
 
     /// Checks the constraints that involve several settings.
     fn check(&self, reader: &mut Reader) {
-        for (at, (name, _)) in self.tcp.iter().enumerate() {
-            if self.tcp[..at].iter().any(|(other, _)| other == name) {
+        for (index, (name, _)) in self.tcp.iter().enumerate() {
+            if self.tcp[..index].iter().any(|(earlier, _)| earlier == name) {
                 reader.reject(
                     "tcp",
                     format!("there are two listeners with the name {name}"),
@@ -203,10 +212,8 @@ impl Settings {
         if self.cluster_size.is_some() && self.remove_after < Duration::from_secs(5) {
             reader.reject("remove_after", "must be at least 5s");
         }
-        if self
-            .data_key
-            .as_ref()
-            .is_some_and(|key| key.is_inside(&self.data))
+        if let Some(key) = &self.data_key
+            && key.is_inside(&self.data)
         {
             reader.reject(
                 "data_key_file",
@@ -215,7 +222,12 @@ impl Settings {
         }
 
         self.check_backups(reader);
+        self.check_bootstrap(reader);
+    }
+
+    fn check_bootstrap(&self, reader: &mut Reader) {
         let has_secret = self.join_secret.is_some();
+        let has_credential = has_secret || self.join_token_file.is_some();
         match self.bootstrap {
             Bootstrap::Auto if self.join.is_empty() || !has_secret => {
                 reader.reject(
@@ -223,9 +235,7 @@ impl Settings {
                     "auto needs join (HOST:PORT of the first nodes) and join_secret_file",
                 );
             }
-            Bootstrap::Join
-                if self.join.is_empty() || (!has_secret && self.join_token_file.is_none()) =>
-            {
+            Bootstrap::Join if self.join.is_empty() || !has_credential => {
                 let reason = "join needs join (a member's HOST:PORT), and join_token_file or \
                               join_secret_file";
                 reader.reject("bootstrap", reason);
@@ -241,17 +251,19 @@ impl Settings {
         if self.backup_every < Duration::from_secs(1) {
             reader.reject("backup_every", "must be at least 1s");
         }
+
         let has_keys = reader
             .input
             .get("backup_encrypt_to")
             .is_some_and(|keys| !keys.is_empty());
-        match (self.backup_dir.is_some(), has_keys) {
-            (true, false) => reader.reject(
+        if self.backup_dir.is_some() && !has_keys {
+            reader.reject(
                 "backup_encrypt_to",
                 "backup_dir needs a public key from `age-keygen`",
-            ),
-            (false, true) => reader.reject("backup_encrypt_to", "only works with backup_dir"),
-            _ => {}
+            );
+        }
+        if self.backup_dir.is_none() && has_keys {
+            reader.reject("backup_encrypt_to", "only works with backup_dir");
         }
 
         if !self.backup_encrypt_to.is_empty()
@@ -263,47 +275,47 @@ impl Settings {
 
     /// Derives the advertised addresses that are not set from the addresses of the listeners.
     fn derive_addresses(&mut self) {
-        let peer = self.peer;
-        let admin = self.admin;
         if self.advertise.is_none() {
-            let is_dialable = !peer.ip().is_unspecified() && peer.port() != 0;
-            let towards_nodes = || {
-                self.join
-                    .iter()
-                    .find_map(|node| address_towards(node.parse().ok()?))
-            };
-            let address = if is_dialable {
-                Some(peer)
-            } else {
-                towards_nodes().map(|ip| (ip, peer.port()).into())
-            };
-            self.advertise = address.map(|address| address.to_string());
+            self.advertise = self.default_advertise().map(|address| address.to_string());
+        }
+        if self.admin_advertise.is_empty() {
+            self.admin_advertise = self.default_admin_advertise();
+        }
+    }
+
+    fn default_advertise(&self) -> Option<SocketAddr> {
+        let is_dialable = !self.peer.ip().is_unspecified() && self.peer.port() != 0;
+        if is_dialable {
+            return Some(self.peer);
         }
 
-        if self.admin_advertise.is_empty() {
-            self.admin_advertise = match self
-                .advertise
-                .as_deref()
-                .and_then(|address| address.rsplit_once(':'))
-            {
-                Some((host, _)) if admin.ip().is_unspecified() => {
-                    format!("{host}:{}", admin.port())
-                }
-                _ => admin.to_string(),
-            };
+        let ip = self
+            .join
+            .iter()
+            .find_map(|node| address_towards(node.parse().ok()?))?;
+        Some(SocketAddr::new(ip, self.peer.port()))
+    }
+
+    fn default_admin_advertise(&self) -> String {
+        if self.admin.ip().is_unspecified()
+            && let Some(advertise) = &self.advertise
+            && let Some((host, _)) = advertise.rsplit_once(':')
+        {
+            return format!("{host}:{}", self.admin.port());
         }
+        self.admin.to_string()
     }
 }
 
-/// Returns the local IP address that routes to `other`. Sends no packets.
-pub(crate) fn address_towards(other: SocketAddr) -> Option<IpAddr> {
-    let any: IpAddr = if other.is_ipv4() {
-        [0; 4].into()
+/// Returns the local IP address that routes to `remote`. Sends no packets.
+pub(crate) fn address_towards(remote: SocketAddr) -> Option<IpAddr> {
+    let any: IpAddr = if remote.is_ipv4() {
+        Ipv4Addr::UNSPECIFIED.into()
     } else {
-        [0; 16].into()
+        Ipv6Addr::UNSPECIFIED.into()
     };
     let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect(other).ok()?;
+    socket.connect(remote).ok()?;
     socket.local_addr().ok().map(|own| own.ip())
 }
 

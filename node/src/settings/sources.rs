@@ -13,6 +13,7 @@ use super::Settings;
 /// its certificates.
 const ACME_PROXY: &str = "acme_proxy";
 const ACME_PROXY_ERROR: &str = "was replaced: write http_proxy instead";
+const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// A setting with its names on the command line and in the environment.
 struct Declared {
@@ -21,17 +22,41 @@ struct Declared {
     variable: String,
 }
 
+impl Declared {
+    fn new(setting: Declaration) -> Self {
+        Self {
+            flag: setting.name.replace('_', "-"),
+            variable: format!("PHALANX_{}", setting.name.to_uppercase()),
+            setting,
+        }
+    }
+
+    fn to_arg(&'static self) -> Arg {
+        let setting = &self.setting;
+        let action = if setting.is_list {
+            ArgAction::Append
+        } else {
+            ArgAction::Set
+        };
+        Arg::new(setting.name)
+            .long(self.flag.as_str())
+            .env(self.variable.as_str())
+            // The URL of a proxy may contain a password.
+            .hide_env_values(true)
+            .value_name(setting.value_name)
+            .help(&setting.help)
+            .help_heading(setting.heading.as_str())
+            .action(action)
+            .value_delimiter(setting.is_list.then_some(','))
+    }
+}
+
 /// All settings, in the order of `--help`.
 static DECLARED: LazyLock<Vec<Declared>> = LazyLock::new(|| {
     let mut reader = Reader::default();
     Settings::read(&mut reader);
     reader.declarations.sort_by_key(|setting| setting.heading);
-    let add_names = |setting: Declaration| Declared {
-        flag: setting.name.replace('_', "-"),
-        variable: format!("PHALANX_{}", setting.name.to_uppercase()),
-        setting,
-    };
-    reader.declarations.into_iter().map(add_names).collect()
+    reader.declarations.into_iter().map(Declared::new).collect()
 });
 
 /// The settings that the user has set, before they are checked.
@@ -82,6 +107,7 @@ impl RawSettings {
         if let Some(file) = systemd_credential("data-key") {
             self = self.or("data_key_file", &file);
         }
+
         let mut reader = Reader {
             input: self.input,
             errors: self.errors,
@@ -93,6 +119,7 @@ impl RawSettings {
             "the settings are wrong:\n  {}",
             reader.errors.join("\n  ")
         );
+
         settings.derive_addresses();
         Ok(settings)
     }
@@ -105,13 +132,13 @@ fn systemd_credential(name: &str) -> Option<String> {
 }
 
 fn read_file(path: &Path) -> anyhow::Result<toml::Table> {
-    let text = match path == Path::new("-") {
-        true => std::io::read_to_string(std::io::stdin())?,
-        false => std::fs::read_to_string(path)?,
+    let text = if path == Path::new("-") {
+        std::io::read_to_string(std::io::stdin())?
+    } else {
+        std::fs::read_to_string(path)?
     };
-    Ok(toml::from_str(
-        text.strip_prefix('\u{feff}').unwrap_or(&text),
-    )?)
+    let text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&text);
+    Ok(toml::from_str(text)?)
 }
 
 /// Returns the name and the raw values of a setting in the file.
@@ -119,19 +146,17 @@ fn read_entry(key: &str, value: Value) -> Result<(&'static str, Vec<String>), St
     if key == ACME_PROXY {
         return Err(ACME_PROXY_ERROR.to_owned());
     }
+
     let settings = || DECLARED.iter().map(|declared| &declared.setting);
-    let setting = settings()
-        .find(|setting| setting.name == key)
-        .ok_or_else(|| {
-            model::document::unknown_field(
-                key,
-                &settings().map(|setting| setting.name).collect::<Vec<_>>(),
-            )
-        })?;
-    let values = match (setting.is_list, value) {
-        (true, Value::Array(values)) => values,
-        (true, _) => return Err("must be a list".to_owned()),
-        (false, value) => vec![value],
+    let Some(setting) = settings().find(|setting| setting.name == key) else {
+        let names: Vec<_> = settings().map(|setting| setting.name).collect();
+        return Err(model::document::unknown_field(key, &names));
+    };
+
+    let values = match value {
+        value if !setting.is_list => vec![value],
+        Value::Array(values) => values,
+        _ => return Err("must be a list".to_owned()),
     };
     let texts = values.into_iter().map(|value| match value {
         Value::String(text) => Ok(text),
@@ -150,28 +175,9 @@ impl clap::Args for RawSettings {
             .long("acme-proxy")
             .env("PHALANX_ACME_PROXY")
             .hide(true);
-        command.arg(replaced).args(DECLARED.iter().map(
-            |Declared {
-                 setting,
-                 flag,
-                 variable,
-             }| {
-                Arg::new(setting.name)
-                    .long(flag.as_str())
-                    .env(variable.as_str())
-                    // The URL of a proxy may contain a password.
-                    .hide_env_values(true)
-                    .value_name(setting.value_name)
-                    .help(&setting.help)
-                    .help_heading(setting.heading.as_str())
-                    .action(if setting.is_list {
-                        ArgAction::Append
-                    } else {
-                        ArgAction::Set
-                    })
-                    .value_delimiter(setting.is_list.then_some(','))
-            },
-        ))
+        command
+            .arg(replaced)
+            .args(DECLARED.iter().map(Declared::to_arg))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -181,16 +187,16 @@ impl clap::Args for RawSettings {
 
 impl clap::FromArgMatches for RawSettings {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let names = DECLARED.iter().map(|declared| declared.setting.name);
-        let input = names
-            .filter_map(|name| Some((name, matches.get_many::<String>(name)?.cloned().collect())));
-        let error = matches
-            .contains_id(ACME_PROXY)
-            .then(|| format!("{ACME_PROXY}: {ACME_PROXY_ERROR}"));
-        Ok(Self {
-            input: input.collect(),
-            errors: error.into_iter().collect(),
-        })
+        let mut raw = Self::default();
+        for Declared { setting, .. } in &*DECLARED {
+            if let Some(values) = matches.get_many::<String>(setting.name) {
+                raw.input.insert(setting.name, values.cloned().collect());
+            }
+        }
+        if matches.contains_id(ACME_PROXY) {
+            raw.errors.push(format!("{ACME_PROXY}: {ACME_PROXY_ERROR}"));
+        }
+        Ok(raw)
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

@@ -35,7 +35,8 @@ fn assert_errors(given: RawSettings, expected: &[&str]) {
 fn all_errors_are_reported_together() {
     let given = flags(
         "--proxy nowhere --proxy-tls 8443 --tcp nowhere,proxy-tls=127.0.0.1:1 --tcp A=127.0.0.1:1
-         --http2-plain yes --title-case-headers yes --tls-tickets maybe --proxy-protocol v2 --grace soon
+         --http2-plain yes --title-case-headers yes --tls-tickets maybe --proxy-protocol v2
+         --grace soon
          --advertise 0.0.0.0:1 --bootstrap magic --log-format xml --log raft=loud --workers 1048576
          --rate-limit-keys 1 --dns-servers ns1 --trusted-proxies 10.0.0.0/33
          --trusted-identity-proxies auth.internal --head-bytes-max 1 --header-timeout 1ms

@@ -61,12 +61,8 @@ impl Bootstrap {
 pub(super) fn data_dir() -> Parser<PathBuf> {
     path("DIR").and_then(|data| {
         let length = data.as_os_str().len();
-        match data
-            .join(SOCKET_FILE)
-            .as_os_str()
-            .len()
-            .saturating_sub(SOCKET_PATH_BYTES_MAX)
-        {
+        let socket_length = data.join(SOCKET_FILE).as_os_str().len();
+        match socket_length.saturating_sub(SOCKET_PATH_BYTES_MAX) {
             0 => Ok(data),
             excess => Err(format!(
                 "the path has {length} bytes, and may have {}, because the node's admin socket is \
@@ -87,20 +83,22 @@ pub(super) fn address(usual_port: u16) -> Parser<SocketAddr> {
 
 /// A listener for TCP routes, such as `postgres=0.0.0.0:5432`.
 pub(super) fn tcp_listener() -> Parser<(Name, SocketAddr)> {
-    Parser::new("NAME=ADDR:PORT", |text| {
-        let parts = text.split_once('=');
-        match parts.and_then(|(name, address)| {
-            Some((Name::new(name.trim()).ok()?, address.trim().parse().ok()?))
-        }) {
-            None => Err(format!(
-                "{text:?} is not NAME=ADDRESS:PORT, for example postgres=0.0.0.0:5432"
-            )),
-            Some((name, _)) if name.as_str() == PROXY_TLS => {
-                Err(format!("{name} is reserved for the listener of proxy_tls"))
-            }
-            Some(listener) => Ok(listener),
+    Parser::new("NAME=ADDR:PORT", |text| match parse_tcp_listener(text) {
+        None => Err(format!(
+            "{text:?} is not NAME=ADDRESS:PORT, for example postgres=0.0.0.0:5432"
+        )),
+        Some((name, _)) if name.as_str() == PROXY_TLS => {
+            Err(format!("{name} is reserved for the listener of proxy_tls"))
         }
+        Some(listener) => Ok(listener),
     })
+}
+
+fn parse_tcp_listener(text: &str) -> Option<(Name, SocketAddr)> {
+    let (name, address) = text.split_once('=')?;
+    let name = Name::new(name.trim()).ok()?;
+    let address = address.trim().parse().ok()?;
+    Some((name, address))
 }
 
 /// A `HOST:PORT` to which other machines can connect.
@@ -111,11 +109,8 @@ pub(super) fn reachable_address() -> Parser<String> {
 /// A comma-separated list of addresses.
 pub(super) fn addresses() -> Parser<Vec<String>> {
     Parser::new("HOST:PORT", |text| {
-        Ok::<_, Infallible>(
-            text.split(',')
-                .map(|address| address.trim().to_owned())
-                .collect(),
-        )
+        let addresses = text.split(',').map(|address| address.trim().to_owned());
+        Ok::<_, Infallible>(addresses.collect())
     })
 }
 
@@ -126,12 +121,13 @@ pub(super) fn object_name() -> Parser<Name> {
 }
 
 pub(super) fn takeover_after() -> Parser<Duration> {
-    duration().and_then(
-        |time: Duration| match (TIMEOUT..=TIMEOUT_MAX).contains(&time) {
-            true => Ok(time),
-            false => Err(format!("must be {TIMEOUT:?} to {TIMEOUT_MAX:?}")),
-        },
-    )
+    duration().and_then(|time: Duration| {
+        if (TIMEOUT..=TIMEOUT_MAX).contains(&time) {
+            Ok(time)
+        } else {
+            Err(format!("must be {TIMEOUT:?} to {TIMEOUT_MAX:?}"))
+        }
+    })
 }
 
 pub(super) fn traffic_disk() -> Parser<u64> {
@@ -186,9 +182,12 @@ pub(super) fn data_key() -> Parser<DataKey> {
 }
 
 pub(super) fn token_file() -> Parser<PathBuf> {
-    path("FILE").and_then(|file| match file == Path::new("-") {
-        true => Err("must be a file, not `-`".to_owned()),
-        false => Ok(file),
+    path("FILE").and_then(|file| {
+        if file == Path::new("-") {
+            Err("must be a file, not `-`".to_owned())
+        } else {
+            Ok(file)
+        }
     })
 }
 

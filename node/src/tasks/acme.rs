@@ -47,7 +47,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// The time between the starts of two jobs. Let's Encrypt allows 20 nonces a second.
 const START_INTERVAL: Duration = Duration::from_millis(100);
 /// The lifetime of the placeholder certificate that is served until the real one is issued.
-const PROVISIONAL_S: u64 = 3 * 86_400;
+const PROVISIONAL_LIFETIME: Duration = Duration::from_secs(3 * 86_400);
 
 /// Adds the responders with which this node takes part in the orders of the leader.
 pub(crate) fn add_responders(
@@ -71,9 +71,11 @@ pub(crate) async fn order_and_renew(handles: Handles) {
     loop {
         let term = consensus.status().leading_term();
         // A new leader may not have applied the last attempts and waits yet.
-        if term.is_some() && term != caught_up_in && consensus.read_barrier(INTERVAL).await.is_ok()
-        {
-            caught_up_in = term;
+        if term.is_some() && term != caught_up_in {
+            let barrier = consensus.read_barrier(INTERVAL).await;
+            if barrier.is_ok() {
+                caught_up_in = term;
+            }
         }
 
         // In this order, the config has each certificate that an order names.
@@ -81,9 +83,8 @@ pub(crate) async fn order_and_renew(handles: Handles) {
         let config = configs.borrow_and_update().clone();
         if term.is_some() && term == caught_up_in {
             schedule.update(&config);
-            if let Some((job, cancel)) =
-                schedule.start_next(&state.orders, Timestamp::now().as_secs())
-            {
+            let now_s = Timestamp::now().as_secs();
+            if let Some((job, cancel)) = schedule.start_next(&state.orders, now_s) {
                 jobs.spawn(run(handles.clone(), accounts.clone(), job, cancel));
                 tokio::time::sleep(START_INTERVAL).await;
                 while let Some(Ok((id, advice))) = jobs.try_join_next() {
@@ -98,7 +99,7 @@ pub(crate) async fn order_and_renew(handles: Handles) {
         drop(config);
         let certificates_changed = async {
             configs
-                .wait_for(|now| !now.certificates.ptr_eq(&certificates))
+                .wait_for(|config| !config.certificates.ptr_eq(&certificates))
                 .await
                 .is_ok()
         };
@@ -131,10 +132,9 @@ async fn run(
         }
         None
     });
-    let advice = match cancel
-        .run_until_cancelled(panics::catch_future(working))
-        .await
-    {
+
+    let guarded = panics::catch_future(working);
+    let advice = match cancel.run_until_cancelled(guarded).await {
         Some(Ok(advice)) => advice,
         Some(Err(panic)) => {
             panic.report(panics::Operation::Background);
@@ -155,9 +155,11 @@ pub(crate) fn provisional(hosts: &[String]) -> anyhow::Result<(String, String)> 
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, PROVISIONAL_NAME);
     params.distinguished_name = name;
+
     let now = std::time::UNIX_EPOCH + base::clock::unix_time();
     params.not_before = now.into();
-    params.not_after = (now + Duration::from_secs(PROVISIONAL_S)).into();
+    params.not_after = (now + PROVISIONAL_LIFETIME).into();
+
     let key = KeyPair::generate()?;
     Ok((params.self_signed(&key)?.pem(), key.serialize_pem()))
 }

@@ -35,14 +35,16 @@ impl Accounts {
         let mut created = slot.lock().await;
         let config = session.handles.cluster.config();
 
-        // The other stored accounts are probably gone as well.
-        let stored = || find_stored(&config, acme).filter(|_| gone.is_none());
-        if let Some(known) = created
-            .clone()
-            .filter(|known| Some(known) != gone)
-            .or_else(stored)
+        if let Some(credentials) = &*created
+            && Some(credentials) != gone
         {
-            return Ok(known);
+            return Ok(credentials.clone());
+        }
+        // If an account is gone, the other stored accounts are probably gone as well.
+        if gone.is_none()
+            && let Some(credentials) = find_stored(&config, acme)
+        {
+            return Ok(credentials);
         }
 
         let contact = contact(acme);
@@ -64,7 +66,7 @@ impl Accounts {
 
     fn slot(&self, acme: &Acme) -> Slot {
         let mut slots = self.0.lock();
-        if let Some((_, slot)) = slots.iter().find(|(of, _)| of == acme) {
+        if let Some((_, slot)) = slots.iter().find(|(settings, _)| settings == acme) {
             return slot.clone();
         }
         let slot = Slot::default();
@@ -75,13 +77,12 @@ impl Accounts {
 
 /// Returns the account of the certificate with these settings that has changed last.
 fn find_stored(config: &Config, acme: &Acme) -> Option<Credentials> {
-    let same = config
+    config
         .certificates
         .values()
-        .filter(|entry| entry.spec.acme.as_ref() == Some(acme));
-    let stored = same.filter_map(|entry| Some((entry.changed, entry.spec.acme_account.as_ref()?)));
-    let usable = stored.filter(|(_, credentials)| is_at(credentials, acme));
-    usable
+        .filter(|entry| entry.spec.acme.as_ref() == Some(acme))
+        .filter_map(|entry| Some((entry.changed, entry.spec.acme_account.as_ref()?)))
+        .filter(|(_, credentials)| is_at(credentials, acme))
         .max_by_key(|(changed, _)| *changed)
         .map(|(_, credentials)| credentials.clone())
 }
@@ -92,10 +93,9 @@ pub(super) async fn open(
     scope: Scope<'_>,
     credentials: &Credentials,
 ) -> anyhow::Result<Account> {
-    Ok(session
-        .builder(scope)
-        .from_credentials(serde_json::from_str(&credentials.0)?)
-        .await?)
+    let builder = session.builder(scope);
+    let credentials = serde_json::from_str(&credentials.0)?;
+    Ok(builder.from_credentials(credentials).await?)
 }
 
 /// Sends the contact, which an admin may have changed. A refusal must not block the order.
@@ -111,6 +111,31 @@ pub(super) async fn update_contact(account: &Account, acme: &Acme) -> Result<(),
     Ok(())
 }
 
+/// An account of the config, with the certificates that share it.
+struct StoredAccount<'a> {
+    /// `None` if the account must stay active.
+    acme: Option<&'a Acme>,
+    certificates: Vec<Name>,
+}
+
+/// Returns the accounts of the config, by their credentials.
+fn stored_accounts(config: &Config) -> BTreeMap<&str, StoredAccount<'_>> {
+    let mut accounts = BTreeMap::new();
+    for (name, entry) in &config.certificates {
+        let Some(Secret(credentials)) = &entry.spec.acme_account else {
+            continue;
+        };
+        let acme = entry.spec.acme.as_ref();
+        let empty = StoredAccount {
+            acme: acme.filter(|acme| acme.external_account.is_none()),
+            certificates: Vec::new(),
+        };
+        let account = accounts.entry(credentials.as_str()).or_insert(empty);
+        account.certificates.push(name.clone());
+    }
+    accounts
+}
+
 /// Deactivates the stored accounts at their authorities, because their keys may be compromised (RFC
 /// 8555, section 7.3.6). The next order creates a new account. Returns the certificates whose
 /// accounts are still active at `deadline`.
@@ -122,24 +147,8 @@ pub(crate) async fn deactivate_accounts(
     config: &Config,
     deadline: Instant,
 ) -> Vec<Name> {
-    let mut accounts = BTreeMap::<&str, (Option<&Acme>, Vec<Name>)>::new();
-    for (name, entry) in &config.certificates {
-        if let Some(credentials) = &entry.spec.acme_account {
-            let acme = entry
-                .spec
-                .acme
-                .as_ref()
-                .filter(|acme| acme.external_account.is_none());
-            accounts
-                .entry(&credentials.0)
-                .or_insert((acme, Vec::new()))
-                .1
-                .push(name.clone());
-        }
-    }
-
     let mut deactivations = Vec::new();
-    for (credentials, (acme, certificates)) in accounts {
+    for (credentials, StoredAccount { acme, certificates }) in stored_accounts(config) {
         deactivations.push(async move {
             let Some(acme) = acme else {
                 return certificates;
@@ -192,8 +201,8 @@ pub(super) fn is_account_gone(error: &Error) -> bool {
 
 /// True if the account is at this authority.
 pub(super) fn is_at(credentials: &Credentials, acme: &Acme) -> bool {
-    let read = serde_json::from_str::<Value>(&credentials.0);
-    read.is_ok_and(|credentials| credentials["directory"] == acme.directory.as_str())
+    serde_json::from_str::<Value>(&credentials.0)
+        .is_ok_and(|credentials| credentials["directory"] == acme.directory.as_str())
 }
 
 /// Returns the key for the external account binding (EAB) of a new account.
@@ -208,18 +217,11 @@ fn external_key(config: &Config, acme: &Acme) -> anyhow::Result<Option<ExternalA
         .with_context(|| format!("there is no secret {name}"))?;
 
     // Normalize the key, because authorities differ in Base64 alphabet and padding.
-    let text = secret
-        .spec
-        .value
-        .0
-        .trim()
-        .trim_end_matches('=')
-        .replace('+', "-")
-        .replace('/', "_");
+    let unpadded = secret.spec.value.0.trim().trim_end_matches('=');
+    let text = unpadded.replace('+', "-").replace('/', "_");
 
     // Discard the decoder's error, which would reveal a byte of the secret.
-    let key = URL_SAFE_NO_PAD.decode(text).ok();
-    let key = key.with_context(|| {
+    let key = URL_SAFE_NO_PAD.decode(text).ok().with_context(|| {
         format!("secret {name} is not in Base64: store the HMAC key of the authority")
     })?;
     Ok(Some(ExternalAccountKey::new(account.key_id.clone(), &key)))

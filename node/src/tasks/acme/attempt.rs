@@ -43,20 +43,23 @@ pub(super) async fn run(
     order.attempts = order.attempts.saturating_add(1);
     let backoff_s = backoff_s(order.attempts, target.lifetime_s);
     order.retry_at_s = Timestamp::now().as_secs() + backoff_s;
-    handles
-        .record(OrderChange::Put {
-            name: name.clone(),
-            order: order.clone(),
-        })
-        .await?;
+    let begun = OrderChange::Put {
+        name: name.clone(),
+        order: order.clone(),
+    };
+    handles.record(begun).await?;
 
     let Err(error) = replace(&session, accounts, target, &mut order).await else {
         return handles.consensus.read_barrier(COMMIT_TIMEOUT).await;
     };
-    // Try the other challenge next, because one of the two ports may be blocked.
-    order.uses_tls ^= !error
+
+    let is_unavailable = error
         .downcast_ref::<instant_acme::Error>()
         .is_some_and(session::is_unavailable);
+    if !is_unavailable {
+        // Try the other challenge next, because the port of this challenge may be blocked.
+        order.uses_tls = !order.uses_tls;
+    }
 
     let mut error = format!("{error:#}");
     let now_s = Timestamp::now().as_secs();
@@ -68,18 +71,19 @@ pub(super) async fn run(
     );
 
     // Another leader may have replaced the certificate in the meantime.
-    if Target::find(&handles.cluster.config(), name).is_none_or(|now| now.leaf != order.leaf) {
+    let current = Target::find(&handles.cluster.config(), name);
+    if current.is_none_or(|current| current.leaf != order.leaf) {
         return Ok(());
     }
+
     error.truncate(error.floor_char_boundary(ERROR_BYTES_MAX));
     order.error = Some(error);
     order.retry_at_s = now_s + backoff_s;
-    handles
-        .record(OrderChange::Put {
-            name: name.clone(),
-            order,
-        })
-        .await
+    let failed = OrderChange::Put {
+        name: name.clone(),
+        order,
+    };
+    handles.record(failed).await
 }
 
 /// Orders and stores a certificate. If the new one is due already, `order` continues with it.
@@ -106,10 +110,7 @@ async fn replace(
 
     // Keep the certificate until it is stored, because the authority limits duplicates.
     while let Err(error) = store(handles, target, &issued).await {
-        if matches!(
-            error.downcast_ref::<raft::Error>(),
-            Some(raft::Error::Invalid(_))
-        ) {
+        if let Some(raft::Error::Invalid(_)) = error.downcast_ref::<raft::Error>() {
             return Err(error);
         }
         tracing::warn!(
@@ -143,10 +144,12 @@ async fn replace(
 async fn store(handles: &Handles, target: &Target, issued: &Issued) -> anyhow::Result<()> {
     let config = handles.cluster.config();
     let name = &target.name;
-    let is_same = |now: &Target| now.leaf == target.leaf && now.settings == target.settings;
-    let Some(now) = Target::find(&config, name).filter(is_same) else {
+    let Some(current) = Target::find(&config, name) else {
         return Ok(());
     };
+    if current.leaf != target.leaf || current.settings != target.settings {
+        return Ok(());
+    }
 
     let Issued {
         chain,
@@ -157,7 +160,7 @@ async fn store(handles: &Handles, target: &Target, issued: &Issued) -> anyhow::R
         chain,
         key,
         acme_account: Some(account),
-        ..Certificate::clone(&now.spec)
+        ..Certificate::clone(&current.spec)
     };
     let doc = document::canonical(&serde_json::to_value(&spec)?);
     let changed = config.certificates.get(name).map(|entry| entry.changed);
@@ -175,6 +178,7 @@ async fn store(handles: &Handles, target: &Target, issued: &Issued) -> anyhow::R
         author: AUTHOR.to_owned(),
         ..Edit::default()
     };
+
     let outcome = handles
         .consensus
         .change(edit, COMMIT_TIMEOUT)
@@ -184,6 +188,7 @@ async fn store(handles: &Handles, target: &Target, issued: &Issued) -> anyhow::R
         !matches!(outcome, Outcome::Conflict(_)),
         "the config has changed in the meantime"
     );
+
     handles
         .consensus
         .read_barrier(COMMIT_TIMEOUT)
