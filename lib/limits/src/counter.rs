@@ -348,7 +348,7 @@ impl Counter {
         }
     }
 
-    /// Takes a cost out of one of this node's entries, unless the entry has expired.
+    /// Subtracts a cost from a local entry, unless the entry has expired.
     fn subtract(&mut self, id: EntryId, cost: u32) {
         if cost == 0 {
             return;
@@ -364,7 +364,7 @@ impl Counter {
         self.merge_local(entry);
     }
 
-    /// Stores a new version of one of this node's entries, and marks it for the next push.
+    /// Stores a new version of a local entry, and marks it for the next push.
     pub(crate) fn merge_local(&mut self, entry: Entry) {
         let used_before = self.log.used();
         self.log.merge(entry);

@@ -195,7 +195,7 @@ impl Limiter {
         self.settle_in(receipt, cost, self.context(now));
     }
 
-    /// Makes the cost of an admitted request final, as it is.
+    /// Makes the cost of an admitted request final, without changing the cost.
     pub fn confirm(&self, receipt: Receipt) {
         if receipt.entry.kind() == Kind::Hold {
             self.settle_in(receipt, receipt.request.cost, self.context_of(receipt));

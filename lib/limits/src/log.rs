@@ -18,7 +18,7 @@ pub(crate) enum Kind {
     Hold,
 }
 
-/// Identifies an entry among those of its node. The lowest bit is its [`Kind`].
+/// Identifies an entry among the entries of its node. The lowest bit is its [`Kind`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EntryId(u32);
 

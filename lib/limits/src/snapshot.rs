@@ -79,7 +79,7 @@ impl Limiter {
 
     fn restore_record(&self, node: Node, record: &Record, taken_at: Timestamp, context: Context) {
         if record.rule.has_long_window() {
-            // The entries of a window belong to a node, and not to one of its processes.
+            // The entries of a window belong to a node, and not to a single process.
             let from = Process {
                 node,
                 started_at: Timestamp::EPOCH,

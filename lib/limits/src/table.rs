@@ -33,7 +33,7 @@ pub struct Evictions {
     pub keys: u64,
     /// When keys were last evicted. The Unix epoch if none were.
     pub last_at: Timestamp,
-    /// The policy that had the most keys then.
+    /// The policy that had the largest number of keys at that time.
     pub policy: PolicyId,
 }
 
@@ -147,7 +147,7 @@ impl Shard {
         });
     }
 
-    /// Returns all keys, first the least used ones of the policy that takes the most room.
+    /// Returns all keys, first the least used keys of the policy that takes the most room.
     fn eviction_order(&self) -> Vec<Candidate> {
         let mut candidates = Vec::with_capacity(self.counters.len());
         for (key, counter) in &self.counters {

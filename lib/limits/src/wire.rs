@@ -126,8 +126,8 @@ impl Record {
         }
     }
 
-    /// Returns the entries as those of the process `from`. `sent_at` is the time of the record by
-    /// the clock of its sender.
+    /// Returns the entries, attributed to the process `from`. `sent_at` is the time of the record
+    /// by the clock of its sender.
     ///
     /// A receiver whose clock is behind can't see how long the record has travelled, so it counts
     /// the entries longer by that time.

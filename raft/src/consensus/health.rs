@@ -39,7 +39,7 @@ use crate::{
 
 /// How long a report is valid. A member with a fault sends one every second.
 const REPORT_LIFETIME: Duration = Duration::from_secs(10);
-/// From this delay of its disk on, a leader compares the disk with those of the other voters.
+/// From this disk delay on, a leader compares its disk with the disks of the other voters.
 const SLOW_AFTER: Duration = Duration::from_secs(1);
 
 /// The reason why this node knows that it does not serve the cluster's config.
@@ -153,7 +153,7 @@ impl Consensus {
     }
 
     /// Returns why a member, which may be this node, can't store changes although it runs. Returns
-    /// `None` for a member that is healthy, and for one that is down.
+    /// `None` for a member that is healthy or down.
     pub fn fault(&self, node: NodeId) -> Option<Fault> {
         if node == self.identity().node_id {
             return self.assess().fault;

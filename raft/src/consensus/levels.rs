@@ -43,7 +43,7 @@ impl Levels {
         self.levels.lock().insert(node, level);
     }
 
-    /// Removes all entries except those of members and of this node.
+    /// Keeps only the entries of members and of this node.
     pub(crate) fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
         self.levels
             .lock()

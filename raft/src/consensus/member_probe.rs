@@ -222,7 +222,7 @@ async fn ask_these(consensus: &Consensus, mut asked: Vec<NodeId>) -> ProbeResult
     }
 }
 
-/// Reads a member's answer, which leaves out the lists if they equal those of this node.
+/// Reads a member's answer, which leaves out the lists if they equal this node's lists.
 fn read_report(
     from: NodeId,
     lists: Members,

@@ -182,7 +182,7 @@ fn voter_count(candidates: &[Candidate<'_>], voters: usize, voters_max: usize) -
     let healthy = candidates.len() - ranked(Fitness::Lost);
     let proven = candidates.len() - ranked(Fitness::Current);
 
-    // Two voters tolerate no failure, so even a third one that flaps is better than none.
+    // Two voters tolerate no failure, so even a flapping third voter is better than none.
     let at_once = if voters == 2 { 3 } else { voters };
     let possible = candidates.len().min(at_once.max(proven)).min(voters_max);
     if possible <= 3 {

@@ -78,7 +78,7 @@ impl TlsDial {
         }
     }
 
-    /// Returns the first connection that succeeds to one of the `addresses` of the node `to`.
+    /// Returns the first connection that succeeds to any of the `addresses` of the node `to`.
     async fn connect_any(
         self,
         to: NodeId,

@@ -34,7 +34,7 @@ pub(crate) use self::{records::HistoryKey, retention::PER_ROLE_LEVEL};
 pub const CHANGES_MAX: usize = 1_000;
 /// Maximum total size of old versions, in bytes. The newest change can always be undone.
 const OLD_BYTES_MAX: u64 = 64 << 20;
-/// How many events of one role are kept, besides those of changes that can be undone.
+/// How many events of one role are kept, besides the events of changes that can be undone.
 pub const EVENTS_MAX: u64 = 10_000;
 /// Maximum size of one role's events, in bytes. The newest [`CHANGES_MAX`] events are always kept.
 const EVENT_BYTES_MAX: u64 = 32 << 20;

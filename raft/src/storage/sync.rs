@@ -27,7 +27,7 @@ const JOBS_MAX: usize = 4_096;
 /// If a sync takes longer than this, votes could come too late for the election. So the node
 /// reserves terms (docs/adr/0031).
 const SLOW_SYNC: Duration = Duration::from_millis(100);
-/// How many terms are reserved at a time. This exceeds what one election needs.
+/// How many terms are reserved at a time. One election needs fewer.
 const RESERVED_TERMS: u64 = 16;
 
 /// How to update the high-water mark after a durable write.

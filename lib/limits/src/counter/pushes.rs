@@ -22,7 +22,7 @@ pub(crate) enum Priority {
     Urgent,
 }
 
-/// What has changed since the last push of a key.
+/// The changes since the last push of a key.
 #[derive(Debug)]
 pub(crate) struct PushState {
     /// This node's new costs, less its refunds.

@@ -94,7 +94,7 @@ impl History {
 #[derive(Debug)]
 pub(super) struct Gaps {
     process: Process,
-    /// The number after the highest one that the peer is known to have sent.
+    /// The number after the highest number that the peer is known to have sent.
     next: u64,
     missing: BTreeSet<u64>,
     /// When to ask for the missing pushes, if there are any.

@@ -92,7 +92,7 @@ fn the_largest_numbers_in_any_field_never_cause_a_panic() {
         for offset in 1..sample.body.len() {
             let (before, after) = sample.body.split_at(offset);
             let mut bodies = Vec::new();
-            // The field that is replaced has one of these sizes.
+            // The possible sizes of the replaced field.
             for rest in [1, 3, 5, 9]
                 .into_iter()
                 .filter_map(|size| after.get(size..))

@@ -26,7 +26,7 @@ use crate::{
 const INTERVAL: Duration = Duration::from_secs(1);
 /// An idle disk is probed this often, so that a fault shows before the next change needs the disk.
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
-/// A leader steps down if its disk is this many times slower than those of a majority.
+/// A leader steps down if its disk is this many times slower than the disks of a majority.
 const SLOWER_FACTOR: u32 = 4;
 
 struct Monitor<'a> {

@@ -27,7 +27,7 @@ pub(super) struct Tracker {
 }
 
 struct Tracked {
-    /// When this leader first saw the member. One that has never answered is silent since then.
+    /// When this leader first saw the member. Until its first answer, silence counts from then.
     since: Instant,
     /// Since when the member has been up to date without interruption.
     current_since: Option<Instant>,

@@ -363,7 +363,7 @@ fn new_id(from: NodeId, upload: &Upload) -> Result<Id, Status> {
 }
 
 /// Removes uploads of the member `from` from the memory until another of `bytes` bytes fits:
-/// complete uploads first, and of these the one that was used least recently.
+/// complete uploads first, starting with the least recently used.
 fn make_room(slots: &mut Slots, from: NodeId, bytes: usize) {
     loop {
         let own: Vec<_> = slots

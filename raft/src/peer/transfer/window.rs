@@ -20,7 +20,7 @@ const PART_BYTES_MAX: usize = 256 << 10;
 /// The window of one upload.
 pub(super) struct Window {
     bytes: usize,
-    /// The round trip of a part on the idle link, as far as it is known.
+    /// The estimated round trip of a part on the idle link.
     base: Duration,
     /// The window shrinks if a round trip exceeds `base` by more.
     tolerance: Duration,

@@ -154,7 +154,7 @@ impl Past {
         config
     }
 
-    /// Returns the objects that differ between two revisions, except those of controllers.
+    /// Returns the objects that differ between two revisions, except the objects of controllers.
     ///
     /// # Errors
     /// The history does not have `from` or `to`.

@@ -189,7 +189,7 @@ impl StoreWriter {
         Ok(())
     }
 
-    /// Replaces the store by a new one that contains `state`.
+    /// Replaces the store by a new store that contains `state`.
     pub(crate) fn replace(&self, state: &State) -> Result<(), Error> {
         let mut open = self.open.lock();
         // The old store is closed before its files are removed.

@@ -112,7 +112,7 @@ pub(super) fn separate(group: &Group, some: &[NodeId], others: &[NodeId]) {
     group.net.cut(others, some);
 }
 
-/// Returns the time until one of these nodes leads.
+/// Returns the time until any of these nodes leads.
 pub(super) async fn time_to_leader(group: &Group, nodes: &[NodeId]) -> Duration {
     let began = Instant::now();
     while leader_among(group, nodes).is_none() {

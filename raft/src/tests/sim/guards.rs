@@ -234,7 +234,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// At the end of a run, checks that each verdict fits what has happened to the config.
+    /// At the end of a run, checks that each verdict matches the changes to the config.
     pub(super) fn check_effects_of_verdicts(&self) {
         let Some((_, process)) = self.group.running().pop() else {
             return;

@@ -13,7 +13,7 @@ use super::{
     links::{add, node},
 };
 
-/// Waits until one of `others` leads, and checks that it commits and stays the leader.
+/// Waits until a node in `others` leads, and checks that it commits and stays the leader.
 async fn assert_replaced(group: &Group, others: &[NodeId]) {
     let began = Instant::now();
     let replacing = tokio::time::timeout(Duration::from_secs(60), time_to_leader(group, others));

@@ -46,7 +46,7 @@ fn digest(state: &State) -> u64 {
     hasher.finish()
 }
 
-/// A hash of all records besides those of the cluster and the events.
+/// A hash of all records except the cluster's records and the events.
 fn partial_digest(state: &State) -> u64 {
     let mut rest = state.clone();
     rest.cluster = Arc::default();
