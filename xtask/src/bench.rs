@@ -97,6 +97,7 @@ pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
         .with_context(|| {
             format!("there is no benchmark `{name}`; `cargo xtask bench` lists all of them")
         })?;
+
     let has_option = |option: &str| arguments.iter().any(|argument| argument == option);
     if has_option("--help") {
         print_help(sh, &benchmark)
@@ -161,14 +162,9 @@ fn read_description(source: &str, language: Language) -> String {
 fn list(sh: &Shell) -> Result<()> {
     let mut benchmarks = find_all(sh)?;
     benchmarks.sort_by(|a, b| a.name.cmp(&b.name));
-    for Benchmark {
-        name, description, ..
-    } in benchmarks
-    {
-        println!(
-            "{name:18}{}",
-            description.lines().next().unwrap_or_default()
-        );
+    for benchmark in benchmarks {
+        let summary = benchmark.description.lines().next().unwrap_or_default();
+        println!("{:18}{summary}", benchmark.name);
     }
     Ok(())
 }
@@ -190,47 +186,53 @@ fn print_help(sh: &Shell, benchmark: &Benchmark) -> Result<()> {
 
 /// Builds the measured code in release mode, and runs the benchmark.
 fn run_full(sh: &Shell, benchmark: &Benchmark, arguments: &[String]) -> Result<()> {
-    let mut binaries = crate::target_dir().join("release");
-    let is_python = benchmark.language == Language::Python;
-    if is_python {
-        tools::install(sh, &TOOLS)?;
-        tools::install(sh, benchmark.conda_tools())?;
-    }
-    if is_python || RUST_ON_NODES.contains(&benchmark.name.as_str()) {
-        if sh.var_os("PHALANX_GWNODE").is_none() {
-            cmd!(
-                sh,
-                "cargo build --release --locked --package gwnode --package ctl"
-            )
-            .run()?;
-            sh.set_var("PHALANX_GWNODE", binaries.join("gwnode"));
+    let release_dir = crate::target_dir().join("release");
+    let binaries = match benchmark.language {
+        Language::Python => {
+            tools::install(sh, &TOOLS)?;
+            tools::install(sh, benchmark.conda_tools())?;
+            build_measured_node(sh, &release_dir)?;
+            release_dir
         }
-        if !is_python {
+        Language::Rust if RUST_ON_NODES.contains(&benchmark.name.as_str()) => {
+            build_measured_node(sh, &release_dir)?;
             // Only the nodes are measured, so the load driver needs no release build.
-            binaries = build::binaries(sh)?;
+            build::binaries(sh)?
         }
-    } else {
-        cmd!(sh, "cargo build --release --locked --package microbench").run()?;
-    }
+        Language::Rust => {
+            cmd!(sh, "cargo build --release --locked --package microbench").run()?;
+            release_dir
+        }
+    };
     Ok(benchmark.command(sh, &binaries).args(arguments).run()?)
 }
 
+/// Points `PHALANX_GWNODE` to a new release build, unless the variable is already set.
+fn build_measured_node(sh: &Shell, release_dir: &Path) -> Result<()> {
+    if sh.var_os("PHALANX_GWNODE").is_none() {
+        cmd!(
+            sh,
+            "cargo build --release --locked --package gwnode --package ctl"
+        )
+        .run()?;
+        sh.set_var("PHALANX_GWNODE", release_dir.join("gwnode"));
+    }
+    Ok(())
+}
+
 fn run_smoke(sh: &Shell, benchmarks: &[Benchmark], arguments: &[String]) -> Result<()> {
-    if benchmarks
+    let needs_python = benchmarks
         .iter()
-        .any(|benchmark| benchmark.language == Language::Python)
-    {
+        .any(|benchmark| benchmark.language == Language::Python);
+    if needs_python {
         tools::install(sh, &TOOLS)?;
     }
 
     let binaries = build::binaries(sh)?;
     let mut jobs = Vec::new();
     for benchmark in benchmarks {
-        if !benchmark
-            .conda_tools()
-            .iter()
-            .all(|tool| tools::can_install(sh, *tool))
-        {
+        let conda_tools = benchmark.conda_tools();
+        if !conda_tools.iter().all(|tool| tools::can_install(sh, *tool)) {
             println!(
                 "{}: Skipped all parts: installing its tools needs micromamba.",
                 benchmark.name
@@ -238,15 +240,26 @@ fn run_smoke(sh: &Shell, benchmarks: &[Benchmark], arguments: &[String]) -> Resu
             continue;
         }
 
-        tools::install(sh, benchmark.conda_tools())?;
+        tools::install(sh, conda_tools)?;
         let command = benchmark
             .command(sh, &binaries)
             .arg("--smoke")
-            .args(arguments);
-        let command = command.env("PHALANX_GWNODE", binaries.join("gwnode"));
+            .args(arguments)
+            .env("PHALANX_GWNODE", binaries.join("gwnode"));
         jobs.push((benchmark.name.as_str(), Command::from(command)));
     }
 
+    let failures = run_jobs(jobs);
+    ensure!(
+        failures == 0,
+        "{failures} of {} benchmarks failed",
+        benchmarks.len()
+    );
+    Ok(())
+}
+
+/// Runs the named commands, [`SMOKE_JOBS`] at a time. Returns the number of failures.
+fn run_jobs(jobs: Vec<(&str, Command)>) -> usize {
     let queue = Mutex::new(jobs.into_iter());
     let next_job = || queue.lock().expect("no thread panics with the lock").next();
     let failures = AtomicUsize::new(0);
@@ -261,14 +274,7 @@ fn run_smoke(sh: &Shell, benchmarks: &[Benchmark], arguments: &[String]) -> Resu
             });
         }
     });
-
-    let failures = failures.into_inner();
-    ensure!(
-        failures == 0,
-        "{failures} of {} benchmarks failed",
-        benchmarks.len()
-    );
-    Ok(())
+    failures.into_inner()
 }
 
 /// Runs a benchmark, and prints a line with its time, followed by its output if it failed. Returns
@@ -290,6 +296,7 @@ fn run_job(name: &str, mut command: Command) -> bool {
         }
         Err(error) => Some(format!("can't start it: {error}")),
     };
+
     let seconds = start.elapsed().as_secs_f64();
     match &failure {
         None => println!("{name:18}{seconds:5.1} s  ok"),

@@ -45,27 +45,17 @@ enum Check {
 }
 
 pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
-    let mut checks = args.checks.clone();
-    if checks.is_empty() {
-        checks.extend(
-            Check::value_variants()
-                .iter()
-                .filter(|check| **check != Check::Advisories),
-        );
-        if !tools::can_install(sh, Tool::Helm) {
-            checks.retain(|check| *check != Check::Chart);
-            eprintln!("SKIPPED chart: neither helm nor micromamba is in PATH");
-        }
-        if let Some(reason) = io_uring::why_unavailable() {
-            checks.retain(|check| *check != Check::Sanitizer);
-            eprintln!("SKIPPED sanitizer: {reason}");
-        }
-    }
+    let checks = if args.checks.is_empty() {
+        default_checks(sh)
+    } else {
+        args.checks.clone()
+    };
 
     // Clippy compiles the crates of the workspace, so that one build serves all checks.
     // `cargo clippy` would go through all dependencies a second time.
     sh.set_var("RUSTC_WORKSPACE_WRAPPER", "clippy-driver");
     sh.set_var("CLIPPY_ARGS", "--deny=warnings");
+
     let mut times = Vec::new();
     for check in checks {
         let name = format!("{check:?}").to_lowercase();
@@ -76,6 +66,22 @@ pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
     }
     eprintln!("\n== passed: {}", times.join(", "));
     Ok(())
+}
+
+/// Returns the default checks that this machine can run, and prints the skipped checks.
+fn default_checks(sh: &Shell) -> Vec<Check> {
+    let mut checks = Check::value_variants().to_vec();
+    checks.retain(|check| *check != Check::Advisories);
+
+    if !tools::can_install(sh, Tool::Helm) {
+        checks.retain(|check| *check != Check::Chart);
+        eprintln!("SKIPPED chart: neither helm nor micromamba is in PATH");
+    }
+    if let Some(reason) = io_uring::why_unavailable() {
+        checks.retain(|check| *check != Check::Sanitizer);
+        eprintln!("SKIPPED sanitizer: {reason}");
+    }
+    checks
 }
 
 fn run_check(sh: &Shell, check: Check) -> Result<()> {
@@ -93,8 +99,8 @@ fn run_check(sh: &Shell, check: Check) -> Result<()> {
         }
         Check::Doc => {
             let rustdoc = crate::root().join("xtask/check-docs");
-            let check = cmd!(sh, "cargo test --locked --workspace --doc").env("RUSTDOC", rustdoc);
-            check
+            cmd!(sh, "cargo test --locked --workspace --doc")
+                .env("RUSTDOC", rustdoc)
                 .env("PHALANX_DOCS", crate::target_dir().join("doc"))
                 .run()?;
         }

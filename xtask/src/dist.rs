@@ -135,18 +135,24 @@ pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
             Ok(())
         }
         Some(Step::Packages { programs: folder }) => {
-            packages::build(sh, &find_or_build_binaries(sh, folder.as_deref())?, &dist)?;
+            let binaries = find_or_build_binaries(sh, folder.as_deref())?;
+            packages::build(sh, &binaries, &dist)?;
             checksums::write(sh, &dist, None)
         }
         Some(Step::Gwctl) => gwctl::build(sh, &dist.join("gwctl")),
         Some(Step::Image {
-            tag, debug: true, ..
-        }) => debug_image(sh, &crate::build::binaries(sh)?, tag),
-        Some(Step::Image {
             tag,
             programs: folder,
-            debug: false,
-        }) => image::release_image(sh, &find_or_build_binaries(sh, folder.as_deref())?, tag),
+            debug,
+        }) => {
+            if *debug {
+                let binaries = crate::build::binaries(sh)?;
+                debug_image(sh, &binaries, tag)
+            } else {
+                let binaries = find_or_build_binaries(sh, folder.as_deref())?;
+                image::release_image(sh, &binaries, tag)
+            }
+        }
         Some(Step::Chart) => check_chart(sh),
         Some(Step::Test {
             suites,
@@ -158,10 +164,10 @@ pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
             } else {
                 suites.as_slice()
             };
-            let path = absolute(
-                path.clone()
-                    .unwrap_or_else(|| crate::root().join(chart::CHART)),
-            )?;
+            let path = match path {
+                Some(path) => absolute(path)?,
+                None => absolute(crate::root().join(chart::CHART))?,
+            };
             run_tests(sh, suites, &dist, tag, &path)
         }
     }
@@ -185,6 +191,7 @@ fn release(sh: &Shell, args: &Args, dist: &Path) -> Result<()> {
     if let Some(key) = &key {
         checksums::check_key(sh, key)?;
     }
+
     cmd!(sh, "docker info")
         .quiet()
         .ignore_stdout()
@@ -192,14 +199,15 @@ fn release(sh: &Shell, args: &Args, dist: &Path) -> Result<()> {
         .context("a release needs Docker")?;
     check_chart(sh)?;
 
-    let folder = absolute(
-        args.programs
-            .clone()
-            .unwrap_or_else(|| dist.join("programs")),
-    )?;
-    if args.programs.is_none() {
-        programs::copy(sh, &programs::build_with_pgo(sh)?, &folder)?;
-    }
+    let folder = match &args.programs {
+        Some(folder) => absolute(folder)?,
+        None => {
+            let folder = absolute(dist.join("programs"))?;
+            let built = programs::build_with_pgo(sh)?;
+            programs::copy(sh, &built, &folder)?;
+            folder
+        }
+    };
     packages::build(sh, &folder, dist)?;
     image::release_image(sh, &folder, DEFAULT_TAG)?;
 

@@ -49,9 +49,12 @@ pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
         "there is no fuzz target `{wanted}`; `cargo xtask fuzz` lists them"
     );
 
-    let compiler = cmd!(sh, "c++ --version").quiet().ignore_stdout().run();
-    compiler
+    cmd!(sh, "c++ --version")
+        .quiet()
+        .ignore_stdout()
+        .run()
         .context("libFuzzer needs a C++ compiler: install one, such as Debian's package g++")?;
+
     for target in &targets {
         let fuzzer = build(sh, target, args.sanitizer.as_deref())?;
         run_fuzzer(sh, &fuzzer, target, args)?;
@@ -84,6 +87,7 @@ fn build(sh: &Shell, target: &str, sanitizer: Option<&str>) -> Result<PathBuf> {
     .args(["--target", host.as_str(), "--target-dir"])
     .arg(&folder)
     .env("PHALANX_FUZZ_TARGET", target);
+
     let mut flags = COVERAGE_FLAGS.join(" ");
     if let Some(sanitizer) = sanitizer {
         flags = format!("{flags} -Zsanitizer={sanitizer}");
@@ -112,6 +116,7 @@ fn run_fuzzer(sh: &Shell, fuzzer: &Path, target: &str, args: &Args) -> Result<()
         // The fuzzer runs in the checkout root, which may not be the user's working directory.
         command = command.arg(path::absolute(file)?);
     }
+
     command
         .args(&args.options)
         .run()

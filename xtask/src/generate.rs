@@ -70,16 +70,16 @@ pub(crate) fn check(sh: &Shell) -> Result<()> {
 fn generate(sh: &Shell) -> Result<Vec<Generated>> {
     let binaries = crate::build::binaries(sh)?;
     let description = describe(sh, &binaries.join("gwnode"))?;
-    let schema = format!("{:#}\n", description["schema"]);
-    let mut files = vec![Generated {
+
+    let schema = Generated {
         path: "ctl/config.schema.json".into(),
-        text: schema,
-    }];
-    let types = typescript::types(&description["openapi"]);
-    files.push(Generated {
+        text: format!("{:#}\n", description["schema"]),
+    };
+    let types = Generated {
         path: "node/console/types.d.ts".into(),
-        text: types,
-    });
+        text: typescript::types(&description["openapi"]),
+    };
+    let mut files = vec![schema, types];
     files.extend(tables::fill_pages(sh, &description)?);
 
     // gwctl contains the old schema until its next build, but `gwctl import` does not use it.
@@ -128,7 +128,8 @@ fn first_difference(current: &str, expected: &str) -> Option<String> {
             (None, None) => return None,
             (is, should_be) if is == should_be => {}
             (is, should_be) => {
-                let [is, should_be] = [is, should_be].map(|line| line.unwrap_or("(end of file)"));
+                let is = is.unwrap_or("(end of file)");
+                let should_be = should_be.unwrap_or("(end of file)");
                 return Some(format!(
                     "{number}\n  is:        {is}\n  should be: {should_be}"
                 ));

@@ -104,37 +104,21 @@ fn run_all(sh: &Shell, args: &Args) -> Result<()> {
         .into_iter()
         .filter(|tool| tools::can_install(sh, *tool))
         .collect();
-    let no_conda = (available.len() < TOOLS.len())
-        .then_some("installing kube-apiserver and consul needs micromamba");
     let binaries = prepare(sh, &available)?;
-    let no_containers = why_no_containers(sh, args);
-    let no_iptables = no_containers
-        .is_none()
-        .then(|| why_no_iptables(sh))
-        .flatten();
-    let skips = [
-        (CONDA_TESTS, no_conda),
-        (FUSE_TESTS, why_no_fuse()),
-        (IO_URING_TESTS, io_uring::why_unavailable()),
-        (STRACE_TESTS, why_no_strace(sh)),
-        (UNSHARE_TESTS, why_no_unshare(sh)),
-        (CONTAINER_TESTS, no_containers),
-        (IPTABLES_TESTS, no_iptables),
-    ];
-    let skips: Vec<_> = skips
-        .into_iter()
-        .filter_map(|(filter, reason)| Some((filter, reason?)))
-        .collect();
+
+    let skips = find_skips(sh, args, &available);
     let not_skipped: String = skips
         .iter()
-        .map(|(filter, _)| format!(" & not ({filter})"))
+        .map(|skip| format!(" & not ({})", skip.filter))
         .collect();
-    let has_containers =
-        !list(sh, &format!("{CONTAINER_TESTS}{not_skipped}"), &args.names)?.is_empty();
-    let needs_image = has_containers && sh.var_os("PHALANX_IMAGE").is_none();
-    let _image = needs_image
-        .then(|| DebugImage::build(sh, &binaries))
-        .transpose()?;
+
+    let container_tests = list(sh, &format!("{CONTAINER_TESTS}{not_skipped}"), &args.names)?;
+    let needs_image = !container_tests.is_empty() && sh.var_os("PHALANX_IMAGE").is_none();
+    let _image = if needs_image {
+        Some(DebugImage::build(sh, &binaries)?)
+    } else {
+        None
+    };
 
     let tests = nextest(sh, "run", &format!("all(){not_skipped}"));
     let mut results = vec![tests.args(&args.names).args(&args.nextest_options).run()];
@@ -143,12 +127,44 @@ fn run_all(sh: &Shell, args: &Args) -> Result<()> {
         results.push(cmd!(sh, "cargo test --locked --workspace --doc --quiet").run());
     }
 
-    for (filter, reason) in skips {
-        for test in list(sh, filter, &args.names)?.iter() {
+    for Skip { filter, reason } in skips {
+        for test in list(sh, filter, &args.names)? {
             eprintln!("SKIPPED {test}: {reason}");
         }
     }
     Ok(results.into_iter().collect::<Result<(), _>>()?)
+}
+
+/// Tests that are left out of this run.
+struct Skip {
+    /// A filterset of nextest.
+    filter: &'static str,
+    reason: &'static str,
+}
+
+fn find_skips(sh: &Shell, args: &Args, available: &[Tool]) -> Vec<Skip> {
+    let no_conda = (available.len() < TOOLS.len())
+        .then_some("installing kube-apiserver and consul needs micromamba");
+    let no_containers = why_no_containers(sh, args);
+    let no_iptables = if no_containers.is_none() {
+        why_no_iptables(sh)
+    } else {
+        None
+    };
+
+    let candidates = [
+        (CONDA_TESTS, no_conda),
+        (FUSE_TESTS, why_no_fuse()),
+        (IO_URING_TESTS, io_uring::why_unavailable()),
+        (STRACE_TESTS, why_no_strace(sh)),
+        (UNSHARE_TESTS, why_no_unshare(sh)),
+        (CONTAINER_TESTS, no_containers),
+        (IPTABLES_TESTS, no_iptables),
+    ];
+    candidates
+        .into_iter()
+        .filter_map(|(filter, reason)| reason.map(|reason| Skip { filter, reason }))
+        .collect()
 }
 
 /// Installs these tools while the tests are built. Returns the directory of the binaries.
@@ -193,12 +209,12 @@ fn why_no_containers(sh: &Shell, args: &Args) -> Option<&'static str> {
 }
 
 fn why_no_iptables(sh: &Shell) -> Option<&'static str> {
-    let can_enter = if has_sys_admin() {
+    let iptables = if has_sys_admin() {
         cmd!(sh, "iptables --version")
     } else {
         cmd!(sh, "sudo -n iptables --version")
     };
-    (!works(can_enter)).then_some(
+    (!works(iptables)).then_some(
         "changing a network namespace needs iptables, and root or sudo without a password",
     )
 }
@@ -218,12 +234,8 @@ fn why_no_unshare(sh: &Shell) -> Option<&'static str> {
 fn why_no_fuse() -> Option<&'static str> {
     // Only the installed fusermount3 is setuid, and it comes with this file.
     let config = fs::read_to_string("/etc/fuse.conf").unwrap_or_default();
-    if File::options()
-        .read(true)
-        .write(true)
-        .open("/dev/fuse")
-        .is_err()
-    {
+    let device = File::options().read(true).write(true).open("/dev/fuse");
+    if device.is_err() {
         Some("/dev/fuse can't be opened")
     } else if !has_sys_admin() && !config.lines().any(|line| line.trim() == "user_allow_other") {
         Some("mounting FUSE needs root, or `user_allow_other` in /etc/fuse.conf")

@@ -238,35 +238,44 @@ fn is_in_path(sh: &Shell, program: &str) -> bool {
     env::split_paths(&path).any(|folder| folder.join(program).is_file())
 }
 
-fn install_one(sh: &Shell, source: &Source) -> Result<()> {
+/// True if the programs in `PATH` make an installation unnecessary.
+fn is_provided(sh: &Shell, source: &Source) -> bool {
     match *source {
-        Source::Debian { programs, .. }
-            if programs.iter().all(|path| is_in_path(sh, file_name(path))) =>
-        {
-            Ok(())
+        Source::Debian { programs, .. } => {
+            programs.iter().all(|path| is_in_path(sh, file_name(path)))
         }
+        Source::Conda { program, .. } => is_in_path(sh, program),
+        Source::Cargo { name, version, .. } => {
+            installed_version(sh, name) >= parse_version(version)
+        }
+        Source::DebianOnly { .. } | Source::DebianData(_) | Source::Pip { .. } => false,
+    }
+}
+
+fn install_one(sh: &Shell, source: &Source) -> Result<()> {
+    if is_provided(sh, source) {
+        return Ok(());
+    }
+
+    match *source {
         Source::Debian { packages, programs } | Source::DebianOnly { packages, programs } => {
             debian::unpack(sh, packages)?;
-            programs
-                .iter()
-                .try_for_each(|path| link(&debian::find(path)?))
-        }
-        Source::Conda { program, .. } if is_in_path(sh, program) => Ok(()),
-        Source::Cargo { name, version, .. }
-            if installed_version(sh, name) >= parse_version(version) =>
-        {
+            for path in programs {
+                link(&debian::find(path)?)?;
+            }
             Ok(())
         }
         Source::Cargo {
             name,
             version,
             options,
-        } => conda(sh, name, version, name).or_else(|_| cargo_install(sh, name, version, options)),
+        } => conda_install(sh, name, version, name)
+            .or_else(|_| cargo_install(sh, name, version, options)),
         Source::Conda {
             package,
             version,
             program,
-        } => conda(sh, package, version, program),
+        } => conda_install(sh, package, version, program),
         Source::DebianData(package) => debian::unpack_data(sh, package),
         Source::Pip {
             requirements,
@@ -275,9 +284,10 @@ fn install_one(sh: &Shell, source: &Source) -> Result<()> {
         } => {
             let packages = tools_dir().join(folder);
             pip_install(sh, requirements, &packages)?;
-            programs
-                .iter()
-                .try_for_each(|path| link(&packages.join(path)))
+            for path in programs {
+                link(&packages.join(path))?;
+            }
+            Ok(())
         }
     }
 }
@@ -319,14 +329,14 @@ fn announce(what: &str, source: &str) {
     );
 }
 
-fn conda(sh: &Shell, package: &str, version: &str, program: &str) -> Result<()> {
+fn conda_install(sh: &Shell, package: &str, version: &str, program: &str) -> Result<()> {
     if !is_in_path(sh, "micromamba") {
         bail!("neither {program} nor micromamba is in PATH: install one of them");
     }
     announce(&format!("{package} {version}"), "conda-forge");
 
     let root = tools_dir().join("conda");
-    let prefix = tools_dir().join("conda").join(package);
+    let prefix = root.join(package);
     let options = [
         "--quiet",
         "--yes",
@@ -370,10 +380,8 @@ fn pip_install(sh: &Shell, requirements: &str, packages: &Path) -> Result<()> {
     let version = cmd!(sh, "python3 --version").read()?;
     let stamp = packages.join("installed");
     let wanted = version + &sh.read_file(requirements)?;
-    if sh
-        .read_file(&stamp)
-        .is_ok_and(|installed| installed == wanted)
-    {
+    let installed = sh.read_file(&stamp);
+    if installed.is_ok_and(|installed| installed == wanted) {
         return Ok(());
     }
 
@@ -381,25 +389,26 @@ fn pip_install(sh: &Shell, requirements: &str, packages: &Path) -> Result<()> {
         sh,
         "python3 -m pip install --quiet --disable-pip-version-check --no-compile"
     );
-    if cmd!(sh, "python3 -m pip --version")
+    let has_pip = cmd!(sh, "python3 -m pip --version")
         .quiet()
         .ignore_stdout()
         .ignore_stderr()
         .run()
-        .is_err()
-    {
+        .is_ok();
+    if !has_pip {
         debian::unpack(sh, &["python3-pip"])?;
         pip = pip.env("PYTHONPATH", debian::find("usr/lib/python3/dist-packages")?);
     }
 
     announce(&format!("the packages of {requirements}"), "PyPI");
     sh.remove_path(packages)?;
-    let pip = pip
-        .args(["--requirement", requirements, "--target"])
-        .arg(packages);
-
-    // Override user settings that would conflict with `--target`.
-    let pip = pip.env("PIP_USER", "0").env("PIP_REQUIRE_VIRTUALENV", "0");
-    pip.env("PIP_ROOT_USER_ACTION", "ignore").quiet().run()?;
+    pip.args(["--requirement", requirements, "--target"])
+        .arg(packages)
+        // Override user settings that would conflict with `--target`.
+        .env("PIP_USER", "0")
+        .env("PIP_REQUIRE_VIRTUALENV", "0")
+        .env("PIP_ROOT_USER_ACTION", "ignore")
+        .quiet()
+        .run()?;
     Ok(sh.write_file(stamp, wanted)?)
 }

@@ -98,10 +98,9 @@ pub(crate) fn check_chart(sh: &Shell) -> Result<()> {
     check_counts(&default, &EXPECTED_BY_DEFAULT)?;
     check_counts(&changed, &EXPECTED)?;
     // `kubernetes-validate` has no schema for a GatewayClass.
-    check_counts(
-        &render().args(["--set", "gatewayApi.enabled=true"]).read()?,
-        &EXPECTED_WITH_GATEWAY_API,
-    )?;
+    let with_gateway_api = render().args(["--set", "gatewayApi.enabled=true"]).read()?;
+    check_counts(&with_gateway_api, &EXPECTED_WITH_GATEWAY_API)?;
+
     for wrong in [
         "joinSecret=short",
         "replicaCount=5",

@@ -30,6 +30,7 @@ pub(super) fn write(sh: &Shell, dist: &Path, key: Option<&Path>) -> Result<()> {
     let checksums = cmd!(sh, "sha256sum {names...}").read()?;
     sh.write_file("SHA256SUMS", format!("{checksums}\n"))?;
     sh.remove_path("SHA256SUMS.sig")?;
+
     println!("These files are in {}:\n{checksums}", dist.display());
     match key {
         Some(key) => cmd!(sh, "ssh-keygen -Y sign -n file -f {key} SHA256SUMS").run()?,

@@ -50,9 +50,10 @@ pub(crate) fn debug_image(sh: &Shell, folder: &Path, tag: &str) -> Result<()> {
 fn build(sh: &Shell, context: &Path, extra: &str, tag: &str) -> Result<()> {
     sh.create_dir(context.join("data"))?;
     sh.create_dir(context.join("shared"))?;
-    let bundle = CA_BUNDLES.into_iter().find(|path| sh.path_exists(path));
-    let bundle =
-        bundle.context("found no CA certificates for the image: install ca-certificates")?;
+    let bundle = CA_BUNDLES
+        .into_iter()
+        .find(|path| sh.path_exists(path))
+        .context("found no CA certificates for the image: install ca-certificates")?;
     sh.copy_file(bundle, context.join("ca-certificates.crt"))?;
     licenses::write(sh, context)?;
 

@@ -151,12 +151,8 @@ fn read_texts(sh: &Shell, folder: &Path, is_license_folder: bool) -> Result<Vec<
             texts.extend(read_texts(sh, &path, is_license)?);
         } else if is_license && !name.ends_with(".RS") {
             let bytes = sh.read_binary_file(&path)?;
-            texts.push(
-                String::from_utf8_lossy(&bytes)
-                    .replace("\r\n", "\n")
-                    .trim_end()
-                    .to_owned(),
-            );
+            let text = String::from_utf8_lossy(&bytes).replace("\r\n", "\n");
+            texts.push(text.trim_end().to_owned());
         }
     }
     Ok(texts)

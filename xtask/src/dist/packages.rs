@@ -20,34 +20,7 @@ pub(super) fn build(sh: &Shell, folder: &Path, dist: &Path) -> Result<()> {
 
     // `node/Cargo.toml` hard-codes this path, so it can't follow CARGO_TARGET_DIR.
     let staging = crate::root().join("target/packages");
-    sh.remove_path(&staging)?;
-    programs::copy(sh, folder, &staging)?;
-    let manual = sh.create_dir(staging.join("manual"))?;
-    for name in programs::NAMES {
-        sh.cmd(staging.join(name))
-            .arg("manual")
-            .arg(&manual)
-            .run()?;
-    }
-
-    let gwctl = staging.join("gwctl");
-    for shell in ["bash", "zsh", "fish"] {
-        let script = cmd!(sh, "{gwctl} completions {shell}").read()?;
-        sh.write_file(
-            staging.join(format!("completions/gwctl.{shell}")),
-            format!("{script}\n"),
-        )?;
-    }
-    for file in [
-        "deploy/phalanx.service",
-        "deploy/phalanx-announcer.service",
-        "deploy/packages/settings.toml",
-        "deploy/packages/announcer.env",
-    ] {
-        sh.copy_file(file, &staging)?;
-    }
-    licenses::write(sh, &staging)?;
-    cmd!(sh, "chmod -R u=rwX,go=rX {staging}").quiet().run()?;
+    stage_files(sh, folder, &staging)?;
 
     cmd!(
         sh,
@@ -64,4 +37,39 @@ pub(super) fn build(sh: &Shell, folder: &Path, dist: &Path) -> Result<()> {
     )
     .run()?;
     sbom::write(sh, dist)
+}
+
+/// Replaces `staging` with the binaries in `folder` and all other files of a package.
+fn stage_files(sh: &Shell, folder: &Path, staging: &Path) -> Result<()> {
+    sh.remove_path(staging)?;
+    programs::copy(sh, folder, staging)?;
+
+    let manual = sh.create_dir(staging.join("manual"))?;
+    for name in programs::NAMES {
+        sh.cmd(staging.join(name))
+            .arg("manual")
+            .arg(&manual)
+            .run()?;
+    }
+
+    let gwctl = staging.join("gwctl");
+    for shell in ["bash", "zsh", "fish"] {
+        let script = cmd!(sh, "{gwctl} completions {shell}").read()?;
+        sh.write_file(
+            staging.join(format!("completions/gwctl.{shell}")),
+            format!("{script}\n"),
+        )?;
+    }
+
+    for file in [
+        "deploy/phalanx.service",
+        "deploy/phalanx-announcer.service",
+        "deploy/packages/settings.toml",
+        "deploy/packages/announcer.env",
+    ] {
+        sh.copy_file(file, staging)?;
+    }
+    licenses::write(sh, staging)?;
+    cmd!(sh, "chmod -R u=rwX,go=rX {staging}").quiet().run()?;
+    Ok(())
 }

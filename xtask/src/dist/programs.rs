@@ -44,12 +44,9 @@ pub(super) fn build_with_pgo(sh: &Shell) -> Result<PathBuf> {
     let raw_profiles = sh.read_dir(&profiles)?;
     let merged = work.join("merged.profdata");
     cmd!(sh, "{profdata} merge -o {merged} {raw_profiles...}").run()?;
-    compile(
-        sh,
-        &NAMES,
-        &work.join("optimized"),
-        Some(&format!("-Cprofile-use={}", merged.display())),
-    )
+
+    let flag = format!("-Cprofile-use={}", merged.display());
+    compile(sh, &NAMES, &work.join("optimized"), Some(&flag))
 }
 
 /// Copies the binaries into the directory `to`, creating it if necessary.
@@ -107,20 +104,25 @@ pub(super) fn read_rustc_property(sh: &Shell, name: &str) -> Result<String> {
     let output = cmd!(sh, "rustc -vV").read()?;
     let value = output
         .lines()
-        .find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
-    Ok(value
-        .with_context(|| format!("`rustc -vV` printed no line for `{name}`"))?
-        .to_owned())
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
+        .with_context(|| format!("`rustc -vV` printed no line for `{name}`"))?;
+    Ok(value.to_owned())
 }
 
 /// Returns the path of `llvm-profdata`, after installing it if it is missing. The format of
 /// profiles changes between versions of LLVM, so the version must be the compiler's.
 fn install_profdata(sh: &Shell) -> Result<PathBuf> {
     let libraries = PathBuf::from(cmd!(sh, "rustc --print target-libdir").read()?);
-    let of_rustup = libraries.with_file_name("bin").join("llvm-profdata");
-    if of_rustup.exists() || cmd!(sh, "rustup component add llvm-tools").run().is_ok() {
-        return Ok(of_rustup);
+    let rustup_profdata = libraries.with_file_name("bin").join("llvm-profdata");
+    if rustup_profdata.exists() {
+        return Ok(rustup_profdata);
     }
+
+    let installation = cmd!(sh, "rustup component add llvm-tools").run();
+    if installation.is_ok() {
+        return Ok(rustup_profdata);
+    }
+
     tools::install(sh, &[Tool::Profdata])?;
     Ok("llvm-profdata".into())
 }

@@ -112,8 +112,8 @@ fn convert(tree: &str) -> Result<Value> {
             !entry.license.is_empty(),
             "the crate {id} has no field `license`, which the SBOM needs"
         );
-        ancestors.truncate(entry.depth);
 
+        ancestors.truncate(entry.depth);
         let parent = ancestors.last().map_or(ROOT, String::as_str);
         edges
             .entry(parent.to_owned())

@@ -1,7 +1,7 @@
 //! The generated tables of `docs/reference`.
 //!
 //! A table is between the line `<!-- generated: REQUEST -->` and the line `<!-- end -->`. `REQUEST`
-//! is one of:
+//! has these forms:
 //!
 //! - `policies TYPE…`: these policy types, with the first sentence of their description.
 //! - `fields OBJECT [FIELD[=LINK]]…`: the fields of a policy type or another object.
@@ -102,19 +102,12 @@ impl<'d> Tables<'d> {
 
     fn operations(&self) -> String {
         let mut table = header(&["operation", "role", "purpose"]);
-        for (path, operations) in self.description["openapi"]["paths"]
-            .as_object()
-            .into_iter()
-            .flatten()
-        {
-            for (method, operation) in operations.as_object().into_iter().flatten() {
+        for (path, operations) in entries(&self.description["openapi"]["paths"]) {
+            for (method, operation) in entries(operations) {
                 let request = format!("`{} {path}`", method.to_uppercase());
                 let role = operation["x-phalanx-role"].as_str().unwrap_or("none");
-                table.push_str(&row(&[
-                    &request,
-                    role,
-                    &to_cell_style(text(&operation["summary"])),
-                ]));
+                let purpose = to_cell_style(text(&operation["summary"]));
+                table.push_str(&row(&[&request, role, &purpose]));
             }
         }
         table
@@ -125,12 +118,13 @@ impl<'d> Tables<'d> {
         reasons.sort_by_key(|&help| text(&help["reason"]));
         let mut table = header(&["reason and `code`", "meaning and what to do"]);
         for help in reasons {
-            let [reason, code, meaning, next] =
-                ["reason", "code", "meaning", "next"].map(|key| text(&help[key]));
-            let names = format!("`{reason}`<br>code `{code}`");
+            let reason = text(&help["reason"]);
+            let code = text(&help["code"]);
+            let meaning = text(&help["meaning"]);
+            let next_step = link_page(text(&help["next"]));
             table.push_str(&row(&[
-                &names,
-                &format!("{meaning}<br>→ {}", link_page(next)),
+                &format!("`{reason}`<br>code `{code}`"),
+                &format!("{meaning}<br>→ {next_step}"),
             ]));
         }
         table
@@ -159,9 +153,11 @@ impl<'d> Tables<'d> {
         let types = self.policy_types();
         let mut table = header(&["type", "effect"]);
         for wanted in names.split_whitespace() {
-            let found = types.iter().copied().find(|&(name, _)| name == wanted);
-            let (name, description) =
-                found.with_context(|| format!("there is no policy type `{wanted}`"))?;
+            let (name, description) = types
+                .iter()
+                .copied()
+                .find(|&(name, _)| name == wanted)
+                .with_context(|| format!("there is no policy type `{wanted}`"))?;
             let description = description.replace('\n', " ");
             let summary = description.split(". ").next().unwrap_or_default();
             table.push_str(&row(&[
@@ -181,18 +177,12 @@ impl<'d> Tables<'d> {
 
         let mut table = header(&["in the file", "flag", "environment", "default", "meaning"]);
         for setting in settings {
-            let [name, flag, variable, help] =
-                ["name", "flag", "variable", "help"].map(|key| text(&setting[key]));
-            let (meaning, default) = split_default(help);
-            let names = [
-                format!("`{name}`"),
-                format!("`--{flag}`"),
-                format!("`{variable}`"),
-            ];
+            let name = text(&setting["name"]);
+            let (meaning, default) = split_default(text(&setting["help"]));
             table.push_str(&row(&[
-                &names[0],
-                &names[1],
-                &names[2],
+                &format!("`{name}`"),
+                &format!("`--{}`", text(&setting["flag"])),
+                &format!("`{}`", text(&setting["variable"])),
                 &default,
                 &to_cell_style(meaning),
             ]));
@@ -209,21 +199,12 @@ impl<'d> Tables<'d> {
             metrics.retain(|metric| is_match(pattern, text(&metric["name"])));
             ensure!(!metrics.is_empty(), "no metric matches `{pattern}`");
             metrics.sort_by_key(|&metric| text(&metric["name"]));
+
             for metric in metrics {
-                let name = text(&metric["name"]);
-                if !in_table.insert(name) {
-                    continue;
+                let is_new = in_table.insert(text(&metric["name"]));
+                if is_new {
+                    table.push_str(&metric_row(metric));
                 }
-                let labels = items(&metric["labels"])
-                    .map(text)
-                    .collect::<Vec<_>>()
-                    .join(",");
-                let cell = if labels.is_empty() {
-                    format!("`{name}`")
-                } else {
-                    format!("`{name}{{{labels}}}`")
-                };
-                table.push_str(&row(&[&cell, &to_cell_style(text(&metric["help"]))]));
             }
         }
         self.listed.extend(in_table);
@@ -244,6 +225,24 @@ impl<'d> Tables<'d> {
         );
         Ok(())
     }
+}
+
+fn metric_row(metric: &Value) -> String {
+    let name = text(&metric["name"]);
+    let labels = items(&metric["labels"])
+        .map(text)
+        .collect::<Vec<_>>()
+        .join(",");
+    let cell = if labels.is_empty() {
+        format!("`{name}`")
+    } else {
+        format!("`{name}{{{labels}}}`")
+    };
+    row(&[&cell, &to_cell_style(text(&metric["help"]))])
+}
+
+fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    object.as_object().into_iter().flatten()
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
@@ -269,17 +268,18 @@ fn link_page(sentence: &str) -> String {
 }
 
 fn is_match(pattern: &str, name: &str) -> bool {
-    pattern
-        .strip_suffix('*')
-        .map_or(pattern == name, |prefix| name.starts_with(prefix))
+    match pattern.strip_suffix('*') {
+        Some(prefix) => name.starts_with(prefix),
+        None => pattern == name,
+    }
 }
 
 /// Splits `MEANING [default: DEFAULT]`. A one-word default is a literal, so it gets backticks.
 fn split_default(help: &str) -> (&str, String) {
-    match help
+    let parts = help
         .strip_suffix(']')
-        .and_then(|help| help.rsplit_once(" [default: "))
-    {
+        .and_then(|help| help.rsplit_once(" [default: "));
+    match parts {
         Some((meaning, default)) if default.contains([' ', '`']) => (meaning, default.to_owned()),
         Some((meaning, default)) => (meaning, format!("`{default}`")),
         None => (help, "none".to_owned()),

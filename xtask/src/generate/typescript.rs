@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 const HEADER: &str = "\
 // deno-fmt-ignore-file
@@ -20,10 +20,12 @@ pub(super) fn types(openapi: &Value) -> String {
     };
     let responses = values(&openapi["paths"])
         .flat_map(values)
-        .flat_map(|one| values(&one["responses"]));
-    writer.pending.extend(
-        responses.filter_map(|one| reference(&one["content"]["application/json"]["schema"])),
-    );
+        .flat_map(|operation| values(&operation["responses"]));
+    for response in responses {
+        if let Some(name) = reference(&response["content"]["application/json"]["schema"]) {
+            writer.pending.push(name);
+        }
+    }
 
     let mut types = BTreeMap::new();
     while let Some(name) = writer.pending.pop() {
@@ -31,9 +33,12 @@ pub(super) fn types(openapi: &Value) -> String {
             .entry(name)
             .or_insert_with(|| writer.write(&openapi["components"]["schemas"][name], ""));
     }
-    types.iter().fold(HEADER.to_owned(), |text, (name, body)| {
-        format!("{text}\nexport type {name} = {body};\n")
-    })
+
+    let mut text = HEADER.to_owned();
+    for (name, body) in types {
+        text += &format!("\nexport type {name} = {body};\n");
+    }
+    text
 }
 
 fn values(object: &Value) -> impl Iterator<Item = &Value> {
@@ -62,66 +67,73 @@ impl<'a> Writer<'a> {
 
         // Next to a `type`, `anyOf` and `oneOf` only add constraints, such as required fields.
         let choices = schema["anyOf"].as_array().or(schema["oneOf"].as_array());
-        let choices = choices.filter(|_| schema["type"].is_null());
-        let union: Vec<String> = match (choices, schema["enum"].as_array(), &schema["type"]) {
-            (Some(choices), ..) => choices
-                .iter()
-                .map(|choice| self.write(choice, indent))
-                .collect(),
-            (_, Some(words), _) => words.iter().map(Value::to_string).collect(),
-            (.., Value::Array(kinds)) => kinds
-                .iter()
-                .map(|kind| self.write_as(kind, schema, indent))
-                .collect(),
-            (.., kind) => vec![self.write_as(kind, schema, indent)],
+        if let Some(choices) = choices
+            && schema["type"].is_null()
+        {
+            return self.write_each(choices, indent).join(" | ");
+        }
+        if let Some(words) = schema["enum"].as_array() {
+            let literals: Vec<String> = words.iter().map(Value::to_string).collect();
+            return literals.join(" | ");
+        }
+
+        let Some(kinds) = schema["type"].as_array() else {
+            return self.write_as(&schema["type"], schema, indent);
         };
+        let union: Vec<String> = kinds
+            .iter()
+            .map(|kind| self.write_as(kind, schema, indent))
+            .collect();
         union.join(" | ")
     }
 
-    /// Writes a schema as one of its JSON types.
+    fn write_each(&mut self, schemas: &'a [Value], indent: &str) -> Vec<String> {
+        schemas
+            .iter()
+            .map(|schema| self.write(schema, indent))
+            .collect()
+    }
+
+    /// Writes a schema as the JSON type `kind`.
     fn write_as(&mut self, kind: &Value, schema: &'a Value, indent: &str) -> String {
-        match (
-            kind.as_str().unwrap_or("unknown"),
-            schema["prefixItems"].as_array(),
-            schema["properties"].as_object(),
-        ) {
-            ("integer", ..) => "number".to_owned(),
-            ("array", Some(items), _) => {
-                format!(
-                    "[{}]",
-                    items
-                        .iter()
-                        .map(|item| self.write(item, indent))
-                        .collect::<Vec<_>>()
-                        .join(", ")
-                )
-            }
-            ("array", ..) => format!("Array<{}>", self.write(&schema["items"], indent)),
-            ("object", _, Some(fields)) => {
-                let inner = format!("{indent}  ");
-                let mut text = "{\n".to_owned();
-                for (name, field) in fields {
-                    let is_required = schema["required"]
-                        .as_array()
-                        .into_iter()
-                        .flatten()
-                        .any(|one| one == name);
-                    text += &format!(
-                        "{inner}{name}{}: {};\n",
-                        if is_required { "" } else { "?" },
-                        self.write(field, &inner)
-                    );
-                }
-                format!("{text}{indent}}}")
-            }
-            ("object", ..) => {
-                let value = values(&schema["patternProperties"])
-                    .next()
-                    .unwrap_or(&schema["additionalProperties"]);
-                format!("Record<string, {}>", self.write(value, indent))
-            }
-            (other, ..) => other.to_owned(),
+        match kind.as_str().unwrap_or("unknown") {
+            "integer" => "number".to_owned(),
+            "array" => match schema["prefixItems"].as_array() {
+                Some(items) => format!("[{}]", self.write_each(items, indent).join(", ")),
+                None => format!("Array<{}>", self.write(&schema["items"], indent)),
+            },
+            "object" => match schema["properties"].as_object() {
+                Some(fields) => self.write_fields(fields, &schema["required"], indent),
+                None => self.write_map(schema, indent),
+            },
+            name => name.to_owned(),
         }
+    }
+
+    fn write_fields(
+        &mut self,
+        fields: &'a Map<String, Value>,
+        required: &Value,
+        indent: &str,
+    ) -> String {
+        let inner = format!("{indent}  ");
+        let mut text = "{\n".to_owned();
+        for (name, field) in fields {
+            let is_required = required
+                .as_array()
+                .is_some_and(|names| names.iter().any(|required| required == name));
+            let marker = if is_required { "" } else { "?" };
+            let field_type = self.write(field, &inner);
+            text += &format!("{inner}{name}{marker}: {field_type};\n");
+        }
+        format!("{text}{indent}}}")
+    }
+
+    fn write_map(&mut self, schema: &'a Value, indent: &str) -> String {
+        let value = values(&schema["patternProperties"])
+            .next()
+            .unwrap_or(&schema["additionalProperties"]);
+        format!("Record<string, {}>", self.write(value, indent))
     }
 }
 

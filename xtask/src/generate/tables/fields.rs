@@ -1,6 +1,6 @@
 //! The tables of the config's fields, for the request `fields OBJECT [FIELD[=LINK]]…`.
 //!
-//! `OBJECT` is a type of policy or the name of a schema, with an optional path: `cors`,
+//! `OBJECT` is a policy type or the name of a schema, with an optional path: `cors`,
 //! `Upstream.retry`. The named fields come first, in this order. The fields of a nested object get
 //! their own rows, unless its field has a link to the section that describes them.
 
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::{header, items, row, text};
+use super::{entries, header, items, row, text};
 
 /// The objects that need a table, besides the policies, and upstreams with all their parts.
 const REQUIRED: [&str; 4] = ["Route", "Route.match", "Route.redirect", "TcpRoute"];
@@ -46,13 +46,11 @@ impl<'d> Schemas<'d> {
             .find(|&(object, _)| fields(object).next().is_some())
     }
 
-    /// Returns the name and the schema of each type of policy.
+    /// Returns the name and the schema of each policy type.
     fn policies(self) -> impl Iterator<Item = (&'d str, &'d Value)> {
-        items(&self.0["Policy"]["allOf"]).map(move |one| {
-            (
-                text(&one["if"]["properties"]["type"]["const"]),
-                self.resolve(&one["then"]),
-            )
+        items(&self.0["Policy"]["allOf"]).map(move |branch| {
+            let name = text(&branch["if"]["properties"]["type"]["const"]);
+            (name, self.resolve(&branch["then"]))
         })
     }
 
@@ -64,17 +62,20 @@ impl<'d> Schemas<'d> {
             .policies()
             .find(|&(name, _)| name == first)
             .map(|(_, schema)| schema);
-        let top = policy.or(self.0.get(first))?;
-        names.try_fold(top, |object, name| {
-            Some(self.nested(&object["properties"][name])?.0)
-        })
+
+        let mut object = policy.or(self.0.get(first))?;
+        for name in names {
+            let (nested, _separator) = self.nested(&object["properties"][name])?;
+            object = nested;
+        }
+        Some(object)
     }
 }
 
 /// Returns the fields of an object, without the constant `type` of a policy.
 fn fields(object: &Value) -> impl Iterator<Item = (&str, &Value)> {
-    let all = object["properties"].as_object().into_iter().flatten();
-    all.map(|(name, field)| (name.as_str(), field))
+    entries(&object["properties"])
+        .map(|(name, field)| (name.as_str(), field))
         .filter(|(_, field)| field.get("const").is_none())
 }
 
@@ -94,6 +95,38 @@ struct Table<'r> {
     text: String,
 }
 
+/// A field that gets a row in a table.
+struct Field<'d> {
+    name: &'d str,
+    schema: &'d Value,
+    /// The name in the first column, which includes the names of the enclosing fields.
+    label: String,
+    /// The index in [`Table::named`], if the request names the field.
+    position: Option<usize>,
+    is_required: bool,
+}
+
+impl Table<'_> {
+    /// Returns the fields of an object: first the named fields, then the required fields.
+    fn sorted_fields<'d>(&self, object: &'d Value, prefix: &str) -> Vec<Field<'d>> {
+        let mut sorted = Vec::new();
+        for (name, schema) in fields(object) {
+            let label = format!("{prefix}{name}");
+            let position = self.named.iter().position(|(named, _)| *named == label);
+            let is_required = items(&object["required"]).any(|required| text(required) == name);
+            sorted.push(Field {
+                name,
+                schema,
+                label,
+                position,
+                is_required,
+            });
+        }
+        sorted.sort_by_key(|field| (field.position.unwrap_or(usize::MAX), !field.is_required));
+        sorted
+    }
+}
+
 impl<'d> FieldTables<'d> {
     /// `description` is the output of `gwnode describe`.
     pub(super) fn new(description: &'d Value) -> Self {
@@ -111,6 +144,7 @@ impl<'d> FieldTables<'d> {
             .schemas
             .find(path)
             .with_context(|| format!("the config has no object `{path}`"))?;
+
         let mut table = Table {
             named: words
                 .map(|word| word.split_once('=').unwrap_or((word, "")))
@@ -119,6 +153,7 @@ impl<'d> FieldTables<'d> {
             text: header(&["field", "type", "default", "meaning"]),
         };
         self.add_rows(&mut table, object, path, "");
+
         for (name, _) in &table.named {
             ensure!(
                 table.labels.contains(*name),
@@ -130,38 +165,33 @@ impl<'d> FieldTables<'d> {
 
     fn add_rows(&mut self, table: &mut Table<'_>, object: &'d Value, path: &str, prefix: &str) {
         self.listed.insert(path.to_owned());
-        let mut rows = Vec::new();
-        for (name, field) in fields(object) {
-            let label = format!("{prefix}{name}");
-            let position = table.named.iter().position(|(named, _)| *named == label);
-            let is_required = items(&object["required"]).any(|required| text(required) == name);
-            rows.push((position, is_required, label, name, field));
-        }
-        rows.sort_by_key(|&(position, is_required, ..)| {
-            (position.unwrap_or(usize::MAX), !is_required)
-        });
-        for (position, is_required, label, name, field) in rows {
-            let link = position
-                .map(|at| table.named[at].1)
-                .filter(|link| !link.is_empty());
-            let nested = self.schemas.nested(field);
-            let cell = link.map_or_else(
-                || format!("`{label}`"),
-                |link| format!("[`{label}`]({link})"),
-            );
+        for field in table.sorted_fields(object, prefix) {
+            let label = field.label;
+            let link = match field.position.map(|index| table.named[index]) {
+                Some((_, link)) if !link.is_empty() => Some(link),
+                _ => None,
+            };
+            let nested = self.schemas.nested(field.schema);
+
+            let cell = match link {
+                Some(link) => format!("[`{label}`]({link})"),
+                None => format!("`{label}`"),
+            };
             let explains_values = link.is_none() && nested.is_none();
-            let [kind, default, meaning] =
-                cells::describe(self.schemas, field, is_required, explains_values);
-            table
-                .text
-                .push_str(&row(&[&cell, &kind, &default, &meaning]));
-            if let (Some((nested, separator)), None) = (nested, link) {
-                self.add_rows(
-                    table,
-                    nested,
-                    &format!("{path}.{name}"),
-                    &format!("{label}{separator}"),
-                );
+            let [kind, default, meaning] = cells::describe(
+                self.schemas,
+                field.schema,
+                field.is_required,
+                explains_values,
+            );
+            table.text += &row(&[&cell, &kind, &default, &meaning]);
+
+            if link.is_none()
+                && let Some((nested, separator)) = nested
+            {
+                let nested_path = format!("{path}.{}", field.name);
+                let nested_prefix = format!("{label}{separator}");
+                self.add_rows(table, nested, &nested_path, &nested_prefix);
             }
             table.labels.insert(label);
         }

@@ -23,27 +23,41 @@ pub(super) fn describe<'d>(
         .next()
         .unwrap_or_default()
         .replace('\n', " ");
-    let (mut meaning, said_default) = split_default(&paragraph);
-    let values = if explains_values {
-        described_values(schemas, field)
-    } else {
-        Vec::new()
+    let (mut meaning, documented_default) = split_default(&paragraph);
+    if explains_values {
+        append_values(&mut meaning, &described_values(schemas, field));
+    }
+
+    let kind = format_type(schemas, field);
+    let default = match documented_default {
+        Some(default) => default,
+        None if is_required => "required".to_owned(),
+        None => format_default(schemas.keyword(field, "default"), &kind),
     };
+    let range = format_range(schemas, field, &kind);
+    [kind + range.as_str(), default, to_cell_style(&meaning)]
+}
+
+/// Appends each value of an enum with its description, unless `meaning` already names a value.
+fn append_values(meaning: &mut String, values: &[(&str, &str)]) {
     let is_named = |word: &str| {
         meaning.contains(&format!("`{word}`")) || meaning.contains(&format!("`{{{word}:"))
     };
-    if !values.iter().any(|&(word, _)| is_named(word)) {
-        for (word, description) in values {
-            meaning.push_str(&format!(" `{word}`: {}.", to_cell_style(description)));
-        }
+    if values.iter().any(|&(word, _)| is_named(word)) {
+        return;
     }
 
-    let mut kinds: Vec<String> = Vec::new();
+    for (word, description) in values {
+        meaning.push_str(&format!(" `{word}`: {}.", to_cell_style(description)));
+    }
+}
+
+/// Returns the type of a field, such as `text or list`.
+fn format_type<'d>(schemas: Schemas<'d>, field: &'d Value) -> String {
     let forms = forms(schemas, field);
-    for kind in forms
-        .iter()
-        .flat_map(|form| name_form(form, forms.len() > 1))
-    {
+    let has_choice = forms.len() > 1;
+    let mut kinds: Vec<String> = Vec::new();
+    for kind in forms.iter().flat_map(|form| name_form(form, has_choice)) {
         if !kinds.contains(&kind) {
             kinds.push(kind);
         }
@@ -53,18 +67,11 @@ pub(super) fn describe<'d>(
         Some((last, others)) if !others.is_empty() => format!("{} or {last}", others.join(", ")),
         _ => kinds.concat(),
     };
-    let kind = match (kind.as_str(), text(schemas.keyword(field, "x-text"))) {
+    match (kind.as_str(), text(schemas.keyword(field, "x-text"))) {
         ("text", "url") => "URL".to_owned(),
         ("text", marked @ ("expression" | "path" | "regex")) => marked.to_owned(),
         _ => kind,
-    };
-    let default = match said_default {
-        Some(said) => said,
-        None if is_required => "required".to_owned(),
-        None => format_default(schemas.keyword(field, "default"), &kind),
-    };
-    let range = format_range(schemas, field, &kind);
-    [kind + range.as_str(), default, to_cell_style(&meaning)]
+    }
 }
 
 /// Returns the description without its sentence about the default, and the default in that
@@ -88,8 +95,10 @@ fn split_default(description: &str) -> (String, Option<String>) {
 /// Returns the schemas of the forms in which a field can be written.
 fn forms<'d>(schemas: Schemas<'d>, field: &'d Value) -> Vec<&'d Value> {
     let schema = schemas.resolve(field);
-    let alternatives = items(&schema["anyOf"]).chain(items(&schema["oneOf"]));
-    let alternatives: Vec<&Value> = alternatives.flat_map(|one| forms(schemas, one)).collect();
+    let alternatives: Vec<&Value> = items(&schema["anyOf"])
+        .chain(items(&schema["oneOf"]))
+        .flat_map(|alternative| forms(schemas, alternative))
+        .collect();
     if alternatives.is_empty() || schema.get("properties").is_some() {
         vec![schema]
     } else {
@@ -97,7 +106,7 @@ fn forms<'d>(schemas: Schemas<'d>, field: &'d Value) -> Vec<&'d Value> {
     }
 }
 
-/// True for the variants of an enum that have content: an object with exactly one of its fields.
+/// True for the variants of an enum that have content: an object in which exactly one field is set.
 fn is_choice(form: &Value) -> bool {
     form["maxProperties"] == 1 && form.get("properties").is_some()
 }
@@ -116,10 +125,11 @@ fn name_form(form: &Value, is_alternative: bool) -> Vec<String> {
             .collect();
     }
 
-    let name = match (
-        text(items(&form["type"]).next().unwrap_or(&form["type"])),
-        text(&form["examples"][0]),
-    ) {
+    let json_type = text(items(&form["type"]).next().unwrap_or(&form["type"]));
+    let example = text(&form["examples"][0]);
+    let is_map =
+        form["additionalProperties"].is_object() || form.get("patternProperties").is_some();
+    let name = match (json_type, example) {
         (_, "250ms") => "duration",
         (_, "64KiB") => "size",
         ("string", _) if text(&form["pattern"]).starts_with("^[a-z0-9](") => "name",
@@ -127,12 +137,7 @@ fn name_form(form: &Value, is_alternative: bool) -> Vec<String> {
         ("integer" | "number", _) => "number",
         ("boolean", _) => "boolean",
         ("array", _) => "list",
-        ("object", _)
-            if form["additionalProperties"].is_object()
-                || form.get("patternProperties").is_some() =>
-        {
-            "map"
-        }
+        ("object", _) if is_map => "map",
         ("object", _) => "object",
         _ => "any value",
     };
@@ -141,19 +146,17 @@ fn name_form(form: &Value, is_alternative: bool) -> Vec<String> {
 
 /// Returns the values of an enum that have a doc comment. The field can also be a list of them.
 fn described_values<'d>(schemas: Schemas<'d>, field: &'d Value) -> Vec<(&'d str, &'d str)> {
+    let element = schemas.resolve(field).get("items").unwrap_or(field);
     let mut values = Vec::new();
-    for form in forms(
-        schemas,
-        schemas.resolve(field).get("items").unwrap_or(field),
-    ) {
-        values.extend(
-            items(&form["enum"])
-                .map(text)
-                .zip(items(&form["markdownEnumDescriptions"]).map(text)),
-        );
+    for form in forms(schemas, element) {
+        let words = items(&form["enum"]).map(text);
+        let descriptions = items(&form["markdownEnumDescriptions"]).map(text);
+        values.extend(words.zip(descriptions));
+
         if is_choice(form) {
-            values
-                .extend(fields(form).map(|(name, variant)| (name, text(&variant["description"]))));
+            for (name, variant) in fields(form) {
+                values.push((name, text(&variant["description"])));
+            }
         }
     }
     values.retain(|(_, description)| !description.is_empty());
@@ -183,9 +186,11 @@ fn format_range<'d>(schemas: Schemas<'d>, field: &'d Value, kind: &str) -> Strin
         "text" => ("minLength", "maxLength", " characters"),
         _ => ("x-minimum", "x-maximum", ""),
     };
-    let [min, max] =
-        [min, max].map(|name| Some(schemas.keyword(field, name)).filter(|bound| !bound.is_null()));
-    match (min.map(format_bound), max.map(format_bound)) {
+    let bound = |keyword: &str| match schemas.keyword(field, keyword) {
+        Value::Null => None,
+        value => Some(format_bound(value)),
+    };
+    match (bound(min), bound(max)) {
         (Some(min), Some(max)) => format!(", {min} to {max}{unit}"),
         (None, Some(max)) => format!(", at most {max}{unit}"),
         (Some(min), None) if unit.is_empty() && min != "0" => format!(", at least {min}"),
@@ -197,11 +202,8 @@ fn format_range<'d>(schemas: Schemas<'d>, field: &'d Value, kind: &str) -> Strin
 fn format_bound(bound: &Value) -> String {
     match bound.as_u64() {
         Some(number @ 1_000..) => {
-            format!(
-                "{},{:03}",
-                format_bound(&Value::from(number / 1_000)),
-                number % 1_000
-            )
+            let thousands = format_bound(&Value::from(number / 1_000));
+            format!("{thousands},{:03}", number % 1_000)
         }
         _ => literal(bound),
     }
