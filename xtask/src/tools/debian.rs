@@ -30,21 +30,24 @@ pub(super) fn set_environment(sh: &Shell) -> Result<()> {
     sh.set_var("PHALANX_NGINX_MODULES", root.join("usr/lib/nginx/modules"));
     sh.set_var("LUA_PATH", root.join("usr/share/lua/5.1/?.lua;;"));
     sh.set_var("LUA_CPATH", libraries.join("lua/5.1/?.so;;"));
+    configure_fonts(sh)
+}
 
+/// Makes fontconfig find the unpacked fonts, besides the fonts of the system.
+fn configure_fonts(sh: &Shell) -> Result<()> {
     let fonts = tools_dir().join("fonts.conf");
-    let unpacked = root.join("usr/share/fonts");
+    let unpacked = root().join("usr/share/fonts");
     let cache = tools_dir().join("font-cache");
     let folders = format!(
         "<dir>/usr/share/fonts</dir><dir>{}</dir>",
         unpacked.display()
     );
-    sh.write_file(
-        &fonts,
-        format!(
-            "<fontconfig>{folders}<cachedir>{}</cachedir></fontconfig>",
-            cache.display()
-        ),
-    )?;
+    let config = format!(
+        "<fontconfig>{folders}<cachedir>{}</cachedir></fontconfig>",
+        cache.display()
+    );
+
+    sh.write_file(&fonts, config)?;
     sh.set_var("FONTCONFIG_FILE", fonts);
     Ok(())
 }
@@ -69,6 +72,7 @@ pub(super) fn unpack(sh: &Shell, packages: &[&str]) -> Result<()> {
     if packages.iter().all(|package| stamp(package).exists()) {
         return Ok(());
     }
+
     let plan = apt(sh, packages)?
         .args(["install", "--simulate", "--no-install-recommends"])
         .args(packages)
@@ -109,6 +113,7 @@ fn download(sh: &Shell, packages: &[&str], dependencies: &[&str]) -> Result<()> 
         .args(packages)
         .args(dependencies)
         .run()?;
+
     for archive in sh.read_dir(&downloads)? {
         cmd!(sh, "dpkg-deb --extract {archive} {root}")
             .quiet()
@@ -158,6 +163,7 @@ fn new_packages(plan: &str) -> impl Iterator<Item = &str> {
     let installs = plan
         .lines()
         .filter_map(|line| line.strip_prefix("Inst ")?.split_once(' '));
+    // For an upgrade, the installed version comes first, in square brackets.
     installs
         .filter(|(_, versions)| versions.starts_with('('))
         .map(|(name, _)| name)
