@@ -63,53 +63,69 @@ impl CustomRefusal {
 impl RefusalSpec {
     /// Compiles the config. Errors are reported at this path.
     pub(crate) fn compile(self, path: &str, violations: &mut Violations) -> Option<CustomRefusal> {
-        let before = violations.len();
-        let mut error = |field: &str, message: &str| {
-            violations.add(format!("{path}.{field}"), message.to_owned())
-        };
+        let earlier_violations = violations.len();
+        let body = self.compile_body(path, violations);
+        let headers = self.compile_headers(path, violations);
+        if violations.len() > earlier_violations {
+            return None;
+        }
+
         let status = self
             .status
             .and_then(|status| StatusCode::from_u16(status).ok());
-        if self.body.is_some() && !self.detail.is_empty() {
-            error(
-                "detail",
-                "has no effect, because body replaces the problem document",
-            );
-        }
-        if self.content_type.is_some() && self.body.is_none() {
-            error("content_type", "needs a body");
-        }
-
-        let kind =
-            HeaderValue::from_str(self.content_type.as_deref().unwrap_or(DEFAULT_CONTENT_TYPE));
-        if kind.is_err() {
-            error("content_type", "is not a valid header value");
-        }
-
-        let body = kind.ok().zip(self.body.map(Bytes::from));
-        let mut headers = Vec::with_capacity(self.headers.len());
-        for (name, value) in &self.headers {
-            let place = format!("{path}.headers.{name}");
-            match changes::header(name, value, place.clone(), violations) {
-                Some((name, _)) if [header::CONTENT_TYPE, header::RETRY_AFTER].contains(&name) => {
-                    violations.add(
-                        place,
-                        "can't be changed, because the policy sets it".to_owned(),
-                    );
-                }
-                one => headers.extend(one),
-            }
-        }
-
-        let form = Form {
-            status,
-            body,
-            ..Form::default()
-        };
-        (violations.len() == before).then(|| CustomRefusal {
+        Some(CustomRefusal {
             detail: self.detail.into(),
-            form,
+            form: Form {
+                status,
+                body,
+                ..Form::default()
+            },
             headers,
         })
+    }
+
+    /// Returns the content type and the custom body, if there is one.
+    fn compile_body(
+        &self,
+        path: &str,
+        violations: &mut Violations,
+    ) -> Option<(HeaderValue, Bytes)> {
+        if self.body.is_some() && !self.detail.is_empty() {
+            let message = "has no effect, because body replaces the problem document";
+            violations.add(format!("{path}.detail"), message.to_owned());
+        }
+        if self.content_type.is_some() && self.body.is_none() {
+            violations.add(format!("{path}.content_type"), "needs a body".to_owned());
+        }
+
+        let content_type = self.content_type.as_deref().unwrap_or(DEFAULT_CONTENT_TYPE);
+        let Ok(content_type) = HeaderValue::from_str(content_type) else {
+            let message = "is not a valid header value";
+            violations.add(format!("{path}.content_type"), message.to_owned());
+            return None;
+        };
+        let body = self.body.clone()?;
+        Some((content_type, Bytes::from(body)))
+    }
+
+    fn compile_headers(
+        &self,
+        path: &str,
+        violations: &mut Violations,
+    ) -> Vec<(HeaderName, HeaderValue)> {
+        let mut headers = Vec::with_capacity(self.headers.len());
+        for (name, value) in &self.headers {
+            let path = format!("{path}.headers.{name}");
+            let Some((name, value)) = changes::header(name, value, path.clone(), violations) else {
+                continue;
+            };
+            if name == header::CONTENT_TYPE || name == header::RETRY_AFTER {
+                let message = "can't be changed, because the policy sets it";
+                violations.add(path, message.to_owned());
+            } else {
+                headers.push((name, value));
+            }
+        }
+        headers
     }
 }

@@ -29,10 +29,9 @@ pub(crate) struct Reserved {
 
 impl Reserved {
     fn new(limiter: &Arc<Limiter>, decision: Decision) -> Self {
-        let receipt = decision.admission.map(|admission| admission.receipt);
-        let reservation = receipt.is_some().then(|| Reservation {
+        let reservation = decision.admission.map(|admission| Reservation {
             limiter: limiter.clone(),
-            receipt,
+            receipt: Some(admission.receipt),
         });
         Self {
             decision,
@@ -115,14 +114,15 @@ pub(crate) fn reserve(limiter: &Arc<Limiter>, request: Request, now: Timestamp) 
     })
 }
 
-/// `ask` passes the request to the limiter, with the function that creates its waiter.
+/// Begins a reservation. `submit` passes the request to the limiter, which either decides at once,
+/// or creates a waiter that gets the decision later.
 fn begin(
     limiter: &Arc<Limiter>,
     request: Request,
-    ask: impl FnOnce(&mut dyn FnMut() -> Box<dyn Waiter>) -> Option<Decision>,
+    submit: impl FnOnce(&mut dyn FnMut() -> Box<dyn Waiter>) -> Option<Decision>,
 ) -> Reserving {
     let mut receiver = None;
-    let mut waiter = || -> Box<dyn Waiter> {
+    let mut create_waiter = || -> Box<dyn Waiter> {
         let (sender, decided) = oneshot::channel();
         receiver = Some(decided);
         Box::new(WaitingExchange {
@@ -130,7 +130,7 @@ fn begin(
             sender,
         })
     };
-    if let Some(decision) = ask(&mut waiter) {
+    if let Some(decision) = submit(&mut create_waiter) {
         return Reserving::Decided(Reserved::new(limiter, decision));
     }
 

@@ -52,7 +52,9 @@ impl JsonSchema for QuotaOnPartition {
             {
                 "type": "string",
                 "enum": ["local"],
-                "markdownEnumDescriptions": ["The nodes that still reach each other admit the rest of the quota."],
+                "markdownEnumDescriptions": [
+                    "The nodes that still reach each other admit the rest of the quota."
+                ],
                 "x-level": 2
             },
             {

@@ -42,20 +42,18 @@ impl Sources {
     /// The message for a path that does not name one object.
     pub(crate) fn add(&mut self, path: &str) -> Result<(), String> {
         let steps = expression::parse_path(path).map_err(|problem| problem.to_string())?;
-        let names = steps.into_iter().map(|step| match step {
-            Step::Member(name) => Ok(name),
-            Step::Each => {
-                Err("can't contain []: name one object, such as message.usage".to_owned())
-            }
-        });
-        let names = names.collect::<Result<Vec<_>, _>>()?;
+        let mut names = Vec::new();
+        for step in steps {
+            let Step::Member(name) = step else {
+                return Err("can't contain []: name one object, such as message.usage".to_owned());
+            };
+            names.push(name);
+        }
+
         let mut needle = Vec::new();
         expression::write_json_text(names.last().map_or("", |name| &**name), &mut needle);
-        if self
-            .finders
-            .iter()
-            .all(|finder| finder.needle() != needle.as_slice())
-        {
+        let is_new = self.finders.iter().all(|finder| finder.needle() != needle);
+        if is_new {
             self.finders.push(Finder::new(&needle).into_owned());
         }
         self.paths.push(names);
@@ -64,12 +62,12 @@ impl Sources {
 
     /// Returns the position of the first name whose value may be an object.
     fn find(&self, text: &[u8]) -> Option<usize> {
-        let found = self.finders.iter().filter_map(|finder| {
+        let positions = self.finders.iter().filter_map(|finder| {
             finder
                 .find_iter(text)
-                .find(|at| may_precede_object(&text[at + finder.needle().len()..]))
+                .find(|start| may_precede_object(&text[start + finder.needle().len()..]))
         });
-        found.min()
+        positions.min()
     }
 }
 
@@ -109,6 +107,7 @@ pub(crate) enum LastEvent {
 pub(crate) struct Usage {
     /// The values as JSON. They are copies, so that they keep no large document alive.
     members: BTreeMap<String, Vec<u8>>,
+    /// The size of the names and values in `members`.
     bytes: usize,
     /// True if a part of the body could not be read.
     pub(crate) is_partial: bool,
@@ -145,10 +144,11 @@ impl Usage {
 
     /// Returns the value of `usage` in expressions.
     pub(crate) fn to_value(&self) -> Value {
-        let members = self.members.iter();
-        Value::object(
-            members.filter_map(|(name, json)| Some((name, Value::from_json(json.clone()).ok()?))),
-        )
+        let members = self.members.iter().filter_map(|(name, json)| {
+            let value = Value::from_json(json.clone()).ok()?;
+            Some((name, value))
+        });
+        Value::object(members)
     }
 
     /// Merges the objects of a document. Returns `false` if the document is not JSON.
@@ -160,6 +160,7 @@ impl Usage {
         let Ok(document) = Value::from_json(json) else {
             return false;
         };
+
         for path in &sources.paths {
             let object = path
                 .iter()
@@ -241,6 +242,8 @@ impl UsageReader {
             self.keep(chunk);
             return;
         }
+
+        // Complete the event that an earlier chunk has begun.
         if let Some(&previous) = self.pending.last() {
             let Some(end) = events::first_end(previous, chunk) else {
                 self.keep(chunk);
@@ -306,10 +309,11 @@ impl UsageReader {
             events::last_event(trimmed)
         };
         while !self.usage.is_partial
-            && let Some(at) = self.sources.find(text)
+            && let Some(offset) = self.sources.find(text)
         {
-            let end = events::first_end(b'"', &text[at..]).map_or(text.len(), |end| at + end);
-            let event = &text[events::last_end(&text[..at])..end];
+            let end =
+                events::first_end(b'"', &text[offset..]).map_or(text.len(), |end| offset + end);
+            let event = &text[events::last_end(&text[..offset])..end];
             // Events need not be JSON.
             self.usage
                 .merge(events::data(event).into(), &self.sources, &self.memory);

@@ -114,9 +114,9 @@ fn the_adaptive_limit_grows_while_targets_stay_fast() {
     drop(held);
     for round in 1..200 {
         let in_flight = node.in_flight(&built, 50);
-        in_flight
-            .iter()
-            .for_each(|hooks| hooks.responded(|| Timestamp::from_millis(round * 110)));
+        for hooks in &in_flight {
+            hooks.responded(|| Timestamp::from_millis(round * 110));
+        }
     }
     assert!(
         node.in_flight(&built, 100).len() > 20,

@@ -27,8 +27,12 @@ impl BodyFilter for HideUsage {
         let text = [self.pending.as_slice(), &data[..]].concat();
         let mut rest = text.as_slice();
         let mut output = Vec::with_capacity(text.len());
-        let too_large = |rest: &[u8]| (rest.len() > EVENT_BYTES_MAX).then_some(rest.len());
-        while let Some(end) = events::first_end(b'\n', rest).or_else(|| too_large(rest)) {
+        loop {
+            let end = match events::first_end(b'\n', rest) {
+                Some(end) => end,
+                None if rest.len() > EVENT_BYTES_MAX => rest.len(),
+                None => break,
+            };
             if end > EVENT_BYTES_MAX || !has_only_usage(&rest[..end]) {
                 output.extend_from_slice(&rest[..end]);
             }
@@ -39,9 +43,11 @@ impl BodyFilter for HideUsage {
     }
 
     fn poll_output(&mut self, _cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, BodyError>> {
-        Poll::Ready(Ok(self
-            .has_output()
-            .then(|| std::mem::take(&mut self.pending).into())))
+        if !self.has_output() {
+            return Poll::Ready(Ok(None));
+        }
+        let rest = std::mem::take(&mut self.pending);
+        Poll::Ready(Ok(Some(rest.into())))
     }
 
     fn has_output(&self) -> bool {

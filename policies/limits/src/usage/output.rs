@@ -73,8 +73,12 @@ impl OutputCounter {
 
     /// Returns the tokens so far. Each string with text has at least one.
     pub(crate) fn tokens(&self) -> u64 {
-        let text = self.open.filter(|length| self.is_text && *length > 0);
-        self.tokens + text.map_or(0, |length| (length / BYTES_PER_TOKEN).max(1))
+        match self.open {
+            Some(length) if self.is_text && length > 0 => {
+                self.tokens + (length / BYTES_PER_TOKEN).max(1)
+            }
+            _ => self.tokens,
+        }
     }
 
     /// Returns the size of the body so far.
