@@ -20,12 +20,21 @@ use crate::{
 
 type Decision = Result<Verdict, Refusal>;
 
+/// Whether the processor gets more of a request after the request has passed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Processing {
+    Finished,
+    /// A filter still sends the body to the processor.
+    Streaming,
+}
+
 /// Sends the headers to the processor, unless it gets only the response.
 pub(crate) fn begin(processor: &Arc<Processor>, exchange: &mut Exchange<'_>) -> Verdict {
     let session = Session::new(processor, exchange);
     if session.mode(Direction::Request) == Mode::None {
-        return pass(&session, exchange, false);
+        return pass(&session, exchange, Processing::Finished);
     }
+
     exchange.directory.remove_private_cookies(exchange.headers);
     send_headers(&session, exchange);
     Verdict::wait(async move {
@@ -39,22 +48,18 @@ pub(crate) fn begin(processor: &Arc<Processor>, exchange: &mut Exchange<'_>) -> 
 
 fn send_headers(session: &Session, exchange: &Exchange<'_>) {
     let path = exchange.new_path.as_deref().unwrap_or(exchange.path);
-    let target = exchange
-        .query
-        .as_deref()
-        .map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
+    let target = match exchange.query.as_deref() {
+        Some(query) => format!("{path}?{query}"),
+        None => path.to_owned(),
+    };
+    let host = exchange.headers.get(header::HOST);
+    let authority = host.map(HeaderValue::as_bytes).unwrap_or_default();
     let scheme = exchange.arrival.scheme(exchange.headers).as_str();
     let address = exchange.client.exact().map(|address| address.to_string());
-    let own = [
-        (
-            ":authority",
-            Some(
-                exchange
-                    .headers
-                    .get(header::HOST)
-                    .map_or(&[][..], HeaderValue::as_bytes),
-            ),
-        ),
+
+    // The client's headers with these names are left out, even if the gateway has no value.
+    let generated = [
+        (":authority", Some(authority)),
         (":path", Some(target.as_bytes())),
         (":method", Some(exchange.method.as_str().as_bytes())),
         (":scheme", Some(scheme.as_bytes())),
@@ -62,16 +67,16 @@ fn send_headers(session: &Session, exchange: &Exchange<'_>) {
         ("x-forwarded-proto", Some(scheme.as_bytes())),
         ("x-request-id", Some(exchange.id.as_bytes())),
     ];
-    let others = exchange
+    let received = exchange
         .headers
         .iter()
-        .map(|(name, value)| (name.as_str(), value.as_bytes()));
-    let others =
-        others.filter(|(name, _)| *name != "host" && own.iter().all(|(known, _)| known != name));
-    let lines = own
+        .map(|(name, value)| (name.as_str(), value.as_bytes()))
+        .filter(|(name, _)| *name != "host")
+        .filter(|(name, _)| generated.iter().all(|(reserved, _)| reserved != name));
+    let lines = generated
         .into_iter()
         .filter_map(|(name, value)| Some((name, value?)))
-        .chain(others);
+        .chain(received);
     session.send_headers(Direction::Request, lines, exchange.body.is_none());
 }
 
@@ -84,13 +89,15 @@ fn after_headers(session: Session, exchange: &mut Exchange<'_>, mut changes: Cha
     };
     let new_body = changes.body.take();
     change_head(exchange, changes);
+
     if let Some(body) = new_body {
         // The client's body is read first, so that its connection stays usable.
         return with_body(session, exchange, move |session, exchange, _| {
             replace_body(exchange, body)?;
-            Ok(pass(&session, exchange, false))
+            Ok(pass(&session, exchange, Processing::Finished))
         });
     }
+
     match (mode, exchange.body.as_mut()) {
         (Mode::Buffered, Some(_)) => with_body(session, exchange, |session, _, body| {
             Ok(send_body(session, body))
@@ -98,9 +105,9 @@ fn after_headers(session: Session, exchange: &mut Exchange<'_>, mut changes: Cha
         (Mode::Streamed, Some(body)) => {
             body.filter(PartFilter::new(session.clone(), Direction::Request));
             exchange.headers.remove(header::CONTENT_LENGTH);
-            Ok(pass(&session, exchange, true))
+            Ok(pass(&session, exchange, Processing::Streaming))
         }
-        _ => Ok(pass(&session, exchange, false)),
+        _ => Ok(pass(&session, exchange, Processing::Finished)),
     }
 }
 
@@ -136,7 +143,7 @@ fn after_body(session: &Session, exchange: &mut Exchange<'_>, mut changes: Chang
         replace_body(exchange, body)?;
     }
     change_head(exchange, changes);
-    Ok(pass(session, exchange, false))
+    Ok(pass(session, exchange, Processing::Finished))
 }
 
 /// Applies the changes of the path and the headers. Protected headers stay unchanged.
@@ -190,10 +197,11 @@ fn replace_body(exchange: &mut Exchange<'_>, body: Bytes) -> Result<(), Refusal>
     Ok(())
 }
 
-/// Lets the request continue. `is_streamed` is true if a filter still sends its body to the
-/// processor.
-fn pass(session: &Session, exchange: &mut Exchange<'_>, is_streamed: bool) -> Verdict {
+/// Lets the request continue.
+fn pass(session: &Session, exchange: &mut Exchange<'_>, processing: Processing) -> Verdict {
     session.pass_request();
+
+    let is_streamed = processing == Processing::Streaming;
     let gets_response = session.mode(Direction::Response) != Mode::None;
     // The hooks also replace the error that follows if the filter stops the request.
     if gets_response || is_streamed {

@@ -39,10 +39,7 @@ struct ProcessResponse {
 
 pub(crate) fn add_hooks(session: &Session, exchange: &mut Exchange<'_>) {
     let is_head = *exchange.method == Method::HEAD;
-    if matches!(
-        session.mode(Direction::Response),
-        Mode::Buffered | Mode::Streamed
-    ) {
+    if session.mode(Direction::Response).includes_body() {
         // A client must not hide the body from the processor. A later cache would serve a range
         // too.
         exchange.headers.remove(header::ACCEPT_ENCODING);
@@ -80,24 +77,22 @@ impl ProcessResponse {
     }
 
     fn apply(&self, mut changes: Changes, response: &mut Response<ResponseBody>) {
+        let mode = self.session.mode(Direction::Response);
         // Before the body is known, so that HEAD and 304 get the ETag of GET.
-        if self.phase == Phase::Headers && (self.needs_whole_body(None) || changes.body.is_some()) {
-            self.session
-                .processor
-                .version
-                .mark_unchanged(response.headers_mut());
+        if self.phase == Phase::Headers && (mode.includes_body() || changes.body.is_some()) {
+            let version = &self.session.processor.version;
+            version.mark_unchanged(response.headers_mut());
         }
 
-        let is_personal = is_personal(&changes, self.session.mode(Direction::Response));
+        let is_personal = is_personal(&changes, mode);
         // The response that opens a tunnel keeps its status.
         if !response.status().is_informational() {
             if let Some(status) = changes.status {
                 set_status(response, status);
             }
-            if let Some(body) = changes
-                .body
-                .take()
-                .filter(|_| allows_body(response.status()))
+            let new_body = changes.body.take();
+            if let Some(body) = new_body
+                && allows_body(response.status())
             {
                 replace_body(response, body);
             }
@@ -105,7 +100,7 @@ impl ProcessResponse {
 
         let is_body_next =
             self.phase == Phase::Headers && !changes.is_final && self.has_body(response);
-        if self.is_head && !changes.is_final && self.needs_whole_body(None) {
+        if self.is_head && !changes.is_final && mode.includes_body() {
             // The processor may change the body of GET, so its length is unknown.
             forget_old_body(response.headers_mut());
             *response.body_mut() = ResponseBody::omitted();
@@ -114,18 +109,30 @@ impl ProcessResponse {
         if is_personal {
             make_private(response);
         }
-        match self
-            .session
-            .choose_body_mode(Direction::Response, response.body().size_hint().exact())
-        {
+
+        let length = response.body().size_hint().exact();
+        match self.session.choose_body_mode(Direction::Response, length) {
+            // The hook for the body continues.
             Mode::Buffered if is_body_next => {}
             Mode::Streamed if is_body_next => {
                 forget_old_body(response.headers_mut());
-                response
-                    .body_mut()
-                    .filter(PartFilter::new(self.session.clone(), Direction::Response));
+                let filter = PartFilter::new(self.session.clone(), Direction::Response);
+                response.body_mut().filter(filter);
             }
             _ => self.session.finish(Direction::Response),
+        }
+    }
+
+    /// Stops an exchange whose body can't be buffered. In shadow mode, a body that is only too
+    /// large passes unprocessed.
+    fn refuse_body(&mut self, response: &Response<ResponseBody>, stop: Stop) {
+        let processor = &self.session.processor;
+        let is_too_large = matches!(response.body().content(), Ok(_) | Err(Missing::Larger));
+        if processor.is_shadow && is_too_large {
+            processor.stats.refuse(true);
+            self.session.finish(Direction::Response);
+        } else {
+            self.stop = Some(stop);
         }
     }
 }
@@ -139,10 +146,7 @@ impl ResponseHook for ProcessResponse {
 
     /// Otherwise a client could fetch a body in ranges that the processor does not recognize.
     fn needs_whole_body(&self, _: Option<&HeaderMap>) -> bool {
-        matches!(
-            self.session.mode(Direction::Response),
-            Mode::Buffered | Mode::Streamed
-        )
+        self.session.mode(Direction::Response).includes_body()
     }
 
     fn prepare<'h>(
@@ -154,19 +158,8 @@ impl ResponseHook for ProcessResponse {
             (Phase::Body, Mode::Buffered) => {
                 match buffered_body(response, self.session.processor.bytes_max) {
                     Ok(body) => self.session.send_body(Direction::Response, body, true),
-                    Err(_)
-                        if self.session.processor.is_shadow
-                            && matches!(
-                                response.body().content(),
-                                Ok(_) | Err(Missing::Larger)
-                            ) =>
-                    {
-                        self.session.processor.stats.refuse(true);
-                        self.session.finish(Direction::Response);
-                        return None;
-                    }
                     Err(stop) => {
-                        self.stop = Some(stop);
+                        self.refuse_body(response, stop);
                         return None;
                     }
                 }
@@ -180,6 +173,7 @@ impl ResponseHook for ProcessResponse {
                 None
             }
         };
+
         Some(Box::pin(async move {
             self.changes = self.session.answer(Direction::Response).await.ok();
             self.stop = self.session.take_stop();
@@ -188,10 +182,10 @@ impl ResponseHook for ProcessResponse {
     }
 
     fn failure(&self) -> Option<ErrorResponse> {
-        self.stop
-            .clone()
-            .filter(|stop| matches!(stop, Stop::Refuse(_)))
-            .map(Stop::into_error)
+        match &self.stop {
+            Some(stop @ Stop::Refuse(_)) => Some(stop.clone().into_error()),
+            Some(Stop::Respond(_)) | None => None,
+        }
     }
 
     fn respond(
@@ -209,7 +203,7 @@ impl ResponseHook for ProcessResponse {
 }
 
 /// True if an answer may make a response personal. With a `Cache-Control` of its own, the processor
-/// says who may store the response, but a cookie is never shared.
+/// decides which caches may store the response, but a cookie is never shared.
 fn is_personal(changes: &Changes, mode: Mode) -> bool {
     let sets = |name: HeaderName| changes.set.iter().any(|line| line.name == name);
     // The headers leave before a streamed body is changed.
@@ -232,9 +226,9 @@ fn buffered_body(response: &Response<ResponseBody>, bytes_max: usize) -> Result<
         ),
         Err(Missing::NoMemory) => return Err(Stop::unavailable(Reason::Overloaded)),
     };
-    Err(Stop::Refuse(Box::new(
-        Refusal::new(Code::Unavailable, reason, text).with_status(StatusCode::BAD_GATEWAY),
-    )))
+    let refusal =
+        Refusal::new(Code::Unavailable, reason, text).with_status(StatusCode::BAD_GATEWAY);
+    Err(Stop::Refuse(Box::new(refusal)))
 }
 
 fn set_status(response: &mut Response<ResponseBody>, status: StatusCode) {
@@ -260,12 +254,11 @@ fn replace_body(response: &mut Response<ResponseBody>, body: Bytes) {
 
 /// Removes the headers that are wrong after a change of the body.
 fn forget_old_body(headers: &mut HeaderMap) {
-    for name in DIGEST_HEADERS
-        .into_iter()
-        .chain([header::CONTENT_LENGTH, header::LAST_MODIFIED])
-    {
+    for name in DIGEST_HEADERS {
         headers.remove(name);
     }
+    headers.remove(header::CONTENT_LENGTH);
+    headers.remove(header::LAST_MODIFIED);
 }
 
 /// Replaces a body and keeps its trailers, which have the status of a gRPC call.

@@ -102,7 +102,9 @@ struct Wakers([AtomicWaker; 2]);
 
 impl Wake for Wakers {
     fn wake(self: Arc<Self>) {
-        self.0.iter().for_each(AtomicWaker::wake);
+        for waker in &self.0 {
+            waker.wake();
+        }
     }
 }
 
@@ -173,10 +175,8 @@ impl Session {
         if self.mode(direction) == Mode::Streamed
             && length.is_some_and(|length| length <= bytes_max)
         {
-            self.state
-                .borrow_mut()
-                .conversation
-                .set_mode(direction, Mode::Buffered);
+            let mut state = self.state.borrow_mut();
+            state.conversation.set_mode(direction, Mode::Buffered);
         }
         self.mode(direction)
     }
@@ -233,6 +233,7 @@ impl Session {
             if let Some(stop) = &state.stop {
                 return Poll::Ready(Err(stop.clone()));
             }
+
             let answer = state.conversation.take_answer(direction);
             if answer.is_some() || state.stream.is_none() {
                 state.timers[index] = None;
@@ -241,21 +242,17 @@ impl Session {
                 state.wakers.0[index].take();
                 return Poll::Ready(Ok(answer.unwrap_or_default()));
             }
+
             match state.poll_stream(&self.processor) {
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(fault)) => state.fail(&self.processor, fault),
                 Poll::Pending => {
-                    let start = || Box::pin(tokio::time::sleep(self.processor.timeout));
-                    ready!(
-                        state.timers[index]
-                            .get_or_insert_with(start)
-                            .as_mut()
-                            .poll(cx)
-                    );
-                    state.fail(
-                        &self.processor,
-                        Fault::Processor("no answer before the timeout"),
-                    );
+                    let timer = state.timers[index].get_or_insert_with(|| {
+                        Box::pin(tokio::time::sleep(self.processor.timeout))
+                    });
+                    ready!(timer.as_mut().poll(cx));
+                    let fault = Fault::Processor("no answer before the timeout");
+                    state.fail(&self.processor, fault);
                 }
             }
         }
@@ -269,8 +266,12 @@ impl Session {
     /// Returns the reason to stop the exchange, but only once. Later waits still fail with it.
     pub(crate) fn take_stop(&self) -> Option<Stop> {
         let state = &mut *self.state.borrow_mut();
+        if state.is_stop_taken {
+            return None;
+        }
         let stop = state.stop.clone()?;
-        (!std::mem::replace(&mut state.is_stop_taken, true)).then_some(stop)
+        state.is_stop_taken = true;
+        Some(stop)
     }
 
     /// Returns the processor's own response in the form that the client expects.
@@ -293,15 +294,7 @@ impl State {
     fn poll_stream(&mut self, processor: &Processor) -> Poll<Result<(), Fault>> {
         if let Some(message) = self.decoder.next_message(&self.budget)? {
             if let Some(immediate) = self.conversation.receive(message)? {
-                let is_refusal = immediate.status.as_u16() >= 400;
-                if is_refusal {
-                    processor.stats.count_reason(Reason::RuleDenied);
-                }
-                self.stop = Some(Stop::Respond(Box::new(immediate)));
-                if is_refusal {
-                    self.apply_shadow_mode(processor);
-                }
-                self.close();
+                self.respond_immediately(processor, immediate);
             }
             return Poll::Ready(Ok(()));
         }
@@ -323,6 +316,17 @@ impl State {
             Received::End(trailers) => self.end(&trailers)?,
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Stops the exchange with the processor's own response.
+    fn respond_immediately(&mut self, processor: &Processor, immediate: Immediate) {
+        let is_refusal = immediate.status >= StatusCode::BAD_REQUEST;
+        self.stop = Some(Stop::Respond(Box::new(immediate)));
+        if is_refusal {
+            processor.stats.count_reason(Reason::RuleDenied);
+            self.apply_shadow_mode(processor);
+        }
+        self.close();
     }
 
     /// Handles the end of the processor's response. After the status OK, the exchange continues.
@@ -359,8 +363,10 @@ impl State {
                     "an external processor has failed"
                 );
                 processor.stats.count_reason(reasons::PROCESSOR_FAILED);
-                (processor.on_failure == OnFailure::Closed)
-                    .then(|| Stop::unavailable(reasons::PROCESSOR_FAILED))
+                match processor.on_failure {
+                    OnFailure::Closed => Some(Stop::unavailable(reasons::PROCESSOR_FAILED)),
+                    OnFailure::Open => None,
+                }
             }
         };
         self.apply_shadow_mode(processor);
@@ -369,7 +375,8 @@ impl State {
 
     /// In shadow mode, only counts a refusal that comes too late for the chain.
     fn apply_shadow_mode(&mut self, processor: &Processor) {
-        if processor.is_shadow && self.has_passed && self.stop.take().is_some() {
+        if processor.is_shadow && self.has_passed && self.stop.is_some() {
+            self.stop = None;
             processor.stats.refuse(true);
         }
     }

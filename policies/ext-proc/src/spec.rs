@@ -49,6 +49,12 @@ pub(crate) enum Mode {
     Streamed,
 }
 
+impl Mode {
+    pub(crate) fn includes_body(self) -> bool {
+        matches!(self, Self::Buffered | Self::Streamed)
+    }
+}
+
 /// What happens if the processor fails.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
@@ -88,16 +94,7 @@ pub(crate) struct Processor {
 impl Spec {
     /// Compiles the config.
     pub(crate) fn compile(self, context: BuildContext<'_>) -> Result<Processor, Vec<Violation>> {
-        let Self {
-            upstream,
-            request,
-            response,
-            timeout,
-            max,
-            on_failure,
-        } = self;
-        let bytes_max = usize::try_from(max).unwrap_or(usize::MAX);
-        let modes = [request, response];
+        let modes = [self.request, self.response];
         if modes == [Mode::None; 2] {
             let message =
                 "can't be `none` if `request` is `none`, because the processor would get nothing";
@@ -107,20 +104,16 @@ impl Spec {
             }]);
         }
 
-        let name = context.name.clone();
-        let stats = context.stats.clone();
-        let is_shadow = context.is_shadow;
-        let version = ChangeVersion::new(&context.fields_json());
         Ok(Processor {
-            name,
-            stats,
-            is_shadow,
-            upstream,
+            name: context.name.clone(),
+            stats: context.stats.clone(),
+            is_shadow: context.is_shadow,
+            upstream: self.upstream,
             modes,
-            timeout,
-            bytes_max,
-            on_failure,
-            version,
+            timeout: self.timeout,
+            bytes_max: usize::try_from(self.max).unwrap_or(usize::MAX),
+            on_failure: self.on_failure,
+            version: ChangeVersion::new(&context.fields_json()),
         })
     }
 }

@@ -10,7 +10,9 @@ use prost::Message;
 
 use super::{
     Fault, Phase, UNSUPPORTED_MODE,
-    messages::{CONTINUE_AND_REPLACE, CommonResponse, HeaderMutation, ImmediateResponse},
+    messages::{
+        CONTINUE_AND_REPLACE, CommonResponse, HeaderMutation, HeaderValueOption, ImmediateResponse,
+    },
 };
 
 /// The maximum size of the header changes in one answer.
@@ -34,6 +36,7 @@ const IGNORED: [&str; 10] = [
 ];
 const INVALID_HEADER: Fault = Fault::Processor("a header is not valid");
 const INVALID_STATUS: Fault = Fault::Processor("the status is not 200 to 599");
+const UNSAFE_PATH: Fault = Fault::Processor("the path is not safe");
 
 /// The changes in one answer.
 #[derive(Debug, Default)]
@@ -77,10 +80,10 @@ impl Changes {
     pub(super) fn read(answer: CommonResponse, phase: Phase) -> Result<Self, Fault> {
         let mut changes = Self::read_headers(answer.header_mutation)?;
         changes.is_final = answer.status == CONTINUE_AND_REPLACE;
-        if let Some(mutation) = answer
-            .body_mutation
-            .filter(|_| changes.is_final || phase == Phase::Body)
-        {
+
+        // An answer to headers can change the body only with `CONTINUE_AND_REPLACE`.
+        let may_change_body = changes.is_final || phase == Phase::Body;
+        if may_change_body && let Some(mutation) = answer.body_mutation {
             if mutation.streamed_response.is_some() {
                 return Err(UNSUPPORTED_MODE);
             }
@@ -109,36 +112,40 @@ impl Changes {
             changes.removed.extend(read_name(name.as_bytes())?);
         }
         for option in mutation.set_headers {
-            let Some(line) = option.header else { continue };
-            let value = if line.raw_value.is_empty() {
-                line.value
-            } else {
-                line.raw_value
-            };
-            match line.key.as_slice() {
-                b":path" => {
-                    changes.target =
-                        Some(read_target(&value).ok_or(Fault::Processor("the path is not safe"))?)
-                }
-                b":status" => {
-                    changes.status = Some(check_status(StatusCode::from_bytes(&value).ok())?)
-                }
-                name => {
-                    let Some(name) = read_name(name)? else {
-                        continue;
-                    };
-                    let value =
-                        HeaderValue::from_bytes(value.trim_ascii()).map_err(|_| INVALID_HEADER)?;
-                    let is_appended = option.append.is_some_and(|append| append.value);
-                    changes.set.push(SetHeader {
-                        name,
-                        value,
-                        is_appended,
-                    });
-                }
-            }
+            changes.add_header(option)?;
         }
         Ok(changes)
+    }
+
+    /// Adds a header or pseudo-header that the processor sets.
+    fn add_header(&mut self, option: HeaderValueOption) -> Result<(), Fault> {
+        let Some(line) = option.header else {
+            return Ok(());
+        };
+        let value = if line.raw_value.is_empty() {
+            line.value
+        } else {
+            line.raw_value
+        };
+
+        match line.key.as_slice() {
+            b":path" => self.target = Some(read_target(&value).ok_or(UNSAFE_PATH)?),
+            b":status" => self.status = Some(check_status(StatusCode::from_bytes(&value).ok())?),
+            name => {
+                let Some(name) = read_name(name)? else {
+                    return Ok(());
+                };
+                let value =
+                    HeaderValue::from_bytes(value.trim_ascii()).map_err(|_| INVALID_HEADER)?;
+                let is_appended = option.append.is_some_and(|append| append.value);
+                self.set.push(SetHeader {
+                    name,
+                    value,
+                    is_appended,
+                });
+            }
+        }
+        Ok(())
     }
 
     /// Removes headers, and then sets headers.
@@ -146,17 +153,12 @@ impl Changes {
         for name in self.removed {
             headers.remove(name);
         }
-        for SetHeader {
-            name,
-            value,
-            is_appended,
-        } in self.set
-        {
-            if !is_appended {
-                headers.remove(&name);
+        for line in self.set {
+            if !line.is_appended {
+                headers.remove(&line.name);
             }
             // `SET_MAX` keeps the map below its capacity.
-            let _ = headers.try_append(name, value);
+            let _ = headers.try_append(line.name, line.value);
         }
     }
 }
@@ -175,15 +177,17 @@ fn read_name(name: &[u8]) -> Result<Option<HeaderName>, Fault> {
 
 /// Parses `:path` by the rules for the requests of clients.
 fn read_target(value: &[u8]) -> Option<(String, Option<String>)> {
-    let text = std::str::from_utf8(value)
-        .ok()
-        .filter(|text| text.is_ascii() && !text.contains('#'))?;
+    let text = std::str::from_utf8(value).ok()?;
+    if !text.is_ascii() || text.contains('#') {
+        return None;
+    }
+
     let (path, query) = text.split_once('?').unwrap_or((text, ""));
+    // This only validates the query.
     PathAndQuery::try_from(format!("/?{query}")).ok()?;
-    Some((
-        path::normalise(path).ok()?.into_owned(),
-        (!query.is_empty()).then(|| query.to_owned()),
-    ))
+    let path = path::normalise(path).ok()?.into_owned();
+    let query = (!query.is_empty()).then(|| query.to_owned());
+    Some((path, query))
 }
 
 fn check_status(status: Option<StatusCode>) -> Result<StatusCode, Fault> {
@@ -195,12 +199,12 @@ fn check_status(status: Option<StatusCode>) -> Result<StatusCode, Fault> {
 /// Returns the gRPC status for an HTTP status (grpc/doc/http-grpc-status-mapping.md).
 fn default_grpc_status(status: StatusCode) -> u32 {
     match status.as_u16() {
-        400 => 13,
-        401 => 16,
-        403 => 7,
-        404 => 12,
-        429 | 502..=504 => 14,
-        _ => 2,
+        400 => 13,             // INTERNAL
+        401 => 16,             // UNAUTHENTICATED
+        403 => 7,              // PERMISSION_DENIED
+        404 => 12,             // UNIMPLEMENTED
+        429 | 502..=504 => 14, // UNAVAILABLE
+        _ => 2,                // UNKNOWN
     }
 }
 
@@ -208,17 +212,17 @@ impl Immediate {
     pub(super) fn read(response: ImmediateResponse) -> Result<Self, Fault> {
         let status = match response.status.map_or(0, |status| status.code) {
             ..200 => StatusCode::OK,
-            code => check_status(
-                u16::try_from(code)
-                    .ok()
-                    .and_then(|code| StatusCode::from_u16(code).ok()),
-            )?,
+            code => {
+                let code = u16::try_from(code).map_err(|_| INVALID_STATUS)?;
+                check_status(StatusCode::from_u16(code).ok())?
+            }
         };
         let body = if allows_body(status) {
             response.body
         } else {
             Bytes::new()
         };
+
         let mut headers = HeaderMap::new();
         Changes::read_headers(response.headers)?.apply_to_headers(&mut headers);
         if !body.is_empty() {

@@ -35,7 +35,10 @@ impl Budget {
     /// Reserves memory until the permit is dropped.
     pub(crate) fn charge(&self, bytes: usize) -> Result<Permit, Fault> {
         let mut permit = self.memory.reserve(self.client);
-        permit.grow(bytes).then_some(permit).ok_or(Fault::NoMemory)
+        if !permit.grow(bytes) {
+            return Err(Fault::NoMemory);
+        }
+        Ok(permit)
     }
 }
 
@@ -98,6 +101,7 @@ impl Decoder {
         if length > self.bytes_max {
             return Err(Fault::Processor("the answer is too large"));
         }
+
         if length > FREE_BYTES_MAX && self.permit.is_none() {
             self.permit = Some(budget.charge(length)?);
         }
@@ -122,7 +126,10 @@ impl Decoder {
         let length = usize::from(u16::from_be_bytes([high, low]));
         let end = PREFIX_BYTES + length;
         let fits = length <= FREE_BYTES_MAX.min(self.bytes_max) && end <= self.input.len();
-        (fits && !self.is_in_message()).then(|| self.input.split_to(end).slice(PREFIX_BYTES..))
+        if !fits || self.is_in_message() {
+            return None;
+        }
+        Some(self.input.split_to(end).slice(PREFIX_BYTES..))
     }
 
     /// Moves input to the frame until that has this length. Returns `false` if the input is too
