@@ -3,6 +3,7 @@
 #![warn(clippy::too_many_lines)]
 
 mod reasons;
+mod refusals;
 mod schemas;
 mod soap;
 mod transcode;

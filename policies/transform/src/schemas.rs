@@ -21,16 +21,23 @@ pub(crate) fn load<T>(
     compile: impl FnOnce(&Files, &FileSet) -> Result<T, Vec<String>>,
 ) -> Option<T> {
     let set = &context.config?.schemas.get(name)?.spec;
-    let mut report = |problem: String| violations.add("schema", problem);
-    let files = unpack(set)
-        .map_err(|problem| report(format!("{name} {problem}")))
-        .ok()?;
-    let report_all = |problems: Vec<String>| {
-        for problem in problems {
-            report(format!("{name}: {problem}"));
+    let files = match unpack(set) {
+        Ok(files) => files,
+        Err(problem) => {
+            violations.add("schema", format!("{name} {problem}"));
+            return None;
         }
     };
-    compile(&files, set).map_err(report_all).ok()
+
+    match compile(&files, set) {
+        Ok(compiled) => Some(compiled),
+        Err(problems) => {
+            for problem in problems {
+                violations.add("schema", format!("{name}: {problem}"));
+            }
+            None
+        }
+    }
 }
 
 /// Checks an object if it is a description. `compile` returns the problems of single operations, or
@@ -42,7 +49,10 @@ pub(crate) fn check(
     violations: &mut Violations,
     compile: impl FnOnce(&Files) -> Result<Vec<String>, Vec<String>>,
 ) {
-    let Some(set) = config.schemas.get(name).filter(|_| kind == Kind::Schema) else {
+    if kind != Kind::Schema {
+        return;
+    }
+    let Some(set) = config.schemas.get(name) else {
         return;
     };
     // The gateway reports a damaged set.

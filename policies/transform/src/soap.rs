@@ -65,6 +65,13 @@ fn empty<T: DeserializeOwned>() -> Option<T> {
     serde_json::from_str("{}").ok()
 }
 
+fn invalid_field(field: &str, message: String) -> Vec<Violation> {
+    vec![Violation {
+        path: field.to_owned(),
+        message,
+    }]
+}
+
 /// The type `soap`. It compiles to a `transform` policy that wraps and unwraps envelopes.
 pub(crate) struct Soap;
 
@@ -92,21 +99,16 @@ impl PolicyType for Soap {
             request,
             response,
         } = spec;
-        let wrong = |field: &str, message: String| {
-            vec![Violation {
-                path: field.to_owned(),
-                message,
-            }]
-        };
         let version = match version {
             VersionSpec::Text(VersionName::V1_1) | VersionSpec::Number(1.1) => SoapVersion::V1_1,
             VersionSpec::Text(VersionName::V1_2) | VersionSpec::Number(1.2) => SoapVersion::V1_2,
             VersionSpec::Number(_) => {
-                return Err(wrong("version", "must be 1.1 or 1.2".to_owned()));
+                return Err(invalid_field("version", "must be 1.1 or 1.2".to_owned()));
             }
         };
         let head = SoapRequest::new(version, &action)
-            .map_err(|problem| wrong("action", problem.message))?;
+            .map_err(|problem| invalid_field("action", problem.message))?;
+
         let mut request = request.or_else(empty);
         let mut response = response.or_else(empty);
         if let Some(request) = &mut request {

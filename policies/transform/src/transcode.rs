@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 use base::accept;
 use bytes::Bytes;
-use http::{HeaderValue, Method, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use model::{Code, Config, Kind, Name, policy::Reference};
 use policy::{
     BuildContext, BuildResult, Content, Declaration, Exchange, Operations, Policy, PolicyType,
     Reason, Refusal, Review, Stage, Upload, Verdict, Violations,
     helper::{self, Waiter},
     message::{
-        decoding::{BodyEncoding, DecodeError},
+        decoding::BodyEncoding,
         grpc::{self, GRPC_ACCEPT_ENCODING, GRPC_ENCODING},
         new_body::correct_request,
     },
@@ -33,6 +33,7 @@ use self::{
 };
 use crate::{
     reasons,
+    refusals::undecodable,
     schemas::{self, Files},
 };
 
@@ -205,6 +206,7 @@ impl Policy for Transcode {
             Content::TooLarge(_) => return Err(Refusal::body_too_large(self.bytes_max as u64)),
             Content::Whole(body) => body,
         };
+
         let encoding = BodyEncoding::from_headers(exchange.headers);
         let is_long = encoding.is_long(body.len());
         let convert = self.conversion(exchange, call.clone(), encoding, body);
@@ -257,11 +259,10 @@ impl Transcode {
             Match::None => Err(unknown_method()),
             Match::OtherMethods(others) => {
                 let text = "This path has other methods: see the header Allow.";
-                let allow = HeaderValue::try_from(others.join(", "));
                 let mut refusal = Refusal::new(Code::NotFound, reasons::OPERATION_UNKNOWN, text);
-                refusal
-                    .headers
-                    .extend(allow.map(|allow| (header::ALLOW, allow)));
+                if let Ok(allow) = HeaderValue::try_from(others.join(", ")) {
+                    refusal.headers.push((header::ALLOW, allow));
+                }
                 Err(refusal.with_status(StatusCode::METHOD_NOT_ALLOWED))
             }
         }
@@ -286,18 +287,11 @@ impl Transcode {
         let options = self.options;
         let bytes_max = self.bytes_max;
         let limits = Limits::for_request(bytes_max, exchange.memory);
+
         move |waiter: Option<&Waiter>| {
-            let body =
-                encoding.decode(body.clone(), bytes_max).map_err(|error| {
-                    match error {
-                DecodeError::Larger => Refusal::body_too_large(bytes_max as u64),
-                DecodeError::Invalid => invalid(
-                    "The body can't be decoded: its Content-Encoding or charset is wrong or not \
-                     supported."
-                        .to_owned(),
-                ),
-            }
-                })?;
+            let body = encoding
+                .decode(body.clone(), bytes_max)
+                .map_err(|error| undecodable(error, bytes_max))?;
             // Budget for two copies: the decoded body, and an unescaped string.
             let converted = limits.run(waiter, 2 * body.len(), |budget| {
                 call.request(&query, &content_type, &body, options, budget)
@@ -317,39 +311,22 @@ impl Transcode {
         call: Call,
         converted: Converted,
     ) -> Result<Verdict, Refusal> {
-        let too_costly = || refusal(&Exceeded::Work.into(), self.bytes_max);
-        let messages = converted.and_then(|messages| messages.ok_or_else(too_costly))?;
-        let accepts = |kind| accept::weight(exchange.headers.get_all(header::ACCEPT).iter(), kind);
-        let lists = accepts(("application", "json"));
-        let format = match () {
-            () if accepts(("text", "event-stream")) > lists => Format::Events,
-            () if accepts(("application", "x-ndjson")) > lists => Format::Lines,
-            () => Format::List,
+        let Some(messages) = converted? else {
+            return Err(refusal(&Exceeded::Work.into(), self.bytes_max));
         };
+
+        let format = negotiate_format(exchange.headers);
         let reply = call.reply(format, self.style, self.bytes_max);
         exchange.hooks.on_response(ToJson::new(self, &call, reply));
         exchange.hooks.on_response(Decompress {
             bytes_max: self.bytes_max,
         });
+
         exchange.new_method = Some(Method::POST);
         exchange.new_path = Some(call.path().to_owned());
         exchange.query = None;
         correct_request(exchange.headers, messages.len());
-        exchange.headers.remove(header::ACCEPT);
-        exchange.headers.remove(header::ACCEPT_ENCODING);
-
-        // The gateway sends no compressed messages, and asks for none.
-        exchange.headers.remove(GRPC_ENCODING);
-        exchange.headers.remove(GRPC_ACCEPT_ENCODING);
-        exchange.headers.insert(
-            header::CONTENT_TYPE,
-            HeaderValue::from_static("application/grpc"),
-        );
-
-        // gRPC servers require this header.
-        exchange
-            .headers
-            .insert(header::TE, HeaderValue::from_static("trailers"));
+        set_grpc_headers(exchange.headers);
         match exchange.body {
             Some(upload) => upload
                 .replace(messages.into())
@@ -358,6 +335,35 @@ impl Transcode {
         }
         Ok(Verdict::Pass)
     }
+}
+
+/// Chooses the format of a stream by `Accept`. A JSON list wins a tie.
+fn negotiate_format(headers: &HeaderMap) -> Format {
+    let weight = |media_type| accept::weight(headers.get_all(header::ACCEPT).iter(), media_type);
+    let json_weight = weight(("application", "json"));
+    if weight(("text", "event-stream")) > json_weight {
+        Format::Events
+    } else if weight(("application", "x-ndjson")) > json_weight {
+        Format::Lines
+    } else {
+        Format::List
+    }
+}
+
+/// Turns the headers of a JSON request into the headers of a gRPC call.
+fn set_grpc_headers(headers: &mut HeaderMap) {
+    headers.remove(header::ACCEPT);
+    headers.remove(header::ACCEPT_ENCODING);
+    // The gateway sends no compressed messages, and asks for none.
+    headers.remove(GRPC_ENCODING);
+    headers.remove(GRPC_ACCEPT_ENCODING);
+
+    headers.insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("application/grpc"),
+    );
+    // gRPC servers require this header.
+    headers.insert(header::TE, HeaderValue::from_static("trailers"));
 }
 
 fn unknown_method() -> Refusal {

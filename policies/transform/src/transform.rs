@@ -27,7 +27,7 @@ use self::{
     error::MappingError,
     format::Format,
     hook::TransformResponse,
-    mapping::{Changes, InputBody, Mapping},
+    mapping::{Applicability, Changes, InputBody, Mapping},
     soap::SoapRequest,
 };
 
@@ -95,7 +95,7 @@ pub(super) fn compile(
         .config
         .map(|config| config.secrets.clone())
         .unwrap_or_default();
-    let request = spec.request.map(|request| {
+    let request = spec.request.and_then(|request| {
         Mapping::compile(
             request.into(),
             &context.scope_with_secrets(facts::request_scope()),
@@ -105,7 +105,7 @@ pub(super) fn compile(
             &mut violations,
         )
     });
-    let response = spec.response.map(|response| {
+    let response = spec.response.and_then(|response| {
         let scope = facts::request_scope().clone().response();
         Mapping::compile(
             response,
@@ -123,8 +123,8 @@ pub(super) fn compile(
         .map(|format| ChangeVersion::new(&[&*description, format.as_bytes()].concat()));
     Ok(Arc::new(Transform {
         name: context.name.clone(),
-        request: request.flatten().map(Arc::new),
-        response: response.flatten().map(Arc::new),
+        request: request.map(Arc::new),
+        response: response.map(Arc::new),
         versions,
         soap: soap.map(Arc::new),
         is_shadow: context.is_shadow,
@@ -139,12 +139,12 @@ impl Policy for Transform {
             return Ok(Verdict::Pass);
         };
         match mapping.decide(&MessageFacts::head(exchange.view())) {
-            Some(true) => {}
-            Some(false) => {
+            Applicability::MayApply => {}
+            Applicability::Skipped => {
                 self.prepare_response(exchange);
                 return Ok(Verdict::Pass);
             }
-            None => return self.finish(exchange, Ok(mapping.removals())),
+            Applicability::Failed => return self.finish(exchange, Ok(mapping.removals())),
         }
 
         let format = mapping.formats.readable(exchange.headers);
@@ -152,22 +152,22 @@ impl Policy for Transform {
             return self.finish(exchange, Err(MappingError::Type));
         }
 
-        let is_read = mapping.reads_body && format.is_some();
-        let body = match is_read.then(|| exchange.body_content(mapping.bytes_max)) {
-            None => None,
-            Some(Content::Unread) => return Ok(Verdict::ReadBody(mapping.bytes_max)),
-            Some(Content::Whole(body)) => Some(body).filter(|body| !body.is_empty()),
-            Some(Content::TooLarge(_)) if mapping.passes_larger => None,
-            Some(Content::TooLarge(_)) => {
-                return self.finish(exchange, Err(MappingError::Larger(mapping.bytes_max)));
+        let body = if mapping.reads_body && format.is_some() {
+            match exchange.body_content(mapping.bytes_max) {
+                Content::Unread => return Ok(Verdict::ReadBody(mapping.bytes_max)),
+                Content::Whole(body) if body.is_empty() => None,
+                Content::Whole(body) => Some(body),
+                Content::TooLarge(_) if mapping.passes_larger => None,
+                Content::TooLarge(_) => {
+                    return self.finish(exchange, Err(MappingError::Larger(mapping.bytes_max)));
+                }
             }
+        } else {
+            None
         };
-        let input = InputBody::new(
-            exchange.headers,
-            format,
-            mapping.formats.choose(exchange.headers),
-            body,
-        );
+        let to = mapping.formats.choose(exchange.headers);
+        let input = InputBody::new(exchange.headers, format, to, body);
+
         if !input.is_long() {
             let facts = MessageFacts::head(exchange.view());
             let outcome = helper::try_here(COST_ON_HELPER, |cost_max| {
@@ -177,22 +177,7 @@ impl Policy for Transform {
                 return self.finish(exchange, outcome);
             }
         }
-
-        let (mapping, copy) = (
-            mapping.clone(),
-            RequestCopy::new(&exchange.view(), mapping.facts),
-        );
-        let memory = exchange.memory.clone();
-        let running = helper::run_for(move |waiter| {
-            mapping.run_on_helper(&input, MessageFacts::head(copy.view()), memory, waiter)
-        });
-
-        // Clone the policy, because the future may outlive the Plan.
-        let rest = self.clone();
-        Ok(Verdict::wait(async move {
-            let outcome = running.await.unwrap_or(Err(MappingError::TooMuchWork));
-            move |exchange: &mut Exchange<'_>| rest.finish(exchange, outcome)
-        }))
+        Ok(self.run_on_helper(exchange, mapping.clone(), input))
     }
 
     fn declare(&self) -> Declaration {
@@ -223,6 +208,27 @@ impl Policy for Transform {
 }
 
 impl Transform {
+    /// Maps the request on a helper thread, and then finishes it.
+    fn run_on_helper(
+        &self,
+        exchange: &Exchange<'_>,
+        mapping: Arc<Mapping>,
+        input: InputBody,
+    ) -> Verdict {
+        let request = RequestCopy::new(&exchange.view(), mapping.facts);
+        let memory = exchange.memory.clone();
+        let running = helper::run_for(move |waiter| {
+            mapping.run_on_helper(&input, MessageFacts::head(request.view()), memory, waiter)
+        });
+
+        // Clone the policy, because the future may outlive the Plan.
+        let policy = self.clone();
+        Verdict::wait(async move {
+            let outcome = running.await.unwrap_or(Err(MappingError::TooMuchWork));
+            move |exchange: &mut Exchange<'_>| policy.finish(exchange, outcome)
+        })
+    }
+
     /// Changes the request, or refuses it because its body can't be mapped.
     fn finish(
         &self,
@@ -239,7 +245,9 @@ impl Transform {
             %error,
             "a request can't be transformed"
         );
-        if let Some(mapping) = self.request.as_ref().filter(|_| self.is_shadow) {
+        if self.is_shadow
+            && let Some(mapping) = &self.request
+        {
             // The request passes. A client must not escape the removals or the change of the
             // response.
             self.apply(exchange, mapping.removals())?;
@@ -263,7 +271,9 @@ impl Transform {
                     .headers
                     .insert(header::CONTENT_TYPE, format.content_type());
             }
-            if let Some(soap) = self.soap.as_ref().filter(|_| format == Some(Format::Soap)) {
+            if format == Some(Format::Soap)
+                && let Some(soap) = &self.soap
+            {
                 soap.prepare(exchange);
             }
             match exchange.body {
@@ -322,9 +332,8 @@ impl Transform {
             .as_ref()
             .unwrap_or(exchange.method)
             .clone();
-        exchange.hooks.on_response(TransformResponse::new(
-            self, mapping, request, method, version, to,
-        ));
+        let hook = TransformResponse::new(self, mapping, request, method, version, to);
+        exchange.hooks.on_response(hook);
     }
 }
 

@@ -29,6 +29,7 @@ use self::{
 };
 use crate::{
     reasons,
+    refusals::undecodable,
     schemas::{self, Files},
 };
 
@@ -147,15 +148,8 @@ impl Policy for Validate {
         if operation.is_left_out() {
             let text = "This operation is left out of the description of this API, because it \
                         can't be checked.";
-            return self.finish(
-                exchange,
-                None,
-                Err(Refusal::new(
-                    Code::NotFound,
-                    reasons::OPERATION_UNKNOWN,
-                    text,
-                )),
-            );
+            let refusal = Refusal::new(Code::NotFound, reasons::OPERATION_UNKNOWN, text);
+            return self.finish(exchange, None, Err(refusal));
         }
 
         if let Err(ambiguous) = self.check_readings(exchange, &operation) {
@@ -165,11 +159,10 @@ impl Policy for Validate {
             remove_lookalikes(exchange, &operation);
         }
 
-        let query = exchange
-            .received
-            .map_or(exchange.query.as_deref(), |received| {
-                received.query.as_deref()
-            });
+        let query = match exchange.received {
+            Some(received) => received.query.as_deref(),
+            None => exchange.query.as_deref(),
+        };
         let headers = headers_as_sent(exchange, &operation);
         let check = |budget: &Budget<'_>| {
             reject_if_violated(&operation.check_head(query, &headers, budget))
@@ -194,14 +187,15 @@ impl Policy for Validate {
     }
 
     fn declare(&self) -> Declaration {
-        let reads = self
-            .contract
-            .header_names()
-            .into_iter()
-            .filter_map(|name| name.parse().ok());
         // In shadow mode, a header with an underscore stays as it would be without the policy.
+        let reads = if self.is_shadow {
+            Vec::new()
+        } else {
+            let names = self.contract.header_names().into_iter();
+            names.filter_map(|name| name.parse().ok()).collect()
+        };
         Declaration {
-            reads: reads.filter(|_| !self.is_shadow).collect(),
+            reads,
             reads_content: true,
             field_names: FieldNames::AnySpelling,
             ..Declaration::complete()
@@ -248,7 +242,7 @@ fn headers_as_sent<'e>(exchange: &'e Exchange<'_>, operation: &Operation) -> Cow
 }
 
 impl Validate {
-    /// Checks that no target can mistake the request for another operation. A method override must
+    /// Checks that no target can read the request as another operation. A method override must
     /// not lead to an unknown operation either.
     fn check_readings(
         &self,
@@ -262,8 +256,11 @@ impl Validate {
             let method = reading.method(sent, query, exchange.headers);
             let path = reading.path(exchange.path, &[]);
             if method != sent || path != exchange.path {
-                let other = self.contract.find(&method, &path);
-                if other.map_or(method != sent, |other| !other.is_same(operation)) {
+                let is_ambiguous = match self.contract.find(&method, &path) {
+                    Some(alternative) => !alternative.is_same(operation),
+                    None => method != sent,
+                };
+                if is_ambiguous {
                     return Err(reading.ambiguous());
                 }
             }
@@ -281,9 +278,9 @@ impl Validate {
         outcome: Outcome,
     ) -> Result<Verdict, Refusal> {
         let outcome = outcome.unwrap_or_else(overloaded);
-        if outcome.is_err()
-            || exchange.body.is_some() && !operation.reads_body(content_type(exchange.headers))
-        {
+        let skips_body =
+            exchange.body.is_some() && !operation.reads_body(content_type(exchange.headers));
+        if outcome.is_err() || skips_body {
             return self.finish(exchange, Some(operation), outcome);
         }
         self.check_body(exchange, operation)
@@ -307,37 +304,27 @@ impl Validate {
             }
             Content::Whole(body) => body,
         };
-        let is_clear = if operation.is_always_json() {
-            reading::is_json_only
-        } else {
-            reading::has_one_format
-        };
-        let is_read_alike = body.is_empty() || is_clear(exchange.headers, &body);
+
+        let is_unambiguous = has_unambiguous_format(&operation, exchange.headers, &body);
         let encoding = BodyEncoding::from_headers(exchange.headers);
         let content_type = content_type(exchange.headers).map(str::to_owned);
         let bytes_max = self.bytes_max;
         let checked = operation.clone();
         let is_long = encoding.is_long(body.len());
-        let check = move |budget: &Budget<'_>| match decode(&encoding, &body, bytes_max, budget) {
+        let check = move |budget: &Budget<'_>| {
+            let body = decode(&encoding, &body, bytes_max, budget)
+                .map_err(|error| undecodable(error, bytes_max))?;
             // A violation comes first, because it names the allowed types.
-            Ok(body) => {
-                reject_if_violated(&checked.check_body(content_type.as_deref(), &body, budget))
-                    .and_then(|()| is_read_alike.then_some(()).ok_or_else(Refusal::not_json))
+            reject_if_violated(&checked.check_body(content_type.as_deref(), &body, budget))?;
+            if !is_unambiguous {
+                return Err(Refusal::not_json());
             }
-            Err(DecodeError::Larger) => Err(Refusal::body_too_large(bytes_max as u64)),
-            Err(DecodeError::Invalid) => Err(Refusal::new(
-                Code::Invalid,
-                reasons::CONTRACT_BROKEN,
-                "The body can't be decoded: its Content-Encoding or charset is wrong or not \
-                 supported.",
-            )),
+            Ok(())
         };
+
         if !is_long && let Some(outcome) = budget::try_here(exchange.memory, &check) {
-            return self.finish(
-                exchange,
-                Some(operation),
-                outcome.unwrap_or_else(overloaded),
-            );
+            let outcome = outcome.unwrap_or_else(overloaded);
+            return self.finish(exchange, Some(operation), outcome);
         }
 
         let policy = self.clone();
@@ -356,10 +343,12 @@ impl Validate {
         outcome: Result<(), Refusal>,
     ) -> Result<Verdict, Refusal> {
         let is_passing = outcome.is_ok() || self.is_shadow;
-        if let Some(operation) = operation.filter(|_| self.checks_responses && is_passing) {
-            exchange
-                .hooks
-                .on_response(CheckResponse::new(self, operation, exchange.method));
+        if self.checks_responses
+            && is_passing
+            && let Some(operation) = operation
+        {
+            let hook = CheckResponse::new(self, operation, exchange.method);
+            exchange.hooks.on_response(hook);
         }
         outcome.map(|()| Verdict::Pass)
     }
@@ -380,6 +369,18 @@ fn reject_if_violated(violations: &[contract::Violation]) -> Result<(), Refusal>
     }
 }
 
+/// True if all targets read the body in the format in which it is checked.
+fn has_unambiguous_format(operation: &Operation, headers: &HeaderMap, body: &[u8]) -> bool {
+    if body.is_empty() {
+        return true;
+    }
+    if operation.is_always_json() {
+        reading::is_json_only(headers, body)
+    } else {
+        reading::has_one_format(headers, body)
+    }
+}
+
 /// Decompresses a body, and charges the additional bytes to the budget.
 fn decode(
     encoding: &BodyEncoding,
@@ -388,10 +389,11 @@ fn decode(
     budget: &Budget<'_>,
 ) -> Result<Bytes, DecodeError> {
     let decoded = encoding.decode(body.clone(), bytes_max)?;
-    budget
-        .reserve(decoded.len().saturating_sub(body.len()))
-        .then_some(decoded)
-        .ok_or(DecodeError::Larger)
+    let growth = decoded.len().saturating_sub(body.len());
+    if !budget.reserve(growth) {
+        return Err(DecodeError::Larger);
+    }
+    Ok(decoded)
 }
 
 fn content_type(headers: &HeaderMap) -> Option<&str> {
@@ -407,17 +409,14 @@ fn unknown_operation() -> Refusal {
 fn refusal(violations: &[contract::Violation]) -> Refusal {
     let errors = violations
         .iter()
-        .map(|one| json!({"location": one.location, "expected": one.expected}));
+        .map(|violation| json!({"location": violation.location, "expected": violation.expected}));
     let detail = violations
         .first()
         .map(|first| format!("{first}."))
         .unwrap_or_default();
     let mut refusal = Refusal::new(Code::Invalid, reasons::CONTRACT_BROKEN, detail);
-    refusal
-        .form
-        .get_or_insert_default()
-        .members
-        .insert("errors".to_owned(), errors.collect());
+    let form = refusal.form.get_or_insert_default();
+    form.members.insert("errors".to_owned(), errors.collect());
     refusal.with_status(StatusCode::BAD_REQUEST)
 }
 

@@ -29,15 +29,15 @@ pub(super) type Addresses = BTreeMap<String, Vec<Address>>;
 /// Returns the addresses of all methods. `base` comes before their paths.
 pub(super) fn collect(schema: &Schema, base: &str) -> Addresses {
     let mut addresses = Addresses::new();
-    for own in schema.addresses() {
-        let method = own
+    for address in schema.addresses() {
+        let method = address
             .method
             .parse::<Method>()
             .ok()
             .filter(|method| method.as_str() != "*");
-        let paths = format!("{base}{}", own.paths).into();
+        let paths = format!("{base}{}", address.paths).into();
         addresses
-            .entry(own.grpc_path.to_owned())
+            .entry(address.grpc_path.to_owned())
             .or_default()
             .push(Address { method, paths });
     }
@@ -60,21 +60,23 @@ impl Transcode {
             headers: &*exchange.headers,
             arrival: exchange.arrival,
         };
-        match self.addresses.get(exchange.path) {
-            Some(addresses)
-                if addresses
-                    .iter()
-                    .all(|address| exchange.remaining.owns(address, &head)) =>
-            {
-                Ok(())
+        let Some(addresses) = self.addresses.get(exchange.path) else {
+            if STANDARD_METHODS.contains(&exchange.path) {
+                return Ok(());
             }
-            Some(_) => denied(
+            return Err(super::unknown_method());
+        };
+
+        let owns_all = addresses
+            .iter()
+            .all(|address| exchange.remaining.owns(address, &head));
+        if !owns_all {
+            return denied(
                 "This method accepts no gRPC calls here, because another route or a requirement \
                  covers its JSON path.",
-            ),
-            None if STANDARD_METHODS.contains(&exchange.path) => Ok(()),
-            None => Err(super::unknown_method()),
+            );
         }
+        Ok(())
     }
 }
 
@@ -84,11 +86,11 @@ impl Operations for Transcode {
     }
 
     fn describe_bypass(&self, name: &Name, other: &Declaration) -> Option<String> {
-        let own = &self.name;
+        let transcoder = &self.name;
         if self.allows_grpc && other.reads_content {
             return Some(format!(
                 "policy {name} doesn't see the JSON form of gRPC calls, so they can bypass it: \
-                 remove `grpc: true` from policy {own}"
+                 remove `grpc: true` from policy {transcoder}"
             ));
         }
         if other.field_names == FieldNames::Unused || self.options.has_strict_names {
@@ -107,7 +109,7 @@ impl Operations for Transcode {
         };
         Some(format!(
             "fields have two names (`{json}` and `{proto}`), so clients can bypass policy {name}: \
-             set `strict_names: true` in policy {own}"
+             set `strict_names: true` in policy {transcoder}"
         ))
     }
 }

@@ -53,8 +53,12 @@ impl Limits {
     ) -> T {
         let mut reserved = self.memory.reserve(None);
         let mut meter = |bytes: usize| {
-            !waiter.is_some_and(Waiter::is_gone)
-                && reserved.grow(bytes + std::mem::take(&mut copied_bytes))
+            if waiter.is_some_and(Waiter::is_gone) {
+                return false;
+            }
+            // Only the first charge includes the copies.
+            let copies = std::mem::take(&mut copied_bytes);
+            reserved.grow(bytes + copies)
         };
         let work = if waiter.is_some() {
             self.work

@@ -91,16 +91,19 @@ impl ToJson {
     /// Returns the messages of a response that is complete, or `None` for a stream.
     fn messages(&self, response: &Response<ResponseBody>) -> Result<Option<Bytes>, ErrorResponse> {
         let body = response.body();
-        let mut statuses = [Some(response.headers()), body.trailers()]
-            .into_iter()
-            .flatten();
-        if let Some(error) =
-            statuses.find_map(|headers| grpc_error(&self.schema, self.style, headers))
+        if let Some(error) = grpc_error(&self.schema, self.style, response.headers()) {
+            return Err(error);
+        }
+        if let Some(trailers) = body.trailers()
+            && let Some(error) = grpc_error(&self.schema, self.style, trailers)
         {
             return Err(error);
         }
+        if self.is_stream {
+            return Ok(None);
+        }
+
         match body.content() {
-            _ if self.is_stream => Ok(None),
             Ok(messages) => Ok(Some(messages.clone())),
             Err(Missing::Larger) => Err(self.unreadable(&InvalidReply::TooLarge)),
             Err(Missing::Broken) => Err(self.unreadable(&"the response is incomplete")),
@@ -177,15 +180,15 @@ fn grpc_error(schema: &Schema, style: Style, headers: &HeaderMap) -> Option<Erro
     // Some libraries add padding.
     let details = headers
         .get(DETAILS)
-        .and_then(|details| details.to_str().ok());
-    let details =
-        details.and_then(|details| STANDARD_NO_PAD.decode(details.trim_end_matches('=')).ok());
+        .and_then(|details| details.to_str().ok())
+        .and_then(|details| STANDARD_NO_PAD.decode(details.trim_end_matches('=')).ok());
     let status = schema.status(
         code,
         message.as_deref().unwrap_or_default(),
         details.as_deref(),
         style,
     );
+
     let http = StatusCode::from_u16(status.http).unwrap_or(StatusCode::BAD_GATEWAY);
     let mut form = Form {
         status: Some(http),
@@ -218,13 +221,16 @@ fn is_grpc(response: &Response<ResponseBody>) -> bool {
 
 impl ResponseHook for ToJson {
     fn reads_body(&self, response: &Response<ResponseBody>) -> Option<usize> {
+        if !is_grpc(response) {
+            return None;
+        }
         // The head of a stream waits for the first message, so that an early error has its own
         // status.
-        is_grpc(response).then_some(if self.streams(response) {
-            0
+        if self.streams(response) {
+            Some(0)
         } else {
-            self.bytes_max
-        })
+            Some(self.bytes_max)
+        }
     }
 
     fn prepare<'h>(
@@ -239,12 +245,14 @@ impl ResponseHook for ToJson {
         }
         self.is_stream = self.streams(response);
 
-        let messages = self
-            .messages(response)
-            .map_err(|error| self.error = Some(error))
-            .ok()??;
+        let mut messages = match self.messages(response) {
+            Ok(messages) => messages?,
+            Err(error) => {
+                self.error = Some(error);
+                return None;
+            }
+        };
         let mut reply = self.reply.take()?;
-        let mut messages = messages;
         let limits = Limits::for_response(self.bytes_max, facts.memory);
         if messages.len() <= helper::DOCUMENT_BYTES_MAX {
             reply.push(&mem::take(&mut messages));
@@ -253,6 +261,7 @@ impl ResponseHook for ToJson {
                 return None;
             }
         }
+
         Some(Box::pin(async move {
             match convert_on_helper(reply, messages, limits).await {
                 Some((reply, json)) => self.store_result(reply, json),
@@ -273,15 +282,16 @@ impl ResponseHook for ToJson {
         let Some(reply) = self.reply.take() else {
             return;
         };
-        GRPC_HEADERS
-            .iter()
-            .for_each(|name| drop(response.headers_mut().remove(name)));
+        for name in &GRPC_HEADERS {
+            response.headers_mut().remove(name);
+        }
 
         // `Accept` chooses the format of a stream, even of an empty one.
         if reply.has_format() {
             vary::add(response.headers_mut(), &header::ACCEPT);
         }
-        let kind = if self.is_stream {
+
+        let content_type = if self.is_stream {
             let body = mem::replace(response.body_mut(), ResponseBody::empty());
             let mut stream = JsonStream {
                 body,
@@ -297,24 +307,26 @@ impl ResponseHook for ToJson {
 
             // The first message has started to arrive. A `google.api.HttpBody` carries its own
             // content type.
-            if let Poll::Ready(Err(error)) = stream.receive(&mut Context::from_waker(Waker::noop()))
-            {
+            let received = stream.receive(&mut Context::from_waker(Waker::noop()));
+            if let Poll::Ready(Err(error)) = received {
                 *response = self.unreadable(&error).response(facts.id);
                 return;
             }
 
-            let kind = stream
+            let content_type = stream
                 .reply
                 .as_ref()
                 .and_then(|reply| HeaderValue::try_from(reply.content_type()).ok());
             *response.body_mut() = ResponseBody::stream(stream);
-            kind
+            content_type
         } else {
             response.body_mut().replace(self.json.into());
             HeaderValue::try_from(reply.content_type()).ok()
         };
-        if let Some(kind) = kind {
-            response.headers_mut().insert(header::CONTENT_TYPE, kind);
+        if let Some(content_type) = content_type {
+            response
+                .headers_mut()
+                .insert(header::CONTENT_TYPE, content_type);
         }
     }
 }
@@ -362,21 +374,20 @@ impl JsonStream {
         if let Some(json) = convert_here(reply, &self.limits) {
             return Poll::Ready(self.store_result(json));
         }
-        self.converting = self
-            .reply
-            .take()
-            .map(|reply| convert_on_helper(reply, Bytes::new(), self.limits.clone()));
+        if let Some(reply) = self.reply.take() {
+            self.converting = Some(convert_on_helper(reply, Bytes::new(), self.limits.clone()));
+        }
         Poll::Ready(Ok(()))
     }
 
     /// Receives the next part of the response. Converts its first messages if that is quick.
     fn receive(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BodyError>> {
         let reply = self.reply.as_mut().ok_or(BodyError::Service)?;
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        let json = match frame
-            .ok_or_else(|| failed(&"the status is missing"))??
-            .into_data()
-        {
+        let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(cx)) else {
+            return Poll::Ready(Err(failed(&"the status is missing")));
+        };
+
+        let json = match frame?.into_data() {
             Ok(data) => {
                 reply.push(&data);
                 convert_here(reply, &self.limits).unwrap_or(Ok(Vec::new()))
@@ -402,12 +413,12 @@ impl JsonStream {
 
     fn reserve(&mut self) -> Result<(), BodyError> {
         let bytes = self.json.len() + self.reply.as_ref().map_or(0, Reply::pending_bytes);
+        // Release the old permit first, so that its bytes don't count twice.
         self.reserved = None;
-        self.reserved = Some(
-            self.memory
-                .charge(bytes)
-                .ok_or_else(|| failed(&"no memory is left"))?,
-        );
+        let Some(permit) = self.memory.charge(bytes) else {
+            return Err(failed(&"no memory is left"));
+        };
+        self.reserved = Some(permit);
         Ok(())
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use base::{accept, media_type};
 use bytes::Bytes;
-use expression::{Problem, Spelling, Value};
+use expression::{Spelling, Value};
 use formats::{Envelope, Form, SoapVersion, Xml};
 use http::{HeaderMap, HeaderValue, header};
 use policy::{
@@ -128,6 +128,26 @@ impl Format {
         }
     }
 
+    /// Returns the weight of this format in the `Accept` header of a request.
+    fn weight(self, headers: &HeaderMap) -> u16 {
+        let lines = headers.get_all(header::ACCEPT);
+        let weight = accept::weight(lines.iter(), ("application", self.subtype()));
+        if self == Self::Xml {
+            weight.max(accept::weight(lines.iter(), ("text", "xml")))
+        } else {
+            weight
+        }
+    }
+
+    /// Returns the memory that the conversion of this body to JSON needs, in bytes.
+    fn conversion_memory(self, body: &[u8]) -> usize {
+        match self {
+            Self::Json => 0,
+            Self::Xml | Self::Soap => Xml::memory(body),
+            Self::Form => Form::memory(body),
+        }
+    }
+
     /// Returns the format that a `Content-Type` names.
     fn from_headers(headers: &HeaderMap) -> Option<Self> {
         if matches!(
@@ -147,8 +167,8 @@ impl Format {
     }
 }
 
-/// True if a body may be another format of a JSON document. That is any type except those of media,
-/// web pages, downloads and events.
+/// True if a body may be another format of a JSON document. That is anything except media, web
+/// pages, downloads and events.
 pub(super) fn is_data(headers: &HeaderMap) -> bool {
     const TEXTS: [&str; 7] = [
         "css",
@@ -159,7 +179,6 @@ pub(super) fn is_data(headers: &HeaderMap) -> bool {
         "plain",
         "vtt",
     ];
-
     const FILES: [&str; 6] = [
         "javascript",
         "octet-stream",
@@ -168,8 +187,8 @@ pub(super) fn is_data(headers: &HeaderMap) -> bool {
         "xhtml+xml",
         "zip",
     ];
-
     const STREAMS: [&str; 3] = ["dash+xml", "mpegurl", "ogg"];
+
     let kind = headers
         .get(header::CONTENT_TYPE)
         .and_then(|kind| kind.to_str().ok());
@@ -180,8 +199,52 @@ pub(super) fn is_data(headers: &HeaderMap) -> bool {
         Some(("application", name)) => !FILES
             .iter()
             .chain(&STREAMS)
-            .any(|known| name.ends_with(known)),
+            .any(|suffix| name.ends_with(suffix)),
         _ => true,
+    }
+}
+
+impl XmlSpec {
+    fn compile(&self, path: &str, violations: &mut Violations) -> Xml {
+        if self.root.as_deref() == Some("")
+            && let Err(problem) = Xml::new("")
+        {
+            violations.add(format!("{path}.root"), problem.message);
+        }
+
+        let mut xml = Xml::default();
+        for (prefix, namespace) in &self.namespaces {
+            if let Err(problem) = xml.namespace(prefix, namespace) {
+                violations.add(format!("{path}.namespaces.{prefix}"), problem.message);
+            }
+        }
+
+        violations.parse_each(&format!("{path}.lists"), &self.lists, |name| {
+            xml.list(name).map_err(|problem| problem.message)
+        });
+        violations.parse_each(&format!("{path}.numbers"), &self.numbers, |name| {
+            xml.number(name).map_err(|problem| problem.message)
+        });
+        violations.parse_each(&format!("{path}.booleans"), &self.booleans, |name| {
+            xml.boolean(name).map_err(|problem| problem.message)
+        });
+        xml
+    }
+}
+
+impl FormSpec {
+    fn compile(&self, path: &str, violations: &mut Violations) -> Form {
+        let mut form = Form::default();
+        violations.parse_each(&format!("{path}.lists"), &self.lists, |name| {
+            form.list(name).map_err(|problem| problem.message)
+        });
+        violations.parse_each(&format!("{path}.numbers"), &self.numbers, |name| {
+            form.number(name).map_err(|problem| problem.message)
+        });
+        violations.parse_each(&format!("{path}.booleans"), &self.booleans, |name| {
+            form.boolean(name).map_err(|problem| problem.message)
+        });
+        form
     }
 }
 
@@ -195,47 +258,13 @@ impl Converter {
         violations: &mut Violations,
     ) -> Self {
         let is_enabled = xml.is_some() || form.is_some() || !to.is_empty();
-        let spec = xml.unwrap_or_default();
-        let fields = form.unwrap_or_default();
-        let mut check = |field: String, checked: Result<(), Problem>| {
-            if let Err(problem) = checked {
-                violations.add(format!("{path}.{field}"), problem.message);
-            }
-        };
-        let mut form = Form::default();
-        let mut xml = Xml::default();
-        if spec.root.as_ref().is_some_and(String::is_empty) {
-            check("xml.root".to_owned(), Xml::new("").map(drop));
-        }
-        for (prefix, namespace) in &spec.namespaces {
-            check(
-                format!("xml.namespaces.{prefix}"),
-                xml.namespace(prefix, namespace),
-            );
-        }
-
-        let mut add_each =
-            |field: &str, names: &[String], add: &mut dyn FnMut(&str) -> Result<(), Problem>| {
-                violations.parse_each(&format!("{path}.{field}"), names, |name| {
-                    add(name).map_err(|problem| problem.message)
-                });
-            };
-        add_each("xml.lists", &spec.lists, &mut |name| xml.list(name));
-        add_each("xml.numbers", &spec.numbers, &mut |name| xml.number(name));
-        add_each("xml.booleans", &spec.booleans, &mut |name| {
-            xml.boolean(name)
-        });
-        add_each("form.lists", &fields.lists, &mut |name| form.list(name));
-        add_each("form.numbers", &fields.numbers, &mut |name| {
-            form.number(name)
-        });
-        add_each("form.booleans", &fields.booleans, &mut |name| {
-            form.boolean(name)
-        });
+        let xml = xml.unwrap_or_default();
         Self {
-            xml,
-            root: spec.root,
-            form,
+            xml: xml.compile(&format!("{path}.xml"), violations),
+            root: xml.root,
+            form: form
+                .unwrap_or_default()
+                .compile(&format!("{path}.form"), violations),
             is_enabled,
             to,
             soap,
@@ -254,13 +283,11 @@ impl Converter {
 
     /// Returns the format of a body if it can be read.
     pub(super) fn readable(&self, headers: &HeaderMap) -> Option<Format> {
-        let format = Format::from_headers(headers);
+        let format = Format::from_headers(headers)?;
         if self.reads_envelopes() {
-            return format
-                .filter(|format| *format == Format::Xml)
-                .and(Some(Format::Soap));
+            return (format == Format::Xml).then_some(Format::Soap);
         }
-        format.filter(|format| *format == Format::Json || self.is_enabled)
+        (format == Format::Json || self.is_enabled).then_some(format)
     }
 
     /// True if all bodies are SOAP envelopes.
@@ -271,17 +298,12 @@ impl Converter {
     /// Negotiates the output format from these request headers. Returns `None` if it does not
     /// change.
     pub(super) fn choose(&self, headers: &HeaderMap) -> Option<Format> {
-        let weight = |format: &Format| {
-            let accept = || headers.get_all(header::ACCEPT).iter();
-            let text = if *format == Format::Xml {
-                accept::weight(accept(), ("text", "xml"))
-            } else {
-                0
-            };
-            accept::weight(accept(), ("application", format.subtype())).max(text)
-        };
         // Of equally good formats, the first one wins.
-        self.to.iter().copied().rev().max_by_key(weight)
+        self.to
+            .iter()
+            .copied()
+            .rev()
+            .max_by_key(|format| format.weight(headers))
     }
 
     /// Parses a body into a value.
@@ -301,36 +323,32 @@ impl Converter {
             DecodeError::Larger => MappingError::Larger(bytes_max),
             DecodeError::Invalid => MappingError::Encoding,
         })?;
-        let tree_bytes = || match format {
-            Format::Json => 0,
-            Format::Xml | Format::Soap => Xml::memory(&decoded),
-            Format::Form => Form::memory(&decoded),
+
+        let conversion_permit = match budget {
+            Some(budget) => Some(budget.reserve_for_stage(format.conversion_memory(&decoded))?),
+            None => None,
         };
-        let tree = budget
-            .map(|budget| budget.reserve_for_stage(tree_bytes()))
-            .transpose()?;
         let (root, json) = match format {
             Format::Json => (None, decoded),
             Format::Xml => {
                 let root = self.xml.read_named(&decoded).map_err(MappingError::Xml)?;
                 (Some(root.name), root.json.into())
             }
-            Format::Soap => match self
-                .xml
-                .read_envelope(&decoded)
-                .map_err(MappingError::Xml)?
-            {
-                Envelope::Body(json) => (None, json.into()),
-                Envelope::Fault(fault) => return Err(MappingError::SoapFault(Box::new(fault))),
-            },
+            Format::Soap => {
+                let envelope = self.xml.read_envelope(&decoded);
+                match envelope.map_err(MappingError::Xml)? {
+                    Envelope::Body(json) => (None, json.into()),
+                    Envelope::Fault(fault) => return Err(MappingError::SoapFault(Box::new(fault))),
+                }
+            }
             Format::Form => (None, self.form.read(&decoded).into()),
         };
-        drop(tree);
+        drop(conversion_permit);
 
         // An edit copies the document.
-        budget
-            .map(|budget| budget.reserve(2 * json.len() + Value::json_memory(&json)))
-            .transpose()?;
+        if let Some(budget) = budget {
+            budget.reserve(2 * json.len() + Value::json_memory(&json))?;
+        }
         Ok(ReadBody {
             value: Value::from_json(json).map_err(MappingError::Json)?,
             root,
@@ -349,9 +367,9 @@ impl Converter {
         if format == Format::Json {
             return Ok(json);
         }
-        budget
-            .map(|budget| budget.reserve(Value::json_memory(&json) + 2 * json.len()))
-            .transpose()?;
+        if let Some(budget) = budget {
+            budget.reserve(Value::json_memory(&json) + 2 * json.len())?;
+        }
 
         let value = Value::from_json(json).map_err(MappingError::Json)?;
         if format == Format::Form {
@@ -360,7 +378,9 @@ impl Converter {
                 .write(&value, bytes_max)
                 .map_err(MappingError::Form);
         }
-        if let Some(version) = self.soap.filter(|_| format == Format::Soap) {
+        if format == Format::Soap
+            && let Some(version) = self.soap
+        {
             let written = self.xml.write_envelope(version, &value, bytes_max);
             return written.map_err(|_| MappingError::LargeResult);
         }

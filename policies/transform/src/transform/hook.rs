@@ -19,7 +19,7 @@ use super::{
     Transform,
     error::MappingError,
     format::Format,
-    mapping::{Changes, InputBody, Mapping},
+    mapping::{Applicability, Changes, InputBody, Mapping},
     soap,
 };
 
@@ -48,12 +48,10 @@ impl TransformResponse {
         version: Option<ChangeVersion>,
         to: Option<Format>,
     ) -> Self {
-        let stats = policy.stats.clone();
-        let mapping = mapping.clone();
         Self {
             policy: policy.name.clone(),
-            stats,
-            mapping,
+            stats: policy.stats.clone(),
+            mapping: mapping.clone(),
             request,
             method,
             version,
@@ -70,11 +68,12 @@ impl TransformResponse {
             // SOAP faults have status 500.
             return status.is_success() || self.mapping.formats.reads_envelopes();
         }
-        status != StatusCode::SWITCHING_PROTOCOLS
-            && self
-                .mapping
-                .decide(&head_facts(&self.request, (status, response.headers())))
-                == Some(true)
+        if status == StatusCode::SWITCHING_PROTOCOLS {
+            return false;
+        }
+
+        let facts = head_facts(&self.request, status, response.headers());
+        self.mapping.decide(&facts) == Applicability::MayApply
     }
 
     /// True if the response has a body that the mapping reads.
@@ -87,15 +86,20 @@ impl TransformResponse {
 
     /// Returns the body that the mapping reads, if the response has one.
     fn input_body(&self, response: &Response<ResponseBody>) -> Result<InputBody, MappingError> {
-        let body = match self.reads(response).then(|| response.body().content()) {
-            None => None,
-            Some(Ok(body)) => Some(body.clone()).filter(|body| !body.is_empty()),
-            Some(Err(Missing::Larger)) if self.mapping.passes_larger => None,
-            Some(Err(Missing::Larger)) => return Err(MappingError::Larger(self.mapping.bytes_max)),
-            Some(Err(Missing::NoMemory)) => return Err(MappingError::NoMemory),
-            // The truncated body may contain members that the mapping must remove.
-            Some(Err(Missing::Broken)) => return Err(MappingError::Incomplete),
+        let body = if self.reads(response) {
+            match response.body().content() {
+                Ok(body) if body.is_empty() => None,
+                Ok(body) => Some(body.clone()),
+                Err(Missing::Larger) if self.mapping.passes_larger => None,
+                Err(Missing::Larger) => return Err(MappingError::Larger(self.mapping.bytes_max)),
+                Err(Missing::NoMemory) => return Err(MappingError::NoMemory),
+                // The truncated body may contain members that the mapping must remove.
+                Err(Missing::Broken) => return Err(MappingError::Incomplete),
+            }
+        } else {
+            None
         };
+
         let format = self.mapping.formats.readable(response.headers());
         let has_body = changed_body::has_whole_body(&self.method, response);
         if has_body
@@ -111,10 +115,11 @@ impl TransformResponse {
 /// Returns the facts about the head of a response.
 fn head_facts<'r>(
     request: &'r RequestCopy,
-    response: (StatusCode, &'r HeaderMap),
+    status: StatusCode,
+    headers: &'r HeaderMap,
 ) -> MessageFacts<'r> {
     MessageFacts {
-        response: Some(response),
+        response: Some((status, headers)),
         ..MessageFacts::head(request.view())
     }
 }
@@ -140,15 +145,17 @@ impl ResponseHook for TransformResponse {
         if facts.problem.is_some() || !self.may_apply(response) {
             return None;
         }
-        let (input, status) = match self.input_body(response) {
-            Ok(input) => (input, response.status()),
+        let status = response.status();
+        let input = match self.input_body(response) {
+            Ok(input) => input,
             Err(error) => {
                 self.outcome = Some(Err(error));
                 return None;
             }
         };
+
         if !input.is_long() {
-            let facts = head_facts(&self.request, (status, response.headers()));
+            let facts = head_facts(&self.request, status, response.headers());
             let run = |cost_max| self.mapping.run(&input, facts, cost_max);
             self.outcome = helper::try_here(COST_ON_HELPER, run);
             if self.outcome.is_some() {
@@ -161,12 +168,8 @@ impl ResponseHook for TransformResponse {
         let headers = response.headers().clone();
         let memory = facts.memory.clone();
         let running = helper::run_for(move |waiter| {
-            mapping.run_on_helper(
-                &input,
-                head_facts(&request, (status, &headers)),
-                memory,
-                waiter,
-            )
+            let facts = head_facts(&request, status, &headers);
+            mapping.run_on_helper(&input, facts, memory, waiter)
         });
         Some(Box::pin(async {
             self.outcome = Some(running.await.unwrap_or(Err(MappingError::TooMuchWork)));
@@ -204,31 +207,30 @@ impl ResponseHook for TransformResponse {
         if facts.problem.is_some() {
             return;
         }
-        let is_taken = self.may_apply(response);
+
+        let may_apply = self.may_apply(response);
         let changes = match self.outcome {
             Some(Ok(changes)) => changes,
             _ => Changes::default(),
         };
-        if let Some(version) = self.version.filter(|_| self.mapping.changes_body()) {
+        if self.mapping.changes_body()
+            && let Some(version) = self.version
+        {
             let is_readable = self.mapping.formats.readable(response.headers()).is_some();
             match changes.body {
                 Some(body) => {
                     version.correct_response(response.headers_mut(), Some(body.len()));
                     if let Some(format) = changes.format {
-                        response
-                            .headers_mut()
-                            .insert(header::CONTENT_TYPE, format.content_type());
+                        set_content_type(response, format);
                     }
                     response.body_mut().replace(body.into());
                 }
-                None if self.method == Method::HEAD && is_readable && is_taken => {
+                None if self.method == Method::HEAD && is_readable && may_apply => {
                     version.correct_response(response.headers_mut(), None);
                     // The server would announce the length of a body that the gateway has made.
                     *response.body_mut() = ResponseBody::omitted();
                     if let Some(format) = self.to {
-                        response
-                            .headers_mut()
-                            .insert(header::CONTENT_TYPE, format.content_type());
+                        set_content_type(response, format);
                     }
                 }
                 None if is_readable => version.mark_unchanged(response.headers_mut()),
@@ -244,13 +246,23 @@ impl ResponseHook for TransformResponse {
         }
         changes.headers.apply(response.headers_mut());
         if let Some(status) = changes.status {
-            *response.status_mut() = status;
-            if matches!(status.as_u16(), 204 | 205 | 304) {
-                // Such a response has no body (RFC 9110, sections 15.3.5, 15.3.6 and 15.4.5).
-                *response.body_mut() = ResponseBody::empty();
-                response.headers_mut().remove(header::CONTENT_LENGTH);
-                response.headers_mut().remove(header::CONTENT_TYPE);
-            }
+            set_status(response, status);
         }
+    }
+}
+
+fn set_content_type(response: &mut Response<ResponseBody>, format: Format) {
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, format.content_type());
+}
+
+fn set_status(response: &mut Response<ResponseBody>, status: StatusCode) {
+    *response.status_mut() = status;
+    if matches!(status.as_u16(), 204 | 205 | 304) {
+        // Such a response has no body (RFC 9110, sections 15.3.5, 15.3.6 and 15.4.5).
+        *response.body_mut() = ResponseBody::empty();
+        response.headers_mut().remove(header::CONTENT_LENGTH);
+        response.headers_mut().remove(header::CONTENT_TYPE);
     }
 }

@@ -1,22 +1,23 @@
 //! A compiled mapping of messages: pure functions, which also run on helper threads.
 
+mod compile;
+
 use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
-use expression::{COST_ON_HELPER, COST_ON_WORKER, Edit, Problem, Program, Reason, Scope, Value};
+use expression::{COST_ON_HELPER, COST_ON_WORKER, Edit, Program, Reason, Value};
 use http::{HeaderMap, StatusCode};
 use policy::{
-    DIAGNOSTIC, Dependence, FieldNames, Memory, Violations,
+    DIAGNOSTIC, Dependence, FieldNames, Memory,
     facts::{Decision, FactSet, MessageFacts},
     helper::{Expensive, Waiter},
     message::{
-        AddedSecrets, ChangedQuery, CompiledQuery, Secrets,
+        AddedSecrets, ChangedQuery, CompiledQuery,
         changed_body::ContentKind,
         changes::{CompiledHeaders, RenderedHeaders},
         decoding::BodyEncoding,
         reading,
     },
-    stats::PolicyStats,
     support::Budget,
 };
 
@@ -24,7 +25,7 @@ use super::{
     error::MappingError,
     format::{Converter, Format, ReadBody, is_data},
     metrics::MappingCounts,
-    spec::{EditSpec, MappingSpec, Otherwise},
+    spec::Otherwise,
 };
 
 /// The memory budget of a mapping, per byte of `max`.
@@ -57,6 +58,7 @@ pub(super) struct Mapping {
     pub(super) passes_larger: bool,
     /// True if bodies that don't match their `Content-Type` pass unchanged.
     passes_invalid: bool,
+    /// The configured handling of bodies with another type.
     other: Option<Otherwise>,
     counts: Arc<MappingCounts>,
 }
@@ -87,6 +89,18 @@ impl From<Program> for Condition {
             program,
         }
     }
+}
+
+/// Whether a mapping applies to a message, as far as its head shows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Applicability {
+    /// The condition is true, absent, or not decided yet.
+    MayApply,
+    /// The message passes unchanged.
+    Skipped,
+    /// A condition about the caller has failed. Other failures count as `Skipped`, because clients
+    /// can make those conditions false anyway.
+    Failed,
 }
 
 #[derive(Debug)]
@@ -148,6 +162,11 @@ impl InputBody {
         }
     }
 
+    /// True if a SOAP envelope is sent, which happens even if the request has no body.
+    fn needs_envelope(&self) -> bool {
+        self.to == Some(Format::Soap)
+    }
+
     /// True if the mapping would take too long for a worker thread.
     pub(super) fn is_long(&self) -> bool {
         self.body
@@ -157,110 +176,6 @@ impl InputBody {
 }
 
 impl Mapping {
-    /// Compiles a mapping. Mappings of responses get no `secrets`.
-    pub(super) fn compile(
-        spec: MappingSpec,
-        scope: &Scope,
-        secrets: Option<&Secrets>,
-        path: &str,
-        stats: &PolicyStats,
-        violations: &mut Violations,
-    ) -> Option<Self> {
-        let before = violations.len();
-        let mut program = |field: &str, text: &Option<String>| {
-            let text = text.as_deref()?;
-            compile(text, scope, &format!("{path}.{field}"), violations)
-        };
-        let when = program("when", &spec.when);
-        let body = program("body", &spec.body);
-        let status = program("status", &spec.status);
-        if spec.body.is_some() && spec.edit.is_some() {
-            violations.add(
-                format!("{path}.edit"),
-                "can't be combined with body: remove one of them".to_owned(),
-            );
-        }
-
-        let edit = spec
-            .edit
-            .map(|edit| compile_edit(edit, scope, &format!("{path}.edit"), violations));
-        let formats = Converter::compile(
-            spec.xml,
-            spec.form,
-            spec.to.into_vec(),
-            spec.soap,
-            path,
-            violations,
-        );
-        let headers = CompiledHeaders::compile(
-            &spec.headers,
-            scope,
-            secrets,
-            &format!("{path}.headers"),
-            violations,
-        );
-        let query = secrets.map_or_else(CompiledQuery::default, |secrets| {
-            CompiledQuery::compile(
-                &spec.query,
-                scope,
-                secrets,
-                &format!("{path}.query"),
-                violations,
-            )
-        });
-        let head_needs_body = [&when, &status]
-            .into_iter()
-            .flatten()
-            .flat_map(Program::names)
-            .chain(headers.names())
-            .any(|name| name.as_str() == "body");
-        let (reads_body, field_names, variables) = {
-            let programs = [&when, &status, &body]
-                .into_iter()
-                .flatten()
-                .flat_map(Program::names);
-            let names = programs.chain(headers.names()).chain(query.names());
-            let names: Vec<_> = names
-                .chain(edit.iter().flat_map(Edit::names))
-                .cloned()
-                .collect();
-            let reads_body = names.iter().any(|name| name.as_str() == "body");
-            let changes_body = body.is_some() || edit.is_some() || formats.changes_format();
-
-            // Edits cover all spellings of a name, but an expression reads exactly one member.
-            let field_names = if reads_body {
-                FieldNames::Exact
-            } else {
-                FieldNames::AnySpelling
-            };
-            (reads_body || changes_body, field_names, names)
-        };
-        let body = match (edit, body) {
-            (Some(edit), _) => BodyChange::Edit(edit),
-            (None, Some(body)) => BodyChange::Replace(body),
-            (None, None) => BodyChange::None,
-        };
-        (violations.len() == before).then_some(Self {
-            when: when.map(Condition::from),
-            formats,
-            body,
-            status,
-            headers,
-            query,
-            reads_body,
-            head_needs_body,
-            facts: FactSet::of(&variables),
-            dependence: Dependence::from_names(&variables),
-            variables,
-            field_names,
-            bytes_max: usize::try_from(spec.max).unwrap_or(usize::MAX),
-            passes_larger: spec.larger == Otherwise::Pass,
-            passes_invalid: spec.invalid == Otherwise::Pass,
-            other: spec.other,
-            counts: stats.extension(),
-        })
-    }
-
     /// Records the secrets that the mapping adds to requests.
     pub(super) fn record_secrets(&self, added: &mut AddedSecrets) {
         added.record(&self.headers, &self.query);
@@ -279,8 +194,8 @@ impl Mapping {
     /// True if the mapping refuses a body because it can't change it. `format` is `None` for types
     /// that can't be read.
     pub(super) fn refuses(&self, format: Option<Format>) -> bool {
-        let passes = self.other != Some(Otherwise::Refuse) && !self.formats.reads_envelopes();
-        !passes && self.changes_body() && format.is_none()
+        let is_strict = self.other == Some(Otherwise::Refuse) || self.formats.reads_envelopes();
+        is_strict && self.changes_body() && format.is_none()
     }
 
     /// Like [`refuses`](Self::refuses), for a response. By default, data in another format is
@@ -297,33 +212,31 @@ impl Mapping {
         self.when.is_some()
     }
 
-    /// Evaluates the condition if the facts so far are enough for that. Returns `false` if the
-    /// message passes unchanged, and `None` if a condition about the caller fails. Clients can make
-    /// other conditions false anyway.
-    pub(super) fn decide(&self, facts: &MessageFacts<'_>) -> Option<bool> {
-        let known = if facts.response.is_some() {
+    /// Evaluates the condition if the facts so far are enough for that.
+    pub(super) fn decide(&self, facts: &MessageFacts<'_>) -> Applicability {
+        let available = if facts.response.is_some() {
             Reads::Response
         } else {
             Reads::Request
         };
-        let Some(when) = self.when.as_ref().filter(|when| when.reads <= known) else {
-            return Some(true);
+        let Some(when) = self.when.as_ref().filter(|when| when.reads <= available) else {
+            return Applicability::MayApply;
         };
 
-        let reads_caller = || {
-            when.program
-                .names()
-                .iter()
-                .any(|name| name.root() == "caller")
-        };
         match Decision::new(&when.program, facts.request).condition(facts, COST_ON_WORKER) {
-            Ok(Ok(applies)) => Some(applies),
+            Ok(Ok(true)) => Applicability::MayApply,
+            Ok(Ok(false)) => Applicability::Skipped,
             Ok(Err(failure)) if !failure.is_cost() => {
                 tracing::debug!(target: DIAGNOSTIC, %failure, "a condition has failed");
-                (!reads_caller()).then_some(false)
+                let names = when.program.names();
+                if names.iter().any(|name| name.root() == "caller") {
+                    Applicability::Failed
+                } else {
+                    Applicability::Skipped
+                }
             }
             // Defer to `run`, which has a larger budget and refuses an ambiguous request.
-            _ => Some(true),
+            _ => Applicability::MayApply,
         }
     }
 
@@ -370,23 +283,19 @@ impl Mapping {
         memory: Arc<Memory>,
         waiter: &Waiter,
     ) -> Result<Changes, MappingError> {
-        let budget = Budget::new(
-            memory,
-            self.bytes_max.max(BUDGET_BYTES_MIN) * MEMORY_PER_BYTE,
-            waiter,
-        );
-        let outcome = self.run(
-            input,
-            MessageFacts {
-                budget: Some(&budget),
-                ..facts
-            },
-            COST_ON_HELPER,
-        );
+        let memory_max = self.bytes_max.max(BUDGET_BYTES_MIN) * MEMORY_PER_BYTE;
+        let budget = Budget::new(memory, memory_max, waiter);
+        let facts = MessageFacts {
+            budget: Some(&budget),
+            ..facts
+        };
+        let outcome = self.run(input, facts, COST_ON_HELPER);
+
         // A condition that has failed for lack of memory must not let the body pass unchanged.
-        budget
-            .shortage()
-            .map_or(outcome, |shortage| Err(shortage.into()))
+        match budget.shortage() {
+            Some(shortage) => Err(shortage.into()),
+            None => outcome,
+        }
     }
 
     fn changes(
@@ -395,25 +304,13 @@ impl Mapping {
         facts: MessageFacts<'_>,
         cost_max: u64,
     ) -> Result<Changes, MappingError> {
-        let body = match self.read(input, facts.budget) {
-            Ok(body) => body,
-            // Only the body passes unchanged: clients must not bypass the other changes.
-            Err(MappingError::Larger(_)) if self.passes_larger => None,
-            Err(MappingError::Encoding | MappingError::Json(_) | MappingError::Xml(_))
-                if self.passes_invalid || (input.is_assumed_json && !self.refuses(None)) =>
-            {
-                None
-            }
-            Err(error) => return Err(error),
-        };
+        let body = self.read(input, facts.budget)?;
         let value = body.as_ref().map(|body| &body.value);
         let is_request = facts.response.is_none();
 
-        // If the body can stay as it is, the target must read it as the expressions do.
-        let is_converted = input.to.is_some_and(|to| to != input.format);
-        let may_stay =
-            self.when.is_some() || (matches!(self.body, BodyChange::None) && !is_converted);
-        if is_request && may_stay && value.is_some() && input.is_type_ambiguous {
+        // If the body can stay unchanged, the target must read it as the expressions do.
+        let is_ambiguous = value.is_some() && input.is_type_ambiguous;
+        if is_request && is_ambiguous && self.may_keep_body(input) {
             return Err(MappingError::Type);
         }
 
@@ -422,8 +319,8 @@ impl Mapping {
             ..facts
         };
         if let Some(when) = &self.when {
-            let agreed = Decision::new(&when.program, facts.request).condition(&facts, cost_max);
-            match agreed.map_err(MappingError::Ambiguous)? {
+            let result = Decision::new(&when.program, facts.request).condition(&facts, cost_max);
+            match result.map_err(MappingError::Ambiguous)? {
                 Ok(true) => {}
                 // A client must not bypass the changes by making its message large.
                 Err(failure) if failure.is_cost() => return Err(MappingError::TooMuchWork),
@@ -438,69 +335,116 @@ impl Mapping {
             }
         }
 
-        // An envelope is sent even if the request has no body.
-        let is_new = input.to == Some(Format::Soap);
-        let changed = match (&self.body, value) {
-            (BodyChange::Replace(program), _) if value.is_some() || is_new => {
-                Some(program.run_json(&facts, cost_max)?)
-            }
-            (BodyChange::Edit(edit), Some(document)) if is_request => {
-                let spelling = input.to.unwrap_or(input.format).spelling();
-                Some(edit.apply_untrusted(document, spelling, &facts, cost_max)?)
-            }
-            (BodyChange::Edit(edit), Some(document)) => {
-                Some(edit.apply(document, &facts, cost_max)?)
+        let new_format = match input.to {
+            Some(to) if to != input.format && (body.is_some() || input.needs_envelope()) => {
+                Some(to)
             }
             _ => None,
         };
-        let format = input
-            .to
-            .filter(|to| *to != input.format && (body.is_some() || is_new));
-        let unchanged = || value.map_or_else(|| b"{}".to_vec(), Value::to_json);
-        let changed = changed.or_else(|| format.map(|_| unchanged()));
-        let to = format.unwrap_or(input.format);
-        let write = |json| {
-            self.formats
-                .write(to, json, body.as_ref(), self.bytes_max, facts.budget)
-        };
-        let body = changed.map(write).transpose()?;
+        let new_body = self.new_body(input, body.as_ref(), new_format, &facts, cost_max)?;
 
-        // A JSON string can smuggle form fields.
+        // A JSON string can smuggle form fields, so the target must not guess the type.
         let needs_type = is_request && (input.is_type_ambiguous || input.is_assumed_json);
-        let format = format.or(needs_type.then_some(input.format));
+        Ok(Changes {
+            body: new_body,
+            format: new_format.or(needs_type.then_some(input.format)),
+            ..self.head_changes(&facts, cost_max)?
+        })
+    }
+
+    /// True if the mapping may forward the bytes of the body unchanged.
+    fn may_keep_body(&self, input: &InputBody) -> bool {
+        let is_converted = input.to.is_some_and(|to| to != input.format);
+        self.when.is_some() || (matches!(self.body, BodyChange::None) && !is_converted)
+    }
+
+    /// Changes and converts the body. Returns `None` if the body stays unchanged.
+    fn new_body(
+        &self,
+        input: &InputBody,
+        original: Option<&ReadBody>,
+        new_format: Option<Format>,
+        facts: &MessageFacts<'_>,
+        cost_max: u64,
+    ) -> Result<Option<Vec<u8>>, MappingError> {
+        let document: Option<&Value> = original.map(|body| &body.value);
+        let is_request = facts.response.is_none();
+        let json = match (&self.body, document) {
+            (BodyChange::Replace(program), _) if document.is_some() || input.needs_envelope() => {
+                program.run_json(facts, cost_max)?
+            }
+            (BodyChange::Edit(edit), Some(document)) if is_request => {
+                let spelling = input.to.unwrap_or(input.format).spelling();
+                edit.apply_untrusted(document, spelling, facts, cost_max)?
+            }
+            (BodyChange::Edit(edit), Some(document)) => edit.apply(document, facts, cost_max)?,
+            _ if new_format.is_none() => return Ok(None),
+            // Only the format changes.
+            (_, Some(document)) => document.to_json(),
+            (_, None) => b"{}".to_vec(),
+        };
+
+        let format = new_format.unwrap_or(input.format);
+        self.formats
+            .write(format, json, original, self.bytes_max, facts.budget)
+            .map(Some)
+    }
+
+    /// Returns the changes to the status, the headers and the query.
+    fn head_changes(
+        &self,
+        facts: &MessageFacts<'_>,
+        cost_max: u64,
+    ) -> Result<Changes, MappingError> {
         let status = self
             .status
             .as_ref()
-            .map(|status| run_status(status, &facts, cost_max));
-        let headers = self.headers.render(&facts, cost_max);
-        let query = self.query.render(&facts, cost_max);
+            .map(|status| run_status(status, facts, cost_max));
+        let headers = self.headers.render(facts, cost_max);
+        let query = self.query.render(facts, cost_max);
+
         let mut failures = [&*headers.failures, &*query.failures].concat();
-        let status = status.and_then(|status| status.map_err(|reason| failures.push(reason)).ok());
+        if let Some(Err(reason)) = status {
+            failures.push(reason);
+        }
         if failures.contains(&Reason::Cost) && cost_max < COST_ON_HELPER {
             return Err(MappingError::TooMuchWork);
         }
         Ok(Changes {
-            body,
-            format,
-            status,
+            body: None,
+            format: None,
+            status: status.and_then(Result::ok),
             headers,
             query,
             failures,
         })
     }
 
-    /// Returns the body as a value.
+    /// Parses the body. Returns `None` if there is none, or if it can't be read and may pass. The
+    /// other changes still apply then, so that clients can't bypass them.
     fn read(
         &self,
         input: &InputBody,
         budget: Option<&Budget>,
     ) -> Result<Option<ReadBody>, MappingError> {
-        let body = input.body.clone();
-        body.map(|body| {
-            self.formats
-                .read(input.format, &input.encoding, body, self.bytes_max, budget)
-        })
-        .transpose()
+        let Some(body) = input.body.clone() else {
+            return Ok(None);
+        };
+
+        let passes_invalid = self.passes_invalid || (input.is_assumed_json && !self.refuses(None));
+        let parsed = self
+            .formats
+            .read(input.format, &input.encoding, body, self.bytes_max, budget);
+        match parsed {
+            Ok(body) => Ok(Some(body)),
+            Err(MappingError::Larger(_)) if self.passes_larger => Ok(None),
+            Err(MappingError::Encoding | MappingError::Json(_) | MappingError::Xml(_))
+                if passes_invalid =>
+            {
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
     }
 }
 
@@ -510,55 +454,13 @@ fn run_status(
     facts: &MessageFacts<'_>,
     cost_max: u64,
 ) -> Result<StatusCode, Reason> {
-    let status = program
+    let value = program
         .run(facts, cost_max)
-        .map_err(|failure| failure.reason())?
-        .as_int();
-    // A 206 response would need a `Content-Range`.
-    let status = status.filter(|status| (200..=599).contains(status) && *status != 206);
-    status
-        .and_then(|status| StatusCode::from_u16(u16::try_from(status).ok()?).ok())
-        .ok_or(Reason::Invalid)
-}
-
-/// Compiles an expression of the config.
-fn compile(text: &str, scope: &Scope, path: &str, violations: &mut Violations) -> Option<Program> {
-    Program::compile(text, scope)
-        .map_err(|problems| violations.add_problems(path, &problems))
-        .ok()
-}
-
-fn compile_edit(spec: EditSpec, scope: &Scope, path: &str, violations: &mut Violations) -> Edit {
-    let mut edit = Edit::default();
-    let mut add = |path: String, edited: Result<(), Problem>| {
-        if let Err(problem) = edited {
-            violations.add(path, problem.to_string());
-        }
-    };
-    for (index, member) in spec.remove.iter().enumerate() {
-        add(format!("{path}.remove[{index}]"), edit.remove(member));
+        .map_err(|failure| failure.reason())?;
+    match value.as_int().and_then(|code| u16::try_from(code).ok()) {
+        // A 206 response would need a `Content-Range`.
+        Some(206) => Err(Reason::Invalid),
+        Some(code @ 200..=599) => StatusCode::from_u16(code).map_err(|_| Reason::Invalid),
+        _ => Err(Reason::Invalid),
     }
-    for (member, name) in &spec.rename {
-        let path = format!("{path}.rename.{member}");
-        match name.rsplit_once('.') {
-            Some((_, last)) => {
-                let message = format!("write only the new last name: {last}");
-                add(path, Err(Problem { column: 1, message }));
-            }
-            None => add(path, edit.rename(member, name)),
-        }
-    }
-
-    for (member, text) in &spec.set {
-        let path = format!("{path}.set.{member}");
-        match Program::compile(text, scope) {
-            Ok(program) => add(path, edit.set(member, program)),
-            Err(problems) => {
-                for problem in problems {
-                    add(path.clone(), Err(problem));
-                }
-            }
-        }
-    }
-    edit
 }

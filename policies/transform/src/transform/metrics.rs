@@ -8,10 +8,10 @@ use std::{
 use base::stripes::{self, STRIPES};
 use expression::Reason;
 use policy::{
-    StartContext,
+    InstalledPolicies, StartContext,
     support::metrics::{counter, histogram, labels},
 };
-use prometheus::proto::MetricType;
+use prometheus::proto::{Metric, MetricType};
 
 const FAILURES: (&str, &str) = (
     "phalanx_expression_failures_total",
@@ -54,13 +54,14 @@ impl MappingCounts {
     pub(super) fn count(&self, duration: Duration, failures: &[Reason]) {
         let stripe = &self.0[stripes::thread_number() % STRIPES];
         let ns = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
-        stripe.durations[BOUNDS.partition_point(|bound| *bound < duration)].fetch_add(1, Relaxed);
+        let bucket = BOUNDS.partition_point(|bound| *bound < duration);
+        stripe.durations[bucket].fetch_add(1, Relaxed);
         stripe.duration_ns.fetch_add(ns, Relaxed);
-        for at in failures
-            .iter()
-            .filter_map(|reason| REASONS.iter().position(|own| own == reason))
-        {
-            stripe.failures[at].fetch_add(1, Relaxed);
+
+        for failure in failures {
+            if let Some(index) = REASONS.iter().position(|reason| reason == failure) {
+                stripe.failures[index].fetch_add(1, Relaxed);
+            }
         }
     }
 
@@ -82,44 +83,46 @@ impl MappingCounts {
 /// Registers the metrics of all policies that have transformed a message.
 pub(super) fn register(node: &StartContext<'_>) -> Result<(), prometheus::Error> {
     let policies = node.policies.clone();
-    let used = move || {
-        policies
-            .with::<MappingCounts>()
-            .into_iter()
-            .filter(|(_, counts)| counts.is_used())
-    };
-    let used_again = used.clone();
     node.registry.add(
         MetricType::COUNTER,
         FAILURES,
         &["policy", "reason"],
-        move || {
-            let mut failures = Vec::new();
-            for (name, counts) in used() {
-                for (at, reason) in REASONS.into_iter().enumerate() {
-                    let count = counts.sum(|stripe| &stripe.failures[at]);
-                    failures.push(counter(
-                        &[("policy", name.as_str()), ("reason", reason.as_str())],
-                        count,
-                    ));
-                }
-            }
-            failures
-        },
+        move || failure_metrics(&policies),
     )?;
 
+    let policies = node.policies.clone();
     node.registry
         .add(MetricType::HISTOGRAM, SECONDS, &["policy"], move || {
-            let histograms = used_again().map(|(name, counts)| {
-                let sum = Duration::from_micros(counts.sum(|stripe| &stripe.duration_ns) / 1_000);
-                let mut seconds = histogram(
-                    &BOUNDS,
-                    |at| counts.sum(|stripe| &stripe.durations[at]),
-                    sum,
-                );
-                seconds.set_label(labels(&[("policy", name.as_str())]));
-                seconds
-            });
-            histograms.collect()
+            duration_metrics(&policies)
         })
+}
+
+fn failure_metrics(policies: &InstalledPolicies) -> Vec<Metric> {
+    let mut metrics = Vec::new();
+    for (name, counts) in policies.with::<MappingCounts>() {
+        if !counts.is_used() {
+            continue;
+        }
+        for (index, reason) in REASONS.into_iter().enumerate() {
+            let labels = [("policy", name.as_str()), ("reason", reason.as_str())];
+            let count = counts.sum(|stripe| &stripe.failures[index]);
+            metrics.push(counter(&labels, count));
+        }
+    }
+    metrics
+}
+
+fn duration_metrics(policies: &InstalledPolicies) -> Vec<Metric> {
+    let mut metrics = Vec::new();
+    for (name, counts) in policies.with::<MappingCounts>() {
+        if !counts.is_used() {
+            continue;
+        }
+        let sum = Duration::from_micros(counts.sum(|stripe| &stripe.duration_ns) / 1_000);
+        let bucket_count = |bucket: usize| counts.sum(|stripe| &stripe.durations[bucket]);
+        let mut metric = histogram(&BOUNDS, bucket_count, sum);
+        metric.set_label(labels(&[("policy", name.as_str())]));
+        metrics.push(metric);
+    }
+    metrics
 }

@@ -25,16 +25,14 @@ impl SoapRequest {
         let is_valid = action
             .bytes()
             .all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\\'));
-        let values = HeaderValue::try_from(version.content_type(action)).and_then(|content_type| {
-            Ok((
-                content_type,
-                HeaderValue::try_from(format!("\"{action}\""))?,
-            ))
-        });
-        let (Ok((content_type, action)), true) = (values, is_valid) else {
-            let message = "must be a URI, without spaces and quotes".to_owned();
-            return Err(Problem { column: 1, message });
-        };
+        if !is_valid {
+            return Err(invalid_action());
+        }
+
+        let content_type =
+            HeaderValue::try_from(version.content_type(action)).map_err(|_| invalid_action())?;
+        let action =
+            HeaderValue::try_from(format!("\"{action}\"")).map_err(|_| invalid_action())?;
         Ok(Self {
             content_type,
             action: (version == SoapVersion::V1_1).then_some(action),
@@ -54,6 +52,11 @@ impl SoapRequest {
     }
 }
 
+fn invalid_action() -> Problem {
+    let message = "must be a URI, without spaces and quotes".to_owned();
+    Problem { column: 1, message }
+}
+
 /// Converts a SOAP fault to the client's error response. The reason is revealed if the fault blames
 /// the client.
 pub(super) fn problem(fault: &formats::Fault) -> ErrorResponse {
@@ -67,11 +70,10 @@ pub(super) fn problem(fault: &formats::Fault) -> ErrorResponse {
     form.members
         .insert("fault".to_owned(), fault.code.clone().into());
 
-    let detail = fault
-        .detail
-        .as_ref()
-        .filter(|detail| detail.len() <= DETAIL_BYTES_MAX);
-    if let Some(detail) = detail.and_then(|detail| serde_json::from_slice(detail).ok()) {
+    if let Some(json) = &fault.detail
+        && json.len() <= DETAIL_BYTES_MAX
+        && let Ok(detail) = serde_json::from_slice(json)
+    {
         form.members.insert("fault_detail".to_owned(), detail);
     }
     ErrorResponse::refusal(

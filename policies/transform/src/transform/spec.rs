@@ -185,18 +185,16 @@ pub(super) enum Otherwise {
 impl EditSpec {
     /// Refuses wildcards, JSONPath and JSON Pointers, which would be read as names of members.
     fn review(&self, path: &str, review: &mut Review) {
-        for member in self
+        let members = self
             .remove
             .iter()
             .chain(self.rename.keys())
-            .chain(self.set.keys())
-        {
+            .chain(self.set.keys());
+        for member in members {
             let has_wildcard = member.contains('*') && !member.contains("['");
-            if has_wildcard
-                || ["$.", "$[", "/"]
-                    .iter()
-                    .any(|start| member.starts_with(start))
-            {
+            let is_json_path = member.starts_with("$.") || member.starts_with("$[");
+            let is_json_pointer = member.starts_with('/');
+            if has_wildcard || is_json_path || is_json_pointer {
                 let message = format!(
                     "{member:?} would be read literally: write a path such as customer.mail or \
                      items[].price, or ['NAME'] for a literal name"

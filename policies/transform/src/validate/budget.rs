@@ -30,16 +30,20 @@ pub(super) struct Budget<'w> {
 impl contract::Budget for Budget<'_> {
     fn reserve(&self, bytes: usize) -> bool {
         let is_reserved = self.reserved.borrow_mut().grow(bytes);
-        self.lacks_memory
-            .set(self.lacks_memory.get() || !is_reserved);
+        if !is_reserved {
+            self.lacks_memory.set(true);
+        }
         is_reserved
     }
 
     fn may_continue(&self, steps: usize) -> bool {
-        let has_time = self
-            .waiter
-            .map_or(steps <= STEPS_ON_WORKER, |waiter| !waiter.is_gone());
-        self.lacks_time.set(self.lacks_time.get() || !has_time);
+        let has_time = match self.waiter {
+            Some(waiter) => !waiter.is_gone(),
+            None => steps <= STEPS_ON_WORKER,
+        };
+        if !has_time {
+            self.lacks_time.set(true);
+        }
         has_time
     }
 }
@@ -59,14 +63,15 @@ fn run<T>(
         lacks_memory: Cell::new(false),
         lacks_time: Cell::new(false),
     };
+
     let outcome = check(&budget);
-    (!budget.lacks_time.get()).then(|| {
-        if budget.lacks_memory.get() {
-            Err(Overloaded)
-        } else {
-            Ok(outcome)
-        }
-    })
+    if budget.lacks_time.get() {
+        None
+    } else if budget.lacks_memory.get() {
+        Some(Err(Overloaded))
+    } else {
+        Some(Ok(outcome))
+    }
 }
 
 /// Tries a check on this thread. Returns `None` if it needs a helper thread.

@@ -42,6 +42,14 @@ impl CheckResponse {
                 .operation
                 .reads_response(response.status().as_u16(), content_type(response.headers()))
     }
+
+    fn describe_missing(&self, missing: Missing) -> String {
+        match missing {
+            Missing::Larger => format!("body may have at most {} bytes", self.policy.bytes_max),
+            Missing::NoMemory => "body can't be checked: there is no memory left".to_owned(),
+            Missing::Broken => "body is incomplete".to_owned(),
+        }
+    }
 }
 
 fn overloaded(_: Overloaded) -> Option<String> {
@@ -70,22 +78,18 @@ impl ResponseHook for CheckResponse {
             return None;
         }
 
-        let body = match self.reads(response).then(|| response.body().content()) {
-            None => None,
-            Some(Ok(body)) => Some(body.clone()),
-            Some(Err(missing)) => {
-                self.problem = Some(match missing {
-                    Missing::Larger => {
-                        format!("body may have at most {} bytes", self.policy.bytes_max)
-                    }
-                    Missing::NoMemory => {
-                        "body can't be checked: there is no memory left".to_owned()
-                    }
-                    Missing::Broken => "body is incomplete".to_owned(),
-                });
-                return None;
+        let body = if self.reads(response) {
+            match response.body().content() {
+                Ok(body) => Some(body.clone()),
+                Err(missing) => {
+                    self.problem = Some(self.describe_missing(missing));
+                    return None;
+                }
             }
+        } else {
+            None
         };
+
         let encoding = BodyEncoding::from_headers(response.headers());
         let operation = self.operation.clone();
         let bytes_max = self.policy.bytes_max;
@@ -93,17 +97,17 @@ impl ResponseHook for CheckResponse {
             .as_ref()
             .is_some_and(|body| encoding.is_long(body.len()));
         let check = move |headers: &HeaderMap, budget: &Budget<'_>| {
-            let Ok(body) = body
+            let decoded = body
                 .as_ref()
-                .map(|body| decode(&encoding, body, bytes_max, budget))
-                .transpose()
-            else {
+                .map(|body| decode(&encoding, body, bytes_max, budget));
+            let Ok(body) = decoded.transpose() else {
                 return Some("body can't be decoded".to_owned());
             };
             let violations =
                 operation.check_response(status.as_u16(), headers, body.as_deref(), budget);
             violations.first().map(Violation::to_string)
         };
+
         if !is_long
             && let Some(outcome) =
                 budget::try_here(facts.memory, |budget| check(response.headers(), budget))
@@ -129,8 +133,12 @@ impl ResponseHook for CheckResponse {
             "a response does not match the description of its API"
         );
         self.policy.stats.refuse(self.policy.is_shadow);
-        (!self.policy.is_shadow)
-            .then(|| ErrorResponse::from_target(reasons::CONTRACT_BROKEN_BY_TARGET))
+        if self.policy.is_shadow {
+            return None;
+        }
+        Some(ErrorResponse::from_target(
+            reasons::CONTRACT_BROKEN_BY_TARGET,
+        ))
     }
 
     fn respond(self: Box<Self>, _: &mut Response<ResponseBody>, _: &ResponseFacts<'_>) {}
