@@ -49,32 +49,34 @@ enum Provider {
 impl Provider {
     fn new(handles: &Handles, dns: &AcmeDns) -> anyhow::Result<Self> {
         let config = handles.cluster.config();
-        let read = |name: &model::Name| {
-            let secret = config
-                .secrets
-                .get(name)
-                .with_context(|| format!("there is no secret {name}"))?;
-            anyhow::Ok(secret.spec.value.0.trim().to_owned())
+        let secret = match &dns.secret {
+            Some(name) => {
+                let entry = config
+                    .secrets
+                    .get(name)
+                    .with_context(|| format!("there is no secret {name}"))?;
+                Some(entry.spec.value.0.trim())
+            }
+            None => None,
         };
-        let secret = dns.secret.as_ref().map(read).transpose()?;
-        Ok(
-            match (&dns.webhook, &dns.server, &dns.key, secret.as_deref()) {
-                (Some(url), _, _, secret) => {
-                    let client = HttpClient::new(handles.connector.clone());
-                    Self::Webhook(Box::new(Webhook::new(url, secret, client)?))
-                }
-                (None, Some(server), Some(key), Some(secret)) => {
-                    let key = update::Key::new(key, secret, dns.algorithm.unwrap_or_default())?;
-                    let resolver = handles.connector.resolver.clone();
-                    Self::Update(Box::new(Updater {
-                        server: server.clone(),
-                        key,
-                        resolver,
-                    }))
-                }
-                _ => bail!("acme.dns needs a webhook, or a server with a key and a secret"),
-            },
-        )
+
+        if let Some(url) = &dns.webhook {
+            let client = HttpClient::new(handles.connector.clone());
+            let webhook = Webhook::new(url, secret, client)?;
+            return Ok(Self::Webhook(Box::new(webhook)));
+        }
+        if let Some(server) = &dns.server
+            && let Some(key) = &dns.key
+            && let Some(secret) = secret
+        {
+            let updater = Updater {
+                server: server.clone(),
+                key: update::Key::new(key, secret, dns.algorithm.unwrap_or_default())?,
+                resolver: handles.connector.resolver.clone(),
+            };
+            return Ok(Self::Update(Box::new(updater)));
+        }
+        bail!("acme.dns needs a webhook, or a server with a key and a secret")
     }
 
     async fn apply(&self, action: Action, txt: &Txt) -> anyhow::Result<()> {
@@ -143,14 +145,10 @@ impl Records {
         // the resolver's cached CNAME would then look like a real one.
         let mut records = Vec::new();
         for (host, value) in values {
-            let name = Name::from_ascii(format!(
-                "_acme-challenge.{}.",
-                host.trim_start_matches("*.")
-            ))?;
-            records.push(Txt {
-                name: lookup::follow_cnames(&self.sources(), name).await?,
-                value,
-            });
+            let domain = host.trim_start_matches("*.");
+            let challenge_name = Name::from_ascii(format!("_acme-challenge.{domain}."))?;
+            let name = lookup::follow_cnames(&self.sources(), challenge_name).await?;
+            records.push(Txt { name, value });
         }
 
         for txt in records {
@@ -169,8 +167,8 @@ impl Records {
         let waiting = async {
             let mut confirmed = Vec::new();
             for records in self.published.chunks(POLLED_MAX) {
-                confirmed
-                    .extend(join_all(records.iter().map(|txt| self.wait_for(txt, start))).await);
+                let polls = join_all(records.iter().map(|txt| self.wait_for(txt, start)));
+                confirmed.extend(polls.await);
             }
             !confirmed.contains(&false)
         };
@@ -187,6 +185,7 @@ impl Records {
             sleep_until(start + self.wait.unknown).await;
             return false;
         };
+
         let mut polls = Vec::new();
         for server in &servers {
             let check = move || lookup::has_value(&self.resolver, server, &txt.name, &txt.value);
@@ -198,11 +197,8 @@ impl Records {
     /// Deletes the records. The next attempt may get the same values, so it should start
     /// afterwards.
     pub(super) async fn delete(mut self) {
-        let _ = timeout(
-            CLEANUP_TIMEOUT,
-            self.provider.delete_all(&mut self.published),
-        )
-        .await;
+        let deleting = self.provider.delete_all(&mut self.published);
+        let _ = timeout(CLEANUP_TIMEOUT, deleting).await;
     }
 }
 

@@ -71,43 +71,20 @@ pub(super) async fn order(
     target: &Target,
     kind: ChallengeType,
 ) -> anyhow::Result<Issued> {
-    let records = target
-        .acme
-        .dns
-        .as_ref()
-        .map(|dns| Records::new(&session.handles, dns, session.attempts));
-    let mut records = records.transpose()?;
+    let mut records = match &target.acme.dns {
+        Some(dns) => Some(Records::new(&session.handles, dns, session.attempts)?),
+        None => None,
+    };
     let timeout = ORDER_TIMEOUT + records.as_ref().map_or(Duration::ZERO, Records::wait_max);
+
     let ordering = Box::pin(async {
         let (mut order, account) = create_order(session, accounts, target).await?;
         match &mut records {
             Some(records) => answer_by_dns(records, &mut order).await?,
             None => answer_challenges(&session.handles, &mut order, kind).await?,
         }
-        match order.poll_ready(&POLLING).await {
-            Ok(OrderStatus::Ready) => {}
-            Err(error @ Error::Timeout(Some(_))) => {
-                return Err(error).context("wait for the checks");
-            }
-            status => {
-                // Only the challenges say which host has failed, and why.
-                if let Some(reason) = failed_challenge(&mut order).await {
-                    bail!("{reason}");
-                }
-                bail!("the order is {:?}", status.context("wait for the checks")?);
-            }
-        }
-
-        let key = order.finalize().await.context("request the certificate")?;
-        let chain = order
-            .poll_certificate(&POLLING)
-            .await
-            .context("get the certificate")?;
-        Ok::<_, anyhow::Error>(Issued {
-            chain,
-            key: Secret(key),
-            account,
-        })
+        wait_until_ready(&mut order).await?;
+        finalize(&mut order, account).await
     });
     let ordered = tokio::time::timeout(timeout, ordering).await;
     if let Some(records) = records {
@@ -120,12 +97,40 @@ pub(super) async fn order(
         && let Some(Error::Timeout(Some(until))) = error.downcast_ref::<Error>()
     {
         let wait_s = until.saturating_duration_since(Instant::now()).as_secs();
-        session
-            .handles
-            .record_wait(Scope::Order(&target.hosts).key(&target.acme), wait_s)
-            .await;
+        let key = Scope::Order(&target.hosts).key(&target.acme);
+        session.handles.record_wait(key, wait_s).await;
     }
     ordered
+}
+
+/// Waits until the authority has validated all challenges.
+async fn wait_until_ready(order: &mut Order) -> anyhow::Result<()> {
+    match order.poll_ready(&POLLING).await {
+        Ok(OrderStatus::Ready) => Ok(()),
+        Err(error @ Error::Timeout(Some(_))) => Err(error).context("wait for the checks"),
+        result => {
+            // Only the challenges say which host has failed, and why.
+            if let Some(reason) = failed_challenge(order).await {
+                bail!("{reason}");
+            }
+            let status = result.context("wait for the checks")?;
+            bail!("the order is {status:?}")
+        }
+    }
+}
+
+/// Requests the certificate of a validated order, and waits for it.
+async fn finalize(order: &mut Order, account: Credentials) -> anyhow::Result<Issued> {
+    let key = order.finalize().await.context("request the certificate")?;
+    let chain = order
+        .poll_certificate(&POLLING)
+        .await
+        .context("get the certificate")?;
+    Ok(Issued {
+        chain,
+        key: Secret(key),
+        account,
+    })
 }
 
 /// Creates the order. Replaces the account if the authority does not accept it any more.
@@ -145,6 +150,7 @@ async fn create_order(
         account::update_contact(&account, &target.acme)
             .await
             .context("open an account")?;
+
         match place(&account, target).await {
             Err(error) if is_account_gone(&error) && gone.is_none() => gone = Some(credentials),
             placed => return Ok((placed.context("place the order")?, credentials)),
@@ -180,6 +186,7 @@ async fn answer_challenges(
         .members()
         .context("the node is in no cluster")?;
     let mut nodes = [vec![members.me], members.others].concat();
+
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization.context("get a challenge")?;
@@ -229,6 +236,7 @@ async fn answer_by_dns(records: &mut Records, order: &mut Order) -> anyhow::Resu
 
     Box::pin(records.publish(values)).await?;
     Box::pin(records.wait_for_name_servers()).await;
+
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization.context("get a challenge")?;
@@ -243,25 +251,23 @@ async fn answer_by_dns(records: &mut Records, order: &mut Order) -> anyhow::Resu
     Ok(())
 }
 
-/// Sends a challenge response to these nodes, and returns those that have stored it.
+/// Sends a challenge response to these nodes, and returns the nodes that have stored it.
 async fn distribute(
     handles: &Handles,
     nodes: Vec<NodeId>,
     challenge: &AddChallenge,
 ) -> Vec<NodeId> {
     let send = |node: NodeId| async move {
-        let sent = handles.cluster.ask(node, challenge, ANSWER_TIMEOUT).await;
-        sent.inspect_err(
-            |error| tracing::debug!(%node, %error, "a node can't answer the authority"),
-        )
-        .ok()?;
-        Some(node)
+        match handles.cluster.ask(node, challenge, ANSWER_TIMEOUT).await {
+            Ok(()) => Some(node),
+            Err(error) => {
+                tracing::debug!(%node, %error, "a node can't answer the authority");
+                None
+            }
+        }
     };
-    join_all(nodes.into_iter().map(send))
-        .await
-        .into_iter()
-        .flatten()
-        .collect()
+    let stored = join_all(nodes.into_iter().map(send)).await;
+    stored.into_iter().flatten().collect()
 }
 
 /// Returns the first host whose check has failed, with the reason that the authority gives.
@@ -269,11 +275,11 @@ async fn failed_challenge(order: &mut Order) -> Option<String> {
     let mut authorizations = order.authorizations();
     while let Some(Ok(mut authorization)) = authorizations.next().await {
         let state = authorization.refresh().await.ok()?;
-        if let Some(problem) = state
+        let problem = state
             .challenges
             .iter()
-            .find_map(|challenge| challenge.error.as_ref())
-        {
+            .find_map(|challenge| challenge.error.as_ref());
+        if let Some(problem) = problem {
             let reason = problem
                 .detail
                 .clone()

@@ -68,10 +68,8 @@ pub(super) fn add_responder(responders: &mut Responders, connector: Connector) {
 /// Returns the headers that ACME needs.
 pub(super) fn select_headers(headers: &HeaderMap) -> Vec<(String, String)> {
     let read = |name: &str| {
-        Some((
-            name.to_owned(),
-            headers.get(name)?.to_str().ok()?.to_owned(),
-        ))
+        let value = headers.get(name)?.to_str().ok()?;
+        Some((name.to_owned(), value.to_owned()))
     };
     HEADERS.into_iter().filter_map(read).collect()
 }
@@ -88,6 +86,7 @@ impl Relay {
             .permits
             .try_acquire()
             .context("this node is sending too many ACME requests")?;
+
         let AcmeRequest {
             ca,
             method,
@@ -99,7 +98,6 @@ impl Relay {
         for (name, value) in headers {
             request = request.header(name, value);
         }
-
         let request = request.body(Bytes::from(body))?;
         ensure!(
             request.uri().scheme_str() == Some("https"),
@@ -112,13 +110,12 @@ impl Relay {
             bytes_max: RESPONSE_BYTES_MAX,
             is_repeatable: false,
         };
-        Ok(read(
-            &self
-                .client
-                .send(request, options)
-                .await
-                .context("reach the authority")?,
-        ))
+        let response = self
+            .client
+            .send(request, options)
+            .await
+            .context("reach the authority")?;
+        Ok(read(&response))
     }
 }
 

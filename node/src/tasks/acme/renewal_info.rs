@@ -39,11 +39,11 @@ impl Advice {
 
 /// Returns the id of the current certificate, if it is from the current authority.
 pub(super) fn identifier(target: &Target) -> Option<CertificateIdentifier<'static>> {
-    target
-        .spec
-        .acme_account
-        .as_ref()
-        .filter(|credentials| account::is_at(credentials, &target.acme))?;
+    let credentials = target.spec.acme_account.as_ref()?;
+    if !account::is_at(credentials, &target.acme) {
+        return None;
+    }
+
     let leaf = CertificateDer::from_pem_slice(target.spec.chain.as_bytes()).ok()?;
     CertificateIdentifier::try_from(&leaf)
         .ok()
@@ -58,15 +58,12 @@ pub(super) async fn look_up(handles: &Handles, target: &Target) -> Advice {
             error = format!("{error:#}"),
             "got no renewal information"
         );
-        match error
-            .downcast_ref::<instant_acme::Error>()
-            .is_some_and(session::is_unavailable)
-        {
-            true => Advice {
+        match error.downcast_ref::<instant_acme::Error>() {
+            Some(error) if session::is_unavailable(error) => Advice {
                 renew_at_s: None,
                 look_up_at_s: Timestamp::now().as_secs() + RETRY_S,
             },
-            false => Advice::none(),
+            _ => Advice::none(),
         }
     })
 }
@@ -81,6 +78,7 @@ async fn request(handles: &Handles, target: &Target) -> anyhow::Result<Advice> {
     let session = Session::new(handles, &target.acme, 0);
     let account = account::open(&session, Scope::RenewalInfo, credentials).await?;
     let (info, interval) = account.renewal_info(&id).await?;
+
     let window = info.suggested_window;
     let now_s = Timestamp::now().as_secs();
     let seconds = |timestamp: i64| u64::try_from(timestamp).unwrap_or_default();

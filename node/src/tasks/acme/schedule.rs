@@ -14,6 +14,7 @@ use super::{renewal_info::Advice, target::Target};
 /// The backoff after each failure, in seconds. Let's Encrypt allows five failed checks of a host in
 /// an hour.
 const BACKOFF_S: [u64; 4] = [5, 60, 600, 3_600];
+const BACKOFF_MAX_S: u64 = BACKOFF_S[BACKOFF_S.len() - 1];
 /// The maximum number of running jobs of one kind at one authority.
 const JOBS_MAX: usize = 32;
 /// How long an order with DNS-01 counts towards [`JOBS_MAX`], in seconds. After that it is waiting
@@ -23,7 +24,16 @@ const DNS_SLOT_S: u64 = 60;
 /// Returns the backoff after this number of attempts, in seconds. A short-lived certificate gets
 /// several attempts in the last third of its lifetime.
 pub(super) fn backoff_s(attempts: usize, lifetime_s: u64) -> u64 {
-    BACKOFF_S[attempts.clamp(1, BACKOFF_S.len()) - 1].min((lifetime_s / 24).max(BACKOFF_S[1]))
+    let step = attempts.clamp(1, BACKOFF_S.len()) - 1;
+    let limit_s = (lifetime_s / 24).max(BACKOFF_S[1]);
+    BACKOFF_S[step].min(limit_s)
+}
+
+/// True until the order's next attempt is due. A backoff that ends much too late was recorded
+/// under a wrong clock, and does not count.
+fn is_backing_off(order: &Order, now_s: u64) -> bool {
+    let left_s = order.retry_at_s.saturating_sub(now_s);
+    (1..=2 * BACKOFF_MAX_S).contains(&left_s)
 }
 
 /// A piece of work for one certificate.
@@ -57,13 +67,47 @@ impl Job {
     }
 }
 
+/// A certificate that an authority renews.
 struct Tracked {
+    /// The revision in which the certificate last changed.
     changed: Revision,
     target: Arc<Target>,
     advice: Advice,
 }
 
+impl Tracked {
+    /// True if the certificate's age or the authority's advice calls for a renewal.
+    fn is_renewal_due(&self, orders: &Orders, now_s: u64) -> bool {
+        if self.target.due_at_s <= now_s {
+            return true;
+        }
+        let is_advised = self.advice.renew_at_s.is_some_and(|at_s| at_s <= now_s);
+        let now = Timestamp::from_secs(now_s);
+        is_advised && orders.remaining_wait(&self.target.early_key, now).is_zero()
+    }
+
+    /// Returns the unfinished or new order, if an attempt may start now.
+    fn due_order(&self, orders: &Orders, now_s: u64) -> Option<Order> {
+        let order = match self.target.order(orders) {
+            Some(unfinished) => unfinished,
+            None if self.is_renewal_due(orders, now_s) => self.target.new_order(),
+            None => return None,
+        };
+        if is_backing_off(&order, now_s) || self.target.wait_s(orders, now_s) > 0 {
+            return None;
+        }
+        Some(order)
+    }
+
+    fn is_lookup_due(&self, now_s: u64) -> bool {
+        self.advice.look_up_at_s <= now_s
+            && now_s < self.target.due_at_s
+            && self.target.spec.acme_account.is_some()
+    }
+}
+
 struct Running {
+    /// `None` for a deletion.
     target: Option<Arc<Target>>,
     cancel: CancellationToken,
     started_at_s: u64,
@@ -86,26 +130,19 @@ impl Schedule {
             if !self.tracked.contains_key(name)
                 && let Some(target) = Target::find(config, name)
             {
-                let target = Arc::new(target);
-                let advice = Advice::default();
-                self.tracked.insert(
-                    name.clone(),
-                    Tracked {
-                        changed: entry.changed,
-                        target,
-                        advice,
-                    },
-                );
+                let tracked = Tracked {
+                    changed: entry.changed,
+                    target: Arc::new(target),
+                    advice: Advice::default(),
+                };
+                self.tracked.insert(name.clone(), tracked);
             }
         }
 
         for Running { target, cancel, .. } in self.running.values() {
             let Some(old) = target else { continue };
-            if self
-                .tracked
-                .get(&old.name)
-                .is_none_or(|now| now.target.settings != old.settings)
-            {
+            let current = self.tracked.get(&old.name);
+            if current.is_none_or(|current| current.target.settings != old.settings) {
                 cancel.cancel();
             }
         }
@@ -120,30 +157,31 @@ impl Schedule {
     ) -> Option<(Job, CancellationToken)> {
         let job = self
             .next_order(orders, now_s)
-            .or_else(|| self.next_deletion(orders));
-        let job = job.or_else(|| self.next_lookup(now_s))?;
+            .or_else(|| self.next_deletion(orders))
+            .or_else(|| self.next_lookup(now_s))?;
+
         let target = match &job {
             Job::Order(target, _) | Job::LookUp(target) => Some(target.clone()),
             Job::Delete(..) => None,
         };
         let cancel = CancellationToken::new();
-        self.running.insert(
-            job.id(),
-            Running {
-                target,
-                cancel: cancel.clone(),
-                started_at_s: now_s,
-            },
-        );
+        let running = Running {
+            target,
+            cancel: cancel.clone(),
+            started_at_s: now_s,
+        };
+        self.running.insert(job.id(), running);
         Some((job, cancel))
     }
 
     /// Ends a job. `advice` is the result of a lookup.
     pub(super) fn finish(&mut self, id: &JobId, advice: Option<Advice>) {
+        let (_, name) = id;
         let target = self.running.remove(id).and_then(|running| running.target);
         // The advice for a replaced certificate would renew its successor at once.
-        if let (Some(target), Some(advice), Some(tracked)) =
-            (target, advice, self.tracked.get_mut(&id.1))
+        if let Some(target) = target
+            && let Some(advice) = advice
+            && let Some(tracked) = self.tracked.get_mut(name)
             && tracked.target.leaf == target.leaf
         {
             let renew_at_s = advice.renew_at_s.or(tracked.advice.renew_at_s);
@@ -161,8 +199,9 @@ impl Schedule {
     /// Returns the certificates for which a job of this kind may start.
     fn with_free_slot(&self, kind: JobKind, now_s: u64) -> Vec<&Tracked> {
         let mut counts = BTreeMap::<&str, usize>::new();
-        for (_, running) in self.running.iter().filter(|(id, _)| id.0 == kind) {
-            if let Some(target) = &running.target
+        for ((running_kind, _), running) in &self.running {
+            if *running_kind == kind
+                && let Some(target) = &running.target
                 && (target.acme.dns.is_none() || now_s < running.started_at_s + DNS_SLOT_S)
             {
                 *counts.entry(target.acme.directory.as_str()).or_default() += 1;
@@ -170,10 +209,8 @@ impl Schedule {
         }
 
         let is_free = |target: &Target| {
-            counts
-                .get(target.acme.directory.as_str())
-                .is_none_or(|count| *count < JOBS_MAX)
-                && !self.is_running(kind, &target.name)
+            let count = counts.get(target.acme.directory.as_str());
+            count.is_none_or(|count| *count < JOBS_MAX) && !self.is_running(kind, &target.name)
         };
         self.tracked
             .values()
@@ -185,39 +222,32 @@ impl Schedule {
         let due = self
             .with_free_slot(JobKind::Order, now_s)
             .into_iter()
-            .filter_map(|tracked| {
-                let Tracked { target, advice, .. } = tracked;
-                let is_advised = advice.renew_at_s.is_some_and(|at_s| at_s <= now_s)
-                    && orders
-                        .remaining_wait(&target.early_key, Timestamp::from_secs(now_s))
-                        .is_zero();
-                let is_due = target.due_at_s <= now_s || is_advised;
-                let order = target
-                    .order(orders)
-                    .or_else(|| is_due.then(|| target.new_order()))?;
-                // A backoff that ends much too late was recorded under a wrong clock.
-                let left_s = order.retry_at_s.saturating_sub(now_s);
-                let is_backing_off = (1..=2 * backoff_s(usize::MAX, u64::MAX)).contains(&left_s);
-                (!is_backing_off && target.wait_s(orders, now_s) == 0).then_some((target, order))
-            });
+            .filter_map(|tracked| Some((&tracked.target, tracked.due_order(orders, now_s)?)));
         // Orders that keep failing must not take the slots of the others.
         let (target, order) =
             due.min_by_key(|(target, order)| (order.attempts, target.due_at_s))?;
         Some(Job::Order(target.clone(), order))
     }
 
+    fn needs_order(&self, name: &Name, orders: &Orders) -> bool {
+        let tracked = self.tracked.get(name);
+        self.is_running(JobKind::Order, name)
+            || tracked.is_some_and(|tracked| tracked.target.order(orders).is_some())
+    }
+
     fn next_deletion(&self, orders: &Orders) -> Option<Job> {
-        let is_needed = |name: &Name| {
-            self.is_running(JobKind::Order, name)
-                || self
-                    .tracked
-                    .get(name)
-                    .is_some_and(|tracked| tracked.target.order(orders).is_some())
-        };
-        if self.running.keys().any(|id| id.0 == JobKind::Delete) {
+        let is_deleting = self
+            .running
+            .keys()
+            .any(|(kind, _)| *kind == JobKind::Delete);
+        if is_deleting {
             return None;
         }
-        let (name, order) = orders.pending.iter().find(|(name, _)| !is_needed(name))?;
+
+        let (name, order) = orders
+            .pending
+            .iter()
+            .find(|(name, _)| !self.needs_order(name, orders))?;
         Some(Job::Delete(name.clone(), order.clone()))
     }
 
@@ -225,12 +255,7 @@ impl Schedule {
         let tracked = self
             .with_free_slot(JobKind::LookUp, now_s)
             .into_iter()
-            .find(|tracked| {
-                let Tracked { target, advice, .. } = tracked;
-                advice.look_up_at_s <= now_s
-                    && now_s < target.due_at_s
-                    && target.spec.acme_account.is_some()
-            })?;
+            .find(|tracked| tracked.is_lookup_due(now_s))?;
         Some(Job::LookUp(tracked.target.clone()))
     }
 }

@@ -30,6 +30,10 @@ use crate::tokens::sha256_hex;
 pub(super) const AUTHOR: &str = "acme";
 /// How long the cluster may take to commit a change.
 pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The backoff after the cluster could not store a wait.
+const RECORD_BACKOFF: Duration = Duration::from_secs(1);
+/// The type of the problem for an exceeded rate limit (RFC 8555, section 6.7).
+const RATE_LIMITED: &str = "urn:ietf:params:acme:error:rateLimited";
 /// How long a node may try to reach the authority before the next node tries as well.
 const HEAD_START: Duration = Duration::from_secs(2);
 /// The time that a request may spend between the nodes.
@@ -50,13 +54,9 @@ pub(crate) struct Handles {
 impl Handles {
     /// Commits a change, and waits until this node has applied it.
     pub(super) async fn record(&self, change: OrderChange) -> Result<(), raft::Error> {
+        let change = ClusterChange::Order { change };
         self.consensus
-            .cluster_change(
-                ClusterChange::Order { change },
-                AUTHOR,
-                None,
-                COMMIT_TIMEOUT,
-            )
+            .cluster_change(change, AUTHOR, None, COMMIT_TIMEOUT)
             .await?;
         self.consensus.read_barrier(COMMIT_TIMEOUT).await
     }
@@ -65,15 +65,16 @@ impl Handles {
     pub(super) async fn record_wait(&self, key: String, wait_s: u64) {
         // The extra second makes up for the fraction that the clock drops.
         let until_s = Timestamp::now().as_secs() + wait_s.min(WAIT_MAX.as_secs()) + 1;
-        while let Err(error) = self
-            .record(OrderChange::Wait {
+        loop {
+            let wait = OrderChange::Wait {
                 key: key.clone(),
                 until_s,
-            })
-            .await
-        {
+            };
+            let Err(error) = self.record(wait).await else {
+                return;
+            };
             tracing::debug!(%error, "a wait for an ACME authority is not stored yet");
-            tokio::time::sleep(Duration::from_secs(1)).await;
+            tokio::time::sleep(RECORD_BACKOFF).await;
         }
     }
 }
@@ -156,29 +157,8 @@ impl Session {
         if let Some(node) = self.node.get() {
             return self.send_through(*node, request).await;
         }
-        let members = self
-            .handles
-            .cluster
-            .members()
-            .ok_or("the node is in no cluster")?;
-        let mut nodes = vec![members.me];
-        nodes.extend(
-            members
-                .others
-                .iter()
-                .filter(|node| members.reachable.contains(node)),
-        );
 
-        let first = self.attempts % nodes.len();
-        nodes.rotate_left(first);
-        // Gossip may be blocked while TCP works.
-        nodes.extend(
-            members
-                .others
-                .iter()
-                .filter(|node| !members.reachable.contains(node)),
-        );
-
+        let nodes = self.candidate_nodes().ok_or("the node is in no cluster")?;
         let send = |node: NodeId| async move {
             match self.send_through(node, request).await? {
                 // A firewall or the authority blocks the address of this node.
@@ -190,10 +170,30 @@ impl Session {
             }
         };
         let attempts: Vec<_> = nodes.into_iter().map(send).collect();
-        let found = resolver::first_success(attempts, HEAD_START).await;
-        let (node, response) = found.map_err(|errors| errors.join("; "))?;
+        let (node, response) = resolver::first_success(attempts, HEAD_START)
+            .await
+            .map_err(|errors| errors.join("; "))?;
         self.node.get_or_init(|| node);
         Ok(response)
+    }
+
+    /// Returns the members in the order in which they try to reach the authority.
+    fn candidate_nodes(&self) -> Option<Vec<NodeId>> {
+        let members = self.handles.cluster.members()?;
+        let (reachable, silent): (Vec<NodeId>, Vec<NodeId>) = members
+            .others
+            .iter()
+            .copied()
+            .partition(|node| members.reachable.contains(node));
+
+        let mut nodes = vec![members.me];
+        nodes.extend(reachable);
+        let first = self.attempts % nodes.len();
+        nodes.rotate_left(first);
+
+        // Gossip may be blocked while TCP works.
+        nodes.extend(silent);
+        Some(nodes)
     }
 
     async fn send_through(
@@ -202,12 +202,11 @@ impl Session {
         request: &AcmeRequest,
     ) -> Result<AcmeResponse, String> {
         let name = self.handles.cluster.name_of(node);
-        let asked = self
-            .handles
+        self.handles
             .cluster
             .ask(node, request, relay::REQUEST_TIMEOUT + RELAY_MARGIN)
-            .await;
-        asked.map_err(|error| format!("node {name}: {error}"))
+            .await
+            .map_err(|error| format!("node {name}: {error}"))
     }
 }
 
@@ -235,15 +234,13 @@ impl HttpClient for ScopedClient {
             }
 
             // The library needs the header in renewal information, and panics for a huge value.
-            if let Some(wait_s) = response
-                .retry_after_s
-                .or(client.is_lookup.then_some(LOOKUP_INTERVAL_S))
-            {
+            let default_wait_s = client.is_lookup.then_some(LOOKUP_INTERVAL_S);
+            if let Some(wait_s) = response.retry_after_s.or(default_wait_s) {
                 head = head.header(header::RETRY_AFTER, wait_s.min(WAIT_MAX.as_secs()));
             }
-            Ok(BytesResponse::from(
-                head.body(Full::new(Bytes::from(response.body)))?,
-            ))
+
+            let body = Full::new(Bytes::from(response.body));
+            Ok(BytesResponse::from(head.body(body)?))
         })
     }
 }
@@ -273,11 +270,14 @@ impl ScopedClient {
             body: String::from_utf8_lossy(&body.to_bytes()).into_owned(),
         };
         let response = self.session.send(&request).await?;
-        let AcmeResponse {
-            status,
-            retry_after_s,
-            ..
-        } = response;
+        self.check_availability(response).await
+    }
+
+    /// Fails if the response says that the authority is overloaded or limits the rate. Records the
+    /// wait that such a response asks for.
+    async fn check_availability(&self, response: AcmeResponse) -> Result<AcmeResponse, String> {
+        let Session { handles, acme, .. } = &self.session;
+        let status = response.status;
         if status < 400 {
             return Ok(response);
         }
@@ -286,14 +286,16 @@ impl ScopedClient {
         let kind = problem
             .as_ref()
             .and_then(|problem| problem.r#type.as_deref());
-        if status != 429 && status < 500 && kind != Some("urn:ietf:params:acme:error:rateLimited") {
+        let is_unavailable = status == 429 || status >= 500 || kind == Some(RATE_LIMITED);
+        if !is_unavailable {
             return Ok(response);
         }
-        if let Some(wait_s) = retry_after_s.filter(|wait_s| *wait_s > 0) {
+
+        if let Some(wait_s @ 1..) = response.retry_after_s {
             // 503 is about the whole service (RFC 9110, section 15.6.4). A rate limit may be about
             // these hosts only.
             let key = if status == 503 && !self.is_lookup {
-                authority
+                Scope::Authority.key(acme)
             } else {
                 self.key.clone()
             };

@@ -21,6 +21,14 @@ pub(crate) fn is_provisional(leaf: &CertificateInfo) -> bool {
     leaf.subject.contains(PROVISIONAL_NAME)
 }
 
+fn covers_hosts(leaf: &CertificateInfo, hosts: &[String]) -> bool {
+    hosts.iter().all(|host| {
+        leaf.hosts
+            .iter()
+            .any(|name| name.eq_ignore_ascii_case(host))
+    })
+}
+
 /// A certificate that an authority renews.
 #[derive(Debug)]
 pub(crate) struct Target {
@@ -58,17 +66,12 @@ impl Target {
         let mut lifetime_s = 0;
         let mut due_at_s = 0;
         if let Ok(info) = CertificateInfo::from_chain(&spec.chain) {
-            let is_named = |host: &String| {
-                info.hosts
-                    .iter()
-                    .any(|name| name.eq_ignore_ascii_case(host))
-            };
             let is_from_authority = spec
                 .acme_account
                 .as_ref()
-                .is_none_or(|at| account::is_at(at, &acme));
+                .is_none_or(|credentials| account::is_at(credentials, &acme));
             lifetime_s = info.not_after_s.saturating_sub(info.not_before_s);
-            if !is_provisional(&info) && hosts.iter().all(is_named) && is_from_authority {
+            if !is_provisional(&info) && covers_hosts(&info, &hosts) && is_from_authority {
                 due_at_s = info.not_after_s - lifetime_s / 3;
             }
             leaf = info.fingerprint;
@@ -77,9 +80,8 @@ impl Target {
         let settings = sha256_hex(json!([entry.created, hosts, acme]).to_string().as_bytes());
         let wait_keys = [Scope::Authority.key(&acme), Scope::Order(&hosts).key(&acme)];
         let early_key = Scope::EarlyOrder(&hosts).key(&acme);
-        let name = name.clone();
         Some(Self {
-            name,
+            name: name.clone(),
             spec,
             acme,
             hosts,
@@ -118,13 +120,10 @@ impl Target {
 
     /// Returns the seconds until the authority accepts an order again, or 0.
     pub(crate) fn wait_s(&self, orders: &Orders, now_s: u64) -> u64 {
+        let now = Timestamp::from_secs(now_s);
         self.wait_keys
             .iter()
-            .map(|key| {
-                orders
-                    .remaining_wait(key, Timestamp::from_secs(now_s))
-                    .as_secs()
-            })
+            .map(|key| orders.remaining_wait(key, now).as_secs())
             .max()
             .unwrap_or_default()
     }

@@ -37,24 +37,21 @@ pub(super) enum Source<'a> {
 impl Source<'_> {
     /// Returns the records with exactly this name and type, or `None` if the lookup fails.
     async fn query(self, name: &Name, kind: RecordType) -> Option<Vec<RData>> {
-        let records = match self {
+        let result = match self {
             Self::Primary(updater) => updater.query(name, kind).await,
             Self::Resolver(resolver) => resolver
                 .lookup_records(&name.to_ascii(), kind)
                 .await
                 .map_err(anyhow::Error::from),
         };
-        let records =
-            records.inspect_err(|error| tracing::debug!(%name, %kind, %error, "a lookup failed"));
-        let is_match = |record: &Record| record.name == *name && record.record_type() == kind;
-        Some(
-            records
-                .ok()?
-                .into_iter()
-                .filter(is_match)
-                .map(|record| record.data)
-                .collect(),
-        )
+        let records = result
+            .inspect_err(|error| tracing::debug!(%name, %kind, %error, "a lookup failed"))
+            .ok()?;
+
+        let matching = records
+            .into_iter()
+            .filter(|record| record.name == *name && record.record_type() == kind);
+        Some(matching.map(|record| record.data).collect())
     }
 }
 
@@ -73,22 +70,23 @@ pub(super) async fn follow_cnames(sources: &[Source<'_>], mut name: Name) -> any
 /// record hides a wildcard (RFC 4592, section 2.2.1).
 async fn find_cname(sources: &[Source<'_>], name: &Name) -> Option<Name> {
     for source in sources {
-        let Some(found) = source.query(name, RecordType::CNAME).await else {
+        let Some(cnames) = source.query(name, RecordType::CNAME).await else {
             continue;
         };
-        let Some(RData::CNAME(target)) = found.first() else {
+        let Some(RData::CNAME(target)) = cnames.first() else {
             return None;
         };
 
+        // A wildcard gives the same answer for a random name next to this one.
         let sibling = name
             .base_name()
             .prepend_label(format!("{:x}", random::number()))
             .ok()?;
-        let of_sibling = source
+        let sibling_cnames = source
             .query(&sibling, RecordType::CNAME)
             .await
             .unwrap_or_default();
-        return (of_sibling != found).then(|| target.0.clone());
+        return (sibling_cnames != cnames).then(|| target.0.clone());
     }
     None
 }
@@ -102,11 +100,8 @@ pub(super) async fn find_zone<'a>(
     for source in sources {
         let mut zone = name.clone();
         while !zone.is_root() {
-            if source
-                .query(&zone, RecordType::SOA)
-                .await
-                .is_some_and(|found| !found.is_empty())
-            {
+            let soa = source.query(&zone, RecordType::SOA).await;
+            if soa.is_some_and(|records| !records.is_empty()) {
                 return Some((zone, *source));
             }
             zone = zone.base_name();
@@ -118,13 +113,10 @@ pub(super) async fn find_zone<'a>(
 /// Returns the name servers for a name as `HOST:PORT`, or `None` if they are unknown.
 pub(super) async fn find_name_servers(sources: &[Source<'_>], name: &Name) -> Option<Vec<String>> {
     let (zone, source) = find_zone(sources, name).await?;
+    let records = source.query(&zone, RecordType::NS).await?;
+
     let mut servers = Vec::new();
-    for data in source
-        .query(&zone, RecordType::NS)
-        .await?
-        .into_iter()
-        .take(NAME_SERVERS_MAX)
-    {
+    for data in records.into_iter().take(NAME_SERVERS_MAX) {
         let RData::NS(server) = data else { continue };
         // For the resolver, the same name may lead to a server with an internal copy of the zone.
         let addresses = match source {
@@ -134,8 +126,10 @@ pub(super) async fn find_name_servers(sources: &[Source<'_>], name: &Name) -> Op
                 .unwrap_or_default(),
             Source::Resolver(_) => Vec::new(),
         };
-        let address = addresses.first().and_then(RData::ip_addr);
-        let host = address.map_or_else(|| server.0.to_ascii(), |address| address.to_string());
+        let host = match addresses.first().and_then(RData::ip_addr) {
+            Some(address) => address.to_string(),
+            None => server.0.to_ascii(),
+        };
         servers.push(format!("{host}:{DNS_PORT}"));
     }
     (!servers.is_empty()).then_some(servers)
@@ -151,19 +145,19 @@ pub(super) async fn has_value(
     name: &Name,
     value: &str,
 ) -> anyhow::Result<bool> {
-    let response = exchange(resolver, server, &encode_query(name, RecordType::TXT)?).await?;
-    Ok(read_answers(&response)?
-        .iter()
-        .any(|record| match &record.data {
-            RData::TXT(found) => found.txt_data.concat() == value.as_bytes(),
-            _ => false,
-        }))
+    let query = encode_query(name, RecordType::TXT)?;
+    let response = exchange(resolver, server, &query).await?;
+    let answers = read_answers(&response)?;
+    Ok(answers.iter().any(|record| match &record.data {
+        RData::TXT(txt) => txt.txt_data.concat() == value.as_bytes(),
+        _ => false,
+    }))
 }
 
 pub(super) fn encode_query(name: &Name, kind: RecordType) -> anyhow::Result<Vec<u8>> {
-    Ok(Message::query()
-        .add_query(Query::query(name.clone(), kind))
-        .to_vec()?)
+    let mut message = Message::query();
+    message.add_query(Query::query(name.clone(), kind));
+    Ok(message.to_vec()?)
 }
 
 /// Returns the answers of a response.
@@ -187,11 +181,8 @@ pub(super) async fn exchange(
     server: &str,
     request: &[u8],
 ) -> anyhow::Result<Vec<u8>> {
-    let framed = [
-        u16::try_from(request.len())?.to_be_bytes().as_slice(),
-        request,
-    ]
-    .concat();
+    let length = u16::try_from(request.len())?.to_be_bytes();
+    let framed = [length.as_slice(), request].concat();
     let exchanging = async {
         let mut stream = resolver.connect(server).await?;
         stream.write_all(&framed).await?;
@@ -199,10 +190,11 @@ pub(super) async fn exchange(
         stream.read_exact(&mut response).await?;
         anyhow::Ok(response)
     };
-    let response = tokio::time::timeout(EXCHANGE_TIMEOUT, exchanging).await;
-    let response =
-        response.unwrap_or_else(|_| Err(anyhow!("no answer within {EXCHANGE_TIMEOUT:?}")));
-    response.with_context(|| format!("reach the DNS server {server} over TCP"))
+
+    tokio::time::timeout(EXCHANGE_TIMEOUT, exchanging)
+        .await
+        .unwrap_or_else(|_| Err(anyhow!("no answer within {EXCHANGE_TIMEOUT:?}")))
+        .with_context(|| format!("reach the DNS server {server} over TCP"))
 }
 
 /// Returns the name of a response code or a TSIG error, as the logs of DNS servers have it.

@@ -13,6 +13,8 @@ const FIRST_WAIT: Wait = Wait {
     lacking: Duration::from_secs(600),
 };
 const WAIT_MAX: Duration = Duration::from_secs(1_800);
+/// Keeps the factor of the wait from overflowing.
+const DOUBLINGS_MAX: usize = 8;
 /// The time between two queries to a name server grows from the first of these to the second.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(10);
@@ -28,10 +30,10 @@ pub(super) struct Wait {
 
 impl Wait {
     pub(super) fn after_attempts(attempts: usize) -> Self {
-        let grow = |first: Duration| (first * (1_u32 << attempts.min(8))).min(WAIT_MAX);
+        let factor = 1_u32 << attempts.min(DOUBLINGS_MAX);
         Self {
-            unknown: grow(FIRST_WAIT.unknown),
-            lacking: grow(FIRST_WAIT.lacking),
+            unknown: (FIRST_WAIT.unknown * factor).min(WAIT_MAX),
+            lacking: (FIRST_WAIT.lacking * factor).min(WAIT_MAX),
         }
     }
 

@@ -50,16 +50,18 @@ impl Updater {
     }
 
     pub(super) async fn send(&self, action: Action, txt: &Txt) -> anyhow::Result<()> {
-        let found = find_zone(&self.sources(), &txt.name).await;
-        // Most zones have two labels. If this guess is wrong, the server's error names the zone.
-        let zone = found.map_or_else(|| txt.name.trim_to(2), |(zone, _)| zone);
-        let (request, mac) = self.key.sign(
-            &encode_update(action, &zone, txt)?,
-            Timestamp::now().as_secs(),
-        )?;
+        let zone = match find_zone(&self.sources(), &txt.name).await {
+            Some((zone, _)) => zone,
+            // Most zones have two labels. If the guess is wrong, the server's error names the zone.
+            None => txt.name.trim_to(2),
+        };
+
+        let update = encode_update(action, &zone, txt)?;
+        let (request, mac) = self.key.sign(&update, Timestamp::now().as_secs())?;
         let response = exchange(&self.resolver, &self.server, &request).await?;
-        let checked = self.key.check_response(&response, &mac);
-        checked.with_context(|| format!("update the zone {zone} at {}", self.server))
+        self.key
+            .check_response(&response, &mac)
+            .with_context(|| format!("update the zone {zone} at {}", self.server))
     }
 
     /// Returns the server's authoritative answers. The query is signed, because a server with
@@ -68,10 +70,13 @@ impl Updater {
     pub(super) async fn query(&self, name: &Name, kind: RecordType) -> anyhow::Result<Vec<Record>> {
         let request = encode_query(name, kind)?;
         let (signed, _) = self.key.sign(&request, Timestamp::now().as_secs())?;
-        if let Ok(answers) = read_answers(&exchange(&self.resolver, &self.server, &signed).await?) {
+        let response = exchange(&self.resolver, &self.server, &signed).await?;
+        if let Ok(answers) = read_answers(&response) {
             return Ok(answers);
         }
-        read_answers(&exchange(&self.resolver, &self.server, &request).await?)
+
+        let response = exchange(&self.resolver, &self.server, &request).await?;
+        read_answers(&response)
     }
 }
 
@@ -107,31 +112,28 @@ impl Key {
     /// If the secret is not in Base64.
     pub(super) fn new(name: &str, secret: &str, algorithm: TsigAlgorithm) -> anyhow::Result<Self> {
         // `base64` wraps long keys. The decoder's error would reveal a byte of the secret.
+        let encoded: String = secret.split_whitespace().collect();
         let secret = STANDARD
-            .decode(secret.split_whitespace().collect::<String>())
-            .ok();
-        let secret = secret
+            .decode(encoded)
+            .ok()
             .context("acme.dns.secret is not in Base64: store only the secret of the TSIG key")?;
+
         let (algorithm, hash) = match algorithm {
             TsigAlgorithm::HmacSha256 => ("hmac-sha256", hmac::HMAC_SHA256),
             TsigAlgorithm::HmacSha512 => ("hmac-sha512", hmac::HMAC_SHA512),
         };
-        let secret = hmac::Key::new(hash, &secret);
         Ok(Self {
             name: encode_name(name)?,
             algorithm: encode_name(algorithm)?,
-            secret,
+            secret: hmac::Key::new(hash, &secret),
         })
     }
 
     /// Appends a TSIG record to a message without additional records. Also returns the MAC.
     fn sign(&self, message: &[u8], now_s: u64) -> anyhow::Result<(Vec<u8>, Vec<u8>)> {
         let times = encode_times(now_s, FUDGE_S);
-        let mac = hmac::sign(
-            &self.secret,
-            &[message, self.variables(&times).as_slice()].concat(),
-        );
-        let mac: Vec<u8> = mac.as_ref().to_vec();
+        let covered = [message, self.variables(&times).as_slice()].concat();
+        let mac: Vec<u8> = hmac::sign(&self.secret, &covered).as_ref().to_vec();
 
         // The original id follows the MAC. There is no error, and no other data.
         let data: [&[u8]; 5] = [

@@ -28,9 +28,10 @@ impl Webhook {
     /// # Errors
     /// If the secret is no header value.
     pub(super) fn new(url: &str, secret: Option<&str>, client: HttpClient) -> anyhow::Result<Self> {
-        let authorization = secret.map(HeaderValue::from_str).transpose();
-        let authorization =
-            authorization.context("acme.dns.secret is not a valid value for Authorization")?;
+        let authorization = secret
+            .map(HeaderValue::from_str)
+            .transpose()
+            .context("acme.dns.secret is not a valid value for Authorization")?;
         Ok(Self {
             url: url.trim_end_matches('/').to_owned(),
             authorization,
