@@ -18,16 +18,17 @@ const COMMIT_INTERVAL: Duration = Duration::from_secs(5);
 /// Time limit for committing the positions. A node that stops waits this long.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Keeps `to` up to date. `delivered` has the positions of the data plane.
+/// Keeps `audit_log` up to date. `delivered` has the positions of the data plane.
 pub(crate) async fn publish(
     member: Arc<Member>,
-    to: watch::Sender<AuditLog>,
+    audit_log: watch::Sender<AuditLog>,
     delivered: watch::Sender<AuditPositions>,
 ) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let history = history_if_leader(&member.consensus).unwrap_or_default();
         let positions = history.delivered();
+        // Forgetting a sink is no progress, so it wakes no receiver.
         delivered.send_if_modified(|own| {
             own.retain(|name, _| positions.contains_key(name));
             false
@@ -40,13 +41,13 @@ pub(crate) async fn publish(
                 .take_while(move |event| event.number > oldest)
         };
         let is_current = {
-            let known = to.borrow();
-            known.delivered == *positions && known.records.last() == waiting().next()
+            let published = audit_log.borrow();
+            published.delivered == *positions && published.records.last() == waiting().next()
         };
         if !is_current {
             let mut records: Vec<_> = waiting().cloned().collect();
             records.reverse();
-            to.send_replace(AuditLog {
+            audit_log.send_replace(AuditLog {
                 records: records.into(),
                 delivered: positions.clone(),
             });
@@ -69,7 +70,7 @@ pub(crate) async fn commit_progress(
     }
 }
 
-/// Commits these positions if this node is the leader, and if one of them is new.
+/// Commits these positions if this node is the leader, and if any position is new.
 ///
 /// # Errors
 /// Fails if no majority answers in time.
@@ -80,22 +81,20 @@ pub(crate) async fn commit(
     let Some(history) = history_if_leader(consensus) else {
         return Ok(());
     };
-    if history
+    let has_progress = history
         .delivered()
         .iter()
-        .any(|(name, known)| sinks.get(name).is_some_and(|own| own > known))
-    {
-        // The timeout of a change restarts during any transfer, which may take minutes.
-        let committing = consensus.cluster_change(
-            ClusterChange::AuditDelivered { sinks },
-            "sinks",
-            None,
-            TIMEOUT,
-        );
-        tokio::time::timeout(TIMEOUT, committing)
-            .await
-            .unwrap_or(Err(raft::Error::TimedOut(TIMEOUT)))?;
+        .any(|(name, committed)| sinks.get(name).is_some_and(|own| own > committed));
+    if !has_progress {
+        return Ok(());
     }
+
+    let change = ClusterChange::AuditDelivered { sinks };
+    let committing = consensus.cluster_change(change, "sinks", None, TIMEOUT);
+    // The timeout of a change restarts during any transfer, which may take minutes.
+    tokio::time::timeout(TIMEOUT, committing)
+        .await
+        .unwrap_or(Err(raft::Error::TimedOut(TIMEOUT)))?;
     Ok(())
 }
 

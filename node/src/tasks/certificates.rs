@@ -16,6 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(12 * 3_600);
 pub(crate) const EXPIRY_WARNING_S: u64 = 14 * 86_400;
 /// The maximum number of warnings per check.
 const WARNINGS_MAX: usize = 20;
+const DAY_S: i64 = 86_400;
 
 /// Checks the certificates at intervals.
 pub(crate) async fn watch(member: Arc<Member>) {
@@ -35,13 +36,44 @@ async fn warn(member: &Member) {
     }
 }
 
+/// The expiry of one certificate. Times are in seconds since the Unix epoch.
+struct Expiry {
+    name: Name,
+    warns_after_s: u64,
+    expires_at_s: u64,
+}
+
+impl Expiry {
+    /// Returns `None` if the certificate can't be read.
+    fn parse(name: &Name, certificate: &Certificate) -> Option<Self> {
+        let leaf = CertificateInfo::from_chain(&certificate.chain).ok()?;
+        let lifetime_s = leaf.not_after_s.saturating_sub(leaf.not_before_s);
+        let notice_s = if certificate.acme.is_some() {
+            EXPIRY_WARNING_S.min(lifetime_s / 6)
+        } else {
+            EXPIRY_WARNING_S
+        };
+        Some(Self {
+            name: name.clone(),
+            warns_after_s: leaf.not_after_s.saturating_sub(notice_s),
+            expires_at_s: leaf.not_after_s,
+        })
+    }
+
+    /// Rounds down, so the result is negative once the certificate has expired.
+    fn days_left(&self, now_s: u64) -> i64 {
+        let expires_at_s = i64::try_from(self.expires_at_s).unwrap_or(i64::MAX);
+        let now_s = i64::try_from(now_s).unwrap_or(i64::MAX);
+        (expires_at_s - now_s).div_euclid(DAY_S)
+    }
+}
+
 /// The expiry times of the certificates. They are parsed again only after a certificate has
 /// changed.
 #[derive(Default)]
 pub(crate) struct Expiries {
     parsed: Objects<Certificate>,
-    /// The name, the start of the warnings and the expiry, in seconds since the Unix epoch.
-    times_s: Vec<(Name, u64, u64)>,
+    entries: Vec<Expiry>,
 }
 
 impl Expiries {
@@ -50,37 +82,18 @@ impl Expiries {
     /// the last sixth.
     pub(crate) fn expiring(&mut self, config: &Config, now_s: u64) -> Vec<(Name, i64)> {
         if !self.parsed.ptr_eq(&config.certificates) {
-            let times_s = config.certificates.iter().filter_map(|(name, entry)| {
-                let facts = CertificateInfo::from_chain(&entry.spec.chain).ok()?;
-                let lifetime_s = facts.not_after_s.saturating_sub(facts.not_before_s);
-                let soon_s = if entry.spec.acme.is_some() {
-                    EXPIRY_WARNING_S.min(lifetime_s / 6)
-                } else {
-                    EXPIRY_WARNING_S
-                };
-                Some((
-                    name.clone(),
-                    facts.not_after_s.saturating_sub(soon_s),
-                    facts.not_after_s,
-                ))
-            });
-            *self = Self {
-                parsed: config.certificates.clone(),
-                times_s: times_s.collect(),
-            };
+            self.entries = config
+                .certificates
+                .iter()
+                .filter_map(|(name, entry)| Expiry::parse(name, &entry.spec))
+                .collect();
+            self.parsed = config.certificates.clone();
         }
 
-        let days = |end_s: u64| {
-            let left_s =
-                i64::try_from(end_s).unwrap_or(i64::MAX) - i64::try_from(now_s).unwrap_or(i64::MAX);
-            left_s.div_euclid(86_400)
-        };
-        let expiring = self
-            .times_s
+        self.entries
             .iter()
-            .filter(|(_, warning_s, _)| *warning_s < now_s);
-        expiring
-            .map(|(name, _, end_s)| (name.clone(), days(*end_s)))
+            .filter(|expiry| expiry.warns_after_s < now_s)
+            .map(|expiry| (expiry.name.clone(), expiry.days_left(now_s)))
             .collect()
     }
 }

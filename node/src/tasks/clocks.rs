@@ -29,6 +29,8 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const INTERVAL_IN_DOUBT: Duration = Duration::from_secs(1);
 /// The tolerated clock skew, in milliseconds. Most rate limit windows are at least a second long.
 pub(crate) const OFFSET_MAX_MS: u64 = 1_000;
+/// How often the system clock is read for one comparison.
+const SAMPLES: usize = 3;
 
 /// Registers the clock skew metric.
 ///
@@ -56,12 +58,14 @@ pub(crate) async fn keep_time(member: Arc<Member>, clocks: watch::Sender<Clocks>
         .cluster()
         .wait_for(|cluster| cluster.nodes.contains_key(&me))
         .await;
+
     let mut keeper = Timekeeper::new(Instant::now());
     let mut reported = BTreeSet::new();
     let mut suspended = suspended_time();
     loop {
         let readings = read_clocks(&member).await;
         let (source, compared) = keeper.decide(&readings, Instant::now());
+
         // The system clock may have jumped again since it was read, so only move by the reading.
         let step_ms = match source {
             Source::System => readings.own_ms,
@@ -77,23 +81,24 @@ pub(crate) async fn keep_time(member: Arc<Member>, clocks: watch::Sender<Clocks>
                 "this node has changed the time that it uses, to follow most clocks"
             );
         }
-        gauge.reset();
-        for (node, ahead_ms) in &compared.offsets {
-            #[expect(clippy::cast_precision_loss, reason = "some microseconds in a century")]
-            gauge
-                .with_label_values(&[&node.to_string()])
-                .set(*ahead_ms as f64 / 1000.0);
-        }
+
+        update_gauge(&gauge, &compared.offsets);
         report(&compared.offsets, &mut reported);
 
         let is_sure = source == Source::System && compared.is_confirmed;
         clocks.send_replace(compared);
         let interval = if is_sure { INTERVAL } else { INTERVAL_IN_DOUBT };
-        let _ = tokio::time::timeout(
-            interval,
-            wait_for_jump(readings.own_ms.saturating_sub(step_ms)),
-        )
-        .await;
+        let ahead_ms = readings.own_ms.saturating_sub(step_ms);
+        let _ = tokio::time::timeout(interval, wait_for_jump(ahead_ms)).await;
+    }
+}
+
+fn update_gauge(gauge: &GaugeVec, offsets: &ClockOffsets) {
+    gauge.reset();
+    for (node, ahead_ms) in offsets {
+        #[expect(clippy::cast_precision_loss, reason = "some microseconds in a century")]
+        let ahead_s = *ahead_ms as f64 / 1000.0;
+        gauge.with_label_values(&[&node.to_string()]).set(ahead_s);
     }
 }
 
@@ -123,20 +128,41 @@ async fn read_clocks(member: &Member) -> Readings {
     }
 }
 
-fn difference_ms(one_ms: u64, other_ms: u64) -> i64 {
-    i64::try_from(i128::from(one_ms) - i128::from(other_ms)).unwrap_or(i64::MAX)
+fn difference_ms(time_ms: u64, reference_ms: u64) -> i64 {
+    i64::try_from(i128::from(time_ms) - i128::from(reference_ms)).unwrap_or(i64::MAX)
+}
+
+/// The time of this process and the system clock, read one after the other.
+#[derive(Default)]
+struct Sample {
+    process: Duration,
+    system: Duration,
+    /// How long the reading took.
+    uncertainty: Duration,
+}
+
+impl Sample {
+    fn take() -> Self {
+        let process = clock::unix_time();
+        let system = clock::system_time();
+        let uncertainty = clock::unix_time().saturating_sub(process);
+        Self {
+            process,
+            system,
+            uncertainty,
+        }
+    }
 }
 
 /// Returns how far the system clock is ahead of the time of this process.
 fn system_clock_ahead_ms() -> i64 {
     // The thread can be suspended between two readings. The quickest attempt is the most exact.
-    let attempts = [(); 3].map(|()| (clock::unix_time(), clock::system_time(), clock::unix_time()));
-    let quickest = attempts
-        .into_iter()
-        .min_by_key(|(before, _, after)| after.saturating_sub(*before));
-    let (before, system, _) = quickest.unwrap_or_default();
-    let ms = i64::try_from(system.abs_diff(before).as_millis()).unwrap_or(i64::MAX);
-    if system > before { ms } else { -ms }
+    let best = std::iter::repeat_with(Sample::take)
+        .take(SAMPLES)
+        .min_by_key(|sample| sample.uncertainty)
+        .unwrap_or_default();
+    let ms = i64::try_from(best.system.abs_diff(best.process).as_millis()).unwrap_or(i64::MAX);
+    if best.system > best.process { ms } else { -ms }
 }
 
 /// Moves the time of this process forward by this many milliseconds.

@@ -55,10 +55,9 @@ pub(crate) async fn expire(member: &Member, is_missing: impl Fn(&Name, &str) -> 
 
 fn find_missing(member: &Member, is_missing: impl Fn(&Name, &str) -> bool) -> Vec<Drain> {
     let drains = member.consensus.cluster().borrow().drains.clone();
-    let missing = drains
+    drains
         .iter()
-        .filter(|(upstream, address)| is_missing(upstream, address));
-    missing
+        .filter(|(upstream, address)| is_missing(upstream, address))
         .map(|(upstream, address)| (upstream.clone(), address.clone()))
         .collect()
 }
@@ -68,6 +67,7 @@ async fn end_expired(member: &Member, mut absences: Absences, missing: Vec<Drain
     if member.leading_term().is_none() {
         return absences;
     }
+
     for drain in expired {
         if let Err(error) = Box::pin(end_if_missing_everywhere(member, drain.clone())).await {
             tracing::debug!(%error, "an expired drain ends later");

@@ -80,53 +80,49 @@ async fn remove_tokens(consensus: &Consensus, now_s: u64) {
     let expired = expired_tokens(&consensus.cluster().borrow().clone(), now_s);
     for id in expired {
         let change = ClusterChange::DeleteAdminToken { id: id.clone() };
-        match consensus
-            .cluster_change(change, AUTHOR, None, TIMEOUT)
-            .await
-        {
-            Ok(_) => {
-                tracing::info!(
-                    target: "audit",
-                    author = AUTHOR,
-                    id,
-                    "removed an expired admin token"
-                )
-            }
-            Err(error) => return tracing::debug!(%error, "expired admin tokens are removed later"),
+        let deleting = consensus.cluster_change(change, AUTHOR, None, TIMEOUT);
+        if let Err(error) = deleting.await {
+            tracing::debug!(%error, "expired admin tokens are removed later");
+            return;
         }
+        tracing::info!(target: "audit", author = AUTHOR, id, "removed an expired admin token");
     }
 }
 
 /// Returns the operations that delete expired revocations, and keys that expired more than
 /// [`RETENTION_S`] before `now_s`.
 fn removals(config: &Config, now_s: u64) -> Vec<Op> {
-    let old = config
+    let now = Timestamp::from_secs(now_s);
+    let cutoff = Timestamp::from_secs(now_s.saturating_sub(RETENTION_S));
+
+    let keys = config
         .keys
         .iter()
-        .filter(|key| key.is_expired(Timestamp::from_secs(now_s.saturating_sub(RETENTION_S))));
-    let old = old.map(|key| Op::Delete {
-        kind: Kind::Key,
-        name: key.name(),
-    });
-    let expired = config
+        .filter(|key| key.is_expired(cutoff))
+        .map(|key| Op::Delete {
+            kind: Kind::Key,
+            name: key.name(),
+        });
+    let revocations = config
         .revocations
         .iter()
-        .filter(|(_, revocation)| revocation.spec.has_expired(Timestamp::from_secs(now_s)));
-    let expired = expired.map(|(name, _)| Op::Delete {
-        kind: Kind::Revocation,
-        name: name.clone(),
-    });
-    old.chain(expired).take(REMOVALS_MAX).collect()
+        .filter(|(_, revocation)| revocation.spec.has_expired(now))
+        .map(|(name, _)| Op::Delete {
+            kind: Kind::Revocation,
+            name: name.clone(),
+        });
+    keys.chain(revocations).take(REMOVALS_MAX).collect()
 }
 
 /// The ids of the admin tokens that expired more than [`RETENTION_S`] before `now_s`.
 fn expired_tokens(cluster: &Cluster, now_s: u64) -> Vec<String> {
     let cutoff_ms = now_s.saturating_sub(RETENTION_S) * 1_000;
-    let old = cluster
+    cluster
         .admin_tokens
         .iter()
-        .filter(|(_, token)| token.expires_at_ms.is_some_and(|at| at < cutoff_ms));
-    old.map(|(id, _)| id.clone()).collect()
+        .filter(|(_, token)| token.expires_at_ms.is_some_and(|expiry| expiry < cutoff_ms))
+        .map(|(id, _)| id.clone())
+        .collect()
 }
 
 #[cfg(test)]

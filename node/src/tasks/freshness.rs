@@ -24,26 +24,32 @@ pub(crate) async fn renew_periodically(
     freshness: Arc<ConfigFreshness>,
 ) {
     let mut was_isolated = false;
-    let mut confirmed = false;
+    let mut is_confirmed = false;
     loop {
         let sent = Moment::now();
-        confirmed = confirm(&consensus, &mut installed, confirmed).await;
-        if confirmed {
+        is_confirmed = confirm(&consensus, &mut installed, is_confirmed).await;
+        if is_confirmed {
             freshness.confirm(sent);
         }
 
         let is_isolated = freshness.age().is_some_and(|age| age > ISOLATED_AFTER);
-        match (was_isolated, is_isolated) {
-            (false, true) => tracing::warn!(
+        if is_isolated && !was_isolated {
+            tracing::warn!(
                 "no majority has answered for {} s: the served config may be old, and policies \
                  with on_partition: deny reject requests",
                 ISOLATED_AFTER.as_secs()
-            ),
-            (true, false) => tracing::info!("a majority answers again"),
-            _ => {}
+            );
+        } else if was_isolated && !is_isolated {
+            tracing::info!("a majority answers again");
         }
         was_isolated = is_isolated;
-        tokio::time::sleep(if confirmed { INTERVAL } else { RETRY_INTERVAL }).await;
+
+        let interval = if is_confirmed {
+            INTERVAL
+        } else {
+            RETRY_INTERVAL
+        };
+        tokio::time::sleep(interval).await;
     }
 }
 
@@ -61,15 +67,17 @@ async fn confirm(
         } else {
             consensus.read_barrier(timeout).await
         };
-        barrier.ok()?;
+        if barrier.is_err() {
+            return false;
+        }
+
         let newest = consensus.config().borrow().revision;
         installed
             .wait_for(|installed| *installed >= newest)
             .await
-            .ok()
-            .map(drop)
+            .is_ok()
     };
     tokio::time::timeout(timeout, confirming)
         .await
-        .is_ok_and(|confirmed| confirmed.is_some())
+        .unwrap_or(false)
 }

@@ -59,49 +59,48 @@ impl Listing {
                 .nodes
                 .get(&self.member.identity.node_id)
                 .cloned();
-            let mut wait = Duration::MAX;
 
             // This is checked once at every start, before the node changes its address, because a
             // copy of the node may have the same settings.
             if let Some(listed) = &listed
                 && (is_first || listed.address != self.info.advertise)
             {
-                if let Some(duplicate) = self.duplicate(&listed.address).await {
+                if let Some(duplicate) = self.find_duplicate(&listed.address).await {
                     return duplicate;
                 }
                 is_first = false;
             }
 
-            if let Some(listed) = listed
-                && let entry = self
-                    .info
-                    .entry(listed.public_key.clone(), listed.joined_at_ms)
-                && entry != listed
-            {
-                match self.update_or_release_address(entry, &listed.address).await {
-                    Ok(()) => tracing::info!("updated this node's entry in the list of members"),
-                    // The attempt has already waited for a leader, and `freshness` logs the cause.
-                    Err(error)
-                        if matches!(
-                            error.downcast_ref::<raft::Error>(),
-                            Some(raft::Error::NoQuorum)
-                        ) =>
-                    {
-                        wait = NO_QUORUM_BACKOFF;
-                    }
-                    Err(error) => {
-                        let error = format!("{error:#}");
-                        tracing::warn!(
-                            %error,
-                            "could not update this node's entry in the list of members yet"
-                        );
-                        wait = RETRY_INTERVAL;
-                    }
-                }
-            }
+            let backoff = match &listed {
+                Some(listed) => self.reconcile(listed).await,
+                None => None,
+            };
             // The member keeps the sender alive, so only a change or the timeout ends this wait.
-            let _ = timeout(wait, cluster.changed()).await;
+            let _ = timeout(backoff.unwrap_or(Duration::MAX), cluster.changed()).await;
         }
+    }
+
+    /// Updates the listed entry if it is out of date. Returns the backoff if that has failed.
+    async fn reconcile(&self, listed: &Node) -> Option<Duration> {
+        let entry = self
+            .info
+            .entry(listed.public_key.clone(), listed.joined_at_ms);
+        if entry == *listed {
+            return None;
+        }
+
+        let Err(error) = self.update_or_release_address(entry, &listed.address).await else {
+            tracing::info!("updated this node's entry in the list of members");
+            return None;
+        };
+        // The attempt has already waited for a leader, and `freshness` logs the cause.
+        if let Some(raft::Error::NoQuorum) = error.downcast_ref::<raft::Error>() {
+            return Some(NO_QUORUM_BACKOFF);
+        }
+
+        let error = format!("{error:#}");
+        tracing::warn!(%error, "could not update this node's entry in the list of members yet");
+        Some(RETRY_INTERVAL)
     }
 
     /// Updates the entry in the list of members. If another member is still listed at the new
@@ -111,9 +110,8 @@ impl Listing {
     async fn update_or_release_address(&self, entry: Node, listed: &str) -> anyhow::Result<()> {
         let updated = self.update(entry.clone()).await;
         let address = format!("node-{}.moving.invalid:1", self.member.identity.node_id);
-        if updated
-            .as_ref()
-            .is_err_and(|error| error.is::<AddressInUse>())
+        if let Err(error) = &updated
+            && error.is::<AddressInUse>()
             && listed != address
         {
             self.update(Node { address, ..entry }).await?;
@@ -145,7 +143,7 @@ impl Listing {
 
     /// Finds another process that runs with this node's identity at the address where the cluster
     /// expects it.
-    async fn duplicate(&self, address: &str) -> Option<Duplicate> {
+    async fn find_duplicate(&self, address: &str) -> Option<Duplicate> {
         let node = self.member.identity.node_id;
         let asking = peer_service::confirm_start(&self.member.consensus, node, &self.member.boot);
         let session = timeout(DUPLICATE_TIMEOUT, asking).await.ok()?.ok()?;

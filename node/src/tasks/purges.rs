@@ -12,16 +12,16 @@ pub(crate) async fn follow(
     applied: watch::Sender<u64>,
 ) {
     loop {
-        let known = purges.borrow_and_update().clone();
-        if known.newest() != *applied.borrow() {
-            let new = known.after(*applied.borrow());
+        let log = purges.borrow_and_update().clone();
+        if log.newest() != *applied.borrow() {
+            let new = log.after(*applied.borrow());
             for listener in &listeners {
                 // All nodes get the same entry, so a panic here would abort all of them.
                 if let Err(panic) = panics::catch(|| listener(new.as_deref())) {
                     panic.report(panics::Operation::Background);
                 }
             }
-            applied.send_replace(known.newest());
+            applied.send_replace(log.newest());
         }
         if purges.changed().await.is_err() {
             return;

@@ -37,22 +37,17 @@ pub(crate) async fn report_periodically(member: Arc<Member>, clocks: watch::Rece
     tokio::time::sleep(INTERVAL).await;
     every(
         || INTERVAL,
-        |()| panics::contain(panics::Operation::Background, round(&member, &clocks)),
+        |()| panics::contain(panics::Operation::Background, run_round(&member, &clocks)),
     )
     .await;
 }
 
-async fn round(member: &Member, clocks: &watch::Receiver<Clocks>) {
-    let (clocks, committed) = (
-        clocks.borrow().clone(),
-        member.consensus.usage().borrow().clone(),
-    );
+async fn run_round(member: &Member, clocks: &watch::Receiver<Clocks>) {
+    let clocks = clocks.borrow().clone();
+    let committed = member.consensus.usage().borrow().clone();
     if member.leading_term().is_some() {
-        delete(
-            &member.consensus,
-            deletions(&committed, &clocks, Timestamp::now().as_secs()),
-        )
-        .await;
+        let keys = deletions(&committed, &clocks, Timestamp::now().as_secs());
+        delete(&member.consensus, keys).await;
     }
     report(&member.consensus, &member.limits).await;
 }
@@ -67,14 +62,18 @@ pub(crate) async fn follow(mut usage: watch::Receiver<Usage>, view: Arc<View>) {
 }
 
 /// Returns the keys that have expired. If there is no room for new keys, returns keys of any period
-/// that has ended, those that expire first.
+/// that has ended, in the order of their expiry.
 fn deletions(usage: &Usage, clocks: &Clocks, now_s: u64) -> Vec<u64> {
     let needs_room = usage.is_full() && clocks.is_reliable();
-    let old = usage.iter().filter(|used| {
-        clocks.is_settled && used.expires_at().as_secs() < now_s
-            || needs_room && used.ends_at_s.saturating_add(Period::END_GRACE.as_secs()) < now_s
-    });
-    let mut old: Vec<(Timestamp, u64)> = old.map(|used| (used.expires_at(), used.key)).collect();
+    let mut old = Vec::new();
+    for used in usage.iter() {
+        let has_expired = used.expires_at().as_secs() < now_s;
+        let has_ended = used.ends_at_s.saturating_add(Period::END_GRACE.as_secs()) < now_s;
+        if (has_expired && clocks.is_settled) || (has_ended && needs_room) {
+            old.push((used.expires_at(), used.key));
+        }
+    }
+
     old.sort_unstable();
     old.into_iter()
         .take(DELETIONS_MAX)
@@ -83,21 +82,21 @@ fn deletions(usage: &Usage, clocks: &Clocks, now_s: u64) -> Vec<u64> {
 }
 
 async fn delete(consensus: &Consensus, keys: Vec<u64>) {
-    if !keys.is_empty()
-        && let Err(error) = consensus
-            .cluster_change(ClusterChange::DeleteUsage { keys }, "expiry", None, TIMEOUT)
-            .await
-    {
+    if keys.is_empty() {
+        return;
+    }
+
+    let change = ClusterChange::DeleteUsage { keys };
+    let deleting = consensus.cluster_change(change, "expiry", None, TIMEOUT);
+    if let Err(error) = deleting.await {
         tracing::debug!(%error, "the usage of old periods is deleted later");
     }
 }
 
 /// Reports the last counts before the node stops. Gives up after [`SHUTDOWN_TIMEOUT`].
 pub(crate) async fn report_last(consensus: &Consensus, view: &View) {
-    if tokio::time::timeout(SHUTDOWN_TIMEOUT, report(consensus, view))
-        .await
-        .is_err()
-    {
+    let reported = tokio::time::timeout(SHUTDOWN_TIMEOUT, report(consensus, view)).await;
+    if reported.is_err() {
         tracing::warn!("the last quota usage is not saved: no majority of the voters answers");
     }
 }

@@ -46,7 +46,7 @@ pub(crate) async fn rotate_periodically(
             rotate_due(&member.consensus, &catalog, &config, is_time_confirmed).await;
         }
         // The member keeps the sender alive, so only a change or the timeout ends this wait.
-        let policies_changed = configs.wait_for(|now| !now.policies.ptr_eq(&config.policies));
+        let policies_changed = configs.wait_for(|newest| !newest.policies.ptr_eq(&config.policies));
         let _ = tokio::time::timeout(INTERVAL, policies_changed).await;
     }
 }
@@ -110,10 +110,8 @@ pub(crate) fn needed_keys(catalog: &Catalog, ops: &[Op]) -> Vec<(Name, KeyAlgori
             return None;
         };
         let policy: Policy = serde_json::from_slice(doc).ok()?;
-        Some((
-            name.clone(),
-            catalog.credentials(name, &policy)?.rotating_keys?,
-        ))
+        let algorithm = catalog.credentials(name, &policy)?.rotating_keys?;
+        Some((name.clone(), algorithm))
     });
     needed.collect()
 }
@@ -127,20 +125,18 @@ pub(crate) async fn wait_for_keys(
     limit: Duration,
 ) -> Option<Revision> {
     let mut configs = consensus.config();
-    let has_keys = configs.wait_for(|config| {
-        config.revision >= since
-            && needed.iter().all(|(policy, algorithm)| {
-                let mut keys = config.rotating_keys.values();
-                keys.any(|key| key.spec.policy == *policy && key.spec.algorithm == *algorithm)
-            })
-    });
-    Some(
-        tokio::time::timeout(limit, has_keys)
-            .await
-            .ok()?
-            .ok()?
-            .revision,
-    )
+    let waiting = configs.wait_for(|config| config.revision >= since && has_keys(config, needed));
+    let config = tokio::time::timeout(limit, waiting).await.ok()?.ok()?;
+    Some(config.revision)
+}
+
+fn has_keys(config: &Config, needed: &[(Name, KeyAlgorithm)]) -> bool {
+    needed.iter().all(|(policy, algorithm)| {
+        config
+            .rotating_keys
+            .values()
+            .any(|key| key.spec.policy == *policy && key.spec.algorithm == *algorithm)
+    })
 }
 
 /// Rotates all keys in the applied config immediately, because they may have been stolen. This
@@ -170,13 +166,13 @@ pub(crate) async fn rotate_all(
     Ok(())
 }
 
-/// Returns the operations that rotate the keys of these policies. With `now`, the new keys are used
-/// at once, and the old ones are deleted. This takes some 100 ms for each RSA key.
+/// Returns the operations that rotate the keys of these policies. With `is_immediate`, the new keys
+/// are used at once, and the old ones are deleted. This takes some 100 ms for each RSA key.
 pub(crate) fn rotate(
     catalog: &Catalog,
     config: &Config,
     is_selected: impl Fn(&Name) -> bool,
-    now: bool,
+    is_immediate: bool,
 ) -> Vec<Op> {
     let now_s = Timestamp::now().as_secs();
     let mut due = Due::default();
@@ -185,7 +181,7 @@ pub(crate) fn rotate(
         let Some(algorithm) = declared.and_then(|declared| declared.rotating_keys) else {
             continue;
         };
-        let first_use_s = if now {
+        let first_use_s = if is_immediate {
             now_s
         } else {
             now_s + algorithm.notice().as_secs()
@@ -197,7 +193,7 @@ pub(crate) fn rotate(
         });
     }
 
-    if now {
+    if is_immediate {
         let old = config
             .rotating_keys
             .iter()
@@ -213,28 +209,24 @@ fn operations(due: Due) -> Vec<Op> {
         kind: Kind::RotatingKey,
         name,
     });
-    let created = due.create.into_iter().filter_map(|new_key| {
-        let NewKey {
-            policy,
-            algorithm,
-            used_from,
-        } = new_key;
-        let value = Secret(hex::encode(&generate(algorithm)?));
-        let name = tokens::object_id('r');
-        let key = serde_json::to_value(RotatingKey {
-            policy,
-            algorithm,
-            value,
-            used_from_s: used_from.as_secs(),
-        })
-        .ok()?;
-        Some(Op::Put {
-            kind: Kind::RotatingKey,
-            name,
-            doc: document::canonical(&key),
-        })
-    });
+    let created = due.create.into_iter().filter_map(create_key);
     deleted.chain(created).collect()
+}
+
+/// Generates a key, and returns the operation that stores it.
+fn create_key(new_key: NewKey) -> Option<Op> {
+    let bytes = generate(new_key.algorithm)?;
+    let key = RotatingKey {
+        policy: new_key.policy,
+        algorithm: new_key.algorithm,
+        value: Secret(hex::encode(&bytes)),
+        used_from_s: new_key.used_from.as_secs(),
+    };
+    Some(Op::Put {
+        kind: Kind::RotatingKey,
+        name: tokens::object_id('r'),
+        doc: document::canonical(&serde_json::to_value(key).ok()?),
+    })
 }
 
 /// Returns a new key, or `None` if the cryptographic library fails.
@@ -245,11 +237,9 @@ fn generate(algorithm: KeyAlgorithm) -> Option<Vec<u8>> {
             Some(key.to_pkcs8v1().ok()?.as_ref().to_vec())
         }
         KeyAlgorithm::RS256 => {
-            let key: Pkcs8V1Der<'_> = rsa::KeyPair::generate(KeySize::Rsa2048)
-                .ok()?
-                .as_der()
-                .ok()?;
-            Some(key.as_ref().to_vec())
+            let key = rsa::KeyPair::generate(KeySize::Rsa2048).ok()?;
+            let der: Pkcs8V1Der<'_> = key.as_der().ok()?;
+            Some(der.as_ref().to_vec())
         }
         KeyAlgorithm::Session => Some(tokens::random::<32>().to_vec()),
     }
