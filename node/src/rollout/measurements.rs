@@ -45,8 +45,10 @@ pub(super) struct LocalMeasurements {
     /// `None` if this process has not seen a guarded change begin.
     guard: Option<(Phase, Vec<Row>)>,
     steps: BTreeMap<Name, CanaryProgress>,
-    /// The parts of the config from which `steps` are.
-    followed: (Objects<Route>, Canaries),
+    /// The routes from which `steps` was computed.
+    followed_routes: Objects<Route>,
+    /// The progress from which `steps` was computed.
+    followed_canaries: Canaries,
 }
 
 fn routes(rows: &[Row]) -> impl Iterator<Item = &str> {
@@ -58,13 +60,13 @@ fn routes(rows: &[Row]) -> impl Iterator<Item = &str> {
 /// Begins and ends measurements, because the data plane is about to get the config `next`.
 pub(super) fn follow(rollouts: &Rollouts, node: &Node, past: &Past, next: &Config) {
     let served = rollouts.served.borrow().clone();
-    let measurements = &mut rollouts.local.lock().measurements;
-    measurements.follow_guard(node, past, [&served, next]);
-    measurements.follow_steps(node, next);
+    let mut local = rollouts.local.lock();
+    local.measurements.follow_guard(node, past, &served, next);
+    local.measurements.follow_steps(node, next);
 }
 
 impl LocalMeasurements {
-    fn follow_guard(&mut self, node: &Node, past: &Past, [served, next]: [&Config; 2]) {
+    fn follow_guard(&mut self, node: &Node, past: &Past, served: &Config, next: &Config) {
         let open = past
             .history
             .unconfirmed()
@@ -74,7 +76,7 @@ impl LocalMeasurements {
             is_first: guard.first_node.is_some(),
             is_serving: includes(next, revision),
         });
-        if self.guard.as_ref().map(|(known, _)| *known) == phase {
+        if self.guard.as_ref().map(|(measured, _)| *measured) == phase {
             return;
         }
 
@@ -91,7 +93,8 @@ impl LocalMeasurements {
                 .end_measurements(Watcher::Guard, routes(rows), is_undone);
         }
 
-        let Some((phase, (revision, guard))) = phase.zip(open) else {
+        let Some(phase) = phase else { return };
+        let Some((revision, guard)) = open else {
             return;
         };
         // A node that has restarted with the change does not know the traffic before it.
@@ -105,10 +108,12 @@ impl LocalMeasurements {
     }
 
     fn follow_steps(&mut self, node: &Node, config: &Config) {
-        if self.followed.0.ptr_eq(&config.routes) && self.followed.1 == config.canaries {
+        if self.followed_routes.ptr_eq(&config.routes) && self.followed_canaries == config.canaries
+        {
             return;
         }
-        self.followed = (config.routes.clone(), config.canaries.clone());
+        self.followed_routes = config.routes.clone();
+        self.followed_canaries = config.canaries.clone();
 
         let running = canary::running(config)
             .map(|(route, progress)| (route.clone(), progress))
@@ -130,17 +135,30 @@ impl LocalMeasurements {
 
     fn read_guard(&self, history: &History) -> Option<(Phase, Rows)> {
         let (phase, rows) = self.guard.as_ref()?;
-        let read = |(index, row): (usize, &Row)| {
+        let mut measured = Rows::new();
+        for (index, row) in rows.iter().enumerate() {
             let measurement =
                 history.measurement(Watcher::Guard, routes(std::slice::from_ref(row)));
+            if measurement.before.sum().requests() + measurement.after.sum().requests() == 0 {
+                continue;
+            }
+
             let listed = Row {
                 routes: row.routes.iter().take(LISTED_MAX).cloned().collect(),
                 ..*row
             };
-            (measurement.before.sum().requests() + measurement.after.sum().requests() > 0)
-                .then_some((index, (listed, measurement)))
-        };
-        Some((*phase, rows.iter().enumerate().filter_map(read).collect()))
+            measured.insert(index, (listed, measurement));
+        }
+        Some((*phase, measured))
+    }
+
+    fn read_steps(&self, history: &History) -> BTreeMap<Name, (CanaryProgress, Measurement)> {
+        let mut measured = BTreeMap::new();
+        for (route, progress) in &self.steps {
+            let measurement = history.measurement(Watcher::Canary, [route.as_str()].into_iter());
+            measured.insert(route.clone(), (progress.clone(), measurement));
+        }
+        measured
     }
 }
 
@@ -181,27 +199,19 @@ pub(super) async fn respond(
         .consensus
         .unconfirmed()
         .map(|open| open.change.revision);
+
     let reading = node.traffic.run_blocking(move |traffic| {
         let serves = open.filter(|revision| includes(&rollouts.served.borrow(), *revision));
         let local = rollouts.local.lock();
         let mut history = traffic.history();
         history.flush();
 
-        let read_step = |(route, progress): (&Name, &CanaryProgress)| {
-            (
-                route.clone(),
-                (
-                    progress.clone(),
-                    history.measurement(Watcher::Canary, [route.as_str()].into_iter()),
-                ),
-            )
-        };
         NodeReport {
             process,
             serves,
             fault: local.fault.clone(),
             guard: local.measurements.read_guard(&history),
-            steps: local.measurements.steps.iter().map(read_step).collect(),
+            steps: local.measurements.read_steps(&history),
             findings: is_leader.then(|| local.findings.clone()),
         }
     });
@@ -232,19 +242,20 @@ impl Reports {
 
     /// Adds up the rows of the nodes in this phase. Returns `None` if there is no such node.
     pub(super) fn rows(&self, phase: Phase) -> Option<Rows> {
-        let mut sum = None;
-        for (_, rows) in self
+        let in_phase = self
             .nodes
             .values()
             .filter_map(|report| report.guard.as_ref())
-            .filter(|(own, _)| *own == phase)
-        {
+            .filter(|(own, _)| *own == phase);
+
+        let mut sum = None;
+        for (_, rows) in in_phase {
             let sum: &mut Rows = sum.get_or_insert_default();
             for (index, (row, measurement)) in rows {
-                sum.entry(*index)
-                    .or_insert_with(|| (row.clone(), Measurement::default()))
-                    .1
-                    .merge(measurement);
+                let (_, total) = sum
+                    .entry(*index)
+                    .or_insert_with(|| (row.clone(), Measurement::default()));
+                total.merge(measurement);
             }
         }
         sum

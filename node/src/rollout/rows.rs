@@ -28,47 +28,61 @@ pub(super) fn find(
     revision: Revision,
     moves: &[Vec<String>],
 ) -> Vec<Row> {
-    let mut touched = BTreeSet::new();
-    if let (Ok(changes), Ok(before)) =
-        (past.changes_of(revision), past.at(Revision(revision.0 - 1)))
-    {
-        let changed = changes
-            .iter()
-            .map(|one| (one.kind, one.name.clone()))
-            .collect();
-        let affected =
-            Dependencies::affected(Kind::Route, changed, [&before, &past.config], catalog);
-        touched.extend(affected.iter().map(Name::to_string));
-    }
+    let touched = touched_routes(past, catalog, revision).unwrap_or_default();
+    let neighbours = &routes_sharing_upstreams(past, catalog, revision) - &touched;
 
-    let loaded =
-        Change::new(past, revision).map(|change| change.loaded_upstreams(&past.config, catalog));
-    let loaded = loaded.unwrap_or_default();
-    let sharing = past.config.routes.iter().filter(|(name, route)| {
-        !touched.contains(name.as_str())
-            && route
-                .spec
-                .calls()
-                .any(|(_, upstream)| loaded.contains(upstream.as_str()))
-    });
-    let neighbours = group(
-        sharing.map(|(name, _)| name.to_string()).collect(),
-        moves,
-        NEIGHBOUR_ROWS_MAX,
-    );
-    let own = moves
-        .iter()
-        .cloned()
-        .chain(group(touched, moves, ROWS_MAX))
-        .map(|routes| Row {
+    let mut rows = Vec::new();
+    for routes in moves.iter().cloned().chain(group(touched, moves, ROWS_MAX)) {
+        rows.push(Row {
             routes,
             is_neighbour: false,
         });
-    own.chain(neighbours.into_iter().map(|routes| Row {
-        routes,
-        is_neighbour: true,
-    }))
-    .collect()
+    }
+    for routes in group(neighbours, moves, NEIGHBOUR_ROWS_MAX) {
+        rows.push(Row {
+            routes,
+            is_neighbour: true,
+        });
+    }
+    rows
+}
+
+/// Returns the routes that use an object of the revision, or `None` if the history lacks it.
+fn touched_routes(
+    past: &Past,
+    catalog: &dyn PolicyCatalog,
+    revision: Revision,
+) -> Option<BTreeSet<String>> {
+    let changes = past.changes_of(revision).ok()?;
+    let before = past.at(Revision(revision.0 - 1)).ok()?;
+
+    let changed = changes
+        .iter()
+        .map(|change| (change.kind, change.name.clone()))
+        .collect();
+    let affected = Dependencies::affected(Kind::Route, changed, [&before, &past.config], catalog);
+    Some(affected.iter().map(Name::to_string).collect())
+}
+
+/// Returns the routes that call an upstream on which the revision may put more load.
+fn routes_sharing_upstreams(
+    past: &Past,
+    catalog: &dyn PolicyCatalog,
+    revision: Revision,
+) -> BTreeSet<String> {
+    let Some(change) = Change::new(past, revision) else {
+        return BTreeSet::new();
+    };
+    let loaded = change.loaded_upstreams(&past.config, catalog);
+
+    let mut routes = BTreeSet::new();
+    for (name, route) in past.config.routes.iter() {
+        let mut calls = route.spec.calls();
+        if calls.any(|(_, upstream)| loaded.contains(upstream.as_str())) {
+            routes.insert(name.to_string());
+        }
+    }
+    routes
 }
 
 /// Divides the routes that are not in `moves` into at most `rows_max` rows.

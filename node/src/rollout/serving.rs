@@ -21,17 +21,20 @@ const CONFIRMATION_AGE_MAX: Duration = Duration::from_secs(10);
 pub(crate) async fn serve(rollouts: Arc<Rollouts>, node: Arc<Node>) {
     let mut past = rollouts.past.clone();
     loop {
-        let now = past.borrow_and_update().clone();
-        let first = own_first_phase(&rollouts, &node, &now);
-        let handles = (rollouts.clone(), node.clone());
+        let committed = past.borrow_and_update().clone();
+        let first = own_first_phase(&rollouts, &node, &committed);
+
         // On a blocking thread, because it may parse the old version of each changed object.
-        let preparing = panics::spawn_blocking(move || {
-            let config = now.served_by(first.map(|(_, me)| me));
-            // A bug must not keep the config from the data plane.
-            drop(panics::catch(|| {
-                measurements::follow(&handles.0, &handles.1, &now, &config)
-            }));
-            config
+        let preparing = panics::spawn_blocking({
+            let rollouts = rollouts.clone();
+            let node = node.clone();
+            move || {
+                let config = committed.served_by(first.map(|(_, me)| me));
+                // A bug must not keep the config from the data plane.
+                let _ =
+                    panics::catch(|| measurements::follow(&rollouts, &node, &committed, &config));
+                config
+            }
         });
         let Ok(config) = preparing.await else { return };
         rollouts.served.send_replace(Arc::new(config));
@@ -62,18 +65,16 @@ fn own_first_phase(
     past: &Past,
 ) -> Option<(Revision, NodeProcess)> {
     let open = past.history.unconfirmed()?;
-    let me = open.first_node().filter(|first| {
-        node.member
-            .get()
-            .is_some_and(|member| member.process() == *first)
-    })?;
-    let has_failed = rollouts
-        .local
-        .lock()
-        .fault
-        .as_ref()
-        .is_some_and(|(revision, _)| *revision == open.revision);
-    (!has_failed).then_some((open.revision, me))
+    let first = open.first_node()?;
+    if node.member.get()?.process() != first {
+        return None;
+    }
+
+    let local = rollouts.local.lock();
+    match &local.fault {
+        Some((revision, _)) if *revision == open.revision => None,
+        _ => Some((open.revision, first)),
+    }
 }
 
 /// Waits until this node is unfit to go first, and returns the end of a sentence that begins with
@@ -81,27 +82,34 @@ fn own_first_phase(
 async fn wait_for_fault(node: &Node) -> String {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let state = node.with_gateway(|gateway| {
-            (
-                gateway.installed().borrow().error.is_some(),
-                gateway.longest_stall(),
-            )
-        });
-        let fault = match state {
-            Ok((true, _)) => "can't install the config",
-            Ok((_, stall)) if stall >= STALL_MAX => "has a stuck worker",
-            Ok(_)
-                if node
-                    .freshness
-                    .age()
-                    .is_some_and(|age| age >= CONFIRMATION_AGE_MAX) =>
-            {
-                "had no quorum for 10s"
-            }
-            Ok(_) if node.phase() != Phase::Draining => continue,
-            Ok(_) | Err(_) => "is shutting down",
-        };
-        return fault.to_owned();
+        if let Some(fault) = find_fault(node) {
+            return fault.to_owned();
+        }
+    }
+}
+
+fn find_fault(node: &Node) -> Option<&'static str> {
+    const SHUTTING_DOWN: &str = "is shutting down";
+
+    let state = node.with_gateway(|gateway| {
+        let has_error = gateway.installed().borrow().error.is_some();
+        (has_error, gateway.longest_stall())
+    });
+    let Ok((has_error, stall)) = state else {
+        return Some(SHUTTING_DOWN);
+    };
+
+    let confirmation_age = node.freshness.age();
+    if has_error {
+        Some("can't install the config")
+    } else if stall >= STALL_MAX {
+        Some("has a stuck worker")
+    } else if confirmation_age.is_some_and(|age| age >= CONFIRMATION_AGE_MAX) {
+        Some("had no quorum for 10s")
+    } else if node.phase() == Phase::Draining {
+        Some(SHUTTING_DOWN)
+    } else {
+        None
     }
 }
 
