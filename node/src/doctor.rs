@@ -84,8 +84,8 @@ struct CheckContext<'a> {
     member: &'a Member,
     /// How long ago the members answered the leader. `None` if that is not known.
     followers: Option<Followers>,
-    /// The free and the total bytes of the disk. `None` if they are not known.
-    space: Option<(u64, u64)>,
+    /// `None` if the disk does not answer.
+    space: Option<disk::Space>,
     now_ms: u64,
 }
 
@@ -192,7 +192,8 @@ impl Doctor {
             for problem in ProblemKind::ALL {
                 gauge.with_label_values(&[problem.as_str()]).set(0);
             }
-            registry.register(Box::new(gauge.clone())).map(|()| gauge)
+            registry.register(Box::new(gauge.clone()))?;
+            Ok::<_, prometheus::Error>(gauge)
         };
         Ok(Self {
             gauge: register(
@@ -224,6 +225,7 @@ impl Doctor {
         let watched = self.incidents.lock().watched();
         let was_open = !watched.is_empty();
         let evidence = routes::collect(node, member, watched, now_s).await;
+
         let mut incidents = self.incidents.lock();
         if let Some(evidence) = evidence {
             incidents.judge(&evidence, node, member, now_s);
@@ -240,16 +242,15 @@ impl Doctor {
             measuring,
             self.stored.refresh(node)
         );
-        let space = space.flatten();
-        let now_ms = Timestamp::now().as_millis();
         let visit = CheckContext {
             doctor: self,
             node,
             member,
             followers,
-            space,
-            now_ms,
+            space: space.flatten(),
+            now_ms: Timestamp::now().as_millis(),
         };
+
         let found = CHECKS.iter().flat_map(|check| check(&visit)).collect();
         let problems = self.remember(found, member.identity.node_id, visit.now_ms);
         CheckReport {
@@ -262,24 +263,29 @@ impl Doctor {
     /// the metrics.
     fn remember(&self, mut found: Vec<FoundProblem>, me: NodeId, now_ms: u64) -> Vec<FoundProblem> {
         let mut since = self.since_ms.lock();
-        let is_found = |(problem, subject): &(ProblemKind, String)| {
-            found
-                .iter()
-                .any(|one| one.problem == *problem && one.subject == *subject)
-        };
-        since.retain(|key, _| is_found(key));
-        for one in &mut found {
-            one.since_ms = *since
-                .entry((one.problem, one.subject.clone()))
-                .or_insert(now_ms);
+        since.retain(|(kind, subject), _| is_listed(&found, *kind, subject));
+        for problem in &mut found {
+            let key = (problem.problem, problem.subject.clone());
+            problem.since_ms = *since.entry(key).or_insert(now_ms);
         }
+
         self.incidents.lock().add_to(&mut found);
         self.outages.lock().add_to(&mut found);
+        self.update_metrics(&found);
+
+        for problem in &mut found {
+            problem.nodes = vec![me];
+        }
+        found
+    }
+
+    fn update_metrics(&self, problems: &[FoundProblem]) {
         for kind in ProblemKind::ALL {
-            let open = found
+            let severity = problems
                 .iter()
-                .filter(|one| one.problem == *kind && one.ended_ms.is_none());
-            let severity = open.map(|one| one.severity).min();
+                .filter(|problem| problem.problem == *kind && problem.ended_ms.is_none())
+                .map(|problem| problem.severity)
+                .min();
             self.gauge
                 .with_label_values(&[kind.as_str()])
                 .set(severity.is_some().into());
@@ -287,15 +293,14 @@ impl Doctor {
                 .with_label_values(&[kind.as_str()])
                 .set((severity == Some(Severity::Critical)).into());
         }
-
-        found
-            .into_iter()
-            .map(|one| FoundProblem {
-                nodes: vec![me],
-                ..one
-            })
-            .collect()
     }
+}
+
+/// True if the list has a problem with this kind and subject.
+fn is_listed(problems: &[FoundProblem], kind: ProblemKind, subject: &str) -> bool {
+    problems
+        .iter()
+        .any(|problem| problem.problem == kind && problem.subject == subject)
 }
 
 /// Lists the first names in a sentence, such as `a, b, c and 2 more`.
@@ -310,10 +315,8 @@ fn list_names(names: &[String]) -> String {
 /// Awaits a read, unless the disk hangs. The report is needed most then, and each read would hold
 /// one more thread.
 async fn read_disk<T>(member: &Member, reading: impl Future<Output = T>) -> Option<T> {
-    if matches!(
-        member.consensus.fault(member.identity.node_id),
-        Some(Fault::Stalled(_))
-    ) {
+    let fault = member.consensus.fault(member.identity.node_id);
+    if matches!(fault, Some(Fault::Stalled(_))) {
         return None;
     }
     tokio::time::timeout(DISK_TIMEOUT, reading).await.ok()
@@ -336,24 +339,22 @@ pub(crate) async fn watch(doctor: Arc<Doctor>, node: Arc<Node>, member: Arc<Memb
         config::track_lag(&doctor, &node, member);
         outages::track(&doctor, &node, member);
         refusals::track(&doctor, &node);
+
         ticks += 1;
-        if ticks % TICKS == 0 {
+        let is_full_check_due = ticks % TICKS == 0;
+        if is_full_check_due {
             disk::advance_window(&doctor, member);
         }
-        if doctor.judge(&node, member).await || ticks % TICKS == 0 {
+
+        let has_incident = doctor.judge(&node, member).await;
+        if has_incident || is_full_check_due {
             routes::find_outliers(&doctor, &node, member).await;
             let problems = doctor.examine(&node, member).await.problems;
-            for FoundProblem {
-                problem,
-                what,
-                next,
-                ..
-            } in problems
-            {
+            for problem in problems {
                 tracing::debug!(
-                    problem = problem.as_str(),
-                    what,
-                    next,
+                    problem = problem.problem.as_str(),
+                    what = problem.what,
+                    next = problem.next,
                     "the node has a problem"
                 );
             }

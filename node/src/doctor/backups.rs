@@ -5,12 +5,13 @@ use model::api::{FoundProblem, ProblemKind};
 use super::CheckContext;
 
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let (Some(folder), Some(reason)) = (
-        &visit.node.settings.backup_dir,
-        visit.node.backups.failure(),
-    ) else {
+    let Some(folder) = &visit.node.settings.backup_dir else {
         return Vec::new();
     };
+    let Some(reason) = visit.node.backups.failure() else {
+        return Vec::new();
+    };
+
     let name = visit.member.name_of(visit.member.identity.node_id);
     vec![FoundProblem::new(
         ProblemKind::BackupFailed,

@@ -6,15 +6,17 @@ use std::collections::BTreeMap;
 use base::clock::Timestamp;
 use gateway_proxy::{CertificateInfo, CrlInfo, Gateway, Plan};
 use model::{
-    Name,
+    Config, Name,
     api::{FoundProblem, ProblemKind, Severity},
+    cluster::Cluster,
 };
 
 use super::{CheckContext, dependents::Dependents};
 use crate::tasks::{acme, certificates::EXPIRY_WARNING_S};
 
+const DAY_S: u64 = 86_400;
 /// Warn if the node certificate expires within this many milliseconds. Renewal is due much earlier.
-const NODE_EXPIRY_WARNING_MS: u64 = 5 * 86_400_000;
+const NODE_EXPIRY_WARNING_MS: u64 = 5 * DAY_S * 1_000;
 /// A host without its certificate is a problem for this many seconds after a client has asked for
 /// it.
 const LOST_HOST_S: u64 = 300;
@@ -22,101 +24,112 @@ const LOST_HOST_S: u64 = 300;
 const REPORTED_MAX: usize = 20;
 
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let now_s = visit.now_ms / 1_000;
     let config = visit.member.consensus.config().borrow().clone();
-    let mut expiring = visit
-        .doctor
-        .expiries
-        .lock()
-        .expiring(&config, visit.now_ms / 1_000);
+    let mut expiring = visit.doctor.expiries.lock().expiring(&config, now_s);
     expiring.sort_by_key(|(_, days_left)| *days_left);
 
-    let (cluster, now_s) = (
-        visit.member.consensus.cluster().borrow().clone(),
-        visit.now_ms / 1_000,
-    );
-    let failed = cluster.orders.pending.keys().filter_map(|name| {
-        let target = acme::Target::find(&config, name)?;
-        let error = target.order(&cluster.orders)?.error?;
-        let wait_s = target.wait_s(&cluster.orders, now_s);
-        let leaf = CertificateInfo::from_chain(&config.certificates.get(name)?.spec.chain).ok()?;
-        let is_valid = !acme::is_provisional(&leaf) && leaf.not_after_s > now_s;
-        let problem = describe_order(name, &error, is_valid, wait_s);
-        Some((
-            name,
-            if is_valid {
-                problem
-            } else {
-                add_harm(visit, name, problem)
-            },
-        ))
-    });
+    let cluster = visit.member.consensus.cluster().borrow().clone();
     let plan = visit.node.with_gateway(Gateway::plan).ok();
-    let lost = plan
+    let lost_hosts = plan.iter().flat_map(|plan| find_lost_hosts(plan, now_s));
+    let failed_orders = cluster.orders.pending.keys().filter_map(|name| {
+        let problem = check_order(visit, &config, &cluster, name)?;
+        Some((name, problem))
+    });
+    let mut failed: BTreeMap<&Name, FoundProblem> =
+        lost_hosts.chain(failed_orders).take(REPORTED_MAX).collect();
+
+    for (name, problem) in plan.iter().flat_map(|plan| find_refused(visit, plan)) {
+        // The expiry is the better explanation, and is reported below.
+        let has_expired = expiring
+            .iter()
+            .any(|(certificate, days_left)| certificate == name && *days_left < 0);
+        if !has_expired {
+            failed.entry(name).or_insert(problem);
+        }
+    }
+
+    let expiries = expiring
+        .into_iter()
+        .filter(|(name, _)| !failed.contains_key(name))
+        .map(|(name, days_left)| report_expiry(visit, &name, days_left));
+    let mut problems: Vec<FoundProblem> = failed
+        .values()
+        .cloned()
+        .chain(expiries)
+        .take(REPORTED_MAX)
+        .collect();
+
+    let crls = plan
         .iter()
-        .flat_map(|plan| plan.lost_hosts(Timestamp::from_secs(now_s.saturating_sub(LOST_HOST_S))));
-    let lost = lost.map(|host| {
+        .flat_map(|plan| plan.crls())
+        .filter_map(|(name, lists)| describe_crls(name, lists, now_s));
+    problems.extend(crls.take(REPORTED_MAX));
+    problems.extend(check_node_certificate(visit));
+    problems
+}
+
+/// Finds the hosts that clients still ask for, by the certificate that no longer covers them.
+fn find_lost_hosts(plan: &Plan, now_s: u64) -> impl Iterator<Item = (&Name, FoundProblem)> {
+    let since = Timestamp::from_secs(now_s.saturating_sub(LOST_HOST_S));
+    plan.lost_hosts(since).map(|host| {
         let name = host.certificate;
         let next = format!("gwctl certificate set {name} --chain FILE --key FILE");
-        let problem = FoundProblem::new(
+        let mut problem = FoundProblem::new(
             ProblemKind::CertificateEnds,
             name,
             host.message,
             "can't connect with TLS",
             next,
         );
-        (
-            name,
-            FoundProblem {
-                routes: host.routes,
-                ..problem.critical()
-            },
-        )
-    });
-    let mut failed: BTreeMap<&Name, FoundProblem> = lost.chain(failed).take(REPORTED_MAX).collect();
-    for (name, problem) in plan.iter().flat_map(|plan| find_refused(visit, plan)) {
-        let has_expired = expiring
-            .iter()
-            .any(|(other, days_left)| other == name && *days_left < 0);
-        if !has_expired {
-            failed.entry(name).or_insert(problem);
-        }
+        problem.routes = host.routes;
+        (name, problem.critical())
+    })
+}
+
+/// Returns a problem if the ACME order of this certificate has failed.
+fn check_order(
+    visit: &CheckContext<'_>,
+    config: &Config,
+    cluster: &Cluster,
+    name: &Name,
+) -> Option<FoundProblem> {
+    let now_s = visit.now_ms / 1_000;
+    let target = acme::Target::find(config, name)?;
+    let error = target.order(&cluster.orders)?.error?;
+    let wait_s = target.wait_s(&cluster.orders, now_s);
+
+    let leaf = CertificateInfo::from_chain(&config.certificates.get(name)?.spec.chain).ok()?;
+    let is_valid = !acme::is_provisional(&leaf) && leaf.not_after_s > now_s;
+    let problem = describe_order(name, &error, is_valid, wait_s);
+    if is_valid {
+        Some(problem)
+    } else {
+        Some(add_harm(visit, name, problem))
     }
+}
 
-    let expiring = expiring
-        .into_iter()
-        .filter(|(name, _)| !failed.contains_key(name));
-    let expiring = expiring.map(|(name, days_left)| {
-        let problem = describe(name.as_str(), days_left);
-        if days_left < 0 {
-            add_harm(visit, &name, problem)
-        } else {
-            problem
-        }
-    });
-    let mut found: Vec<FoundProblem> = failed
-        .values()
-        .cloned()
-        .chain(expiring)
-        .take(REPORTED_MAX)
-        .collect();
-    let crls = plan.iter().flat_map(|plan| plan.crls());
-    found.extend(
-        crls.filter_map(|(name, lists)| describe_crls(name, lists, now_s))
-            .take(REPORTED_MAX),
-    );
+fn report_expiry(visit: &CheckContext<'_>, name: &Name, days_left: i64) -> FoundProblem {
+    let problem = describe(name.as_str(), days_left);
+    if days_left < 0 {
+        add_harm(visit, name, problem)
+    } else {
+        problem
+    }
+}
 
+fn check_node_certificate(visit: &CheckContext<'_>) -> Option<FoundProblem> {
     let expires_ms = visit.member.identity.certificate_expires_at_ms();
-    if expires_ms < visit.now_ms + NODE_EXPIRY_WARNING_MS {
-        found.push(FoundProblem::new(
-            ProblemKind::CertificateEnds,
-            "",
-            "the node's own certificate expires soon, and could not be renewed",
-            "not affected; the node loses its connection to the others when the certificate \
-             expires",
-            "the log of the node has the reason",
-        ));
+    if expires_ms >= visit.now_ms + NODE_EXPIRY_WARNING_MS {
+        return None;
     }
-    found
+    Some(FoundProblem::new(
+        ProblemKind::CertificateEnds,
+        "",
+        "the node's own certificate expires soon, and could not be renewed",
+        "not affected; the node loses its connection to the others when the certificate expires",
+        "the log of the node has the reason",
+    ))
 }
 
 /// Finds the certificates whose handshakes fail, or whose chain has a fault. Any client can make
@@ -162,7 +175,7 @@ fn find_refused<'p>(visit: &CheckContext<'_>, plan: &'p Plan) -> BTreeMap<&'p Na
 }
 
 /// Adds the routes to the problem of an invalid certificate, and makes it critical if it is in use.
-fn add_harm(visit: &CheckContext<'_>, name: &Name, problem: FoundProblem) -> FoundProblem {
+fn add_harm(visit: &CheckContext<'_>, name: &Name, mut problem: FoundProblem) -> FoundProblem {
     let Ok(plan) = visit.node.with_gateway(Gateway::plan) else {
         return problem;
     };
@@ -170,47 +183,43 @@ fn add_harm(visit: &CheckContext<'_>, name: &Name, problem: FoundProblem) -> Fou
     let hosts = served_hosts(&plan, name);
     let is_default = plan.certificate_for("") == Some(name);
     let is_served = is_default || !hosts.is_empty();
+
     let has_certificate = |host: &String| {
         let is_below = |suffix: &str| hosts.iter().any(|served| served.ends_with(suffix));
         plan.certificate_for(host) == Some(name) || host.strip_prefix('*').is_some_and(is_below)
     };
-    let routes = config.routes.iter().filter(|(_, route)| {
-        is_served && (route.spec.hosts.is_empty() || route.spec.hosts.iter().any(has_certificate))
-    });
-    let mut routes: Vec<Name> = routes.map(|(route, _)| route.clone()).collect();
+    let mut routes: Vec<Name> = Vec::new();
+    for (route, entry) in config.routes.iter() {
+        let route_hosts = &entry.spec.hosts;
+        if is_served && (route_hosts.is_empty() || route_hosts.iter().any(has_certificate)) {
+            routes.push(route.clone());
+        }
+    }
 
     // Upstreams present certificates to their targets.
-    let upstreams = config.upstreams.iter().filter(|(_, upstream)| {
-        upstream
-            .spec
-            .tls
-            .as_ref()
-            .is_some_and(|tls| tls.certificate.as_ref() == Some(name))
-    });
-    let upstreams: Vec<&Name> = upstreams.map(|(upstream, _)| upstream).collect();
+    let mut upstreams: Vec<&Name> = Vec::new();
+    for (upstream, entry) in config.upstreams.iter() {
+        if let Some(tls) = &entry.spec.tls
+            && tls.certificate.as_ref() == Some(name)
+        {
+            upstreams.push(upstream);
+        }
+    }
     if !upstreams.is_empty() {
         routes.extend(Dependents::new(&visit.node.catalog, config).routes(&upstreams, &[]));
         routes.sort();
         routes.dedup();
     }
-    match (is_served, routes.is_empty()) {
-        (true, _) => FoundProblem {
-            routes,
-            ..problem.critical()
-        },
-        (false, false) => {
-            let clients = "requests fail if the targets check the certificate".to_owned();
-            FoundProblem {
-                routes,
-                clients,
-                ..problem.critical()
-            }
+
+    if !is_served {
+        if routes.is_empty() {
+            problem.clients = "not affected; no host uses it".into();
+            return problem;
         }
-        (false, true) => FoundProblem {
-            clients: "not affected; no host uses it".to_owned(),
-            ..problem
-        },
+        problem.clients = "requests fail if the targets check the certificate".into();
     }
+    problem.routes = routes;
+    problem.critical()
 }
 
 /// Returns the hosts of a certificate that no newer certificate has taken over.
@@ -218,11 +227,12 @@ fn served_hosts(plan: &Plan, name: &Name) -> Vec<String> {
     let Some(entry) = plan.config().certificates.get(name) else {
         return Vec::new();
     };
-    let mut hosts = match entry.spec.hosts.is_empty() {
-        true => CertificateInfo::from_chain(&entry.spec.chain)
+    let mut hosts = if entry.spec.hosts.is_empty() {
+        CertificateInfo::from_chain(&entry.spec.chain)
             .map(|leaf| leaf.hosts)
-            .unwrap_or_default(),
-        false => entry.spec.hosts.clone(),
+            .unwrap_or_default()
+    } else {
+        entry.spec.hosts.clone()
     };
     hosts.retain(|host| plan.certificate_for(&host.to_ascii_lowercase()) == Some(name));
     hosts
@@ -238,20 +248,16 @@ fn describe_order(name: &Name, error: &str, is_valid: bool, wait_s: u64) -> Foun
             format!("the authority has asked for a wait. The cluster tries again in {minutes} min")
         }
     };
-    FoundProblem::new(
-        ProblemKind::CertificateEnds,
-        name,
-        format!("the order of certificate {name} has failed: {error}"),
-        if is_valid {
-            "not affected until the current certificate expires"
-        } else {
-            "reject the certificate"
-        },
-        next,
-    )
+    let what = format!("the order of certificate {name} has failed: {error}");
+    let clients = if is_valid {
+        "not affected until the current certificate expires"
+    } else {
+        "reject the certificate"
+    };
+    FoundProblem::new(ProblemKind::CertificateEnds, name, what, clients, next)
 }
 
-/// Reports the list that expires first, of those that are due. Many lists are valid for only a
+/// Reports the due revocation list that expires first. Many lists are valid for only a
 /// week, so a list is due in the last sixth of its lifetime, as an ACME certificate is.
 fn describe_crls(name: &Name, lists: &[CrlInfo], now_s: u64) -> Option<FoundProblem> {
     let due = lists.iter().filter(|list| {
@@ -259,11 +265,9 @@ fn describe_crls(name: &Name, lists: &[CrlInfo], now_s: u64) -> Option<FoundProb
         list.next_update_s <= now_s + EXPIRY_WARNING_S.min(lifetime_s / 6)
     });
     let list = due.min_by_key(|list| list.next_update_s)?;
-    let when = match list
-        .next_update_s
-        .checked_sub(now_s)
-        .map(|left_s| left_s / 86_400)
-    {
+
+    let left_s = list.next_update_s.checked_sub(now_s);
+    let when = match left_s.map(|left_s| left_s / DAY_S) {
         None => "has expired".to_owned(),
         Some(0) => "expires within a day".to_owned(),
         Some(days) => format!("expires within {} days", days + 1),
@@ -281,23 +285,16 @@ fn describe_crls(name: &Name, lists: &[CrlInfo], now_s: u64) -> Option<FoundProb
 }
 
 fn describe(name: &str, days_left: i64) -> FoundProblem {
-    let (what, clients) = match days_left {
-        ..0 => (
-            format!("certificate {name} has expired"),
-            "reject the certificate",
-        ),
-        0 => (
-            format!("certificate {name} expires within a day"),
-            "not affected yet",
-        ),
-        1 => (
-            format!("certificate {name} expires in 1 day"),
-            "not affected yet",
-        ),
-        days => (
-            format!("certificate {name} expires in {days} days"),
-            "not affected yet",
-        ),
+    let what = match days_left {
+        ..0 => format!("certificate {name} has expired"),
+        0 => format!("certificate {name} expires within a day"),
+        1 => format!("certificate {name} expires in 1 day"),
+        days => format!("certificate {name} expires in {days} days"),
+    };
+    let clients = if days_left < 0 {
+        "reject the certificate"
+    } else {
+        "not affected yet"
     };
     let next = format!("gwctl certificate set {name} --chain FILE --key FILE");
     FoundProblem::new(ProblemKind::CertificateEnds, name, what, clients, next)

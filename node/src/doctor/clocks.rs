@@ -1,4 +1,4 @@
-//! Checks whether this node's clock agrees with those of the voters.
+//! Checks whether this node's clock agrees with the clocks of the voters.
 
 use model::api::{FoundProblem, ProblemKind};
 
@@ -37,9 +37,10 @@ fn offset_of_most(offsets_ms: &[i64]) -> Option<i64> {
         .copied()
         .filter(|ms| ms.unsigned_abs() > OFFSET_MAX_MS);
     let is_outvoted = 2 * differing.clone().count() > offsets_ms.len();
-    differing
-        .min_by_key(|ms| ms.unsigned_abs())
-        .filter(|_| is_outvoted)
+    if !is_outvoted {
+        return None;
+    }
+    differing.min_by_key(|ms| ms.unsigned_abs())
 }
 
 #[cfg(test)]

@@ -33,30 +33,28 @@ pub(crate) async fn report(node: &Node, member: &Member) -> ProblemReport {
     silent.retain(|id| !scaled_in.contains(id));
 
     let mut problems = merge(&answers);
-    problems.extend(compare(&answers, Timestamp::now().as_millis(), |id| {
-        member.name_of(id)
-    }));
+    let now_ms = Timestamp::now().as_millis();
+    problems.extend(compare(&answers, now_ms, |id| member.name_of(id)));
     problems.sort_by(rank);
-    let checks = ProblemKind::ALL.len();
-    let nodes = answers.into_keys().collect();
+
     ProblemReport {
         problems,
-        checks,
-        nodes,
+        checks: ProblemKind::ALL.len(),
+        nodes: answers.into_keys().collect(),
         silent,
     }
 }
 
 /// Orders problems by urgency: open before ended, critical before warnings, and then by the harm to
 /// clients.
-fn rank(one: &FoundProblem, other: &FoundProblem) -> Ordering {
-    let class = |found: &FoundProblem| (found.ended_ms.map(Reverse), found.severity);
-    let harm = |found: &FoundProblem| found.impact.map_or(-1.0, |impact| impact.harmed_per_s);
-    let names = (one.problem, &one.subject).cmp(&(other.problem, &other.subject));
-    class(one)
-        .cmp(&class(other))
-        .then(harm(other).total_cmp(&harm(one)))
-        .then(names)
+fn rank(left: &FoundProblem, right: &FoundProblem) -> Ordering {
+    let class = |problem: &FoundProblem| (problem.ended_ms.map(Reverse), problem.severity);
+    let harm = |problem: &FoundProblem| problem.impact.map_or(-1.0, |impact| impact.harmed_per_s);
+
+    let by_class = class(left).cmp(&class(right));
+    let by_harm = harm(right).total_cmp(&harm(left));
+    let by_name = (left.problem, &left.subject).cmp(&(right.problem, &right.subject));
+    by_class.then(by_harm).then(by_name)
 }
 
 /// Merges the problems of all nodes into one for each cause, with the most urgent description.
@@ -69,45 +67,56 @@ fn merge(answers: &BTreeMap<NodeId, CheckReport>) -> Vec<FoundProblem> {
 
     // A node may see the errors of routes before it knows their cause, which another node has
     // found.
-    let lacks_cause =
-        |found: &FoundProblem| found.problem == ProblemKind::ErrorsUp && found.revision.is_none();
-    all.sort_by(|one, other| {
-        lacks_cause(one)
-            .cmp(&lacks_cause(other))
-            .then_with(|| rank(one, other))
+    all.sort_by(|left, right| {
+        lacks_cause(left)
+            .cmp(&lacks_cause(right))
+            .then_with(|| rank(left, right))
     });
 
     let mut merged: Vec<FoundProblem> = Vec::new();
     for problem in all {
-        let is_same = |known: &&mut FoundProblem| {
-            let explains = lacks_cause(problem)
-                && !lacks_cause(known)
-                && known.impact.is_some()
-                && known.ended_ms.is_some() == problem.ended_ms.is_some()
-                && problem
-                    .routes
-                    .iter()
-                    .all(|route| known.routes.contains(route));
-            let is_same_part = if problem.subject.is_empty() {
-                known.what == problem.what
-            } else {
-                known.subject == problem.subject
-            };
-            explains || (known.problem == problem.problem && is_same_part)
-        };
-        match merged.iter_mut().find(is_same) {
+        let same_cause = merged
+            .iter_mut()
+            .find(|listed| explains(listed, problem) || is_duplicate(listed, problem));
+        match same_cause {
             // The problem is still open on another node.
-            Some(known) if known.ended_ms.is_some() != problem.ended_ms.is_some() => {}
-            Some(known) => {
-                known.nodes.extend(&problem.nodes);
-                known.nodes.sort_unstable();
-                known.nodes.dedup();
-                known.since_ms = known.since_ms.min(problem.since_ms);
+            Some(listed) if listed.ended_ms.is_some() != problem.ended_ms.is_some() => {}
+            Some(listed) => {
+                listed.nodes.extend(&problem.nodes);
+                listed.nodes.sort_unstable();
+                listed.nodes.dedup();
+                listed.since_ms = listed.since_ms.min(problem.since_ms);
             }
             None => merged.push(problem.clone()),
         }
     }
     merged
+}
+
+/// True for errors of routes that the reporting node can't explain.
+fn lacks_cause(problem: &FoundProblem) -> bool {
+    problem.problem == ProblemKind::ErrorsUp && problem.revision.is_none()
+}
+
+/// True if `cause` accounts for the unexplained errors on all routes of `effect`.
+fn explains(cause: &FoundProblem, effect: &FoundProblem) -> bool {
+    if !lacks_cause(effect) || lacks_cause(cause) || cause.impact.is_none() {
+        return false;
+    }
+    let covers_routes = effect
+        .routes
+        .iter()
+        .all(|route| cause.routes.contains(route));
+    covers_routes && cause.ended_ms.is_some() == effect.ended_ms.is_some()
+}
+
+fn is_duplicate(listed: &FoundProblem, problem: &FoundProblem) -> bool {
+    let is_same_part = if problem.subject.is_empty() {
+        listed.what == problem.what
+    } else {
+        listed.subject == problem.subject
+    };
+    listed.problem == problem.problem && is_same_part
 }
 
 #[cfg(test)]

@@ -30,6 +30,7 @@ impl Lag {
         if self.0.is_none() && installed < newest {
             self.0 = Some((newest, now));
         }
+
         self.0
             .map(|(_, since)| since)
             .filter(|since| now.duration_since(*since) >= LAG_MAX)
@@ -48,6 +49,7 @@ pub(super) fn track_lag(doctor: &Doctor, node: &Node, member: &Member) -> Option
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let newest = track_lag(visit.doctor, visit.node, visit.member);
     let installed = *visit.node.installed.borrow();
+
     let (what, next) = match (panic_location(visit.node), newest) {
         (Some(location), _) => (
             format!(
@@ -82,7 +84,8 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
 
 /// Reports the errors of the files that `gwnode serve` follows.
 pub(super) fn check_served_files(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let Served { name, errors, .. } = &*visit.node.served.lock();
+    let served = visit.node.served.lock();
+    let Served { name, errors, .. } = &*served;
     let Some(first) = errors.first() else {
         return Vec::new();
     };

@@ -24,24 +24,23 @@ impl<'c> Dependents<'c> {
 
     /// Returns the HTTP routes that need any of these upstreams or policies. Mirrors don't count.
     pub(super) fn routes(&self, upstreams: &[&Name], policies: &[&Name]) -> Vec<Name> {
-        let routes =
-            self.config
-                .routes
-                .iter()
-                .zip(&self.objects)
-                .filter(|((name, route), objects)| {
-                    let idle = self.idle_upstream(name, &route.spec);
-                    objects.iter().any(|(kind, used)| match kind {
-                        Kind::Upstream => {
-                            upstreams.contains(&used)
-                                && idle != Some(used)
-                                && !has_no_weight(&route.spec, used)
-                        }
-                        Kind::Policy => policies.contains(&used),
-                        _ => false,
-                    })
-                });
-        routes.map(|((name, _), _)| name.clone()).collect()
+        let mut routes = Vec::new();
+        for ((name, route), objects) in self.config.routes.iter().zip(&self.objects) {
+            let idle = self.idle_upstream(name, &route.spec);
+            let is_dependent = objects.iter().any(|(kind, used)| match kind {
+                Kind::Upstream => {
+                    upstreams.contains(&used)
+                        && idle != Some(used)
+                        && !has_no_weight(&route.spec, used)
+                }
+                Kind::Policy => policies.contains(&used),
+                _ => false,
+            });
+            if is_dependent {
+                routes.push(name.clone());
+            }
+        }
+        routes
     }
 
     /// Returns the upstream that gets no requests because the route's canary has failed or passed.
@@ -56,12 +55,11 @@ impl<'c> Dependents<'c> {
 
     /// True if a TCP route uses the upstream.
     pub(super) fn has_tcp_route(&self, upstream: &Name) -> bool {
-        let mut used = self
-            .config
+        self.config
             .tcp_routes
             .values()
-            .flat_map(|route| route.spec.weighted_upstreams());
-        used.any(|(name, weight)| name == upstream && weight > 0)
+            .flat_map(|route| route.spec.weighted_upstreams())
+            .any(|(name, weight)| name == upstream && weight > 0)
     }
 }
 

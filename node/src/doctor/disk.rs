@@ -6,7 +6,7 @@ use std::{path::PathBuf, time::Duration};
 use model::api::{FoundProblem, ProblemKind};
 use raft::{Fault, SyncCounts};
 
-use super::{CheckContext, Doctor};
+use super::{CheckContext, Doctor, members::removal_advice};
 use crate::cluster::member::Member;
 
 /// A problem is reported below this many free bytes.
@@ -46,47 +46,59 @@ fn is_full(free_bytes: u64, total_bytes: u64) -> bool {
     free_bytes < FREE_BYTES_MIN || free_bytes < total_bytes / 10
 }
 
-/// Returns the free and the total bytes of the disk with this directory.
-pub(super) async fn measure_space(data: PathBuf) -> Option<(u64, u64)> {
+/// The space of a disk, in bytes.
+#[derive(Clone, Copy)]
+pub(super) struct Space {
+    free: u64,
+    total: u64,
+}
+
+/// Returns the space of the disk with this directory.
+pub(super) async fn measure_space(data: PathBuf) -> Option<Space> {
     let disk = tokio::task::spawn_blocking(move || rustix::fs::statvfs(&data))
         .await
         .ok()?
         .ok()?;
-    Some((
-        disk.f_bavail.saturating_mul(disk.f_frsize),
-        disk.f_blocks.saturating_mul(disk.f_frsize),
-    ))
+    Some(Space {
+        free: disk.f_bavail.saturating_mul(disk.f_frsize),
+        total: disk.f_blocks.saturating_mul(disk.f_frsize),
+    })
 }
 
 /// Finds the faults of all members, because a node whose disk hangs may not answer.
 fn find_faults(member: &Member, has_quorum: bool) -> Vec<FoundProblem> {
     let cluster = member.consensus.cluster().borrow().clone();
-    let found = cluster.nodes.iter().filter_map(|(id, node)| {
-        let fault = member.consensus.fault(*id)?;
+    let mut problems = Vec::new();
+    for (id, node) in &cluster.nodes {
+        let Some(fault) = member.consensus.fault(*id) else {
+            continue;
+        };
+
         let name = &node.name;
         let next = match fault {
             Fault::Stalled(_) | Fault::Failed(_) => {
-                format!("repair the disk of the node{}", super::members::removal_advice(name, has_quorum))
+                let removal = removal_advice(name, has_quorum);
+                format!("repair the disk of the node{removal}")
             }
             Fault::RolledBack => {
                 "wait until the node has caught up, and stop no other node until then".to_owned()
             }
             // The member reports this itself, as `ConfigStuck`.
-            Fault::Behind => return None,
+            Fault::Behind => continue,
         };
         let what = format!("node {name} can't store changes, because {fault}");
-        let clients =
-            "not affected if the load balancer checks /readyz, which fails once the node lacks a \
-             change";
-        Some(FoundProblem::new(ProblemKind::DiskFault, id, what, clients, next).critical())
-    });
-    found.collect()
+        let clients = "not affected if the load balancer checks /readyz, which fails once the node \
+                       lacks a change";
+        let problem = FoundProblem::new(ProblemKind::DiskFault, id, what, clients, next);
+        problems.push(problem.critical());
+    }
+    problems
 }
 
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let data = &visit.node.settings.data;
     let mut found = find_faults(visit.member, visit.has_quorum());
-    if let Some((free, total)) = visit.space
+    if let Some(Space { free, total }) = visit.space
         && is_full(free, total)
     {
         found.push(FoundProblem::new(

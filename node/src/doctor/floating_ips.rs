@@ -1,8 +1,10 @@
 //! Checks whether each floating IP has a holder and a standby, and no other machine answers for it.
 
+use std::{cmp::Reverse, net::IpAddr};
+
 use floating::{Obstacle, Trouble};
 use model::{
-    NodeId,
+    Name, NodeId,
     api::{FoundProblem, ProblemKind},
 };
 
@@ -17,107 +19,112 @@ const SILENT: (&str, &str) = (
 
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let config = visit.node.config.borrow().clone();
-    let problems = config.floating_ips.iter().filter_map(|(name, entry)| {
-        let ip = entry.spec.ip;
-        let problem = |what: String, clients: &str, next: &str| {
-            FoundProblem::new(
-                ProblemKind::FloatingIpDown,
-                name.as_str(),
-                what,
-                clients,
-                next,
-            )
-        };
-        let conflict = |mac: [u8; 6]| {
-            let mac = mac.map(|byte| format!("{byte:02x}")).join(":");
-            format!("another machine ({mac}) answers for {ip}, the floating IP {name}")
-        };
-        Some(match visit.node.floating.trouble(ip)? {
-            Trouble::Conflict(mac) => problem(
-                conflict(mac),
-                "their connections to this address may reach that machine",
-                "remove the address from that machine, for example by stopping keepalived. A node \
-                 then takes it",
-            )
-            .critical(),
-            Trouble::UnknownHolder(mac) => problem(
-                conflict(mac),
-                "not affected if that machine is a member which this node does not hear",
-                "compare the MAC address with those of the members (`ip link`)",
-            ),
-            Trouble::NoCandidate(mut obstacles) => {
-                // All nodes must give the same text. The last obstacle is the closest to holding.
-                obstacles
-                    .sort_unstable_by_key(|(id, obstacle)| (std::cmp::Reverse(*obstacle), *id));
-                let reason = |(id, obstacle): &(u64, Obstacle)| {
-                    format!(
-                        "{} ({})",
-                        visit.member.name_of(NodeId(*id)),
-                        describe(*obstacle).0
-                    )
-                };
-                let reasons: Vec<String> = obstacles.iter().map(reason).collect();
-                let what = format!(
-                    "no node can hold {ip}, the floating IP {name}: {}",
-                    list_names(&reasons)
-                );
-                problem(
-                    what,
-                    "no node answers at this address",
-                    describe(obstacles.first()?.1).1,
-                )
-                .critical()
+    config
+        .floating_ips
+        .iter()
+        .filter_map(|(name, entry)| check_holder(visit, name, entry.spec.ip))
+        .collect()
+}
+
+/// Returns a problem if no node can hold the address, or another machine answers for it.
+fn check_holder(visit: &CheckContext<'_>, name: &Name, ip: IpAddr) -> Option<FoundProblem> {
+    let kind = ProblemKind::FloatingIpDown;
+    match visit.node.floating.trouble(ip)? {
+        Trouble::Conflict(mac) => {
+            let what = describe_conflict(name, ip, mac);
+            let clients = "their connections to this address may reach that machine";
+            let next = "remove the address from that machine, for example by stopping keepalived. \
+                        A node then takes it";
+            Some(FoundProblem::new(kind, name, what, clients, next).critical())
+        }
+        Trouble::UnknownHolder(mac) => {
+            let what = describe_conflict(name, ip, mac);
+            let clients = "not affected if that machine is a member which this node does not hear";
+            let next = "compare the MAC address with those of the members (`ip link`)";
+            Some(FoundProblem::new(kind, name, what, clients, next))
+        }
+        Trouble::NoCandidate(mut obstacles) => {
+            // All nodes must give the same text. The last obstacle is the closest to holding.
+            obstacles.sort_unstable_by_key(|(id, obstacle)| (Reverse(*obstacle), *id));
+            let (_, closest) = obstacles.first()?;
+            let (_, next) = describe(*closest);
+
+            let mut reasons = Vec::new();
+            for (id, obstacle) in &obstacles {
+                let node = visit.member.name_of(NodeId(*id));
+                let (reason, _) = describe(*obstacle);
+                reasons.push(format!("{node} ({reason})"));
             }
-        })
-    });
-    problems.collect()
+
+            let reasons = list_names(&reasons);
+            let what = format!("no node can hold {ip}, the floating IP {name}: {reasons}");
+            let clients = "no node answers at this address";
+            Some(FoundProblem::new(kind, name, what, clients, next).critical())
+        }
+    }
+}
+
+fn describe_conflict(name: &Name, ip: IpAddr, mac: [u8; 6]) -> String {
+    let mac = mac.map(|byte| format!("{byte:02x}")).join(":");
+    format!("another machine ({mac}) answers for {ip}, the floating IP {name}")
 }
 
 /// Checks the addresses that this node holds.
 pub(super) fn check_standbys(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let (config, me) = (
-        visit.node.config.borrow().clone(),
-        visit.member.identity.node_id,
-    );
-    let others = member::others(&visit.member.consensus.cluster().borrow(), me);
+    let config = visit.node.config.borrow().clone();
+    let me = visit.member.identity.node_id;
+    let peers = member::others(&visit.member.consensus.cluster().borrow(), me);
     let held = visit.node.floating.held_by(me);
-    let addresses = config
+
+    config
         .floating_ips
         .iter()
-        .filter(|(_, entry)| held.contains(&entry.spec.ip));
-    let problems = addresses.filter_map(|(name, entry)| {
-        let ip = entry.spec.ip;
-        let obstacles = visit.node.floating.machine.lock().as_ref()?.obstacles(ip);
-        let has_standby = obstacles.values().any(Option::is_none);
-        let reasons = others.iter().filter_map(|id| match obstacles.get(&id.0) {
-            Some(Some(Obstacle::NoTargets)) => Some((*id, describe(Obstacle::NoTargets))),
-            _ if has_standby => None,
-            Some(obstacle) => obstacle.map(|obstacle| (*id, describe(obstacle))),
-            None => Some((*id, SILENT)),
-        });
-        let (reasons, steps): (Vec<String>, Vec<&str>) = reasons
-            .map(|(id, (why, next))| (format!("{} ({why})", visit.member.name_of(id)), next))
-            .unzip();
-        let (who, clients) = match has_standby {
-            true => (
-                "not all nodes",
-                "not affected; another node holds the address",
-            ),
-            false => ("no second node", "lose this address if its holder fails"),
+        .filter(|(_, entry)| held.contains(&entry.spec.ip))
+        .filter_map(|(name, entry)| check_standby(visit, name, entry.spec.ip, &peers))
+        .collect()
+}
+
+/// Returns a problem if no peer can take over the address, or a peer can't reach its targets.
+fn check_standby(
+    visit: &CheckContext<'_>,
+    name: &Name,
+    ip: IpAddr,
+    peers: &[NodeId],
+) -> Option<FoundProblem> {
+    let obstacles = visit.node.floating.machine.lock().as_ref()?.obstacles(ip);
+    let has_standby = obstacles.values().any(Option::is_none);
+
+    let mut reasons = Vec::new();
+    let mut first_step = None;
+    for id in peers {
+        let (reason, step) = match obstacles.get(&id.0) {
+            Some(Some(Obstacle::NoTargets)) => describe(Obstacle::NoTargets),
+            Some(Some(obstacle)) if !has_standby => describe(*obstacle),
+            None if !has_standby => SILENT,
+            _ => continue,
         };
-        let what = format!(
-            "{who} can hold {ip}, the floating IP {name}: {}",
-            list_names(&reasons)
-        );
-        Some(FoundProblem::new(
-            ProblemKind::FloatingIpAtRisk,
-            name.as_str(),
-            what,
-            clients,
-            *steps.first()?,
-        ))
-    });
-    problems.collect()
+        reasons.push(format!("{} ({reason})", visit.member.name_of(*id)));
+        first_step.get_or_insert(step);
+    }
+    let next = first_step?;
+
+    let (nodes, clients) = if has_standby {
+        (
+            "not all nodes",
+            "not affected; another node holds the address",
+        )
+    } else {
+        ("no second node", "lose this address if its holder fails")
+    };
+    let reasons = list_names(&reasons);
+    let what = format!("{nodes} can hold {ip}, the floating IP {name}: {reasons}");
+    Some(FoundProblem::new(
+        ProblemKind::FloatingIpAtRisk,
+        name,
+        what,
+        clients,
+        next,
+    ))
 }
 
 /// Returns the reason and the next step.

@@ -1,7 +1,10 @@
 //! Reports the upstreams that hold targets which their source has lost.
 
-use gateway_proxy::Gateway;
-use model::api::{FoundProblem, ProblemKind};
+use gateway_proxy::{Gateway, Plan};
+use model::{
+    Name,
+    api::{FoundProblem, ProblemKind},
+};
 
 use super::{CheckContext, list_names};
 
@@ -12,23 +15,29 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let Ok(plan) = visit.node.with_gateway(Gateway::plan) else {
         return Vec::new();
     };
-    let found = plan.config().upstreams.keys().filter_map(|name| {
-        let upstream = plan.upstream(name)?;
-        let why = upstream.why_held()?;
-        let held = list_names(&upstream.held_targets());
-        let what = format!("upstream {name} has lost its targets at once, and holds {held}: {why}");
-        let clients = "not affected while the held targets work and `hold` lasts";
-        let next = format!(
-            "check the registry, or the hosts that register themselves: gwctl targets --upstream \
-             {name}"
-        );
-        Some(FoundProblem::new(
-            ProblemKind::TargetsHeld,
-            name,
-            what,
-            clients,
-            next,
-        ))
-    });
-    found.take(UPSTREAMS_MAX).collect()
+    plan.config()
+        .upstreams
+        .keys()
+        .filter_map(|name| check_upstream(&plan, name))
+        .take(UPSTREAMS_MAX)
+        .collect()
+}
+
+fn check_upstream(plan: &Plan, name: &Name) -> Option<FoundProblem> {
+    let upstream = plan.upstream(name)?;
+    let why = upstream.why_held()?;
+
+    let held = list_names(&upstream.held_targets());
+    let what = format!("upstream {name} has lost its targets at once, and holds {held}: {why}");
+    let clients = "not affected while the held targets work and `hold` lasts";
+    let next = format!(
+        "check the registry, or the hosts that register themselves: gwctl targets --upstream {name}"
+    );
+    Some(FoundProblem::new(
+        ProblemKind::TargetsHeld,
+        name,
+        what,
+        clients,
+        next,
+    ))
 }

@@ -18,12 +18,8 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let evictions = visit.member.limits.limiter.evictions();
     let config = visit.node.config.borrow().clone();
     let keys = visit.node.settings.rate_limit_keys;
-    let mut problems = Vec::from_iter(describe_evictions(
-        evictions,
-        &config,
-        keys,
-        Timestamp::now(),
-    ));
+    let evicting = describe_evictions(evictions, &config, keys, Timestamp::now());
+    let mut problems = Vec::from_iter(evicting);
 
     if visit.member.consensus.usage().borrow().is_full() {
         problems.push(FoundProblem::new(
@@ -56,10 +52,10 @@ fn describe_evictions(
         .policies
         .keys()
         .find(|name| PolicyId::from_name(name.as_str()) == evictions.policy);
-    let owner = policy.map_or_else(
-        || "the policy with the most keys".to_owned(),
-        |name| format!("policy {name}"),
-    );
+    let owner = match policy {
+        Some(name) => format!("policy {name}"),
+        None => "the policy with the most keys".to_owned(),
+    };
     Some(FoundProblem::new(
         ProblemKind::LimitKeysFull,
         "rate_limit_keys",

@@ -22,14 +22,13 @@ const LIMIT_TYPES: [&str; 3] = ["rate-limit", "quota", "concurrency"];
 const NO_QUORUM_AFTER: Duration = Duration::from_secs(5);
 /// Datagrams are blocked if none has arrived for longer. Tests shorten the time in debug builds.
 static BLOCKED_AFTER: LazyLock<Duration> = LazyLock::new(|| {
-    let shortened = std::env::var("PHALANX_TEST_SILENCE_S")
-        .ok()
-        .filter(|_| cfg!(debug_assertions));
-    Duration::from_secs(
-        shortened
-            .and_then(|seconds| seconds.parse().ok())
-            .unwrap_or(15),
-    )
+    if cfg!(debug_assertions)
+        && let Ok(text) = std::env::var("PHALANX_TEST_SILENCE_S")
+        && let Ok(seconds) = text.parse()
+    {
+        return Duration::from_secs(seconds);
+    }
+    Duration::from_secs(15)
 });
 
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
@@ -54,29 +53,28 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     };
     let is_reached =
         |id: NodeId| member.consensus.fault(id).is_none() && reach(id, SILENCE_MAX).is_reached();
+
     let mut found = Vec::new();
     if Quorum::judge(member, &status, followers, is_reached) == Quorum::Lost {
-        let missing = status.voters.iter().filter(|id| !is_reached(**id));
-        let missing: Vec<String> = missing.map(|id| member.name_of(*id)).collect();
+        let missing: Vec<String> = status
+            .voters
+            .iter()
+            .filter(|id| !is_reached(**id))
+            .map(|id| member.name_of(*id))
+            .collect();
         found.extend(describe_lost_quorum(visit, &status, &missing));
     }
 
     let has_quorum = visit.has_quorum();
     let scaled_in = member.scaled_in(visit.node.settings.cluster_size);
     let config = member.consensus.config().borrow().clone();
-    for (id, node) in cluster
-        .nodes
-        .iter()
-        .filter(|(id, _)| **id != me && !scaled_in.contains(*id))
-    {
-        found.extend(diagnose(
-            *id,
-            node,
-            reach(*id, DOWN_AFTER),
-            silence(*id),
-            has_quorum,
-            &config,
-        ));
+    for (&id, node) in &cluster.nodes {
+        if id == me || scaled_in.contains(&id) {
+            continue;
+        }
+        let reachability = reach(id, DOWN_AFTER);
+        let problem = diagnose(id, node, reachability, silence(id), has_quorum, &config);
+        found.extend(problem);
     }
     found
 }
@@ -86,15 +84,15 @@ pub(super) fn check_voters(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let cluster = visit.member.consensus.cluster().borrow().clone();
     let nodes = cluster.nodes.len();
     let voters = cluster.possible_voters();
+    if nodes <= 1 || voters >= 3 {
+        return Vec::new();
+    }
+
     let what = format!("the cluster tolerates no failure: {voters} of its {nodes} nodes may vote");
     let clients = "not affected; if a voter fails, the config can't be changed";
     let next = "add nodes, or set `may_vote = \"on\"`, until three nodes may vote";
     let problem = FoundProblem::new(ProblemKind::FewVoters, "cluster", what, clients, next);
-    if nodes > 1 && voters < 3 {
-        vec![problem]
-    } else {
-        Vec::new()
-    }
+    vec![problem]
 }
 
 /// Reports an unclean end of the previous process. A restart is too quick for `NodeDown`.
@@ -144,13 +142,13 @@ fn describe_lost_quorum(
         .unwrap_or_else(|| member.since.elapsed());
 
     // A node with a fault may not notice the leader of the others.
-    let is_cut_off = without_contact >= NO_QUORUM_AFTER && !has_fault(&member.identity.node_id);
+    let is_isolated = without_contact >= NO_QUORUM_AFTER && !has_fault(&member.identity.node_id);
     let (what, action) = if lacks_majority && status.voters.iter().any(has_fault) {
         (
             "no majority of the nodes can store changes, so the config can't be changed",
             "repair or start",
         )
-    } else if is_cut_off || (lacks_majority && has_silent_follower) {
+    } else if is_isolated || (lacks_majority && has_silent_follower) {
         (
             "no majority of the voters answers, so the config can't be changed",
             "start or reconnect",
@@ -163,6 +161,7 @@ fn describe_lost_quorum(
     } else {
         return None;
     };
+
     let next = match missing {
         [] => "check that the voters reach each other on the peer port, by TCP".to_owned(),
         _ => format!(
@@ -172,6 +171,7 @@ fn describe_lost_quorum(
             member.name_of(newest_survivor(member, status)),
         ),
     };
+
     let config = member.consensus.config().borrow().clone();
     let clients = describe_clients_without_quorum(&config);
     Some(FoundProblem::new(ProblemKind::NoQuorum, "cluster", what, clients, next).critical())
@@ -227,7 +227,7 @@ fn name_denying_policies(config: &Config, is_affected: impl Fn(&Policy) -> bool)
     ))
 }
 
-/// Returns the member with the highest revision among those that answer. A voter wins a tie,
+/// Returns the reachable member with the highest revision. A voter wins a tie,
 /// because its log may have acknowledged changes that it has not applied.
 fn newest_survivor(member: &Member, status: &Status) -> NodeId {
     let peers = member.gossip.peers();
@@ -240,10 +240,11 @@ fn newest_survivor(member: &Member, status: &Status) -> NodeId {
         member.consensus.config().borrow().revision,
         member.identity.node_id,
     );
-    let newest = revisions
+    let (_, newest) = revisions
         .chain([own])
-        .max_by_key(|(revision, id)| (*revision, status.voters.contains(id), *id));
-    newest.unwrap_or(own).1
+        .max_by_key(|(revision, id)| (*revision, status.voters.contains(id), *id))
+        .unwrap_or(own);
+    newest
 }
 
 /// Returns the end of the advice for a node that may be beyond repair. A removal needs a quorum.
@@ -266,15 +267,19 @@ fn diagnose(
 ) -> Option<FoundProblem> {
     let cluster::Node { name, address, .. } = node;
     if reach.replicates == Some(true) {
-        return (silence > *BLOCKED_AFTER).then(|| {
-            FoundProblem::new(
-                ProblemKind::LimitsCutOff,
-                id,
-                format!("no datagrams arrive from node {name}, mostly because UDP is blocked"),
-                describe_clients_without_datagrams(config),
-                format!("allow UDP from {address} to the peer port of this node"),
-            )
-        });
+        if silence <= *BLOCKED_AFTER {
+            return None;
+        }
+        return Some(FoundProblem::new(
+            ProblemKind::LimitsCutOff,
+            id,
+            format!("no datagrams arrive from node {name}, mostly because UDP is blocked"),
+            describe_clients_without_datagrams(config),
+            format!("allow UDP from {address} to the peer port of this node"),
+        ));
+    }
+    if !reach.is_down() {
+        return None;
     }
 
     let clients = if has_quorum {
@@ -283,19 +288,10 @@ fn diagnose(
         "must go to other nodes, by the load balancer or by floating IPs. These nodes have no \
          quorum"
     };
-    reach.is_down().then(|| {
-        FoundProblem::new(
-            ProblemKind::NodeDown,
-            id,
-            format!("node {name} does not answer"),
-            clients,
-            format!(
-                "start the node at {address}{}",
-                removal_advice(name, has_quorum)
-            ),
-        )
-        .critical()
-    })
+    let what = format!("node {name} does not answer");
+    let removal = removal_advice(name, has_quorum);
+    let next = format!("start the node at {address}{removal}");
+    Some(FoundProblem::new(ProblemKind::NodeDown, id, what, clients, next).critical())
 }
 
 #[cfg(test)]

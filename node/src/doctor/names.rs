@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use base::clock::Timestamp;
-use gateway_proxy::{FailingName, Gateway, LookupFailure};
+use gateway_proxy::{FailingName, Gateway, LookupFailure, Plan};
 use model::{
     Name,
     api::{FoundProblem, ProblemKind},
@@ -40,20 +40,37 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let Ok(plan) = visit.node.with_gateway(Gateway::plan) else {
         return Vec::new();
     };
+    let mut by_subject = find_failing_names(&plan);
+    if by_subject.is_empty() {
+        return Vec::new();
+    }
+
+    let errors = count_errors(&visit.node.traffic.history(), visit.now_ms / 1_000);
+    for uses in by_subject.values_mut() {
+        sort_by_harm(uses, &errors);
+    }
+
+    let dependents = Dependents::new(&visit.node.catalog, plan.config());
+    let revisions = Revisions::new(visit);
+    by_subject
+        .iter()
+        .take(REPORTED_MAX)
+        .filter_map(|(subject, uses)| diagnose(subject, uses, &dependents, &revisions))
+        .collect()
+}
+
+/// Returns the uses of failing names, by the subject of their problem.
+fn find_failing_names(plan: &Plan) -> BTreeMap<String, Vec<Use<'_>>> {
     let mut by_subject: BTreeMap<String, Vec<Use<'_>>> = BTreeMap::new();
-    for upstream in plan
-        .config()
-        .upstreams
-        .keys()
-        .filter_map(|name| plan.upstream(name))
-    {
+    let upstream_names = plan.config().upstreams.keys();
+    for upstream in upstream_names.filter_map(|name| plan.upstream(name)) {
         for name in upstream.failing_names() {
-            if !upstream
+            let gets_requests = upstream
                 .spec
                 .targets
                 .iter()
-                .any(|one| one.weight > 0 && has_name(&one.label(), &name.name))
-            {
+                .any(|target| target.weight > 0 && has_name(&target.label(), &name.name));
+            if !gets_requests {
                 continue;
             }
 
@@ -79,67 +96,53 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
             });
         }
     }
-
-    if by_subject.is_empty() {
-        return Vec::new();
-    }
-    let errors = count_errors(&visit.node.traffic.history(), visit.now_ms / 1_000);
     by_subject
-        .values_mut()
-        .for_each(|uses| sort_by_harm(uses, &errors));
+}
 
-    let dependents = Dependents::new(&visit.node.catalog, plan.config());
-    let revisions = Revisions::new(visit);
-    let found = by_subject
+/// Returns the problem of one subject, with its routes and the revision that has caused it.
+fn diagnose(
+    subject: &str,
+    uses: &[Use<'_>],
+    dependents: &Dependents<'_>,
+    revisions: &Revisions,
+) -> Option<FoundProblem> {
+    // While the known addresses work, the name can't be the cause of a route's errors.
+    let lost: Vec<&Name> = uses
         .iter()
-        .take(REPORTED_MAX)
-        .filter_map(|(subject, uses)| {
-            // While the known addresses work, the name can't be the cause of a route's errors.
-            let lost: Vec<&Name> = uses
-                .iter()
-                .filter(|one| one.is_lost)
-                .map(|one| one.upstream)
-                .collect();
-            let empty: Vec<&Name> = uses
-                .iter()
-                .filter(|one| one.is_total)
-                .map(|one| one.upstream)
-                .collect();
-            let is_harmful = !dependents.routes(&empty, &[]).is_empty()
-                || empty
-                    .iter()
-                    .any(|upstream| dependents.has_tcp_route(upstream));
-            let routes = dependents.routes(&lost, &[]);
-            let culprit = match &uses[..] {
-                [Use { upstream, name, .. }] if !name.has_addresses && subject != NAME_SERVER => {
-                    revisions.of_name(upstream, &name.name, &routes)
-                }
-                _ => None,
-            };
-            Some(blame(
-                FoundProblem {
-                    routes,
-                    ..describe(subject, uses, is_harmful)?
-                },
-                culprit,
-            ))
-        });
-    found.collect()
+        .filter(|usage| usage.is_lost)
+        .map(|usage| usage.upstream)
+        .collect();
+    let empty: Vec<&Name> = uses
+        .iter()
+        .filter(|usage| usage.is_total)
+        .map(|usage| usage.upstream)
+        .collect();
+    let is_harmful = !dependents.routes(&empty, &[]).is_empty()
+        || empty
+            .iter()
+            .any(|upstream| dependents.has_tcp_route(upstream));
+
+    let routes = dependents.routes(&lost, &[]);
+    let culprit = match uses {
+        [Use { upstream, name, .. }] if !name.has_addresses && subject != NAME_SERVER => {
+            revisions.of_name(upstream, &name.name, &routes)
+        }
+        _ => None,
+    };
+    let problem = describe(subject, uses, is_harmful)?;
+    Some(blame(FoundProblem { routes, ..problem }, culprit))
 }
 
 /// Returns the number of recent errors by upstream.
 fn count_errors(history: &History, now_s: u64) -> BTreeMap<String, u64> {
     let times = Timestamp::range_from_secs(now_s.saturating_sub(RECENT_S)..now_s);
     let mut errors = BTreeMap::<String, u64>::new();
-    for series in history
-        .routes(times.start)
-        .filter_map(|route| history.series(route))
-    {
-        for (failure, count) in series
-            .during(times.clone())
-            .with_symptom(Symptom::Errors)
-            .failures()
-        {
+    for route in history.routes(times.start) {
+        let Some(series) = history.series(route) else {
+            continue;
+        };
+        let failed = series.during(times.clone()).with_symptom(Symptom::Errors);
+        for (failure, count) in failed.failures() {
             if let Some(upstream) = &failure.upstream {
                 *errors.entry(upstream.to_string()).or_default() += u64::from(count);
             }
@@ -150,15 +153,9 @@ fn count_errors(history: &History, now_s: u64) -> BTreeMap<String, u64> {
 
 /// Puts the upstreams first whose requests fail for lack of an address.
 fn sort_by_harm(uses: &mut [Use<'_>], errors: &BTreeMap<String, u64>) {
-    uses.sort_by_key(|one| {
-        Reverse((
-            one.is_lost,
-            errors
-                .get(one.upstream.as_str())
-                .copied()
-                .unwrap_or_default(),
-            one.is_total,
-        ))
+    uses.sort_by_key(|usage| {
+        let error_count = errors.get(usage.upstream.as_str()).copied().unwrap_or(0);
+        Reverse((usage.is_lost, error_count, usage.is_total))
     });
 }
 
@@ -176,7 +173,7 @@ fn describe(subject: &str, uses: &[Use<'_>], is_harmful: bool) -> Option<FoundPr
         LookupFailure::Server(error) => {
             let names: Vec<String> = uses
                 .iter()
-                .map(|one| format!("{} of upstream {}", one.name.name, one.upstream))
+                .map(|usage| format!("{} of upstream {}", usage.name.name, usage.upstream))
                 .collect();
             (
                 format!("the name server fails ({error}) for {}", list_names(&names)),
@@ -185,15 +182,17 @@ fn describe(subject: &str, uses: &[Use<'_>], is_harmful: bool) -> Option<FoundPr
             )
         }
     };
+
     let clients = if is_harmful {
         "requests fail, because no target has a working address"
-    } else if uses.iter().any(|one| one.is_total) {
+    } else if uses.iter().any(|usage| usage.is_total) {
         "not affected; no route uses the upstream"
-    } else if uses.iter().any(|one| one.is_lost) {
+    } else if uses.iter().any(|usage| usage.is_lost) {
         "not affected; the other targets take the requests"
     } else {
         "not affected while the known addresses work"
     };
+
     let problem = FoundProblem::new(ProblemKind::NameUnresolved, subject, what, clients, next);
     Some(if is_harmful {
         problem.critical()

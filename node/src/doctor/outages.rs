@@ -9,7 +9,7 @@ use model::{
     api::{FoundProblem, Severity},
 };
 
-use super::{CheckContext, Doctor, routes::LISTED_S, targets};
+use super::{CheckContext, Doctor, is_listed, routes::LISTED_S, targets};
 use crate::{cluster::member::Member, node::Node};
 
 /// The last outage of each upstream, and when it was last seen, in milliseconds since the Unix
@@ -47,6 +47,7 @@ impl Outages {
         self.0.retain(|_, (problem, seen_ms)| {
             now_ms < problem.ended_ms.unwrap_or(*seen_ms) + LISTED_S * 1_000
         });
+
         for (upstream, (problem, seen_ms)) in &mut self.0 {
             let unseen_for = Duration::from_millis(now_ms.saturating_sub(*seen_ms));
             if problem.ended_ms.is_none()
@@ -55,26 +56,19 @@ impl Outages {
                 problem.ended_ms = Some(now_ms);
             }
         }
-        for problem in found
-            .into_iter()
-            .filter(|problem| problem.severity == Severity::Critical)
-        {
-            self.0.insert(problem.subject.clone(), (problem, now_ms));
+
+        for problem in found {
+            if problem.severity == Severity::Critical {
+                self.0.insert(problem.subject.clone(), (problem, now_ms));
+            }
         }
     }
 
     /// Adds the outages that have ended, unless their upstream is already in the list.
     pub(super) fn add_to(&self, found: &mut Vec<FoundProblem>) {
-        for (ended, _) in self
-            .0
-            .values()
-            .filter(|(problem, _)| problem.ended_ms.is_some())
-        {
-            if !found
-                .iter()
-                .any(|known| known.problem == ended.problem && known.subject == ended.subject)
-            {
-                found.push(ended.clone());
+        for (outage, _) in self.0.values() {
+            if outage.ended_ms.is_some() && !is_listed(found, outage.problem, &outage.subject) {
+                found.push(outage.clone());
             }
         }
     }

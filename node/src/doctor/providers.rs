@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use gateway_proxy::Gateway;
+use gateway_proxy::{Gateway, Plan};
 use model::{
     Kind, Name,
     api::{FoundProblem, ProblemKind},
@@ -30,6 +30,22 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let Ok(plan) = visit.node.with_gateway(Gateway::plan) else {
         return Vec::new();
     };
+    let by_issuer = find_users(&plan);
+    if by_issuer.is_empty() {
+        return Vec::new();
+    }
+
+    let dependents = Dependents::new(&visit.node.catalog, plan.config());
+    let revisions = Revisions::new(visit);
+    by_issuer
+        .iter()
+        .take(REPORTED_MAX)
+        .filter_map(|(issuer, users)| diagnose(issuer, users, &dependents, &revisions))
+        .collect()
+}
+
+/// Returns the users of failing providers, by issuer.
+fn find_users(plan: &Plan) -> BTreeMap<String, Vec<User<'_>>> {
     let config = plan.config();
     let policies = config.policies.keys().filter_map(|name| {
         let outage = plan.policies.get(name)?.for_groups(&[]).provider_outage()?;
@@ -47,6 +63,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
             outage,
         })
     });
+
     let mut by_issuer: BTreeMap<String, Vec<User<'_>>> = BTreeMap::new();
     for user in policies.chain(upstreams) {
         by_issuer
@@ -54,36 +71,39 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
             .or_default()
             .push(user);
     }
-    if by_issuer.is_empty() {
-        return Vec::new();
-    }
+    by_issuer
+}
 
-    let dependents = Dependents::new(&visit.node.catalog, config);
-    let revisions = Revisions::new(visit);
-    let found = by_issuer
+/// Returns the users of this kind whose requests fail. While known keys and tokens serve the
+/// requests, the provider can't be the cause of errors.
+fn harmed_users<'p>(users: &[User<'p>], kind: Kind) -> Vec<&'p Name> {
+    users
         .iter()
-        .take(REPORTED_MAX)
-        .filter_map(|(issuer, users)| {
-            // While known keys and tokens serve the requests, the provider can't be the cause of
-            // errors.
-            let harmed = |kind: Kind| -> Vec<&Name> {
-                let harmed = users
-                    .iter()
-                    .filter(|user| user.kind == kind && user.outage.fails_requests);
-                harmed.map(|user| user.name).collect()
-            };
-            let routes = dependents.routes(&harmed(Kind::Upstream), &harmed(Kind::Policy));
-            let user = users
-                .iter()
-                .find(|user| user.outage.fails_requests)
-                .or(users.first())?;
-            let culprit = user
-                .outage
-                .never_answered_for
-                .and_then(|age| revisions.of_provider(user.name, age));
-            Some(blame(describe(issuer, user, routes), culprit))
-        });
-    found.collect()
+        .filter(|user| user.kind == kind && user.outage.fails_requests)
+        .map(|user| user.name)
+        .collect()
+}
+
+/// Returns the problem of one provider, with its routes and the revision that has caused it.
+fn diagnose(
+    issuer: &str,
+    users: &[User<'_>],
+    dependents: &Dependents<'_>,
+    revisions: &Revisions,
+) -> Option<FoundProblem> {
+    let upstreams = harmed_users(users, Kind::Upstream);
+    let policies = harmed_users(users, Kind::Policy);
+    let routes = dependents.routes(&upstreams, &policies);
+
+    let user = users
+        .iter()
+        .find(|user| user.outage.fails_requests)
+        .or(users.first())?;
+    let culprit = user
+        .outage
+        .never_answered_for
+        .and_then(|age| revisions.of_provider(user.name, age));
+    Some(blame(describe(issuer, user, routes), culprit))
 }
 
 fn describe(issuer: &str, user: &User<'_>, routes: Vec<Name>) -> FoundProblem {
@@ -97,10 +117,12 @@ fn describe(issuer: &str, user: &User<'_>, routes: Vec<Name>) -> FoundProblem {
         "the identity provider {issuer} of {kind} {name} fails: {}",
         hide_in_urls(&outage.error)
     );
-    let clients = match (outage.fails_requests, routes.is_empty()) {
-        (true, false) => "requests that need the provider are refused",
-        (true, true) => "not affected; no route needs this provider",
-        (false, _) => "not affected yet; known keys and tokens stay in use",
+    let clients = if !outage.fails_requests {
+        "not affected yet; known keys and tokens stay in use"
+    } else if routes.is_empty() {
+        "not affected; no route needs this provider"
+    } else {
+        "requests that need the provider are refused"
     };
     let next = format!(
         "check the provider, and its URL, `tls.ca` and client in the config: gwctl {kind} get \

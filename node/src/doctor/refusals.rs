@@ -108,11 +108,8 @@ pub(super) fn check_routes(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
 
 /// Reports that `connections_max` refuses most new connections of this node.
 pub(super) fn check_connections(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let share = visit
-        .doctor
-        .recent_clients
-        .lock()
-        .refused_share(visit.now_ms / 1_000);
+    let now_s = visit.now_ms / 1_000;
+    let share = visit.doctor.recent_clients.lock().refused_share(now_s);
     let Some(share) = share else {
         return Vec::new();
     };
@@ -258,11 +255,9 @@ fn has_nearly_all_refusals(address: IpAddr, responses: &Responses, policy: &str)
 
 /// Describes the routes of one policy. The route with the highest share is the example for all.
 fn describe_policy(mut limited: Vec<LimitedRoute>) -> Option<FoundProblem> {
-    limited.sort_by(|one, other| {
-        other
-            .share
-            .total_cmp(&one.share)
-            .then_with(|| one.route.cmp(&other.route))
+    limited.sort_by(|left, right| {
+        let by_share = right.share.total_cmp(&left.share);
+        by_share.then_with(|| left.route.cmp(&right.route))
     });
     let LimitedRoute {
         route,
@@ -270,7 +265,7 @@ fn describe_policy(mut limited: Vec<LimitedRoute>) -> Option<FoundProblem> {
         share,
         only_address,
     } = limited.first()?;
-    let routes: Vec<Name> = limited.iter().map(|one| one.route.clone()).collect();
+    let routes: Vec<Name> = limited.iter().map(|entry| entry.route.clone()).collect();
     let names: Vec<String> = routes.iter().map(ToString::to_string).collect();
 
     let noun = if names.len() == 1 { "route" } else { "routes" };

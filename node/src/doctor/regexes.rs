@@ -24,45 +24,48 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let Ok(plan) = visit.node.with_gateway(Gateway::plan) else {
         return Vec::new();
     };
-    let mut known = visit.doctor.open_regexes.lock();
+    let mut cached = visit.doctor.open_regexes.lock();
     // A config with a held-back change has the same revision as the complete one.
-    if known.revision != plan.revision() && plan.config().held_back.is_none() {
-        *known = OpenRegexes {
+    if cached.revision != plan.revision() && plan.config().held_back.is_none() {
+        *cached = OpenRegexes {
             revision: plan.revision(),
             problems: find(&plan),
         };
     }
-    known.problems.clone()
+    cached.problems.clone()
 }
 
 fn find(plan: &Plan) -> Vec<FoundProblem> {
-    let is_regex = |one: &Match| matches!(one.path, Some(PathMatch::Regex(_)));
+    let is_regex = |rule: &Match| matches!(rule.path, Some(PathMatch::Regex(_)));
     let routes = plan
         .config()
         .routes
         .iter()
-        .filter(|(_, entry)| entry.spec.matches.iter().any(is_regex));
-    let found = plan.unprotected_requests(&routes.map(|(name, _)| name).collect());
+        .filter(|(_, entry)| entry.spec.matches.iter().any(is_regex))
+        .map(|(name, _)| name)
+        .collect();
 
-    let problems = found
-        .into_iter()
-        .filter(|lost| lost.is_by_regex)
-        .filter_map(|lost| {
-            let open_route = lost.open_route?;
+    let mut problems = Vec::new();
+    for lost in plan.unprotected_requests(&routes) {
+        if problems.len() == PAIRS_MAX {
+            break;
+        }
+        if lost.is_by_regex
+            && let Some(open_route) = lost.open_route
+        {
             let clients = format!("can avoid the protection of route {}", lost.route);
-            let problem = FoundProblem::new(
+            let mut problem = FoundProblem::new(
                 ProblemKind::RouteBypassed,
                 &open_route,
                 lost.what,
                 clients,
                 lost.next,
             );
-            Some(FoundProblem {
-                routes: vec![open_route, lost.route],
-                ..problem
-            })
-        });
-    problems.take(PAIRS_MAX).collect()
+            problem.routes = vec![open_route, lost.route];
+            problems.push(problem);
+        }
+    }
+    problems
 }
 
 #[cfg(test)]

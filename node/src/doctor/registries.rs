@@ -31,13 +31,22 @@ fn describe(name: &Name, failure: &Failure) -> Option<FoundProblem> {
         reason,
         duration,
     } = failure;
+    if *duration < DOWN_AFTER {
+        return None;
+    }
+
     let what = format!("registry {name} fails ({part}): {reason}");
     let clients = "the last known targets and routes stay in use, but changes don't arrive";
     let next = format!(
         "check the registry, its address, credentials and permissions: gwctl registry get {name}"
     );
-    (*duration >= DOWN_AFTER)
-        .then(|| FoundProblem::new(ProblemKind::RegistryDown, name, what, clients, next))
+    Some(FoundProblem::new(
+        ProblemKind::RegistryDown,
+        name,
+        what,
+        clients,
+        next,
+    ))
 }
 
 /// Reports the targets whose Service has endpoints, but not the port. Other empty services are
@@ -46,34 +55,34 @@ fn check_ports(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let Ok(plan) = visit.node.with_gateway(Gateway::plan) else {
         return Vec::new();
     };
-    let upstreams = plan
-        .config()
-        .upstreams
-        .keys()
-        .filter_map(|name| plan.upstream(name));
-    let targets =
-        upstreams.flat_map(|upstream| upstream.spec.targets.iter().map(move |one| (upstream, one)));
-    let found = targets
-        .filter(|(_, target)| target.weight > 0)
-        .filter_map(|(upstream, target)| {
-            let name = &upstream.name;
+
+    let mut problems = Vec::new();
+    for name in plan.config().upstreams.keys() {
+        let Some(upstream) = plan.upstream(name) else {
+            continue;
+        };
+        for target in &upstream.spec.targets {
             let label = target.label();
-            let error = upstream
-                .no_instance(&label)
-                .filter(|error| error.cause == NoInstance::WrongPort)?;
-            let what = format!("the target {label} of upstream {name} selects no port: {error}");
-            let clients = "requests get 503 while the upstream has no other target, and holds none";
-            let next =
-                format!("correct the target's `port`, or the Service: gwctl upstream get {name}");
-            Some(FoundProblem::new(
-                ProblemKind::NameUnresolved,
-                label,
-                what,
-                clients,
-                next,
-            ))
-        });
-    found.take(PORTS_MAX).collect()
+            if target.weight > 0
+                && let Some(error) = upstream.no_instance(&label)
+                && error.cause == NoInstance::WrongPort
+            {
+                problems.push(describe_wrong_port(name, &label, &error.to_string()));
+            }
+            if problems.len() == PORTS_MAX {
+                return problems;
+            }
+        }
+    }
+    problems
+}
+
+fn describe_wrong_port(upstream: &Name, target: &str, error: &str) -> FoundProblem {
+    let what = format!("the target {target} of upstream {upstream} selects no port: {error}");
+    let clients = "requests get 503 while the upstream has no other target, and holds none";
+    let next =
+        format!("correct the target's `port`, or the Service: gwctl upstream get {upstream}");
+    FoundProblem::new(ProblemKind::NameUnresolved, target, what, clients, next)
 }
 
 #[cfg(test)]

@@ -78,27 +78,32 @@ impl Revisions {
         is_total: bool,
         routes: &[Name],
     ) -> Option<Culprit> {
-        self.of_upstream_change(upstream, failing).or_else(|| {
-            let culprit = self.of_route_move(upstream, routes).filter(|_| is_total)?;
-            let age = self.age(culprit.revision)?;
-            let has_failed_since = |target: &FailingTarget| {
-                target.worked_ago.is_none_or(|ago| ago > age)
-                    && target.failing_for + ONSET_MAX >= age
-            };
-            failing.iter().all(has_failed_since).then_some(culprit)
-        })
+        if let Some(culprit) = self.of_upstream_change(upstream, failing) {
+            return Some(culprit);
+        }
+        if !is_total {
+            return None;
+        }
+
+        let culprit = self.of_route_move(upstream, routes)?;
+        let age = self.age(culprit.revision)?;
+        let has_failed_since = |target: &FailingTarget| {
+            target.worked_ago.is_none_or(|ago| ago > age) && target.failing_for + ONSET_MAX >= age
+        };
+        failing.iter().all(has_failed_since).then_some(culprit)
     }
 
     /// Returns the revision that has led `routes` to a DNS name that has never had an address.
     pub(super) fn of_name(&self, upstream: &Name, name: &str, routes: &[Name]) -> Option<Culprit> {
         let revision = self.past.config.upstreams.get(upstream)?.changed;
         let before: Option<Upstream> = self.before(revision, Kind::Upstream, upstream);
-        if before.is_some_and(|before| {
+        let is_new_name = before.is_some_and(|before| {
             !before
                 .targets
                 .iter()
                 .any(|target| has_name(&target.label(), name))
-        }) {
+        });
+        if is_new_name {
             return Some(Culprit {
                 revision,
                 action: "added this name".to_owned(),
@@ -146,12 +151,15 @@ impl Revisions {
         let revision = self.past.config.routes.get(first)?.changed;
         self.age(revision)?;
         let changes = self.past.changes_of(revision).ok()?;
+
         let moved = changes.iter().filter(|change| {
-            let old = change
+            if change.kind != Kind::Route {
+                return false;
+            }
+            let old: Option<Route> = change
                 .before
                 .as_ref()
-                .filter(|_| change.kind == Kind::Route);
-            let old: Option<Route> = old.and_then(|old| serde_json::from_slice(&old.doc).ok());
+                .and_then(|old| serde_json::from_slice(&old.doc).ok());
             let new = self.past.config.routes.get(&change.name);
             old.is_some_and(|old| !calls(&old, upstream))
                 && new.is_some_and(|new| calls(&new.spec, upstream))
@@ -163,16 +171,16 @@ impl Revisions {
         (moved.count() == routes.len()).then_some(Culprit { revision, action })
     }
 
+    /// Returns the age of a revision, or `None` if the revision can't be a culprit.
     fn age(&self, revision: Revision) -> Option<Duration> {
+        let event = self.past.history.event_of(revision)?;
         // The advice for a culprit is to revert it, which is refused for the revision of a
         // controller.
-        let at_ms = self
-            .past
-            .history
-            .event_of(revision)
-            .filter(|event| !event.is_by_controller())?
-            .at_ms;
-        (at_ms >= self.started_ms).then(|| Duration::from_millis(self.now_ms.saturating_sub(at_ms)))
+        if event.is_by_controller() || event.at_ms < self.started_ms {
+            return None;
+        }
+        let age_ms = self.now_ms.saturating_sub(event.at_ms);
+        Some(Duration::from_millis(age_ms))
     }
 
     /// Returns the version of an object before the revision. A new object has no version to revert
@@ -216,25 +224,24 @@ fn find_harm(
     if has_worked_since || has_failed_before || target.failing_for + ONSET_MAX < age {
         return None;
     }
-    if !before
+
+    let was_in_use = before
         .targets
         .iter()
-        .any(|known| known.label() == target.address() && known.weight > 0)
-    {
+        .any(|old| old.label() == target.address() && old.weight > 0);
+    if !was_in_use {
         return target.worked_ago.is_none().then_some(ADDED);
     }
 
     let has_new_protocol = before.tls != after.tls
         || before.protocol != after.protocol
         || before.proxy_protocol != after.proxy_protocol;
+    let fails_only_checks = target.is_unhealthy && !target.fails_requests;
     match target.fault {
         TargetFault::Unreachable | TargetFault::ExpiredCertificate => None,
         _ if has_new_protocol => Some("changed TLS or the protocol"),
         TargetFault::Handshake => None,
-        _ if target.is_unhealthy
-            && !target.fails_requests
-            && before.health.active != after.health.active =>
-        {
+        _ if fails_only_checks && before.health.active != after.health.active => {
             Some("changed the health check")
         }
         // Only a target that has worked shows that the old values were better.

@@ -1,14 +1,15 @@
 //! Watches the traffic of routes. A node that suspects a regression adds up the traffic of all
 //! nodes, and judges the sum.
 
+mod changes;
 mod describe;
+mod measure;
 mod outliers;
 mod steps;
 #[cfg(test)]
 mod tests;
 
 use std::{
-    cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
     ops::Range,
     sync::Arc,
@@ -16,11 +17,12 @@ use std::{
 };
 
 use base::clock::Timestamp;
-use model::{Config, Dependencies, NodeId, api::FoundProblem};
+use model::{Config, NodeId, api::FoundProblem};
 use raft::Past;
 use serde::{Deserialize, Serialize};
 use traffic::{Harm, NONE, OTHERS, Regression, Responses, SLICE, Symptom};
 
+use self::changes::{RecentChange, find_change, is_just_before, recent_changes};
 pub(crate) use self::describe::percent;
 pub(super) use self::outliers::find_outliers;
 use super::Doctor;
@@ -40,13 +42,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 const SILENCE_MAX_S: u64 = 30;
 /// How long an incident is listed after its end, in seconds.
 pub(super) const LISTED_S: u64 = 15 * 60;
-/// The maximum time from a revision to its effect on a busy route, in seconds. A rate limit first
-/// uses up its burst.
-const DELAY_MAX_S: u64 = 120;
-/// How long the judge can need to find a regression, in seconds.
-const DETECTION_MAX_S: u64 = 90;
-/// The maximum number of recent revisions that are examined.
-const REVISIONS_MAX: usize = 64;
 
 /// Asks a node for the recent traffic of routes.
 #[derive(Serialize, Deserialize)]
@@ -84,17 +79,12 @@ pub(super) async fn accept(
 ) -> Result<bool, String> {
     let mut incidents = doctor.incidents.lock();
     let mut had_incident = false;
-    for incident in incidents
-        .0
-        .iter_mut()
-        .filter(|incident| incident.row.routes.contains(&route))
-    {
-        incident.is_accepted |= incident.regression.ended_at.is_none();
-        had_incident |= incident.regression.ended_at.is_none();
-        incident
-            .regression
-            .ended_at
-            .get_or_insert(Timestamp::from_secs(Timestamp::now().as_secs()));
+    for incident in &mut incidents.0 {
+        if incident.is_open() && incident.row.routes.contains(&route) {
+            incident.is_accepted = true;
+            incident.regression.ended_at = Some(Timestamp::from_secs(Timestamp::now().as_secs()));
+            had_incident = true;
+        }
     }
 
     if had_incident {
@@ -120,6 +110,24 @@ struct Row {
 }
 
 impl Row {
+    fn without_receivers(routes: Vec<String>) -> Self {
+        Self {
+            routes,
+            receivers: Vec::new(),
+        }
+    }
+
+    /// Returns the share of client errors before `since`, without the receivers. Their steady 4xx
+    /// often come from scanners. Returns `None` if the row has no receivers.
+    fn own_usual_share(&self, traffic: &ClusterTraffic, since: Timestamp) -> Option<f64> {
+        if self.receivers.is_empty() {
+            return None;
+        }
+        let series = Self::without_receivers(self.routes.clone()).add_up(traffic.nodes.values());
+        let before = series.during(Timestamp::EPOCH..since - SLICE).sum();
+        Some(before.bad(Symptom::ClientErrors) as f64 / before.requests().max(1) as f64)
+    }
+
     fn all_routes(&self) -> impl Iterator<Item = &String> {
         self.routes.iter().chain(&self.receivers)
     }
@@ -130,14 +138,12 @@ impl Row {
     ) -> Responses {
         let mut sum = Responses::default();
         for node in nodes {
-            self.routes
-                .iter()
-                .filter_map(|route| node.get(route))
-                .for_each(|series| sum.merge(series));
-            self.receivers
-                .iter()
-                .filter_map(|route| node.get(route))
-                .for_each(|series| sum.merge(&series.with_symptom(Symptom::ClientErrors)));
+            for series in self.routes.iter().filter_map(|route| node.get(route)) {
+                sum.merge(series);
+            }
+            for series in self.receivers.iter().filter_map(|route| node.get(route)) {
+                sum.merge(&series.with_symptom(Symptom::ClientErrors));
+            }
         }
         sum
     }
@@ -152,7 +158,7 @@ struct Incident {
     own_usual: Option<f64>,
     /// The upstream that is slow too, if the regression has another symptom.
     slow_upstream: Option<Arc<str>>,
-    /// What the config says about the policy and the consumer of the failure.
+    /// Details from the config about the policy and the consumer of the failure.
     details: String,
     /// True if the failures come from the route's canary.
     is_of_canary: bool,
@@ -176,11 +182,11 @@ struct Incident {
 #[derive(Debug, Default)]
 pub(super) struct Incidents(Vec<Incident>);
 
-/// What a node has collected to judge its suspects.
+/// The data with which a node judges the routes that it suspects.
 pub(super) struct Evidence {
     suspects: Vec<String>,
-    /// The recent changes with their time and their routes, the newest first.
-    changes: Vec<(u64, Arc<Change>, Vec<String>)>,
+    /// The newest first.
+    changes: Vec<RecentChange>,
     traffic: ClusterTraffic,
 }
 
@@ -205,18 +211,15 @@ pub(super) async fn collect(
     };
 
     // Requests without a route are only of interest if they have just lost it.
-    suspects.retain(|route| {
-        route != OTHERS && (route != NONE || changes.iter().any(|one| one.1.moves_requests()))
-    });
+    let has_moves = changes.iter().any(|recent| recent.change.moves_requests());
+    suspects.retain(|route| route != OTHERS && (route != NONE || has_moves));
     if suspects.is_empty() && watched.is_empty() {
         return None;
     }
 
     let mut asked = watched;
-    for route in suspects
-        .iter()
-        .chain(changes.iter().flat_map(|(.., routes)| routes))
-    {
+    let changed_routes = changes.iter().flat_map(|recent| &recent.routes);
+    for route in suspects.iter().chain(changed_routes) {
         if asked.len() < ROUTES_MAX {
             asked.insert(route.clone());
         }
@@ -234,94 +237,9 @@ pub(super) async fn collect(
     })
 }
 
-/// Returns the newest revisions, each with its time in seconds since the Unix epoch. Those of
-/// controllers are counted separately, so that they hide no other revision.
-fn revisions(past: &Past) -> impl Iterator<Item = (u64, model::Revision)> {
-    let mut counts = [0_usize; 2];
-    past.history.events().filter_map(move |event| {
-        let revision = event.revision?;
-        let count = &mut counts[usize::from(event.is_by_controller())];
-        *count += 1;
-        (*count <= REVISIONS_MAX).then_some((event.at_ms / 1_000, revision))
-    })
-}
-
-/// Returns the recent changes of routes that have requests.
-fn recent_changes(node: &Node, past: &Past, now_s: u64) -> Vec<(u64, Arc<Change>, Vec<String>)> {
-    let from_s = now_s.saturating_sub(DELAY_MAX_S + DETECTION_MAX_S);
-    let used = LazyCell::new(|| {
-        let active: Vec<String> = node
-            .traffic
-            .history()
-            .routes(Timestamp::from_secs(from_s))
-            .map(str::to_owned)
-            .collect();
-        let mut dependencies = Dependencies::new(&past.config, &node.catalog);
-        active
-            .into_iter()
-            .map(|route| (dependencies.objects_of(&route), route))
-            .collect::<Vec<_>>()
-    });
-    let change = |(at_s, revision)| {
-        let change = Change::new(past, revision)?;
-        let routes = used
-            .iter()
-            .filter(|(objects, _)| change.is_among(objects))
-            .map(|(_, route)| route.clone());
-        let routes: Vec<String> = routes.collect();
-        (!routes.is_empty()).then(|| (at_s, Arc::new(change), routes))
-    };
-    revisions(past)
-        .take_while(|(at_s, _)| *at_s >= from_s)
-        .filter_map(change)
-        .collect()
-}
-
-/// True if hardly any of the harmed clients were served between a revision and the regression.
-fn is_just_before(at_s: u64, regression: &Regression, series: &Responses) -> bool {
-    let changed_at = Timestamp::from_secs(at_s);
-    let since = regression.since;
-    let series = regression.harm.select(series);
-    // On a quiet route, the series reaches back to older revisions.
-    let is_known = at_s + DELAY_MAX_S >= since.as_secs()
-        || series
-            .first_slice_at()
-            .is_some_and(|first| first <= changed_at);
-    changed_at <= since + SLICE
-        && is_known
-        && series.during(changed_at + SLICE..since).sum().requests() < 10
-}
-
-/// Returns the newest revision that has come just before the regression of a route, and can have
-/// caused it.
-fn find_change(
-    node: &Node,
-    past: &Past,
-    route: &str,
-    regression: &Regression,
-    series: &Responses,
-) -> Option<Change> {
-    let Regression { harm, since, .. } = regression;
-    let is_limit = harm.failure.policy.is_some() && harm.failure.status == Some(429);
-    let timely = revisions(past).filter(|(at_s, _)| {
-        is_just_before(*at_s, regression, series)
-            || (is_limit && (*at_s..=at_s + DELAY_MAX_S).contains(&since.as_secs()))
-    });
-    let baseline = series.during(Timestamp::EPOCH..*since - SLICE);
-    let mut changes = timely.filter_map(|(_, revision)| Change::new(past, revision));
-    changes.find(|change| {
-        // The revert would delete a route that has served its clients.
-        !(is_limit && change.has_created(route))
-            && change.can_cause(&past.config, &node.catalog, route, harm)
-            && !change.is_excused_by_targets(node, past, harm, [&baseline, series])
-    })
-}
-
 impl Incidents {
     fn open(&self) -> impl Iterator<Item = &Incident> {
-        self.0
-            .iter()
-            .filter(|incident| incident.regression.ended_at.is_none())
+        self.0.iter().filter(|incident| incident.is_open())
     }
 
     /// Returns the open incidents whose traffic is known. Missing traffic would look like a
@@ -336,12 +254,12 @@ impl Incidents {
                 .harmed_nodes
                 .iter()
                 .all(|id| traffic.nodes.contains_key(id));
-            incident.regression.ended_at.is_none()
-                && incident
-                    .row
-                    .all_routes()
-                    .all(|route| traffic.asked.contains(route))
-                && (have_answered || now_s >= incident.measured_s + SILENCE_MAX_S)
+            let was_asked = incident
+                .row
+                .all_routes()
+                .all(|route| traffic.asked.contains(route));
+            let has_waited = now_s >= incident.measured_s + SILENCE_MAX_S;
+            incident.is_open() && was_asked && (have_answered || has_waited)
         })
     }
 
@@ -350,15 +268,11 @@ impl Incidents {
     pub(super) fn watched(&self) -> BTreeSet<String> {
         let mut open: Vec<&Incident> = self.open().collect();
         open.sort_by_key(|incident| incident.measured_s);
+
         let mut watched = BTreeSet::<String>::new();
         for Incident { row, .. } in open {
-            if watched.len()
-                + row
-                    .all_routes()
-                    .filter(|route| !watched.contains(*route))
-                    .count()
-                <= ROUTES_MAX
-            {
+            let added = row.all_routes().filter(|route| !watched.contains(*route));
+            if watched.len() + added.count() <= ROUTES_MAX {
                 watched.extend(row.all_routes().cloned());
             }
         }
@@ -374,29 +288,14 @@ impl Incidents {
         } = evidence;
         let past = member.consensus.past();
         for incident in self.measurable(traffic, now_s) {
-            let regression = &mut incident.regression;
-            regression.update(
-                &incident.row.add_up(traffic.nodes.values()),
-                Timestamp::from_secs(now_s),
-            );
-            // The other consumers still form a good baseline.
-            for route in incident
-                .row
-                .routes
-                .iter()
-                .filter(|_| regression.harm.consumer.is_none())
-            {
-                let end = regression.ended_at.unwrap_or(Timestamp::from_secs(now_s));
-                let times = regression.since - SLICE..end;
-                node.traffic.history().exclude(route, times);
-            }
+            incident.update(node, traffic, Timestamp::from_secs(now_s));
         }
 
         for route in suspects.iter().filter(|route| *route != NONE) {
             self.judge_route(route, traffic, node, &past, now_s);
         }
-        for (at_s, change, routes) in changes {
-            self.judge_change((*at_s, change, routes), evidence, now_s);
+        for recent in changes {
+            self.judge_change(recent, evidence, now_s);
         }
 
         let cluster = member.consensus.cluster().borrow().clone();
@@ -408,6 +307,7 @@ impl Incidents {
         self.find_upstreams_of_steps(|route| steps::called_upstreams(&past.config, route));
     }
 
+    /// Opens an incident if the route has a new regression that is not intended.
     fn judge_route(
         &mut self,
         route: &str,
@@ -416,30 +316,19 @@ impl Incidents {
         past: &Past,
         now_s: u64,
     ) {
-        let row = Row {
-            routes: vec![route.to_owned()],
-            receivers: Vec::new(),
-        };
+        let row = Row::without_receivers(vec![route.to_owned()]);
         let Some((regression, series)) = self.find(&row, traffic, now_s) else {
             return;
         };
 
         // The revert of a repair would lead back to a worse incident.
+        let change = if self.is_repair(&row, &regression) {
+            None
+        } else {
+            find_change(node, past, route, &regression, &series)
+        };
+
         let harm = &regression.harm;
-        let since = regression.since;
-        let follows_worse = self
-            .0
-            .iter()
-            .filter(|known| known.shares_route(&row))
-            .any(|known| {
-                known.harm().symptom < harm.symptom
-                    && known
-                        .regression
-                        .ended_at
-                        .is_some_and(|end| end + 3 * SLICE >= since)
-            });
-        let is_repair = follows_worse && (harm.symptom == Symptom::Slow || harm.share < 0.5);
-        let change = find_change(node, past, route, &regression, &series).filter(|_| !is_repair);
         let spec = past.config.routes.get(route).map(|route| &route.spec);
         let is_problem = match harm.symptom {
             Symptom::Redirects => {
@@ -450,79 +339,91 @@ impl Incidents {
             // A maintenance page answers 503 on purpose.
             _ => regression.has_baseline || spec.is_none_or(|spec| spec.respond.is_none()),
         };
-        if is_problem {
-            self.0
-                .retain(|known| !known.is_open_for(&row, harm) || known.row.routes != row.routes);
-            let details = describe::details(&past.config, &node.catalog, harm, now_s);
-            let canary = spec.and_then(|spec| Some(spec.canary.as_ref()?.upstream.as_str()));
-            let is_of_canary = canary.is_some() && canary == harm.failure.upstream.as_deref();
-            self.0.push(Incident {
-                details,
-                is_of_canary,
-                ..Incident::new(row, regression, change.map(Arc::new))
-            });
+        if !is_problem {
+            return;
         }
+
+        // The new incident replaces milder ones.
+        self.0.retain(|incident| {
+            !incident.is_open_for(&row, harm) || incident.row.routes != row.routes
+        });
+
+        let details = describe::details(&past.config, &node.catalog, harm, now_s);
+        let canary = spec.and_then(|spec| Some(spec.canary.as_ref()?.upstream.as_str()));
+        let is_of_canary = canary.is_some() && canary == harm.failure.upstream.as_deref();
+        self.0.push(Incident {
+            details,
+            is_of_canary,
+            ..Incident::new(row, regression, change.map(Arc::new))
+        });
+    }
+
+    /// True if the regression is mild, and has directly followed a worse incident.
+    fn is_repair(&self, row: &Row, regression: &Regression) -> bool {
+        let Regression { harm, since, .. } = regression;
+        let follows_worse = self.0.iter().any(|incident| {
+            let ended_at = incident.regression.ended_at;
+            incident.shares_route(row)
+                && incident.harm().symptom < harm.symptom
+                && ended_at.is_some_and(|end| end + 3 * SLICE >= *since)
+        });
+        follows_worse && (harm.symptom == Symptom::Slow || harm.share < 0.5)
     }
 
     /// Judges the routes of a change together. This finds requests that have lost their route, and
     /// a lockout of many quiet routes.
-    fn judge_change(
-        &mut self,
-        (at_s, change, routes): (u64, &Arc<Change>, &[String]),
-        evidence: &Evidence,
-        now_s: u64,
-    ) {
-        if self.0.iter().any(|known| {
-            known
-                .change
-                .as_ref()
-                .is_some_and(|own| own.revision == change.revision)
-        }) {
+    fn judge_change(&mut self, recent: &RecentChange, evidence: &Evidence, now_s: u64) {
+        let has_incident = self
+            .0
+            .iter()
+            .filter_map(|incident| incident.change.as_ref())
+            .any(|change| change.revision == recent.change.revision);
+        if has_incident {
             return;
         }
 
-        let Evidence {
-            suspects, traffic, ..
-        } = evidence;
-        // A row must fit into one query, or its incident could never end.
-        let is_free = |route: &&String| {
-            traffic.asked.contains(*route)
-                && !self
-                    .open()
-                    .any(|incident| incident.row.routes.contains(route))
+        let row = self.build_row(recent, evidence);
+        if row.all_routes().count() <= 1 {
+            return;
+        }
+        let Some((regression, series)) = self.find(&row, &evidence.traffic, now_s) else {
+            return;
         };
-        let receivers = suspects
-            .iter()
-            .filter(is_free)
-            .filter(|route| !routes.contains(*route));
-        let receivers = receivers
-            .filter(|_| change.moves_requests())
-            .cloned()
-            .collect();
-        let row = Row {
-            routes: routes.iter().filter(is_free).cloned().collect(),
-            receivers,
-        };
-        if row.all_routes().count() > 1
-            && let Some((regression, series)) = self.find(&row, traffic, now_s)
-            && regression.harm.symptom == Symptom::ClientErrors
-            && regression.harm.consumer.is_none()
-            && is_just_before(at_s, &regression, &series)
-        {
-            // The steady 4xx of the receivers often come from scanners.
-            let own = Row {
-                routes: row.routes.clone(),
-                receivers: Vec::new(),
-            }
-            .add_up(traffic.nodes.values());
-            let own = own.during(Timestamp::EPOCH..regression.since - SLICE).sum();
-            let own_usual = own.bad(Symptom::ClientErrors) as f64 / own.requests().max(1) as f64;
-            let own_usual = (!row.receivers.is_empty()).then_some(own_usual);
+
+        let harm = &regression.harm;
+        let is_lockout = harm.symptom == Symptom::ClientErrors && harm.consumer.is_none();
+        if is_lockout && is_just_before(recent.at_s, &regression, &series) {
+            let own_usual = row.own_usual_share(&evidence.traffic, regression.since);
             self.0.push(Incident {
                 own_usual,
-                ..Incident::new(row, regression, Some(change.clone()))
+                ..Incident::new(row, regression, Some(recent.change.clone()))
             });
         }
+    }
+
+    /// Returns the row of a change, without the routes that have an open incident.
+    fn build_row(&self, recent: &RecentChange, evidence: &Evidence) -> Row {
+        // A row must fit into one query, or its incident could never end.
+        let is_free = |route: &&String| {
+            let has_incident = self
+                .open()
+                .any(|incident| incident.row.routes.contains(route));
+            evidence.traffic.asked.contains(*route) && !has_incident
+        };
+
+        let routes = recent.routes.iter().filter(is_free).cloned().collect();
+        if !recent.change.moves_requests() {
+            return Row::without_receivers(routes);
+        }
+
+        let receivers = evidence
+            .suspects
+            .iter()
+            .filter(is_free)
+            .filter(|route| !recent.routes.contains(*route))
+            .cloned()
+            .collect();
+        Row { routes, receivers }
     }
 
     /// Returns a new regression of a row, and the row's traffic. It must be worse than the row's
@@ -535,37 +436,36 @@ impl Incidents {
     ) -> Option<(Regression, Responses)> {
         // Ended regressions are no part of a baseline. The slice before one can have its first
         // failures.
-        let times = |known: &Regression| Some(known.since - SLICE..known.ended_at?);
-        let related = self.0.iter().filter(|known| known.shares_route(row));
-        let earlier: Vec<Range<Timestamp>> = related
-            .filter_map(|known| times(&known.regression))
+        let earlier: Vec<Range<Timestamp>> = self
+            .0
+            .iter()
+            .filter(|incident| incident.shares_route(row))
+            .map(|incident| &incident.regression)
+            .filter_map(|regression| Some(regression.since - SLICE..regression.ended_at?))
             .collect();
         let series = row.add_up(traffic.nodes.values());
         let regression = Regression::find(&series, Timestamp::from_secs(now_s), &earlier)?;
-        let mut open = self
+
+        let is_worse = self
             .0
             .iter()
-            .filter(|known| known.is_open_for(row, &regression.harm));
-        let is_worse = open.all(|known| regression.harm.symptom < known.regression.harm.symptom);
+            .filter(|incident| incident.is_open_for(row, &regression.harm))
+            .all(|incident| regression.harm.symptom < incident.harm().symptom);
         (is_worse && self.open().count() < ROUTES_MAX).then_some((regression, series))
     }
 
     /// Forgets incidents some time after their end, and those whose routes were deleted since.
     pub(super) fn expire(&mut self, config: &Config, now_s: u64) {
-        self.0.retain(
-            |Incident {
-                 row, regression, ..
-             }| match regression.ended_at {
-                Some(ended_at) => now_s < ended_at.as_secs() + LISTED_S,
-                None => {
-                    !row.receivers.is_empty()
-                        || row
-                            .routes
-                            .iter()
-                            .any(|route| config.routes.get(route.as_str()).is_some())
-                }
-            },
-        );
+        self.0.retain(|incident| {
+            if let Some(ended_at) = incident.regression.ended_at {
+                return now_s < ended_at.as_secs() + LISTED_S;
+            }
+            let Row { routes, receivers } = &incident.row;
+            let has_route = routes
+                .iter()
+                .any(|route| config.routes.get(route.as_str()).is_some());
+            has_route || !receivers.is_empty()
+        });
     }
 }
 
@@ -593,6 +493,10 @@ impl Incident {
         &self.regression.harm
     }
 
+    fn is_open(&self) -> bool {
+        self.regression.ended_at.is_none()
+    }
+
     fn shares_route(&self, row: &Row) -> bool {
         self.row
             .routes
@@ -603,56 +507,23 @@ impl Incident {
     /// True if the incident is open, and includes the clients of this harm.
     fn is_open_for(&self, row: &Row, harm: &Harm) -> bool {
         let consumer = &self.harm().consumer;
-        self.regression.ended_at.is_none()
+        self.is_open()
             && self.shares_route(row)
             && (consumer.is_none() || *consumer == harm.consumer)
     }
 
-    /// Updates the rate of harmed requests. Returns the node that has nearly all of them, if the
-    /// other nodes have enough requests to tell.
-    fn measure(&mut self, traffic: &ClusterTraffic, now_s: u64) -> Option<NodeId> {
-        let harm = &self.regression.harm;
-        let now = Timestamp::from_secs(now_s);
-        let from = self.regression.since.max(now - Duration::from_secs(60));
-        let recent = harm
-            .select(&self.row.add_up(traffic.nodes.values()))
-            .during(from..now);
-        let all = recent.sum();
-        let symptom = harm.symptom;
-        let usual_bad = harm.usual * (all.bad(symptom) + all.good(symptom)) as f64;
-        let seconds = now.since(from).as_secs().max(1);
-        self.harmed_per_s = (all.bad(symptom) as f64 - usual_bad).max(0.0) / seconds as f64;
+    /// Updates the regression, and excludes its time from the baselines of its routes.
+    fn update(&mut self, node: &Node, traffic: &ClusterTraffic, now: Timestamp) {
+        let regression = &mut self.regression;
+        regression.update(&self.row.add_up(traffic.nodes.values()), now);
 
-        let slow = recent.with_symptom(Symptom::Slow);
-        let slowest = slow
-            .failures()
-            .max_by_key(|(_, count)| *count)
-            .filter(|(failure, _)| failure.policy.is_none());
-        let is_slow_too =
-            symptom != Symptom::Slow && all.bad(Symptom::Slow) > all.good(Symptom::Slow);
-        self.slow_upstream = slowest
-            .filter(|_| is_slow_too)
-            .and_then(|(failure, _)| failure.upstream.clone());
-
-        let of_node = |node| {
-            harm.select(&self.row.add_up([node]))
-                .during(from..now)
-                .sum()
-        };
-        let sums: Vec<_> = traffic
-            .nodes
-            .iter()
-            .map(|(id, node)| (*id, of_node(node)))
-            .collect();
-        self.harmed_nodes = sums
-            .iter()
-            .filter(|(_, sum)| sum.bad(symptom) > 0)
-            .map(|(id, _)| *id)
-            .collect();
-        self.measured_s = now_s;
-
-        let (id, own) = sums.into_iter().max_by_key(|(_, sum)| sum.bad(symptom))?;
-        let expected = (all.requests() - own.requests()) * own.bad(symptom) / own.requests().max(1);
-        (expected >= 20 && (all.bad(symptom) - own.bad(symptom)) * 10 <= expected).then_some(id)
+        // The other consumers still form a good baseline.
+        if regression.harm.consumer.is_some() {
+            return;
+        }
+        for route in &self.row.routes {
+            let times = regression.since - SLICE..regression.ended_at.unwrap_or(now);
+            node.traffic.history().exclude(route, times);
+        }
     }
 }

@@ -14,12 +14,14 @@ use crate::settings::Settings;
 /// The settings that should be the same on all nodes, as text.
 pub(super) fn shared(settings: &Settings) -> BTreeMap<String, String> {
     let mut listeners = vec!["proxy".to_owned()];
-    listeners.extend(settings.proxy_tls.map(|_| "proxy_tls".to_owned()));
+    if settings.proxy_tls.is_some() {
+        listeners.push("proxy_tls".to_owned());
+    }
     listeners.extend(settings.tcp.iter().map(|(name, _)| format!("tcp {name}")));
     listeners.sort();
 
     let limits = &settings.limits;
-    let values = [
+    let mut values = vec![
         (
             "trusted_proxies",
             format!("{:?}", settings.options.trusted_proxies),
@@ -41,7 +43,7 @@ pub(super) fn shared(settings: &Settings) -> BTreeMap<String, String> {
         ("data_key_file", settings.data_key.is_some().to_string()),
         ("backup_dir", settings.backup_dir.is_some().to_string()),
     ];
-    let mut values = Vec::from(values);
+
     if settings.announcer.is_some() {
         values.push((
             "takeover_after",
@@ -76,48 +78,59 @@ pub(crate) fn compare(
     now_ms: u64,
     name_of: impl Fn(NodeId) -> String,
 ) -> Vec<FoundProblem> {
-    let known: BTreeSet<&String> = examined
+    let names: BTreeSet<&String> = examined
         .values()
-        .flat_map(|one| one.settings.keys())
+        .flat_map(|report| report.settings.keys())
         .collect();
-    let found = known.into_iter().filter_map(|name| {
-        let mut by_value: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
-        for (id, one) in examined {
-            // A node of another version may not know the setting.
-            if let Some(value) = one.settings.get(name) {
-                by_value.entry(value).or_default().push(*id);
-            }
-        }
-        if by_value.len() < 2 {
-            return None;
-        }
 
-        let groups = by_value.values().map(|ids| {
-            let names: Vec<String> = ids.iter().copied().map(&name_of).collect();
-            format!("node {}", names.join(", "))
-        });
-        let groups = groups.collect::<Vec<_>>().join(" and ");
-        let problem = FoundProblem::new(
-            ProblemKind::SettingsDiffer,
-            name,
-            format!("the setting {name} differs between {groups}"),
-            if name.starts_with("backup_") || name == "data_key_file" {
-                "not affected"
-            } else {
-                "may get different responses from different nodes"
-            },
-            match name.as_str() {
-                "data_key_file" => "give each node a data key, and restart it".to_owned(),
-                _ => format!("set {name} to the same value on all nodes, and restart them"),
-            },
-        );
-        Some(FoundProblem {
-            since_ms: now_ms,
-            nodes: by_value.into_values().flatten().collect(),
-            ..problem
-        })
-    });
-    found.collect()
+    let mut problems = Vec::new();
+    for name in names {
+        let groups = group_by_value(examined, name);
+        if groups.len() > 1 {
+            problems.push(FoundProblem {
+                since_ms: now_ms,
+                nodes: groups.concat(),
+                ..describe(name, &groups, &name_of)
+            });
+        }
+    }
+    problems
+}
+
+/// Groups the nodes that have the same value for the setting `name`.
+fn group_by_value(examined: &BTreeMap<NodeId, CheckReport>, name: &str) -> Vec<Vec<NodeId>> {
+    let mut by_value: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
+    for (id, report) in examined {
+        // A node of another version may not know the setting.
+        if let Some(value) = report.settings.get(name) {
+            by_value.entry(value).or_default().push(*id);
+        }
+    }
+    by_value.into_values().collect()
+}
+
+fn describe(
+    name: &str,
+    groups: &[Vec<NodeId>],
+    name_of: impl Fn(NodeId) -> String,
+) -> FoundProblem {
+    let mut sides = Vec::new();
+    for ids in groups {
+        let nodes: Vec<String> = ids.iter().copied().map(&name_of).collect();
+        sides.push(format!("node {}", nodes.join(", ")));
+    }
+
+    let what = format!("the setting {name} differs between {}", sides.join(" and "));
+    let clients = if name.starts_with("backup_") || name == "data_key_file" {
+        "not affected"
+    } else {
+        "may get different responses from different nodes"
+    };
+    let next = match name {
+        "data_key_file" => "give each node a data key, and restart it".to_owned(),
+        _ => format!("set {name} to the same value on all nodes, and restart them"),
+    };
+    FoundProblem::new(ProblemKind::SettingsDiffer, name, what, clients, next)
 }
 
 #[cfg(test)]

@@ -43,7 +43,8 @@ impl FailingWebhooks {
 
     fn describe(&self, now: Instant) -> Vec<FoundProblem> {
         let mut found = Vec::new();
-        for (name, (since, reason)) in self.0.lock().iter() {
+        let failing = self.0.lock();
+        for (name, (since, reason)) in &*failing {
             let delay = now.saturating_duration_since(*since);
             if delay >= DELAY_MAX {
                 let what = format!(
@@ -81,15 +82,18 @@ fn describe(sink: &SinkState) -> Option<FoundProblem> {
         ..
     } = sink;
     let minutes = delay.as_secs() / 60;
-    let what = match (
-        *delay > DELAY_MAX,
-        sink.dropped_ago.is_some_and(|ago| ago < DROP_REPORT_WINDOW),
-    ) {
-        (false, false) => return None,
-        (true, false) => format!("sink {name} is {minutes} min behind"),
-        (true, true) => format!("sink {name} is {minutes} min behind, and data for it is dropped"),
-        (false, true) => format!("data for sink {name} was dropped in the last 5 minutes"),
+    let is_behind = *delay > DELAY_MAX;
+    let has_dropped = sink.dropped_ago.is_some_and(|ago| ago < DROP_REPORT_WINDOW);
+    let what = if is_behind && has_dropped {
+        format!("sink {name} is {minutes} min behind, and data for it is dropped")
+    } else if is_behind {
+        format!("sink {name} is {minutes} min behind")
+    } else if has_dropped {
+        format!("data for sink {name} was dropped in the last 5 minutes")
+    } else {
+        return None;
     };
+
     let (what, next) = match failure {
         Some(failure) => (
             format!("{what}: {failure}"),

@@ -75,7 +75,7 @@ impl StoredObjects {
         let problems = self.problems.clone();
         let checking = panics::spawn_blocking(move || {
             match panics::catch(|| progress.advance(&catalog, plan.config())) {
-                Ok(found) => *problems.lock() = found,
+                Ok(current) => *problems.lock() = current,
                 Err(panic) => panic.report(panics::Operation::Check),
             }
         });
@@ -91,13 +91,9 @@ impl Progress {
 
     /// Checks the objects that have changed or were refused. Returns all problems of `config`.
     fn advance(&mut self, catalog: &Catalog, config: &Config) -> Vec<FoundProblem> {
-        let last = std::mem::replace(
-            self,
-            Self {
-                revision: config.revision,
-                ..Self::default()
-            },
-        );
+        let last = std::mem::take(self);
+        self.revision = config.revision;
+
         // Certificates are checked together. Alone, one would seem to take hosts from the others.
         let checks_certificates = config
             .certificates
@@ -107,12 +103,11 @@ impl Progress {
         let mut problems = Vec::new();
         let mut change = Change::default();
         for kind in KINDS {
-            // A controller reports on its own objects.
-            for name in config
-                .names(kind)
-                .into_iter()
-                .filter(|name| !name.belongs_to_controller())
-            {
+            for name in config.names(kind) {
+                // A controller reports on its own objects.
+                if name.belongs_to_controller() {
+                    continue;
+                }
                 let Some(stored) = config.get(kind, &name) else {
                     continue;
                 };
@@ -123,6 +118,7 @@ impl Progress {
                 if !is_due {
                     continue;
                 }
+
                 if let Some(usage) = removed::find_stored(kind, &name, &stored.doc) {
                     problems.push(problem(
                         &usage.violation,
@@ -141,18 +137,7 @@ impl Progress {
         }
 
         let violations = admission::stored_violations(catalog, config, &change);
-        let is_incomplete = violations.len() >= VIOLATIONS_MAX;
-        for (kind, name) in change.ops.iter().map(Op::target) {
-            let path = format!("{}.{name}", kind.plural());
-            if is_incomplete
-                || violations
-                    .iter()
-                    .any(|violation| violation.path.starts_with(&path))
-            {
-                self.refused.insert((kind, name.clone()));
-            }
-        }
-
+        self.remember_refused(&change, &violations);
         for violation in &violations {
             let clients =
                 "are served as before, which may differ from what the config seems to say";
@@ -164,6 +149,20 @@ impl Progress {
         }
         problems.truncate(PROBLEMS_MAX);
         problems
+    }
+
+    /// Remembers the objects with violations, or all objects if the list of violations is cut off.
+    fn remember_refused(&mut self, change: &Change, violations: &[Violation]) {
+        let is_incomplete = violations.len() >= VIOLATIONS_MAX;
+        for (kind, name) in change.ops.iter().map(Op::target) {
+            let path = format!("{}.{name}", kind.plural());
+            let has_violation = violations
+                .iter()
+                .any(|violation| violation.path.starts_with(&path));
+            if is_incomplete || has_violation {
+                self.refused.insert((kind, name.clone()));
+            }
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use gateway_proxy::{FailingName, FailingTarget, Gateway, TargetFault};
+use gateway_proxy::{FailingName, FailingTarget, Gateway, Plan, TargetFault};
 use model::{
     Name,
     api::{FoundProblem, ProblemKind},
@@ -42,56 +42,74 @@ fn find(visit: &CheckContext<'_>, is_wanted: fn(&Outage<'_>) -> bool) -> Vec<Fou
     let Ok(plan) = visit.node.with_gateway(Gateway::plan) else {
         return Vec::new();
     };
-    let outages = plan.config().upstreams.keys().filter_map(|name| {
-        let upstream = plan.upstream(name)?;
-        let failing = upstream.failing_targets();
-        if failing.is_empty() {
-            return None;
-        }
-
-        let total = upstream
-            .endpoints
-            .all()
-            .iter()
-            .filter(|endpoint| endpoint.weight > 0)
-            .count();
-        let names = upstream.failing_names();
-        let is_explained = failing
-            .iter()
-            .all(|target| names.iter().any(|name| is_stale(target, name)));
-        (!is_explained).then_some(Outage {
-            upstream: name,
-            failing,
-            total,
-        })
-    });
-    let outages: Vec<Outage<'_>> = outages.filter(is_wanted).take(UPSTREAMS_MAX).collect();
+    let outages: Vec<Outage<'_>> = plan
+        .config()
+        .upstreams
+        .keys()
+        .filter_map(|name| find_outage(&plan, name))
+        .filter(is_wanted)
+        .take(UPSTREAMS_MAX)
+        .collect();
     if outages.is_empty() {
         return Vec::new();
     }
 
     let dependents = Dependents::new(&visit.node.catalog, plan.config());
     let revisions = Revisions::new(visit);
-    let found = outages.iter().map(|outage| {
-        let routes = dependents.routes(&[outage.upstream], &[]);
-        let problem =
-            outage.describe(!routes.is_empty() || dependents.has_tcp_route(outage.upstream));
-        let culprit =
-            revisions.of_targets(outage.upstream, &outage.failing, outage.is_total(), &routes);
-        let past = visit.member.consensus.past();
-        let culprit = culprit
-            .filter(|one| !have_targets_changed(visit.node, &past, outage.upstream, one.revision));
-        let age_ms = u64::try_from(outage.age().as_millis()).unwrap_or(u64::MAX);
-        blame(
-            FoundProblem {
-                routes,
-                since_ms: visit.now_ms.saturating_sub(age_ms),
-                ..problem
-            },
-            culprit,
-        )
-    });
-    found.collect()
+    outages
+        .iter()
+        .map(|outage| diagnose(visit, outage, &dependents, &revisions))
+        .collect()
+}
+
+/// Returns the failing targets of an upstream, unless failing DNS names explain all of them.
+fn find_outage<'p>(plan: &Plan, name: &'p Name) -> Option<Outage<'p>> {
+    let upstream = plan.upstream(name)?;
+    let failing = upstream.failing_targets();
+    if failing.is_empty() {
+        return None;
+    }
+
+    let total = upstream
+        .endpoints
+        .all()
+        .iter()
+        .filter(|endpoint| endpoint.weight > 0)
+        .count();
+    let names = upstream.failing_names();
+    let is_explained = failing
+        .iter()
+        .all(|target| names.iter().any(|name| is_stale(target, name)));
+    (!is_explained).then_some(Outage {
+        upstream: name,
+        failing,
+        total,
+    })
+}
+
+/// Returns the problem of an outage, with its routes and the revision that has caused it.
+fn diagnose(
+    visit: &CheckContext<'_>,
+    outage: &Outage<'_>,
+    dependents: &Dependents<'_>,
+    revisions: &Revisions,
+) -> FoundProblem {
+    let upstream = outage.upstream;
+    let routes = dependents.routes(&[upstream], &[]);
+    let is_used = !routes.is_empty() || dependents.has_tcp_route(upstream);
+
+    let past = visit.member.consensus.past();
+    let culprit = revisions
+        .of_targets(upstream, &outage.failing, outage.is_total(), &routes)
+        .filter(|culprit| !have_targets_changed(visit.node, &past, upstream, culprit.revision));
+
+    let age_ms = u64::try_from(outage.age().as_millis()).unwrap_or(u64::MAX);
+    let problem = FoundProblem {
+        routes,
+        since_ms: visit.now_ms.saturating_sub(age_ms),
+        ..outage.describe(is_used)
+    };
+    blame(problem, culprit)
 }
 
 /// True if the target is an old, dead address of a name that can't be resolved. The name is the
@@ -142,6 +160,7 @@ impl Outage<'_> {
             "{which} of upstream {upstream} {verb} unavailable: {} ({errors})",
             list_names(&labels)
         );
+
         let (clients, is_harmful) = self.describe_effect(is_used);
         let has_expired = failing
             .iter()
@@ -152,6 +171,7 @@ impl Outage<'_> {
             ""
         };
         let next = format!("{advice}gwctl targets --upstream {upstream}");
+
         let problem = FoundProblem::new(ProblemKind::TargetsOut, upstream, what, clients, next);
         if is_harmful || (has_expired && is_used) {
             problem.critical()
@@ -166,13 +186,14 @@ impl Outage<'_> {
         if !is_used {
             ("not affected; no route uses this upstream", false)
         } else if !self.is_total() {
-            match targets().any(|target| target.fails_requests && !target.is_unhealthy) {
-                true => (
-                    "the other targets take the requests; some fail before a target is ejected",
-                    false,
-                ),
-                false => ("not affected; the other targets take the requests", false),
-            }
+            let has_failures =
+                targets().any(|target| target.fails_requests && !target.is_unhealthy);
+            let clients = if has_failures {
+                "the other targets take the requests; some fail before a target is ejected"
+            } else {
+                "not affected; the other targets take the requests"
+            };
+            (clients, false)
         } else if targets().all(|target| target.fault != TargetFault::Response) {
             ("requests fail, because no target accepts connections", true)
         } else if targets().all(|target| target.fails_requests) {

@@ -20,6 +20,8 @@ use crate::{
 
 /// A warning that was known this long before a regression does not explain it.
 const WARNING_AGE_MAX_MS: u64 = 30_000;
+/// The lower bound for rates and shares that would otherwise cause a division by zero.
+const EPSILON: f64 = 0.01;
 
 impl Incidents {
     /// Adds the incidents to the problems that the checks have found. An incident becomes a problem
@@ -27,7 +29,7 @@ impl Incidents {
     pub(in crate::doctor) fn add_to(&mut self, found: &mut Vec<FoundProblem>) {
         let mut by_cause = BTreeMap::<_, Vec<&Incident>>::new();
         for incident in self.0.iter_mut().filter(|incident| !incident.is_accepted) {
-            if incident.regression.ended_at.is_none()
+            if incident.is_open()
                 && let Some(dependency) = incident.find_dependency(found)
             {
                 incident.dependency = Some(dependency.clone());
@@ -37,19 +39,21 @@ impl Incidents {
                 .or_default()
                 .push(incident);
         }
+
         // Open incidents come before ended incidents of the same cause.
         for (((kind, subject), has_ended), mut incidents) in by_cause {
-            incidents.sort_by(|one, other| other.harmed_per_s.total_cmp(&one.harmed_per_s));
+            incidents.sort_by(|left, right| right.harmed_per_s.total_cmp(&left.harmed_per_s));
             incidents.sort_by_key(|incident| incident.has_failed_steps());
             let Some(problem) = describe(&incidents) else {
                 continue;
             };
-            match found
+
+            let listed = found
                 .iter_mut()
-                .find(|known| (known.problem, &known.subject) == (kind, &subject))
-            {
+                .find(|listed| listed.problem == kind && listed.subject == subject);
+            match listed {
                 Some(_) if has_ended => {}
-                Some(known) => *known = problem,
+                Some(listed) => *listed = problem,
                 None => found.push(problem),
             }
         }
@@ -59,18 +63,25 @@ impl Incidents {
 impl Incident {
     /// Returns the problem that explains the incident.
     fn find_dependency<'a>(&self, found: &'a [FoundProblem]) -> Option<&'a FoundProblem> {
-        let explains = |problem: &&FoundProblem| {
-            let is_new = problem.since_ms + WARNING_AGE_MAX_MS >= self.regression.since.as_millis();
-            matches!(self.harm().symptom, Symptom::Errors | Symptom::Slow)
-                // The refusals of a limit are client errors, whatever their status.
-                && problem.problem != ProblemKind::LimitRefuses
-                && (problem.severity == Severity::Critical || is_new)
-                && self.row.routes.iter().all(|route| problem.routes.iter().any(|own| own.as_str() == route))
-        };
+        if !matches!(self.harm().symptom, Symptom::Errors | Symptom::Slow) {
+            return None;
+        }
         found
             .iter()
-            .filter(explains)
+            .filter(|problem| self.is_explained_by(problem))
             .min_by_key(|problem| (problem.severity, problem.problem))
+    }
+
+    fn is_explained_by(&self, problem: &FoundProblem) -> bool {
+        // The refusals of a limit are client errors, whatever their status.
+        if problem.problem == ProblemKind::LimitRefuses {
+            return false;
+        }
+
+        let is_new = problem.since_ms + WARNING_AGE_MAX_MS >= self.regression.since.as_millis();
+        let is_affected = |route: &String| problem.routes.iter().any(|name| name.as_str() == route);
+        (problem.severity == Severity::Critical || is_new)
+            && self.row.routes.iter().all(is_affected)
     }
 
     /// Returns the impact on the incident's own routes.
@@ -87,12 +98,13 @@ impl Incident {
         // sums.
         let own = |share: f64| match *own_usual {
             Some(usual) => {
-                (1.0 - (1.0 - usual) * (1.0 - share) / (1.0 - pooled).max(0.01)).max(0.0)
+                (1.0 - (1.0 - usual) * (1.0 - share) / (1.0 - pooled).max(EPSILON)).max(0.0)
             }
             None => share,
         };
+        let (symptom, _) = describe_symptom(regression.harm.symptom);
         Impact {
-            symptom: describe_symptom(regression.harm.symptom).0,
+            symptom,
             usual: own_usual.unwrap_or(pooled),
             share: own(regression.harm.share),
             peak: own(regression.peak()),
@@ -102,19 +114,23 @@ impl Incident {
 
     /// Returns the kind and the subject of the incident's problem.
     fn cause(&self) -> (ProblemKind, String) {
-        let Harm {
-            consumer, failure, ..
-        } = self.harm();
-        let subject = match (&self.dependency, &self.change, &self.only_node) {
-            (Some(dependency), ..) => return (dependency.problem, dependency.subject.clone()),
-            (_, Some(change), _) => format!("revision {}", change.revision),
-            (.., Some(node)) => format!("node {node}"),
-            _ => match (consumer, &failure.policy, &failure.upstream) {
-                (Some(consumer), ..) => format!("consumer {consumer}"),
-                (_, Some(policy), _) => format!("policy {policy}"),
-                (.., Some(upstream)) => format!("upstream {upstream}"),
-                _ => format!("route {}", self.row.routes.join(", ")),
-            },
+        if let Some(dependency) = &self.dependency {
+            return (dependency.problem, dependency.subject.clone());
+        }
+
+        let harm = self.harm();
+        let subject = if let Some(change) = &self.change {
+            format!("revision {}", change.revision)
+        } else if let Some(node) = &self.only_node {
+            format!("node {node}")
+        } else if let Some(consumer) = &harm.consumer {
+            format!("consumer {consumer}")
+        } else if let Some(policy) = &harm.failure.policy {
+            format!("policy {policy}")
+        } else if let Some(upstream) = &harm.failure.upstream {
+            format!("upstream {upstream}")
+        } else {
+            format!("route {}", self.row.routes.join(", "))
         };
         (ProblemKind::ErrorsUp, subject)
     }
@@ -125,45 +141,16 @@ fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
     let first = *incidents.first()?;
     let mut routes: Vec<Name> = Vec::new();
     for route in incidents.iter().flat_map(|incident| &incident.row.routes) {
-        routes.extend(
-            Name::new(route)
-                .ok()
-                .filter(|route| !routes.contains(route)),
-        );
+        if let Ok(route) = Name::new(route)
+            && !routes.contains(&route)
+        {
+            routes.push(route);
+        }
     }
 
-    let impacts: Vec<Impact> = incidents.iter().map(|incident| incident.impact()).collect();
-    // Each incident counts by its rate of requests.
-    let weight = |one: &Impact| one.harmed_per_s.max(0.01) / (one.peak - one.usual).max(0.01);
-    let mean = |share: fn(&Impact) -> f64| {
-        let sum: f64 = impacts.iter().map(|one| share(one) * weight(one)).sum();
-        sum / impacts.iter().map(weight).sum::<f64>()
-    };
-    let impact = Impact {
-        symptom: impacts.first()?.symptom,
-        usual: mean(|one| one.usual),
-        share: mean(|one| one.share),
-        peak: mean(|one| one.peak),
-        harmed_per_s: impacts.iter().map(|one| one.harmed_per_s).sum(),
-    };
-    let route = routes.first()?;
-    let which = match routes.len() - 1 {
-        0 => route.to_string(),
-        1 => format!("{route} and 1 other route"),
-        others => format!("{route} and {others} other routes"),
-    };
-    let rise = format!(
-        "{which}: {} rose from {} to {}",
-        symptom(first.harm()),
-        percent(impact.usual),
-        percent(impact.peak)
-    );
-    let rise = rise
-        + &first
-            .only_node
-            .as_ref()
-            .map(|node| format!(", only on node {node}"))
-            .unwrap_or_default();
+    let impact = combine_impacts(incidents)?;
+    let (route, other_routes) = routes.split_first()?;
+    let rise = describe_rise(first, route, other_routes.len(), &impact);
     let mut problem = match &first.dependency {
         Some(dependency) => FoundProblem {
             clients: rise,
@@ -174,10 +161,9 @@ fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
 
     // The check of a broken dependency has better evidence about revisions than their time.
     let is_explained = problem.revision.is_some() || problem.severity == Severity::Critical;
-    if let Some(change) = first
-        .change
-        .as_ref()
-        .filter(|change| change.can_revert && !is_explained)
+    if let Some(change) = &first.change
+        && change.can_revert
+        && !is_explained
     {
         if first.dependency.is_some() {
             problem.what += &format!(", just after {}", revision(change));
@@ -189,20 +175,64 @@ fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
     if first.is_of_canary {
         problem.next += &format!(". To return to the stable version: gwctl rollout abort {route}");
     }
-    let regressions = || incidents.iter().map(|incident| &incident.regression);
+
+    let since = incidents
+        .iter()
+        .map(|incident| incident.regression.since)
+        .min()?;
+    let ended_at = incidents
+        .iter()
+        .filter_map(|incident| incident.regression.ended_at)
+        .max();
     Some(FoundProblem {
-        since_ms: regressions()
-            .map(|regression| regression.since)
-            .min()?
-            .as_millis(),
-        ended_ms: regressions()
-            .filter_map(|regression| regression.ended_at)
-            .max()
-            .map(Timestamp::as_millis),
+        since_ms: since.as_millis(),
+        ended_ms: ended_at.map(Timestamp::as_millis),
         routes,
         impact: Some(impact),
         ..problem.critical()
     })
+}
+
+/// Returns the total impact. Each incident counts by its rate of requests.
+fn combine_impacts(incidents: &[&Incident]) -> Option<Impact> {
+    let impacts: Vec<Impact> = incidents.iter().map(|incident| incident.impact()).collect();
+    Some(Impact {
+        symptom: impacts.first()?.symptom,
+        usual: weighted_mean(&impacts, |impact| impact.usual),
+        share: weighted_mean(&impacts, |impact| impact.share),
+        peak: weighted_mean(&impacts, |impact| impact.peak),
+        harmed_per_s: impacts.iter().map(|impact| impact.harmed_per_s).sum(),
+    })
+}
+
+fn weighted_mean(impacts: &[Impact], share: fn(&Impact) -> f64) -> f64 {
+    let mut sum = 0.0;
+    let mut total_weight = 0.0;
+    for impact in impacts {
+        let weight = impact.harmed_per_s.max(EPSILON) / (impact.peak - impact.usual).max(EPSILON);
+        sum += share(impact) * weight;
+        total_weight += weight;
+    }
+    sum / total_weight
+}
+
+/// Returns a sentence such as `shop and 1 other route: errors (500) rose from 0 % to 40 %`.
+fn describe_rise(example: &Incident, route: &Name, other_routes: usize, impact: &Impact) -> String {
+    let routes = match other_routes {
+        0 => route.to_string(),
+        1 => format!("{route} and 1 other route"),
+        count => format!("{route} and {count} other routes"),
+    };
+    let rise = format!(
+        "{routes}: {} rose from {} to {}",
+        symptom(example.harm()),
+        percent(impact.usual),
+        percent(impact.peak)
+    );
+    match &example.only_node {
+        Some(node) => format!("{rise}, only on node {node}"),
+        None => rise,
+    }
 }
 
 /// Describes an incident that no other problem explains.
@@ -213,17 +243,15 @@ fn describe_own(incident: &Incident, route: &Name, rise: &str) -> FoundProblem {
         consumer,
         ..
     } = incident.harm();
-    let source = outliers(incident).unwrap_or_else(|| source(incident));
-    let what = match &incident.change {
-        Some(change) => {
-            format!(
-                "{rise}, just after {}{}",
-                revision(change),
-                outliers(incident).unwrap_or_default()
-            )
-        }
-        None => format!("{rise}{source}. No revision has caused this"),
+    let targets = outliers(incident);
+    let what = if let Some(change) = &incident.change {
+        let targets = targets.unwrap_or_default();
+        format!("{rise}, just after {}{targets}", revision(change))
+    } else {
+        let source = targets.unwrap_or_else(|| source(incident));
+        format!("{rise}{source}. No revision has caused this")
     };
+
     let clients = match symptom {
         Symptom::Errors => "requests fail",
         Symptom::ClientErrors => "requests that succeeded before get a 4xx status",
@@ -239,39 +267,27 @@ fn describe_own(incident: &Incident, route: &Name, rise: &str) -> FoundProblem {
         _ if *symptom == Symptom::Slow => format!("gwctl traffic --route {route} --by target"),
         _ => format!("gwctl requests --route {route}"),
     };
-    let reason = failure
-        .reason
-        .as_deref()
-        .filter(|_| *symptom != Symptom::Slow);
-    let (clients, advice) = match Reason::all()
-        .find(|known| Some(known.as_str()) == reason)
-        .map(Reason::help)
+
+    let mut clients = clients.to_owned();
+    let mut advice = String::new();
+    if *symptom != Symptom::Slow
+        && let Some(name) = failure.reason.as_deref()
+        && let Some(reason) = Reason::all().find(|reason| reason.as_str() == name)
     {
-        Some(help) => (
-            format!("{clients}. {}", help.meaning.trim_end_matches('.')),
-            help.next + " ",
-        ),
-        None => (clients.to_owned(), String::new()),
-    };
+        let help = reason.help();
+        clients = format!("{clients}. {}", help.meaning.trim_end_matches('.'));
+        advice = help.next + " ";
+    }
+
     let next = format!("{next}. {advice}If this is intended: gwctl doctor --accept {route}");
-    FoundProblem::new(
-        ProblemKind::ErrorsUp,
-        incident.cause().1,
-        what,
-        clients,
-        next,
-    )
+    let (_, subject) = incident.cause();
+    FoundProblem::new(ProblemKind::ErrorsUp, subject, what, clients, next)
 }
 
 /// Names the servers of the harm's policy, and the expired keys of its consumer, as the end of a
 /// sentence.
 pub(super) fn details(config: &Config, catalog: &Catalog, harm: &Harm, now_s: u64) -> String {
-    let Some(policy) = harm
-        .failure
-        .policy
-        .as_deref()
-        .and_then(|name| Name::new(name).ok())
-    else {
+    let Some(Ok(policy)) = harm.failure.policy.as_deref().map(Name::new) else {
         return String::new();
     };
 
@@ -280,20 +296,10 @@ pub(super) fn details(config: &Config, catalog: &Catalog, harm: &Harm, now_s: u6
         .iter()
         .filter(|(kind, _)| *kind == Kind::Upstream)
         .map(|(_, name)| format!("upstream {name}"));
-    let spec = config
-        .get(Kind::Policy, &policy)
-        .and_then(|object| serde_json::from_slice::<Value>(&object.doc).ok());
-    let issuer = spec.and_then(|spec| {
-        Some(format!(
-            "provider {}",
-            hide_in_urls(spec.get("issuer")?.as_str()?)
-        ))
-    });
-    let mut names: Vec<String> = upstreams.chain(issuer).collect();
-    if let Some(consumer) = harm
-        .consumer
-        .as_deref()
-        .filter(|_| harm.failure.status == Some(401))
+    let mut names: Vec<String> = upstreams.chain(name_provider(config, &policy)).collect();
+
+    if let Some(consumer) = harm.consumer.as_deref()
+        && harm.failure.status == Some(401)
     {
         let expired = config.keys.iter().filter(|key| {
             key.consumer.as_str() == consumer && key.is_expired(Timestamp::from_secs(now_s))
@@ -306,6 +312,14 @@ pub(super) fn details(config: &Config, catalog: &Catalog, harm: &Harm, now_s: u6
     } else {
         format!(" ({})", list_names(&names))
     }
+}
+
+/// Names the identity provider of a policy, if it has one.
+fn name_provider(config: &Config, policy: &Name) -> Option<String> {
+    let object = config.get(Kind::Policy, policy)?;
+    let spec: Value = serde_json::from_slice(&object.doc).ok()?;
+    let issuer = spec.get("issuer")?.as_str()?;
+    Some(format!("provider {}", hide_in_urls(issuer)))
 }
 
 /// Formats a share from 0 to 1.
@@ -322,15 +336,9 @@ pub(super) fn is_abandoned(reason: Option<&str>) -> bool {
 }
 
 /// Names the bad responses, for example `refusals (401 key_missing)`.
-fn symptom(
-    Harm {
-        symptom,
-        failure: Failure { status, reason, .. },
-        consumer,
-        ..
-    }: &Harm,
-) -> String {
-    let kind = match (symptom, reason) {
+fn symptom(harm: &Harm) -> String {
+    let Failure { status, reason, .. } = &harm.failure;
+    let kind = match (harm.symptom, reason) {
         (Symptom::Slow, _) => return "slow responses".to_owned(),
         _ if is_abandoned(reason.as_deref()) => return "requests that clients abandon".to_owned(),
         (Symptom::Errors, _) => "errors",
@@ -339,7 +347,9 @@ fn symptom(
         (Symptom::Redirects, _) if status.is_none() => "preflights",
         (Symptom::Redirects, _) => "redirects",
     };
-    let consumer = consumer
+
+    let consumer = harm
+        .consumer
         .as_ref()
         .map(|name| format!(" of consumer {name}"))
         .unwrap_or_default();
@@ -352,19 +362,13 @@ fn symptom(
 }
 
 /// Names the targets from which the bad responses come, as the end of a sentence.
-fn outliers(
-    Incident {
-        only_targets,
-        regression,
-        ..
-    }: &Incident,
-) -> Option<String> {
-    let upstream = regression
-        .harm
-        .failure
-        .upstream
-        .as_ref()
-        .filter(|_| !only_targets.is_empty())?;
+fn outliers(incident: &Incident) -> Option<String> {
+    let only_targets = &incident.only_targets;
+    if only_targets.is_empty() {
+        return None;
+    }
+
+    let upstream = incident.harm().failure.upstream.as_ref()?;
     let noun = if only_targets.len() == 1 {
         "target"
     } else {
@@ -377,54 +381,48 @@ fn outliers(
 }
 
 /// Says where the bad responses come from, as the end of a sentence.
-fn source(
-    incident @ Incident {
-        details,
-        slow_upstream,
-        ..
-    }: &Incident,
-) -> String {
-    let Harm {
-        symptom, failure, ..
-    } = incident.harm();
-    let source = match (
-        &failure.policy,
-        &failure.upstream,
-        failure.reason.as_deref(),
-    ) {
-        (Some(policy), ..) => format!(": they come from policy {policy}{details}"),
-        (_, None, _) => String::new(),
-        (_, Some(upstream), _) if *symptom == Symptom::Slow => {
-            format!(": the targets of upstream {upstream} are slow")
-        }
-        (_, Some(upstream), reason) if is_abandoned(reason) => {
-            format!(": targets of upstream {upstream} don't respond in time")
-        }
-        (_, Some(upstream), Some(reason)) if reason == Reason::NoTarget.as_str() => {
-            format!(": upstream {upstream} has no available target")
-        }
-        (_, Some(upstream), Some(reason)) if reason == Reason::Overflow.as_str() => {
-            format!(": upstream {upstream} has reached its `limits`")
-        }
-        (_, Some(upstream), Some(_)) => {
-            format!(": requests to the targets of upstream {upstream} fail")
-        }
-        (_, Some(upstream), None) => format!(": they come from the targets of upstream {upstream}"),
+fn source(incident: &Incident) -> String {
+    let harm = incident.harm();
+    let source = if let Some(policy) = &harm.failure.policy {
+        format!(": they come from policy {policy}{}", incident.details)
+    } else if let Some(upstream) = &harm.failure.upstream {
+        describe_upstream_fault(upstream, harm)
+    } else {
+        String::new()
     };
-    let slow = slow_upstream
-        .as_ref()
-        .map(|upstream| format!(", and the targets of upstream {upstream} are slow"));
-    source + &slow.unwrap_or_default()
+
+    match &incident.slow_upstream {
+        Some(upstream) => format!("{source}, and the targets of upstream {upstream} are slow"),
+        None => source,
+    }
 }
 
-fn revision(
-    Change {
+fn describe_upstream_fault(upstream: &str, harm: &Harm) -> String {
+    if harm.symptom == Symptom::Slow {
+        return format!(": the targets of upstream {upstream} are slow");
+    }
+    let Some(reason) = harm.failure.reason.as_deref() else {
+        return format!(": they come from the targets of upstream {upstream}");
+    };
+
+    if is_abandoned(Some(reason)) {
+        format!(": targets of upstream {upstream} don't respond in time")
+    } else if reason == Reason::NoTarget.as_str() {
+        format!(": upstream {upstream} has no available target")
+    } else if reason == Reason::Overflow.as_str() {
+        format!(": upstream {upstream} has reached its `limits`")
+    } else {
+        format!(": requests to the targets of upstream {upstream} fail")
+    }
+}
+
+fn revision(change: &Change) -> String {
+    let Change {
         revision,
         author,
         message,
         ..
-    }: &Change,
-) -> String {
+    } = change;
     let message = if message.is_empty() {
         String::new()
     } else {

@@ -34,111 +34,108 @@ struct Attempts {
     times: Option<Quantiles>,
 }
 
+impl Attempts {
+    fn from_row(row: Row, symptom: Symptom) -> Option<Self> {
+        let Columns::Part {
+            client_errors,
+            errors,
+            times,
+        } = row.columns
+        else {
+            return None;
+        };
+        let bad = match symptom {
+            Symptom::ClientErrors => client_errors,
+            _ => errors,
+        };
+        Some(Self {
+            target: row.keys.into_iter().next()?,
+            all: row.requests,
+            bad,
+            times,
+        })
+    }
+
+    /// The share of bad attempts, or 0 if they are too few to tell.
+    fn bad_share(&self) -> f64 {
+        if self.bad < BAD_MIN {
+            return 0.0;
+        }
+        self.bad as f64 / self.all as f64
+    }
+
+    /// The median time in microseconds, or 0 if the attempts are too few to tell.
+    fn median_us(&self) -> f64 {
+        match self.times {
+            Some(times) if self.all >= BAD_MIN => times.p50,
+            _ => 0.0,
+        }
+    }
+}
+
 /// Updates the targets of the open incidents from the statistics of all nodes.
 pub(in crate::doctor) async fn find_outliers(doctor: &Doctor, node: &Node, member: &Member) {
-    let since_s = doctor
-        .incidents
-        .lock()
-        .0
-        .iter()
-        .filter(|one| one.needs_outliers())
-        .map(|one| one.regression.since.as_secs())
-        .min();
+    let since_s = {
+        let incidents = doctor.incidents.lock();
+        incidents
+            .open()
+            .filter(|incident| incident.needs_outliers())
+            .map(|incident| incident.regression.since.as_secs())
+            .min()
+    };
     let Some(since_s) = since_s else { return };
 
     let now_s = Timestamp::now().as_secs();
     let times_s = since_s.max(now_s.saturating_sub(COMPARED_S))..now_s + 1;
-    let answers = ask_for(
-        &node.traffic,
-        member,
-        Span::new(times_s, Query::new(By::Target).parts()),
-    )
-    .await
-    .answers;
+    let span = Span::new(times_s, Query::new(By::Target).parts());
+    let answers = ask_for(&node.traffic, member, span).await.answers;
     let mut sum = Sum::default();
     for (_, summary) in summaries(&answers, 0) {
         sum.add("", summary);
     }
-    for incident in doctor
-        .incidents
-        .lock()
-        .0
-        .iter_mut()
-        .filter(|one| one.needs_outliers())
-    {
-        let route = incident.row.routes.first().cloned();
-        let upstream = incident
-            .harm()
-            .failure
-            .upstream
-            .as_deref()
-            .map(str::to_owned);
-        let query = Query {
-            route,
-            upstream,
-            top: usize::MAX,
-            ..Query::new(By::Target)
-        };
-        let Ok(answer) = query.answer(&sum, |_| None) else {
-            continue;
-        };
 
-        let is_late = is_abandoned(incident.harm().failure.reason.as_deref());
-        incident.only_targets = select(
-            answer.rows,
-            if is_late {
-                Symptom::Slow
-            } else {
-                incident.harm().symptom
-            },
-        );
+    let mut incidents = doctor.incidents.lock();
+    for incident in &mut incidents.0 {
+        if incident.needs_outliers() {
+            incident.update_outliers(&sum);
+        }
     }
 }
 
 impl Incident {
+    fn update_outliers(&mut self, sum: &Sum) {
+        let harm = self.harm();
+        let query = Query {
+            route: self.row.routes.first().cloned(),
+            upstream: harm.failure.upstream.as_deref().map(str::to_owned),
+            top: usize::MAX,
+            ..Query::new(By::Target)
+        };
+        let Ok(answer) = query.answer(sum, |_| None) else {
+            return;
+        };
+
+        let is_late = is_abandoned(harm.failure.reason.as_deref());
+        let symptom = if is_late { Symptom::Slow } else { harm.symptom };
+        self.only_targets = select(answer.rows, symptom);
+    }
+
     /// True if the incident may come from some targets. During the recovery, the last result stays.
     fn needs_outliers(&self) -> bool {
-        let regression = &self.regression;
-        regression.ended_at.is_none()
-            && regression.harm.share * 2.0 >= regression.peak()
-            && self.row.routes.len() == 1
-            && self.harm().failure.upstream.is_some()
-            && self.harm().failure.policy.is_none()
-            && self.dependency.is_none()
+        let harm = self.harm();
+        let is_acute = self.is_open() && harm.share * 2.0 >= self.regression.peak();
+        let is_from_upstream = harm.failure.upstream.is_some() && harm.failure.policy.is_none();
+        let is_unexplained_route = self.row.routes.len() == 1 && self.dependency.is_none();
+        is_acute && is_from_upstream && is_unexplained_route
     }
 }
 
 /// Returns the targets that have the symptom, or none if the targets are alike.
 fn select(rows: Vec<Row>, symptom: Symptom) -> Vec<String> {
-    let targets = rows.into_iter().filter_map(
-        |Row {
-             keys,
-             requests,
-             columns,
-             ..
-         }| {
-            let Columns::Part {
-                client_errors,
-                errors,
-                times,
-            } = columns
-            else {
-                return None;
-            };
-            let bad = if symptom == Symptom::ClientErrors {
-                client_errors
-            } else {
-                errors
-            };
-            Some(Attempts {
-                target: keys.into_iter().next()?,
-                all: requests,
-                bad,
-                times,
-            })
-        },
-    );
-    let targets: Vec<Attempts> = targets.collect();
+    let targets: Vec<Attempts> = rows
+        .into_iter()
+        .filter_map(|row| Attempts::from_row(row, symptom))
+        .collect();
     let slow = if symptom == Symptom::Slow {
         find_slow(&targets)
     } else {
@@ -147,7 +144,10 @@ fn select(rows: Vec<Row>, symptom: Symptom) -> Vec<String> {
 
     // A timeout at one target, and a retry at another, also make a response slow.
     let outliers = slow.or_else(|| find_failing(&targets)).unwrap_or_default();
-    let mut names: Vec<String> = outliers.iter().map(|one| one.target.clone()).collect();
+    let mut names: Vec<String> = outliers
+        .iter()
+        .map(|attempts| attempts.target.clone())
+        .collect();
     names.sort_unstable();
     names
 }
@@ -155,42 +155,32 @@ fn select(rows: Vec<Row>, symptom: Symptom) -> Vec<String> {
 /// Splits the targets into those whose `badness` is over half of the highest, and the others.
 fn split(targets: &[Attempts], badness: fn(&Attempts) -> f64) -> (Vec<&Attempts>, Vec<&Attempts>) {
     let highest = targets.iter().map(badness).fold(0.0, f64::max);
-    targets.iter().partition(|one| badness(one) * 2.0 > highest)
+    targets
+        .iter()
+        .partition(|attempts| badness(attempts) * 2.0 > highest)
 }
 
 fn find_failing(targets: &[Attempts]) -> Option<Vec<&Attempts>> {
-    let (failing, others) = split(targets, |one| {
-        if one.bad < BAD_MIN {
-            0.0
-        } else {
-            one.bad as f64 / one.all as f64
-        }
-    });
-    let add_up = |group: &[&Attempts]| {
-        group.iter().fold((0.0, 0.0), |(bad, all), one| {
-            (bad + one.bad as f64, all + one.all as f64)
-        })
-    };
-    let (bad, all) = add_up(&failing);
-    let (others_bad, others_all) = add_up(&others);
+    let (failing, others) = split(targets, Attempts::bad_share);
+    let bad: f64 = failing.iter().map(|attempts| attempts.bad as f64).sum();
+    let all: f64 = failing.iter().map(|attempts| attempts.all as f64).sum();
+    let others_bad: f64 = others.iter().map(|attempts| attempts.bad as f64).sum();
+    let others_all: f64 = others.iter().map(|attempts| attempts.all as f64).sum();
+
     let expected = others_all * bad / f64::max(all, 1.0);
     (expected >= EXPECTED_MIN && others_bad * 10.0 <= expected).then_some(failing)
 }
 
 fn find_slow(targets: &[Attempts]) -> Option<Vec<&Attempts>> {
-    let median = |one: &Attempts| {
-        one.times
-            .filter(|_| one.all >= BAD_MIN)
-            .map_or(0.0, |times| times.p50)
-    };
-    let (slow, others) = split(targets, median);
+    let (slow, others) = split(targets, Attempts::median_us);
     let usual = others
         .iter()
-        .filter(|one| one.all >= BAD_MIN)
-        .filter_map(|one| Some(one.times?.p95))
+        .filter(|attempts| attempts.all >= BAD_MIN)
+        .filter_map(|attempts| Some(attempts.times?.p95))
         .reduce(f64::max)?;
     let limit = f64::max(2.0 * usual, usual + SLOWER_US);
-    (!slow.is_empty() && slow.iter().all(|one| median(one) > limit)).then_some(slow)
+    let are_all_slower = slow.iter().all(|attempts| attempts.median_us() > limit);
+    (!slow.is_empty() && are_all_slower).then_some(slow)
 }
 
 #[cfg(test)]

@@ -29,11 +29,8 @@ impl Incidents {
         for index in 0..self.0.len() {
             let incident = &self.0[index];
             if let [route] = &incident.row.routes[..]
-                && incident.regression.ended_at.is_none()
-                && incident.harm().symptom != Symptom::ClientErrors
-                && incident.harm().failure.upstream.is_none()
-                && incident.harm().failure.policy.is_none()
-                && (incident.harm().failure.reason.is_none() || incident.has_failed_steps())
+                && incident.is_open()
+                && incident.may_come_from_step()
             {
                 let upstream = self.choose_upstream(incident, &called(route));
                 self.0[index].regression.harm.failure.upstream = upstream.map(Into::into);
@@ -62,6 +59,14 @@ impl Incidents {
 }
 
 impl Incident {
+    /// True if the bad responses have no known source, and a step can have caused them.
+    fn may_come_from_step(&self) -> bool {
+        let failure = &self.harm().failure;
+        let has_source = failure.upstream.is_some() || failure.policy.is_some();
+        let has_other_reason = failure.reason.is_some() && !self.has_failed_steps();
+        self.harm().symptom != Symptom::ClientErrors && !has_source && !has_other_reason
+    }
+
     /// True if most bad responses come from a failed step. They don't say why it has failed.
     pub(super) fn has_failed_steps(&self) -> bool {
         self.harm().failure.reason.as_deref() == Some(Reason::StepFailed.as_str())

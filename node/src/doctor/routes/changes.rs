@@ -1,0 +1,136 @@
+//! Finds the recent revisions that may have caused a regression.
+
+use std::{cell::LazyCell, sync::Arc};
+
+use base::clock::Timestamp;
+use model::{Dependencies, Kind, Name, Revision};
+use raft::Past;
+use traffic::{Regression, Responses, SLICE};
+
+use crate::{blame::Change, node::Node};
+
+/// The maximum time from a revision to its effect on a busy route, in seconds. A rate limit first
+/// uses up its burst.
+const DELAY_MAX_S: u64 = 120;
+/// How long the judge can need to find a regression, in seconds.
+const DETECTION_MAX_S: u64 = 90;
+/// The maximum number of recent revisions that are examined.
+const REVISIONS_MAX: usize = 64;
+/// This many requests between a revision and a regression show that the revision has worked.
+const SERVED_MIN: u64 = 10;
+
+/// A recent change of routes that have requests.
+pub(super) struct RecentChange {
+    /// The time of the revision, in seconds since the Unix epoch.
+    pub(super) at_s: u64,
+    pub(super) change: Arc<Change>,
+    pub(super) routes: Vec<String>,
+}
+
+/// A route with recent requests, and the objects that it uses.
+struct ActiveRoute {
+    name: String,
+    objects: Vec<(Kind, Name)>,
+}
+
+/// Returns the newest revisions, each with its time in seconds since the Unix epoch. Revisions of
+/// controllers are counted separately, so that they hide no other revision.
+fn revisions(past: &Past) -> impl Iterator<Item = (u64, Revision)> {
+    let mut by_controllers = 0_usize;
+    let mut by_admins = 0_usize;
+    past.history.events().filter_map(move |event| {
+        let revision = event.revision?;
+        let count = if event.is_by_controller() {
+            &mut by_controllers
+        } else {
+            &mut by_admins
+        };
+        *count += 1;
+        (*count <= REVISIONS_MAX).then_some((event.at_ms / 1_000, revision))
+    })
+}
+
+/// Returns the recent changes, the newest first.
+pub(super) fn recent_changes(node: &Node, past: &Past, now_s: u64) -> Vec<RecentChange> {
+    let from_s = now_s.saturating_sub(DELAY_MAX_S + DETECTION_MAX_S);
+    let active = LazyCell::new(|| active_routes(node, past, from_s));
+
+    let mut changes = Vec::new();
+    for (at_s, revision) in revisions(past).take_while(|(at_s, _)| *at_s >= from_s) {
+        let Some(change) = Change::new(past, revision) else {
+            continue;
+        };
+        let routes: Vec<String> = active
+            .iter()
+            .filter(|route| change.is_among(&route.objects))
+            .map(|route| route.name.clone())
+            .collect();
+        if !routes.is_empty() {
+            changes.push(RecentChange {
+                at_s,
+                change: Arc::new(change),
+                routes,
+            });
+        }
+    }
+    changes
+}
+
+fn active_routes(node: &Node, past: &Past, from_s: u64) -> Vec<ActiveRoute> {
+    let names: Vec<String> = node
+        .traffic
+        .history()
+        .routes(Timestamp::from_secs(from_s))
+        .map(str::to_owned)
+        .collect();
+
+    let mut dependencies = Dependencies::new(&past.config, &node.catalog);
+    names
+        .into_iter()
+        .map(|name| ActiveRoute {
+            objects: dependencies.objects_of(&name),
+            name,
+        })
+        .collect()
+}
+
+/// True if hardly any of the harmed clients were served between a revision and the regression.
+pub(super) fn is_just_before(at_s: u64, regression: &Regression, series: &Responses) -> bool {
+    let changed_at = Timestamp::from_secs(at_s);
+    let since = regression.since;
+    let series = regression.harm.select(series);
+    // On a quiet route, the series reaches back to older revisions.
+    let is_known = at_s + DELAY_MAX_S >= since.as_secs()
+        || series
+            .first_slice_at()
+            .is_some_and(|first| first <= changed_at);
+    changed_at <= since + SLICE
+        && is_known
+        && series.during(changed_at + SLICE..since).sum().requests() < SERVED_MIN
+}
+
+/// Returns the newest revision that has come just before the regression of a route, and can have
+/// caused it.
+pub(super) fn find_change(
+    node: &Node,
+    past: &Past,
+    route: &str,
+    regression: &Regression,
+    series: &Responses,
+) -> Option<Change> {
+    let Regression { harm, since, .. } = regression;
+    let is_limit = harm.failure.policy.is_some() && harm.failure.status == Some(429);
+    let timely = revisions(past).filter(|(at_s, _)| {
+        is_just_before(*at_s, regression, series)
+            || (is_limit && (*at_s..=at_s + DELAY_MAX_S).contains(&since.as_secs()))
+    });
+
+    let baseline = series.during(Timestamp::EPOCH..*since - SLICE);
+    let mut changes = timely.filter_map(|(_, revision)| Change::new(past, revision));
+    changes.find(|change| {
+        // The revert would delete a route that has served its clients.
+        !(is_limit && change.has_created(route))
+            && change.can_cause(&past.config, &node.catalog, route, harm)
+            && !change.is_excused_by_targets(node, past, harm, [&baseline, series])
+    })
+}
