@@ -242,7 +242,7 @@ impl Doctor {
             measuring,
             self.stored.refresh(node)
         );
-        let visit = CheckContext {
+        let context = CheckContext {
             doctor: self,
             node,
             member,
@@ -251,8 +251,8 @@ impl Doctor {
             now_ms: Timestamp::now().as_millis(),
         };
 
-        let found = CHECKS.iter().flat_map(|check| check(&visit)).collect();
-        let problems = self.remember(found, member.identity.node_id, visit.now_ms);
+        let problems = CHECKS.iter().flat_map(|check| check(&context)).collect();
+        let problems = self.remember(problems, member.identity.node_id, context.now_ms);
         CheckReport {
             problems,
             settings: settings::shared(&node.settings),
@@ -261,22 +261,27 @@ impl Doctor {
 
     /// Adds the first-seen time to each problem, adds the incidents and ended outages, and updates
     /// the metrics.
-    fn remember(&self, mut found: Vec<FoundProblem>, me: NodeId, now_ms: u64) -> Vec<FoundProblem> {
+    fn remember(
+        &self,
+        mut problems: Vec<FoundProblem>,
+        me: NodeId,
+        now_ms: u64,
+    ) -> Vec<FoundProblem> {
         let mut since = self.since_ms.lock();
-        since.retain(|(kind, subject), _| is_listed(&found, *kind, subject));
-        for problem in &mut found {
+        since.retain(|(kind, subject), _| is_listed(&problems, *kind, subject));
+        for problem in &mut problems {
             let key = (problem.problem, problem.subject.clone());
             problem.since_ms = *since.entry(key).or_insert(now_ms);
         }
 
-        self.incidents.lock().add_to(&mut found);
-        self.outages.lock().add_to(&mut found);
-        self.update_metrics(&found);
+        self.incidents.lock().add_to(&mut problems);
+        self.outages.lock().add_to(&mut problems);
+        self.update_metrics(&problems);
 
-        for problem in &mut found {
+        for problem in &mut problems {
             problem.nodes = vec![me];
         }
-        found
+        problems
     }
 
     fn update_metrics(&self, problems: &[FoundProblem]) {

@@ -4,15 +4,15 @@ use model::api::{FoundProblem, ProblemKind};
 
 use super::CheckContext;
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let Some(folder) = &visit.node.settings.backup_dir else {
+pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let Some(folder) = &context.node.settings.backup_dir else {
         return Vec::new();
     };
-    let Some(reason) = visit.node.backups.failure() else {
+    let Some(reason) = context.node.backups.failure() else {
         return Vec::new();
     };
 
-    let name = visit.member.name_of(visit.member.identity.node_id);
+    let name = context.member.name_of(context.member.identity.node_id);
     vec![FoundProblem::new(
         ProblemKind::BackupFailed,
         &name,

@@ -8,16 +8,16 @@ use model::{
 
 use super::CheckContext;
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let config = visit.node.config.borrow().clone();
+pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let config = context.node.config.borrow().clone();
     let mut problems: Vec<FoundProblem> = config
         .canaries
         .iter()
         .filter_map(|(route, progress)| describe_failure(&config, route, progress))
         .collect();
 
-    if visit.member.leading_term().is_some() {
-        let waiting = visit.doctor.waiting_canaries.lock();
+    if context.member.leading_term().is_some() {
+        let waiting = context.doctor.waiting_canaries.lock();
         problems.extend_from_slice(&waiting);
     }
     problems

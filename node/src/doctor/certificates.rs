@@ -23,23 +23,23 @@ const LOST_HOST_S: u64 = 300;
 /// The maximum number of certificates that are reported.
 const REPORTED_MAX: usize = 20;
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let now_s = visit.now_ms / 1_000;
-    let config = visit.member.consensus.config().borrow().clone();
-    let mut expiring = visit.doctor.expiries.lock().expiring(&config, now_s);
+pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let now_s = context.now_ms / 1_000;
+    let config = context.member.consensus.config().borrow().clone();
+    let mut expiring = context.doctor.expiries.lock().expiring(&config, now_s);
     expiring.sort_by_key(|(_, days_left)| *days_left);
 
-    let cluster = visit.member.consensus.cluster().borrow().clone();
-    let plan = visit.node.with_gateway(Gateway::plan).ok();
+    let cluster = context.member.consensus.cluster().borrow().clone();
+    let plan = context.node.with_gateway(Gateway::plan).ok();
     let lost_hosts = plan.iter().flat_map(|plan| find_lost_hosts(plan, now_s));
     let failed_orders = cluster.orders.pending.keys().filter_map(|name| {
-        let problem = check_order(visit, &config, &cluster, name)?;
+        let problem = check_order(context, &config, &cluster, name)?;
         Some((name, problem))
     });
     let mut failed: BTreeMap<&Name, FoundProblem> =
         lost_hosts.chain(failed_orders).take(REPORTED_MAX).collect();
 
-    for (name, problem) in plan.iter().flat_map(|plan| find_refused(visit, plan)) {
+    for (name, problem) in plan.iter().flat_map(|plan| find_refused(context, plan)) {
         // The expiry is the better explanation, and is reported below.
         let has_expired = expiring
             .iter()
@@ -52,7 +52,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let expiries = expiring
         .into_iter()
         .filter(|(name, _)| !failed.contains_key(name))
-        .map(|(name, days_left)| report_expiry(visit, &name, days_left));
+        .map(|(name, days_left)| report_expiry(context, &name, days_left));
     let mut problems: Vec<FoundProblem> = failed
         .values()
         .cloned()
@@ -65,7 +65,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         .flat_map(|plan| plan.crls())
         .filter_map(|(name, lists)| describe_crls(name, lists, now_s));
     problems.extend(crls.take(REPORTED_MAX));
-    problems.extend(check_node_certificate(visit));
+    problems.extend(check_node_certificate(context));
     problems
 }
 
@@ -89,12 +89,12 @@ fn find_lost_hosts(plan: &Plan, now_s: u64) -> impl Iterator<Item = (&Name, Foun
 
 /// Returns a problem if the ACME order of this certificate has failed.
 fn check_order(
-    visit: &CheckContext<'_>,
+    context: &CheckContext<'_>,
     config: &Config,
     cluster: &Cluster,
     name: &Name,
 ) -> Option<FoundProblem> {
-    let now_s = visit.now_ms / 1_000;
+    let now_s = context.now_ms / 1_000;
     let target = acme::Target::find(config, name)?;
     let error = target.order(&cluster.orders)?.error?;
     let wait_s = target.wait_s(&cluster.orders, now_s);
@@ -105,22 +105,22 @@ fn check_order(
     if is_valid {
         Some(problem)
     } else {
-        Some(add_harm(visit, name, problem))
+        Some(add_harm(context, name, problem))
     }
 }
 
-fn report_expiry(visit: &CheckContext<'_>, name: &Name, days_left: i64) -> FoundProblem {
+fn report_expiry(context: &CheckContext<'_>, name: &Name, days_left: i64) -> FoundProblem {
     let problem = describe(name.as_str(), days_left);
     if days_left < 0 {
-        add_harm(visit, name, problem)
+        add_harm(context, name, problem)
     } else {
         problem
     }
 }
 
-fn check_node_certificate(visit: &CheckContext<'_>) -> Option<FoundProblem> {
-    let expires_ms = visit.member.identity.certificate_expires_at_ms();
-    if expires_ms >= visit.now_ms + NODE_EXPIRY_WARNING_MS {
+fn check_node_certificate(context: &CheckContext<'_>) -> Option<FoundProblem> {
+    let expires_ms = context.member.identity.certificate_expires_at_ms();
+    if expires_ms >= context.now_ms + NODE_EXPIRY_WARNING_MS {
         return None;
     }
     Some(FoundProblem::new(
@@ -134,9 +134,12 @@ fn check_node_certificate(visit: &CheckContext<'_>) -> Option<FoundProblem> {
 
 /// Finds the certificates whose handshakes fail, or whose chain has a fault. Any client can make
 /// handshakes fail, so that is critical only if they worked before a change.
-fn find_refused<'p>(visit: &CheckContext<'_>, plan: &'p Plan) -> BTreeMap<&'p Name, FoundProblem> {
-    let now_s = visit.now_ms / 1_000;
-    let mut found = BTreeMap::new();
+fn find_refused<'p>(
+    context: &CheckContext<'_>,
+    plan: &'p Plan,
+) -> BTreeMap<&'p Name, FoundProblem> {
+    let now_s = context.now_ms / 1_000;
+    let mut problems = BTreeMap::new();
     for served in plan.certificates() {
         let name = &served.name;
         let now = Timestamp::from_secs(now_s);
@@ -162,21 +165,21 @@ fn find_refused<'p>(visit: &CheckContext<'_>, plan: &'p Plan) -> BTreeMap<&'p Na
             "can't connect with TLS",
             next,
         );
-        let mut problem = add_harm(visit, name, problem);
+        let mut problem = add_harm(context, name, problem);
         if !is_regression {
             problem.severity = Severity::Warning;
         }
-        found.insert(name, problem);
-        if found.len() == REPORTED_MAX {
+        problems.insert(name, problem);
+        if problems.len() == REPORTED_MAX {
             break;
         }
     }
-    found
+    problems
 }
 
 /// Adds the routes to the problem of an invalid certificate, and makes it critical if it is in use.
-fn add_harm(visit: &CheckContext<'_>, name: &Name, mut problem: FoundProblem) -> FoundProblem {
-    let Ok(plan) = visit.node.with_gateway(Gateway::plan) else {
+fn add_harm(context: &CheckContext<'_>, name: &Name, mut problem: FoundProblem) -> FoundProblem {
+    let Ok(plan) = context.node.with_gateway(Gateway::plan) else {
         return problem;
     };
     let config = plan.config();
@@ -206,7 +209,7 @@ fn add_harm(visit: &CheckContext<'_>, name: &Name, mut problem: FoundProblem) ->
         }
     }
     if !upstreams.is_empty() {
-        routes.extend(Dependents::new(&visit.node.catalog, config).routes(&upstreams, &[]));
+        routes.extend(Dependents::new(&context.node.catalog, config).routes(&upstreams, &[]));
         routes.sort();
         routes.dedup();
     }

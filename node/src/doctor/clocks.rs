@@ -5,10 +5,10 @@ use model::api::{FoundProblem, ProblemKind};
 use super::CheckContext;
 use crate::tasks::clocks::OFFSET_MAX_MS;
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let me = visit.member.identity.node_id;
-    let voters = visit.member.consensus.status().voters;
-    let offsets = visit.node.clocks.borrow().offsets.clone();
+pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let me = context.member.identity.node_id;
+    let voters = context.member.consensus.status().voters;
+    let offsets = context.node.clocks.borrow().offsets.clone();
     let offsets_ms: Vec<i64> = voters
         .iter()
         .filter_map(|id| offsets.get(id).copied())
@@ -18,7 +18,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     };
 
     let word = if behind_ms > 0 { "behind" } else { "ahead of" };
-    let name = visit.member.name_of(me);
+    let name = context.member.name_of(me);
     let seconds = behind_ms.unsigned_abs() / 1_000;
     vec![FoundProblem::new(
         ProblemKind::ClockOff,

@@ -46,11 +46,11 @@ pub(super) fn track_lag(doctor: &Doctor, node: &Node, member: &Member) -> Option
         .map(|_| newest)
 }
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let newest = track_lag(visit.doctor, visit.node, visit.member);
-    let installed = *visit.node.installed.borrow();
+pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let newest = track_lag(context.doctor, context.node, context.member);
+    let installed = *context.node.installed.borrow();
 
-    let (what, next) = match (panic_location(visit.node), newest) {
+    let (what, next) = match (panic_location(context.node), newest) {
         (Some(location), _) => (
             format!(
                 "the node serves clients with revision {installed}, because installing a newer \
@@ -83,8 +83,8 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
 }
 
 /// Reports the errors of the files that `gwnode serve` follows.
-pub(super) fn check_served_files(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let served = visit.node.served.lock();
+pub(super) fn check_served_files(context: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let served = context.node.served.lock();
     let Served { name, errors, .. } = &*served;
     let Some(first) = errors.first() else {
         return Vec::new();

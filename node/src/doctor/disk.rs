@@ -95,13 +95,13 @@ fn find_faults(member: &Member, has_quorum: bool) -> Vec<FoundProblem> {
     problems
 }
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let data = &visit.node.settings.data;
-    let mut found = find_faults(visit.member, visit.has_quorum());
-    if let Some(Space { free, total }) = visit.space
+pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let data = &context.node.settings.data;
+    let mut problems = find_faults(context.member, context.has_quorum());
+    if let Some(Space { free, total }) = context.space
         && is_full(free, total)
     {
-        found.push(FoundProblem::new(
+        problems.push(FoundProblem::new(
             ProblemKind::DiskFull,
             "",
             format!(
@@ -116,11 +116,11 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         ));
     }
 
-    let window = visit.doctor.syncs.lock();
-    if window.is_slow(visit.member.consensus.syncs())
-        || visit.member.consensus.disk_delay() >= DELAY_MAX
+    let window = context.doctor.syncs.lock();
+    if window.is_slow(context.member.consensus.syncs())
+        || context.member.consensus.disk_delay() >= DELAY_MAX
     {
-        found.push(FoundProblem::new(
+        problems.push(FoundProblem::new(
             ProblemKind::DiskSlow,
             "",
             "at least 1 % of the writes to the disk take over 100 ms",
@@ -128,7 +128,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
             "use a faster disk for the data directory, or one that other programs don't use",
         ));
     }
-    found
+    problems
 }
 
 #[cfg(test)]

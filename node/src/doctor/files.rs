@@ -4,9 +4,9 @@ use model::api::{FoundProblem, ProblemKind};
 
 use super::CheckContext;
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let wanted = visit.node.settings.limits.connections_max;
-    let possible = visit.node.descriptors.clients_max;
+pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let wanted = context.node.settings.limits.connections_max;
+    let possible = context.node.descriptors.clients_max;
     if possible >= wanted {
         return Vec::new();
     }

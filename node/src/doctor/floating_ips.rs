@@ -17,19 +17,19 @@ const SILENT: (&str, &str) = (
     "start that node with the setting `announcer`, and allow UDP to the peer port",
 );
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let config = visit.node.config.borrow().clone();
+pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let config = context.node.config.borrow().clone();
     config
         .floating_ips
         .iter()
-        .filter_map(|(name, entry)| check_holder(visit, name, entry.spec.ip))
+        .filter_map(|(name, entry)| check_holder(context, name, entry.spec.ip))
         .collect()
 }
 
 /// Returns a problem if no node can hold the address, or another machine answers for it.
-fn check_holder(visit: &CheckContext<'_>, name: &Name, ip: IpAddr) -> Option<FoundProblem> {
+fn check_holder(context: &CheckContext<'_>, name: &Name, ip: IpAddr) -> Option<FoundProblem> {
     let kind = ProblemKind::FloatingIpDown;
-    match visit.node.floating.trouble(ip)? {
+    match context.node.floating.trouble(ip)? {
         Trouble::Conflict(mac) => {
             let what = describe_conflict(name, ip, mac);
             let clients = "their connections to this address may reach that machine";
@@ -51,7 +51,7 @@ fn check_holder(visit: &CheckContext<'_>, name: &Name, ip: IpAddr) -> Option<Fou
 
             let mut reasons = Vec::new();
             for (id, obstacle) in &obstacles {
-                let node = visit.member.name_of(NodeId(*id));
+                let node = context.member.name_of(NodeId(*id));
                 let (reason, _) = describe(*obstacle);
                 reasons.push(format!("{node} ({reason})"));
             }
@@ -70,28 +70,28 @@ fn describe_conflict(name: &Name, ip: IpAddr, mac: [u8; 6]) -> String {
 }
 
 /// Checks the addresses that this node holds.
-pub(super) fn check_standbys(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let config = visit.node.config.borrow().clone();
-    let me = visit.member.identity.node_id;
-    let peers = member::others(&visit.member.consensus.cluster().borrow(), me);
-    let held = visit.node.floating.held_by(me);
+pub(super) fn check_standbys(context: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let config = context.node.config.borrow().clone();
+    let me = context.member.identity.node_id;
+    let peers = member::others(&context.member.consensus.cluster().borrow(), me);
+    let held = context.node.floating.held_by(me);
 
     config
         .floating_ips
         .iter()
         .filter(|(_, entry)| held.contains(&entry.spec.ip))
-        .filter_map(|(name, entry)| check_standby(visit, name, entry.spec.ip, &peers))
+        .filter_map(|(name, entry)| check_standby(context, name, entry.spec.ip, &peers))
         .collect()
 }
 
 /// Returns a problem if no peer can take over the address, or a peer can't reach its targets.
 fn check_standby(
-    visit: &CheckContext<'_>,
+    context: &CheckContext<'_>,
     name: &Name,
     ip: IpAddr,
     peers: &[NodeId],
 ) -> Option<FoundProblem> {
-    let obstacles = visit.node.floating.machine.lock().as_ref()?.obstacles(ip);
+    let obstacles = context.node.floating.machine.lock().as_ref()?.obstacles(ip);
     let has_standby = obstacles.values().any(Option::is_none);
 
     let mut reasons = Vec::new();
@@ -103,7 +103,7 @@ fn check_standby(
             None if !has_standby => SILENT,
             _ => continue,
         };
-        reasons.push(format!("{} ({reason})", visit.member.name_of(*id)));
+        reasons.push(format!("{} ({reason})", context.member.name_of(*id)));
         first_step.get_or_insert(step);
     }
     let next = first_step?;

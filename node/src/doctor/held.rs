@@ -11,8 +11,8 @@ use super::{CheckContext, list_names};
 /// The maximum number of upstreams that are reported.
 const UPSTREAMS_MAX: usize = 50;
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let Ok(plan) = visit.node.with_gateway(Gateway::plan) else {
+pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let Ok(plan) = context.node.with_gateway(Gateway::plan) else {
         return Vec::new();
     };
     plan.config()

@@ -14,14 +14,14 @@ use super::CheckContext;
 /// An eviction is reported for this long.
 const REPORTED_FOR: Duration = Duration::from_mins(10);
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let evictions = visit.member.limits.limiter.evictions();
-    let config = visit.node.config.borrow().clone();
-    let keys = visit.node.settings.rate_limit_keys;
+pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let evictions = context.member.limits.limiter.evictions();
+    let config = context.node.config.borrow().clone();
+    let keys = context.node.settings.rate_limit_keys;
     let evicting = describe_evictions(evictions, &config, keys, Timestamp::now());
     let mut problems = Vec::from_iter(evicting);
 
-    if visit.member.consensus.usage().borrow().is_full() {
+    if context.member.consensus.usage().borrow().is_full() {
         problems.push(FoundProblem::new(
             ProblemKind::LimitKeysFull,
             "quotas",

@@ -31,9 +31,9 @@ static BLOCKED_AFTER: LazyLock<Duration> = LazyLock::new(|| {
     Duration::from_secs(15)
 });
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let member = visit.member;
-    let followers = visit.followers.as_ref();
+pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let member = context.member;
+    let followers = context.followers.as_ref();
     let me = member.identity.node_id;
     if member.consensus.was_removed_itself() {
         let what = format!(
@@ -54,7 +54,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let is_reached =
         |id: NodeId| member.consensus.fault(id).is_none() && reach(id, SILENCE_MAX).is_reached();
 
-    let mut found = Vec::new();
+    let mut problems = Vec::new();
     if Quorum::judge(member, &status, followers, is_reached) == Quorum::Lost {
         let missing: Vec<String> = status
             .voters
@@ -62,11 +62,11 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
             .filter(|id| !is_reached(**id))
             .map(|id| member.name_of(*id))
             .collect();
-        found.extend(describe_lost_quorum(visit, &status, &missing));
+        problems.extend(describe_lost_quorum(context, &status, &missing));
     }
 
-    let has_quorum = visit.has_quorum();
-    let scaled_in = member.scaled_in(visit.node.settings.cluster_size);
+    let has_quorum = context.has_quorum();
+    let scaled_in = member.scaled_in(context.node.settings.cluster_size);
     let config = member.consensus.config().borrow().clone();
     for (&id, node) in &cluster.nodes {
         if id == me || scaled_in.contains(&id) {
@@ -74,14 +74,14 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         }
         let reachability = reach(id, DOWN_AFTER);
         let problem = diagnose(id, node, reachability, silence(id), has_quorum, &config);
-        found.extend(problem);
+        problems.extend(problem);
     }
-    found
+    problems
 }
 
 /// Reports a cluster of several nodes that tolerates no failure even while all of them run.
-pub(super) fn check_voters(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let cluster = visit.member.consensus.cluster().borrow().clone();
+pub(super) fn check_voters(context: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let cluster = context.member.consensus.cluster().borrow().clone();
     let nodes = cluster.nodes.len();
     let voters = cluster.possible_voters();
     if nodes <= 1 || voters >= 3 {
@@ -96,19 +96,19 @@ pub(super) fn check_voters(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
 }
 
 /// Reports an unclean end of the previous process. A restart is too quick for `NodeDown`.
-pub(super) fn check_crash(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let is_recent = |at_ms: &u64| visit.now_ms < at_ms + LISTED_S * 1_000;
-    let Some(at_ms) = visit.doctor.recovered_ms.get().copied().filter(is_recent) else {
+pub(super) fn check_crash(context: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let is_recent = |at_ms: &u64| context.now_ms < at_ms + LISTED_S * 1_000;
+    let Some(at_ms) = context.doctor.recovered_ms.get().copied().filter(is_recent) else {
         return Vec::new();
     };
 
-    let me = visit.member.identity.node_id;
+    let me = context.member.identity.node_id;
     let problem = FoundProblem::new(
         ProblemKind::NodeCrashed,
         me,
         format!(
             "node {} has crashed, was killed or has lost power",
-            visit.member.name_of(me)
+            context.member.name_of(me)
         ),
         "their open connections to this node broke",
         "read the node's log before its last start, and the kernel's log for an OOM kill",
@@ -122,12 +122,12 @@ pub(super) fn check_crash(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
 /// Returns `None` if the loss may be a matter of a moment, or of this node alone. `missing` are the
 /// names of the voters that are silent or faulty.
 fn describe_lost_quorum(
-    visit: &CheckContext<'_>,
+    context: &CheckContext<'_>,
     status: &Status,
     missing: &[String],
 ) -> Option<FoundProblem> {
-    let member = visit.member;
-    let followers = visit.followers.as_ref();
+    let member = context.member;
+    let followers = context.followers.as_ref();
     let has_fault = |id: &NodeId| member.consensus.fault(*id).is_some();
     let lacks_majority = member.consensus.lacks_majority(followers);
 

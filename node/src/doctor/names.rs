@@ -36,8 +36,8 @@ struct Use<'p> {
     is_total: bool,
 }
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let Ok(plan) = visit.node.with_gateway(Gateway::plan) else {
+pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let Ok(plan) = context.node.with_gateway(Gateway::plan) else {
         return Vec::new();
     };
     let mut by_subject = find_failing_names(&plan);
@@ -45,13 +45,13 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         return Vec::new();
     }
 
-    let errors = count_errors(&visit.node.traffic.history(), visit.now_ms / 1_000);
+    let errors = count_errors(&context.node.traffic.history(), context.now_ms / 1_000);
     for uses in by_subject.values_mut() {
         sort_by_harm(uses, &errors);
     }
 
-    let dependents = Dependents::new(&visit.node.catalog, plan.config());
-    let revisions = Revisions::new(visit);
+    let dependents = Dependents::new(&context.node.catalog, plan.config());
+    let revisions = Revisions::new(context);
     by_subject
         .iter()
         .take(REPORTED_MAX)
@@ -125,7 +125,7 @@ fn diagnose(
     let routes = dependents.routes(&lost, &[]);
     let culprit = match uses {
         [Use { upstream, name, .. }] if !name.has_addresses && subject != NAME_SERVER => {
-            revisions.of_name(upstream, &name.name, &routes)
+            revisions.find_by_name(upstream, &name.name, &routes)
         }
         _ => None,
     };

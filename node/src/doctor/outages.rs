@@ -23,7 +23,7 @@ pub(super) fn track(doctor: &Doctor, node: &Node, member: &Member) {
         return;
     };
     let now_ms = Timestamp::now().as_millis();
-    let found = targets::find_lasting(&CheckContext {
+    let problems = targets::find_lasting(&CheckContext {
         doctor,
         node,
         member,
@@ -32,7 +32,7 @@ pub(super) fn track(doctor: &Doctor, node: &Node, member: &Member) {
         now_ms,
     });
     let served_ago = |upstream: &str| plan.upstream(&Name::new(upstream).ok()?)?.served_ago();
-    doctor.outages.lock().update(found, served_ago, now_ms);
+    doctor.outages.lock().update(problems, served_ago, now_ms);
 }
 
 impl Outages {
@@ -40,7 +40,7 @@ impl Outages {
     /// success ends an outage, because failures also stop when requests do.
     fn update(
         &mut self,
-        found: Vec<FoundProblem>,
+        problems: Vec<FoundProblem>,
         served_ago: impl Fn(&str) -> Option<Duration>,
         now_ms: u64,
     ) {
@@ -57,7 +57,7 @@ impl Outages {
             }
         }
 
-        for problem in found {
+        for problem in problems {
             if problem.severity == Severity::Critical {
                 self.0.insert(problem.subject.clone(), (problem, now_ms));
             }
@@ -65,10 +65,10 @@ impl Outages {
     }
 
     /// Adds the outages that have ended, unless their upstream is already in the list.
-    pub(super) fn add_to(&self, found: &mut Vec<FoundProblem>) {
+    pub(super) fn add_to(&self, problems: &mut Vec<FoundProblem>) {
         for (outage, _) in self.0.values() {
-            if outage.ended_ms.is_some() && !is_listed(found, outage.problem, &outage.subject) {
-                found.push(outage.clone());
+            if outage.ended_ms.is_some() && !is_listed(problems, outage.problem, &outage.subject) {
+                problems.push(outage.clone());
             }
         }
     }

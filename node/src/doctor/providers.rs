@@ -26,8 +26,8 @@ struct User<'p> {
     outage: ProviderOutage,
 }
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let Ok(plan) = visit.node.with_gateway(Gateway::plan) else {
+pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let Ok(plan) = context.node.with_gateway(Gateway::plan) else {
         return Vec::new();
     };
     let by_issuer = find_users(&plan);
@@ -35,8 +35,8 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         return Vec::new();
     }
 
-    let dependents = Dependents::new(&visit.node.catalog, plan.config());
-    let revisions = Revisions::new(visit);
+    let dependents = Dependents::new(&context.node.catalog, plan.config());
+    let revisions = Revisions::new(context);
     by_issuer
         .iter()
         .take(REPORTED_MAX)
@@ -102,7 +102,7 @@ fn diagnose(
     let culprit = user
         .outage
         .never_answered_for
-        .and_then(|age| revisions.of_provider(user.name, age));
+        .and_then(|age| revisions.find_by_provider(user.name, age));
     Some(blame(describe(issuer, user, routes), culprit))
 }
 

@@ -76,10 +76,10 @@ pub(super) fn track(doctor: &Doctor, node: &Node) {
 }
 
 /// Reports each policy that refuses most requests of a route on this node.
-pub(super) fn check_routes(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let now_s = visit.now_ms / 1_000;
-    let traffic = &visit.node.traffic;
-    let busiest_address = visit.doctor.recent_clients.lock().busiest_address;
+pub(super) fn check_routes(context: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let now_s = context.now_ms / 1_000;
+    let traffic = &context.node.traffic;
+    let busiest_address = context.doctor.recent_clients.lock().busiest_address;
     let from_s = now_s.saturating_sub(EDGE_S);
     let routes: Vec<Name> = traffic
         .history()
@@ -107,15 +107,15 @@ pub(super) fn check_routes(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
 }
 
 /// Reports that `connections_max` refuses most new connections of this node.
-pub(super) fn check_connections(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let now_s = visit.now_ms / 1_000;
-    let share = visit.doctor.recent_clients.lock().refused_share(now_s);
+pub(super) fn check_connections(context: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let now_s = context.now_ms / 1_000;
+    let share = context.doctor.recent_clients.lock().refused_share(now_s);
     let Some(share) = share else {
         return Vec::new();
     };
 
-    let wanted = visit.node.settings.limits.connections_max;
-    let connections_max = visit.node.descriptors.clamp_connections_max(wanted);
+    let wanted = context.node.settings.limits.connections_max;
+    let connections_max = context.node.descriptors.clamp_connections_max(wanted);
     let next = if connections_max < wanted {
         "raise the limit of open files (ulimit -n, or LimitNOFILE of systemd), or add nodes"
     } else {

@@ -20,11 +20,11 @@ pub(super) struct OpenRegexes {
     problems: Vec<FoundProblem>,
 }
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let Ok(plan) = visit.node.with_gateway(Gateway::plan) else {
+pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let Ok(plan) = context.node.with_gateway(Gateway::plan) else {
         return Vec::new();
     };
-    let mut cached = visit.doctor.open_regexes.lock();
+    let mut cached = context.doctor.open_regexes.lock();
     // A config with a held-back change has the same revision as the complete one.
     if cached.revision != plan.revision() && plan.config().held_back.is_none() {
         *cached = OpenRegexes {

@@ -16,12 +16,12 @@ const DOWN_AFTER: Duration = Duration::from_secs(10);
 /// The maximum number of wrong ports that are reported.
 const PORTS_MAX: usize = 50;
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let failures = visit.node.registry_failures.current();
+pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let failures = context.node.registry_failures.current();
     failures
         .iter()
         .filter_map(|(name, failure)| describe(name, failure))
-        .chain(check_ports(visit))
+        .chain(check_ports(context))
         .collect()
 }
 
@@ -51,8 +51,8 @@ fn describe(name: &Name, failure: &Failure) -> Option<FoundProblem> {
 
 /// Reports the targets whose Service has endpoints, but not the port. Other empty services are
 /// normal.
-fn check_ports(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let Ok(plan) = visit.node.with_gateway(Gateway::plan) else {
+fn check_ports(context: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let Ok(plan) = context.node.with_gateway(Gateway::plan) else {
         return Vec::new();
     };
 

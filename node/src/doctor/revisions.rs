@@ -55,13 +55,13 @@ pub(super) struct Revisions {
 }
 
 impl Revisions {
-    pub(super) fn new(visit: &CheckContext<'_>) -> Self {
-        let started_s = visit
+    pub(super) fn new(context: &CheckContext<'_>) -> Self {
+        let started_s = context
             .node
             .with_gateway(Gateway::started_at)
             .map_or(u64::MAX, Timestamp::as_secs);
-        let past = visit.member.consensus.past();
-        let now_ms = visit.now_ms;
+        let past = context.member.consensus.past();
+        let now_ms = context.now_ms;
         Self {
             past,
             started_ms: started_s.saturating_mul(1_000),
@@ -71,21 +71,21 @@ impl Revisions {
 
     /// Returns the revision after which all these targets fail. `is_total` says that the upstream
     /// has no other target. `routes` are the routes that depend on the upstream.
-    pub(super) fn of_targets(
+    pub(super) fn find_by_targets(
         &self,
         upstream: &Name,
         failing: &[FailingTarget],
         is_total: bool,
         routes: &[Name],
     ) -> Option<Culprit> {
-        if let Some(culprit) = self.of_upstream_change(upstream, failing) {
+        if let Some(culprit) = self.find_by_upstream_change(upstream, failing) {
             return Some(culprit);
         }
         if !is_total {
             return None;
         }
 
-        let culprit = self.of_route_move(upstream, routes)?;
+        let culprit = self.find_by_route_move(upstream, routes)?;
         let age = self.age(culprit.revision)?;
         let has_failed_since = |target: &FailingTarget| {
             target.worked_ago.is_none_or(|ago| ago > age) && target.failing_for + ONSET_MAX >= age
@@ -94,7 +94,12 @@ impl Revisions {
     }
 
     /// Returns the revision that has led `routes` to a DNS name that has never had an address.
-    pub(super) fn of_name(&self, upstream: &Name, name: &str, routes: &[Name]) -> Option<Culprit> {
+    pub(super) fn find_by_name(
+        &self,
+        upstream: &Name,
+        name: &str,
+        routes: &[Name],
+    ) -> Option<Culprit> {
         let revision = self.past.config.upstreams.get(upstream)?.changed;
         let before: Option<Upstream> = self.before(revision, Kind::Upstream, upstream);
         let is_new_name = before.is_some_and(|before| {
@@ -109,12 +114,12 @@ impl Revisions {
                 action: "added this name".to_owned(),
             });
         }
-        self.of_route_move(upstream, routes)
+        self.find_by_route_move(upstream, routes)
     }
 
     /// Returns the revision that gave a policy the settings with which its provider has never
     /// answered.
-    pub(super) fn of_provider(
+    pub(super) fn find_by_provider(
         &self,
         policy: &Name,
         never_answered_for: Duration,
@@ -126,7 +131,11 @@ impl Revisions {
         (is_first_use && before.is_some()).then_some(Culprit { revision, action })
     }
 
-    fn of_upstream_change(&self, upstream: &Name, failing: &[FailingTarget]) -> Option<Culprit> {
+    fn find_by_upstream_change(
+        &self,
+        upstream: &Name,
+        failing: &[FailingTarget],
+    ) -> Option<Culprit> {
         let entry = self.past.config.upstreams.get(upstream)?;
         let revision = entry.changed;
         let age = self.age(entry.changed)?;
@@ -146,7 +155,7 @@ impl Revisions {
     }
 
     /// Returns the revision before which none of `routes` used the upstream.
-    fn of_route_move(&self, upstream: &Name, routes: &[Name]) -> Option<Culprit> {
+    fn find_by_route_move(&self, upstream: &Name, routes: &[Name]) -> Option<Culprit> {
         let first = routes.first()?;
         let revision = self.past.config.routes.get(first)?.changed;
         self.age(revision)?;

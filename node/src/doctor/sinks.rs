@@ -42,7 +42,7 @@ impl FailingWebhooks {
     }
 
     fn describe(&self, now: Instant) -> Vec<FoundProblem> {
-        let mut found = Vec::new();
+        let mut problems = Vec::new();
         let failing = self.0.lock();
         for (name, (since, reason)) in &*failing {
             let delay = now.saturating_duration_since(*since);
@@ -52,7 +52,7 @@ impl FailingWebhooks {
                     delay.as_secs() / 60
                 );
                 let next = format!("check the receiver: gwctl sink test {name}");
-                found.push(FoundProblem::new(
+                problems.push(FoundProblem::new(
                     ProblemKind::SinkBehind,
                     name,
                     what,
@@ -61,16 +61,19 @@ impl FailingWebhooks {
                 ));
             }
         }
-        found
+        problems
     }
 }
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let sinks = visit.node.with_gateway(Gateway::sinks).unwrap_or_default();
+pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let sinks = context
+        .node
+        .with_gateway(Gateway::sinks)
+        .unwrap_or_default();
     sinks
         .iter()
         .filter_map(describe)
-        .chain(visit.doctor.webhooks.describe(Instant::now()))
+        .chain(context.doctor.webhooks.describe(Instant::now()))
         .collect()
 }
 

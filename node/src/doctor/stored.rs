@@ -51,8 +51,8 @@ struct Progress {
     refused: BTreeSet<(Kind, Name)>,
 }
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    visit.doctor.stored.problems.lock().clone()
+pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
+    context.doctor.stored.problems.lock().clone()
 }
 
 impl StoredObjects {

@@ -29,17 +29,17 @@ struct Outage<'p> {
     total: usize,
 }
 
-pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    find(visit, |_| true)
+pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
+    find(context, |_| true)
 }
 
 /// Returns the problems of upstreams whose targets have all failed for longer than a burst.
-pub(super) fn find_lasting(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    find(visit, |outage| outage.is_lasting())
+pub(super) fn find_lasting(context: &CheckContext<'_>) -> Vec<FoundProblem> {
+    find(context, |outage| outage.is_lasting())
 }
 
-fn find(visit: &CheckContext<'_>, is_wanted: fn(&Outage<'_>) -> bool) -> Vec<FoundProblem> {
-    let Ok(plan) = visit.node.with_gateway(Gateway::plan) else {
+fn find(context: &CheckContext<'_>, is_wanted: fn(&Outage<'_>) -> bool) -> Vec<FoundProblem> {
+    let Ok(plan) = context.node.with_gateway(Gateway::plan) else {
         return Vec::new();
     };
     let outages: Vec<Outage<'_>> = plan
@@ -54,11 +54,11 @@ fn find(visit: &CheckContext<'_>, is_wanted: fn(&Outage<'_>) -> bool) -> Vec<Fou
         return Vec::new();
     }
 
-    let dependents = Dependents::new(&visit.node.catalog, plan.config());
-    let revisions = Revisions::new(visit);
+    let dependents = Dependents::new(&context.node.catalog, plan.config());
+    let revisions = Revisions::new(context);
     outages
         .iter()
-        .map(|outage| diagnose(visit, outage, &dependents, &revisions))
+        .map(|outage| diagnose(context, outage, &dependents, &revisions))
         .collect()
 }
 
@@ -89,7 +89,7 @@ fn find_outage<'p>(plan: &Plan, name: &'p Name) -> Option<Outage<'p>> {
 
 /// Returns the problem of an outage, with its routes and the revision that has caused it.
 fn diagnose(
-    visit: &CheckContext<'_>,
+    context: &CheckContext<'_>,
     outage: &Outage<'_>,
     dependents: &Dependents<'_>,
     revisions: &Revisions,
@@ -98,15 +98,15 @@ fn diagnose(
     let routes = dependents.routes(&[upstream], &[]);
     let is_used = !routes.is_empty() || dependents.has_tcp_route(upstream);
 
-    let past = visit.member.consensus.past();
+    let past = context.member.consensus.past();
     let culprit = revisions
-        .of_targets(upstream, &outage.failing, outage.is_total(), &routes)
-        .filter(|culprit| !have_targets_changed(visit.node, &past, upstream, culprit.revision));
+        .find_by_targets(upstream, &outage.failing, outage.is_total(), &routes)
+        .filter(|culprit| !have_targets_changed(context.node, &past, upstream, culprit.revision));
 
     let age_ms = u64::try_from(outage.age().as_millis()).unwrap_or(u64::MAX);
     let problem = FoundProblem {
         routes,
-        since_ms: visit.now_ms.saturating_sub(age_ms),
+        since_ms: context.now_ms.saturating_sub(age_ms),
         ..outage.describe(is_used)
     };
     blame(problem, culprit)

@@ -26,11 +26,11 @@ const EPSILON: f64 = 0.01;
 impl Incidents {
     /// Adds the incidents to the problems that the checks have found. An incident becomes a problem
     /// of its own only if none of these explains it.
-    pub(in crate::doctor) fn add_to(&mut self, found: &mut Vec<FoundProblem>) {
+    pub(in crate::doctor) fn add_to(&mut self, problems: &mut Vec<FoundProblem>) {
         let mut by_cause = BTreeMap::<_, Vec<&Incident>>::new();
         for incident in self.0.iter_mut().filter(|incident| !incident.is_accepted) {
             if incident.is_open()
-                && let Some(dependency) = incident.find_dependency(found)
+                && let Some(dependency) = incident.find_dependency(problems)
             {
                 incident.dependency = Some(dependency.clone());
             }
@@ -48,13 +48,13 @@ impl Incidents {
                 continue;
             };
 
-            let listed = found
+            let listed = problems
                 .iter_mut()
                 .find(|listed| listed.problem == kind && listed.subject == subject);
             match listed {
                 Some(_) if has_ended => {}
                 Some(listed) => *listed = problem,
-                None => found.push(problem),
+                None => problems.push(problem),
             }
         }
     }
@@ -62,11 +62,11 @@ impl Incidents {
 
 impl Incident {
     /// Returns the problem that explains the incident.
-    fn find_dependency<'a>(&self, found: &'a [FoundProblem]) -> Option<&'a FoundProblem> {
+    fn find_dependency<'a>(&self, problems: &'a [FoundProblem]) -> Option<&'a FoundProblem> {
         if !matches!(self.harm().symptom, Symptom::Errors | Symptom::Slow) {
             return None;
         }
-        found
+        problems
             .iter()
             .filter(|problem| self.is_explained_by(problem))
             .min_by_key(|problem| (problem.severity, problem.problem))
@@ -166,7 +166,7 @@ fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
         && !is_explained
     {
         if first.dependency.is_some() {
-            problem.what += &format!(", just after {}", revision(change));
+            problem.what += &format!(", just after {}", name_revision(change));
         }
         problem.next += &format!(". To undo it: gwctl revert {}", change.revision);
         problem.revision = Some(change.revision);
@@ -225,7 +225,7 @@ fn describe_rise(example: &Incident, route: &Name, other_routes: usize, impact: 
     };
     let rise = format!(
         "{routes}: {} rose from {} to {}",
-        symptom(example.harm()),
+        name_symptom(example.harm()),
         percent(impact.usual),
         percent(impact.peak)
     );
@@ -243,12 +243,12 @@ fn describe_own(incident: &Incident, route: &Name, rise: &str) -> FoundProblem {
         consumer,
         ..
     } = incident.harm();
-    let targets = outliers(incident);
+    let targets = name_outliers(incident);
     let what = if let Some(change) = &incident.change {
         let targets = targets.unwrap_or_default();
-        format!("{rise}, just after {}{targets}", revision(change))
+        format!("{rise}, just after {}{targets}", name_revision(change))
     } else {
-        let source = targets.unwrap_or_else(|| source(incident));
+        let source = targets.unwrap_or_else(|| name_source(incident));
         format!("{rise}{source}. No revision has caused this")
     };
 
@@ -336,7 +336,7 @@ pub(super) fn is_abandoned(reason: Option<&str>) -> bool {
 }
 
 /// Names the bad responses, for example `refusals (401 key_missing)`.
-fn symptom(harm: &Harm) -> String {
+fn name_symptom(harm: &Harm) -> String {
     let Failure { status, reason, .. } = &harm.failure;
     let kind = match (harm.symptom, reason) {
         (Symptom::Slow, _) => return "slow responses".to_owned(),
@@ -362,7 +362,7 @@ fn symptom(harm: &Harm) -> String {
 }
 
 /// Names the targets from which the bad responses come, as the end of a sentence.
-fn outliers(incident: &Incident) -> Option<String> {
+fn name_outliers(incident: &Incident) -> Option<String> {
     let only_targets = &incident.only_targets;
     if only_targets.is_empty() {
         return None;
@@ -381,7 +381,7 @@ fn outliers(incident: &Incident) -> Option<String> {
 }
 
 /// Says where the bad responses come from, as the end of a sentence.
-fn source(incident: &Incident) -> String {
+fn name_source(incident: &Incident) -> String {
     let harm = incident.harm();
     let source = if let Some(policy) = &harm.failure.policy {
         format!(": they come from policy {policy}{}", incident.details)
@@ -416,7 +416,7 @@ fn describe_upstream_fault(upstream: &str, harm: &Harm) -> String {
     }
 }
 
-fn revision(change: &Change) -> String {
+fn name_revision(change: &Change) -> String {
     let Change {
         revision,
         author,
