@@ -138,9 +138,9 @@ impl Traffic {
         work: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> anyhow::Result<T> {
         let traffic = self.clone();
-        let turn = self.readers.clone().acquire_owned().await?;
+        let permit = self.readers.clone().acquire_owned().await?;
         let working = panics::spawn_blocking(move || {
-            let _turn = turn;
+            let _permit = permit;
             work(&traffic)
         });
         Ok(working.await?)
@@ -164,18 +164,18 @@ impl Traffic {
         loop {
             let received = from_workers.recv_timeout(TICK);
             let has_ended = matches!(received, Err(RecvTimeoutError::Disconnected));
+
             let newest = installed.borrow_and_update().revision;
             // Several revisions can be installed within one tick.
-            let first = std::mem::replace(&mut revision, newest)
-                .0
-                .max(newest.0.saturating_sub(REVISIONS_MAX))
-                + 1;
+            let first = revision.0.max(newest.0.saturating_sub(REVISIONS_MAX)) + 1;
+            revision = newest;
 
             // Catch panics, because the values come from clients. A panic loses some counts, and is
             // reported on drop.
             drop(panics::catch(|| {
                 self.count(received.ok().as_ref(), first..=newest.0, has_ended)
             }));
+
             // All minutes before the current step are stored.
             let now_s = self.current.lock().from_s;
             if closed_hour != Some(now_s / HOUR_S) && self.clocks.borrow().is_reliable() {
@@ -232,21 +232,17 @@ impl Traffic {
                 ..Parts::ROUTES
             };
             let (counts, first_s) = self.sum(&(now_s.saturating_sub(length_s)..now_s), parts);
-            self.history().restore(
-                &counts,
-                Duration::from_secs(now_s.saturating_sub(first_s.unwrap_or(now_s))),
-                Timestamp::from_secs(now_s),
-            );
+            let covered = Duration::from_secs(now_s.saturating_sub(first_s.unwrap_or(now_s)));
+            self.history()
+                .restore(&counts, covered, Timestamp::from_secs(now_s));
         }
     }
 
     /// Returns the number of requests in about the last minute.
     pub(crate) fn recent_requests(&self) -> u64 {
         let now_s = Timestamp::now().as_secs();
-        let (counts, _) = self.sum(
-            &(now_s.saturating_sub(MINUTE_S)..now_s + 1),
-            Parts::default(),
-        );
+        let last_minute = now_s.saturating_sub(MINUTE_S)..now_s + 1;
+        let (counts, _) = self.sum(&last_minute, Parts::default());
         counts.totals().stats.tally.requests
     }
 
@@ -262,15 +258,22 @@ impl Traffic {
     /// Ends the current step, and stores the minute if that has ended too.
     fn end_step(&self, now_s: u64, is_last: bool) {
         let mut steps = self.steps.write();
-        let CurrentStep { from_s, counts, .. } =
-            std::mem::replace(&mut *self.current.lock(), CurrentStep::new(now_s));
+        let CurrentStep { from_s, counts } = {
+            let mut current = self.current.lock();
+            std::mem::replace(&mut *current, CurrentStep::new(now_s))
+        };
+
         // The clock may have been set back.
-        let to_s = now_s.max(from_s) + u64::from(is_last);
+        let mut to_s = now_s.max(from_s);
+        if is_last {
+            // No later step covers the current second.
+            to_s += 1;
+        }
         steps.push(&counts.summary(Timestamp::range_from_secs(from_s..to_s), Parts::ALL));
         drop(counts);
-        if (is_last || now_s / MINUTE_S != from_s / MINUTE_S)
-            && let Some(minute) = steps.close_minute()
-        {
+
+        let ends_minute = is_last || now_s / MINUTE_S != from_s / MINUTE_S;
+        if ends_minute && let Some(minute) = steps.close_minute() {
             self.store.add_minute(&minute);
             self.share_disk();
         }

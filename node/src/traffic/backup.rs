@@ -105,16 +105,15 @@ pub(crate) async fn export(
     data: &Path,
     wait_max: Duration,
 ) -> anyhow::Result<Export> {
-    let sharing = Sharing { traffic, member };
-    let me = member.identity.node_id;
+    let sharing = Sharing::new(traffic, member);
     let data = data.to_owned();
-    let mut export = Export::new(
-        traffic
-            .run_blocking(move |_| tempfile::tempfile_in(data))
-            .await??,
-    );
+    let file = traffic
+        .run_blocking(move |_| tempfile::tempfile_in(data))
+        .await??;
+    let mut export = Export::new(file);
     tokio::time::sleep(BATCH_DELAY.min(wait_max)).await;
 
+    let me = member.identity.node_id;
     let local =
         traffic.run_blocking(move |traffic| [traffic.own_days(me), traffic.copies.days()].concat());
     let mut lists = vec![(me, local.await?)];
@@ -129,52 +128,66 @@ pub(crate) async fn export(
         }
     }
 
-    let mut sources = BTreeMap::<(u64, NodeId), Vec<(Day, NodeId)>>::new();
-    for (holder, days) in lists {
-        for day in days {
-            sources
-                .entry((day.number, day.node))
-                .or_default()
-                .push((day, holder));
-        }
+    for replicas in group_replicas(lists) {
+        export = add_best_replica(&sharing, export, replicas).await?;
     }
 
-    for mut sources in sources.into_values() {
-        // The sort is stable, so this node's copy is preferred to equal ones.
-        sources.sort_by_key(|(day, _)| Reverse(day.requests));
-        for (day, holder) in sources {
-            if export.silent.contains(&holder) {
-                continue;
-            }
-            match fetch(&sharing, holder, day).await {
-                Ok(Some(summary)) => {
-                    export = traffic
-                        .run_blocking(move |_| export.add(day, &summary))
-                        .await??;
-                    break;
-                }
-                Ok(None) => {}
-                Err(error) if holder == me => return Err(error),
-                Err(_) => {
-                    export.silent.insert(holder);
-                }
-            }
-        }
-    }
-
-    Ok(traffic
-        .run_blocking(move |_| export.finish(Timestamp::now().as_secs()))
-        .await??)
+    let finishing = traffic.run_blocking(move |_| export.finish(Timestamp::now().as_secs()));
+    Ok(finishing.await??)
 }
 
+/// A daily summary, and a member that stores it.
+struct Replica {
+    day: Day,
+    holder: NodeId,
+}
+
+/// Turns the list of each holder into the replicas of each node and day, the oldest day first.
+fn group_replicas(lists: Vec<(NodeId, Vec<Day>)>) -> Vec<Vec<Replica>> {
+    let mut groups = BTreeMap::<(u64, NodeId), Vec<Replica>>::new();
+    for (holder, days) in lists {
+        for day in days {
+            let replicas = groups.entry((day.number, day.node)).or_default();
+            replicas.push(Replica { day, holder });
+        }
+    }
+    groups.into_values().collect()
+}
+
+/// Adds the most complete replica that can be fetched. A holder that fails counts as silent.
+async fn add_best_replica(
+    sharing: &Sharing<'_>,
+    mut export: Export,
+    mut replicas: Vec<Replica>,
+) -> anyhow::Result<Export> {
+    // The sort is stable, so this node's copy is preferred to equal ones.
+    replicas.sort_by_key(|replica| Reverse(replica.day.requests));
+    for Replica { day, holder } in replicas {
+        if export.silent.contains(&holder) {
+            continue;
+        }
+        match fetch(sharing, holder, day).await {
+            Ok(Some(summary)) => {
+                let adding = sharing
+                    .traffic
+                    .run_blocking(move |_| export.add(day, &summary));
+                return Ok(adding.await??);
+            }
+            Ok(None) => {}
+            Err(error) if holder == sharing.member.identity.node_id => return Err(error),
+            Err(_) => {
+                export.silent.insert(holder);
+            }
+        }
+    }
+    Ok(export)
+}
+
+/// Returns the days that a member stores, or `None` if it does not answer in time.
 async fn list(sharing: &Sharing<'_>, member: NodeId, wait_max: Duration) -> Option<Vec<Day>> {
-    tokio::time::timeout(
-        HAND_OVER_TIMEOUT.min(wait_max),
-        sharing.ask(member, ListDays),
-    )
-    .await
-    .ok()?
-    .ok()
+    let timeout = HAND_OVER_TIMEOUT.min(wait_max);
+    let asking = sharing.ask(member, ListDays);
+    tokio::time::timeout(timeout, asking).await.ok()?.ok()
 }
 
 async fn fetch(sharing: &Sharing<'_>, holder: NodeId, day: Day) -> anyhow::Result<Option<Vec<u8>>> {
@@ -229,12 +242,17 @@ impl Days {
     /// The error of the operating system.
     pub(crate) fn restore(&self, data: &Path, members: &BTreeMap<NodeId, Node>) -> io::Result<()> {
         let copies = open_copies(data);
-        self.0.iter().try_for_each(|frame| match frame {
-            Frame::Day(day, summary) => copies.store(*day, summary),
-            Frame::Silent { id, time_s } => members
-                .get(id)
-                .map_or(Ok(()), |node| record_gap(&copies, *id, node, *time_s)),
-        })
+        for frame in &self.0 {
+            match frame {
+                Frame::Day(day, summary) => copies.store(*day, summary)?,
+                Frame::Silent { id, time_s } => {
+                    if let Some(node) = members.get(id) {
+                        record_gap(&copies, *id, node, *time_s)?;
+                    }
+                }
+            }
+        }
+        Ok(())
     }
 }
 
@@ -248,7 +266,6 @@ fn read_frames(
     mut input: Box<dyn Read>,
     mut each: impl FnMut(Frame),
 ) -> anyhow::Result<Box<dyn Read>> {
-    let mut number = 0_u64;
     let mut start = Vec::new();
     (&mut input)
         .take(MAGIC.len() as u64)
@@ -256,6 +273,8 @@ fn read_frames(
     if start != MAGIC {
         return Ok(Box::new(Cursor::new(start).chain(input)));
     }
+
+    let mut number = 0_u64;
     loop {
         let frame = read_frame(&mut input, number);
         match frame.with_context(|| format!("frame {number} of the traffic statistics"))? {
@@ -269,13 +288,14 @@ fn read_frames(
 /// Returns the next frame, or `None` at the end.
 fn read_frame(input: &mut impl Read, number: u64) -> anyhow::Result<Option<Frame>> {
     let mut length = [0; 4];
-    let mut record = Vec::new();
     input.read_exact(&mut length)?;
     let length = u64::from(u32::from_le_bytes(length));
 
     // The buffer only grows with the input, so a wrong length allocates nothing.
+    let mut record = Vec::new();
     let received = input.take(length).read_to_end(&mut record)? as u64;
     ensure!(received == length, "the file ends too early");
+
     let mut payload = journal::open(&number.to_le_bytes(), &record)?;
     if payload.is_empty() {
         return Ok(None);
@@ -316,6 +336,7 @@ pub(crate) fn restore_from_member(
     members: &BTreeMap<NodeId, Node>,
 ) -> io::Result<()> {
     copy_folder(&member.path().join(FOLDER), &data.join(FOLDER))?;
+
     let own_id = NodeIdentity::load(member)
         .ok()
         .flatten()
@@ -334,6 +355,7 @@ fn copy_folder(from: &Path, to: &Path) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         entries => entries?,
     };
+
     fs::create_dir_all(to)?;
     for entry in entries {
         let entry = entry?;

@@ -60,28 +60,36 @@ pub(super) struct Copies {
     index: Mutex<Index>,
 }
 
+/// The file of one copy.
+#[derive(Clone, Copy)]
+struct StoredDay {
+    day: Day,
+    bytes: u64,
+}
+
 #[derive(Default)]
 struct Index {
-    /// Each copy and the size of its file, by the number of the day and the node.
-    files: BTreeMap<(u64, NodeId), (Day, u64)>,
+    /// The copies, by the number of the day and the node.
+    files: BTreeMap<(u64, NodeId), StoredDay>,
     /// Days before this one are too old, or there was no room for them.
     first_number: u64,
 }
 
 impl Index {
     fn lacks(&self, day: Day) -> bool {
-        let same_day = self
-            .files
-            .range((day.number, NodeId(0))..=(day.number, NodeId(u64::MAX)));
-        day.number >= self.first_number
-            && match self.files.get(&(day.number, day.node)) {
-                Some((stored, _)) => stored.requests < day.requests,
-                None => same_day.count() < NODES_MAX,
-            }
+        if day.number < self.first_number {
+            return false;
+        }
+        if let Some(stored) = self.files.get(&(day.number, day.node)) {
+            return stored.day.requests < day.requests;
+        }
+
+        let same_day = (day.number, NodeId(0))..=(day.number, NodeId(u64::MAX));
+        self.files.range(same_day).count() < NODES_MAX
     }
 
     fn bytes(&self) -> u64 {
-        self.files.values().map(|(_, bytes)| bytes).sum()
+        self.files.values().map(|stored| stored.bytes).sum()
     }
 }
 
@@ -97,10 +105,13 @@ impl Copies {
         // The folder is missing until the first copy is stored.
         for entry in fs::read_dir(&copies.folder).into_iter().flatten().flatten() {
             let day = entry.file_name().to_str().and_then(Day::from_file_name);
-            match (day, entry.metadata()) {
-                (Some(day), Ok(metadata)) => copies.insert(day, metadata.len()),
+            if let Some(day) = day
+                && let Ok(metadata) = entry.metadata()
+            {
+                copies.insert(day, metadata.len());
+            } else {
                 // Remove the leftover of an interrupted write.
-                _ => drop(fs::remove_file(entry.path())),
+                let _ = fs::remove_file(entry.path());
             }
         }
         copies.remove_oldest();
@@ -113,12 +124,8 @@ impl Copies {
 
     /// All copies, the oldest first.
     pub(super) fn days(&self) -> Vec<Day> {
-        self.index
-            .lock()
-            .files
-            .values()
-            .map(|(day, _)| *day)
-            .collect()
+        let index = self.index.lock();
+        index.files.values().map(|stored| stored.day).collect()
     }
 
     /// Returns the nodes with copies that overlap `times_s`.
@@ -133,19 +140,25 @@ impl Copies {
     /// True if this day is missing and may fit. Days after tomorrow are rejected, because such
     /// bogus days would evict all real ones.
     pub(super) fn lacks(&self, day: Day, now_s: u64) -> bool {
-        self.bytes_max > 0 && day.number <= now_s / DAY_S + 1 && self.index.lock().lacks(day)
+        let tomorrow = now_s / DAY_S + 1;
+        if self.bytes_max == 0 || day.number > tomorrow {
+            return false;
+        }
+        self.index.lock().lacks(day)
     }
 
     /// Stores the summary of a day. It is durable when this returns.
     pub(super) fn store(&self, day: Day, summary: &[u8]) -> io::Result<()> {
         let name = day.file_name();
         let record = journal::seal(name.as_bytes(), summary);
+
         fs::create_dir_all(&self.folder)?;
         let mut file = tempfile::NamedTempFile::new_in(&self.folder)?;
         file.write_all(&record)?;
         file.as_file().sync_data()?;
         file.persist(self.folder.join(name))?;
         fs::File::open(&self.folder)?.sync_all()?;
+
         self.insert(day, record.len() as u64);
         self.remove_oldest();
         Ok(())
@@ -154,24 +167,22 @@ impl Copies {
     /// Adds a file to the index. Of two files for the same day, the one with fewer requests is
     /// deleted.
     fn insert(&self, day: Day, bytes: u64) {
+        let new = StoredDay { day, bytes };
         let mut index = self.index.lock();
-        let stored = index
-            .files
-            .entry((day.number, day.node))
-            .or_insert((day, bytes));
-        if stored.0.requests < day.requests {
-            self.remove_file(std::mem::replace(stored, (day, bytes)).0);
-        } else if stored.0.requests > day.requests {
+        let stored = index.files.entry((day.number, day.node)).or_insert(new);
+        if stored.day.requests < day.requests {
+            let replaced = std::mem::replace(stored, new);
+            self.remove_file(replaced.day);
+        } else if stored.day.requests > day.requests {
             self.remove_file(day);
         }
     }
 
     /// Removes the days that are too old at this time.
     pub(super) fn remove_expired(&self, now_s: u64) {
+        let first_retained = (now_s / DAY_S).saturating_sub(DAYS_MAX);
         let mut index = self.index.lock();
-        index.first_number = index
-            .first_number
-            .max((now_s / DAY_S).saturating_sub(DAYS_MAX));
+        index.first_number = index.first_number.max(first_retained);
         drop(index);
         self.remove_oldest();
     }
@@ -182,12 +193,12 @@ impl Copies {
         let first_number = index.first_number;
         let mut bytes = index.bytes();
         while let Some(oldest) = index.files.first_entry()
-            && (oldest.key().0 < first_number || bytes > self.bytes_max)
+            && (oldest.get().day.number < first_number || bytes > self.bytes_max)
         {
-            let (day, file_bytes) = oldest.remove();
-            self.remove_file(day);
-            bytes -= file_bytes;
-            index.first_number = index.first_number.max(day.number.saturating_add(1));
+            let removed = oldest.remove();
+            self.remove_file(removed.day);
+            bytes -= removed.bytes;
+            index.first_number = index.first_number.max(removed.day.number.saturating_add(1));
         }
     }
 
@@ -215,10 +226,9 @@ impl Copies {
                     file = name,
                     "the daily statistics of another node are damaged"
                 );
-                self.index
-                    .lock()
-                    .files
-                    .retain(|_, (stored, _)| *stored != day);
+                let mut index = self.index.lock();
+                index.files.retain(|_, stored| stored.day != day);
+                drop(index);
                 self.remove_file(day);
                 None
             }

@@ -41,11 +41,12 @@ pub(super) fn record_gap(copies: &Copies, id: NodeId, node: &Node, end_s: u64) -
     let first = newest
         .map_or(joined_s / DAY_S, |day| day.number)
         .clamp(last.saturating_sub(DAYS_MAX), last);
+
     for number in first..=last {
         let stored = newest
             .filter(|day| day.number == number)
-            .and_then(|day| copies.load(day));
-        let stored = stored.and_then(|encoded| Summary::decode(&encoded, Parts::ALL).ok());
+            .and_then(|day| copies.load(day))
+            .and_then(|encoded| Summary::decode(&encoded, Parts::ALL).ok());
         let from_s = number * DAY_S;
         let mut summary = stored.unwrap_or_else(|| {
             Counts::default().summary(Timestamp::range_from_secs(from_s..from_s), DAY_PARTS)
@@ -53,14 +54,13 @@ pub(super) fn record_gap(copies: &Copies, id: NodeId, node: &Node, end_s: u64) -
         summary.to_s = summary.to_s.max((from_s + DAY_S).min(end_s + 1));
         summary.node_name.clone_from(&node.name);
         summary.has_gap = true;
-        copies.store(
-            Day {
-                number,
-                node: id,
-                requests: summary.requests(),
-            },
-            &summary.encode(),
-        )?;
+
+        let day = Day {
+            number,
+            node: id,
+            requests: summary.requests(),
+        };
+        copies.store(day, &summary.encode())?;
     }
     Ok(())
 }

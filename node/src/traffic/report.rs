@@ -2,7 +2,6 @@
 //! merges the answers.
 
 use std::{
-    cell::Cell,
     collections::{BTreeMap, BTreeSet},
     ops::Range,
     sync::Arc,
@@ -67,21 +66,10 @@ pub(super) async fn respond(
 impl TrafficQuestion {
     /// Rejects a member's query if it is much larger than any that the admin API sends.
     fn check(&self) -> Result<(), &'static str> {
-        let is_small = |Steps {
-                            times_s,
-                            length_s,
-                            routes,
-                            ..
-                        }: &Steps| {
-            // The 10 s and daily series need no step limit, because few of their steps are stored.
-            let is_short = !(MINUTE_S..DAY_S).contains(length_s)
-                || times_s.end.saturating_sub(times_s.start) / length_s <= STEPS_MAX;
-            is_short && routes.len() <= ROUTES_MAX
-        };
-        match self.sums.len() <= SUMS_MAX && self.steps.iter().all(is_small) {
-            true => Ok(()),
-            false => Err("the traffic query is too large"),
+        if self.sums.len() > SUMS_MAX || self.steps.as_ref().is_some_and(Steps::is_too_large) {
+            return Err("the traffic query is too large");
         }
+        Ok(())
     }
 
     fn times(&self) -> impl Iterator<Item = &Range<u64>> {
@@ -95,11 +83,10 @@ impl TrafficQuestion {
         let longest_s = self
             .times()
             .map(|times_s| times_s.end.saturating_sub(times_s.start))
-            .max();
-        Duration::from_secs(
-            (1 + longest_s.unwrap_or_default() / RANGE_PER_TIMEOUT_SECOND_S)
-                .min(QUERY_TIMEOUT_MAX_S),
-        )
+            .max()
+            .unwrap_or_default();
+        let timeout_s = 1 + longest_s / RANGE_PER_TIMEOUT_SECOND_S;
+        Duration::from_secs(timeout_s.min(QUERY_TIMEOUT_MAX_S))
     }
 }
 
@@ -170,6 +157,17 @@ impl Span {
 }
 
 impl Steps {
+    fn is_too_large(&self) -> bool {
+        if self.routes.len() > ROUTES_MAX {
+            return true;
+        }
+
+        // The 10 s and daily series need no step limit, because few of their steps are stored.
+        let has_step_limit = (MINUTE_S..DAY_S).contains(&self.length_s);
+        let range_s = self.times_s.end.saturating_sub(self.times_s.start);
+        has_step_limit && range_s / self.length_s > STEPS_MAX
+    }
+
     /// Returns the summary of each step with requests. `read` provides summaries with the given
     /// parts.
     fn add_up(&self, read: impl FnOnce(Parts, &mut dyn FnMut(&Summary))) -> Vec<Summary> {
@@ -178,23 +176,21 @@ impl Steps {
             ..Parts::default()
         };
         let length_s = self.length_s.max(STEP_S);
-        let mut steps = BTreeMap::<u64, Counts>::new();
         let query = self.filter.as_ref().map(StepFilter::query);
-        read(
-            query.as_ref().map_or(parts, Query::parts),
-            &mut |summary: &Summary| {
-                let counts = steps
-                    .entry(summary.from_s / length_s * length_s)
-                    .or_default();
-                match &query {
-                    Some(query) => query.add_total(summary, counts),
-                    None if self.routes.is_empty() => counts.add(summary),
-                    None => counts.add_routes(summary, |name| {
-                        self.routes.iter().any(|route| route == name)
-                    }),
-                }
-            },
-        );
+        let needed_parts = query.as_ref().map_or(parts, Query::parts);
+
+        let mut steps = BTreeMap::<u64, Counts>::new();
+        read(needed_parts, &mut |summary: &Summary| {
+            let from_s = summary.from_s / length_s * length_s;
+            let counts = steps.entry(from_s).or_default();
+            match &query {
+                Some(query) => query.add_total(summary, counts),
+                None if self.routes.is_empty() => counts.add(summary),
+                None => counts.add_routes(summary, |name| {
+                    self.routes.iter().any(|route| route == name)
+                }),
+            }
+        });
 
         let summary = |(from_s, counts): (u64, Counts)| {
             let period = Timestamp::range_from_secs(from_s..from_s.saturating_add(length_s));
@@ -216,19 +212,24 @@ impl Traffic {
     /// Answers a member's query. Blocks on file I/O.
     fn answer(&self, question: &TrafficQuestion) -> TrafficAnswer {
         let encode = |summary: Summary| STANDARD.encode(summary.encode());
-        let sum = |asked: &Span| {
-            let (counts, from_s) = self.sum(&asked.times_s, asked.parts);
-            let from_s = from_s?;
-            let period = Timestamp::range_from_secs(from_s..asked.times_s.end.max(from_s));
-            Some(encode(counts.summary(period, asked.parts)))
-        };
-        let steps = question.steps.iter().flat_map(|steps| {
-            steps.add_up(|parts, each| self.read(steps.length_s, &steps.times_s, parts, each))
-        });
-        TrafficAnswer {
-            sums: question.sums.iter().map(sum).collect(),
-            steps: steps.map(encode).collect(),
+        let mut answer = TrafficAnswer::default();
+        for span in &question.sums {
+            answer.sums.push(self.summarize(span).map(encode));
         }
+        if let Some(steps) = &question.steps {
+            let summaries =
+                steps.add_up(|parts, each| self.read(steps.length_s, &steps.times_s, parts, each));
+            answer.steps = summaries.into_iter().map(encode).collect();
+        }
+        answer
+    }
+
+    /// Returns this node's totals, or `None` if it has no statistics for the span.
+    fn summarize(&self, span: &Span) -> Option<Summary> {
+        let (counts, from_s) = self.sum(&span.times_s, span.parts);
+        let from_s = from_s?;
+        let period = Timestamp::range_from_secs(from_s..span.times_s.end.max(from_s));
+        Some(counts.summary(period, span.parts))
     }
 
     /// Decodes the members' answers, and uses the copies for all other nodes. Blocks on file I/O.
@@ -241,44 +242,39 @@ impl Traffic {
             answers,
             mut silent,
         } = answers;
-        let mut read = BTreeMap::new();
+        let mut by_node = BTreeMap::new();
         for (id, answer) in answers {
             match receive(&answer) {
                 Some(received) => {
-                    read.insert(id, received);
+                    by_node.insert(id, received);
                 }
                 None => silent.push(id),
             }
         }
-
         silent.sort_unstable();
+
         let mut absent: BTreeSet<NodeId> = question
             .times()
             .flat_map(|times_s| self.copies.nodes(times_s))
             .collect();
-        absent.retain(|id| !read.contains_key(id));
+        absent.retain(|id| !by_node.contains_key(id));
 
         let mut bytes = 0;
         for id in absent {
-            let received = match bytes < UNPACKED_BYTES_MAX {
-                true => self.answer_for(id, question),
-                false => Received {
+            let received = if bytes < UNPACKED_BYTES_MAX {
+                self.answer_for(id, question)
+            } else {
+                Received {
                     is_partial: true,
                     ..Received::default()
-                },
+                }
             };
-            bytes += received
-                .sums
-                .iter()
-                .flatten()
-                .chain(&received.steps)
-                .map(Summary::bytes)
-                .sum::<usize>();
-            read.insert(id, received);
+            bytes += received.bytes();
+            by_node.insert(id, received);
         }
 
         Answers {
-            answers: read,
+            answers: by_node,
             silent,
         }
     }
@@ -286,19 +282,19 @@ impl Traffic {
     /// Answers a query for another node from the copies of its daily summaries. Blocks on file I/O.
     fn answer_for(&self, node: NodeId, question: &TrafficQuestion) -> Received {
         let mut received = Received::default();
-        for asked in &question.sums {
+        for span in &question.sums {
             let mut counts = Counts::default();
             let mut first_s = None;
             let mut is_partial = false;
             self.copies
-                .read(node, &asked.times_s, asked.parts, &mut |day| {
-                    let is_counted = asked.has_overlapping_days || is_within(day, &asked.times_s);
+                .read(node, &span.times_s, span.parts, &mut |day| {
+                    let is_counted = span.has_overlapping_days || is_within(day, &span.times_s);
                     // A day without requests only marks a gap.
                     if is_counted && day.requests() > 0 {
                         first_s.get_or_insert(day.from_s);
                         counts.add(day);
                     }
-                    is_partial |= !is_counted || asked.parts.sampled || day.has_gap;
+                    is_partial |= !is_counted || span.parts.sampled || day.has_gap;
                     if !day.node_name.is_empty() {
                         received.name.clone_from(&day.node_name);
                     }
@@ -306,16 +302,14 @@ impl Traffic {
 
             received.is_partial |= is_partial && received.sums.is_empty();
             let sum = first_s.map(|from_s| {
-                let period = Timestamp::range_from_secs(from_s..asked.times_s.end);
-                counts.summary(period, asked.parts)
+                let period = Timestamp::range_from_secs(from_s..span.times_s.end);
+                counts.summary(period, span.parts)
             });
             received.sums.push(sum);
         }
 
-        if let Some(steps) = question
-            .steps
-            .as_ref()
-            .filter(|steps| steps.length_s >= DAY_S)
+        if let Some(steps) = &question.steps
+            && steps.length_s >= DAY_S
         {
             received.steps =
                 steps.add_up(|parts, each| self.copies.read(node, &steps.times_s, parts, each));
@@ -342,6 +336,14 @@ pub(crate) struct Received {
     pub(crate) name: String,
 }
 
+impl Received {
+    /// Returns the size of all summaries.
+    fn bytes(&self) -> usize {
+        let summaries = self.sums.iter().flatten().chain(&self.steps);
+        summaries.map(Summary::bytes).sum()
+    }
+}
+
 /// Queries all members, except for those in `silent`. A member with an invalid answer counts as
 /// silent. For silent and former members, the local copies of their daily summaries are used.
 pub(crate) async fn ask(
@@ -350,10 +352,11 @@ pub(crate) async fn ask(
     question: TrafficQuestion,
     silent: &[NodeId],
 ) -> Answers<Received> {
-    let _turn = OPEN_QUESTIONS.acquire().await;
+    let _permit = OPEN_QUESTIONS.acquire().await;
     let answers = member
         .ask_except(&question, question.time_limit(), silent)
         .await;
+
     let all = answers
         .answers
         .keys()
@@ -375,16 +378,11 @@ pub(crate) async fn ask_for(
     member: &Member,
     span: Span,
 ) -> Answers<Received> {
-    ask(
-        traffic,
-        member,
-        TrafficQuestion {
-            sums: vec![span],
-            steps: None,
-        },
-        &[],
-    )
-    .await
+    let question = TrafficQuestion {
+        sums: vec![span],
+        steps: None,
+    };
+    ask(traffic, member, question, &[]).await
 }
 
 /// Returns each node's totals for the span at `index` of the question.
@@ -408,28 +406,30 @@ pub(crate) fn add_up(answers: &BTreeMap<NodeId, Received>, index: usize) -> Coun
 
 /// Returns `None` if the answer is invalid or too large.
 fn receive(answer: &TrafficAnswer) -> Option<Received> {
-    let room = Cell::new(UNPACKED_BYTES_MAX);
-    let decode = |text: &String| {
-        let summary = Summary::decode(&STANDARD.decode(text).ok()?, Parts::ALL).ok()?;
-        room.set(
-            room.get()
-                .checked_sub(size_of::<Summary>() + summary.bytes())?,
-        );
-        Some(summary)
-    };
     if answer.sums.len() > SUMS_MAX {
         return None;
     }
 
-    let sums = answer.sums.iter().map(|sum| match sum {
-        Some(text) => decode(text).map(Some),
-        None => Some(None),
-    });
-    Some(Received {
-        sums: sums.collect::<Option<_>>()?,
-        steps: answer.steps.iter().map(decode).collect::<Option<_>>()?,
-        ..Received::default()
-    })
+    let mut bytes_left = UNPACKED_BYTES_MAX;
+    let mut decode = |text: &str| {
+        let encoded = STANDARD.decode(text).ok()?;
+        let summary = Summary::decode(&encoded, Parts::ALL).ok()?;
+        bytes_left = bytes_left.checked_sub(size_of::<Summary>() + summary.bytes())?;
+        Some(summary)
+    };
+
+    let mut received = Received::default();
+    for sum in &answer.sums {
+        let summary = match sum {
+            Some(text) => Some(decode(text)?),
+            None => None,
+        };
+        received.sums.push(summary);
+    }
+    for text in &answer.steps {
+        received.steps.push(decode(text)?);
+    }
+    Some(received)
 }
 
 /// Returns the earliest known installation time of each revision of the last 60 days, and the
@@ -439,11 +439,11 @@ pub(crate) async fn installed_at(
     member: &Member,
     now_s: u64,
 ) -> (BTreeMap<u64, u64>, Vec<NodeId>) {
-    let asked = Span::new(
+    let span = Span::new(
         now_s.saturating_sub(INSTALL_LOOKBACK_S)..now_s + 1,
         Parts::default(),
     );
-    let Answers { answers, silent } = ask_for(traffic, member, asked).await;
+    let Answers { answers, silent } = ask_for(traffic, member, span).await;
     (add_up(&answers, 0).totals().installs.clone(), silent)
 }
 

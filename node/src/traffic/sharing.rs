@@ -71,13 +71,15 @@ impl Traffic {
         days.entry(yesterday)
             .or_insert_with(|| self.requests_on(yesterday));
         days.insert(today, self.requests_on(today));
-        let days = days.into_iter().filter(|(_, requests)| *requests > 0);
-        days.map(|(number, requests)| Day {
-            number,
-            node: me,
-            requests,
-        })
-        .collect()
+
+        days.into_iter()
+            .filter(|(_, requests)| *requests > 0)
+            .map(|(number, requests)| Day {
+                number,
+                node: me,
+                requests,
+            })
+            .collect()
     }
 
     /// Returns the encoded summary of a day of this node, which has the id `me` and this name, or
@@ -101,10 +103,12 @@ impl Traffic {
     }
 
     fn own_day(&self, number: u64, parts: Parts) -> Option<Summary> {
-        let times_s = number.checked_mul(DAY_S)?..number.checked_add(1)?.checked_mul(DAY_S)?;
-        let (counts, from_s) = self.sum(&times_s, parts);
-        let period =
-            Timestamp::range_from_secs(from_s?..times_s.end.min(Timestamp::now().as_secs() + 1));
+        let start_s = number.checked_mul(DAY_S)?;
+        let end_s = start_s.checked_add(DAY_S)?;
+        let (counts, from_s) = self.sum(&(start_s..end_s), parts);
+
+        let to_s = end_s.min(Timestamp::now().as_secs() + 1);
+        let period = Timestamp::range_from_secs(from_s?..to_s);
         Some(counts.summary(period, parts))
     }
 
@@ -126,15 +130,19 @@ pub(super) struct Sharing<'a> {
     pub(super) member: &'a Member,
 }
 
-impl Sharing<'_> {
-    /// Returns all members except `but`. Empty if this node was removed, since they would reject
-    /// it.
-    pub(super) fn others(&self, but: NodeId) -> Vec<NodeId> {
+impl<'a> Sharing<'a> {
+    pub(super) fn new(traffic: &'a Arc<Traffic>, member: &'a Member) -> Self {
+        Self { traffic, member }
+    }
+
+    /// Returns all members except `excluded`. Empty if this node was removed, since they would
+    /// reject it.
+    pub(super) fn others(&self, excluded: NodeId) -> Vec<NodeId> {
         let cluster = self.member.consensus.cluster().borrow().clone();
         let is_member = cluster.nodes.contains_key(&self.member.identity.node_id)
             && !self.member.consensus.was_removed_itself();
         if is_member {
-            others(&cluster, but)
+            others(&cluster, excluded)
         } else {
             Vec::new()
         }
@@ -168,10 +176,11 @@ impl Sharing<'_> {
     /// Fetches the days that a member has and this node lacks, the newest first.
     async fn copy_from(&self, id: NodeId) -> anyhow::Result<()> {
         let mut days = self.ask(id, ListDays).await?;
-        // Only accept a member's own summaries and those of former members.
+        // Only accept a member's own summaries and the summaries of former members.
         let members = self.others(id);
         days.retain(|day| day.node != self.member.identity.node_id && !members.contains(&day.node));
         days.sort_unstable();
+
         while let Some(day) = days.pop() {
             if self.traffic.copies.lacks(day, Timestamp::now().as_secs())
                 && let Some(text) = self.ask(id, FetchDay(day)).await?
@@ -188,25 +197,22 @@ impl Sharing<'_> {
     /// Makes all other members copy a member's daily summaries. Members that fail keep older
     /// copies.
     async fn hand_over(&self, from: NodeId) {
-        join_all(
-            self.others(from)
-                .into_iter()
-                .map(|to| self.hand_over_to(from, to)),
-        )
-        .await;
+        let receivers = self.others(from);
+        join_all(receivers.into_iter().map(|to| self.hand_over_to(from, to))).await;
     }
 
     async fn hand_over_to(&self, from: NodeId, to: NodeId) {
         let copying = async {
-            match to == self.member.identity.node_id {
-                true => self.copy_from(from).await,
-                false => self.ask(to, CopyDays(from)).await,
+            if to == self.member.identity.node_id {
+                self.copy_from(from).await
+            } else {
+                self.ask(to, CopyDays(from)).await
             }
         };
         let copied = tokio::time::timeout(HAND_OVER_TIMEOUT, copying)
             .await
             .context("it takes too long");
-        if let Err(error) = copied.and_then(|copied| copied) {
+        if let Err(error) = copied.flatten() {
             tracing::info!(
                 %from,
                 %to,
@@ -230,11 +236,8 @@ impl Sharing<'_> {
         }
 
         // The member keeps the sender alive, so only a change or the timeout ends this wait.
-        let _ = tokio::time::timeout(
-            delay,
-            cluster.wait_for(|cluster| others(cluster, me) != members),
-        )
-        .await;
+        let members_changed = cluster.wait_for(|cluster| others(cluster, me) != members);
+        let _ = tokio::time::timeout(delay, members_changed).await;
     }
 }
 
@@ -253,18 +256,10 @@ pub(super) async fn list_days(
         .map_err(|error| error.to_string())?;
 
     // Skip the copies of current members: they serve their own summaries, which are never older.
-    let members = Sharing {
-        traffic: &traffic,
-        member,
-    }
-    .others(me);
-    days.extend(
-        traffic
-            .copies
-            .days()
-            .into_iter()
-            .filter(|day| !members.contains(&day.node)),
-    );
+    let members = Sharing::new(&traffic, member).others(me);
+    let mut copies = traffic.copies.days();
+    copies.retain(|day| !members.contains(&day.node));
+    days.extend(copies);
     Ok(days)
 }
 
@@ -273,10 +268,7 @@ pub(super) async fn fetch_day(
     FetchDay(day): FetchDay,
 ) -> Result<Option<String>, String> {
     let member = membership.require()?;
-    let sharing = Sharing {
-        traffic: &traffic,
-        member: &member,
-    };
+    let sharing = Sharing::new(&traffic, &member);
     let encoded = sharing.load(day).await.map_err(|error| error.to_string())?;
     Ok(encoded.map(|encoded| STANDARD.encode(encoded)))
 }
@@ -286,11 +278,7 @@ pub(super) async fn copy_days(
     CopyDays(from): CopyDays,
 ) -> Result<(), String> {
     let member = membership.require()?;
-    let sharing = Sharing {
-        traffic: &traffic,
-        member: &member,
-    };
-    sharing
+    Sharing::new(&traffic, &member)
         .copy_from(from)
         .await
         .map_err(|error| error.to_string())
@@ -309,7 +297,7 @@ pub(crate) async fn hand_over_before_removal(
         .nodes
         .contains_key(&leaving);
     if is_member {
-        Sharing { traffic, member }.hand_over(leaving).await;
+        Sharing::new(traffic, member).hand_over(leaving).await;
     }
 }
 
@@ -321,7 +309,7 @@ pub(crate) async fn hand_over_before_stop(traffic: &Arc<Traffic>, member: &Membe
         traffic.run_blocking(Traffic::requests_today),
     );
     if let Ok(Ok(1..)) = counting.await {
-        Sharing { traffic, member }
+        Sharing::new(traffic, member)
             .hand_over(member.identity.node_id)
             .await;
     }
@@ -331,11 +319,6 @@ pub(crate) async fn hand_over_before_stop(traffic: &Arc<Traffic>, member: &Membe
 pub(crate) async fn keep_copies(traffic: Arc<Traffic>, member: Arc<Member>) {
     loop {
         tokio::time::sleep(SETTLE_DELAY).await;
-        Sharing {
-            traffic: &traffic,
-            member: &member,
-        }
-        .run_round()
-        .await;
+        Sharing::new(&traffic, &member).run_round().await;
     }
 }

@@ -25,8 +25,7 @@ struct Step {
 
 impl Step {
     fn summary(&self, parts: Parts) -> Option<Summary> {
-        let decoded = Summary::decode(&self.encoded, parts);
-        decoded
+        Summary::decode(&self.encoded, parts)
             .inspect_err(|error| tracing::warn!(%error, "some traffic statistics can't be read"))
             .ok()
     }
@@ -55,17 +54,16 @@ impl RecentSteps {
         let mut times_s = None::<Range<u64>>;
         for step in self.0.iter_mut().filter(|step| !step.is_stored) {
             step.is_stored = true;
-            step.summary(Parts::ALL)
-                .iter()
-                .for_each(|summary| counts.add(summary));
+            if let Some(summary) = step.summary(Parts::ALL) {
+                counts.add(&summary);
+            }
             let from_s = times_s.map_or(step.times_s.start, |times_s| times_s.start);
             // The clock may have been set back.
             times_s = Some(from_s..step.times_s.end.max(from_s));
         }
-        times_s.map(|times_s| {
-            let period = Timestamp::range_from_secs(times_s);
-            counts.summary(period, Parts::ALL)
-        })
+
+        let period = Timestamp::range_from_secs(times_s?);
+        Some(counts.summary(period, Parts::ALL))
     }
 
     /// Calls `each` with the steps that overlap `times_s`. Skips steps that are already on disk,
@@ -77,15 +75,14 @@ impl RecentSteps {
         parts: Parts,
         each: &mut dyn FnMut(&Summary),
     ) {
-        let overlaps =
-            |step: &&Step| step.times_s.start < times_s.end && times_s.start < step.times_s.end;
-        let steps = self
-            .0
-            .iter()
-            .filter(overlaps)
-            .filter(|step| with_stored || !step.is_stored);
-        steps
-            .filter_map(|step| step.summary(parts))
-            .for_each(|summary| each(&summary));
+        for step in &self.0 {
+            if step.is_stored && !with_stored {
+                continue;
+            }
+            let overlaps = step.times_s.start < times_s.end && times_s.start < step.times_s.end;
+            if overlaps && let Some(summary) = step.summary(parts) {
+                each(&summary);
+            }
+        }
     }
 }

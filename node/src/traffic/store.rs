@@ -41,10 +41,16 @@ const SERIES: [Series; 3] = [
         lateness_max: Duration::from_secs(OUT_OF_ORDER_MAX_S),
     },
 ];
+
+// Indexes into `SERIES`.
 const MINUTES: usize = 0;
+const HOURS: usize = 1;
 const DAYS: usize = 2;
-/// How many hours and days are scanned for missing summaries after a start.
-const GAPS_MAX: [u64; 2] = [7 * 24, 60];
+
+/// How many hours are scanned for missing summaries after a start.
+const OPEN_HOURS_MAX: u64 = 7 * 24;
+/// How many days are scanned for missing summaries after a start.
+const OPEN_DAYS_MAX: u64 = 60;
 
 /// The summaries on disk. Empty if there is no disk quota, or if the disk failed at startup.
 pub(super) struct Store {
@@ -85,29 +91,27 @@ impl Store {
 
     /// Sets the disk quota of the summaries.
     pub(super) fn set_bytes_max(&self, bytes_max: u64) {
-        if let Some(Err(error)) = self
+        let result = self
             .archive()
-            .map(|mut archive| archive.set_bytes_max(bytes_max))
-        {
+            .map(|mut archive| archive.set_bytes_max(bytes_max));
+        if let Some(Err(error)) = result {
             tracing::warn!(%error, "can't delete old traffic statistics");
         }
     }
 
     /// Returns each completed day as days since the Unix epoch, with its request count.
     pub(super) fn days(&self) -> Vec<(u64, u64)> {
-        let read = || {
-            let mut days = Vec::new();
-            self.read_series(
-                DAYS,
-                0..u64::MAX,
-                Parts::default(),
-                &mut |time_s, summary| {
-                    days.push((time_s / DAY_S, summary.requests()));
-                },
-            );
-            days
-        };
-        self.days.lock().get_or_insert_with(read).clone()
+        let mut days = self.days.lock();
+        days.get_or_insert_with(|| self.read_days()).clone()
+    }
+
+    fn read_days(&self) -> Vec<(u64, u64)> {
+        let mut days = Vec::new();
+        let parts = Parts::default();
+        self.read_series(DAYS, 0..u64::MAX, parts, &mut |time_s, summary| {
+            days.push((time_s / DAY_S, summary.requests()));
+        });
+        days
     }
 
     /// Stores the summary of a minute.
@@ -117,20 +121,22 @@ impl Store {
 
     /// Deletes the summaries that are too old at this time.
     pub(super) fn remove_expired(&self, now_s: u64) {
-        if let Some(Err(error)) = self
+        let now = Timestamp::from_secs(now_s);
+        let result = self
             .archive()
-            .map(|mut archive| archive.remove_expired(Timestamp::from_secs(now_s)))
-        {
+            .map(|mut archive| archive.remove_expired(now));
+        if let Some(Err(error)) = result {
             tracing::warn!(%error, "can't delete old traffic statistics");
         }
         *self.days.lock() = None;
     }
 
     fn append(&self, series: usize, time_s: u64, summary: &Summary) {
-        if let Some(mut archive) = self.archive()
-            && let Err(error) =
-                archive.append(series, Timestamp::from_secs(time_s), &summary.encode())
-        {
+        let Some(mut archive) = self.archive() else {
+            return;
+        };
+        let time = Timestamp::from_secs(time_s);
+        if let Err(error) = archive.append(series, time, &summary.encode()) {
             tracing::warn!(
                 %error,
                 series = SERIES[series].name,
@@ -141,16 +147,21 @@ impl Store {
 
     /// Stores the summaries of hours and days that have ended and have none yet.
     pub(super) fn close_hours(&self, now_s: u64) {
-        for (shorter, gaps_max) in GAPS_MAX.into_iter().enumerate() {
-            let series = shorter + 1;
-            let length_s = LENGTHS_S[shorter + 1];
-            let end_s = now_s / length_s * length_s;
-            let starts = (1..=gaps_max).map_while(|back| end_s.checked_sub(back * length_s));
-            let is_open = |from_s: &u64| !self.has(series, *from_s..*from_s + length_s);
-            let open: Vec<u64> = starts.take_while(is_open).collect();
-            for from_s in open.into_iter().rev() {
-                self.close(series, from_s..from_s + length_s);
-            }
+        self.close_ended(HOURS, OPEN_HOURS_MAX, now_s);
+        self.close_ended(DAYS, OPEN_DAYS_MAX, now_s);
+    }
+
+    /// Closes up to `periods_max` periods that follow the newest summary of a series, in order.
+    fn close_ended(&self, series: usize, periods_max: u64, now_s: u64) {
+        let length_s = LENGTHS_S[series];
+        let end_s = now_s / length_s * length_s;
+        let open: Vec<Range<u64>> = (1..=periods_max)
+            .map_while(|back| end_s.checked_sub(back * length_s))
+            .map(|from_s| from_s..from_s + length_s)
+            .take_while(|period| !self.has(series, period.clone()))
+            .collect();
+        for period in open.into_iter().rev() {
+            self.close(series, period);
         }
     }
 
@@ -174,30 +185,27 @@ impl Store {
         } else {
             Parts::ALL
         };
-        self.append(
-            series,
-            times_s.start,
-            &counts.summary(Timestamp::range_from_secs(from_s..times_s.end), parts),
-        );
+        let period = Timestamp::range_from_secs(from_s..times_s.end);
+        self.append(series, times_s.start, &counts.summary(period, parts));
         if series == DAYS {
             *self.days.lock() = None;
         }
     }
 
     fn has(&self, series: usize, times_s: Range<u64>) -> bool {
-        let mut found = false;
-        self.read_records(series, times_s, &mut |_, _| found = true);
-        found
+        let mut has_record = false;
+        self.read_records(series, times_s, &mut |_, _| has_record = true);
+        has_record
     }
 
     fn read_records(&self, series: usize, times_s: Range<u64>, each: &mut dyn FnMut(u64, &[u8])) {
-        // The archive is not locked while its files are read.
-        let Some(selected) = self
-            .archive()
-            .map(|archive| archive.select(series, Timestamp::range_from_secs(times_s)))
-        else {
+        let Some(archive) = self.archive() else {
             return;
         };
+        let selected = archive.select(series, Timestamp::range_from_secs(times_s));
+        // The archive is not locked while its files are read.
+        drop(archive);
+
         let errors = match selected {
             Ok(selected) => selected.read(|time, record| each(time.as_secs(), record)),
             Err(error) => vec![error],
@@ -241,39 +249,54 @@ impl Store {
         } else {
             length_max_s
         };
+
         let whole = times_s.start / MINUTE_S * MINUTE_S..times_s.end;
         let mut gaps = vec![whole];
-        let is_allowed = |(_, length_s): &(usize, u64)| *length_s <= length_max_s;
-        for (series, length_s) in LENGTHS_S.into_iter().enumerate().filter(is_allowed).rev() {
-            let mut next = Vec::new();
-            for gap in gaps {
-                // Only whole hours and days. The last minute may be shorter.
-                let first_s = gap
-                    .start
-                    .checked_next_multiple_of(length_s)
-                    .unwrap_or(u64::MAX);
-                let end_s = if series == MINUTES {
-                    gap.end
-                } else {
-                    gap.end / length_s * length_s
-                };
-                let mut rest = gap.start;
-                if first_s < end_s {
-                    self.read_series(series, first_s..end_s, parts, &mut |time_s, summary| {
-                        each(summary);
-                        if rest < time_s {
-                            next.push(rest..time_s);
-                        }
-                        rest = rest.max(time_s + length_s);
-                    });
-                }
-
-                if rest < gap.end {
-                    next.push(rest..gap.end);
-                }
+        for series in [DAYS, HOURS, MINUTES] {
+            if LENGTHS_S[series] > length_max_s {
+                continue;
             }
-            gaps = next;
+            for gap in std::mem::take(&mut gaps) {
+                gaps.extend(self.fill_gap(series, gap, parts, each));
+            }
         }
+    }
+
+    /// Calls `each` with the summaries of a series that lie in `gap`. Returns the remaining gaps.
+    fn fill_gap(
+        &self,
+        series: usize,
+        gap: Range<u64>,
+        parts: Parts,
+        each: &mut dyn FnMut(&Summary),
+    ) -> Vec<Range<u64>> {
+        // Only whole hours and days. The last minute may be shorter.
+        let length_s = LENGTHS_S[series];
+        let first_s = gap
+            .start
+            .checked_next_multiple_of(length_s)
+            .unwrap_or(u64::MAX);
+        let end_s = if series == MINUTES {
+            gap.end
+        } else {
+            gap.end / length_s * length_s
+        };
+
+        let mut remaining = Vec::new();
+        let mut position_s = gap.start;
+        if first_s < end_s {
+            self.read_series(series, first_s..end_s, parts, &mut |time_s, summary| {
+                each(summary);
+                if position_s < time_s {
+                    remaining.push(position_s..time_s);
+                }
+                position_s = position_s.max(time_s + length_s);
+            });
+        }
+        if position_s < gap.end {
+            remaining.push(position_s..gap.end);
+        }
+        remaining
     }
 }
 
