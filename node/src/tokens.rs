@@ -13,6 +13,8 @@ const ADMIN: &str = "gwa1";
 const JOIN: &str = "gwj1";
 /// The longest token that is checked, in bytes.
 const TOKEN_BYTES_MAX: usize = 512;
+/// Random bytes of a token's id.
+const ID_BYTES: usize = 5;
 /// Random bytes of a secret: 160 bits.
 const SECRET_BYTES: usize = 20;
 
@@ -55,12 +57,15 @@ impl Admin {
     /// Creates a token.
     pub fn generate() -> Self {
         Self {
-            id: hex::encode(&random::<5>()),
+            id: hex::encode(&random::<ID_BYTES>()),
             secret: hex::encode(&random::<SECRET_BYTES>()),
         }
     }
 
     /// Reads a token.
+    ///
+    /// # Errors
+    /// Fails if the text is not an admin token, or is mistyped.
     pub fn parse(text: &str) -> Result<Self, BadToken> {
         match split(text, "admin", ADMIN)?[..] {
             [id, secret] => Ok(Self {
@@ -93,12 +98,15 @@ impl Join {
     pub fn generate(ca_sha256: [u8; 32]) -> Self {
         Self {
             ca_sha256,
-            id: hex::encode(&random::<5>()),
+            id: hex::encode(&random::<ID_BYTES>()),
             secret: hex::encode(&random::<SECRET_BYTES>()),
         }
     }
 
     /// Reads a token.
+    ///
+    /// # Errors
+    /// Fails if the text is not a join token, or is mistyped.
     pub fn parse(text: &str) -> Result<Self, BadToken> {
         match split(text, "join", JOIN)?[..] {
             [ca, id, secret] => Ok(Self {
@@ -156,12 +164,15 @@ impl JoinSecret {
     /// Reads a secret. Returns `None` if it is too short.
     pub(crate) fn new(text: &str) -> Option<Self> {
         let text = text.trim();
-        (text.len() >= Self::BYTES_MIN)
-            .then(|| Self(hmac::Key::new(hmac::HMAC_SHA256, text.as_bytes())))
+        if text.len() < Self::BYTES_MIN {
+            return None;
+        }
+        Some(Self(hmac::Key::new(hmac::HMAC_SHA256, text.as_bytes())))
     }
 
     fn derive(&self, purpose: &str, ca_sha256: &[u8; 32]) -> String {
-        hex::encode(hmac::sign(&self.0, &[purpose.as_bytes(), ca_sha256].concat()).as_ref())
+        let message = [purpose.as_bytes(), ca_sha256].concat();
+        hex::encode(hmac::sign(&self.0, &message).as_ref())
     }
 
     /// The join token for the cluster with this CA. It is not valid for other clusters.
@@ -169,7 +180,7 @@ impl JoinSecret {
         let part = |purpose, bytes: usize| self.derive(purpose, &ca_sha256)[..2 * bytes].to_owned();
         Join {
             ca_sha256,
-            id: part("phalanx join id ", 5),
+            id: part("phalanx join id ", ID_BYTES),
             secret: part("phalanx join token ", SECRET_BYTES),
         }
     }
@@ -188,11 +199,13 @@ pub fn verify_admin<'c>(
     now: Timestamp,
 ) -> Option<(&'c str, &'c AdminToken)> {
     let token = Admin::parse(text).ok()?;
-    let (id, known) = cluster.admin_token(&token.id)?;
-    let shown = sha256_hex(token.secret.as_bytes());
-    let good = constant_time_eq(&shown, &known.digest)
-        && known.expires_at_ms.is_none_or(|end| now.as_millis() < end);
-    good.then_some((id, known))
+    let (id, stored) = cluster.admin_token(&token.id)?;
+    let digest = sha256_hex(token.secret.as_bytes());
+    let is_valid = constant_time_eq(&digest, &stored.digest)
+        && stored
+            .expires_at_ms
+            .is_none_or(|expiry| now.as_millis() < expiry);
+    is_valid.then_some((id, stored))
 }
 
 /// Looks up a token's label by its id, for logging. Checks neither the secret nor the expiry.
@@ -219,11 +232,9 @@ pub(crate) fn object_id(letter: char) -> Name {
 
 /// The digest of an API key with this pepper. It is stored instead of the key.
 pub(crate) fn key_digest(pepper: &[u8; 32], credential: &str) -> [u8; 32] {
-    let tag = hmac::sign(
-        &hmac::Key::new(hmac::HMAC_SHA256, pepper),
-        credential.as_bytes(),
-    );
-    tag.as_ref()
+    let key = hmac::Key::new(hmac::HMAC_SHA256, pepper);
+    hmac::sign(&key, credential.as_bytes())
+        .as_ref()
         .try_into()
         .expect("a digest of SHA-256 has 32 bytes")
 }
@@ -249,8 +260,8 @@ pub(crate) fn random<const N: usize>() -> [u8; N] {
 }
 
 /// Compares two strings in constant time.
-pub(crate) fn constant_time_eq(one: &str, other: &str) -> bool {
-    constant_time::verify_slices_are_equal(one.as_bytes(), other.as_bytes()).is_ok()
+pub(crate) fn constant_time_eq(left: &str, right: &str) -> bool {
+    constant_time::verify_slices_are_equal(left.as_bytes(), right.as_bytes()).is_ok()
 }
 
 /// SHA-256 as 64 lower-case hexadecimal digits.
@@ -258,6 +269,7 @@ pub(crate) fn sha256_hex(bytes: &[u8]) -> String {
     hex::encode(digest::digest(&digest::SHA256, bytes).as_ref())
 }
 
+/// Appends the checksum, which detects a mistyped token.
 fn seal(text: String) -> String {
     let sum = crc32fast::hash(text.as_bytes());
     format!("{text}.{sum:08x}")
@@ -272,8 +284,9 @@ fn split<'t>(
     let text = text.trim();
     let rest = text
         .strip_prefix(prefix)
-        .and_then(|rest| rest.strip_prefix('.'));
-    let rest = rest.ok_or(BadToken::Prefix { sort, prefix })?;
+        .and_then(|rest| rest.strip_prefix('.'))
+        .ok_or(BadToken::Prefix { sort, prefix })?;
+
     let (parts, sum) = rest.rsplit_once('.').ok_or(BadToken::Checksum)?;
     let sealed = &text[..text.len() - sum.len() - 1];
     if text.len() > TOKEN_BYTES_MAX || sum != format!("{:08x}", crc32fast::hash(sealed.as_bytes()))

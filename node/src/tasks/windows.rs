@@ -33,41 +33,19 @@ pub(crate) async fn catch_up(
     if clocks.wait_for(|clocks| clocks.is_compared).await.is_err() {
         return;
     }
+
     // Only the first step corrects the time at the start. After a later one, the file would seem
     // younger.
     if clocks.borrow().steps > 0 {
-        let _ = member
-            .limits
-            .clone()
-            .scan(move |view| view.load_windows(&data))
-            .await;
+        let view = member.limits.clone();
+        let _ = view.scan(move |view| view.load_windows(&data)).await;
     }
 
     loop {
         let steps = clocks.borrow().steps;
         let learning = async {
-            // Members that this node remembers as stopped may be running again.
-            let mut members: Vec<NodeId> = member
-                .consensus
-                .cluster()
-                .borrow()
-                .nodes
-                .keys()
-                .copied()
-                .collect();
-            members.retain(|node| *node != member.identity.node_id);
-
-            // An answer lacks the counts of the other running nodes, so the first one is not
-            // enough.
-            let answers = join_all(members.iter().map(|node| ask(&member, *node))).await;
-            member
-                .limits
-                .has_caught_up
-                .fetch_or(members.is_empty() || answers.contains(&true), Relaxed);
-
-            let rounds = members.into_iter().zip(answers);
-            join_all(rounds.map(|(node, has_answered)| learn_twice(&member, node, has_answered)))
-                .await;
+            learn_from_all(&member).await;
+            // Only a step of the time starts another round.
             std::future::pending::<()>().await;
         };
         let stepped = async {
@@ -83,6 +61,37 @@ pub(crate) async fn catch_up(
     }
 }
 
+/// Returns the other members. Members that this node remembers as stopped may be running again, so
+/// they are included.
+fn other_members(member: &Member) -> Vec<NodeId> {
+    let cluster = member.consensus.cluster().borrow().clone();
+    let me = member.identity.node_id;
+    cluster
+        .nodes
+        .keys()
+        .copied()
+        .filter(|node| *node != me)
+        .collect()
+}
+
+fn is_member(member: &Member, node: NodeId) -> bool {
+    let cluster = member.consensus.cluster();
+    cluster.borrow().nodes.contains_key(&node)
+}
+
+async fn learn_from_all(member: &Member) {
+    let nodes = other_members(member);
+
+    // An answer lacks the counts of the other running nodes, so the first one is not enough.
+    let answers = join_all(nodes.iter().map(|node| ask(member, *node))).await;
+    if nodes.is_empty() || answers.contains(&true) {
+        member.limits.has_caught_up.store(true, Relaxed);
+    }
+
+    let rounds = nodes.into_iter().zip(answers);
+    join_all(rounds.map(|(node, has_answered)| learn_twice(member, node, has_answered))).await;
+}
+
 async fn learn_twice(member: &Member, node: NodeId, has_answered: bool) {
     if !has_answered {
         learn_from(member, node).await;
@@ -93,20 +102,17 @@ async fn learn_twice(member: &Member, node: NodeId, has_answered: bool) {
 
 /// Asks a node until it answers, or is no longer a member.
 async fn learn_from(member: &Member, node: NodeId) {
-    let is_member = || {
-        member
-            .consensus
-            .cluster()
-            .borrow()
-            .nodes
-            .contains_key(&node)
-    };
-    for attempt in (0..u32::MAX).take_while(|_| is_member()) {
+    for attempt in 0..u32::MAX {
+        if !is_member(member, node) {
+            return;
+        }
+
         // Without a quorum, a member can't announce that it has started again.
         let is_stopped = member.consensus.status().quorum
             && member.consensus.cluster().borrow().is_stopped(node);
         if !is_stopped && ask(member, node).await {
-            return member.limits.has_caught_up.store(true, Relaxed);
+            member.limits.has_caught_up.store(true, Relaxed);
+            return;
         }
         sleep(BACKOFF.jittered_delay(attempt)).await;
     }
@@ -114,16 +120,16 @@ async fn learn_from(member: &Member, node: NodeId) {
 
 /// Asks a node once. Returns `false` if it has not answered.
 async fn ask(member: &Member, node: NodeId) -> bool {
-    let answer = member
-        .ask_one(node, &GetWindows(member.identity.node_id), TIMEOUT)
-        .await;
-    let answer =
-        answer.inspect_err(|error| tracing::debug!(%node, %error, "a member has sent no counts"));
-    let Ok(answer) = answer else { return false };
-    member
-        .limits
-        .clone()
-        .scan(move |view| view.learn_windows(answer))
-        .await
-        .is_ok()
+    let question = GetWindows(member.identity.node_id);
+    let answer = match member.ask_one(node, &question, TIMEOUT).await {
+        Ok(answer) => answer,
+        Err(error) => {
+            tracing::debug!(%node, %error, "a member has sent no counts");
+            return false;
+        }
+    };
+
+    let view = member.limits.clone();
+    let learned = view.scan(move |view| view.learn_windows(answer)).await;
+    learned.is_ok()
 }
