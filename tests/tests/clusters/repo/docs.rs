@@ -193,11 +193,9 @@ fn every_decision_has_a_status_and_is_in_the_index() {
             .split("\n\n")
             .nth(1)
             .and_then(|first| first.strip_prefix("**Status:** "));
-        let is_known =
-            |status: &str| status.starts_with("accepted") || status.starts_with("replaced by [");
         assert!(
-            status.is_some_and(is_known),
-            "{name} must begin with its status"
+            status.is_some_and(|status| status.starts_with("accepted")),
+            "{name} must begin with the status `accepted`: edit a record instead of replacing it"
         );
     }
 }
