@@ -217,21 +217,19 @@ impl Rate {
         let per_ms = self.per.as_millis();
         let window_ms = (per_ms * u128::from(burst)).div_ceil(u128::from(amount));
         let window_ms = u64::try_from(window_ms).unwrap_or(u64::MAX);
-        if !(WINDOW_MIN..=Rule::WINDOW_MAX).contains(&Duration::from_millis(window_ms)) {
-            let (field, message) = match self.burst {
-                None => ("per", "must be 100ms to 1d".to_owned()),
-                Some(_) => {
-                    let refill_time = model::duration::format(Duration::from_millis(window_ms));
-                    (
-                        "burst",
-                        format!("is refilled in {refill_time}, which must be 100ms to 1d"),
-                    )
-                }
-            };
-            violations.add(format!("{path}.{field}"), message);
-            return None;
+        let window = Duration::from_millis(window_ms);
+        if (WINDOW_MIN..=Rule::WINDOW_MAX).contains(&window) {
+            return u32::try_from(window_ms).ok();
         }
-        u32::try_from(window_ms).ok()
+
+        if self.burst.is_some() {
+            let refill_time = model::duration::format(window);
+            let message = format!("is refilled in {refill_time}, which must be 100ms to 1d");
+            violations.add(format!("{path}.burst"), message);
+        } else {
+            violations.add(format!("{path}.per"), "must be 100ms to 1d".to_owned());
+        }
+        None
     }
 }
 
@@ -254,7 +252,8 @@ impl<A> Spec<A> {
         let by = partition::compile(self.by, "by", &mut violations);
         let scope = self.scope.compile(self.on_partition, &mut violations);
 
-        if self.limit.is_some() != self.limits.is_empty() {
+        let has_named_limits = !self.limits.is_empty();
+        if self.limit.is_some() == has_named_limits {
             violations.add("", "needs either limit or limits".to_owned());
         }
         let mut limits = Vec::with_capacity(self.limits.len() + 1);
@@ -281,13 +280,17 @@ impl<A> Spec<A> {
 
         let refusal = self.refusal.compile("refusal", &mut violations);
         let (cost, refused) = violations.require(cost.zip(refusal))?;
+
+        let is_partitioned = !by.is_empty();
+        let policy_header = self
+            .headers
+            .then(|| fields::PolicyHeader::new(&limits, is_partitioned));
+        let cost_body_use = BodyUse::of(&cost.declare().variables);
         Ok(RateLimit {
             name: name.clone(),
             group: group_with_own_counters(&by, context.group),
-            policy_header: self
-                .headers
-                .then(|| fields::PolicyHeader::new(&limits, !by.is_empty())),
-            body: partition::body_use(&by).max(BodyUse::of(&cost.declare().variables)),
+            policy_header,
+            body: partition::body_use(&by).max(cost_body_use),
             by,
             limits: limits.into(),
             cost,
@@ -341,11 +344,12 @@ fn config_path(name: &LimitName) -> String {
 /// Checks that a policy has one unit, in all its limits and for all groups. Returns `true` for
 /// tokens.
 fn check_unit(limits: &[Limit], context: BuildContext<'_>, violations: &mut Violations) -> bool {
-    let counts_tokens = match context.group.and(context.config) {
-        Some(config) => config.counts_tokens(context.name.as_str()),
-        None => limits.iter().any(|limit| limit.counts_tokens),
+    let counts_tokens = match context.config {
+        // The variant for a group must have the unit of the policy itself.
+        Some(config) if context.group.is_some() => config.counts_tokens(context.name.as_str()),
+        _ => limits.iter().any(|limit| limit.counts_tokens),
     };
-    let (unit, other) = if counts_tokens {
+    let (unit, wrong) = if counts_tokens {
         ("tokens", "requests")
     } else {
         ("requests", "tokens")
@@ -357,9 +361,9 @@ fn check_unit(limits: &[Limit], context: BuildContext<'_>, violations: &mut Viol
         }
         let path = config_path(&limit.name);
         let message = format!(
-            "the policy counts {unit}: write {unit} here too, or limit {other} by a second policy"
+            "the policy counts {unit}: write {unit} here too, or limit {wrong} by a second policy"
         );
-        violations.add(format!("{path}.{other}"), message);
+        violations.add(format!("{path}.{wrong}"), message);
     }
     counts_tokens
 }
