@@ -69,22 +69,24 @@ fn default_port(scheme: &str) -> u16 {
     if is_tls(scheme) { 443 } else { 80 }
 }
 
-/// Splits `host:port`. Returns `None` if this is not an address.
+/// Splits `host:port`, or returns a bare `host` with the port `default`. Returns `None` if this is
+/// not an address.
 pub(crate) fn split_port(authority: &str, default: u16) -> Option<(&str, u16)> {
     let (host, port) = match authority.rsplit_once(':') {
+        // In `[::1]`, the last colon belongs to the IPv6 address.
         Some((host, port)) if !port.ends_with(']') => {
             (host, port.parse().ok().filter(|port| *port > 0)?)
         }
         _ => (authority, default),
     };
 
-    let is_host = |char: char| char.is_ascii_alphanumeric() || "-_.".contains(char);
-    let address = host
+    let is_host_char = |char: char| char.is_ascii_alphanumeric() || "-_.".contains(char);
+    let ipv6 = host
         .strip_prefix('[')
         .and_then(|host| host.strip_suffix(']'));
-    let is_valid = match address {
-        Some(address) => address.parse::<std::net::Ipv6Addr>().is_ok(),
-        None => !host.is_empty() && host.chars().all(is_host),
+    let is_valid = match ipv6 {
+        Some(ipv6) => ipv6.parse::<std::net::Ipv6Addr>().is_ok(),
+        None => !host.is_empty() && host.chars().all(is_host_char),
     };
     is_valid.then_some((host, port))
 }

@@ -20,6 +20,7 @@ use crate::{
 
 const NO_COMMON_HOST: &str = "the hosts of the route and of its listener have nothing in common";
 
+/// The state of a translation.
 struct Manifests<'m> {
     /// All objects with their kinds.
     objects: Vec<(&'m str, &'m Node)>,
@@ -63,9 +64,9 @@ pub fn gateway_api(file: &str, text: &str, options: &Options) -> Result<Imported
     let mut rules = Vec::new();
     for (kind, route) in manifests.objects.clone() {
         match kind {
-            "HTTPRoute" => rules.extend(manifests.route(ResourceKind::HttpRoute, route)),
-            "GRPCRoute" => rules.extend(manifests.route(ResourceKind::GrpcRoute, route)),
-            "TLSRoute" | "TCPRoute" => manifests.tcp(kind, route),
+            "HTTPRoute" => rules.extend(manifests.translate_route(ResourceKind::HttpRoute, route)),
+            "GRPCRoute" => rules.extend(manifests.translate_route(ResourceKind::GrpcRoute, route)),
+            "TLSRoute" | "TCPRoute" => manifests.add_tcp_route(kind, route),
             "Ingress" => {
                 let text = "convert the Ingress to the Gateway API with `ingress2gateway print`";
                 manifests.output.skip(&route.position, name(route), text);
@@ -109,6 +110,7 @@ fn refers_to(reference: &Node, from: &Node, to: &Node) -> bool {
     let wanted = reference.text("namespace").or_else(|| namespace(from));
     let is_same_namespace = match (wanted, namespace(to)) {
         (Some(wanted), Some(actual)) => wanted == actual,
+        // Manifests often leave the namespace to `kubectl`, so a missing one matches any.
         _ => true,
     };
     reference.text("name") == Some(name(to)) && is_same_namespace
@@ -132,11 +134,11 @@ impl<'m> Manifests<'m> {
     }
 
     /// Returns a rule for each match of a route.
-    fn route(&mut self, kind: ResourceKind, route: &'m Node) -> Vec<Rule> {
+    fn translate_route(&mut self, kind: ResourceKind, route: &'m Node) -> Vec<Rule> {
         let Some(spec) = route.get("spec") else {
             return Vec::new();
         };
-        let Some(listeners) = self.listeners(route, spec) else {
+        let Some(listeners) = self.select_listeners(route, spec) else {
             return Vec::new();
         };
 
@@ -175,6 +177,8 @@ impl<'m> Manifests<'m> {
             .translate(kind);
             self.check_attached(route, node, &listeners, &mut rule);
 
+            // The matches of a rule differ in precedence, so each is sorted on its own. Only the
+            // first counts as a route of the old config.
             for (index, condition) in std::mem::take(&mut rule.conditions).into_iter().enumerate() {
                 let conditions = vec![Condition {
                     scheme,
@@ -195,18 +199,21 @@ impl<'m> Manifests<'m> {
 
 /// Returns the hosts that match both the route and its listeners. Returns `None` if there are none.
 fn hosts(spec: &Node, listeners: &[&Node]) -> Option<Vec<String>> {
-    let own: Vec<String> = spec
+    let route_hostnames: Vec<String> = spec
         .texts("hostnames")
         .iter()
         .map(|host| host::normalize(host))
         .collect();
-    let mut names: Vec<String> = listeners
+    let mut listener_hostnames: Vec<String> = listeners
         .iter()
         .map(|listener| host::normalize(listener.text("hostname").unwrap_or_default()))
         .collect();
-    // If the file lacks the gateway, nothing restricts the hosts.
-    if names.is_empty() {
-        names.push(String::new());
+    // An empty name matches all hosts: if the file lacks the gateway, nothing restricts them.
+    if listener_hostnames.is_empty() {
+        listener_hostnames.push(String::new());
     }
-    hostname::route_hosts(&own, &Vec::from_iter(names.iter().map(String::as_str)))
+    hostname::route_hosts(
+        &route_hostnames,
+        &Vec::from_iter(listener_hostnames.iter().map(String::as_str)),
+    )
 }

@@ -12,7 +12,7 @@ const NAME_BYTES_MAX: usize = 253;
 pub(crate) fn covers(pattern: &str, other: &str) -> bool {
     match pattern.strip_prefix('*') {
         None => pattern == other,
-        Some(suffix) => other.len() > suffix.len() && other.ends_with(suffix) || pattern == other,
+        Some(suffix) => (other.len() > suffix.len() && other.ends_with(suffix)) || pattern == other,
     }
 }
 
@@ -45,6 +45,7 @@ pub(crate) fn rank(pattern: &str) -> Rank {
 /// Converts a host to lower case and strips the port.
 pub(crate) fn normalize(host: &str) -> String {
     let name = match host.rsplit_once(':') {
+        // The last group of an IPv6 address such as `::1` is not a port.
         Some((name, port))
             if port.bytes().all(|byte| byte.is_ascii_digit()) && !name.ends_with(':') =>
         {

@@ -64,13 +64,13 @@ pub fn kong(file: &str, text: &str, options: &Options) -> Result<Imported, Error
         consumers: HashMap::new(),
         users: HashMap::new(),
     };
-    kong.consumers();
+    kong.import_consumers();
 
     let rules = kong.translate_routes();
     let rules = order::settle(rules, &mut kong.output);
     kong.output.add_rules(rules, Source::Kong);
     kong.apply_consumer_plugins();
-    kong.certificates();
+    kong.import_certificates();
     kong.report_unread();
     Ok(kong.output.finish())
 }
@@ -106,7 +106,7 @@ impl Kong<'_> {
                 .iter()
                 .filter(|route| is_named(service, reference(route, "service")));
             for route in service.list("routes").iter().chain(referring) {
-                rules.extend(self.route(route, Some(service)));
+                rules.extend(self.translate_route(route, Some(service)));
             }
         }
         for route in top_routes {
@@ -114,7 +114,7 @@ impl Kong<'_> {
                 .iter()
                 .any(|service| is_named(service, reference(route, "service")));
             if !has_service {
-                rules.extend(self.route(route, None));
+                rules.extend(self.translate_route(route, None));
             }
         }
 

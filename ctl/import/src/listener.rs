@@ -86,34 +86,37 @@ impl Listener {
     /// True if this listener is known to be at least as public as `other`. Two private addresses or
     /// two non-standard ports can't be compared.
     pub(crate) fn covers(&self, other: &Self) -> bool {
-        let by_address = match (self.reach, other.reach) {
+        let covers_address = match (self.reach, other.reach) {
             (Reach::Private | Reach::Public, Reach::Local) => return true,
             (Reach::Private, Reach::Private) => self.host == other.host,
-            (own, other) => own >= other,
+            (reach, other_reach) => reach >= other_reach,
         };
-        // Containers use these two in place of the standard ports.
-        let is_pair = matches!(
+        // Containers use 8080 and 8443 in place of the standard ports.
+        let are_container_ports = matches!(
             [(self.port, self.is_tls), (other.port, other.is_tls)],
             [(8080, false), (8443, true)] | [(8443, true), (8080, false)]
         );
-        by_address && (matches!(self.port, 80 | 443) || self.port == other.port || is_pair)
+        let has_standard_port = matches!(self.port, 80 | 443);
+        let covers_port = has_standard_port || self.port == other.port || are_container_ports;
+        covers_address && covers_port
     }
 
     /// True if another listener of the same site is more public.
-    pub(crate) fn is_outranked(&self, all: &[Self]) -> bool {
-        // HTTP and HTTPS need two ports, so only the address tells them apart.
-        let mut rivals = all
+    pub(crate) fn is_outranked(&self, site_listeners: &[Self]) -> bool {
+        // A site needs different ports for HTTP and HTTPS, so a listener with the other scheme
+        // counts only if its address is more public.
+        let mut comparable = site_listeners
             .iter()
             .filter(|other| other.is_tls == self.is_tls || other.reach > self.reach);
-        rivals.any(|other| other.covers(self) && !self.covers(other))
+        comparable.any(|other| other.covers(self) && !self.covers(other))
     }
 }
 
-/// True if the clients of some listener in `all` may have been unable to reach any listener in
-/// `own`.
-pub(crate) fn is_internal(own: &[Listener], all: &[Listener]) -> bool {
-    !own.is_empty()
-        && all
+/// True if a site may be internal: the config has a listener whose clients may have been unable to
+/// reach any listener of the site.
+pub(crate) fn is_internal(site_listeners: &[Listener], config_listeners: &[Listener]) -> bool {
+    !site_listeners.is_empty()
+        && config_listeners
             .iter()
-            .any(|other| !own.iter().any(|listener| listener.covers(other)))
+            .any(|other| !site_listeners.iter().any(|listener| listener.covers(other)))
 }

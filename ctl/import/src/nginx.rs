@@ -37,7 +37,7 @@ struct Nginx<'n> {
     http: &'n [Directive],
     files: &'n Files<'n>,
     output: Output,
-    /// The number of routes that entries of maps have become so far.
+    /// The number of routes generated from `map` entries so far.
     map_routes: usize,
 }
 
@@ -79,6 +79,7 @@ pub fn nginx(
         output: Output::new(file, options),
         map_routes: 0,
     };
+    // Includes were expanded above, so each remaining one names a missing file.
     for missing in named(&http, "include") {
         let text = format!(
             "the file `{}` is missing. To import everything: `nginx -T > all.conf`",
@@ -119,16 +120,16 @@ impl Nginx<'_> {
             .http
             .iter()
             .chain(self.http.iter().flat_map(|server| &server.block));
-        let forwarding = directives.find(|directive| {
+        let lenient_headers = directives.find(|directive| {
             matches!(
                 (directive.name.as_str(), directive.first()),
                 ("underscores_in_headers", "on") | ("ignore_invalid_headers", "off")
             )
         });
-        if let Some(forwarding) = forwarding {
+        if let Some(lenient_headers) = lenient_headers {
             let text = "to forward headers with `_` or `.`, set on each node: \
                         `underscores_in_headers: on`";
-            self.output.report_step(&forwarding.position, text);
+            self.output.report_step(&lenient_headers.position, text);
         }
     }
 }

@@ -22,11 +22,12 @@ impl Manifests<'_> {
         }
     }
 
-    /// Closes a rule if an attached policy or client certificate validation applies to it.
+    /// Closes a rule, so that it serves no requests, if an attached policy or client certificate
+    /// validation applies to it. `rule_node` is the rule's entry in the manifest `route`.
     pub(super) fn check_attached(
         &mut self,
         route: &Node,
-        node: &Node,
+        rule_node: &Node,
         listeners: &[&Node],
         rule: &mut Rule,
     ) {
@@ -38,25 +39,27 @@ impl Manifests<'_> {
                 .iter()
                 .any(|parent| refers_to(parent, route, gateway))
         });
-        if gateways.len() < gateway_count {
+        let has_unrelated_gateways = gateways.len() < gateway_count;
+        if has_unrelated_gateways {
             let text = "the routes of all gateways have the same addresses here. Protect internal \
                         ones with a policy `ip`";
             self.output
                 .report(Effect::Breaking, &route.position, text, rule);
         }
 
-        let gateway_checks = gateways
+        let gateway_validations = gateways
             .iter()
             .filter_map(|gateway| gateway.at(&["spec", "tls", "frontend"]));
-        let listener_checks = listeners
+        let listener_validations = listeners
             .iter()
             .filter_map(|listener| listener.at(&["tls", "frontendValidation"]));
-        for check in gateway_checks.chain(listener_checks) {
+        for validation in gateway_validations.chain(listener_validations) {
             let text = "for client certificates, use `gwctl certificate set --client-ca` and the \
                         policy `client-certificate`";
-            rule.close_without_fallback(&check.position, text);
+            rule.close_without_fallback(&validation.position, text);
         }
 
+        // Each implementation has its own kinds of policies, so any object with a target counts.
         for (kind, policy) in &self.objects {
             let Some(spec) = policy.get("spec") else {
                 continue;
@@ -65,7 +68,7 @@ impl Manifests<'_> {
                 Some("Gateway") => gateways
                     .iter()
                     .any(|gateway| refers_to(target, policy, gateway)),
-                Some("Service") => node
+                Some("Service") => rule_node
                     .list("backendRefs")
                     .iter()
                     .any(|backend| backend.text("name") == target.text("name")),
@@ -81,7 +84,7 @@ impl Manifests<'_> {
             }
         }
 
-        if let Some(option) = node.get("sessionPersistence") {
+        if let Some(option) = rule_node.get("sessionPersistence") {
             let text = "`sessionPersistence` is left out. Use `sticky` of the upstream";
             self.output
                 .report(Effect::Breaking, &option.position, text, rule);

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use crate::node::Node;
 
+/// The fields that hold numbers. A `Node` stores every scalar as text.
 const NUMBER_FIELDS: [&str; 9] = [
     "port",
     "weight",
@@ -18,8 +19,8 @@ const NUMBER_FIELDS: [&str; 9] = [
     "maxAge",
 ];
 
-/// Returns the names of the fields of an object, separated by spaces. `key` leads to the object.
-fn fields(key: &str) -> &'static str {
+/// Returns the fields to pass on from an object under `key`, separated by spaces.
+fn known_fields(key: &str) -> &'static str {
     match key {
         "rules" => "matches filters backendRefs timeouts retry",
         "matches" => "path method headers queryParams",
@@ -46,7 +47,8 @@ fn fields(key: &str) -> &'static str {
     }
 }
 
-/// Returns a value with the types that the API server would give it. `key` leads to the value.
+/// Converts `node`, the value of the field `key`, to JSON with the types that the API server would
+/// give it.
 pub(super) fn to_json(key: &str, node: &Node) -> Value {
     if let Some(text) = node.as_text() {
         return match text.parse::<u64>() {
@@ -56,7 +58,7 @@ pub(super) fn to_json(key: &str, node: &Node) -> Value {
     }
 
     let mut object = json!({});
-    for field in fields(key).split(' ') {
+    for field in known_fields(key).split(' ') {
         let Some(value) = node.get(field) else {
             continue;
         };

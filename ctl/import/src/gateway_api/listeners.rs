@@ -1,4 +1,8 @@
-//! The listeners of a route, except for listeners that may be internal.
+//! Finds the Gateway listeners that serve a route, leaving out listeners that may be internal.
+//!
+//! Phalanx serves all HTTP routes on the same addresses, so importing a route from an internal
+//! listener would publish the route. Here, a *listener* is an entry of a Gateway's
+//! `spec.listeners`, and an *address* is an IP address and port on which it accepts clients.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -6,13 +10,20 @@ use kubernetes::Reference;
 
 use super::{Manifests, fields::to_json, hosts, name, refers_to, spec_list};
 use crate::{
-    listener::{self, INTERNAL, Listener, Reach},
+    listener::{INTERNAL, Listener as ListenAddress, Reach, is_internal},
     node::Node,
     rule::Rule,
 };
 
 /// Words by which users and cloud providers mark an internal load balancer.
 const PRIVATE_WORDS: [&str; 4] = ["internal", "private", "intranet", "rilb"];
+const HTTP_PORT: u16 = 80;
+
+/// One address of a listener that a route selects in its `parentRefs`.
+struct Attachment<'m> {
+    listener: &'m Node,
+    address: ListenAddress,
+}
 
 fn is_http(listener: &Node) -> bool {
     matches!(listener.text("protocol"), Some("HTTP" | "HTTPS"))
@@ -35,19 +46,21 @@ fn is_private(gateway: &Node) -> bool {
         .at(&["spec", "gatewayClassName"])
         .and_then(Node::as_text)
         .unwrap_or_default();
-    let owners = [
+    let annotated_sections = [
         gateway.get("metadata"),
         gateway.at(&["spec", "infrastructure"]),
     ];
-    let mut annotations = owners
+    let mut annotations = annotated_sections
         .into_iter()
         .flatten()
-        .flat_map(|owner| owner.entries("annotations"));
+        .flat_map(|section| section.entries("annotations"));
     has_private_word(name(gateway))
         || has_private_word(class)
         || annotations.any(|(key, value)| is_private_annotation(key, value))
 }
 
+/// True for annotations such as `networking.gke.io/load-balancer-type: Internal` and
+/// `service.beta.kubernetes.io/aws-load-balancer-internal: "true"`.
 fn is_private_annotation(key: &str, value: &Node) -> bool {
     let key = key.rsplit('/').next().unwrap_or(key);
     let value = value.as_text().unwrap_or_default().to_ascii_lowercase();
@@ -60,72 +73,78 @@ fn has_private_word(text: &str) -> bool {
 }
 
 /// Returns the addresses of a listener of a gateway.
-fn addresses(gateway: &Node, listener: &Node) -> Vec<Listener> {
-    // A TCP route keeps a port of its own.
+fn listen_addresses(gateway: &Node, listener: &Node) -> Vec<ListenAddress> {
+    // A TCP route keeps its own port after the import, so an unusual port must not make the route
+    // look internal. With the standard port, only the IP address decides.
     let port = match listener.number("port") {
-        Some(port) if is_http(listener) => u16::try_from(port).unwrap_or(80),
-        _ => 80,
+        Some(port) if is_http(listener) => u16::try_from(port).unwrap_or(HTTP_PORT),
+        _ => HTTP_PORT,
     };
-    let mut all: Vec<Listener> = spec_list(gateway, "addresses")
+    let mut addresses: Vec<ListenAddress> = spec_list(gateway, "addresses")
         .iter()
         .filter_map(|address| address.text("value")?.parse::<IpAddr>().ok())
-        .map(|ip| Listener::parse(&SocketAddr::new(ip, port).to_string()))
+        .map(|ip| ListenAddress::parse(&SocketAddr::new(ip, port).to_string()))
         .collect();
 
     // Most gateways get their address from a controller.
-    if all.is_empty() {
-        let mut any = Listener::parse(&port.to_string());
+    if addresses.is_empty() {
+        let mut wildcard = ListenAddress::parse(&port.to_string());
         if is_private(gateway) {
-            any.host = name(gateway).to_owned();
-            any.reach = Reach::Private;
+            // The name stands in for the unknown address, to tell private gateways apart.
+            wildcard.host = name(gateway).to_owned();
+            wildcard.reach = Reach::Private;
         }
-        all.push(any);
+        addresses.push(wildcard);
     }
 
     let is_tls = listener.text("protocol") == Some("HTTPS");
-    all.into_iter()
-        .map(|address| Listener { is_tls, ..address })
+    addresses
+        .into_iter()
+        .map(|address| ListenAddress { is_tls, ..address })
         .collect()
 }
 
 impl<'m> Manifests<'m> {
     /// Returns the most public listeners to which a route is attached. Reports the route and
     /// returns `None` if it may be internal.
-    pub(super) fn listeners(&mut self, route: &Node, spec: &Node) -> Option<Vec<&'m Node>> {
+    pub(super) fn select_listeners(&mut self, route: &Node, spec: &Node) -> Option<Vec<&'m Node>> {
         let is_http_route = matches!(route.text("kind"), Some("HTTPRoute" | "GRPCRoute"));
-        let fits = |listener: &Node| {
+        let can_serve_route = |listener: &Node| {
             is_http(listener) == is_http_route && hosts(spec, &[listener]).is_some()
         };
-        let mut attached: Vec<(&'m Node, Listener)> = Vec::new();
-        let mut all = Vec::<Listener>::new();
-        for gateway in self.gateways() {
-            for listener in spec_list(gateway, "listeners") {
-                let is_parent =
-                    |parent: &Node| refers_to(parent, route, gateway) && selects(parent, listener);
-                let addresses = addresses(gateway, listener);
-                if is_http(listener) {
-                    all.extend_from_slice(&addresses);
-                }
-                if spec.list("parentRefs").iter().any(is_parent) {
-                    attached.extend(addresses.into_iter().map(|address| (listener, address)));
-                }
+
+        let http_addresses = self.http_addresses();
+        let attachments = self.attachments(route, spec);
+        let usable: Vec<&Attachment<'m>> = attachments
+            .iter()
+            .filter(|attachment| can_serve_route(attachment.listener))
+            .collect();
+        let route_addresses: Vec<ListenAddress> = usable
+            .iter()
+            .map(|attachment| attachment.address.clone())
+            .collect();
+
+        let mut public_listeners: Vec<&'m Node> = Vec::new();
+        for Attachment { listener, address } in &attachments {
+            let same_hostname: Vec<ListenAddress> = usable
+                .iter()
+                .filter(|attachment| {
+                    attachment.listener.text("hostname") == listener.text("hostname")
+                })
+                .map(|attachment| attachment.address.clone())
+                .collect();
+            let is_hostname_public = !is_internal(&same_hostname, &http_addresses);
+            if is_hostname_public && !address.is_outranked(&route_addresses) {
+                public_listeners.push(*listener);
             }
         }
+        // A listener was added once per address. Compare pointers, because different gateways can
+        // have listeners with equal content.
+        public_listeners.dedup_by(|left, right| std::ptr::eq(*left, *right));
 
-        let fitting = || attached.iter().filter(|(listener, _)| fits(listener));
-        let own: Vec<Listener> = fitting().map(|(_, address)| address.clone()).collect();
-        let mut kept: Vec<&'m Node> = Vec::new();
-        for (listener, address) in &attached {
-            let site =
-                fitting().filter(|(other, _)| other.text("hostname") == listener.text("hostname"));
-            let site: Vec<Listener> = site.map(|(_, address)| address.clone()).collect();
-            if !listener::is_internal(&site, &all) && !address.is_outranked(&own) {
-                kept.push(*listener);
-            }
-        }
-
-        kept.dedup_by(|left, right| std::ptr::eq(*left, *right));
-        if !own.is_empty() && !kept.iter().copied().any(fits) {
+        let is_only_internal =
+            !route_addresses.is_empty() && !public_listeners.iter().copied().any(can_serve_route);
+        if is_only_internal {
             let text = format!(
                 "this route {INTERNAL}. To open it, import it in a file with only its own gateway \
                  and listener. Add a policy `ip` unless it is for all clients"
@@ -134,8 +153,42 @@ impl<'m> Manifests<'m> {
             return None;
         }
 
+        let rule = Rule::new(name(route), &route.position);
         self.output
-            .report_reach(&own, &all, &Rule::new(name(route), &route.position));
-        Some(kept)
+            .report_reach(&route_addresses, &http_addresses, &rule);
+        Some(public_listeners)
+    }
+
+    /// Returns the addresses of the HTTP and HTTPS listeners of all gateways.
+    fn http_addresses(&self) -> Vec<ListenAddress> {
+        let mut addresses = Vec::new();
+        for gateway in self.gateways() {
+            for listener in spec_list(gateway, "listeners") {
+                let listener_addresses = listen_addresses(gateway, listener);
+                if is_http(listener) {
+                    addresses.extend(listener_addresses);
+                }
+            }
+        }
+        addresses
+    }
+
+    fn attachments(&self, route: &Node, spec: &Node) -> Vec<Attachment<'m>> {
+        let mut attachments = Vec::new();
+        for gateway in self.gateways() {
+            for listener in spec_list(gateway, "listeners") {
+                let is_selected = spec
+                    .list("parentRefs")
+                    .iter()
+                    .any(|parent| refers_to(parent, route, gateway) && selects(parent, listener));
+                if !is_selected {
+                    continue;
+                }
+                for address in listen_addresses(gateway, listener) {
+                    attachments.push(Attachment { listener, address });
+                }
+            }
+        }
+        attachments
     }
 }

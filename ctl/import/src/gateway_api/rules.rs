@@ -1,4 +1,4 @@
-//! Has the crate `kubernetes` translate a rule, and names the upstreams and policies that it needs.
+//! Translates a rule with the crate `kubernetes`, and creates the upstreams and policies it needs.
 
 use kubernetes::{Reference, ResourceKind, rule::References};
 use model::{Kind, Name};
@@ -31,15 +31,17 @@ impl Translator<'_> {
             .collect();
         let matches = matches.unwrap_or_else(|error| {
             self.rule.close_itself(error.to_string());
+            // An empty match covers all requests, so none of the rule's requests bypass the closed
+            // route.
             vec![json!({})]
         });
         self.rule.conditions = matches
             .iter()
-            .map(|entry| condition(entry, self.rule))
+            .map(|entry| parse_condition(entry, self.rule))
             .collect();
 
         match kubernetes::rule::action(kind, &value, self) {
-            Ok(action) => treat(self.rule, &action.to_json()),
+            Ok(action) => set_treatment(self.rule, &action.to_json()),
             Err(error) => self.rule.close_itself(error.to_string()),
         }
     }
@@ -92,7 +94,8 @@ impl References for Translator<'_> {
     fn policy(&mut self, _: &Reference) -> Option<Name> {
         self.rule
             .close_itself("the filter `ExtensionRef` has no equivalent. Use a policy");
-        // With any name, the rest of the rule is translated for the comment on the closed route.
+        // Return a placeholder, so that translation continues. The closed route shows the result in
+        // a comment.
         Some(Name::min())
     }
 
@@ -110,7 +113,7 @@ fn object_name(name: &str) -> Name {
 }
 
 /// Sets the treatment of a rule from the fields of a route. The rule already has its policies.
-fn treat(rule: &mut Rule, action: &Value) {
+fn set_treatment(rule: &mut Rule, action: &Value) {
     let treatment = &mut rule.treatment;
     let request = &action["request"];
     treatment.request = from_value(request["headers"].clone()).unwrap_or_default();
@@ -124,6 +127,7 @@ fn treat(rule: &mut Rule, action: &Value) {
         Rewrite::None
     };
 
+    // The fields that were not moved into the treatment above are passed on unchanged.
     treatment.action = action.as_object().cloned().unwrap_or_default();
     treatment
         .action
@@ -131,7 +135,7 @@ fn treat(rule: &mut Rule, action: &Value) {
 }
 
 /// Reads an entry of `match`. Closes the rule if its regex is not supported.
-fn condition(entry: &Value, rule: &mut Rule) -> Condition {
+fn parse_condition(entry: &Value, rule: &mut Rule) -> Condition {
     let text = |field: &str| entry["path"][field].as_str().map(str::to_owned);
     let path = match (text("exact"), text("template"), text("regex")) {
         (Some(path), ..) => Path::Exact(path),

@@ -8,11 +8,11 @@ use crate::{field::put, node::Node, rule::Rule};
 
 impl<'m> Manifests<'m> {
     /// Adds a TCP route.
-    pub(super) fn tcp(&mut self, kind: &str, route: &'m Node) {
+    pub(super) fn add_tcp_route(&mut self, kind: &str, route: &'m Node) {
         let Some(spec) = route.get("spec") else {
             return;
         };
-        let Some(listeners) = self.listeners(route, spec) else {
+        let Some(listeners) = self.select_listeners(route, spec) else {
             return;
         };
         let Some(hosts) = hosts(spec, &listeners) else {
@@ -42,7 +42,7 @@ impl<'m> Manifests<'m> {
         )
         .map_err(|error| error.to_string());
 
-        // A TCP route can't be closed.
+        // An HTTP route with a problem responds with 501. A TCP route can't, so it is skipped.
         if let Some(problem) = rule.problems.last() {
             return self
                 .output
@@ -71,6 +71,7 @@ impl<'m> Manifests<'m> {
             .iter()
             .filter_map(|listener| listener.text("name").map(crate::text::name))
             .collect();
+        // The HTTPS listener of a node also serves TLS routes, so port 443 needs no extra listener.
         let is_on_https = kind == "TLSRoute"
             && listeners
                 .iter()
@@ -87,6 +88,7 @@ impl<'m> Manifests<'m> {
             self.output.report_step(&route.position, text);
         }
 
+        // The file lacks the gateway, so the name and port of the listener are unknown.
         if kind == "TCPRoute" && names.is_empty() {
             let listener = crate::text::name(name(route));
             let text =

@@ -14,7 +14,8 @@ pub(super) struct AuthPlugins {
     /// The anonymous consumer of each plugin that has one.
     anonymous: Vec<String>,
     /// The plugins whose credentials are API keys in Phalanx.
-    keys: Vec<&'static str>,
+    api_key_plugins: Vec<&'static str>,
+    /// The position of the first plugin, or `None` if there are no plugins.
     position: Option<SourcePosition>,
 }
 
@@ -32,7 +33,7 @@ impl AuthPlugins {
 }
 
 impl Kong<'_> {
-    pub(super) fn key_auth(
+    pub(super) fn translate_key_auth(
         &mut self,
         position: &SourcePosition,
         config: &Node,
@@ -46,13 +47,13 @@ impl Kong<'_> {
 
         let hide = config.is_on("hide_credentials");
         let mut policies = Vec::new();
-        for (from, field) in [("header", "key_in_header"), ("query", "key_in_query")] {
+        for (source, field) in [("header", "key_in_header"), ("query", "key_in_query")] {
             if config.flag(field) == Some(false) {
                 continue;
             }
-            let policy_name = format!("key-in-{from}");
+            let policy_name = format!("key-in-{source}");
             for name in &names {
-                let policy = json!({"type": "api-key", "in": {from: name}, "hide": hide});
+                let policy = json!({"type": "api-key", "in": {source: name}, "hide": hide});
                 let policy = self
                     .output
                     .share(Kind::Policy, &policy_name, policy, position);
@@ -65,10 +66,10 @@ impl Kong<'_> {
             self.output.report(Effect::Breaking, position, text, rule);
         }
         auth_plugins.add(policies, config);
-        auth_plugins.keys.push("key-auth");
+        auth_plugins.api_key_plugins.push("key-auth");
     }
 
-    pub(super) fn basic_auth(
+    pub(super) fn translate_basic_auth(
         &mut self,
         position: &SourcePosition,
         config: &Node,
@@ -78,43 +79,44 @@ impl Kong<'_> {
         let policy = json!({"type": "basic", "hide": hide});
         let policy = self.output.share(Kind::Policy, "basic", policy, position);
         auth_plugins.add(vec![policy], config);
-        auth_plugins.keys.push("basic-auth");
+        auth_plugins.api_key_plugins.push("basic-auth");
     }
 
     /// Returns whether unauthenticated requests pass, given the plugins' anonymous consumers. Kong
     /// users accept one of several credentials by adding `request-termination` to the anonymous
     /// consumer. Returns `None` if that consumer has other plugins or ACLs.
     fn allows_anonymous(&self, anonymous: &[String]) -> Option<bool> {
-        let mut accepts = !anonymous.is_empty();
+        let mut is_allowed = !anonymous.is_empty();
         for name in anonymous {
             let consumer = self
                 .root
                 .list("consumers")
                 .iter()
                 .find(|consumer| is_named(consumer, Some(name.as_str())))?;
-            let own: Vec<_> = self
+            let consumer_plugins: Vec<_> = self
                 .plugins
                 .iter()
                 .filter(|plugin| plugin.is_for(consumer))
                 .collect();
-            let is_terminated = own
+            let is_terminated = consumer_plugins
                 .iter()
                 .any(|plugin| plugin.name == "request-termination" && plugin.scope().is_none());
             if is_terminated {
-                accepts = false;
-            } else if !own.is_empty() || !self.credentials(consumer, "acls").is_empty() {
+                is_allowed = false;
+            } else if !consumer_plugins.is_empty() || !self.credentials(consumer, "acls").is_empty()
+            {
                 return None;
             }
         }
-        Some(accepts)
+        Some(is_allowed)
     }
 
     /// Adds the policies that check credentials to the route.
-    pub(super) fn require(&mut self, auth_plugins: AuthPlugins, rule: &mut Rule) {
+    pub(super) fn require_credentials(&mut self, auth_plugins: AuthPlugins, rule: &mut Rule) {
         let AuthPlugins {
             plugins,
             anonymous,
-            keys,
+            api_key_plugins,
             position: Some(position),
         } = auth_plugins
         else {
@@ -126,18 +128,20 @@ impl Kong<'_> {
             return rule.close(&position, text);
         };
 
+        // Passwords and API keys both become API keys. If the route accepts only one kind, restrict
+        // it to the group of consumers who had that kind.
         if self.has_passwords_and_keys()
             && !allows_anonymous
-            && let [kind] = &keys[..]
+            && let [kind] = &api_key_plugins[..]
         {
-            let only = json!({"type": "authorize", "allow": [{"groups": [kind]}]});
+            let policy = json!({"type": "authorize", "allow": [{"groups": [kind]}]});
             self.output
-                .attach(rule, &format!("only-{kind}"), only, &position);
+                .attach(rule, &format!("only-{kind}"), policy, &position);
         }
 
         // If all plugins allow anonymous access, one credential is enough. Otherwise, all are
         // needed.
-        let groups = if anonymous.is_empty() {
+        let requirements = if anonymous.is_empty() {
             plugins
         } else if anonymous.len() == plugins.len() {
             vec![plugins.concat()]
@@ -145,15 +149,16 @@ impl Kong<'_> {
             let text = "some plugins for credentials are optional, and others are not";
             return rule.close(&position, text);
         };
-        for group in groups {
+        for alternatives in requirements {
             if allows_anonymous {
-                let policy = json!({"type": "any-of", "policies": group, "otherwise": "anonymous"});
+                let policy =
+                    json!({"type": "any-of", "policies": alternatives, "otherwise": "anonymous"});
                 self.output
                     .attach(rule, "optional-credentials", policy, &position);
-            } else if let [only] = &group[..] {
+            } else if let [only] = &alternatives[..] {
                 rule.treatment.policies.push(only.clone());
             } else {
-                let policy = json!({"type": "any-of", "policies": group});
+                let policy = json!({"type": "any-of", "policies": alternatives});
                 self.output.attach(rule, "credentials", policy, &position);
             }
         }
@@ -165,11 +170,16 @@ impl Kong<'_> {
             .insert("x-consumer-username".to_owned(), consumer);
     }
 
-    pub(super) fn acl(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
+    pub(super) fn translate_acl(
+        &mut self,
+        position: &SourcePosition,
+        config: &Node,
+        rule: &mut Rule,
+    ) {
         let mut policy = json!({"type": "authorize"});
-        for (field, old) in [("allow", "whitelist"), ("deny", "blacklist")] {
+        for (field, legacy_field) in [("allow", "whitelist"), ("deny", "blacklist")] {
             let mut groups = Vec::new();
-            for group in [config.texts(field), config.texts(old)].concat() {
+            for group in [config.texts(field), config.texts(legacy_field)].concat() {
                 groups.push(self.output.ensure(Kind::Group, &group));
             }
             if !groups.is_empty() {
@@ -210,6 +220,7 @@ impl Kong<'_> {
             };
 
             let config = plugin.config();
+            // Limits per month or year are quotas, which the policy `rate-limit` can't express.
             let is_rate_limit = plugin.name == "rate-limiting"
                 && config.get("month").or(config.get("year")).is_none();
             if let Some(limits) = self.limit_fields(&config)
@@ -223,7 +234,9 @@ impl Kong<'_> {
             self.output.edit(Kind::Consumer, &name, |consumer| {
                 consumer["disabled"] = json!(true)
             });
-            if plugin.name != "request-termination" || plugin.scope().is_some() {
+            // Disabling the consumer is the exact translation of an unscoped `request-termination`.
+            let is_equivalent = plugin.name == "request-termination" && plugin.scope().is_none();
+            if !is_equivalent {
                 let text = format!(
                     "the consumer {name} is disabled, because its plugin `{}` has no equivalent. \
                      Use a group with its own limits",

@@ -35,18 +35,19 @@ fn pairs(config: &Node, verb: &str, part: &str) -> Vec<(String, String)> {
         .collect()
 }
 
-/// Returns the expression for each header of a verb. Headers without one are added to `unknown`.
+/// Returns the expression for each header under `verb`, such as `add`. Headers whose template has
+/// no equivalent are added to `untranslated`.
 fn header_expressions(
     config: &Node,
     verb: &str,
-    unknown: &mut BTreeSet<String>,
+    untranslated: &mut BTreeSet<String>,
 ) -> BTreeMap<String, String> {
     let mut expressions = BTreeMap::new();
     for (name, value) in pairs(config, verb, "headers") {
         if let Some(expression) = template::translate(&value) {
             expressions.insert(name, expression);
         } else {
-            unknown.insert(name);
+            untranslated.insert(name);
         }
     }
     expressions
@@ -54,31 +55,32 @@ fn header_expressions(
 
 /// Translates header changes. Returns the headers whose values can't be translated. These headers
 /// are also removed, so that clients can't spoof them.
+/// `message` is `request` or `response`.
 fn change_headers(config: &Node, message: &str, headers: &mut Headers) -> BTreeSet<String> {
     for name in entries(config, "remove", "headers") {
         headers.remove.push(name.to_ascii_lowercase());
     }
 
-    let mut unknown = BTreeSet::new();
-    let added = header_expressions(config, "add", &mut unknown);
-    let replaced = header_expressions(config, "replace", &mut unknown);
-    let appended = header_expressions(config, "append", &mut unknown);
+    let mut untranslated = BTreeSet::new();
+    let added = header_expressions(config, "add", &mut untranslated);
+    let replaced = header_expressions(config, "replace", &mut untranslated);
+    let appended = header_expressions(config, "append", &mut untranslated);
 
     // Kong adds a header only if it is missing, and replaces it only if it is there.
     for name in added.keys().chain(replaced.keys()) {
-        let all = format!("{message}.headers");
+        let map = format!("{message}.headers");
         let key = literal(name);
         let expression = match (replaced.get(name), added.get(name)) {
             (_, Some(new)) if headers.remove.contains(name) => new.clone(),
             (Some(replacement), Some(new)) if replacement == new => new.clone(),
-            (Some(replacement), Some(new)) => format!("{key} in {all} ? {replacement} : {new}"),
+            (Some(replacement), Some(new)) => format!("{key} in {map} ? {replacement} : {new}"),
             // `orValue` would fail if the template fails, even if the header is there.
             (None, Some(new)) if new.contains("request.") || new.contains("caller.") => {
-                format!("{key} in {all} ? {all}[{key}] : {new}")
+                format!("{key} in {map} ? {map}[{key}] : {new}")
             }
-            (None, Some(new)) => format!("{all}[?{key}].orValue({new})"),
+            (None, Some(new)) => format!("{map}[?{key}].orValue({new})"),
             (Some(replacement), None) => {
-                format!("{all}[?{key}].optMap(old, {replacement}).value()")
+                format!("{map}[?{key}].optMap(old, {replacement}).value()")
             }
             (None, None) => continue,
         };
@@ -91,10 +93,10 @@ fn change_headers(config: &Node, message: &str, headers: &mut Headers) -> BTreeS
         headers.add.insert(name, format!("{{{value}}}"));
     }
     for (name, _) in pairs(config, "rename", "headers") {
-        unknown.insert(name);
+        untranslated.insert(name);
     }
-    headers.remove.extend(unknown.iter().cloned());
-    unknown
+    headers.remove.extend(untranslated.iter().cloned());
+    untranslated
 }
 
 /// True if the name of a header suggests that it carries a credential.
@@ -198,14 +200,19 @@ impl Kong<'_> {
         config: &Node,
         rule: &mut Rule,
     ) {
-        let unknown = change_headers(config, "response", &mut rule.treatment.response);
-        if !unknown.is_empty() || changes_part(config, "json") {
+        let untranslated = change_headers(config, "response", &mut rule.treatment.response);
+        if !untranslated.is_empty() || changes_part(config, "json") {
             let text = "this change of responses is left out: use the policy `transform`";
             self.output.report(Effect::Breaking, position, text, rule);
         }
     }
 
-    pub(super) fn cors(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
+    pub(super) fn translate_cors(
+        &mut self,
+        position: &SourcePosition,
+        config: &Node,
+        rule: &mut Rule,
+    ) {
         let credentials = config.is_on("credentials");
         let mut origins = config.texts("origins");
         if origins.is_empty() {
@@ -213,9 +220,10 @@ impl Kong<'_> {
         }
 
         let is_regex = |text: &&String| *text == "*" || regex::Regex::new(text).is_ok();
-        if let Some(wrong) = origins.iter().find(|text| !is_regex(text)) {
-            let text =
-                format!("the origin `{wrong}` can't be read. Replace variables before the import");
+        if let Some(invalid) = origins.iter().find(|text| !is_regex(text)) {
+            let text = format!(
+                "the origin `{invalid}` can't be read. Replace variables before the import"
+            );
             return rule.close(position, text);
         }
 
@@ -248,7 +256,7 @@ impl Kong<'_> {
         self.output.attach(rule, "cors", policy, position);
     }
 
-    pub(super) fn correlation_id(
+    pub(super) fn translate_correlation_id(
         &mut self,
         position: &SourcePosition,
         config: &Node,
@@ -260,10 +268,14 @@ impl Kong<'_> {
             .to_ascii_lowercase();
         let echo = config.is_on("echo_downstream");
         // Nodes generate this id themselves, and accept it only from trusted proxies.
-        let is_own = header == "x-request-id";
-        let policy =
-            json!({"type": "request-id", "header": header, "accept": !is_own, "response": echo});
-        if echo || !is_own {
+        let is_builtin = header == "x-request-id";
+        let policy = json!({
+            "type": "request-id",
+            "header": header,
+            "accept": !is_builtin,
+            "response": echo,
+        });
+        if echo || !is_builtin {
             self.output.attach(rule, "request-id", policy, position);
         }
     }
@@ -279,12 +291,13 @@ impl Kong<'_> {
         let denied = [config.texts("deny"), config.texts("blacklist")].concat();
         let patterns = std::iter::once("(?i)bot|crawl|spider|slurp".to_owned()).chain(denied);
         let allowed = [config.texts("allow"), config.texts("whitelist")].concat();
-        let allowed: String = allowed
+        let exemptions: String = allowed
             .iter()
             .map(|text| format!(" && !{agent}.matches({})", literal(text)))
             .collect();
-        let deny = patterns
-            .map(|text| json!({"when": format!("{agent}.matches({}){allowed}", literal(&text))}));
+        let deny = patterns.map(
+            |text| json!({"when": format!("{agent}.matches({}){exemptions}", literal(&text))}),
+        );
         let policy = json!({"type": "authorize", "deny": deny.collect::<Vec<_>>()});
         self.output.attach(rule, "no-bots", policy, position);
 
@@ -293,9 +306,9 @@ impl Kong<'_> {
         self.output.report(Effect::Changed, position, text, rule);
     }
 
-    pub(super) fn terminate(&mut self, config: &Node, rule: &mut Rule) {
+    pub(super) fn translate_termination(&mut self, config: &Node, rule: &mut Rule) {
         let status = config.number("status_code").unwrap_or(503);
-        let (body, kind) = match (config.text("body"), config.text("message")) {
+        let (body, content_type) = match (config.text("body"), config.text("message")) {
             (Some(body), _) => (
                 body.to_owned(),
                 config.text("content_type").unwrap_or("application/json"),
@@ -305,11 +318,17 @@ impl Kong<'_> {
                 (json!({"message": message}).to_string(), "application/json")
             }
         };
-        let respond = json!({"status": status, "headers": {"content-type": kind}, "body": body});
+        let respond =
+            json!({"status": status, "headers": {"content-type": content_type}, "body": body});
         rule.treatment.answer("respond", respond);
     }
 
-    pub(super) fn redirect(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
+    pub(super) fn translate_redirect(
+        &mut self,
+        position: &SourcePosition,
+        config: &Node,
+        rule: &mut Rule,
+    ) {
         let status = config.number("status_code").unwrap_or(301);
         let Some(location) = config.text("location") else {
             return;
@@ -327,12 +346,14 @@ impl Kong<'_> {
 
 /// Translates a CORS origin. Kong treats it as a regex if it contains non-URL characters.
 fn translate_origin(text: &str, credentials: bool) -> Value {
-    let is_url = |char: char| char.is_ascii_alphanumeric() || ":/.-_[]".contains(char);
+    let is_url_char = |char: char| char.is_ascii_alphanumeric() || ":/.-_[]".contains(char);
     match text {
         // Browsers reject `*` with credentials, so Kong reflects the request's origin.
         "*" if credentials => json!({"regex": ".*"}),
         "*" | "null" => json!(text),
-        _ if text.chars().all(is_url) && text.contains("://") => json!(text.trim_end_matches('/')),
+        _ if text.chars().all(is_url_char) && text.contains("://") => {
+            json!(text.trim_end_matches('/'))
+        }
         _ => {
             // Kong compares the whole origin, or its whole host if the expression has no scheme.
             let regex = text.trim_start_matches('^').trim_end_matches('$');

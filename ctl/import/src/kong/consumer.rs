@@ -14,12 +14,12 @@ const DIGEST_CHARS: usize = 40;
 impl<'k> Kong<'k> {
     /// Returns a consumer's credentials of one kind, whether nested or at the top level.
     pub(super) fn credentials(&self, consumer: &'k Node, kind: &str) -> Vec<&'k Node> {
-        let own = self
+        let top_level = self
             .root
             .list(kind)
             .iter()
             .filter(|credential| is_named(consumer, reference(credential, "consumer")));
-        consumer.list(kind).iter().chain(own).collect()
+        consumer.list(kind).iter().chain(top_level).collect()
     }
 
     /// True if the config has both passwords and API keys. Phalanx stores both as keys, so groups
@@ -30,23 +30,24 @@ impl<'k> Kong<'k> {
         has("basicauth_credentials") && has("keyauth_credentials")
     }
 
-    pub(super) fn consumers(&mut self) {
+    pub(super) fn import_consumers(&mut self) {
         let root = self.root;
         for consumer in root.list("consumers") {
-            let old = consumer
+            let kong_name = consumer
                 .text("username")
                 .or_else(|| consumer.text("custom_id"));
-            if let Some(old) = old {
-                self.add_consumer(consumer, old);
+            if let Some(kong_name) = kong_name {
+                self.add_consumer(consumer, kong_name);
             }
         }
     }
 
-    /// Adds a consumer with its credentials. `old` is its name in Kong.
-    fn add_consumer(&mut self, consumer: &'k Node, old: &str) {
+    /// Adds a consumer with its groups and credentials.
+    fn add_consumer(&mut self, consumer: &'k Node, kong_name: &str) {
+        // The aliases depend on the generated name, so the fields are filled in afterwards.
         let name = self.output.add(
             Kind::Consumer,
-            old,
+            kong_name,
             json!({}),
             vec![consumer.position.to_string()],
         );
@@ -83,9 +84,9 @@ impl<'k> Kong<'k> {
         self.output
             .edit(Kind::Consumer, &name, |empty| *empty = object);
 
-        if name != old {
+        if name != kong_name {
             let text = format!(
-                "the consumer `{old}` is now `{name}`, also in the header `X-Consumer-Username`"
+                "the consumer `{kong_name}` is now `{name}`, also in the header `X-Consumer-Username`"
             );
             self.output
                 .findings
@@ -120,6 +121,7 @@ impl<'k> Kong<'k> {
             return self.output.report_step(&node.position, text);
         }
 
+        // A placeholder, such as `${KEY}` or `{vault://env/key}`.
         if key.starts_with(['$', '{']) {
             let text = "replace the variables in the document and in the script with credentials";
             self.output.report_step(&node.position, text);
@@ -128,7 +130,7 @@ impl<'k> Kong<'k> {
             .add_credential(&format!("gwctl key import - --consumer {consumer}"), key);
     }
 
-    pub(super) fn certificates(&mut self) {
+    pub(super) fn import_certificates(&mut self) {
         for (index, certificate) in self.root.list("certificates").iter().enumerate() {
             let Some(chain) = certificate.text("cert") else {
                 continue;
@@ -151,7 +153,7 @@ impl<'k> Kong<'k> {
             // The chain needs a temporary file, because standard input carries the key.
             let file = "[ -n \"${chain:-}\" ] || { chain=$(mktemp); trap 'rm -f \"$chain\"' EXIT; \
                         }\ncat > \"$chain\"";
-            self.output.add_credential(file, chain);
+            self.output.add_credential(write_chain_command, chain);
             self.output.add_credential(
                 &format!("gwctl certificate set {name} --chain \"$chain\" --key -"),
                 key,

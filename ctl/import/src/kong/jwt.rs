@@ -16,9 +16,11 @@ use crate::{
 
 /// The minimum length of an HMAC secret, in bytes.
 const SECRET_BYTES_MIN: usize = 32;
+/// The first byte of an uncompressed elliptic curve point. Both coordinates follow.
+const UNCOMPRESSED_POINT: u8 = 4;
 
 impl Kong<'_> {
-    pub(super) fn jwt(
+    pub(super) fn translate_jwt(
         &mut self,
         plugin: &Node,
         config: &Node,
@@ -37,7 +39,7 @@ impl Kong<'_> {
         }
 
         if credentials.is_empty() {
-            return self.provider(position, config, rule, auth_plugins);
+            return self.use_identity_provider(position, config, rule, auth_plugins);
         }
         if config.text("key_claim_name").unwrap_or("iss") != "iss" {
             return rule.close(
@@ -48,7 +50,7 @@ impl Kong<'_> {
 
         let mut policies = Vec::new();
         for (name, credential) in credentials {
-            let policy = match self.credential_policy(&name, credential, config) {
+            let policy = match self.import_credential(&name, credential, config) {
                 Ok(policy) => policy,
                 Err(reason) => return rule.close(&credential.position, reason),
             };
@@ -60,7 +62,7 @@ impl Kong<'_> {
 
     /// Accepts tokens from the identity provider that the user specified. Many files have no
     /// credentials, because those exist only in Kong's database.
-    fn provider(
+    fn use_identity_provider(
         &mut self,
         position: &SourcePosition,
         config: &Node,
@@ -79,13 +81,13 @@ impl Kong<'_> {
         );
         self.output.report(Effect::Breaking, position, &text, rule);
 
-        let policy = self.token_policy(&issuer, config, position);
+        let policy = self.build_token_policy(&issuer, config, position);
         let name = self.output.share(Kind::Policy, "jwt", policy, position);
         auth_plugins.add(vec![name], config);
     }
 
     /// Returns the policy for the tokens of one credential.
-    fn credential_policy(
+    fn import_credential(
         &mut self,
         consumer: &str,
         credential: &Node,
@@ -123,14 +125,19 @@ impl Kong<'_> {
             }
         };
 
-        let mut policy = self.token_policy(issuer, config, &credential.position);
+        let mut policy = self.build_token_policy(issuer, config, &credential.position);
         policy["keys"] = keys;
         policy["consumer"] = json!(literal(consumer));
         Ok(policy)
     }
 
     /// Returns a policy for the tokens of this issuer, with the same token sources as the plugin.
-    fn token_policy(&mut self, issuer: &str, config: &Node, position: &SourcePosition) -> Value {
+    fn build_token_policy(
+        &mut self,
+        issuer: &str,
+        config: &Node,
+        position: &SourcePosition,
+    ) -> Value {
         if self.output.options.audience.is_none() {
             let text = "access tokens need an audience, which Kong does not check: import again \
                         with `--audience NAME`. Until then, all tokens are refused";
@@ -182,22 +189,22 @@ fn public_key(pem: &str) -> Option<Value> {
     let encode = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
     match info.parsed().ok()? {
         PublicKey::RSA(key) => {
-            let number = |bytes: &[u8]| {
+            // DER may pad an integer with a zero byte, which a JWK must not have.
+            let integer = |bytes: &[u8]| {
                 let leading_zeros = bytes.iter().take_while(|byte| **byte == 0).count();
                 encode(&bytes[leading_zeros..])
             };
-            Some(json!({"kty": "RSA", "n": number(key.modulus), "e": number(key.exponent)}))
+            Some(json!({"kty": "RSA", "n": integer(key.modulus), "e": integer(key.exponent)}))
         }
         PublicKey::EC(point) => {
-            // An uncompressed EC point: the byte 4, followed by both coordinates.
-            let (first, coordinates) = point.data().split_first()?;
+            let (format, coordinates) = point.data().split_first()?;
             let (x, y) = coordinates.split_at_checked(coordinates.len() / 2)?;
             let curve = match x.len() {
                 32 => "P-256",
                 48 => "P-384",
                 _ => return None,
             };
-            (*first == 4)
+            (*format == UNCOMPRESSED_POINT)
                 .then(|| json!({"kty": "EC", "crv": curve, "x": encode(x), "y": encode(y)}))
         }
         _ => None,

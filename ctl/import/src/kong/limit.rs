@@ -13,6 +13,10 @@ const PERIODS: [(&str, &str); 4] = [
     ("hour", "1h"),
     ("day", "1d"),
 ];
+/// The status with which Phalanx refuses a request over the limit, unless the policy sets another.
+const DEFAULT_REFUSAL_STATUS: u64 = 429;
+/// Kong's default for `allowed_payload_size`.
+const DEFAULT_PAYLOAD_SIZE: u64 = 128;
 
 impl Kong<'_> {
     /// Returns the fields that define the limits of a `rate-limit` policy, or `None` if the config
@@ -35,7 +39,12 @@ impl Kong<'_> {
         }
     }
 
-    pub(super) fn rate_limiting(&mut self, plugin: &Plugin<'_>, config: &Node, rule: &mut Rule) {
+    pub(super) fn translate_rate_limiting(
+        &mut self,
+        plugin: &Plugin<'_>,
+        config: &Node,
+        rule: &mut Rule,
+    ) {
         // All routes of a plugin share its counters, so they share the policy.
         if let Some(policies) = self.limits.get(&identity(plugin.node)) {
             rule.treatment.policies.extend(policies.iter().cloned());
@@ -46,6 +55,8 @@ impl Kong<'_> {
         let month = config
             .number("month")
             .map(|requests| json!({"limit": {"requests": requests, "per": "month"}}));
+        // A plugin becomes up to two policies. Each entry has the type, the name suffix and the
+        // fields.
         let kinds = [
             ("rate-limit", "limit", self.limit_fields(config)),
             ("quota", "quota", month),
@@ -78,7 +89,9 @@ impl Kong<'_> {
             if config.is_on("hide_client_headers") {
                 policy["headers"] = json!(false);
             }
-            if let Some(status) = config.number("error_code").filter(|status| *status != 429) {
+            if let Some(status) = config.number("error_code")
+                && status != DEFAULT_REFUSAL_STATUS
+            {
                 policy["refusal"] = json!({"status": status});
             }
             let name = format!("{}-{suffix}", plugin.scope().unwrap_or("all"));
@@ -90,8 +103,15 @@ impl Kong<'_> {
         self.limits.insert(identity(plugin.node), names);
     }
 
-    pub(super) fn size_limit(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
-        let size = config.number("allowed_payload_size").unwrap_or(128);
+    pub(super) fn translate_size_limit(
+        &mut self,
+        position: &SourcePosition,
+        config: &Node,
+        rule: &mut Rule,
+    ) {
+        let size = config
+            .number("allowed_payload_size")
+            .unwrap_or(DEFAULT_PAYLOAD_SIZE);
         let unit = match config.text("size_unit").unwrap_or("megabytes") {
             "bytes" => "B",
             "kilobytes" => "KiB",
@@ -101,15 +121,15 @@ impl Kong<'_> {
         self.output.attach(rule, "body-limit", policy, position);
     }
 
-    pub(super) fn ip_restriction(
+    pub(super) fn translate_ip_restriction(
         &mut self,
         position: &SourcePosition,
         config: &Node,
         rule: &mut Rule,
     ) {
         let mut policy = json!({"type": "ip"});
-        for (field, old) in [("allow", "whitelist"), ("deny", "blacklist")] {
-            let ranges = [config.texts(field), config.texts(old)].concat();
+        for (field, legacy_field) in [("allow", "whitelist"), ("deny", "blacklist")] {
+            let ranges = [config.texts(field), config.texts(legacy_field)].concat();
             put(&mut policy, field, ranges);
         }
         self.output.attach(rule, "ip", policy, position);

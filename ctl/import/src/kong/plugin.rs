@@ -78,6 +78,7 @@ impl<'k> Plugin<'k> {
         self.consumer?.name()
     }
 
+    /// Returns the plugin's `config`, or an empty node if it has none.
     pub(super) fn config(&self) -> Node {
         self.node
             .get("config")
@@ -129,17 +130,18 @@ impl<'k> Kong<'k> {
         rule: &mut Rule,
     ) {
         let mut chosen: BTreeMap<&str, Plugin<'k>> = BTreeMap::new();
-        let rank = |plugin: &Plugin<'_>| (plugin.route.is_some(), plugin.service.is_some());
+        // From most to least specific: route and service, route, service, global.
+        let specificity = |plugin: &Plugin<'_>| (plugin.route.is_some(), plugin.service.is_some());
         for plugin in &self.plugins {
             if plugin.consumer.is_some() {
                 continue;
             }
-            let runs = plugin.route.is_none_or(|owner| owner.is(Some(route)))
+            let applies_to_route = plugin.route.is_none_or(|owner| owner.is(Some(route)))
                 && plugin.service.is_none_or(|owner| owner.is(service));
-            let is_better = chosen
+            let is_more_specific = chosen
                 .get(plugin.name)
-                .is_none_or(|other| rank(plugin) > rank(other));
-            if runs && is_better {
+                .is_none_or(|other| specificity(plugin) > specificity(other));
+            if applies_to_route && is_more_specific {
                 chosen.insert(plugin.name, *plugin);
             }
         }
@@ -149,7 +151,7 @@ impl<'k> Kong<'k> {
             self.record_use(plugin.node, rule);
             self.apply(&plugin, rule, &mut auth_plugins);
         }
-        self.require(auth_plugins, rule);
+        self.require_credentials(auth_plugins, rule);
     }
 
     fn apply(&mut self, plugin: &Plugin<'k>, rule: &mut Rule, auth_plugins: &mut AuthPlugins) {
@@ -171,15 +173,15 @@ impl<'k> Kong<'k> {
                     "`trigger` and `echo` have no equivalent. Use a second route with a condition",
                 );
             }
-            "key-auth" => self.key_auth(position, &config, rule, auth_plugins),
-            "basic-auth" => self.basic_auth(position, &config, auth_plugins),
-            "jwt" => self.jwt(plugin.node, &config, rule, auth_plugins),
-            "acl" => self.acl(position, &config, rule),
-            "rate-limiting" => self.rate_limiting(plugin, &config, rule),
-            "request-size-limiting" => self.size_limit(position, &config, rule),
-            "ip-restriction" => self.ip_restriction(position, &config, rule),
-            "cors" => self.cors(position, &config, rule),
-            "correlation-id" => self.correlation_id(position, &config, rule),
+            "key-auth" => self.translate_key_auth(position, &config, rule, auth_plugins),
+            "basic-auth" => self.translate_basic_auth(position, &config, auth_plugins),
+            "jwt" => self.translate_jwt(plugin.node, &config, rule, auth_plugins),
+            "acl" => self.translate_acl(position, &config, rule),
+            "rate-limiting" => self.translate_rate_limiting(plugin, &config, rule),
+            "request-size-limiting" => self.translate_size_limit(position, &config, rule),
+            "ip-restriction" => self.translate_ip_restriction(position, &config, rule),
+            "cors" => self.translate_cors(position, &config, rule),
+            "correlation-id" => self.translate_correlation_id(position, &config, rule),
             "request-transformer" | "request-transformer-advanced" => {
                 self.change_request(position, &config, rule)
             }
@@ -187,8 +189,8 @@ impl<'k> Kong<'k> {
                 self.change_response(position, &config, rule)
             }
             "bot-detection" => self.translate_bot_detection(position, &config, rule),
-            "request-termination" => self.terminate(&config, rule),
-            "redirect" => self.redirect(position, &config, rule),
+            "request-termination" => self.translate_termination(&config, rule),
+            "redirect" => self.translate_redirect(position, &config, rule),
             "grpc-web" => {
                 let policy = json!({"type": "grpc-web"});
                 self.output.attach(rule, "grpc-web", policy, position);
@@ -201,7 +203,7 @@ impl<'k> Kong<'k> {
                 let text = "`proxy-cache` is left out. Use the policy `cache`";
                 self.output.report(Effect::Changed, position, text, rule);
             }
-            name if is_log(name) => {
+            name if is_telemetry(name) => {
                 let text = "plugins for logs, metrics and traces are left out. Nodes have \
                             Prometheus metrics, an access log, and sinks for OpenTelemetry";
                 self.output.report(Effect::Changed, position, text, rule);
@@ -215,7 +217,7 @@ impl<'k> Kong<'k> {
 }
 
 /// True for plugins that change neither requests nor responses.
-fn is_log(name: &str) -> bool {
+fn is_telemetry(name: &str) -> bool {
     name.ends_with("-log")
         || matches!(
             name,
@@ -230,7 +232,7 @@ fn is_log(name: &str) -> bool {
         )
 }
 
-/// Returns advice on how to replace a plugin manually.
+/// Returns advice on how to replace a plugin manually, as a suffix for a message. May be empty.
 fn advice(name: &str) -> &'static str {
     match name {
         "openid-connect" => ". Use the policy `login` for browsers, and `jwt` for access tokens",

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Kong's route priority (`router_flavor` `traditional_compatible`). Higher priorities are tried
-/// first.
+/// first. The fields are compared in the order of their declaration.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Priority {
     /// How many kinds of conditions the route has.
@@ -66,7 +66,7 @@ fn is_regex(path: &str, expects_tilde: bool) -> bool {
 
 impl<'k> Kong<'k> {
     /// Translates a route. The result has a rule for each path.
-    pub(super) fn route(
+    pub(super) fn translate_route(
         &mut self,
         route: &'k Node,
         service: Option<&'k Node>,
@@ -99,14 +99,15 @@ impl<'k> Kong<'k> {
             return Vec::new();
         }
 
-        let condition = self.condition(route, &mut rule);
-        let has = |wanted: &str| protocols.iter().any(|protocol| protocol == wanted);
+        let condition = self.translate_condition(route, &mut rule);
+        let has_protocol = |wanted: &str| protocols.iter().any(|protocol| protocol == wanted);
         // Kong also accepts HTTPS on routes for HTTP.
-        rule.treatment.https_redirect =
-            (has("https") || has("grpcs")) && !has("http") && !has("grpc");
+        rule.treatment.https_redirect = (has_protocol("https") || has_protocol("grpcs"))
+            && !has_protocol("http")
+            && !has_protocol("grpc");
 
         if let Some(service) = service {
-            let upstream = self.upstream(service, &mut rule);
+            let upstream = self.ensure_upstream(service, &mut rule);
             rule.treatment.forward_to(&upstream);
             if !route.is_on("preserve_host") {
                 rule.treatment.host = self.host_of(service);
@@ -130,7 +131,7 @@ impl<'k> Kong<'k> {
     }
 
     /// Translates all conditions except the path.
-    fn condition(&self, route: &Node, rule: &mut Rule) -> Condition {
+    fn translate_condition(&self, route: &Node, rule: &mut Rule) -> Condition {
         let mut condition = Condition::new(Path::ANY);
         condition.methods = route
             .texts("methods")
@@ -150,9 +151,10 @@ impl<'k> Kong<'k> {
         }
         if let Some(headers) = route.get("headers") {
             for (name, _) in headers.fields() {
-                condition
-                    .headers
-                    .insert(name.to_ascii_lowercase(), header(&headers.texts(name)));
+                condition.headers.insert(
+                    name.to_ascii_lowercase(),
+                    translate_header_match(&headers.texts(name)),
+                );
             }
         }
         if !route.list("snis").is_empty() {
@@ -164,6 +166,8 @@ impl<'k> Kong<'k> {
         condition
     }
 
+    /// Returns a copy of `rule` for each path of the route, with the rewrite that `strip_path` and
+    /// the path of the service require.
     fn build_path_rules(
         &mut self,
         route: &Node,
@@ -171,14 +175,15 @@ impl<'k> Kong<'k> {
         rule: &Rule,
         condition: &Condition,
     ) -> Vec<(Priority, Rule)> {
-        let base = service.map(upstream::path).unwrap_or_default();
+        let service_path = service.map(upstream::path).unwrap_or_default();
         let is_stripped = route.flag("strip_path") != Some(false);
         let paths = route.texts("paths");
         // A plugin may have replaced the whole path.
-        let keeps_path =
+        let forwards_request_path =
             rule.treatment.rewrite == Rewrite::None && !rule.treatment.responds_directly();
-        let joins_segments =
-            route.text("path_handling") == Some("v1") && !base.is_empty() && keeps_path;
+        let joins_segments = route.text("path_handling") == Some("v1")
+            && !service_path.is_empty()
+            && forwards_request_path;
         let may_lack_slash =
             !is_stripped || paths.is_empty() || paths.iter().any(|path| path.ends_with('/'));
 
@@ -189,15 +194,19 @@ impl<'k> Kong<'k> {
             rule.close(&route.position, text);
         }
         if paths.is_empty() {
-            if keeps_path && !base.is_empty() {
-                rule.treatment.rewrite = Rewrite::Prefix(base);
+            if forwards_request_path && !service_path.is_empty() {
+                rule.treatment.rewrite = Rewrite::Prefix(service_path);
             }
             rule.conditions = vec![condition.clone()];
             return vec![(Priority::new(route, None, self.expects_tilde()), rule)];
         }
 
-        let is_stripped = is_stripped && keeps_path;
-        let base = if keeps_path { base.as_str() } else { "" };
+        let is_stripped = is_stripped && forwards_request_path;
+        let service_path = if forwards_request_path {
+            service_path.as_str()
+        } else {
+            ""
+        };
         let mut rules = Vec::new();
         for text in &paths {
             let mut rule = Rule {
@@ -205,16 +214,21 @@ impl<'k> Kong<'k> {
                 ..rule.clone()
             };
             let (path, rewrite) = if is_regex(text, self.expects_tilde()) {
-                regex(text.trim_start_matches('~'), is_stripped, base, &mut rule)
+                translate_regex_path(
+                    text.trim_start_matches('~'),
+                    is_stripped,
+                    service_path,
+                    &mut rule,
+                )
             } else if path::is_normal(text) {
-                translate_plain_path(text, is_stripped, base)
+                translate_plain_path(text, is_stripped, service_path)
             } else {
                 let text = format!("no request has the path `{text}` after it was normalised");
                 self.output.skip(&route.position, &rule.name, &text);
                 continue;
             };
 
-            if keeps_path {
+            if forwards_request_path {
                 rule.treatment.rewrite = rewrite;
             }
             rule.conditions = vec![Condition {
@@ -228,7 +242,8 @@ impl<'k> Kong<'k> {
 }
 
 /// Translates a header match. Kong accepts any of the values, case-insensitively.
-fn header(values: &[String]) -> Value {
+fn translate_header_match(values: &[String]) -> Value {
+    // Case doesn't matter in a value without letters. The prefix `~*` marks a regex.
     if let [value] = values
         && !value.starts_with("~*")
         && !value.contains(char::is_alphabetic)
@@ -246,28 +261,36 @@ fn header(values: &[String]) -> Value {
     json!({"regex": format!("(?i){}", patterns.join("|"))})
 }
 
-fn translate_plain_path(text: &str, is_stripped: bool, base: &str) -> (Path, Rewrite) {
-    let own = if is_stripped {
+/// Translates a path prefix. With the service path `/v1` and the prefix `/a`, a request for `/a/b`
+/// is sent to `/v1/b` if the prefix is stripped, and to `/v1/a/b` otherwise.
+fn translate_plain_path(text: &str, is_stripped: bool, service_path: &str) -> (Path, Rewrite) {
+    let kept_prefix = if is_stripped {
         ""
     } else {
         text.trim_end_matches('/')
     };
-    let to = format!("{base}{own}");
-    let rewrite = if to == text.trim_end_matches('/') {
+    let new_prefix = format!("{service_path}{kept_prefix}");
+    let rewrite = if new_prefix == text.trim_end_matches('/') {
         Rewrite::None
     } else {
-        Rewrite::Prefix(to)
+        Rewrite::Prefix(new_prefix)
     };
     (Path::Start(text.to_owned()), rewrite)
 }
 
-/// Translates a regex path. `base` is the path of the service.
-fn regex(source: &str, is_stripped: bool, base: &str, rule: &mut Rule) -> (Path, Rewrite) {
-    let Some(whole) = pattern::from_start(source) else {
+/// Translates a regex path, and closes the rule if the path has no equivalent.
+fn translate_regex_path(
+    source: &str,
+    is_stripped: bool,
+    service_path: &str,
+    rule: &mut Rule,
+) -> (Path, Rewrite) {
+    let Some(full_match) = pattern::from_start(source) else {
         let text = format!(
             "the expression `{source}` uses look-around or back references. Write it without them"
         );
         rule.close_itself(text);
+        // The closed route must match at least the requests of the original.
         let wider =
             pattern::without_look_around(source).and_then(|source| pattern::from_start(&source));
         return (wider.map_or(Path::ANY, Path::Regex), Rewrite::None);
@@ -277,16 +300,20 @@ fn regex(source: &str, is_stripped: bool, base: &str, rule: &mut Rule) -> (Path,
     let covers_all = source.ends_with('$') || source.ends_with(".*") || source.ends_with(".+");
     let source = source.trim_start_matches('^');
     if is_stripped && covers_all {
-        let path = if base.is_empty() { "/" } else { base };
-        return (Path::Regex(whole), Rewrite::Full(path.to_owned()));
+        let path = if service_path.is_empty() {
+            "/"
+        } else {
+            service_path
+        };
+        return (Path::Regex(full_match), Rewrite::Full(path.to_owned()));
     }
-    if !is_stripped && base.is_empty() {
-        return (Path::Regex(whole), Rewrite::None);
+    if !is_stripped && service_path.is_empty() {
+        return (Path::Regex(full_match), Rewrite::None);
     }
 
     let (regex, separator) = if !is_stripped {
-        (format!("(?<rest>{whole})"), "")
-    } else if base.is_empty() {
+        (format!("(?<rest>{full_match})"), "")
+    } else if service_path.is_empty() {
         (format!("(?:{source})/?(?<rest>.*)"), "/")
     } else if source.ends_with('/') {
         // Kong inserts a slash between the service path and a remainder that lacks one.
@@ -296,9 +323,9 @@ fn regex(source: &str, is_stripped: bool, base: &str, rule: &mut Rule) -> (Path,
             "Kong replaces the part of the path that fits `{source}`. End the expression with `/` \
              or `$`"
         ));
-        return (Path::Regex(whole), Rewrite::None);
+        return (Path::Regex(full_match), Rewrite::None);
     };
-    let new_path = model::template::escape(base) + separator + &text::group("rest");
+    let new_path = model::template::escape(service_path) + separator + &text::group("rest");
     (Path::Regex(regex), Rewrite::Parts(new_path))
 }
 

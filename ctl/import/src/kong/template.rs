@@ -35,7 +35,7 @@ pub(super) fn translate(mut value: &str) -> Option<String> {
         if !before.is_empty() {
             parts.push(literal(before));
         }
-        parts.push(alternatives(lua)?);
+        parts.push(translate_alternatives(lua)?);
         value = after;
     }
     if !value.is_empty() || parts.is_empty() {
@@ -45,7 +45,8 @@ pub(super) fn translate(mut value: &str) -> Option<String> {
 }
 
 /// Translates operands that are joined by Lua's `or`: the first that exists is the result.
-fn alternatives(lua: &str) -> Option<String> {
+fn translate_alternatives(lua: &str) -> Option<String> {
+    // Build from right to left: `a or b or c` becomes `(has a ? a : (has b ? b : c))`.
     let mut operands = lua.rsplit(" or ").map(str::trim);
     let last = operands.next()?;
     let mut expression = match translate_operand(last) {

@@ -1,4 +1,7 @@
 //! Services, upstreams and targets of Kong.
+//!
+//! Each service becomes a Phalanx upstream. The host of a service may name one of Kong's own
+//! `upstreams`, called a *pool* here, which then supplies the targets.
 
 use model::Kind;
 use serde_json::{Value, json};
@@ -12,10 +15,12 @@ use crate::{
     text::milliseconds,
 };
 
-/// The default response timeout of a service, in milliseconds.
-const TIMEOUT_MS: u64 = 60_000;
+/// The default connect and read timeout of a service, in milliseconds.
+const DEFAULT_TIMEOUT_MS: u64 = 60_000;
 const DEFAULT_TARGET_PORT: u16 = 8000;
 const DEFAULT_TARGET_WEIGHT: u64 = 100;
+/// The minimum interval and timeout of an imported health check, in milliseconds.
+const HEALTH_CHECK_MS_MIN: u64 = 100;
 
 /// Returns the path of a service without trailing slash.
 pub(super) fn path(service: &Node) -> String {
@@ -36,7 +41,7 @@ fn url_path(service: &Node) -> Option<&str> {
 }
 
 fn timeout(service: &Node, field: &str) -> String {
-    let timeout_ms = service.number(field).unwrap_or(TIMEOUT_MS);
+    let timeout_ms = service.number(field).unwrap_or(DEFAULT_TIMEOUT_MS);
     milliseconds(timeout_ms.clamp(1, TIMEOUT_MS_MAX))
 }
 
@@ -51,10 +56,11 @@ fn address(service: &Node) -> Option<Address> {
 }
 
 impl<'k> Kong<'k> {
-    /// Returns the name of the upstream for a service.
-    pub(super) fn upstream(&mut self, service: &Node, rule: &mut Rule) -> String {
+    /// Adds the upstream for a service unless it exists, and returns its name. If the address is
+    /// invalid, closes the rule and returns a placeholder.
+    pub(super) fn ensure_upstream(&mut self, service: &Node, rule: &mut Rule) -> String {
         self.record_use(service, rule);
-        if let Some(pool) = address(service).and_then(|address| self.find_upstream(&address.host)) {
+        if let Some(pool) = address(service).and_then(|address| self.find_pool(&address.host)) {
             self.record_use(pool, rule);
         }
         if let Some(name) = self.upstreams.get(&identity(service)) {
@@ -70,8 +76,8 @@ impl<'k> Kong<'k> {
 
         let verifies = address::is_tls(&address.scheme) && service.is_on("tls_verify");
         let mut upstream = address.upstream(verifies);
-        if let Some(balanced) = self.find_upstream(&address.host) {
-            self.translate_pool(balanced, &mut upstream);
+        if let Some(pool) = self.find_pool(&address.host) {
+            self.translate_pool(pool, &mut upstream);
         }
         if let Some(tls) = upstream.get_mut("tls") {
             let ids = service.texts("ca_certificates");
@@ -106,7 +112,7 @@ impl<'k> Kong<'k> {
     }
 
     /// Returns the upstream of Kong with this name.
-    fn find_upstream(&self, name: &str) -> Option<&'k Node> {
+    fn find_pool(&self, name: &str) -> Option<&'k Node> {
         let mut upstreams = self.root.list("upstreams").iter();
         upstreams.find(|upstream| {
             upstream
@@ -118,14 +124,14 @@ impl<'k> Kong<'k> {
     /// Returns the `Host` that Kong sends to a service.
     pub(super) fn host_of(&self, service: &Node) -> Option<String> {
         let address = address(service)?;
-        let Some(upstream) = self.find_upstream(&address.host) else {
+        let Some(pool) = self.find_pool(&address.host) else {
             return Some(address.authority());
         };
-        let only_target = || match upstream.list("targets") {
+        let only_target = || match pool.list("targets") {
             [target] => target.text("target").map(str::to_owned),
             _ => None,
         };
-        let host = upstream
+        let host = pool
             .text("host_header")
             .map(str::to_owned)
             .or_else(only_target);
@@ -133,31 +139,32 @@ impl<'k> Kong<'k> {
     }
 
     /// Translates the targets, the balancing and the health checks of an upstream.
-    fn translate_pool(&self, upstream: &Node, fields: &mut Value) {
-        fields["targets"] = Value::Array(self.targets(upstream));
-        put(fields, "balance", balance(upstream));
+    fn translate_pool(&self, pool: &Node, fields: &mut Value) {
+        fields["targets"] = Value::Array(self.targets(pool));
+        put(fields, "balance", balance(pool));
 
         let mut health = json!({});
-        let active = upstream.at(&["healthchecks", "active"]);
+        let active = pool.at(&["healthchecks", "active"]);
         put(&mut health, "active", active.and_then(active_check));
-        put(&mut health, "passive", passive_check(upstream));
+        put(&mut health, "passive", passive_check(pool));
         put(fields, "health", health);
     }
 
     /// Returns the targets of an upstream, whether nested or at the top level.
-    fn targets(&self, upstream: &Node) -> Vec<Value> {
-        let own = self
+    fn targets(&self, pool: &Node) -> Vec<Value> {
+        let top_level = self
             .root
             .list("targets")
             .iter()
-            .filter(|target| is_named(upstream, reference(target, "upstream")));
-        let mut targets: Vec<Value> = upstream
+            .filter(|target| is_named(pool, reference(target, "upstream")));
+        let mut targets: Vec<Value> = pool
             .list("targets")
             .iter()
-            .chain(own)
+            .chain(top_level)
             .filter_map(translate_target)
             .collect();
 
+        // Equal weights are redundant, except for 0, which disables a target.
         let has_equal_weights = targets
             .iter()
             .all(|target| target["weight"] == targets[0]["weight"] && target["weight"] != 0);
@@ -176,17 +183,17 @@ fn translate_target(target: &Node) -> Option<Value> {
     Some(json!({"address": format!("{host}:{port}"), "weight": weight}))
 }
 
-fn balance(upstream: &Node) -> Option<Value> {
-    let named = |field: &str| upstream.text(field).unwrap_or_default();
-    let key = match named("hash_on") {
+fn balance(pool: &Node) -> Option<Value> {
+    let setting = |field: &str| pool.text(field).unwrap_or_default();
+    let key = match setting("hash_on") {
         "ip" => Some(json!("address")),
         "consumer" => Some(json!({"header": "x-consumer"})),
-        "header" => Some(json!({"header": named("hash_on_header")})),
-        "cookie" => Some(json!({"cookie": named("hash_on_cookie")})),
-        "query_arg" => Some(json!({"query": named("hash_on_query_arg")})),
+        "header" => Some(json!({"header": setting("hash_on_header")})),
+        "cookie" => Some(json!({"cookie": setting("hash_on_cookie")})),
+        "query_arg" => Some(json!({"query": setting("hash_on_query_arg")})),
         _ => None,
     };
-    match (key, named("algorithm")) {
+    match (key, setting("algorithm")) {
         (Some(key), _) => Some(json!({"maglev": {"by": key}})),
         (None, "least-connections") => Some(json!("least_requests")),
         (None, "latency") => Some(json!("p2c")),
@@ -195,8 +202,8 @@ fn balance(upstream: &Node) -> Option<Value> {
 }
 
 /// Translates passive health checks. Phalanx has one counter, so the lowest threshold counts.
-fn passive_check(upstream: &Node) -> Option<Value> {
-    let unhealthy = upstream.at(&["healthchecks", "passive", "unhealthy"])?;
+fn passive_check(pool: &Node) -> Option<Value> {
+    let unhealthy = pool.at(&["healthchecks", "passive", "unhealthy"])?;
     let failures = ["http_failures", "tcp_failures", "timeouts"]
         .iter()
         .filter_map(|field| unhealthy.number(field))
@@ -224,13 +231,15 @@ fn active_check(active: &Node) -> Option<Value> {
         clippy::cast_sign_loss,
         reason = "saturates"
     )]
-    let text = |seconds: f64| milliseconds(((seconds * 1_000.0) as u64).clamp(100, TIMEOUT_MS_MAX));
+    let duration = |seconds: f64| {
+        milliseconds(((seconds * 1_000.0) as u64).clamp(HEALTH_CHECK_MS_MIN, TIMEOUT_MS_MAX))
+    };
     let path = active.text("http_path").unwrap_or("/");
     let mut check = match active.text("type") {
-        Some("tcp") => json!({"tcp": {}, "interval": text(interval)}),
-        _ => json!({"http": {"path": path}, "interval": text(interval)}),
+        Some("tcp") => json!({"tcp": {}, "interval": duration(interval)}),
+        _ => json!({"http": {"path": path}, "interval": duration(interval)}),
     };
-    put(&mut check, "timeout", seconds(&["timeout"]).map(text));
+    put(&mut check, "timeout", seconds(&["timeout"]).map(duration));
     for (field, counter) in [("healthy", "successes"), ("unhealthy", "http_failures")] {
         let count = active.get(field).and_then(|node| node.number(counter));
         put(&mut check, field, count.filter(|count| *count > 0));

@@ -10,13 +10,13 @@ use super::{
 use crate::{Effect, field::put, rule::Rule, text};
 
 /// The default `client_max_body_size` of nginx.
-const BODY_MAX: &str = "1m";
+const DEFAULT_MAX_BODY_SIZE: &str = "1m";
 
 impl<'n> Nginx<'n> {
     /// Translates rules for addresses and credentials.
-    pub(super) fn access(&mut self, rule: &mut Rule, scope: &Scope<'n>) {
-        self.addresses(rule, scope);
-        self.methods(rule, scope);
+    pub(super) fn translate_access(&mut self, rule: &mut Rule, scope: &Scope<'n>) {
+        self.translate_allow_deny(rule, scope);
+        self.translate_limit_except(rule, scope);
 
         let realm = scope.enabled("auth_basic");
         if scope.text("satisfy") == "any"
@@ -30,8 +30,8 @@ impl<'n> Nginx<'n> {
 
         if let Some(realm) = realm {
             let file = scope.text("auth_basic_user_file");
-            let texts = (self.files)(file);
-            let users: Vec<&str> = texts
+            let user_files = (self.files)(file);
+            let users: Vec<&str> = user_files
                 .iter()
                 .flat_map(|file| file.text.lines())
                 .filter_map(|line| line.split_once(':'))
@@ -43,12 +43,12 @@ impl<'n> Nginx<'n> {
         }
 
         if let Some(request) = scope.enabled("auth_request") {
-            self.auth_request(request, rule, scope);
+            self.translate_auth_request(request, rule, scope);
         }
     }
 
     /// Translates `limit_except`, which usually denies all other methods.
-    fn methods(&self, rule: &mut Rule, scope: &Scope<'_>) {
+    fn translate_limit_except(&self, rule: &mut Rule, scope: &Scope<'_>) {
         for limit in named(scope.own(), "limit_except") {
             limit.mark();
             let denies_all =
@@ -66,6 +66,7 @@ impl<'n> Nginx<'n> {
                 .iter()
                 .map(|method| text::literal(method))
                 .collect();
+            // In nginx, allowing GET also allows HEAD.
             if limit.has("GET") {
                 methods.push("'HEAD'".to_owned());
             }
@@ -74,7 +75,8 @@ impl<'n> Nginx<'n> {
         }
     }
 
-    fn addresses(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
+    /// Translates `allow` and `deny`. In nginx, the first matching directive wins.
+    fn translate_allow_deny(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
         // `allow` and `deny` are one list: both are inherited only if a block has neither.
         let Some(block) = scope
             .blocks()
@@ -92,11 +94,11 @@ impl<'n> Nginx<'n> {
 
         let mut allowed = Vec::new();
         let mut denied = Vec::new();
-        let mut ends_with_deny = false;
+        let mut ends_with_deny_all = false;
         for directive in &list {
             match (directive.name.as_str(), directive.first()) {
                 (name, "all") => {
-                    ends_with_deny = name == "deny";
+                    ends_with_deny_all = name == "deny";
                     break;
                 }
                 ("allow", range) if range != "unix:" => allowed.push(range),
@@ -112,20 +114,20 @@ impl<'n> Nginx<'n> {
         }
 
         let position = &list[0].position;
-        if ends_with_deny && allowed.is_empty() {
+        if ends_with_deny_all && allowed.is_empty() {
             rule.treatment.answer("respond", json!({"status": 403}));
             return;
         }
-        if ends_with_deny || !denied.is_empty() {
+        if ends_with_deny_all || !denied.is_empty() {
             let mut policy = json!({"type": "ip"});
-            put(&mut policy, "allow", ends_with_deny.then_some(allowed));
+            put(&mut policy, "allow", ends_with_deny_all.then_some(allowed));
             put(&mut policy, "deny", denied);
             self.output.attach(rule, "ip", policy, position);
         }
     }
 
     /// Translates `auth_request` to a policy that calls the same auth service.
-    fn auth_request(&mut self, request: &Directive, rule: &mut Rule, scope: &Scope<'n>) {
+    fn translate_auth_request(&mut self, request: &Directive, rule: &mut Rule, scope: &Scope<'n>) {
         let path = request.first();
         let Some(location) = find_longest_prefix(path, scope) else {
             let text = format!("the location `{path}` for `auth_request` is missing");
@@ -137,16 +139,17 @@ impl<'n> Nginx<'n> {
             return rule.close(&request.position, text);
         };
 
-        let inner = scope.within(&location.block);
-        let url = inner.expand_constants(pass.first());
-        let Some(address) = reply::address(url.split('$').next().unwrap_or_default()) else {
+        let auth_scope = scope.within(&location.block);
+        let url = auth_scope.expand_constants(pass.first());
+        let before_variables = url.split('$').next().unwrap_or_default();
+        let Some(address) = reply::address(before_variables) else {
             return rule.close(
                 &pass.position,
                 format!("the address `{url}` has variables. Use the policy `forward-auth`"),
             );
         };
 
-        let upstream = self.upstream(&address, pass, rule, &inner);
+        let upstream = self.ensure_upstream(&address, pass, rule, &auth_scope);
         let path = if address.path.is_empty() {
             path
         } else {
@@ -164,10 +167,10 @@ impl<'n> Nginx<'n> {
     }
 
     /// Translates rate limits and body size limits.
-    pub(super) fn limits(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
+    pub(super) fn translate_limits(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
         let size = scope
             .one("client_max_body_size")
-            .map_or(BODY_MAX, Directive::first)
+            .map_or(DEFAULT_MAX_BODY_SIZE, Directive::first)
             .to_ascii_lowercase();
         let digits = size.trim_end_matches(|char: char| char.is_ascii_alphabetic());
         let unit = match &size[digits.len()..] {
@@ -176,6 +179,7 @@ impl<'n> Nginx<'n> {
             "g" => "GiB",
             _ => "B",
         };
+        // A size of 0 turns the check off.
         if digits != "0" {
             let policy = json!({"type": "body-limit", "max": format!("{digits}{unit}")});
             let position = scope.position_or("client_max_body_size", &rule.position);
@@ -184,7 +188,7 @@ impl<'n> Nginx<'n> {
         }
 
         for limit in [scope.all("limit_req"), scope.all("limit_conn")].concat() {
-            match self.limit(limit, rule, scope) {
+            match self.translate_limit(limit, rule, scope) {
                 Some(policy) => {
                     let zone = limit.option("zone").unwrap_or(limit.first());
                     self.output.attach(rule, zone, policy, &limit.position);
@@ -201,7 +205,12 @@ impl<'n> Nginx<'n> {
     }
 
     /// Returns the policy for `limit_req` or `limit_conn`.
-    fn limit(&mut self, limit: &Directive, rule: &Rule, scope: &Scope<'_>) -> Option<Value> {
+    fn translate_limit(
+        &mut self,
+        limit: &Directive,
+        rule: &Rule,
+        scope: &Scope<'_>,
+    ) -> Option<Value> {
         let zone = find_zone(self.http, limit)?;
         let key = zone.first();
         let by = translate_limit_key(key, scope)?;
@@ -231,6 +240,7 @@ impl<'n> Nginx<'n> {
 
             let requests = requests.parse::<u64>().ok()?;
             let per_ms = time(&format!("1{unit}"))?;
+            // nginx counts only the excess requests as the burst, and Phalanx also the first.
             let burst = text::burst(burst.saturating_add(1), requests, per_ms);
             let limit = json!({"requests": requests, "per": format!("1{unit}"), "burst": burst});
             json!({"type": "rate-limit", "limit": limit})
@@ -247,7 +257,7 @@ impl<'n> Nginx<'n> {
     }
 
     /// Translates changes to responses.
-    pub(super) fn responses(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
+    pub(super) fn translate_response_changes(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
         if scope.is_on("gzip") {
             self.translate_gzip(rule, scope);
         }
@@ -258,6 +268,7 @@ impl<'n> Nginx<'n> {
     }
 
     fn translate_gzip(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
+        // nginx always compresses this type.
         let mut types = vec!["text/html"];
         if let Some(listed) = scope.one("gzip_types") {
             for kind in &listed.arguments {
@@ -312,7 +323,7 @@ impl<'n> Nginx<'n> {
                 // Repeated headers are equivalent to one comma-separated list.
                 values
                     .entry(name)
-                    .and_modify(|all| *all = format!("{all}, {value}"))
+                    .and_modify(|list| *list = format!("{list}, {value}"))
                     .or_insert(value);
             }
         }
@@ -320,6 +331,7 @@ impl<'n> Nginx<'n> {
 
     fn translate_expires(&mut self, expires: &Directive, rule: &mut Rule) {
         let value = match expires.first() {
+            // Ten years, as in nginx.
             "max" => Some("max-age=315360000".to_owned()),
             past if past == "epoch" || past.starts_with('-') => Some("no-cache".to_owned()),
             other => time(other).map(|expires| format!("max-age={}", expires / 1_000)),

@@ -20,7 +20,8 @@ const KEY_VARIABLES: [&str; 9] = [
     "args",
 ];
 
-/// Returns a directive with which nginx keeps responses apart that the policy would share.
+/// Returns a directive that stops nginx from sharing responses that the policy `cache` would
+/// share: a bypass rule, or a cache key with additional variables.
 fn find_restriction<'n>(scope: &Scope<'n>) -> Option<&'n Directive> {
     let is_covered = |key: &&Directive| {
         let mut variables = key.first().split('$').skip(1);
@@ -43,10 +44,12 @@ fn ttl(scope: &Scope<'_>) -> Map<String, Value> {
         let Some((last, statuses)) = valid.arguments.split_last() else {
             continue;
         };
-        let Some(duration) = time(last) else { continue };
+        let Some(ttl_ms) = time(last) else { continue };
 
-        let duration = (duration - duration % 1_000).min(TTL_MS_MAX);
+        // Round down to whole seconds.
+        let ttl_ms = (ttl_ms - ttl_ms % 1_000).min(TTL_MS_MAX);
         let statuses: Vec<&str> = match statuses {
+            // The default of nginx.
             [] => vec!["200", "301", "302"],
             _ if valid.has("any") => vec!["2xx", "3xx", "4xx", "5xx"],
             _ => statuses.iter().map(String::as_str).collect(),
@@ -58,7 +61,7 @@ fn ttl(scope: &Scope<'_>) -> Map<String, Value> {
                 continue;
             }
             ttl.entry(status)
-                .or_insert_with(|| json!(milliseconds(duration)));
+                .or_insert_with(|| json!(milliseconds(ttl_ms)));
         }
     }
     ttl
@@ -66,7 +69,7 @@ fn ttl(scope: &Scope<'_>) -> Map<String, Value> {
 
 impl Nginx<'_> {
     /// Translates `proxy_cache` to the policy `cache`, unless that would share more responses.
-    pub(super) fn cache(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
+    pub(super) fn translate_cache(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
         let Some(cache) = scope.enabled("proxy_cache") else {
             return;
         };

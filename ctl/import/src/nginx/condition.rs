@@ -1,4 +1,8 @@
 //! `if` blocks that respond directly to some requests.
+//!
+//! Phalanx has no branches within a route. So an `if` becomes an additional rule with a narrower
+//! match, or an expression that refuses requests. A *passive* directive, such as `add_header`,
+//! doesn't influence who answers a request.
 
 use serde_json::{Value, json};
 
@@ -18,7 +22,7 @@ use crate::{
 /// The effect of an `if` on the rule that contains it.
 pub(super) enum Branch {
     /// Requests that match any of the conditions, and the optional host, are handled differently.
-    Other(Vec<Condition>, Option<String>),
+    Route(Vec<Condition>, Option<String>),
     /// Requests for which this expression is true are refused.
     Refused(String),
 }
@@ -28,7 +32,7 @@ pub(super) enum Branch {
 pub(super) struct BranchRules {
     /// These rank before the rule.
     pub(super) before: Vec<Rule>,
-    /// These rank after the rule, and take the hosts that the rule has lost.
+    /// These rank after the rule, and serve the hosts that a negated comparison removed from it.
     pub(super) other_hosts: Vec<Rule>,
 }
 
@@ -67,17 +71,17 @@ impl<'n> Nginx<'n> {
         branches
     }
 
-    /// Translates an `if` that can decide who answers a request. `inner` is the scope of its block.
+    /// Translates an `if` that can decide who answers a request.
     fn translate_if(
         &mut self,
         block: &Directive,
         rule: &mut Rule,
         path: &Path,
-        inner: &Scope<'n>,
+        if_scope: &Scope<'n>,
         branches: &mut BranchRules,
     ) {
         let text = condition_text(block);
-        let Some(reply) = find_plain_reply(inner) else {
+        let Some(reply) = find_plain_reply(if_scope) else {
             return close_for_if(block, &text, rule);
         };
 
@@ -97,8 +101,10 @@ impl<'n> Nginx<'n> {
 
             let mut branch = branch_rule(block, vec![Condition::new(path.clone())], rule);
             branch.hosts = hosts.into_iter().filter(|name| name != host::ANY).collect();
-            self.reply(reply, &mut branch, inner);
+            self.translate_reply(reply, &mut branch, if_scope);
             self.report_unread(&block.block, &branch);
+            // A route can't match "all hosts except these". So narrow the rule to the exceptions,
+            // and let the branch serve the remaining hosts.
             if is_negated && !matching.is_empty() {
                 rule.hosts = matching;
                 branches.other_hosts.insert(0, branch);
@@ -118,16 +124,16 @@ impl<'n> Nginx<'n> {
                 self.report_unread(&block.block, rule);
                 rule.refused.push(expression);
             }
-            Some(Branch::Other(conditions, host)) => {
+            Some(Branch::Route(conditions, host)) => {
                 let mut branch = branch_rule(block, conditions, rule);
                 if let Some(host) = host {
                     // Skip hosts that this server never receives.
-                    if !rule.patterns().any(|own| host::covers(own, &host)) {
+                    if !rule.patterns().any(|pattern| host::covers(pattern, &host)) {
                         return;
                     }
                     branch.hosts = vec![host];
                 }
-                self.reply(reply, &mut branch, inner);
+                self.translate_reply(reply, &mut branch, if_scope);
                 self.report_unread(&block.block, &branch);
                 branches.before.push(branch);
             }
@@ -174,6 +180,7 @@ fn close_for_if(block: &Directive, condition: &str, rule: &mut Rule) {
     rule.close(&block.position, text);
 }
 
+/// Evaluates a condition such as `$host != example.com` for the hosts of a rule.
 /// Returns `None` for other conditions, or if the matching hosts can't be listed.
 fn compare_hosts(text: &str, rule: &Rule) -> Option<HostComparison> {
     let rest = text
@@ -189,7 +196,7 @@ fn compare_hosts(text: &str, rule: &Rule) -> Option<HostComparison> {
     };
 
     let mut hosts = rule.hosts.clone();
-    if rule.patterns().any(|own| own.starts_with('*')) {
+    if rule.patterns().any(|pattern| pattern.starts_with('*')) {
         // Only a regex for whole hosts tells which hosts of a wildcard match.
         if !regex.starts_with('^') || !regex.ends_with('$') {
             return None;
@@ -205,7 +212,7 @@ fn compare_hosts(text: &str, rule: &Rule) -> Option<HostComparison> {
             .iter()
             .map(|name| name.to_ascii_lowercase())
             .collect();
-        hosts.retain(|name| rule.patterns().any(|own| host::covers(own, name)));
+        hosts.retain(|name| rule.patterns().any(|pattern| host::covers(pattern, name)));
     }
 
     let regex = regex::RegexBuilder::new(&regex)
@@ -239,7 +246,7 @@ pub(super) fn parse(text: &str, path: &Path) -> Option<Branch> {
     let operator = operator.strip_prefix('!').unwrap_or(operator);
     if is_negated && variable == "scheme" && value == "https" {
         condition.scheme = Some("http");
-        return Some(Branch::Other(vec![condition], None));
+        return Some(Branch::Route(vec![condition], None));
     }
 
     let is_regex = operator.starts_with('~');
@@ -255,7 +262,7 @@ pub(super) fn parse(text: &str, path: &Path) -> Option<Branch> {
 
     match variable {
         "host" | "http_host" if !is_regex && host::is_valid(value) => {
-            return Some(Branch::Other(
+            return Some(Branch::Route(
                 vec![condition],
                 Some(value.to_ascii_lowercase()),
             ));
@@ -275,9 +282,9 @@ pub(super) fn parse(text: &str, path: &Path) -> Option<Branch> {
         "request_uri" | "uri" | "document_uri" if *path == Path::ANY => {
             condition.path = comparison.path()?;
         }
-        _ => return Some(Branch::Other(comparison.value_conditions(path)?, None)),
+        _ => return Some(Branch::Route(comparison.value_conditions(path)?, None)),
     }
-    Some(Branch::Other(vec![condition], None))
+    Some(Branch::Route(vec![condition], None))
 }
 
 /// Compares a variable with a value or a regex.
@@ -304,6 +311,7 @@ impl Comparison<'_> {
             }
         };
 
+        // Give up unless the value is a valid regex.
         regex::Regex::new(value).ok()?;
         if self.is_regex {
             let regex = literal(&format!("{flags}{value}"));
@@ -316,6 +324,7 @@ impl Comparison<'_> {
     /// Translates a comparison of the path.
     fn path(self) -> Option<Path> {
         // `$request_uri` includes the query, so only a literal prefix can be translated.
+        // A regex is literal if escaping changes nothing but its hyphens.
         let is_prefix = self
             .value
             .strip_prefix('^')

@@ -16,8 +16,8 @@ const READ: &str = "server location listen server_name upstream map set if retur
                     proxy_ssl_name proxy_ssl_verify set_real_ip_from underscores_in_headers \
                     ignore_invalid_headers";
 
-/// Directives of [`READ`] that need no mark: they are read for the whole server, or only adjust
-/// another directive, whose translation or finding covers them.
+/// Translating a directive marks it as read. These directives of [`READ`] are not reported even
+/// without that mark: they are read for the whole server, or only adjust another directive.
 const UNMARKED: &str = "listen server_name underscores_in_headers ignore_invalid_headers \
                         default_type gzip_types satisfy auth_basic_user_file auth_request_set \
                         limit_req_* limit_conn_* proxy_cache_* proxy_no_cache \
@@ -27,7 +27,7 @@ const UNMARKED: &str = "listen server_name underscores_in_headers ignore_invalid
 const FORWARDING: &str = "proxy_* grpc_* allow deny auth_* limit_req limit_conn try_files \
     stub_status mirror more_set_input_headers more_clear_input_headers";
 
-/// Directives that are translated without some of their parameters, and these parameters.
+/// Pairs of a directive and the parameters that its translation leaves out.
 pub(super) const IGNORED_PARAMETERS: [(&str, &str); 4] = [
     ("proxy_next_upstream", "invalid_header denied"),
     ("proxy_ssl_name", "$*"),
@@ -250,6 +250,6 @@ pub(super) fn look_up(name: &str) -> Handling {
 /// has an upstream.
 pub(super) fn can_have_effect(name: &str, forwards: bool) -> bool {
     let is_harmless = look_up(name) == Handling::Accepted && !is_listed(READ, name);
-    let is_idle = !forwards && is_listed(FORWARDING, name);
-    !(is_harmless || is_idle || is_listed(UNMARKED, name))
+    let lacks_upstream = !forwards && is_listed(FORWARDING, name);
+    !(is_harmless || lacks_upstream || is_listed(UNMARKED, name))
 }

@@ -31,7 +31,8 @@ const PROXY_PARAMS: &str = "proxy_set_header Host $http_host;";
 
 /// Parses a config and expands its includes. An `include` of a missing file is left in place.
 pub(super) fn read(file: &str, text: &str, files: &Files<'_>) -> Result<Vec<Directive>, Error> {
-    let dump = split(text);
+    let dump = split_dump(text);
+    // Relative includes start at the directory of the main file, which a dump lists first.
     let folder = dump
         .first()
         .and_then(|(name, _)| name.rsplit_once('/'))
@@ -42,8 +43,8 @@ pub(super) fn read(file: &str, text: &str, files: &Files<'_>) -> Result<Vec<Dire
         } else {
             format!("{folder}/{pattern}")
         };
-        let names = dump.iter().filter(|(name, _)| matches(&absolute, name));
-        names
+        let matching = dump.iter().filter(|(name, _)| matches(&absolute, name));
+        matching
             .map(|(name, text)| IncludedFile {
                 name: (*name).to_owned(),
                 text: text.clone(),
@@ -58,7 +59,7 @@ pub(super) fn read(file: &str, text: &str, files: &Files<'_>) -> Result<Vec<Dire
 }
 
 /// Splits the output of `nginx -T` into its files. Returns nothing for other input.
-fn split(text: &str) -> Vec<(&str, String)> {
+fn split_dump(text: &str) -> Vec<(&str, String)> {
     let mut files: Vec<(&str, String)> = Vec::new();
     for line in text.lines() {
         if let Some(heading) = line.strip_prefix(HEADING)
@@ -105,7 +106,10 @@ fn expand(
             expanded.extend(syntax::parse("proxy_params", PROXY_PARAMS)?);
         } else if included.is_empty() && !is_harmless(pattern) {
             let file_name = pattern.rsplit('/').next().unwrap_or(pattern);
-            if pattern.contains('*') || file_name.contains("ssl") {
+            // A glob may match nothing, and TLS snippets rarely restrict access. Any other missing
+            // file stays an `include`, which closes the routes of its block.
+            let is_probably_safe = pattern.contains('*') || file_name.contains("ssl");
+            if is_probably_safe {
                 MISSING.clone_into(&mut directive.name);
             }
             expanded.push(directive);

@@ -11,13 +11,13 @@ fn parse(listen: &Directive) -> Listener {
     }
 }
 
-/// Returns the listeners of a server.
+/// Returns the listeners of a server. Without `listen`, nginx uses port 80.
 pub(super) fn listeners(server: &Directive) -> Vec<Listener> {
-    let all: Vec<Listener> = server.all("listen").map(parse).collect();
-    if all.is_empty() {
+    let configured: Vec<Listener> = server.all("listen").map(parse).collect();
+    if configured.is_empty() {
         vec![Listener::parse("80")]
     } else {
-        all
+        configured
     }
 }
 
@@ -36,12 +36,13 @@ pub(super) fn is_marked_default(server: &Directive) -> bool {
 /// Removes each `listen` that is less public than another one of the server, so that its scheme and
 /// its `default_server` don't apply to all clients.
 pub(super) fn keep_most_public(server: &mut Directive) {
-    let all = listeners(server);
-    server
-        .block
-        .retain(|directive| directive.name != "listen" || !parse(directive).is_outranked(&all));
+    let server_listeners = listeners(server);
+    server.block.retain(|directive| {
+        directive.name != "listen" || !parse(directive).is_outranked(&server_listeners)
+    });
 }
 
+/// True if the server contains `proxy_pass`, `grpc_pass` or a similar directive.
 pub(super) fn forwards(server: &Directive) -> bool {
     server.contains(&|directive: &Directive| directive.name.ends_with("_pass"))
 }
@@ -56,13 +57,15 @@ fn is_site(server: &Directive) -> bool {
     forwards(server) || blocks.any(serves_files)
 }
 
-/// Returns the servers that may be internal, and the public servers. Redirects and health checks
-/// say little about the clients of a site, so servers that are no sites outrank only loopback
-/// addresses.
+/// Returns the servers that may be internal, and then the public servers.
+///
+/// A server is internal if it is less reachable than some site (see [`is_site`]), or if it listens
+/// only on loopback while other servers don't. Servers for redirects or health checks don't count
+/// as sites, because they say little about the intended clients.
 pub(super) fn split_internal<'n>(
-    all: &[&'n Directive],
+    servers: &[&'n Directive],
 ) -> (Vec<&'n Directive>, Vec<&'n Directive>) {
-    let sites: Vec<Listener> = all
+    let site_listeners: Vec<Listener> = servers
         .iter()
         .copied()
         .filter(|server| is_site(server))
@@ -73,9 +76,10 @@ pub(super) fn split_internal<'n>(
             .iter()
             .all(|listener| listener.reach == Reach::Local)
     };
-    let is_all_local = all.iter().copied().all(is_local);
+    let is_all_local = servers.iter().copied().all(is_local);
     let is_internal = |server: &&Directive| {
-        listener::is_internal(&listeners(server), &sites) || is_local(server) && !is_all_local
+        listener::is_internal(&listeners(server), &site_listeners)
+            || (is_local(server) && !is_all_local)
     };
-    all.iter().copied().partition(is_internal)
+    servers.iter().copied().partition(is_internal)
 }

@@ -101,7 +101,7 @@ impl<'n> Nginx<'n> {
         };
         let mut whole = bare.clone();
         if let Some(reply) = scope.own_one("return") {
-            self.reply(reply, &mut whole, scope);
+            self.translate_reply(reply, &mut whole, scope);
         }
 
         let mut rules = self.rewrites(&mut whole, &bare, &Path::ANY, scope);

@@ -107,7 +107,7 @@ impl<'n> Nginx<'n> {
             if key.ends_with("include") {
                 return None;
             }
-            let Some(Branch::Other(conditions, host)) = condition::parse(&test, path) else {
+            let Some(Branch::Route(conditions, host)) = condition::parse(&test, path) else {
                 return None;
             };
             if operator.is_none() && host.is_none() && source != "$request_method" {

@@ -81,10 +81,10 @@ impl<'n> Nginx<'n> {
             return self.report_internal(location, rule, scope);
         }
         if let Some(reply) = scope.own_one("return") {
-            return self.reply(reply, rule, scope);
+            return self.translate_reply(reply, rule, scope);
         }
 
-        self.access(rule, scope);
+        self.translate_access(rule, scope);
         if !rule.treatment.action.is_empty() {
             return;
         }
@@ -93,8 +93,8 @@ impl<'n> Nginx<'n> {
         if self.skip_files(rule, scope) {
             return;
         }
-        self.limits(rule, scope);
-        self.responses(rule, scope);
+        self.translate_limits(rule, scope);
+        self.translate_response_changes(rule, scope);
 
         let own = |name: &str| scope.own_one(name);
         let advice = if self.output.options.old_gateway.is_some() {
@@ -103,7 +103,7 @@ impl<'n> Nginx<'n> {
             WEB_SERVER_ADVICE
         };
         if let Some(pass) = own("proxy_pass").or_else(|| own("grpc_pass")) {
-            self.cache(rule, scope);
+            self.translate_cache(rule, scope);
             self.pass(pass, rule, scope);
         } else if let Some(pass) = OTHER_PROTOCOLS.iter().find_map(|name| own(name)) {
             rule.close(
@@ -194,7 +194,7 @@ impl<'n> Nginx<'n> {
         }
         rule.is_path_decoded = !address.path.is_empty() || without_query.ends_with("$uri");
 
-        let upstream = self.upstream(&address, pass, rule, scope);
+        let upstream = self.ensure_upstream(&address, pass, rule, scope);
         rule.treatment.forward_to(&upstream);
         rule.treatment.rewrite = self.translate_pass_path(pass, &address.path, rule);
         self.request_headers(&address, rule, scope);

@@ -97,7 +97,12 @@ pub(super) fn is_to_https(reply: &Directive) -> bool {
 impl Nginx<'_> {
     /// Makes the rule respond like `return` or `rewrite … redirect`. nginx runs these before its
     /// access checks.
-    pub(super) fn reply(&mut self, reply: &Directive, rule: &mut Rule, scope: &Scope<'_>) {
+    pub(super) fn translate_reply(
+        &mut self,
+        reply: &Directive,
+        rule: &mut Rule,
+        scope: &Scope<'_>,
+    ) {
         rule.treatment
             .policies
             .retain(|policy| self.output.has_policy(policy, "client-certificate"));

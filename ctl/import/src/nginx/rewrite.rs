@@ -357,7 +357,7 @@ impl Nginx<'_> {
         if coverage == Coverage::SomePaths {
             name_after(rewrite, &mut rule);
         }
-        self.reply(rewrite, &mut rule, scope);
+        self.translate_reply(rewrite, &mut rule, scope);
         Some((rule, coverage))
     }
 }

@@ -78,7 +78,7 @@ pub(super) fn time(text: &str) -> Option<u64> {
 
 impl Nginx<'_> {
     /// Returns the name of the upstream for an address.
-    pub(super) fn upstream(
+    pub(super) fn ensure_upstream(
         &mut self,
         address: &Address,
         pass: &Directive,
