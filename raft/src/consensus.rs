@@ -96,7 +96,7 @@ struct Inner {
     raft: Raft<Types, StateMachine>,
     peers: Peers,
     inbox: Inbox,
-    /// The memory of the large questions of each member, and of the large answers to them.
+    /// Per-member memory budgets for large queries and their replies. See [`questions`].
     questions: Budgets,
     /// The round trip to the farthest member that has answered the last member probe.
     round_trip_ms: AtomicU64,
@@ -107,13 +107,14 @@ struct Inner {
     settings: Settings,
     /// The last message of a leader. `None` if this process has received none.
     contact: watch::Sender<Option<Contact>>,
+    /// The error that has stopped Raft, if any.
     fatal: watch::Receiver<Option<String>>,
     stop: CancellationToken,
     tasks: tokio::sync::Mutex<JoinSet<()>>,
     directory: Directory,
     addresses: Addresses,
     levels: Levels,
-    callers: stopped::Callers,
+    probe_times: stopped::ProbeTimes,
     health: health::Health,
     /// On the leader: the stopped members that may exit, because no change of the voters is due.
     dismissed: watch::Sender<BTreeSet<NodeId>>,
@@ -158,7 +159,7 @@ impl Consensus {
             directory.clone(),
             addresses.clone(),
         ));
-        Self::start_over(
+        Self::start_with_dial(
             storage,
             identity,
             dial,
@@ -169,8 +170,8 @@ impl Consensus {
         .await
     }
 
-    /// Like [`Consensus::start`], but over a network other than TLS.
-    pub(crate) async fn start_over(
+    /// Like [`Consensus::start`], but connects through `dial`, so that tests can replace TLS.
+    pub(crate) async fn start_with_dial(
         storage: Storage,
         identity: Identity,
         dial: Arc<dyn Dial>,
@@ -186,12 +187,12 @@ impl Consensus {
 
         let cutoff = compaction::Cutoff::default();
         let cluster = state_machine.cluster();
-        let callers = stopped::Callers::default();
+        let probe_times = stopped::ProbeTimes::default();
         let network = network::Network {
             peers: peers.clone(),
             cutoff: cutoff.clone(),
             cluster,
-            callers: callers.clone(),
+            probe_times: probe_times.clone(),
         };
         let raft = Raft::new(
             identity.node_id.0,
@@ -206,7 +207,7 @@ impl Consensus {
         let stop = CancellationToken::new();
         let mut tasks = JoinSet::new();
         let levels = Levels::new(identity.node_id, settings.feature_level);
-        let (proposer, proposing) = Proposer::new(
+        let (proposer, proposer_task) = Proposer::new(
             raft.clone(),
             state_machine.clone(),
             levels.clone(),
@@ -214,10 +215,10 @@ impl Consensus {
             settings.election_max,
             stop.clone(),
         );
-        tasks.spawn(proposing);
+        tasks.spawn(proposer_task);
 
-        let (died, fatal) = watch::channel(None);
-        tasks.spawn(watch_fatal(raft.clone(), died, stop.clone()));
+        let (fatal_sender, fatal) = watch::channel(None);
+        tasks.spawn(watch_fatal(raft.clone(), fatal_sender, stop.clone()));
 
         let inner = Inner {
             raft,
@@ -237,7 +238,7 @@ impl Consensus {
             directory,
             addresses,
             levels,
-            callers,
+            probe_times,
             health: health::Health::new(storage.disk, storage.syncer),
             dismissed: watch::Sender::default(),
         };
@@ -250,7 +251,7 @@ impl Consensus {
 
     /// Starts the tasks that run until consensus stops.
     async fn spawn_background_tasks(&self, cutoff: compaction::Cutoff) {
-        let running = [
+        let background_tasks = [
             member_probe::repeat(self.clone()).boxed(),
             failover::watch_leader(self.clone()).boxed(),
             compaction::run(self.clone(), cutoff).map(drop).boxed(),
@@ -260,7 +261,7 @@ impl Consensus {
         ];
 
         let mut tasks = self.inner.tasks.lock().await;
-        for task in running {
+        for task in background_tasks {
             let stop = self.inner.stop.clone();
             tasks.spawn(stop.run_until_cancelled_owned(task).map(drop));
         }
@@ -342,11 +343,11 @@ impl Consensus {
         }
 
         // On a slow disk, even a node alone needs a while to commit an entry.
-        let until = Instant::now() + FORM_TIMEOUT;
+        let deadline = Instant::now() + FORM_TIMEOUT;
         let outcome = loop {
             let attempt = self.cluster_change(change.clone(), "init", None, FORM_ATTEMPT_TIMEOUT);
             match attempt.await {
-                Err(Error::NoQuorum | Error::TimedOut(_)) if Instant::now() < until => {}
+                Err(Error::NoQuorum | Error::TimedOut(_)) if Instant::now() < deadline => {}
                 outcome => break outcome?,
             }
         };
@@ -354,6 +355,7 @@ impl Consensus {
             ClusterOutcome::Done | ClusterOutcome::Admitted(_) | ClusterOutcome::Purged(_) => {
                 Ok(())
             }
+            // An earlier call has already committed the change.
             ClusterOutcome::Refused { .. } if self.is_formed() => Ok(()),
             ClusterOutcome::Refused { code, reason } => Err(Error::Refused { code, reason }),
         }
@@ -382,7 +384,10 @@ impl Consensus {
 
     /// Prepares uploads to a member that don't depend on this node being the leader.
     fn uploader(&self, node: NodeId) -> Result<Uploader, Error> {
-        self.inner.peers.uploader(node, &self.address_of(node)?, 0)
+        let no_term = 0;
+        self.inner
+            .peers
+            .uploader(node, &self.address_of(node)?, no_term)
     }
 
     fn address_of(&self, node: NodeId) -> Result<String, Error> {
@@ -528,17 +533,17 @@ impl Consensus {
     }
 }
 
-/// Sends the reason to `died` if Raft stops before `stop` is cancelled.
+/// Sends the reason to `fatal` if Raft stops before `stop` is cancelled.
 async fn watch_fatal(
     raft: Raft<Types, StateMachine>,
-    died: watch::Sender<Option<String>>,
+    fatal: watch::Sender<Option<String>>,
     stop: CancellationToken,
 ) {
     let mut metrics = raft.metrics();
     loop {
         if let Err(error) = &metrics.borrow_watched().running_state {
             if !stop.is_cancelled() {
-                died.send_replace(Some(error.to_string()));
+                fatal.send_replace(Some(error.to_string()));
             }
             return;
         }
@@ -547,7 +552,7 @@ async fn watch_fatal(
             () = stop.cancelled() => return,
             changed = WatchReceiver::changed(&mut metrics) => if changed.is_err() {
                 let reason = "Raft has stopped without an error, most likely because of a panic";
-                died.send_replace(Some(reason.to_owned()));
+                fatal.send_replace(Some(reason.to_owned()));
                 return;
             },
         }

@@ -41,21 +41,21 @@ impl Consensus {
         let prechecked = &OnceCell::new();
 
         // `leader` is `None` if this node is the leader.
-        let attempt = |leader: Option<NodeId>, left| async move {
+        let attempt = |leader: Option<NodeId>, time_left| async move {
             let Some(leader) = leader else {
                 return self
                     .proposer()
-                    .change(edit.clone(), Conditions::default(), left)
+                    .change(edit.clone(), Conditions::default(), time_left)
                     .await;
             };
-            self.check_leader(leader, |admission| edit.feature_level(admission))?;
+            self.check_feature_level_for(leader, |admission| edit.feature_level(admission))?;
 
             let config = self.config().borrow().clone();
             let is_valid = *prechecked
                 .get_or_try_init(|| self.proposer().precheck(config, edit))
                 .await?;
 
-            let client = self.forward_to(leader, left)?;
+            let client = self.forward_to(leader, time_left)?;
             let answer = self
                 .unless_replaced(leader, client.change(edit.clone()))
                 .await;
@@ -69,6 +69,7 @@ impl Consensus {
 
         match self.call_leader(timeout, attempt).await? {
             Response::Change(outcome) => Ok(outcome),
+            // The stored response for this idempotency key belongs to another type of request.
             Response::None | Response::Cluster(_) => Err(key_reused()),
         }
     }
@@ -111,16 +112,16 @@ impl Consensus {
             ..Request::new(author, Command::Cluster(change))
         };
 
-        let attempt = |leader: Option<NodeId>, left| async move {
+        let attempt = |leader: Option<NodeId>, time_left| async move {
             let Some(leader) = leader else {
                 return self
-                    .commit_cluster_change(None, request.clone(), left)
+                    .commit_cluster_change(None, request.clone(), time_left)
                     .await;
             };
-            self.check_leader(leader, |admission| {
+            self.check_feature_level_for(leader, |admission| {
                 admission.feature_level(&request.command)
             })?;
-            let client = self.forward_to(leader, left)?;
+            let client = self.forward_to(leader, time_left)?;
             self.unless_replaced(leader, client.cluster_change(request.clone()))
                 .await
         };
@@ -131,7 +132,8 @@ impl Consensus {
         }
     }
 
-    /// On the leader: commits a change of the cluster. `caller` has forwarded the change.
+    /// On the leader: commits a change of the cluster. `caller` is the member that forwarded the
+    /// change, or `None` for a local request.
     pub(crate) async fn commit_cluster_change(
         &self,
         caller: Option<NodeId>,
@@ -188,15 +190,19 @@ impl Consensus {
         timeout: Duration,
     ) -> Result<(), Error> {
         let report = &report;
-        let attempt = |leader: Option<NodeId>, left| async move {
+        let attempt = |leader: Option<NodeId>, time_left| async move {
             match leader {
                 None => {
                     self.proposer()
-                        .request(usage_request(report.clone()), Conditions::default(), left)
+                        .request(
+                            usage_request(report.clone()),
+                            Conditions::default(),
+                            time_left,
+                        )
                         .await
                 }
                 Some(leader) => {
-                    let client = self.forward_to(leader, left)?;
+                    let client = self.forward_to(leader, time_left)?;
                     self.unless_replaced(leader, client.report_usage(report))
                         .await
                 }
@@ -207,13 +213,13 @@ impl Consensus {
 
     /// Checks the level of a command before it is forwarded to a leader that may be older. That
     /// leader would not recognize a new feature, and could accept the command at too low a level.
-    fn check_leader(
+    fn check_feature_level_for(
         &self,
         leader: NodeId,
         needed: impl FnOnce(&dyn Admission) -> FeatureLevel,
     ) -> Result<(), ForwardError> {
-        let level = self.inner.levels.get(leader);
-        if level >= Some(self.inner.levels.own()) {
+        let leader_level = self.inner.levels.get(leader);
+        if leader_level >= Some(self.inner.levels.own()) {
             return Ok(());
         }
 
@@ -222,7 +228,7 @@ impl Consensus {
         match checked {
             Ok(()) => Ok(()),
             // An unknown level arrives with the next member probe. The caller retries.
-            Err(_) if level.is_none() => Err(ForwardError::NotReady),
+            Err(_) if leader_level.is_none() => Err(ForwardError::NotReady),
             Err(error) => Err(ForwardError::Failed(error)),
         }
     }
@@ -247,11 +253,11 @@ impl Consensus {
     }
 
     async fn barrier(&self, timeout: Duration, is_background: bool) -> Result<(), Error> {
-        let attempt = |leader: Option<NodeId>, left| async move {
+        let attempt = |leader: Option<NodeId>, time_left| async move {
             let Some(leader) = leader else {
-                return self.read_index(left, is_background).await;
+                return self.read_index(time_left, is_background).await;
             };
-            let client = self.forward_to(leader, left)?;
+            let client = self.forward_to(leader, time_left)?;
             self.unless_replaced(leader, client.read_index(is_background))
                 .await
         };
@@ -303,10 +309,10 @@ impl Consensus {
     /// # Errors
     /// Fails if the node can't become the leader, or if there is no new leader within `timeout`.
     pub async fn transfer(&self, to: Option<NodeId>, timeout: Duration) -> Result<NodeId, Error> {
-        self.call_leader(timeout, |leader, left| async move {
+        self.call_leader(timeout, |leader, time_left| async move {
             match leader {
-                None => membership::transfer(self, to, left).await,
-                Some(leader) => self.forward_to(leader, left)?.transfer(to).await,
+                None => membership::transfer(self, to, time_left).await,
+                Some(leader) => self.forward_to(leader, time_left)?.transfer(to).await,
             }
         })
         .await

@@ -57,8 +57,9 @@ struct Sizes {
     snapshot: u64,
     /// The applied entries after the snapshot.
     new_entries: u64,
-    /// The state now, and at its largest since the snapshot.
+    /// The current size of the state.
     state: u64,
+    /// The largest size of the state since the snapshot.
     state_peak: u64,
 }
 
@@ -66,11 +67,11 @@ impl Sizes {
     /// True if the log has grown enough, or the state has lost half of its size. The threshold
     /// rises with the snapshot, so that snapshots write at most twice as much as the log.
     fn is_snapshot_due(self, settings: &Settings) -> bool {
-        let exceeds =
-            |bytes: u64, whole: u64| bytes >= settings.snapshot_after_bytes.max(whole / 2);
+        let threshold = |total: u64| settings.snapshot_after_bytes.max(total / 2);
         let shrunk_by = self.state_peak.saturating_sub(self.state);
-        self.new_entries > 0
-            && (exceeds(self.new_entries, self.snapshot) || exceeds(shrunk_by, self.state_peak))
+        let has_log_grown = self.new_entries >= threshold(self.snapshot);
+        let has_state_shrunk = shrunk_by >= threshold(self.state_peak);
+        self.new_entries > 0 && (has_log_grown || has_state_shrunk)
     }
 }
 
@@ -89,20 +90,20 @@ fn index_after(index: Option<u64>) -> u64 {
     index.map_or(0, |index| index + 1)
 }
 
-/// Requests snapshots and purges after changes, until Raft ends.
+/// Requests snapshots and purges after changes. Returns only when Raft has stopped, with `None`.
 pub(super) async fn run(consensus: Consensus, cutoff: Cutoff) -> Option<()> {
     let inner = &*consensus.inner;
     let mut applied = inner.state_machine.applied();
-    let mut snapshot = inner.raft.metrics().borrow_watched().snapshot;
+    let mut seen_snapshot = inner.raft.metrics().borrow_watched().snapshot;
     let mut requested_purge = None;
     let mut state = 0;
     let mut state_peak = inner.snapshots.bytes();
     loop {
         let applied_index = *applied.borrow_and_update();
-        let newest = inner.raft.metrics().borrow_watched().snapshot;
-        if newest != snapshot {
+        let newest_snapshot = inner.raft.metrics().borrow_watched().snapshot;
+        if newest_snapshot != seen_snapshot {
             // The snapshot may be older than the changes since the last round.
-            snapshot = newest;
+            seen_snapshot = newest_snapshot;
             state_peak = state;
         }
         state = consensus.state().bytes();
@@ -113,7 +114,7 @@ pub(super) async fn run(consensus: Consensus, cutoff: Cutoff) -> Option<()> {
         let snapshot_bytes = inner.snapshots.bytes();
         // On a blocking thread, because the journal is locked while a write waits for the disk.
         let reading = blocking::run(move || {
-            let snapshot_end = index_after(newest.map(|id| id.index));
+            let snapshot_end = index_after(newest_snapshot.map(|id| id.index));
             let sent_bytes_max = kept_bytes.max(snapshot_bytes);
             LogExtent {
                 new_bytes: journal.entry_bytes(snapshot_end, index_after(applied_index)),
@@ -129,7 +130,8 @@ pub(super) async fn run(consensus: Consensus, cutoff: Cutoff) -> Option<()> {
             requested_purge = Some(upto);
             inner.raft.trigger().purge_log(upto).await.ok()?;
         }
-        // Only after the request for the purge, without which openraft would try the same entries.
+        // Raise the cutoff only after requesting the purge. Otherwise openraft would keep trying to
+        // send the entries below the cutoff.
         cutoff.0.fetch_max(log.first_sent, Ordering::Relaxed);
 
         let sizes = Sizes {
@@ -143,7 +145,10 @@ pub(super) async fn run(consensus: Consensus, cutoff: Cutoff) -> Option<()> {
             let wait = inner.raft.wait(Some(REQUEST_INTERVAL));
             // After a timeout, the next round repeats the request.
             let _ = wait
-                .metrics(move |metrics| metrics.snapshot != newest, "a new snapshot")
+                .metrics(
+                    move |metrics| metrics.snapshot != newest_snapshot,
+                    "a new snapshot",
+                )
                 .await;
         } else {
             applied.changed().await.ok()?;

@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{Consensus, health::Report};
 
-/// A longer round trip extends no timeout further. Otherwise one member could delay all calls.
+/// Caps the measured round trip, so that one slow member can't extend the timeouts of all calls.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// The timeout of a ping to a nearby member.
 const PING_TIMEOUT: Duration = Duration::from_millis(750);

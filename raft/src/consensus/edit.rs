@@ -18,8 +18,8 @@ pub trait Admission: Send + Sync + 'static {
     /// All violations of the rules that `change` would cause in `config`.
     fn check(&self, config: &Config, change: &Change) -> Result<Config, Vec<Violation>>;
 
-    /// Like [`Self::check`], for a change that its first node has checked. It must not compile the
-    /// change, because a crash would end one leader after another.
+    /// Like [`Self::check`], for a guarded change that the first node of its rollout has checked.
+    /// Must not compile the change, because a crash would take down one leader after another.
     ///
     /// # Errors
     /// See [`Self::check`].

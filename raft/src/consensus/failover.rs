@@ -1,8 +1,13 @@
 //! Replaces a failed leader sooner than openraft's election timer does (docs/adr/0092).
 //!
 //! openraft waits for the leader's lease and then for an election timeout. This task only shortens
-//! that wait. Whenever it is in doubt it does nothing, and the timer still runs. No timer
-//! replaces a leader whose heartbeats arrive: [`progress`] judges that one.
+//! that wait. Whenever it is in doubt it does nothing, and the timer still runs.
+//!
+//! When a heartbeat is overdue, a voter probes the leader. If the probe fails, the voter has
+//! *lost* the leader, and polls the other voters. Once a majority has lost the leader, the voter
+//! with the newest log stands for election.
+//!
+//! A leader that still sends heartbeats but can't commit is detected by [`progress`].
 
 mod progress;
 
@@ -25,7 +30,7 @@ use crate::state::{
     wire,
 };
 
-/// Lateness is forgotten at this fraction of the time that passes: one second in about a minute.
+/// The recorded lateness shrinks by the elapsed time divided by this: about 1 s per minute.
 const LATENESS_DECAY: u32 = 64;
 /// The timeout of a probe is counted in this many steps. If this node itself stalls, the stall uses
 /// up only one step, and is not mistaken for the leader's silence.
@@ -38,6 +43,7 @@ const BACKOFF: Duration = Duration::from_millis(20);
 pub(super) struct Contact {
     /// The vote that identifies the leader and its term.
     vote: Vote,
+    /// When the message arrived.
     pub(super) at: Instant,
     /// The longest recent delay of a heartbeat of this leader. It grows with the round trip, with
     /// packet loss, and with the load on both machines.
@@ -176,7 +182,7 @@ async fn probe(consensus: &Consensus, contact: &Contact) -> Option<LeaderState> 
     let calling = async {
         let mut retry = 0;
         loop {
-            match leader_state(consensus, contact.leader()).await {
+            match query_leader_state(consensus, contact.leader()).await {
                 Ok(reply) => return reply.is_leader.then_some(reply),
                 Err(status) if never_connected(&status) => return None,
                 // A broken connection says nothing about the leader. The next call connects again.
@@ -203,13 +209,18 @@ async fn probe(consensus: &Consensus, contact: &Contact) -> Option<LeaderState> 
 async fn poll_voters(consensus: &Consensus, contact: &Contact) -> Option<NodeId> {
     let me = consensus.identity().node_id;
     let status = consensus.status();
-    let began = Instant::now();
+    let started_at = Instant::now();
     let others = status
         .voters
         .iter()
         .filter(|voter| ![me, contact.leader()].contains(voter));
     let mut answers: FuturesUnordered<_> = others
-        .map(|voter| async move { (*voter, poll(consensus, *voter, contact.vote).await) })
+        .map(|voter| async move {
+            (
+                *voter,
+                poll_until_lost(consensus, *voter, contact.vote).await,
+            )
+        })
         .collect();
 
     let own_state = consensus.leader_state(me).await.ok()?;
@@ -220,7 +231,8 @@ async fn poll_voters(consensus: &Consensus, contact: &Contact) -> Option<NodeId>
     }
 
     // Voters that are a little slower may be better candidates, and would stand too.
-    let mut late = std::pin::pin!(answers.take_until(sleep(began.elapsed() + BACKOFF * 2)));
+    let grace_period = started_at.elapsed() + BACKOFF * 2;
+    let mut late = std::pin::pin!(answers.take_until(sleep(grace_period)));
     while let Some((voter, last)) = late.next().await {
         logs.insert(voter, last);
     }
@@ -230,14 +242,14 @@ async fn poll_voters(consensus: &Consensus, contact: &Contact) -> Option<NodeId>
 }
 
 /// Waits until `voter` has lost the leader with this vote. Returns the voter's last log entry.
-async fn poll(consensus: &Consensus, voter: NodeId, vote: Vote) -> Option<LogId> {
+async fn poll_until_lost(consensus: &Consensus, voter: NodeId, vote: Vote) -> Option<LogId> {
     let backoff = Backoff {
         base: BACKOFF,
         max: consensus.inner.settings.heartbeat,
     };
     let mut retry = 0;
     loop {
-        if let Ok(reply) = leader_state(consensus, voter).await
+        if let Ok(reply) = query_leader_state(consensus, voter).await
             && reply.lost == Some(wire::vote(&vote))
         {
             return reply.last.map(wire::read_log_id);
@@ -247,7 +259,7 @@ async fn poll(consensus: &Consensus, voter: NodeId, vote: Vote) -> Option<LogId>
     }
 }
 
-async fn leader_state(consensus: &Consensus, node: NodeId) -> Result<LeaderState, Status> {
+async fn query_leader_state(consensus: &Consensus, node: NodeId) -> Result<LeaderState, Status> {
     let reply = consensus
         .probe(node, ProbeDetail::LeaderState, None)
         .await?;

@@ -60,7 +60,7 @@ const OUTCOME_BYTES_MAX: usize = 16 << 20;
 
 /// Sends a call and returns the answer. Errors distinguish connections that failed before the call
 /// was sent, connections that broke later, and rejections by the leader.
-async fn call(
+async fn await_answer(
     timeout: Duration,
     call: impl Future<Output = Result<tonic::Response<proto::ForwardReply>, Status>>,
 ) -> Result<Answer, ForwardError> {
@@ -172,7 +172,7 @@ impl LeaderClient {
             reverts_unconfirmed: edit.reverts_unconfirmed.unwrap_or_default().0,
             ..content
         };
-        read_response(call(self.timeout, self.client.change(request)).await?)
+        read_response(await_answer(self.timeout, self.client.change(request)).await?)
     }
 
     /// Uploads a large change. The leader proposes nothing yet, so a failed upload can be repeated.
@@ -213,7 +213,7 @@ impl LeaderClient {
             timeout_ms: millis(self.timeout),
             action: convert::optional_bytes(request.action.as_ref()),
         };
-        read_response(call(self.timeout, self.client.cluster_change(request)).await?)
+        read_response(await_answer(self.timeout, self.client.cluster_change(request)).await?)
     }
 
     /// Asks the leader to store the usage of quotas.
@@ -226,7 +226,7 @@ impl LeaderClient {
             report: Some(usage_report(report)),
             timeout_ms: millis(self.timeout),
         };
-        read_response(call(self.timeout, self.client.report_usage(request)).await?)
+        read_response(await_answer(self.timeout, self.client.report_usage(request)).await?)
     }
 
     /// Returns the log index that this node must apply before a linearizable read.
@@ -235,7 +235,7 @@ impl LeaderClient {
             header: self.header,
             is_background,
         };
-        match call(self.timeout, self.client.read_index(request)).await? {
+        match await_answer(self.timeout, self.client.read_index(request)).await? {
             Answer::Index(index) => Ok(index),
             _ => Err(ForwardError::Lost),
         }
@@ -248,7 +248,7 @@ impl LeaderClient {
             to: to.map(|id| id.0),
             timeout_ms: millis(self.timeout),
         };
-        match call(self.timeout, self.client.transfer(request)).await? {
+        match await_answer(self.timeout, self.client.transfer(request)).await? {
             Answer::Leader(leader) => Ok(NodeId(leader)),
             _ => Err(ForwardError::Lost),
         }
@@ -290,34 +290,36 @@ fn read_expect(expect: &proto::Expect) -> Result<Expect, convert::Error> {
 }
 
 /// Encodes a failure for the reply.
-pub(crate) fn failure(error: &ForwardError) -> proto::Failure {
-    let plain = |code: &str, reason: String| proto::Failure {
+pub(crate) fn encode_failure(error: &ForwardError) -> proto::Failure {
+    let with_code = |code: &str, reason: String| proto::Failure {
         code: code.to_owned(),
         reason,
         ..Default::default()
     };
     match error {
-        ForwardError::NotReady => plain(NOT_READY, String::new()),
-        ForwardError::Lost | ForwardError::Failed(Error::TimedOut(_)) => plain(LOST, String::new()),
-        ForwardError::Failed(Error::NoQuorum) => plain(NO_QUORUM, String::new()),
+        ForwardError::NotReady => with_code(NOT_READY, String::new()),
+        ForwardError::Lost | ForwardError::Failed(Error::TimedOut(_)) => {
+            with_code(LOST, String::new())
+        }
+        ForwardError::Failed(Error::NoQuorum) => with_code(NO_QUORUM, String::new()),
         ForwardError::Failed(Error::Invalid(violations)) => {
             let encode = |Violation { path, message }| proto::Violation { path, message };
             let violations = violations.iter().cloned().map(encode).collect();
             proto::Failure {
                 violations,
-                ..plain(Code::Invalid.as_str(), String::new())
+                ..with_code(Code::Invalid.as_str(), String::new())
             }
         }
         ForwardError::Failed(Error::Conflict { what, current }) => proto::Failure {
             current: current.0,
-            ..plain(Code::Conflict.as_str(), what.clone())
+            ..with_code(Code::Conflict.as_str(), what.clone())
         },
-        ForwardError::Failed(Error::Unconfirmed(reason)) => plain(UNCONFIRMED, reason.clone()),
-        ForwardError::Failed(Error::Refused { code, reason }) => plain(
+        ForwardError::Failed(Error::Unconfirmed(reason)) => with_code(UNCONFIRMED, reason.clone()),
+        ForwardError::Failed(Error::Refused { code, reason }) => with_code(
             &format!("{REFUSED_PREFIX}{}", code.as_str()),
             reason.clone(),
         ),
-        ForwardError::Failed(error) => plain("fatal", error.to_string()),
+        ForwardError::Failed(error) => with_code("fatal", error.to_string()),
     }
 }
 
@@ -359,7 +361,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_broken_connection_does_not_count_as_a_rejection() {
-        let result = |status: Status| call(Duration::from_secs(1), async { Err(status) });
+        let result = |status: Status| await_answer(Duration::from_secs(1), async { Err(status) });
         let broken = Status::from_error(Box::new(std::io::Error::from(
             std::io::ErrorKind::ConnectionReset,
         )));
@@ -392,18 +394,19 @@ mod tests {
             Error::Unconfirmed("revision 3".into()),
         ] {
             let text = format!("{error:?}");
-            let ForwardError::Failed(decoded) = read_failure(failure(&ForwardError::Failed(error)))
+            let ForwardError::Failed(decoded) =
+                read_failure(encode_failure(&ForwardError::Failed(error)))
             else {
                 panic!("{text}")
             };
             assert_eq!(format!("{decoded:?}"), text);
         }
         assert!(matches!(
-            read_failure(failure(&ForwardError::NotReady)),
+            read_failure(encode_failure(&ForwardError::NotReady)),
             ForwardError::NotReady
         ));
         assert!(matches!(
-            read_failure(failure(&ForwardError::Lost)),
+            read_failure(encode_failure(&ForwardError::Lost)),
             ForwardError::Lost
         ));
     }

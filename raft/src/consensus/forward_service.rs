@@ -24,19 +24,21 @@ use crate::{
 /// Maximum timeout that a call may request.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
-fn timeout(ms: u64) -> Duration {
+fn capped_timeout(ms: u64) -> Duration {
     Duration::from_millis(ms).min(TIMEOUT_MAX)
 }
 
-fn reply(answer: Result<Answer, ForwardError>) -> Response<proto::ForwardReply> {
-    let answer = answer.unwrap_or_else(|error| Answer::Failure(forward::failure(&error)));
+fn encode_reply(answer: Result<Answer, ForwardError>) -> Response<proto::ForwardReply> {
+    let answer = answer.unwrap_or_else(|error| Answer::Failure(forward::encode_failure(&error)));
     Response::new(proto::ForwardReply {
         result: Some(answer),
     })
 }
 
-fn outcome(response: Result<convert::Response, ForwardError>) -> Response<proto::ForwardReply> {
-    reply(response.map(|response| Answer::Response((&response).into())))
+fn encode_outcome(
+    response: Result<convert::Response, ForwardError>,
+) -> Response<proto::ForwardReply> {
+    encode_reply(response.map(|response| Answer::Response((&response).into())))
 }
 
 /// Fails if the member `caller` may not request this change.
@@ -59,9 +61,13 @@ fn authorize(change: &ClusterChange, caller: NodeId) -> Result<(), Status> {
 #[tonic::async_trait]
 impl Forward for Service {
     async fn change(&self, request: Request<proto::ChangeRequest>) -> Reply<proto::ForwardReply> {
-        let (caller, mut message) = self.open(request, |message| message.header.take())?;
-        let _memory = match message.upload.take() {
-            Some(upload) => match self.uploaded::<proto::ChangeRequest>(caller, &upload).await {
+        let (caller, mut message) = self.authenticate(request, |message| message.header.take())?;
+        // A large change was uploaded beforehand. Its memory permit is held until the call returns.
+        let _memory_permit = match message.upload.take() {
+            Some(upload) => match self
+                .decode_upload::<proto::ChangeRequest>(caller, &upload)
+                .await
+            {
                 Ok((uploaded, permit)) => {
                     message.ops = uploaded.ops;
                     message.expect = uploaded.expect;
@@ -69,25 +75,27 @@ impl Forward for Service {
                 }
                 // The caller uploads the change again.
                 Err(status) if status.code() == tonic::Code::NotFound => {
-                    return Ok(reply(Err(ForwardError::NotReady)));
+                    return Ok(encode_reply(Err(ForwardError::NotReady)));
                 }
                 Err(status) => return Err(status),
             },
             None => None,
         };
 
-        let timeout = timeout(message.timeout_ms);
+        let timeout = capped_timeout(message.timeout_ms);
         let edit = forward::read_change(message).map_err(convert_error)?;
         let conditions = Conditions::forwarded_by(caller);
         let proposer = self.consensus.proposer();
-        Ok(outcome(proposer.change(edit, conditions, timeout).await))
+        Ok(encode_outcome(
+            proposer.change(edit, conditions, timeout).await,
+        ))
     }
 
     async fn cluster_change(
         &self,
         request: Request<proto::ClusterChangeRequest>,
     ) -> Reply<proto::ForwardReply> {
-        let (caller, message) = self.open(request, |message| message.header.take())?;
+        let (caller, message) = self.authenticate(request, |message| message.header.take())?;
         let change = convert::cluster_change(&message.change).map_err(convert_error)?;
         authorize(&change, caller)?;
 
@@ -96,19 +104,19 @@ impl Forward for Service {
             action: convert::action(&message.action).map_err(convert_error)?,
             ..types::Request::new(&message.author, Command::Cluster(change))
         };
-        let timeout = timeout(message.timeout_ms);
+        let timeout = capped_timeout(message.timeout_ms);
         let response = self
             .consensus
             .commit_cluster_change(Some(caller), request, timeout)
             .await;
-        Ok(outcome(response))
+        Ok(encode_outcome(response))
     }
 
     async fn report_usage(
         &self,
         request: Request<proto::ReportUsageRequest>,
     ) -> Reply<proto::ForwardReply> {
-        let (caller, message) = self.open(request, |message| message.header.take())?;
+        let (caller, message) = self.authenticate(request, |message| message.header.take())?;
         let report = read_usage_report(message.report.unwrap_or_default());
         if report.len() > USAGE_ITEMS_MAX {
             return Err(Status::invalid_argument(
@@ -118,33 +126,33 @@ impl Forward for Service {
 
         let request = usage_request(report);
         let conditions = Conditions::forwarded_by(caller);
-        let timeout = timeout(message.timeout_ms);
+        let timeout = capped_timeout(message.timeout_ms);
         let proposer = self.consensus.proposer();
         let response = proposer.request(request, conditions, timeout).await;
-        Ok(outcome(response))
+        Ok(encode_outcome(response))
     }
 
     async fn read_index(
         &self,
         request: Request<proto::ReadIndexRequest>,
     ) -> Reply<proto::ForwardReply> {
-        let (_, message) = self.open(request, |message| message.header.take())?;
+        let (_, message) = self.authenticate(request, |message| message.header.take())?;
         let timeout = self.consensus.inner.settings.election_max;
         let index = self
             .consensus
             .read_index(timeout, message.is_background)
             .await;
-        Ok(reply(index.map(Answer::Index)))
+        Ok(encode_reply(index.map(Answer::Index)))
     }
 
     async fn transfer(
         &self,
         request: Request<proto::TransferRequest>,
     ) -> Reply<proto::ForwardReply> {
-        let (_, message) = self.open(request, |message| message.header.take())?;
+        let (_, message) = self.authenticate(request, |message| message.header.take())?;
         let to = message.to.map(NodeId);
-        let timeout = timeout(message.timeout_ms);
+        let timeout = capped_timeout(message.timeout_ms);
         let leader = membership::transfer(&self.consensus, to, timeout).await;
-        Ok(reply(leader.map(|leader| Answer::Leader(leader.0))))
+        Ok(encode_reply(leader.map(|leader| Answer::Leader(leader.0))))
     }
 }

@@ -25,7 +25,7 @@ pub(super) use self::monitor::run;
 pub use self::report::Fault;
 pub(super) use self::report::Report;
 use self::{
-    backlog::{Backlog, Position, Start},
+    backlog::{Backlog, Position, StartupPhase},
     report::STALLED_AFTER,
 };
 use super::{Consensus, Followers, Role, message_validation};
@@ -64,17 +64,17 @@ pub(super) struct Health {
     disk: DiskWatch,
     syncer: Syncer,
     installed: OnceLock<watch::Receiver<Revision>>,
-    known: Mutex<Known>,
+    tracked: Mutex<HealthState>,
 }
 
 /// This node's knowledge of the other members, and of its own lag.
 #[derive(Default)]
-struct Known {
+struct HealthState {
     reports: BTreeMap<NodeId, Report>,
     /// The revision that each member serves according to gossip, and when it was last heard.
     gossiped: BTreeMap<NodeId, (Revision, Instant)>,
     backlog: Backlog,
-    start: Start,
+    start: StartupPhase,
     /// The last entry that this node had acknowledged before its disk was rolled back.
     lost: Option<LogId>,
 }
@@ -83,8 +83,8 @@ struct Known {
 struct Assessment {
     position: Position,
     fault: Option<Fault>,
-    /// True if other members serve a newer revision, even if only since a moment.
-    lags: bool,
+    /// True if other members serve a newer revision, however briefly.
+    is_lagging: bool,
     outdated: Option<Outdated>,
 }
 
@@ -94,20 +94,20 @@ impl Health {
             disk,
             syncer,
             installed: OnceLock::new(),
-            known: Mutex::default(),
+            tracked: Mutex::default(),
         }
     }
 
     /// Takes the lock, and removes the reports that have expired.
-    fn lock(&self) -> MutexGuard<'_, Known> {
-        let mut known = self.known.lock();
-        known
+    fn lock(&self) -> MutexGuard<'_, HealthState> {
+        let mut tracked = self.tracked.lock();
+        tracked
             .reports
             .retain(|_, report| report.at.elapsed() < REPORT_LIFETIME);
-        known
+        tracked
             .gossiped
             .retain(|_, (_, heard)| heard.elapsed() < REPORT_LIFETIME);
-        known
+        tracked
     }
 
     /// Records the report of another member.
@@ -148,8 +148,8 @@ impl Consensus {
     /// Records the revision that another member serves according to gossip, which was last `heard`
     /// at that time. Gossip may still arrive while the calls between members fail.
     pub fn record_gossip(&self, node: NodeId, installed: Revision, heard: std::time::Instant) {
-        let mut known = self.inner.health.lock();
-        known.gossiped.insert(node, (installed, heard.into()));
+        let mut tracked = self.inner.health.lock();
+        tracked.gossiped.insert(node, (installed, heard.into()));
     }
 
     /// Returns why a member, which may be this node, can't store changes although it runs. Returns
@@ -162,8 +162,9 @@ impl Consensus {
     }
 
     /// Returns why load balancers should prefer other nodes, or `None` if this node knows of no
-    /// newer config. Except for a new node, this needs a member that answers and is further ahead.
-    /// So a node without contact is not outdated, and all nodes never are.
+    /// newer config. Except when it has just joined, a node is only outdated compared with a
+    /// reachable member. So an isolated node is not outdated, and at least one node always stays in
+    /// service.
     pub fn outdated(&self) -> Option<Outdated> {
         self.assess().outdated
     }
@@ -173,6 +174,7 @@ impl Consensus {
     pub fn lacks_majority(&self, followers: Option<&Followers>) -> bool {
         let is_silent = |node: NodeId| {
             let silence = followers.and_then(|followers| followers.get(&node));
+            // The inner `None` stands for a follower that has never answered.
             silence.is_some_and(|silence| silence.is_none_or(|silence| silence >= STALLED_AFTER))
         };
         !self
@@ -215,9 +217,10 @@ impl Consensus {
         let (committed, last_applied) = {
             let metrics = self.inner.raft.metrics();
             let metrics = metrics.borrow_watched();
-            let is_informed = metrics.last_leader_contact.is_some() || status.role == Role::Leader;
+            let knows_commit_index =
+                metrics.last_leader_contact.is_some() || status.role == Role::Leader;
             let committed = match metrics.cluster_committed {
-                Some(id) if is_informed => Some(id.index),
+                Some(id) if knows_commit_index => Some(id.index),
                 _ => None,
             };
             (committed, metrics.last_applied)
@@ -228,28 +231,28 @@ impl Consensus {
         let disk = health.disk.state();
         let fatal = self.inner.fatal.borrow().clone();
 
-        let mut known = health.lock();
-        let newest = newest_served(&known, &status);
-        known.backlog.update(position.installed, newest);
-        known.start = known.start.advance(position);
+        let mut tracked = health.lock();
+        let newest = newest_served(&tracked, &status);
+        tracked.backlog.update(position.installed, newest);
+        tracked.start = tracked.start.advance(position);
 
-        let lags = known.backlog.missing().is_some();
-        let overdue = known.backlog.overdue();
+        let is_lagging = tracked.backlog.missing().is_some();
+        let overdue = tracked.backlog.overdue();
         let fault = match fatal.or(disk.failure) {
             Some(error) => Some(Fault::Failed(error)),
             None if disk.delay >= STALLED_AFTER => Some(Fault::Stalled(disk.operation)),
-            None if known.lost > last_applied => Some(Fault::RolledBack),
+            None if tracked.lost > last_applied => Some(Fault::RolledBack),
             None if overdue > Some(position.revision) => Some(Fault::Behind),
             None => None,
         };
 
-        let follows = status.quorum && status.role != Role::Leader;
+        let follows_leader = status.quorum && status.role != Role::Leader;
         let disk_fault = fault.as_ref().filter(|fault| **fault != Fault::Behind);
         let outdated = if !is_admitted {
             Some(Outdated::New)
-        } else if lags && let Some(fault) = disk_fault {
+        } else if is_lagging && let Some(fault) = disk_fault {
             Some(Outdated::Faulty(newest, fault.clone()))
-        } else if known.start != Start::CaughtUp && (follows || lags) {
+        } else if tracked.start != StartupPhase::CaughtUp && (follows_leader || is_lagging) {
             Some(Outdated::CatchingUp)
         } else if overdue.is_some() {
             Some(Outdated::Behind(newest))
@@ -260,7 +263,7 @@ impl Consensus {
         Assessment {
             position,
             fault,
-            lags,
+            is_lagging,
             outdated,
         }
     }
@@ -290,11 +293,11 @@ impl Consensus {
     ) -> Result<(), Status> {
         let health = &self.inner.health;
         let vote = self.inner.raft.metrics().borrow_watched().vote;
-        let is_leader = vote.committed && vote.leader_id.voted_for == from.0;
+        let is_from_leader = vote.committed && vote.leader_id.voted_for == from.0;
 
         // The leader compares its disk with this one. An old measurement could hide that all disks
         // have become slow.
-        if is_leader
+        if is_from_leader
             && report.disk_delay >= SLOW_AFTER
             && health.disk.state().worst_delay < SLOW_AFTER
         {
@@ -303,7 +306,7 @@ impl Consensus {
         health.record(from, report);
 
         if let Some(lost) = lost {
-            if !is_leader {
+            if !is_from_leader {
                 return Err(Status::failed_precondition(
                     "only this node's leader may report lost entries",
                 ));
@@ -316,9 +319,9 @@ impl Consensus {
 
     /// Keeps this node from standing for election until it has the `lost` entry again.
     fn abstain_until(&self, lost: LogId) {
-        let mut known = self.inner.health.lock();
-        if known.lost < Some(lost) {
-            known.lost = Some(lost);
+        let mut tracked = self.inner.health.lock();
+        if tracked.lost < Some(lost) {
+            tracked.lost = Some(lost);
             self.inner.raft.runtime_config().elect(false);
             tracing::error!(
                 index = lost.index,
@@ -332,9 +335,9 @@ impl Consensus {
     /// Lets this node stand for election again, if it has its lost entries again.
     fn end_abstention(&self) {
         let applied = self.inner.raft.metrics().borrow_watched().last_applied;
-        let mut known = self.inner.health.lock();
-        if known.lost.is_some() && known.lost <= applied {
-            known.lost = None;
+        let mut tracked = self.inner.health.lock();
+        if tracked.lost.is_some() && tracked.lost <= applied {
+            tracked.lost = None;
             self.inner.raft.runtime_config().elect(true);
         }
     }
@@ -353,24 +356,24 @@ impl Consensus {
 
 /// Returns the newest revision that the leader or two members serve, so that a single follower
 /// can't take all nodes out of the load balancer. Without a leader to compare with, one member is
-/// enough. Votes don't matter, because an outdated node may not know the present voters.
-fn newest_served(known: &Known, status: &super::Status) -> Revision {
-    let served = |node: NodeId| {
-        let reported = known.reports.get(&node).map(|report| report.installed);
-        reported.max(known.gossiped.get(&node).map(|(revision, _)| *revision))
+/// enough. Learners count like voters, because an outdated node may not know the current voters.
+fn newest_served(tracked: &HealthState, status: &super::Status) -> Revision {
+    let revision_of = |node: NodeId| {
+        let reported = tracked.reports.get(&node).map(|report| report.installed);
+        reported.max(tracked.gossiped.get(&node).map(|(revision, _)| *revision))
     };
-    let members: BTreeSet<NodeId> = known
+    let members: BTreeSet<NodeId> = tracked
         .reports
         .keys()
-        .chain(known.gossiped.keys())
+        .chain(tracked.gossiped.keys())
         .copied()
         .collect();
-    let mut revisions: Vec<Revision> = members.into_iter().filter_map(served).collect();
+    let mut revisions: Vec<Revision> = members.into_iter().filter_map(revision_of).collect();
     revisions.sort_unstable();
 
     let members_needed = if status.quorum { 2 } else { 1 };
     let confirmed = revisions.into_iter().nth_back(members_needed - 1);
     confirmed
-        .max(status.leader.and_then(served))
+        .max(status.leader.and_then(revision_of))
         .unwrap_or_default()
 }

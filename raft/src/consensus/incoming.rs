@@ -34,9 +34,9 @@ pub(crate) struct Incoming {
 #[derive(Debug)]
 pub(crate) enum Received {
     /// This many bytes.
-    Partly(u64),
+    Partial(u64),
     /// The whole snapshot, which is verified and durable.
-    Whole(SnapshotFile),
+    Complete(SnapshotFile),
 }
 
 impl Incoming {
@@ -50,15 +50,16 @@ impl Incoming {
         upload: &Upload,
     ) -> Result<Received, Status> {
         let Some(received) = inbox.keep_only_snapshot(from, upload) else {
+            // No part of this snapshot has arrived yet, so begin a new upload.
             let busy = |_| Status::unavailable("this node is still installing another snapshot");
             let permit = self.lock.clone().try_lock_owned().map_err(busy)?;
             let free_bytes = snapshots.free_space().map_err(|error| not_stored(&error))?;
             check_size(upload.bytes, free_bytes)?;
             inbox.begin_snapshot(from, upload, snapshots.temporary().with_permit(permit))?;
-            return Ok(Received::Partly(0));
+            return Ok(Received::Partial(0));
         };
         if received < upload.bytes {
-            return Ok(Received::Partly(received));
+            return Ok(Received::Partial(received));
         }
 
         let snapshot = inbox.take_snapshot(from, &upload.key)?;
@@ -69,7 +70,7 @@ impl Incoming {
             .map_err(|error| not_stored(&error))?;
 
         // Verify the snapshot first, because openraft treats a corrupt one as fatal.
-        blocking::run(move || snapshot.check().map(|_| Received::Whole(snapshot)))
+        blocking::run(move || snapshot.check().map(|_| Received::Complete(snapshot)))
             .await
             .map_err(|error| internal(&error))?
             .map_err(|error| Status::data_loss(error.to_string()))
@@ -131,11 +132,11 @@ mod tests {
                 )
                 .await
         };
-        assert!(matches!(receive("a").await, Ok(Received::Partly(0))));
+        assert!(matches!(receive("a").await, Ok(Received::Partial(0))));
         inbox.store(from, "a".into(), 0, "12".into()).await.unwrap();
-        assert!(matches!(receive("a").await, Ok(Received::Partly(2))));
+        assert!(matches!(receive("a").await, Ok(Received::Partial(2))));
 
-        assert!(matches!(receive("b").await, Ok(Received::Partly(0))));
+        assert!(matches!(receive("b").await, Ok(Received::Partial(0))));
         assert_eq!(files(), 1, "two snapshots are on the disk at a time");
         assert!(inbox.store(from, "a".into(), 2, "34".into()).await.is_err());
 
@@ -146,7 +147,7 @@ mod tests {
         assert_eq!(receive("b").await.unwrap_err().code(), Code::DataLoss);
         assert_eq!(files(), 0);
 
-        assert!(matches!(receive("c").await, Ok(Received::Partly(0))));
+        assert!(matches!(receive("c").await, Ok(Received::Partial(0))));
         tokio::time::sleep(Duration::from_secs(3_600)).await;
         assert_eq!(files(), 0);
     }

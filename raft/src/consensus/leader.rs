@@ -64,7 +64,7 @@ impl Consensus {
                 leader_deadline = next_leader_deadline(deadline);
             }
             if self.has_raft_stopped() {
-                break ended_error();
+                break stopped_error();
             }
 
             // The node that was called is not the leader, can't commit yet, or is unreachable.
@@ -133,7 +133,7 @@ impl Consensus {
                 let changed = WatchReceiver::changed(&mut metrics);
                 let poll_interval = self.inner.settings.heartbeat / 2;
                 if let Ok(Err(_)) = tokio::time::timeout(poll_interval, changed).await {
-                    return Err(ended_error());
+                    return Err(stopped_error());
                 }
             }
         };
@@ -157,6 +157,6 @@ fn time_until(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
 }
 
-fn ended_error() -> Error {
+fn stopped_error() -> Error {
     Error::Fatal("consensus has ended".into())
 }

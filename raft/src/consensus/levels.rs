@@ -20,10 +20,10 @@ pub(crate) struct Levels {
 
 impl Levels {
     /// Creates a table that contains only this node's own level.
-    pub(crate) fn new(me: NodeId, own: u32) -> Self {
+    pub(crate) fn new(me: NodeId, own_level: u32) -> Self {
         Self {
             me,
-            levels: Arc::new(Mutex::new(BTreeMap::from([(me, own)]))),
+            levels: Arc::new(Mutex::new(BTreeMap::from([(me, own_level)]))),
         }
     }
 
@@ -60,13 +60,13 @@ impl Levels {
             return Ok(());
         }
 
-        let mut old = Vec::new();
-        let mut silent = Vec::new();
+        let mut too_old = Vec::new();
+        let mut unreported = Vec::new();
         for id in cluster.nodes.keys() {
             match self.get(*id) {
                 Some(level) if level >= needed.level => {}
-                Some(_) => old.push(format!("node {}", cluster.name_of(*id))),
-                None => silent.push(format!("node {}", cluster.name_of(*id))),
+                Some(_) => too_old.push(format!("node {}", cluster.name_of(*id))),
+                None => unreported.push(format!("node {}", cluster.name_of(*id))),
             }
         }
 
@@ -79,30 +79,30 @@ impl Levels {
             .map(|id| format!("node {id}"))
             .collect();
 
-        let mut steps = Vec::new();
-        if !old.is_empty() {
-            steps.push(format!("upgrade {}", old.join(", ")));
+        let mut remedies = Vec::new();
+        if !too_old.is_empty() {
+            remedies.push(format!("upgrade {}", too_old.join(", ")));
         }
-        if !silent.is_empty() {
-            steps.push(format!(
+        if !unreported.is_empty() {
+            remedies.push(format!(
                 "start or remove {}, whose version is not known",
-                silent.join(", ")
+                unreported.join(", ")
             ));
         }
         if !leaving.is_empty() {
-            steps.push(format!(
+            remedies.push(format!(
                 "wait until {} has left the cluster",
                 leaving.join(", ")
             ));
         }
-        if steps.is_empty() {
+        if remedies.is_empty() {
             return Ok(());
         }
 
         let reason = format!(
             "this change needs version {} on every node: {}",
             needed.version,
-            steps.join("; ")
+            remedies.join("; ")
         );
         Err(Error::Refused {
             code: Code::Unavailable,

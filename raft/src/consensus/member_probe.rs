@@ -39,7 +39,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// The time between two member probes while this node has no quorum.
 const INTERVAL_WITHOUT_QUORUM: Duration = Duration::from_secs(1);
 /// How many followers a node with an unconfirmed state asks besides the voters.
-const SAMPLE: usize = 2;
+const SAMPLE_SIZE: usize = 2;
 
 fn digest_of(lists: &Members) -> Vec<u8> {
     digest(&SHA256, &lists.encode_to_vec()).as_ref().to_vec()
@@ -65,13 +65,14 @@ pub(crate) struct ProbeResult {
 /// Probes the other members now and at intervals.
 pub(crate) async fn repeat(consensus: Consensus) {
     let mut was_removed = false;
+    // While this node doubts its member list, it asks all members instead of a sample.
     let mut is_in_doubt = true;
     for round in 0.. {
         let is_current = consensus.inner.directory.is_state_current();
         let result = if round == 0 || (is_in_doubt && !is_current) {
             ask(&consensus).await
         } else {
-            ask_these(&consensus, choose_few(&consensus, round, is_current)).await
+            probe_members(&consensus, choose_sample(&consensus, round, is_current)).await
         };
         is_in_doubt = result.is_outdated
             || result.refusals > 0
@@ -96,9 +97,11 @@ pub(crate) async fn repeat(consensus: Consensus) {
     }
 }
 
-/// Returns the voters. A node with an unconfirmed state adds other followers in each round, because
-/// the voters that it knows may have been removed. The leader needs the distances of all followers.
-fn choose_few(consensus: &Consensus, round: usize, is_current: bool) -> Vec<NodeId> {
+/// Returns the members to probe in an ordinary round: the voters, plus some members without a vote.
+///
+/// A node whose state is not confirmed as current adds a rotating sample, because the voters that
+/// it knows may have been removed. The leader adds all, because it needs their round trips.
+fn choose_sample(consensus: &Consensus, round: usize, is_current: bool) -> Vec<NodeId> {
     let status = consensus.status();
     let me = consensus.identity().node_id;
     let cluster = consensus.cluster().borrow().clone();
@@ -108,11 +111,11 @@ fn choose_few(consensus: &Consensus, round: usize, is_current: bool) -> Vec<Node
         .serving()
         .filter(|id| *id != me && !status.voters.contains(id))
         .collect();
-    let first =
-        (followers.partition_point(|id| *id < me) + round * SAMPLE) % followers.len().max(1);
+    let own_position = followers.partition_point(|id| *id < me);
+    let first = (own_position + round * SAMPLE_SIZE) % followers.len().max(1);
     followers.rotate_left(first);
     if status.role != Role::Leader {
-        followers.truncate(if is_current { 0 } else { SAMPLE });
+        followers.truncate(if is_current { 0 } else { SAMPLE_SIZE });
     }
     followers.extend(
         status
@@ -123,7 +126,7 @@ fn choose_few(consensus: &Consensus, round: usize, is_current: bool) -> Vec<Node
     followers
 }
 
-/// Asks all other members that this node knows: see [`ask_these`].
+/// Asks all other members that this node knows: see [`probe_members`].
 pub(crate) async fn ask(consensus: &Consensus) -> ProbeResult {
     let cluster = consensus.cluster().borrow().clone();
     let listed = cluster
@@ -134,7 +137,7 @@ pub(crate) async fn ask(consensus: &Consensus) -> ProbeResult {
         .inner
         .addresses
         .set_listed(listed.map(|(_, node)| node.address.clone()).collect());
-    ask_these(consensus, known_ids(consensus)).await
+    probe_members(consensus, known_ids(consensus)).await
 }
 
 fn known_ids(consensus: &Consensus) -> Vec<NodeId> {
@@ -148,31 +151,31 @@ fn known_ids(consensus: &Consensus) -> Vec<NodeId> {
 
 /// Asks these members for the list of members, and sends them this node's address. Updates the
 /// directory if most of them agree.
-async fn ask_these(consensus: &Consensus, mut asked: Vec<NodeId>) -> ProbeResult {
+async fn probe_members(consensus: &Consensus, mut asked: Vec<NodeId>) -> ProbeResult {
     let me = consensus.identity();
     let status = consensus.status();
-    let own = consensus.own_lists();
+    let own_lists = consensus.own_lists();
     let cluster = consensus.cluster().borrow().clone();
-    let known = known_ids(consensus);
+    let known_members = known_ids(consensus);
     asked.retain(|id| *id != me.node_id);
 
     let detail = ProbeDetail::Members.into();
-    let members_digest = digest_of(&own).into();
+    let members_digest = digest_of(&own_lists).into();
     let request = &ProbeRequest {
         detail,
         members_digest,
         ..ProbeRequest::default()
     };
-    let own_members = public_keys(own.members);
-    let own_leaving = public_keys(own.leaving);
+    let own_members = public_keys(own_lists.members);
+    let own_leaving = public_keys(own_lists.leaving);
     let call = |id: NodeId| async move { (id, consensus.send_probe(id, request.clone()).await) };
     let mut calls: FuturesUnordered<_> = asked.iter().copied().map(call).collect();
 
-    let mut answers = Vec::new();
+    let mut reports = Vec::new();
     let mut answered = Vec::new();
     let mut refusals = 0;
     let mut is_outdated = false;
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut round_trip = Duration::ZERO;
     loop {
         // Wait for a majority of the voters, and for half of all asked members. Followers may
@@ -184,7 +187,7 @@ async fn ask_these(consensus: &Consensus, mut asked: Vec<NodeId>) -> ProbeResult
         } else {
             MAJORITY_TIMEOUT
         };
-        let Ok(Some((from, reply))) = timeout_at(began + wait, calls.next()).await else {
+        let Ok(Some((from, reply))) = timeout_at(started_at + wait, calls.next()).await else {
             break;
         };
         let lists = match reply.map(|reply| reply.members) {
@@ -195,14 +198,14 @@ async fn ask_these(consensus: &Consensus, mut asked: Vec<NodeId>) -> ProbeResult
             }
             Ok(None) | Err(_) => continue,
         };
-        round_trip = began.elapsed();
+        round_trip = started_at.elapsed();
         record_relayed_addresses(consensus, from, &lists.members);
 
         let report = read_report(from, lists, &own_members, &own_leaving);
         let differs = report.members != own_members || report.leaving != own_leaving;
         is_outdated |= differs && Some(report.applied) > status.applied_index;
         answered.push(from);
-        answers.push(report);
+        reports.push(report);
     }
 
     consensus.set_longest_round_trip(round_trip);
@@ -210,11 +213,11 @@ async fn ask_these(consensus: &Consensus, mut asked: Vec<NodeId>) -> ProbeResult
     consensus
         .inner
         .addresses
-        .retain(|node| known.contains(&node));
+        .retain(|node| known_members.contains(&node));
 
     let is_known = |node| cluster.nodes.contains_key(&node) || cluster.leaving.contains_key(&node);
     consensus.inner.levels.retain(is_known);
-    consensus.inner.directory.update(&answers, refusals);
+    consensus.inner.directory.update(&reports, refusals);
     ProbeResult {
         answered,
         refusals,
@@ -291,6 +294,7 @@ impl Consensus {
         }
     }
 
+    /// Returns the members and the leaving nodes in this node's applied state.
     fn own_lists(&self) -> Members {
         // A node that is removed between these two reads is in both lists, not in neither.
         let members = self.known_members();

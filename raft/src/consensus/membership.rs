@@ -92,7 +92,8 @@ pub(crate) async fn reconcile(consensus: Consensus) {
     }
 }
 
-/// Returns the step that is due. If there is none, dismisses the members that have stopped.
+/// Returns the step that is due. Also publishes the stopped members that may exit: all of them if
+/// no step is due, and none otherwise.
 fn next_step(consensus: &Consensus, tracker: &mut Tracker) -> Option<Step> {
     let cluster = consensus.cluster().borrow().clone();
     // Read before the metrics are borrowed, because this borrows them too.
@@ -123,7 +124,7 @@ fn next_step(consensus: &Consensus, tracker: &mut Tracker) -> Option<Step> {
         };
         let membership = metrics.membership_config.membership();
         let can_store = |id: NodeId| is_answering(&metrics, id.0) && !faulty.contains(&id);
-        step = decide(NodeId(metrics.id), &cluster, membership, fitness, can_store);
+        step = plan_step(NodeId(metrics.id), &cluster, membership, fitness, can_store);
         if step.is_none() && cluster.serving().all(|id| tracker.is_known(&metrics, id.0)) {
             dismissed = cluster
                 .nodes
@@ -143,7 +144,7 @@ fn next_step(consensus: &Consensus, tracker: &mut Tracker) -> Option<Step> {
 }
 
 /// Returns the next step that brings `membership` closer to the nodes of `cluster`.
-fn decide(
+fn plan_step(
     me: NodeId,
     cluster: &Cluster,
     membership: &Membership,
@@ -187,8 +188,9 @@ fn decide(
             return Some(Step::TransferLeadership(successor));
         }
 
-        // The leader keeps its vote until there is a voter that can follow it. As an additional
-        // voter, it could give its zone half of the votes.
+        // The leader keeps its vote until a chosen voter can succeed it. As an additional voter, it
+        // could give its zone half of the votes, so the new voter in that zone waits for the next
+        // step.
         if let Some(postponed) = voters::stand_in_for(cluster, &voters, &chosen, me)
             && is_answering(me)
         {
@@ -218,25 +220,31 @@ fn presence(cluster: &Cluster, id: NodeId) -> Option<Presence> {
 
 async fn run_step(consensus: &Consensus, step: Step) -> Result<(), String> {
     let raft = &consensus.inner.raft;
+    // Members that lose their vote stay in the group as learners.
+    let keep_as_learners = true;
     let changed = match step {
-        Step::Learn(id, node) => raft.add_learner(id, node, false).await,
+        Step::Learn(id, node) => {
+            let wait_for_catch_up = false;
+            raft.add_learner(id, node, wait_for_catch_up).await
+        }
         Step::Move(id, node) => {
-            raft.change_membership(ChangeMembers::SetNodes(BTreeMap::from([(id, node)])), true)
-                .await
+            let change = ChangeMembers::SetNodes(BTreeMap::from([(id, node)]));
+            raft.change_membership(change, keep_as_learners).await
         }
         Step::SetVoters(voters) => {
             let voters = voters.into_iter().map(|id| id.0).collect();
-            raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), true)
+            raft.change_membership(ChangeMembers::ReplaceAllVoters(voters), keep_as_learners)
                 .await
         }
         Step::Remove(id) => {
-            raft.change_membership(ChangeMembers::RemoveNodes(BTreeSet::from([id])), false)
-                .await
+            let change = ChangeMembers::RemoveNodes(BTreeSet::from([id]));
+            let keep_as_learner = false;
+            raft.change_membership(change, keep_as_learner).await
         }
         Step::Release(node_ids) => {
             let secrets = MemberSecrets {
-                gossip: secret(),
-                tickets: secret(),
+                gossip: random_secret(),
+                tickets: random_secret(),
             };
             let release = ClusterChange::Release { node_ids, secrets };
             let request = Request::new("membership", Command::Cluster(release));
@@ -255,7 +263,7 @@ async fn run_step(consensus: &Consensus, step: Step) -> Result<(), String> {
 }
 
 /// 256 random bits: 64 hexadecimal digits.
-fn secret() -> Secret<String> {
+fn random_secret() -> Secret<String> {
     let mut bytes = [0; 32];
     aws_lc_rs::rand::fill(&mut bytes).expect("AWS-LC aborts the process if it has no randomness");
     Secret(base::hex::encode(&bytes))
@@ -283,10 +291,10 @@ pub(crate) async fn transfer(
         None => choose_successor(consensus, &metrics)?,
     };
 
-    let until = Instant::now() + timeout;
+    let deadline = Instant::now() + timeout;
     let mut watched = consensus.inner.raft.metrics();
-    let asked = consensus.inner.raft.trigger().transfer_leader(to.0).await;
-    asked.map_err(|error| Error::Fatal(error.to_string()))?;
+    let triggered = consensus.inner.raft.trigger().transfer_leader(to.0).await;
+    triggered.map_err(|error| Error::Fatal(error.to_string()))?;
 
     loop {
         let leader = watched.borrow_watched().current_leader;
@@ -295,7 +303,7 @@ pub(crate) async fn transfer(
         {
             return Ok(NodeId(leader));
         }
-        match tokio::time::timeout_at(until, WatchReceiver::changed(&mut watched)).await {
+        match tokio::time::timeout_at(deadline, WatchReceiver::changed(&mut watched)).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return Err(Error::Fatal("consensus has ended".into()).into()),
             Err(_) => return Err(Error::TimedOut(timeout).into()),
@@ -412,7 +420,7 @@ mod tests {
                 Fitness::Stable
             }
         };
-        decide(
+        plan_step(
             NodeId(1),
             cluster,
             &membership(voters, learners),

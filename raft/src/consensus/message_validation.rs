@@ -45,6 +45,8 @@ pub(crate) fn check_snapshot(
     vote: &Vote,
 ) -> Result<(), Status> {
     check_log_id(last, vote)?;
+    // Log ids are ordered by term first. A committed entry of a later term can't have a lower
+    // index.
     if let Some(last) = last
         && let Some(applied) = applied
         && last > applied

@@ -24,7 +24,7 @@ use crate::{
     consensus::{
         compaction::Cutoff,
         outgoing,
-        stopped::{Callers, Pause},
+        stopped::{ProbeTimes, ReplicationGate},
     },
     peer::{
         dial::Channel,
@@ -50,14 +50,14 @@ pub(super) struct Network {
     pub(super) peers: Peers,
     pub(super) cutoff: Cutoff,
     pub(super) cluster: watch::Receiver<Arc<Cluster>>,
-    pub(super) callers: Callers,
+    pub(super) probe_times: ProbeTimes,
 }
 
 /// Sends messages to one member.
 pub(crate) struct Link {
     peers: Peers,
     cutoff: Cutoff,
-    pause: Pause,
+    gate: ReplicationGate,
     to: NodeId,
     address: String,
 }
@@ -69,7 +69,7 @@ impl RaftNetworkFactory<Types> for Network {
         Link {
             peers: self.peers.clone(),
             cutoff: self.cutoff.clone(),
-            pause: Pause::new(self.cluster.clone(), &self.callers),
+            gate: ReplicationGate::new(self.cluster.clone(), &self.probe_times),
             to: NodeId(target),
             address: node.address.clone(),
         }
@@ -78,7 +78,7 @@ impl RaftNetworkFactory<Types> for Network {
 
 type RpcError = RPCError<Types>;
 
-fn unreachable(error: impl ToString) -> RpcError {
+fn unreachable_error(error: impl ToString) -> RpcError {
     RPCError::Unreachable(Unreachable::from_string(error))
 }
 
@@ -88,12 +88,12 @@ fn network_error(error: impl ToString) -> RpcError {
 
 fn status_error(status: &Status) -> RpcError {
     match status.code() {
-        tonic::Code::Unavailable | tonic::Code::PermissionDenied => unreachable(status),
+        tonic::Code::Unavailable | tonic::Code::PermissionDenied => unreachable_error(status),
         _ => network_error(status),
     }
 }
 
-fn missing(field: &str) -> RpcError {
+fn missing_field(field: &str) -> RpcError {
     network_error(format!("the reply has no {field}"))
 }
 
@@ -102,7 +102,7 @@ impl Link {
         let channel = self
             .peers
             .channel(self.to, &self.address)
-            .map_err(unreachable)?;
+            .map_err(unreachable_error)?;
         Ok(RaftClient::new(channel)
             .max_decoding_message_size(REPLY_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
@@ -111,7 +111,7 @@ impl Link {
     fn uploader(&self, vote: &Vote) -> Result<Uploader, RpcError> {
         self.peers
             .uploader(self.to, &self.address, vote.leader_id.term)
-            .map_err(unreachable)
+            .map_err(unreachable_error)
     }
 
     async fn call<T>(
@@ -135,8 +135,8 @@ impl Link {
     }
 }
 
-fn vote_response(reply: proto::VoteReply) -> Result<VoteResponse<Types>, RpcError> {
-    let vote = wire::read_vote(reply.vote.ok_or_else(|| missing("vote"))?);
+fn read_vote_reply(reply: proto::VoteReply) -> Result<VoteResponse<Types>, RpcError> {
+    let vote = wire::read_vote(reply.vote.ok_or_else(|| missing_field("vote"))?);
     Ok(VoteResponse {
         vote,
         vote_granted: reply.granted,
@@ -144,24 +144,26 @@ fn vote_response(reply: proto::VoteReply) -> Result<VoteResponse<Types>, RpcErro
     })
 }
 
-/// Reads the reply to the entries after `prev`, up to `last`. openraft trusts the log ids in the
-/// result, so a follower can't name any that contradict the request.
-fn append_result(
+/// Decodes the reply to the entries after `prev`, up to `last`. openraft trusts the log ids in the
+/// result, so they are taken from the request, and an implausible conflict hint is dropped.
+fn read_append_reply(
     reply: proto::AppendReply,
     prev: Option<LogId>,
     last: Option<LogId>,
 ) -> Result<AppendResult<Types>, RpcError> {
-    Ok(match reply.outcome.ok_or_else(|| missing("outcome"))? {
-        Outcome::Success(_) => Ok(last),
-        Outcome::Conflict(conflict) => {
-            let log_id = prev.ok_or_else(|| missing("entry that conflicts"))?;
-            let tail = conflict.last.map(wire::read_log_id);
-            let is_plausible = tail.is_none_or(|tail| tail.index < log_id.index);
-            let hint = is_plausible.then(|| ConflictHint::new(tail.into_iter().collect()));
-            Err(AppendError::Conflict { log_id, hint })
-        }
-        Outcome::HigherVote(vote) => Err(AppendError::HigherVote(wire::read_vote(vote))),
-    })
+    Ok(
+        match reply.outcome.ok_or_else(|| missing_field("outcome"))? {
+            Outcome::Success(_) => Ok(last),
+            Outcome::Conflict(conflict) => {
+                let log_id = prev.ok_or_else(|| missing_field("entry that conflicts"))?;
+                let tail = conflict.last.map(wire::read_log_id);
+                let is_plausible = tail.is_none_or(|tail| tail.index < log_id.index);
+                let hint = is_plausible.then(|| ConflictHint::new(tail.into_iter().collect()));
+                Err(AppendError::Conflict { log_id, hint })
+            }
+            Outcome::HigherVote(vote) => Err(AppendError::HigherVote(wire::read_vote(vote))),
+        },
+    )
 }
 
 impl RaftNetworkV2<Types> for Link {
@@ -181,7 +183,7 @@ impl RaftNetworkV2<Types> for Link {
             ));
         }
 
-        self.pause.wait(self.to).await.map_err(unreachable)?;
+        self.gate.wait(self.to).await.map_err(unreachable_error)?;
 
         // The log limits the bytes of one batch.
         let entries: Vec<_> = rpc.entries.iter().map(wire::entry).collect();
@@ -204,7 +206,7 @@ impl RaftNetworkV2<Types> for Link {
             // Ask without the entries first, so that they are not uploaded only to conflict.
             let entries = std::mem::take(&mut request.entries);
             let reply = Self::call(DISK_TIMEOUT, self.client()?.append(request.clone())).await?;
-            if let Err(refusal) = append_result(reply, rpc.prev_log_id, rpc.prev_log_id)? {
+            if let Err(refusal) = read_append_reply(reply, rpc.prev_log_id, rpc.prev_log_id)? {
                 return Ok(Err(refusal));
             }
 
@@ -223,8 +225,8 @@ impl RaftNetworkV2<Types> for Link {
             DISK_TIMEOUT
         };
         let reply = Self::call(timeout, self.client()?.append(request)).await?;
-        self.pause.record_answer();
-        append_result(reply, rpc.prev_log_id, last)
+        self.gate.record_answer();
+        read_append_reply(reply, rpc.prev_log_id, last)
     }
 
     async fn vote(
@@ -234,7 +236,7 @@ impl RaftNetworkV2<Types> for Link {
     ) -> Result<VoteResponse<Types>, RpcError> {
         let request = self.vote_request(&rpc);
         let reply = Self::call(REPLY_TIMEOUT, self.client()?.vote(request)).await?;
-        vote_response(reply)
+        read_vote_reply(reply)
     }
 
     async fn pre_vote(
@@ -244,7 +246,7 @@ impl RaftNetworkV2<Types> for Link {
     ) -> Result<VoteResponse<Types>, RpcError> {
         let request = self.vote_request(&rpc);
         let reply = Self::call(REPLY_TIMEOUT, self.client()?.pre_vote(request)).await?;
-        vote_response(reply)
+        read_vote_reply(reply)
     }
 
     async fn full_snapshot(
@@ -254,14 +256,14 @@ impl RaftNetworkV2<Types> for Link {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        self.pause.wait(self.to).await.map_err(unreachable)?;
+        self.gate.wait(self.to).await.map_err(unreachable_error)?;
         let sending = outgoing::send_snapshot(self.uploader(&vote)?, vote, snapshot);
         let reply = tokio::select! {
             biased;
             reply = sending => reply.map_err(|status| status_error(&status))?,
             closed = cancel => return Err(closed.into()),
         };
-        let vote = reply.vote.ok_or_else(|| missing("vote"))?;
+        let vote = reply.vote.ok_or_else(|| missing_field("vote"))?;
         Ok(SnapshotResponse::new(wire::read_vote(vote)))
     }
 

@@ -22,8 +22,9 @@ use crate::{
 pub type Followers = BTreeMap<NodeId, Option<Duration>>;
 
 impl Consensus {
-    /// Probes a member, and records its health and feature level. The leader names the entry that
-    /// the member has `lost`. This has no timeout.
+    /// Probes a member, and records its health and feature level. Has no timeout.
+    ///
+    /// The leader sets `lost` to an entry that the member had acknowledged and no longer has.
     pub(super) async fn probe(
         &self,
         node: NodeId,
@@ -85,7 +86,7 @@ impl Consensus {
         }
 
         let is_stopped = self.cluster().borrow().is_stopped(from);
-        stopped::record_call(&self.inner.callers, from, is_stopped);
+        stopped::record_call(&self.inner.probe_times, from, is_stopped);
         self.inner.addresses.set_own(from, &request.address);
         self.inner.levels.set(from, request.feature_level);
 
@@ -134,7 +135,12 @@ impl Consensus {
         let followers = heartbeats
             .iter()
             .filter(|(id, _)| **id != metrics.id)
-            .map(|(id, at)| (NodeId(*id), at.as_ref().map(|at| at.elapsed())))
+            .map(|(id, acked_at)| {
+                (
+                    NodeId(*id),
+                    acked_at.as_ref().map(|acked_at| acked_at.elapsed()),
+                )
+            })
             .collect();
         Some(followers)
     }

@@ -25,7 +25,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use self::check::{Checked, catch_panic, check};
+use self::check::{CheckedBatch, catch_panic, check};
 use crate::{
     Error,
     consensus::{Admission, Edit, forward::ForwardError, levels::Levels, removal::Attendance},
@@ -127,6 +127,7 @@ struct Worker {
     state_machine: StateMachine,
     levels: Levels,
     admission: Arc<dyn Admission>,
+    /// How recently a majority must have answered for the leader to propose.
     lease: Duration,
     /// The last log id when a commit wait last timed out. Until it is applied, checks would run
     /// against a stale state.
@@ -312,7 +313,7 @@ impl Worker {
         let admission = self.admission.clone();
         let levels = self.levels.clone();
         let checking = blocking::run(move || check(jobs, &state_machine, &levels, &*admission));
-        let Ok(Checked {
+        let Ok(CheckedBatch {
             admitted,
             refused,
             revision,

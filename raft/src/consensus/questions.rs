@@ -1,5 +1,8 @@
-//! Carries questions and answers of any size up to 8 MiB. Small ones are in their call. Large ones
-//! are uploaded, and the call has no bytes in their place (docs/adr/0093).
+//! Request and response calls between members, with opaque payloads of up to 8 MiB: the *question*
+//! and the *answer*.
+//!
+//! A small payload is sent inline. A large one is uploaded first, and the call then carries an
+//! empty payload (docs/adr/0093).
 
 use std::{
     sync::{
@@ -20,26 +23,28 @@ use crate::peer::transfer::{INLINE_BYTES_MAX, send::Uploader, while_progressing}
 
 impl Consensus {
     /// Sends a question to the member `to` with `call`, and returns the answer. `key` is a random
-    /// name for both. Returns `None` if nothing was transferred for `limit` plus the
+    /// name for both. Returns `None` if nothing was transferred for `idle_timeout` plus the
     /// [allowance](Consensus::distance_allowance).
     pub async fn ask<F: Future<Output = Result<Bytes, Status>>>(
         &self,
         to: NodeId,
         key: &Bytes,
         question: Bytes,
-        limit: Duration,
+        idle_timeout: Duration,
         call: impl FnOnce(Bytes) -> F,
     ) -> Option<Result<Bytes, Status>> {
         let sent = Arc::new(AtomicU64::new(0));
         let asking = async {
-            let question = self.pack(to, key, question, sent.clone()).await?;
+            let question = self
+                .upload_if_large(to, key, question, sent.clone())
+                .await?;
             let answer = call(question).await?;
-            self.unpack(to, key, answer)
+            self.take_payload(to, key, answer)
         };
         let progress = || sent.load(Ordering::Relaxed) + self.inner.inbox.received_of(to, key);
 
-        let limit = limit + self.distance_allowance();
-        let answer = while_progressing(limit, progress, Box::pin(asking)).await;
+        let idle_timeout = idle_timeout + self.distance_allowance();
+        let answer = while_progressing(idle_timeout, progress, Box::pin(asking)).await;
         self.inner.inbox.remove(to, key);
         answer
     }
@@ -56,11 +61,12 @@ impl Consensus {
         question: Bytes,
         respond: impl FnOnce(Bytes) -> F,
     ) -> Result<Bytes, Status> {
-        let question = self.unpack(from, key, question)?;
+        let question = self.take_payload(from, key, question)?;
         let _question_memory = self.reserve(from, &question)?;
         let answer = respond(question).await?;
         let _answer_memory = self.reserve(from, &answer)?;
-        self.pack(from, key, answer, Arc::default()).await
+        self.upload_if_large(from, key, answer, Arc::default())
+            .await
     }
 
     /// Reserves the memory of large data in the budget of the asking member.
@@ -76,8 +82,9 @@ impl Consensus {
         }
     }
 
-    /// Returns the bytes that stand for `data` in a call. An upload counts its progress in `sent`.
-    async fn pack(
+    /// Returns the payload for a call: `data` itself, or nothing after `data` was uploaded. An
+    /// upload counts its progress in `sent`.
+    async fn upload_if_large(
         &self,
         to: NodeId,
         key: &Bytes,
@@ -96,10 +103,10 @@ impl Consensus {
         Ok(Bytes::new())
     }
 
-    /// Returns the data that the member `from` has passed to [`Self::pack`].
-    fn unpack(&self, from: NodeId, key: &Bytes, packed: Bytes) -> Result<Bytes, Status> {
-        if !packed.is_empty() {
-            return Ok(packed);
+    /// Returns the data that the member `from` has passed to [`Self::upload_if_large`].
+    fn take_payload(&self, from: NodeId, key: &Bytes, inline: Bytes) -> Result<Bytes, Status> {
+        if !inline.is_empty() {
+            return Ok(inline);
         }
 
         let inbox = &self.inner.inbox;

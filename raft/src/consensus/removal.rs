@@ -37,22 +37,24 @@ impl Consensus {
         idempotency_key: Option<String>,
         timeout: Duration,
     ) -> Result<ClusterOutcome, Error> {
-        let until = Instant::now() + timeout;
-        let is_itself = node_id == self.identity().node_id;
-        let is_leaving = || is_itself && self.was_removed_itself();
-        if !is_itself {
+        let deadline = Instant::now() + timeout;
+        let is_this_node = node_id == self.identity().node_id;
+        let is_leaving = || is_this_node && self.was_removed_itself();
+        if !is_this_node {
             // A node that lags may not know the member yet.
             self.read_barrier(timeout).await?;
         }
 
-        if !is_leaving() && (is_itself || self.cluster().borrow().nodes.contains_key(&node_id)) {
-            let left = until.saturating_duration_since(Instant::now());
+        let needs_proposal =
+            !is_leaving() && (is_this_node || self.cluster().borrow().nodes.contains_key(&node_id));
+        if needs_proposal {
+            let time_left = deadline.saturating_duration_since(Instant::now());
             let change = ClusterChange::Remove { node_id };
             let outcome = self
-                .act(change, author, action, idempotency_key, left)
+                .act(change, author, action, idempotency_key, time_left)
                 .await;
             match outcome {
-                Ok(ClusterOutcome::Done) if !is_itself => {}
+                Ok(ClusterOutcome::Done) if !is_this_node => {}
                 // The leader rejects calls from a removed node, so a successful removal can end in
                 // an error.
                 Err(_) if is_leaving() => {}
@@ -61,13 +63,13 @@ impl Consensus {
         }
 
         let confirmed = async {
-            if is_itself {
+            if is_this_node {
                 self.wait_until_refused().await
             } else {
                 self.wait_until_removal_applied(node_id).await
             }
         };
-        tokio::time::timeout_at(until, confirmed)
+        tokio::time::timeout_at(deadline, confirmed)
             .await
             .map_err(|_| Error::TimedOut(timeout))?;
         Ok(ClusterOutcome::Done)
@@ -126,7 +128,8 @@ impl Attendance {
             .filter(|id| !self.answering.contains(id))
             .collect();
         let loses_voter = members.contains(&node) && self.voters.contains(&node);
-        if !loses_voter || silent.is_empty() || 2 * silent.len() < others.len() {
+        let keeps_majority = silent.is_empty() || 2 * silent.len() < others.len();
+        if !loses_voter || keeps_majority {
             Ok(())
         } else {
             Err(silent)
@@ -144,7 +147,7 @@ pub(crate) async fn commit(
     request: Request,
     timeout: Duration,
 ) -> Result<Response, ForwardError> {
-    let until = Instant::now() + timeout;
+    let deadline = Instant::now() + timeout;
     let attendance =
         wait_for_majority_without(consensus, node, timeout.min(MAJORITY_TIMEOUT)).await?;
 
@@ -153,14 +156,15 @@ pub(crate) async fn commit(
         caller,
         attendance: Some(attendance),
     };
-    let left = until.saturating_duration_since(Instant::now());
+    let time_left = deadline.saturating_duration_since(Instant::now());
     let response = consensus
         .proposer()
-        .request(request, conditions, left)
+        .request(request, conditions, time_left)
         .await?;
 
     if matches!(response, Response::Cluster(ClusterOutcome::Done)) {
-        let released = tokio::time::timeout_at(until, wait_until_released(consensus, node)).await;
+        let released =
+            tokio::time::timeout_at(deadline, wait_until_released(consensus, node)).await;
         // The next leader continues the removal and knows its outcome.
         released.unwrap_or(Err(ForwardError::Lost))?;
     }
@@ -187,10 +191,10 @@ async fn wait_for_majority_without(
             let acked_at = metrics
                 .heartbeat
                 .as_ref()
-                .and_then(|all| all.get(&id.0)?.as_ref());
-            let answers = id.0 == metrics.id
+                .and_then(|heartbeats| heartbeats.get(&id.0)?.as_ref());
+            let has_new_ack = id.0 == metrics.id
                 || acked_at.is_some_and(|acked_at| acked_at.elapsed() <= start.elapsed());
-            answers && consensus.fault(*id).is_none()
+            has_new_ack && consensus.fault(*id).is_none()
         };
         let attendance = Attendance {
             voters: metrics.membership_config.voter_ids().map(NodeId).collect(),
@@ -239,12 +243,12 @@ async fn wait_until_released(consensus: &Consensus, node: NodeId) -> Result<(), 
     loop {
         {
             let metrics = watched.borrow_watched();
-            let is_out = metrics
+            let has_left_group = metrics
                 .committed_membership_config
                 .membership()
                 .get_node(&node.0)
                 .is_none();
-            if is_out && !cluster.borrow_and_update().leaving.contains_key(&node) {
+            if has_left_group && !cluster.borrow_and_update().leaving.contains_key(&node) {
                 return Ok(());
             }
             if metrics.current_leader != Some(metrics.id) {

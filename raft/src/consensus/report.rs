@@ -33,29 +33,30 @@ pub(super) async fn log_changes(consensus: Consensus) {
 }
 
 /// A member that the leader watches.
-struct Watched {
+struct WatchedMember {
     since: Instant,
+    /// True if the member was logged as unreachable, and has not answered since.
     is_reported: bool,
 }
 
 /// On the leader: reports members that have become silent or answer again.
-fn report_silent(consensus: &Consensus, watched: &mut BTreeMap<NodeId, Watched>) {
+fn report_silent(consensus: &Consensus, watched: &mut BTreeMap<NodeId, WatchedMember>) {
     // Only the leader has followers. On other nodes, this clears the watched members.
     let followers = consensus.own_followers().unwrap_or_default();
     watched.retain(|node, _| followers.contains_key(node));
     let cluster = consensus.cluster().borrow().clone();
     for (node, silence) in followers {
-        let watched = watched.entry(node).or_insert_with(|| Watched {
+        let member = watched.entry(node).or_insert_with(|| WatchedMember {
             since: Instant::now(),
             is_reported: false,
         });
 
         // If a member has never answered this leader, count from when the leader began to watch it.
-        let is_silent = silence.unwrap_or_else(|| watched.since.elapsed()) > SILENCE_MAX;
-        if is_silent == watched.is_reported {
+        let is_silent = silence.unwrap_or_else(|| member.since.elapsed()) > SILENCE_MAX;
+        if is_silent == member.is_reported {
             continue;
         }
-        watched.is_reported = is_silent;
+        member.is_reported = is_silent;
 
         let name = cluster.nodes.get(&node).map_or("", |node| &node.name);
         let address = cluster.nodes.get(&node).map_or("", |node| &node.address);

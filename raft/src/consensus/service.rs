@@ -32,7 +32,7 @@ use crate::{
     storage::state_machine::StateMachine,
 };
 
-/// The service. Cheap to clone.
+/// The gRPC services `Raft` and `Forward` of this node. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Service {
     pub(crate) consensus: Consensus,
@@ -113,7 +113,7 @@ pub(super) fn stopped(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("consensus has stopped: {error}"))
 }
 
-fn missing(what: &'static str) -> Status {
+fn missing_field(what: &'static str) -> Status {
     Status::invalid_argument(format!("the request has no {what}"))
 }
 
@@ -127,7 +127,7 @@ impl Service {
     }
 
     /// Returns the calling member and its message, if the header passes the [`check`].
-    pub(super) fn open<T>(
+    pub(super) fn authenticate<T>(
         &self,
         request: Request<T>,
         take_header: fn(&mut T) -> Option<Header>,
@@ -140,7 +140,7 @@ impl Service {
 
     /// Decodes a message that `from` has uploaded. The permit reserves its memory in the budget of
     /// that member.
-    pub(super) async fn uploaded<M: prost::Name + Default>(
+    pub(super) async fn decode_upload<M: prost::Name + Default>(
         &self,
         from: NodeId,
         upload: &Upload,
@@ -156,7 +156,7 @@ impl Service {
 
     /// Reads the vote of a candidate or leader.
     fn read_vote(&self, vote: Option<proto::Vote>, from: NodeId) -> Result<Vote, Status> {
-        let vote = wire::read_vote(vote.ok_or_else(|| missing("vote"))?);
+        let vote = wire::read_vote(vote.ok_or_else(|| missing_field("vote"))?);
         message_validation::check_vote(&vote, from, self.current_term())?;
         Ok(vote)
     }
@@ -165,7 +165,7 @@ impl Service {
         &self,
         request: Request<proto::VoteRequest>,
     ) -> Result<VoteRequest<Types>, Status> {
-        let (from, message) = self.open(request, |message| message.header.take())?;
+        let (from, message) = self.authenticate(request, |message| message.header.take())?;
         let vote = self.read_vote(message.vote, from)?;
         let last_log_id = message.last.map(wire::read_log_id);
         message_validation::check_log_id(last_log_id.as_ref(), &vote)?;
@@ -190,12 +190,15 @@ fn vote_reply(reply: openraft::raft::VoteResponse<Types>) -> Response<proto::Vot
 #[tonic::async_trait]
 impl RaftService for Service {
     async fn append(&self, request: Request<proto::AppendRequest>) -> Reply<proto::AppendReply> {
-        let (from, mut message) = self.open(request, |message| message.header.take())?;
+        let (from, mut message) = self.authenticate(request, |message| message.header.take())?;
         let vote = self.read_vote(message.vote, from)?;
-        let _memory = match &message.upload {
+        // Large entries were uploaded beforehand. Their memory permit is held until the call
+        // returns.
+        let _memory_permit = match &message.upload {
             Some(upload) => {
-                let (uploaded, permit) =
-                    self.uploaded::<proto::AppendRequest>(from, upload).await?;
+                let (uploaded, permit) = self
+                    .decode_upload::<proto::AppendRequest>(from, upload)
+                    .await?;
                 message.entries = uploaded.entries;
                 permit
             }
@@ -259,8 +262,8 @@ impl RaftService for Service {
         &self,
         request: Request<proto::SnapshotRequest>,
     ) -> Reply<proto::SnapshotReply> {
-        let (from, head) = self.open(request, |message| message.header.take())?;
-        let vote = self.read_vote(head.vote, from)?;
+        let (from, message) = self.authenticate(request, |message| message.header.take())?;
+        let vote = self.read_vote(message.vote, from)?;
         if !vote.committed {
             return Err(Status::permission_denied(
                 "only the leader may send a snapshot",
@@ -269,6 +272,7 @@ impl RaftService for Service {
 
         // openraft checks the vote too, but only once the whole snapshot is on the disk.
         let current = self.raft().metrics().borrow_watched().vote;
+        // Votes are only partially ordered, so the negation is not the same as `<`.
         let is_current = vote >= current;
         if !is_current {
             return Ok(Response::new(proto::SnapshotReply {
@@ -277,9 +281,11 @@ impl RaftService for Service {
             }));
         }
 
-        let membership = head.membership.ok_or_else(|| missing("membership"))?;
+        let membership = message
+            .membership
+            .ok_or_else(|| missing_field("membership"))?;
         let meta = SnapshotMeta {
-            last_log_id: head.last.map(wire::read_log_id),
+            last_log_id: message.last.map(wire::read_log_id),
             last_membership: wire::read_stored_membership(membership).map_err(convert_error)?,
         };
         let applied = self.raft().metrics().borrow_watched().last_applied;
@@ -287,14 +293,14 @@ impl RaftService for Service {
         message_validation::check_log_id(meta.last_membership.log_id().as_ref(), &vote)?;
 
         let inner = &self.consensus.inner;
-        let upload = head.upload.ok_or_else(|| missing("upload"))?;
+        let upload = message.upload.ok_or_else(|| missing_field("upload"))?;
         let received = self
             .incoming
             .receive(&inner.inbox, &inner.snapshots, from, &upload)
             .await?;
         let snapshot = match received {
-            Received::Whole(snapshot) => snapshot,
-            Received::Partly(bytes) => {
+            Received::Complete(snapshot) => snapshot,
+            Received::Partial(bytes) => {
                 return Ok(Response::new(proto::SnapshotReply {
                     vote: None,
                     received: Some(bytes),
@@ -317,8 +323,11 @@ impl RaftService for Service {
         &self,
         request: Request<proto::BeginUploadRequest>,
     ) -> Reply<proto::BeginUploadReply> {
-        let (from, message) = self.open(request, |message| message.header.take())?;
-        let upload = message.upload.as_ref().ok_or_else(|| missing("upload"))?;
+        let (from, message) = self.authenticate(request, |message| message.header.take())?;
+        let upload = message
+            .upload
+            .as_ref()
+            .ok_or_else(|| missing_field("upload"))?;
         let received = self
             .consensus
             .inner
@@ -328,9 +337,10 @@ impl RaftService for Service {
     }
 
     async fn send_part(&self, request: Request<proto::PartRequest>) -> Reply<proto::PartReply> {
-        let (from, part) = self.open(request, |message| message.header.take())?;
+        let (from, part) = self.authenticate(request, |message| message.header.take())?;
         // An upload with the term 0 does not depend on its sender being the leader.
-        if (1..self.current_term()).contains(&part.term) {
+        let is_from_old_leader = (1..self.current_term()).contains(&part.term);
+        if is_from_old_leader {
             return Err(Status::aborted("the sender is no longer the leader"));
         }
         self.consensus
@@ -345,7 +355,7 @@ impl RaftService for Service {
         &self,
         request: Request<proto::TransferLeaderRequest>,
     ) -> Reply<proto::TransferLeaderReply> {
-        let (from, message) = self.open(request, |message| message.header.take())?;
+        let (from, message) = self.authenticate(request, |message| message.header.take())?;
         let vote = self.read_vote(message.from, from)?;
         let last = message.last.map(wire::read_log_id);
         message_validation::check_log_id(last.as_ref(), &vote)?;
@@ -367,8 +377,8 @@ impl RaftService for Service {
     async fn probe(&self, request: Request<proto::ProbeRequest>) -> Reply<proto::ProbeReply> {
         let connection = request.extensions().get::<PeerConnection>();
         let caller = connection.and_then(|connection| connection.certificate.clone());
-        let (_, message) = self.open(request, |message| message.header.take())?;
-        let caller = caller.ok_or_else(|| missing("certificate"))?;
+        let (_, message) = self.authenticate(request, |message| message.header.take())?;
+        let caller = caller.ok_or_else(|| missing_field("certificate"))?;
         self.consensus
             .answer_probe(&caller, message)
             .await

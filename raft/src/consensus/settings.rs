@@ -19,8 +19,8 @@ pub struct Settings {
     pub election_max: Duration,
     /// The number of log entries after which a new snapshot is made and the log is purged.
     pub snapshot_after_entries: u64,
-    /// The size of new log entries after which a snapshot is made too. If half the size of the last
-    /// snapshot is more, that counts.
+    /// The size of new log entries that also triggers a snapshot. The threshold is at least half
+    /// the size of the last snapshot.
     pub snapshot_after_bytes: u64,
     /// The number of entries before the snapshot that remain in the log, for followers that are a
     /// little behind.

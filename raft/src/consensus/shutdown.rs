@@ -96,7 +96,7 @@ impl Consensus {
     /// Returns once no other member is running. Fails once the quorum is lost for too long.
     async fn until_announcing_is_useless(&self) -> Result<(), Error> {
         let me = self.identity().node_id;
-        let began = Instant::now();
+        let started_at = Instant::now();
         loop {
             let cluster = self.cluster().borrow().clone();
             let has_running_peer = cluster
@@ -108,7 +108,9 @@ impl Consensus {
             }
 
             let status = self.status();
-            let silence = status.quorum_contact.unwrap_or_else(|| began.elapsed());
+            let silence = status
+                .quorum_contact
+                .unwrap_or_else(|| started_at.elapsed());
             if !status.quorum && silence > WITHOUT_QUORUM_MAX {
                 return Err(Error::NoQuorum);
             }

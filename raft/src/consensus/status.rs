@@ -92,10 +92,10 @@ impl Status {
                 .get(&id)
                 .map_or("", |node| node.voting.zone.as_str())
         };
-        let survives =
+        let survives_zone_loss =
             |lost: NodeId| self.has_majority(|id| is_reached(id) && zone(id) != zone(lost));
         let has_zones = cluster.nodes.keys().any(|id| !zone(*id).is_empty());
-        has_zones.then(|| self.quorum && self.voters.iter().copied().all(survives))
+        has_zones.then(|| self.quorum && self.voters.iter().copied().all(survives_zone_loss))
     }
 }
 
@@ -117,7 +117,8 @@ impl Consensus {
         let has_lease = is_only_voter || since_quorum_ack.is_some_and(is_recent);
 
         let mut leader = metrics.current_leader.map(NodeId);
-        // A leader whose disk hangs can't record its successor.
+        // A leader whose disk hangs can't store a new vote, so its metrics would still name it as
+        // the leader.
         if leader == Some(me) && !has_lease && self.inner.health.is_stalled() {
             leader = None;
         }

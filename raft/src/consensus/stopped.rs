@@ -16,32 +16,32 @@ const CALL_INTERVAL: Duration = Duration::from_secs(10);
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// When each member last probed this node.
-pub(super) type Callers = watch::Sender<BTreeMap<NodeId, Instant>>;
+pub(super) type ProbeTimes = watch::Sender<BTreeMap<NodeId, Instant>>;
 
 /// Records the probe of a member. If it is listed as stopped, its replication resumes.
-pub(super) fn record_call(callers: &Callers, from: NodeId, is_stopped: bool) {
-    callers.send_if_modified(|callers| {
-        callers.retain(|_, probed_at| probed_at.elapsed() < SILENT_AFTER);
-        callers.insert(from, Instant::now());
+pub(super) fn record_call(probe_times: &ProbeTimes, from: NodeId, is_stopped: bool) {
+    probe_times.send_if_modified(|probe_times| {
+        probe_times.retain(|_, probed_at| probed_at.elapsed() < SILENT_AFTER);
+        probe_times.insert(from, Instant::now());
         is_stopped
     });
 }
 
 /// Holds back the messages to one member while it is stopped.
-pub(super) struct Pause {
+pub(super) struct ReplicationGate {
     cluster: watch::Receiver<Arc<Cluster>>,
-    callers: watch::Receiver<BTreeMap<NodeId, Instant>>,
+    probe_times: watch::Receiver<BTreeMap<NodeId, Instant>>,
     /// When the member last answered, or else when the replication began.
     answered_at: Instant,
     /// When the last message to the member was let through.
     called_at: Instant,
 }
 
-impl Pause {
-    pub(super) fn new(cluster: watch::Receiver<Arc<Cluster>>, callers: &Callers) -> Self {
+impl ReplicationGate {
+    pub(super) fn new(cluster: watch::Receiver<Arc<Cluster>>, probe_times: &ProbeTimes) -> Self {
         Self {
             cluster,
-            callers: callers.subscribe(),
+            probe_times: probe_times.subscribe(),
             answered_at: Instant::now(),
             called_at: Instant::now(),
         }
@@ -55,13 +55,14 @@ impl Pause {
     /// Waits until the member may be called. Fails if it stays stopped.
     pub(super) async fn wait(&mut self, node: NodeId) -> Result<(), &'static str> {
         let is_stopped = self.cluster.borrow().is_stopped(node);
-        // A new leader may have had no vote, so nobody has probed it yet.
+        // A member that still answers is not paused, even without probes: members only probe
+        // voters, and a new leader may just have become one.
         if is_stopped
             && self.answered_at.elapsed() >= SILENT_AFTER
             && self.called_at.elapsed() < CALL_INTERVAL
         {
-            let probed = self.callers.wait_for(|callers| {
-                callers
+            let probed = self.probe_times.wait_for(|probe_times| {
+                probe_times
                     .get(&node)
                     .is_some_and(|probed_at| probed_at.elapsed() < SILENT_AFTER)
             });
@@ -93,8 +94,8 @@ mod tests {
             ..Cluster::default()
         };
         let cluster = watch::Sender::new(Arc::new(cluster));
-        let callers = Callers::default();
-        let mut pause = Pause::new(cluster.subscribe(), &callers);
+        let probe_times = ProbeTimes::default();
+        let mut pause = ReplicationGate::new(cluster.subscribe(), &probe_times);
         tokio::time::advance(SILENT_AFTER).await;
         assert!(pause.wait(id).await.is_ok());
         assert!(pause.wait(id).await.is_err());

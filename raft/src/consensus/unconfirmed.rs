@@ -1,5 +1,8 @@
-//! The open change on the leader: which edits it allows, the verdict of its guard, and its revert
-//! if nobody confirms it in time.
+//! Handles the *open change* on the leader: a revision that is applied, but not confirmed yet.
+//!
+//! A person confirms it, or its *guard* does, which watches the traffic and gives a verdict. This
+//! module decides which edits are allowed in the meantime, commits the verdict, and reverts a
+//! change that nobody confirms in time.
 
 use std::{cell::LazyCell, ops::Deref, time::Duration};
 
@@ -55,7 +58,8 @@ pub(crate) fn check_edit(
         is_urgent && survives_revert(op, *revision, config, &before)
     };
 
-    // While a revert is on one node first, the other nodes would serve the reverted change.
+    // A revert must not be guarded: it would reach one node first, while the others keep serving
+    // the change.
     let is_plain_revert = edit.reverts_unconfirmed == Some(*revision) && edit.guard.is_none();
     if is_plain_revert || (!edit.is_tentative() && edit.ops.iter().all(is_allowed)) {
         return Ok(());
@@ -97,7 +101,7 @@ fn survives_revert(
             name,
             doc,
         } => {
-            let Ok(new) = serde_json::from_slice::<Consumer>(doc) else {
+            let Ok(consumer) = serde_json::from_slice::<Consumer>(doc) else {
                 return false;
             };
             // The revert restores the old names and aliases, and deletes the new groups.
@@ -106,8 +110,8 @@ fn survives_revert(
                 config.groups.contains_key(group) && !before.groups.contains_key(group)
             };
             was_free(name.as_str())
-                && new.aliases.iter().all(|alias| was_free(alias))
-                && !new.groups.iter().any(is_new)
+                && consumer.aliases.iter().all(|alias| was_free(alias))
+                && !consumer.groups.iter().any(is_new)
         }
         Op::Put {
             kind: Kind::Key,

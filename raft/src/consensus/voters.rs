@@ -27,14 +27,14 @@ pub(super) enum Fitness {
 struct Candidate<'a> {
     id: NodeId,
     zone: &'a str,
-    votes: bool,
+    is_voter: bool,
     fitness: Fitness,
 }
 
 impl Candidate<'_> {
     /// Lower ranks are chosen first. Within a rank, zones decide.
     fn rank(&self) -> Fitness {
-        if self.votes && self.fitness != Fitness::Lost {
+        if self.is_voter && self.fitness != Fitness::Lost {
             Fitness::Stable
         } else {
             self.fitness
@@ -60,17 +60,18 @@ pub(super) fn choose(
         .map(|(id, node)| Candidate {
             id: *id,
             zone: &node.voting.zone,
-            votes: voters.contains(id),
+            is_voter: voters.contains(id),
             fitness: if node.presence == Presence::Running {
                 fitness(*id)
             } else {
                 Fitness::Lost
             },
         })
-        .filter(|candidate| candidate.votes || candidate.fitness <= Fitness::Current)
+        .filter(|candidate| candidate.is_voter || candidate.fitness <= Fitness::Current)
         .collect();
 
     let size = voter_count(&candidates, voters.len(), cluster.voters_max());
+    // The best voters without a limit per zone.
     let fittest = pick(&candidates, leader, size, size);
     if fittest.is_empty() || fittest == *voters {
         return voters.clone();
@@ -94,7 +95,8 @@ fn spread_over_zones(
 
     let mut best = None;
     for size in (3..=size_max).step_by(2) {
-        let set = pick(candidates, leader, size, size / 2);
+        let minority = size / 2;
+        let set = pick(candidates, leader, size, minority);
         // Of two equally tolerant sets, the larger one wins.
         if set.len() == size
             && let Some(tolerated) = tolerated_failures(candidates, &set)
@@ -133,10 +135,11 @@ fn pick(
             .iter()
             .filter(|candidate| !chosen.contains(&candidate.id) && in_zone(candidate) < per_zone)
             .min_by_key(|candidate| {
+                // `false` sorts first, so ties go to current voters, and then to the leader.
                 (
                     candidate.rank(),
                     in_zone(candidate),
-                    !candidate.votes,
+                    !candidate.is_voter,
                     Some(candidate.id) != leader,
                     candidate.fitness,
                     candidate.id,
@@ -169,26 +172,31 @@ pub(super) fn stand_in_for(
         .find(|id| zone(id) == zone(&leader))
 }
 
-/// Returns the number of voters that tolerates most further failures, and the larger of two equal
-/// ones. It is odd, because a fourth or sixth voter tolerates no more. Failures never bring it
-/// below three, so that a change is always stored on two machines.
+/// Returns the number of voters that tolerates the most further failures; on a tie, the larger one.
+/// Above three it is odd, because a fourth or sixth voter adds no tolerance. Failures never bring
+/// it below three, so that a change is always stored on two machines.
 fn voter_count(candidates: &[Candidate<'_>], voters: usize, voters_max: usize) -> usize {
-    let ranked = |rank| {
+    let count_with_rank = |rank| {
         candidates
             .iter()
             .filter(|candidate| candidate.rank() == rank)
             .count()
     };
-    let healthy = candidates.len() - ranked(Fitness::Lost);
-    let proven = candidates.len() - ranked(Fitness::Current);
+    let healthy = candidates.len() - count_with_rank(Fitness::Lost);
+    // Candidates that have only just caught up are no reason to add voters.
+    let proven = candidates.len() - count_with_rank(Fitness::Current);
 
     // Two voters tolerate no failure, so even a flapping third voter is better than none.
-    let at_once = if voters == 2 { 3 } else { voters };
-    let possible = candidates.len().min(at_once.max(proven)).min(voters_max);
+    let count_without_waiting = if voters == 2 { 3 } else { voters };
+    let possible = candidates
+        .len()
+        .min(count_without_waiting.max(proven))
+        .min(voters_max);
     if possible <= 3 {
         return possible;
     }
 
+    // Keep at most one lost voter.
     let useful = possible.min(healthy + 1).max(3);
     if useful.is_multiple_of(2) {
         useful - 1

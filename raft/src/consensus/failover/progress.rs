@@ -40,23 +40,23 @@ pub(super) async fn watch(consensus: &Consensus) {
     let mut streak: Option<FailureStreak> = None;
     loop {
         sleep(consensus.inner.settings.election_min).await;
-        let began = Instant::now();
+        let started_at = Instant::now();
         let Some(contact) = followed_leader(consensus) else {
             continue;
         };
 
-        let is_working = check(consensus, &contact, &mut received).await;
+        let is_working = check_progress(consensus, &contact, &mut received).await;
         if is_working {
             streak = None;
         } else if streak.is_none_or(|streak| streak.vote != contact.vote) {
             streak = Some(FailureStreak {
                 vote: contact.vote,
-                since: began,
+                since: started_at,
             });
         }
 
-        let is_failing =
-            streak.is_some_and(|streak| streak.since.elapsed() >= patience(consensus, &contact));
+        let is_failing = streak
+            .is_some_and(|streak| streak.since.elapsed() >= grace_period(consensus, &contact));
         consensus.inner.contact.send_if_modified(|current| {
             if let Some(current) = current
                 && current.vote == contact.vote
@@ -83,16 +83,17 @@ fn followed_leader(consensus: &Consensus) -> Option<Contact> {
 
 /// True if the leader answers, has a quorum, and gets its entries through to this node. `received`
 /// is carried from one check to the next.
-async fn check(consensus: &Consensus, contact: &Contact, received: &mut Received) -> bool {
+async fn check_progress(consensus: &Consensus, contact: &Contact, received: &mut Received) -> bool {
     let Some(leader) = probe(consensus, contact).await else {
         return false;
     };
-    let Ok(own) = consensus.leader_state(contact.leader()).await else {
+    let Ok(local) = consensus.leader_state(contact.leader()).await else {
+        // The local Raft task has stopped, which is not the leader's fault.
         return true;
     };
 
     let current = Received {
-        last_entry: own.last.map(wire::read_log_id),
+        last_entry: local.last.map(wire::read_log_id),
         upload_bytes: consensus.inner.inbox.received(),
     };
     let has_advanced = current != *received;
@@ -104,7 +105,7 @@ async fn check(consensus: &Consensus, contact: &Contact, received: &mut Received
 
 /// How long the leader may fail the checks. A slow link or a slow disk of this node extends the
 /// time, because this node would be no better as the leader.
-fn patience(consensus: &Consensus, contact: &Contact) -> Duration {
+fn grace_period(consensus: &Consensus, contact: &Contact) -> Duration {
     let network = (consensus.distance_allowance() + contact.lateness) * 2;
     let disk = consensus.inner.health.worst_disk_delay() * DISK_OPERATIONS;
     consensus.inner.settings.election_min * 3 / 2 + network + disk

@@ -47,7 +47,7 @@ impl Backlog {
 
 /// How far a new process is from serving the changes that were committed before it started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Start {
+pub(super) enum StartupPhase {
     /// No leader has sent its commit index yet.
     #[default]
     Unknown,
@@ -70,7 +70,7 @@ pub(super) struct Position {
     pub(super) installed: Revision,
 }
 
-impl Start {
+impl StartupPhase {
     /// Takes all steps that `position` allows. Later changes don't move the goal, so a node also
     /// catches up while the config changes all the time.
     pub(super) fn advance(self, position: Position) -> Self {
@@ -124,17 +124,20 @@ mod tests {
             revision: Revision(revision),
             installed: Revision(installed),
         };
-        let start = Start::default().advance(at(None, 5, 1, 1));
-        assert_eq!(start, Start::Unknown);
+        let start = StartupPhase::default().advance(at(None, 5, 1, 1));
+        assert_eq!(start, StartupPhase::Unknown);
 
         let start = start
             .advance(at(Some(50), 5, 1, 1))
             .advance(at(Some(70), 55, 30, 20));
-        assert_eq!(start, Start::Installing(Revision(30)));
-        assert_eq!(start.advance(at(Some(90), 80, 60, 30)), Start::CaughtUp);
+        assert_eq!(start, StartupPhase::Installing(Revision(30)));
         assert_eq!(
-            Start::default().advance(at(Some(5), 5, 1, 1)),
-            Start::CaughtUp
+            start.advance(at(Some(90), 80, 60, 30)),
+            StartupPhase::CaughtUp
+        );
+        assert_eq!(
+            StartupPhase::default().advance(at(Some(5), 5, 1, 1)),
+            StartupPhase::CaughtUp
         );
     }
 }

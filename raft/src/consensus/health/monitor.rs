@@ -38,7 +38,7 @@ struct Monitor<'a> {
     /// Since when this node has been a leader with a slow or failed disk.
     slow_since: Option<Instant>,
     /// The last term in which this node has stepped down.
-    stepped_down: Option<u64>,
+    stepped_down_term: Option<u64>,
     rollbacks: Rollbacks,
 }
 
@@ -49,7 +49,7 @@ pub(crate) async fn run(consensus: Consensus) {
         position: Position::default(),
         fault: None,
         slow_since: None,
-        stepped_down: None,
+        stepped_down_term: None,
         rollbacks: Rollbacks::default(),
     };
     Box::pin(monitor.run()).await;
@@ -62,20 +62,20 @@ impl Monitor<'_> {
         let mut metrics = self.consensus.inner.raft.metrics();
         // One call to each member at a time. A silent member does not delay the others.
         let mut calls = FuturesUnordered::new();
-        let mut called = BTreeSet::new();
-        let mut nodes: Vec<NodeId> = Vec::new();
+        let mut in_flight = BTreeSet::new();
+        let mut nodes_to_call: Vec<NodeId> = Vec::new();
         loop {
-            for node in nodes {
-                if called.insert(node) {
+            for node in nodes_to_call {
+                if in_flight.insert(node) {
                     let lost = self.rollbacks.lost.get(&node).copied();
-                    calls.push(exchange(self.consensus, node, lost));
+                    calls.push(exchange_reports(self.consensus, node, lost));
                 }
             }
-            nodes = tokio::select! {
+            nodes_to_call = tokio::select! {
                 biased;
                 _ = ticks.tick() => self.check(),
                 Some((node, recovered)) = calls.next() => {
-                    called.remove(&node);
+                    in_flight.remove(&node);
                     if self.rollbacks.lost.get(&node).copied() == recovered {
                         self.rollbacks.lost.remove(&node);
                     }
@@ -97,7 +97,7 @@ impl Monitor<'_> {
         let Assessment {
             position,
             fault,
-            lags,
+            is_lagging,
             ..
         } = consensus.assess();
         let has_changed = self.record_fault(fault.as_ref());
@@ -107,8 +107,9 @@ impl Monitor<'_> {
         self.slow_since = is_slow.then(|| self.slow_since.unwrap_or_else(Instant::now));
 
         let before = std::mem::replace(&mut self.position, position);
+        // Stuck: work that was already pending at the previous check is still not done.
         let is_stuck = position.applied < before.committed || position.installed < before.revision;
-        let may_lag = lags || !status.quorum || is_stuck;
+        let may_lag = is_lagging || !status.quorum || is_stuck;
         let must_announce = fault.is_some() || has_changed;
         let needs_exchange = must_announce || is_slow || may_lag;
         if !needs_exchange || consensus.was_removed_itself() {
@@ -116,8 +117,9 @@ impl Monitor<'_> {
         }
 
         let mut members = status.voters;
-        // All members show a fault. Without a quorum, only followers may have the newer config.
-        if must_announce || (lags && !status.quorum) {
+        // Include the learners: every member displays faults, and without a quorum a learner may be
+        // the only reachable member with the newer config.
+        if must_announce || (is_lagging && !status.quorum) {
             let cluster = consensus.cluster().borrow().clone();
             let learners = status.learners.into_iter();
             members.extend(learners.filter(|id| !cluster.is_stopped(*id)));
@@ -171,13 +173,14 @@ impl Monitor<'_> {
         let status = consensus.status();
         let disk = consensus.inner.health.disk.state();
         let delay = if disk.failure.is_some() {
+            // A failed disk counts as slower than any other.
             Duration::MAX
         } else {
             disk.delay
         };
         if status.role != Role::Leader
             || delay < SLOW_AFTER
-            || self.stepped_down == Some(status.term)
+            || self.stepped_down_term == Some(status.term)
         {
             return;
         }
@@ -211,7 +214,7 @@ impl Monitor<'_> {
             return;
         };
 
-        self.stepped_down = Some(status.term);
+        self.stepped_down_term = Some(status.term);
         tracing::warn!(
             %to,
             operation = %disk.operation,
@@ -232,7 +235,7 @@ impl Monitor<'_> {
 
 /// Exchanges reports with a member, and tells it of the entry that it has `lost`. Returns the
 /// member, and that entry if the member has it again.
-async fn exchange(
+async fn exchange_reports(
     consensus: &Consensus,
     node: NodeId,
     lost: Option<LogId>,

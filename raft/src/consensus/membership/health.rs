@@ -17,20 +17,20 @@ const SILENT_AFTER: Duration = Duration::from_secs(2);
 /// The time without a response after which a voter is replaced.
 const LOST_AFTER: Duration = Duration::from_secs(5);
 /// A member that is at most this many entries behind counts as up to date.
-const LAG_MAX: u64 = 100;
+const LAG_ENTRIES_MAX: u64 = 100;
 
 /// Follows the members during one term of this leader.
 pub(super) struct Tracker {
     promote_after: Duration,
     term: u64,
-    members: BTreeMap<u64, Tracked>,
+    members: BTreeMap<u64, MemberProgress>,
 }
 
-struct Tracked {
+struct MemberProgress {
     /// When this leader first saw the member. Until its first answer, silence counts from then.
     since: Instant,
     /// Since when the member has been up to date without interruption.
-    current_since: Option<Instant>,
+    up_to_date_since: Option<Instant>,
 }
 
 impl Tracker {
@@ -53,16 +53,17 @@ impl Tracker {
             .retain(|id, _| membership.get_node(id).is_some());
 
         let now = Instant::now();
-        let last = metrics.last_log_index.unwrap_or_default();
+        let last_index = metrics.last_log_index.unwrap_or_default();
         for (id, _) in membership.nodes() {
             let has_log = *id == metrics.id
-                || matched_index(metrics, *id).is_some_and(|index| index + LAG_MAX >= last);
+                || matched_index(metrics, *id)
+                    .is_some_and(|index| index + LAG_ENTRIES_MAX >= last_index);
             let is_current = has_log && is_answering(metrics, *id);
-            let member = self.members.entry(*id).or_insert(Tracked {
+            let member = self.members.entry(*id).or_insert(MemberProgress {
                 since: now,
-                current_since: None,
+                up_to_date_since: None,
             });
-            member.current_since = is_current.then_some(member.current_since.unwrap_or(now));
+            member.up_to_date_since = is_current.then_some(member.up_to_date_since.unwrap_or(now));
         }
     }
 
@@ -70,7 +71,7 @@ impl Tracker {
         let Some(member) = self.members.get(&id) else {
             return Fitness::Late;
         };
-        match member.current_since {
+        match member.up_to_date_since {
             Some(since) if since.elapsed() >= self.promote_after => Fitness::Stable,
             Some(_) => Fitness::Current,
             None if silence(metrics, id).unwrap_or_else(|| member.since.elapsed()) < LOST_AFTER => {
@@ -130,6 +131,7 @@ pub(super) async fn answers_heartbeat(consensus: &Consensus, id: NodeId) -> bool
     let waiting = async {
         consensus.inner.raft.trigger().heartbeat().await.ok()?;
         wait_for(consensus, |metrics| {
+            // True once the last answer is newer than `start`.
             silence(metrics, id.0).is_some_and(|silence| silence <= start.elapsed())
         })
         .await

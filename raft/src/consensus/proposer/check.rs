@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The result of checking a batch of jobs.
-pub(super) struct Checked {
+pub(super) struct CheckedBatch {
     pub(super) admitted: Vec<(Job, Request)>,
     /// Jobs with an invalid edit. Each was checked against the config as changed by the jobs before
     /// it. Their callers get the error only after those jobs are committed, because until then the
@@ -35,7 +35,7 @@ pub(super) struct Checked {
 
 /// Why a job is not proposed.
 enum Rejection {
-    /// The job is invalid: see [`Checked::refused`].
+    /// The job is invalid: see [`CheckedBatch::refused`].
     Refused(Error),
     /// The job can't be checked in this batch. Its caller retries.
     Retry,
@@ -77,7 +77,7 @@ pub(super) fn check(
     state_machine: &StateMachine,
     levels: &Levels,
     admission: &dyn Admission,
-) -> Checked {
+) -> CheckedBatch {
     let State {
         config,
         made_by,
@@ -119,7 +119,7 @@ pub(super) fn check(
         }
     }
 
-    Checked {
+    CheckedBatch {
         admitted,
         refused,
         revision: projected.config.revision,
@@ -179,8 +179,8 @@ impl ProjectedState<'_> {
             return Err(Rejection::Retry);
         }
 
-        let (feature_level, after) = self.check_proposal(&job.proposal, levels)?;
-        self.check_role(&job.proposal, &after)?;
+        let (feature_level, config_after) = self.check_proposal(&job.proposal, levels)?;
+        self.check_role(&job.proposal, &config_after)?;
 
         let feature_level = feature_level.max(self.audit_level(&job.proposal, levels));
         if self.admits_node && feature_level.level > self.cluster.feature_level.level {
@@ -190,7 +190,7 @@ impl ProjectedState<'_> {
 
         let request = match &job.proposal {
             Proposal::Request(request) => self.admit_request(request)?,
-            Proposal::Edit(edit) => self.admit_edit(edit, after),
+            Proposal::Edit(edit) => self.admit_edit(edit, config_after),
         };
         if let Command::Cluster(ClusterChange::Admit { .. }) = request.command {
             self.admits_node = true;
@@ -218,12 +218,12 @@ impl ProjectedState<'_> {
     /// True if an admin token or login does not exist after the earlier jobs of the batch.
     fn is_token_deleted(&self, id: &str) -> bool {
         // An earlier job of the batch may have changed the `sso` of a login.
-        let is_login = self
+        let is_valid_login = self
             .cluster
             .logins
             .get(id)
             .is_some_and(|login| self.config.upholds(login));
-        let exists = is_login || self.cluster.admin_tokens.contains_key(id);
+        let exists = is_valid_login || self.cluster.admin_tokens.contains_key(id);
         !exists || self.deleted_tokens.iter().any(|deleted| deleted == id)
     }
 
@@ -239,6 +239,7 @@ impl ProjectedState<'_> {
             });
         }
 
+        // A node that has removed itself may retry that removal after a lost reply.
         let repeats_removal = removal_target(job).is_some_and(|node| !self.is_member(node));
         if let Some(caller) = job.conditions.caller
             && !self.is_member(caller)

@@ -259,9 +259,15 @@ impl Group {
             Addresses::default(),
         );
         let settings = self.settings.clone();
-        let consensus =
-            Consensus::start_over(storage, identity, dial, known, Arc::new(AdmitAll), settings)
-                .await?;
+        let consensus = Consensus::start_with_dial(
+            storage,
+            identity,
+            dial,
+            known,
+            Arc::new(AdmitAll),
+            settings,
+        )
+        .await?;
         tokio::spawn(
             consensus
                 .clone()

@@ -1,4 +1,6 @@
 //! Checks an edit of the config, and turns it into the request to propose.
+//!
+//! The *open change* is a revision that awaits its confirmation, and is reverted without one.
 
 use model::{Change, Code, Config, Kind, Op, Revision, cluster::ConfigFreeze};
 
@@ -22,7 +24,8 @@ impl ProjectedState<'_> {
             return Err(Error::Invalid(ownership_violations));
         }
 
-        // A certificate must not expire because admins have stopped their own changes.
+        // Renewals bypass a freeze and an open change, so that no certificate expires in the
+        // meantime.
         if !self.is_renewal(edit) {
             self.check_freeze(edit)?;
             self.check_unconfirmed(edit)?;
@@ -67,8 +70,8 @@ impl ProjectedState<'_> {
         })
     }
 
-    /// Continues with the config `after` from the check of an edit, and returns the request to
-    /// propose.
+    /// Advances the projected state to `after`, the result of [`Self::check_edit`]. Returns the
+    /// request to propose.
     pub(super) fn admit_edit(&mut self, edit: &Edit, after: Config) -> Request {
         let change = Change {
             base: self.config.revision,
