@@ -30,8 +30,17 @@ use crate::{
 const SNAPSHOT_DIRECTORY: &str = "/snapshots";
 const HIGH_WATER: &str = "/high-water";
 
-fn text(error: impl std::fmt::Display) -> String {
-    error.to_string()
+/// The reason why the input of a fuzz target was rejected.
+///
+/// Holds only the message, because the underlying error types are private or can't be compared.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct FuzzError(String);
+
+impl FuzzError {
+    fn new(reason: impl std::fmt::Display) -> Self {
+        Self(reason.to_string())
+    }
 }
 
 /// Reads the node id and the public key from the certificate of a client on the peer port.
@@ -43,9 +52,9 @@ pub fn peer_certificate(der: &[u8], cluster_id: &str) -> Option<PeerCertificate>
 /// Returns the payload of the record with this key.
 ///
 /// # Errors
-/// If it is damaged.
-pub fn open_record<'r>(key: &[u8], record: &'r [u8]) -> Result<&'r [u8], String> {
-    record::open(key, record).map_err(text)
+/// Fails if the record is damaged, or belongs to another key.
+pub fn open_record<'r>(key: &[u8], record: &'r [u8]) -> Result<&'r [u8], FuzzError> {
+    record::open(key, record).map_err(FuzzError::new)
 }
 
 /// Returns the record with this key and payload.
@@ -54,80 +63,85 @@ pub fn seal_record(key: &[u8], payload: &[u8]) -> Vec<u8> {
     record::seal(key, payload)
 }
 
-/// The number of message types in records, for [`message_again`].
+/// The number of message types in records, for [`reencode_message`].
 pub const MESSAGES: u8 = 6;
 
-/// Decodes a message of a record and encodes it again. `sort` selects the message type.
+/// Decodes a message of a record and encodes it again. `message_type` selects the message type.
 ///
 /// # Errors
-/// If it can't be read.
-pub fn message_again(sort: u8, bytes: &[u8]) -> Result<Vec<u8>, String> {
-    fn again<M: Message + Default>(bytes: &[u8]) -> Result<Vec<u8>, String> {
+/// Fails if the bytes are not a valid message of that type.
+pub fn reencode_message(message_type: u8, bytes: &[u8]) -> Result<Vec<u8>, FuzzError> {
+    fn reencode<M: Message + Default>(bytes: &[u8]) -> Result<Vec<u8>, FuzzError> {
         M::decode(bytes)
             .map(|message| message.encode_to_vec())
-            .map_err(text)
+            .map_err(FuzzError::new)
     }
 
-    match sort % MESSAGES {
-        0 => again::<VoteRecord>(bytes),
-        1 => again::<LogIdRecord>(bytes),
-        2 => again::<AppliedRecord>(bytes),
-        3 => again::<ObjectRecord>(bytes),
-        4 => again::<OutcomeRecord>(bytes),
-        _ => again::<Mark>(bytes),
+    match message_type % MESSAGES {
+        0 => reencode::<VoteRecord>(bytes),
+        1 => reencode::<LogIdRecord>(bytes),
+        2 => reencode::<AppliedRecord>(bytes),
+        3 => reencode::<ObjectRecord>(bytes),
+        4 => reencode::<OutcomeRecord>(bytes),
+        _ => reencode::<Mark>(bytes),
     }
 }
 
 /// Encodes a log entry in its stored format. The kinds are 0 blank, 1 request, 2 membership.
 ///
 /// # Errors
-/// If it is too large.
-pub fn log_entry(term: u64, index: u64, kind: u8, body: &[u8]) -> Result<Vec<u8>, String> {
+/// Fails if the entry is too large.
+pub fn encode_log_entry(
+    term: u64,
+    index: u64,
+    kind: u8,
+    body: &[u8],
+) -> Result<Vec<u8>, FuzzError> {
     let entry = EntryV1 {
         term,
         index,
         kind,
         body: body.to_vec(),
     };
-    entry.encode().map_err(text)
+    entry.encode().map_err(FuzzError::new)
 }
 
 /// Decodes a stored log entry and encodes it again.
 ///
 /// # Errors
-/// If it can't be read.
-pub fn log_entry_again(bytes: &[u8]) -> Result<Vec<u8>, String> {
+/// Fails if the bytes are not a valid entry.
+pub fn reencode_log_entry(bytes: &[u8]) -> Result<Vec<u8>, FuzzError> {
     EntryV1::decode(bytes)
         .and_then(log::open)
         .and_then(|entry| log::seal(&entry).encode())
-        .map_err(text)
+        .map_err(FuzzError::new)
 }
 
 /// Decodes a log entry from a Raft message and encodes it again.
 ///
 /// # Errors
-/// If it can't be read.
-pub fn wire_entry_again(message: proto::Entry) -> Result<proto::Entry, String> {
+/// Fails if the entry is invalid.
+pub fn reencode_wire_entry(message: proto::Entry) -> Result<proto::Entry, FuzzError> {
     wire::read_entry(message)
         .map(|entry| wire::entry(&entry))
-        .map_err(text)
+        .map_err(FuzzError::new)
 }
 
 /// Decodes a membership from a Raft message and encodes it again.
 ///
 /// # Errors
-/// If it can't be read.
-pub fn wire_membership_again(
+/// Fails if the membership is invalid.
+pub fn reencode_wire_membership(
     message: proto::StoredMembership,
-) -> Result<proto::StoredMembership, String> {
+) -> Result<proto::StoredMembership, FuzzError> {
     wire::read_stored_membership(message)
         .map(|stored| wire::stored_membership(&stored))
-        .map_err(text)
+        .map_err(FuzzError::new)
 }
 
 /// Decodes a vote from a Raft message and encodes it again.
 #[must_use]
-pub fn wire_vote_again(message: proto::Vote) -> proto::Vote {
+pub fn reencode_wire_vote(message: proto::Vote) -> proto::Vote {
     wire::vote(&wire::read_vote(message))
 }
 
@@ -162,21 +176,25 @@ impl Machine {
     /// Applies a stored log entry, and writes the changes to the store.
     ///
     /// # Errors
-    /// If it can't be read. Nothing is changed then.
-    pub fn apply(&mut self, entry: &[u8]) -> Result<(), String> {
-        let entry = EntryV1::decode(entry).and_then(log::open).map_err(text)?;
+    /// Fails if the entry can't be decoded. The state is then unchanged.
+    pub fn apply(&mut self, entry: &[u8]) -> Result<(), FuzzError> {
+        let entry = EntryV1::decode(entry)
+            .and_then(log::open)
+            .map_err(FuzzError::new)?;
         let mut steps = Vec::new();
         self.state.apply(&entry, &mut steps);
         steps.push(self.state.applied_step());
-        self.store.apply(steps).map_err(text)
+        self.store.apply(steps).map_err(FuzzError::new)
     }
 
     /// Adds one record to the state, but not to the store.
     ///
     /// # Errors
-    /// If it can't be read.
-    pub fn load(&mut self, space: u8, rest: &[u8], payload: &[u8]) -> Result<(), String> {
-        self.state.load(space, rest, payload).map_err(text)
+    /// Fails if the record can't be decoded.
+    pub fn load(&mut self, space: u8, rest: &[u8], payload: &[u8]) -> Result<(), FuzzError> {
+        self.state
+            .load(space, rest, payload)
+            .map_err(FuzzError::new)
     }
 
     /// Returns the applied record as a message, and all other records.
@@ -200,10 +218,10 @@ impl Machine {
     /// Restarts: returns a machine with the state that the store contains.
     ///
     /// # Errors
-    /// If the store is damaged.
-    pub fn restarted(self) -> Result<Self, String> {
+    /// Fails if the store is damaged.
+    pub fn restarted(self) -> Result<Self, FuzzError> {
         Ok(Self {
-            state: store::load(&self.store).map_err(text)?,
+            state: store::load(&self.store).map_err(FuzzError::new)?,
             store: self.store,
         })
     }
@@ -211,25 +229,29 @@ impl Machine {
     /// Returns a snapshot of the state.
     ///
     /// # Errors
-    /// If it can't be written.
-    pub fn snapshot(&self) -> Result<Vec<u8>, String> {
+    /// Fails if the snapshot can't be written.
+    pub fn snapshot(&self) -> Result<Vec<u8>, FuzzError> {
         let files = Arc::new(MemoryFiles::default());
-        let snapshots = Snapshots::open(files.clone(), SNAPSHOT_DIRECTORY.into()).map_err(text)?;
-        let file = snapshots.write(&self.state).map_err(text)?;
+        let snapshots =
+            Snapshots::open(files.clone(), SNAPSHOT_DIRECTORY.into()).map_err(FuzzError::new)?;
+        let file = snapshots.write(&self.state).map_err(FuzzError::new)?;
         Ok(files.bytes(file.path()))
     }
 
     /// Returns a machine with the state of a snapshot and an empty store.
     ///
     /// # Errors
-    /// If it is damaged.
-    pub fn of_snapshot(snapshot: &[u8]) -> Result<Self, String> {
+    /// Fails if the snapshot is damaged.
+    pub fn from_snapshot(snapshot: &[u8]) -> Result<Self, FuzzError> {
         let files = Arc::new(MemoryFiles::default());
         files.put(&Path::new(SNAPSHOT_DIRECTORY).join("current"), snapshot);
-        let snapshots = Snapshots::open(files, SNAPSHOT_DIRECTORY.into()).map_err(text)?;
-        let file = snapshots.current().ok_or("there is no snapshot")?;
+        let snapshots =
+            Snapshots::open(files, SNAPSHOT_DIRECTORY.into()).map_err(FuzzError::new)?;
+        let file = snapshots
+            .current()
+            .ok_or_else(|| FuzzError::new("there is no snapshot"))?;
 
-        let read = file.read().map_err(text);
+        let read = file.read().map_err(FuzzError::new);
         // Snapshots are verified before they are read, so `check` must accept every readable one.
         assert!(
             read.is_err() || file.check().is_ok(),
@@ -246,18 +268,18 @@ impl Machine {
 /// Returns the new bytes of the file.
 ///
 /// # Errors
-/// If it is damaged.
-pub fn raise_high_water(bytes: &[u8]) -> Result<Vec<u8>, String> {
+/// Fails if the file is damaged, or if its mark can't be raised any further.
+pub fn raise_high_water(bytes: &[u8]) -> Result<Vec<u8>, FuzzError> {
     let files = MemoryFiles::default();
     let path = Path::new(HIGH_WATER);
     files.put(path, bytes);
-    let mut file = HighWater::open(&files, path, false).map_err(text)?;
+    let mut file = HighWater::open(&files, path, false).map_err(FuzzError::new)?;
 
     let before = file.mark().clone();
     let term = before.vote.as_ref().map_or(0, |vote| vote.term);
     // Real nodes never reach these numbers.
     if before.sequence == u64::MAX || term == u64::MAX {
-        return Err("no higher number exists".into());
+        return Err(FuzzError::new("no higher number exists"));
     }
 
     let vote = Some(VoteRecord {
@@ -268,9 +290,9 @@ pub fn raise_high_water(bytes: &[u8]) -> Result<Vec<u8>, String> {
         vote,
         ..before.clone()
     };
-    file.write(raised.clone()).map_err(text)?;
+    file.write(raised.clone()).map_err(FuzzError::new)?;
 
-    let reopened = HighWater::open(&files, path, false).map_err(text)?;
+    let reopened = HighWater::open(&files, path, false).map_err(FuzzError::new)?;
     let expected = Mark {
         sequence: before.sequence + 1,
         ..raised

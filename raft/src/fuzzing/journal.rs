@@ -8,13 +8,13 @@ use ::journal::{
 };
 use prost::Message;
 
-use super::text;
+use super::FuzzError;
 use crate::{
     state::record::{EntryV1, LogIdRecord, VoteRecord},
     storage::journal::{Journal, Record},
 };
 
-const FOLDER: &str = "/log";
+const LOG_DIRECTORY: &str = "/log";
 
 /// Identifies an entry of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,23 +73,37 @@ impl From<&Step> for Record {
     }
 }
 
-/// Encodes the frame of a record for byte `at` of a segment.
-///
-/// # Errors
-/// If it is too large.
-pub fn frame(segment: u64, at: u64, step: &Step) -> Result<Vec<u8>, String> {
-    let payload = Record::from(step).encode().map_err(text)?;
-    fuzzing::frame(segment, at, &payload).ok_or_else(|| "the record is too large".into())
+/// The link in a segment's header to the segment before it.
+#[derive(Debug, Clone, Copy)]
+pub struct PreviousSegment {
+    /// The number of the previous segment.
+    pub number: u64,
+    /// The offset at which the last record of the previous segment ends.
+    pub end_offset: u64,
 }
 
-/// Encodes the frame of a segment's header, with the number of the previous segment and the byte at
-/// which that ends.
+/// Encodes the frame of a record, to be stored at `offset` in a segment.
 ///
 /// # Errors
-/// If it is too large.
-pub fn head(segment: u64, at: u64, previous: Option<(u64, u64)>) -> Result<Vec<u8>, String> {
-    fuzzing::frame(segment, at, &fuzzing::head(previous))
-        .ok_or_else(|| "the header is too large".into())
+/// Fails if the record is too large.
+pub fn encode_record_frame(segment: u64, offset: u64, step: &Step) -> Result<Vec<u8>, FuzzError> {
+    let payload = Record::from(step).encode().map_err(FuzzError::new)?;
+    fuzzing::frame(segment, offset, &payload)
+        .ok_or_else(|| FuzzError::new("the record is too large"))
+}
+
+/// Encodes the frame of a segment's header, to be stored at `offset` in that segment.
+///
+/// # Errors
+/// Fails if the header is too large.
+pub fn encode_header_frame(
+    segment: u64,
+    offset: u64,
+    previous: Option<PreviousSegment>,
+) -> Result<Vec<u8>, FuzzError> {
+    let previous = previous.map(|previous| (previous.number, previous.end_offset));
+    fuzzing::frame(segment, offset, &fuzzing::head(previous))
+        .ok_or_else(|| FuzzError::new("the header is too large"))
 }
 
 /// The segments of a journal.
@@ -102,52 +116,57 @@ impl Segments {
     /// Creates a segment with these bytes.
     pub fn put(&self, number: u64, bytes: &[u8]) {
         self.files
-            .put(&fuzzing::path(Path::new(FOLDER), number), bytes);
+            .put(&fuzzing::path(Path::new(LOG_DIRECTORY), number), bytes);
     }
 
     /// The numbers and bytes of all segments.
     #[must_use]
     pub fn all(&self) -> Vec<(u64, Vec<u8>)> {
-        let paths = self.files.list(Path::new(FOLDER)).unwrap_or_default();
+        let paths = self
+            .files
+            .list(Path::new(LOG_DIRECTORY))
+            .unwrap_or_default();
         let segment =
             |path: &std::path::PathBuf| Some((fuzzing::number(path)?, self.files.bytes(path)));
         paths.iter().filter_map(segment).collect()
     }
 
-    fn open(&self, segment_bytes: u64) -> Result<Journal, String> {
-        Journal::open(self.files.clone(), FOLDER.into(), segment_bytes).map_err(text)
+    fn open(&self, segment_bytes: u64) -> Result<Journal, FuzzError> {
+        Journal::open(self.files.clone(), LOG_DIRECTORY.into(), segment_bytes)
+            .map_err(FuzzError::new)
     }
 
     /// Reads the journal.
     ///
     /// # Errors
-    /// If a segment is damaged. The segments are not changed.
-    pub fn read(&self) -> Result<Contents, String> {
-        contents(&self.open(u64::MAX)?)
+    /// Fails if a segment is damaged. The segments are not changed.
+    pub fn read(&self) -> Result<Contents, FuzzError> {
+        // Nothing is written, so the size limit of segments does not matter.
+        read_contents(&self.open(u64::MAX)?)
     }
 
     /// Opens the journal and writes these records. A new segment begins after `segment_bytes`
     /// bytes.
     ///
     /// # Errors
-    /// If a segment is damaged, or a record is not possible after the previous ones.
-    pub fn write(&self, segment_bytes: u64, steps: &[Step]) -> Result<(), String> {
+    /// Fails if a segment is damaged, or if a record is not valid after the previous ones.
+    pub fn write(&self, segment_bytes: u64, steps: &[Step]) -> Result<(), FuzzError> {
         let journal = self.open(segment_bytes)?;
-        journal.begin().map_err(text)?;
+        journal.begin().map_err(FuzzError::new)?;
         for step in steps {
-            journal.write(&[step.into()]).map_err(text)?;
-            journal.barrier().map_err(text)?;
+            journal.write(&[step.into()]).map_err(FuzzError::new)?;
+            journal.barrier().map_err(FuzzError::new)?;
             if matches!(step, Step::Purged(_)) {
-                journal.remove_purged_segments().map_err(text)?;
+                journal.remove_purged_segments().map_err(FuzzError::new)?;
             }
         }
         Ok(())
     }
 }
 
-fn contents(journal: &Journal) -> Result<Contents, String> {
+fn read_contents(journal: &Journal) -> Result<Contents, FuzzError> {
     let mut entries = Vec::new();
-    let take = |entry: EntryV1| {
+    let collect_entry = |entry: EntryV1| {
         let id = LogId {
             term: entry.term,
             index: entry.index,
@@ -155,7 +174,9 @@ fn contents(journal: &Journal) -> Result<Contents, String> {
         entries.push((id, entry.body));
         Ok(())
     };
-    journal.read(0, u64::MAX, take).map_err(text)?;
+    journal
+        .read(0, u64::MAX, collect_entry)
+        .map_err(FuzzError::new)?;
     let vote = journal.vote().map(|vote| vote.encode_to_vec());
     let purged = journal.purged().map(|purged| LogId {
         term: purged.term,

@@ -21,10 +21,10 @@ impl Store for MemoryStore {
     fn scan(&self, from: &[u8], to: &[u8]) -> Box<dyn Iterator<Item = Pair> + '_> {
         let pairs = self.0.lock();
         let range = pairs.range(from.to_vec()..to.to_vec());
-        let found: Vec<Pair> = range
+        let matching: Vec<Pair> = range
             .map(|(key, value)| Ok((key.clone(), value.clone())))
             .collect();
-        Box::new(found.into_iter())
+        Box::new(matching.into_iter())
     }
 
     fn apply(&self, batch: Vec<Step>) -> Result<(), Error> {

@@ -1,7 +1,10 @@
 //! The segments of the log. The first byte selects how the rest is used: as segments, as frames
 //! with valid checksums, or as operations on a journal whose segments are damaged afterwards.
 
-use raft::fuzzing::journal::{self, Contents, LogId, Segments, Step};
+use raft::fuzzing::{
+    FuzzError,
+    journal::{self, Contents, LogId, PreviousSegment, Segments, Step},
+};
 
 use crate::Input;
 
@@ -23,7 +26,7 @@ pub(super) fn fuzz(data: &[u8]) {
 fn check_continuation(segments: &Segments) {
     let Ok(before) = segments.read() else { return };
     if let Err(error) = segments.write(SEGMENT_BYTES, &[]) {
-        assert!(error.contains("no number is left"), "{error}");
+        assert!(error.to_string().contains("no number is left"), "{error}");
         return;
     }
     assert_eq!(
@@ -88,18 +91,21 @@ fn check_frames(input: &mut Input<'_>) {
 }
 
 /// Returns the frame of a record or header for byte `at` of a segment.
-fn any_frame(input: &mut Input<'_>, number: u64, at: u64) -> Result<Vec<u8>, String> {
+fn any_frame(input: &mut Input<'_>, number: u64, at: u64) -> Result<Vec<u8>, FuzzError> {
     let id = |input: &mut Input<'_>| LogId {
         term: u64::from(input.byte()),
         index: u64::from(input.byte()),
     };
     let step = match input.byte() % 6 {
-        0 => return journal::head(number, at, None),
+        0 => return journal::encode_header_frame(number, at, None),
         1 => {
-            return journal::head(
+            return journal::encode_header_frame(
                 number,
                 at,
-                Some((input.byte().into(), input.short().into())),
+                Some(PreviousSegment {
+                    number: input.byte().into(),
+                    end_offset: input.short().into(),
+                }),
             );
         }
         2 => Step::Entry(id(input), input.part().to_vec()),
@@ -107,7 +113,7 @@ fn any_frame(input: &mut Input<'_>, number: u64, at: u64) -> Result<Vec<u8>, Str
         4 => Step::Truncated((input.byte() & 1 == 0).then(|| id(input))),
         _ => Step::Purged(id(input)),
     };
-    journal::frame(number, at, &step)
+    journal::encode_record_frame(number, at, &step)
 }
 
 /// Corrupts a journal at one offset. Either the corruption must be detected, or the journal must

@@ -110,8 +110,8 @@ fn entry(bytes: &[u8]) {
 }
 
 fn one_entry(message: wire::Entry) {
-    if let Ok(written) = fuzzing::wire_entry_again(message) {
-        assert_eq!(fuzzing::wire_entry_again(written.clone()), Ok(written));
+    if let Ok(written) = fuzzing::reencode_wire_entry(message) {
+        assert_eq!(fuzzing::reencode_wire_entry(written.clone()), Ok(written));
     }
 }
 
@@ -133,14 +133,17 @@ fn membership(bytes: &[u8]) {
     let Some(message) = round_trip::<wire::StoredMembership>(bytes) else {
         return;
     };
-    if let Ok(written) = fuzzing::wire_membership_again(message) {
-        assert_eq!(fuzzing::wire_membership_again(written.clone()), Ok(written));
+    if let Ok(written) = fuzzing::reencode_wire_membership(message) {
+        assert_eq!(
+            fuzzing::reencode_wire_membership(written.clone()),
+            Ok(written)
+        );
     }
 }
 
 fn vote(bytes: &[u8]) {
     if let Some(message) = round_trip::<wire::Vote>(bytes) {
-        assert_eq!(fuzzing::wire_vote_again(message), message);
+        assert_eq!(fuzzing::reencode_wire_vote(message), message);
     }
 }
 

@@ -68,17 +68,17 @@ fn record(input: &mut Input<'_>) {
 
 fn message(input: &mut Input<'_>) {
     let sort = input.byte();
-    if let Ok(written) = fuzzing::message_again(sort, input.0) {
+    if let Ok(written) = fuzzing::reencode_message(sort, input.0) {
         assert_eq!(
-            fuzzing::message_again(sort, &written).as_ref(),
+            fuzzing::reencode_message(sort, &written).as_ref(),
             Ok(&written)
         );
     }
 }
 
 fn entry(bytes: &[u8]) {
-    if let Ok(written) = fuzzing::log_entry_again(bytes) {
-        assert_eq!(fuzzing::log_entry_again(&written).as_ref(), Ok(&written));
+    if let Ok(written) = fuzzing::reencode_log_entry(bytes) {
+        assert_eq!(fuzzing::reencode_log_entry(&written).as_ref(), Ok(&written));
     }
 }
 
@@ -91,11 +91,11 @@ fn log(input: &mut Input<'_>) {
         }
         let kind = input.byte() % 3;
         let body = input.long_part();
-        let Ok(bytes) = fuzzing::log_entry(1, index, kind, body) else {
+        let Ok(bytes) = fuzzing::encode_log_entry(1, index, kind, body) else {
             continue;
         };
-        if let Ok(written) = fuzzing::log_entry_again(&bytes) {
-            assert_eq!(fuzzing::log_entry_again(&written).as_ref(), Ok(&written));
+        if let Ok(written) = fuzzing::reencode_log_entry(&bytes) {
+            assert_eq!(fuzzing::reencode_log_entry(&written).as_ref(), Ok(&written));
         }
         let _ = machine.apply(&bytes);
     }
@@ -133,7 +133,7 @@ fn state(input: &mut Input<'_>) {
 
 fn survives_a_snapshot(machine: &Machine) {
     let bytes = machine.snapshot().expect("any state has a snapshot");
-    let read = Machine::of_snapshot(&bytes).expect("a written snapshot can be read");
+    let read = Machine::from_snapshot(&bytes).expect("a written snapshot can be read");
     assert_eq!(
         read.records(),
         machine.records(),
@@ -147,7 +147,7 @@ fn survives_a_snapshot(machine: &Machine) {
 }
 
 fn snapshot(bytes: &[u8]) {
-    if let Ok(machine) = Machine::of_snapshot(bytes) {
+    if let Ok(machine) = Machine::from_snapshot(bytes) {
         survives_a_snapshot(&machine);
     }
 }
@@ -170,16 +170,16 @@ fn frames(input: &mut Input<'_>) {
         count += 1;
     }
     frame(&[&b"end"[..], &count.to_le_bytes()].concat(), count);
-    if let Ok(machine) = Machine::of_snapshot(&bytes) {
+    if let Ok(machine) = Machine::from_snapshot(&bytes) {
         survives_a_snapshot(&machine);
         let at = at % bytes.len();
         assert!(
-            Machine::of_snapshot(&bytes[..at]).is_err(),
+            Machine::from_snapshot(&bytes[..at]).is_err(),
             "truncation at byte {at} was not detected"
         );
         bytes[at] ^= flip.max(1);
         assert!(
-            Machine::of_snapshot(&bytes).is_err(),
+            Machine::from_snapshot(&bytes).is_err(),
             "damage at byte {at} was not detected"
         );
     }
