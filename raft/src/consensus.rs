@@ -393,7 +393,7 @@ impl Consensus {
     fn address_of(&self, node: NodeId) -> Result<String, Error> {
         self.address_in_state(node)
             .or_else(|| self.address_in_raft(node))
-            .or_else(|| self.inner.addresses.own(node))
+            .or_else(|| self.inner.addresses.self_reported(node))
             .ok_or_else(|| Error::Refused {
                 code: model::Code::NotFound,
                 reason: format!("node {node} is not a member of the cluster"),
@@ -479,7 +479,9 @@ impl Consensus {
             .map(|(id, node)| KnownMember {
                 node_id: id.0,
                 public_key: node.public_key.clone(),
-                address: addresses.own(*id).unwrap_or_else(|| node.address.clone()),
+                address: addresses
+                    .self_reported(*id)
+                    .unwrap_or_else(|| node.address.clone()),
             })
             .collect()
     }

@@ -1,5 +1,9 @@
 //! The replicated state in memory, which results from applying the log, and its records in the
 //! store.
+//!
+//! The first byte of a record's key is its *space*, which says what the record contains. Applying a
+//! log entry changes the state in memory, and yields the *steps* (puts and deletes) that make the
+//! same change in the store.
 
 mod cluster;
 mod encoding;
@@ -30,7 +34,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 pub(crate) use self::encoding::{object_record, stored_object};
 use self::{
-    cluster::{cluster_parts, has_long_id, lease_part, login_part, secrets},
+    cluster::{cluster_parts, has_overlong_id, lease_part, login_part, secrets},
     history::{Applied, History, HistoryKey, Past},
     outcomes::{Outcomes, StoredOutcome},
     record::{OutcomeRecord, Step},
@@ -41,6 +45,7 @@ use crate::{Error, error::BadRecord};
 /// The key of the record with the position of the state machine.
 pub(crate) const APPLIED: &[u8] = b"a";
 
+// The spaces.
 const OBJECT: u8 = b'o';
 const CLUSTER: u8 = b'k';
 const OUTCOME: u8 = b'i';
@@ -81,6 +86,7 @@ pub(crate) fn key(space: u8, rest: &[u8]) -> Vec<u8> {
     [&[space], rest].concat()
 }
 
+/// Returns the byte that stands for a kind in keys. These values are stored, and must not change.
 pub(crate) fn kind_byte(kind: Kind) -> u8 {
     match kind {
         Kind::Upstream => 1,
@@ -165,6 +171,8 @@ impl State {
         if let Some(key) = &request.idempotency_key
             && let Some(recorded) = self.outcome(key, fingerprint)
         {
+            // `Response::None` tells the proposer's caller that the key belongs to a different
+            // request.
             return recorded.unwrap_or(Response::None);
         }
 
@@ -231,7 +239,7 @@ impl State {
             }
             self.end_logins(&change.ops, steps);
 
-            let event = applied(request, &self.cluster);
+            let event = event_context(request, &self.cluster);
             let configs = (&before, &self.config);
             self.history
                 .add_change(&event, &change.ops, configs, touched);
@@ -285,7 +293,7 @@ impl State {
 
     /// Returns the refusal of a change that breaks a rule which [`Cluster`] can't check itself.
     fn find_refusal(&self, change: &ClusterChange, request: &Request) -> Option<ClusterOutcome> {
-        if has_long_id(change) {
+        if has_overlong_id(change) {
             return Some(ClusterOutcome::Refused {
                 code: Code::Invalid,
                 reason: "the id of a token, a wait or a drain is too long".to_owned(),
@@ -357,7 +365,7 @@ impl State {
         subjects.truncate(OBJECTS_MAX);
         subjects.shrink_to_fit();
 
-        let event = applied(request, &self.cluster);
+        let event = event_context(request, &self.cluster);
         self.history
             .add_event(&event, (subjects, total), None, touched);
     }
@@ -437,6 +445,7 @@ impl State {
             }
         }
 
+        // Logins and leases are not in `cluster_parts`, so they are compared one by one.
         for (id, login) in old_logins.changes(&self.cluster.logins) {
             steps.push(Step::set(key(CLUSTER, &login_part(id)), login.map(json)));
         }
@@ -457,7 +466,7 @@ impl State {
 }
 
 /// Extracts the request fields that its history event needs.
-fn applied<'a>(request: &'a Request, cluster: &Cluster) -> Applied<'a> {
+fn event_context<'a>(request: &'a Request, cluster: &Cluster) -> Applied<'a> {
     let level = cluster.feature_level.level;
     Applied {
         at_ms: request.at_ms,

@@ -266,7 +266,7 @@ fn list_vacated_addresses(
     answered: &[NodeId],
 ) {
     let addresses = &consensus.inner.addresses;
-    let has_moved = |id, listed: &str| addresses.own(id).is_some_and(|own| own != listed);
+    let has_moved = |id, listed: &str| addresses.self_reported(id).is_some_and(|own| own != listed);
     let vacated = cluster
         .nodes
         .iter()

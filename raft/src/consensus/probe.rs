@@ -75,7 +75,7 @@ impl Consensus {
         // Only after its first member probe does this node know whether it can believe the caller.
         // A request for the members can't wait for that: nodes that start together would deadlock.
         if detail != ProbeDetail::Members {
-            self.inner.directory.first_probe().await;
+            self.inner.directory.wait_for_first_probe().await;
             if !self.inner.directory.may_call_raft(caller) {
                 return Err(Status::permission_denied(format!(
                     "node {from} is not a member"
@@ -87,7 +87,9 @@ impl Consensus {
 
         let is_stopped = self.cluster().borrow().is_stopped(from);
         stopped::record_call(&self.inner.probe_times, from, is_stopped);
-        self.inner.addresses.set_own(from, &request.address);
+        self.inner
+            .addresses
+            .set_self_reported(from, &request.address);
         self.inner.levels.set(from, request.feature_level);
 
         let leader_state = if detail == ProbeDetail::LeaderState {

@@ -37,7 +37,7 @@ struct AddressBook {
 #[derive(Debug, Default)]
 struct ReportedAddresses {
     /// The address that the member itself reported.
-    own: Option<String>,
+    self_reported: Option<String>,
     /// The address that another member reported.
     relayed: Option<String>,
     /// When the listed addresses of other members were last tried for this one.
@@ -51,9 +51,9 @@ impl Addresses {
     }
 
     /// Stores the address that a member reports for itself.
-    pub(crate) fn set_own(&self, node: NodeId, address: &str) {
+    pub(crate) fn set_self_reported(&self, node: NodeId, address: &str) {
         if is_host_port(address) {
-            self.0.lock().heard.entry(node).or_default().own = Some(address.to_owned());
+            self.0.lock().heard.entry(node).or_default().self_reported = Some(address.to_owned());
         }
     }
 
@@ -75,13 +75,14 @@ impl Addresses {
     }
 
     /// The address that this member has announced for itself, if any.
-    pub(crate) fn own(&self, node: NodeId) -> Option<String> {
-        self.0.lock().heard.get(&node)?.own.clone()
+    pub(crate) fn self_reported(&self, node: NodeId) -> Option<String> {
+        self.0.lock().heard.get(&node)?.self_reported.clone()
     }
 
-    /// Returns the candidate addresses of a member, the most likely first. `replicated` is its
-    /// address in the replicated list.
-    pub(crate) fn candidates(&self, node: NodeId, replicated: &str) -> Vec<String> {
+    /// Returns the addresses for the next attempt to connect to a member, the most likely first.
+    /// `replicated` is its address in the replicated list. Once in each [`TRY_ALL_INTERVAL`], the
+    /// result also has the addresses of the other members.
+    pub(crate) fn next_candidates(&self, node: NodeId, replicated: &str) -> Vec<String> {
         let mut book = self.0.lock();
         let AddressBook {
             heard,
@@ -91,12 +92,12 @@ impl Addresses {
         let heard = heard.entry(node).or_default();
         let tries_all = heard
             .tried_all_at
-            .is_none_or(|at| at.elapsed() >= TRY_ALL_INTERVAL);
+            .is_none_or(|tried_at| tried_at.elapsed() >= TRY_ALL_INTERVAL);
         if tries_all {
             heard.tried_all_at = Some(Instant::now());
         }
 
-        let reported = heard.own.iter().chain(&heard.relayed);
+        let reported = heard.self_reported.iter().chain(&heard.relayed);
         let listed = if tries_all { listed.as_slice() } else { &[] };
         let mut addresses = vec![replicated.to_owned()];
         for address in reported.chain(&*suggested).chain(listed) {
@@ -124,14 +125,14 @@ mod tests {
     #[test]
     fn every_known_address_of_a_member_is_tried() {
         let addresses = Addresses::default();
-        assert_eq!(addresses.candidates(NodeId(2), "a:1"), ["a:1"]);
+        assert_eq!(addresses.next_candidates(NodeId(2), "a:1"), ["a:1"]);
         addresses.set_relayed(NodeId(2), "c:1");
-        addresses.set_own(NodeId(2), "b:1");
+        addresses.set_self_reported(NodeId(2), "b:1");
         assert_eq!(
-            addresses.candidates(NodeId(2), "a:1"),
+            addresses.next_candidates(NodeId(2), "a:1"),
             ["a:1", "b:1", "c:1"]
         );
-        assert_eq!(addresses.candidates(NodeId(2), "b:1"), ["b:1", "c:1"]);
+        assert_eq!(addresses.next_candidates(NodeId(2), "b:1"), ["b:1", "c:1"]);
 
         for bad in [
             "",
@@ -142,20 +143,20 @@ mod tests {
             "b:99999",
             &format!("{}:1", "b".repeat(400)),
         ] {
-            addresses.set_own(NodeId(2), bad);
+            addresses.set_self_reported(NodeId(2), bad);
         }
-        assert_eq!(addresses.own(NodeId(2)).as_deref(), Some("b:1"));
+        assert_eq!(addresses.self_reported(NodeId(2)).as_deref(), Some("b:1"));
 
         addresses.suggest(vec!["d:1".to_owned()]);
-        assert_eq!(addresses.candidates(NodeId(3), "a:1"), ["a:1", "d:1"]);
+        assert_eq!(addresses.next_candidates(NodeId(3), "a:1"), ["a:1", "d:1"]);
         addresses.suggest(Vec::new());
         addresses.retain(|node| node != NodeId(2));
-        assert_eq!(addresses.candidates(NodeId(2), "a:1"), ["a:1"]);
+        assert_eq!(addresses.next_candidates(NodeId(2), "a:1"), ["a:1"]);
 
         addresses.set_listed(vec!["a:1".to_owned(), "e:1".to_owned()]);
-        assert_eq!(addresses.candidates(NodeId(4), "a:1"), ["a:1", "e:1"]);
+        assert_eq!(addresses.next_candidates(NodeId(4), "a:1"), ["a:1", "e:1"]);
         assert_eq!(
-            addresses.candidates(NodeId(4), "a:1"),
+            addresses.next_candidates(NodeId(4), "a:1"),
             ["a:1"],
             "not with every call"
         );

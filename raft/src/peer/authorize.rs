@@ -19,7 +19,7 @@ use tower::{BoxError, Service, ServiceExt};
 
 use crate::peer::{
     authenticate::Authenticator,
-    budget::{Budgeted, Budgets, Reserved},
+    budget::{BudgetedBody, Budgets, Reservation},
     directory::{PeerCertificate, PeerConnection, PeerStatus},
     preauth_limit::PreauthLimit,
 };
@@ -119,8 +119,10 @@ where
                     }
                     request.extensions_mut().insert(peer);
 
-                    let reserved = Reserved::default();
+                    let reserved = Reservation::default();
                     let budget = budgets.budget_of(peer.0);
+                    // Runs for each frame of the body, because the caller may be removed during the
+                    // call.
                     let check = move || {
                         let peer_status = authenticator.directory.status(&caller.certificate);
                         match caller.may_call(peer_status) {
@@ -129,10 +131,13 @@ where
                             Err(status) => Err(refuse(status)),
                         }
                     };
-                    let request = request.map(|body| Budgeted::new(body, budget, reserved.clone()));
+                    let request =
+                        request.map(|body| BudgetedBody::new(body, budget, reserved.clone()));
                     let request =
                         request.map(|inner| tonic::body::Body::new(CheckedBody { inner, check }));
                     let answer = dispatch(routes, request).await;
+                    // The decoded message outlives the body, so its memory stays reserved until
+                    // here.
                     drop(reserved);
                     answer
                 }
@@ -165,6 +170,7 @@ async fn dispatch(
         })
 }
 
+/// Returns the gRPC service of a path: `phalanx.raft.Raft` for `/phalanx.raft.Raft/Probe`.
 fn service_name(path: &str) -> &str {
     path.trim_start_matches('/')
         .split('/')
@@ -234,7 +240,7 @@ async fn authorize(
         certificate.ok_or_else(|| Status::unauthenticated("only members may make this call"))?;
     // The handler of a probe does this wait itself, because a request for the members must skip it.
     if path != PROBE_PATH {
-        authenticator.directory.first_probe().await;
+        authenticator.directory.wait_for_first_probe().await;
     }
 
     let caller = Caller {

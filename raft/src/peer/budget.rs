@@ -29,13 +29,14 @@ const HEADER_BYTES: usize = 5;
 
 /// An upper bound for the memory that a message of this length takes, encoded and decoded. A field
 /// takes at least two bytes.
-fn cost(message_bytes: usize) -> usize {
+fn memory_cost(message_bytes: usize) -> usize {
     message_bytes + (message_bytes / 2).min(FIELDS_MAX) * FIELD_BYTES
 }
 
-/// The number of permits for a message of this length.
+/// The number of permits for a message of this length. The length is capped, because tonic refuses
+/// a longer message anyway.
 fn units(message_bytes: usize) -> u32 {
-    u32::try_from(cost(message_bytes.min(MESSAGE_BYTES_MAX)).div_ceil(UNIT_BYTES))
+    u32::try_from(memory_cost(message_bytes.min(MESSAGE_BYTES_MAX)).div_ceil(UNIT_BYTES))
         .unwrap_or(u32::MAX)
 }
 
@@ -52,8 +53,8 @@ impl Budgets {
             // members.
             budgets.retain(|_, budget| Arc::strong_count(budget) > 1);
         }
-        let new = || Arc::new(Semaphore::new(BUDGET_BYTES / UNIT_BYTES));
-        budgets.entry(member).or_insert_with(new).clone()
+        let new_budget = || Arc::new(Semaphore::new(BUDGET_BYTES / UNIT_BYTES));
+        budgets.entry(member).or_insert_with(new_budget).clone()
     }
 
     /// Reserves memory to decode a message that `member` has uploaded.
@@ -78,9 +79,9 @@ impl Budgets {
 /// The memory that a call has reserved for its current message. It is shared by the body and the
 /// call, and freed after both have ended.
 #[derive(Clone, Default)]
-pub(crate) struct Reserved(Arc<Mutex<Option<OwnedSemaphorePermit>>>);
+pub(crate) struct Reservation(Arc<Mutex<Option<OwnedSemaphorePermit>>>);
 
-impl Reserved {
+impl Reservation {
     fn set(&self, permit: Option<OwnedSemaphorePermit>) {
         *self.0.lock() = permit;
     }
@@ -96,36 +97,36 @@ enum Position {
 }
 
 /// A request's body that reserves memory in a budget for each message.
-pub(crate) struct Budgeted<B> {
+pub(crate) struct BudgetedBody<B> {
     inner: Pin<Box<B>>,
     budget: PollSemaphore,
-    reserved: Reserved,
+    reserved: Reservation,
     position: Position,
     /// Received bytes that are not passed on yet.
     pending: Bytes,
-    /// The number of bytes in `pending` that may be passed on.
-    passed: usize,
+    /// The number of bytes in `pending` that were already scanned for message headers.
+    scanned: usize,
 }
 
-impl<B> Budgeted<B> {
-    pub(crate) fn new(inner: B, budget: Arc<Semaphore>, reserved: Reserved) -> Self {
+impl<B> BudgetedBody<B> {
+    pub(crate) fn new(inner: B, budget: Arc<Semaphore>, reserved: Reservation) -> Self {
         Self {
             inner: Box::pin(inner),
             budget: PollSemaphore::new(budget),
             reserved,
             position: Position::Header(Vec::new()),
             pending: Bytes::new(),
-            passed: 0,
+            scanned: 0,
         }
     }
 
     /// Scans the received bytes, and reserves memory for each message that begins in them.
     fn poll_reserve(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        while self.passed < self.pending.len() {
+        while self.scanned < self.pending.len() {
             match &mut self.position {
                 Position::Message(left) => {
-                    let taken = (self.pending.len() - self.passed).min(*left);
-                    self.passed += taken;
+                    let taken = (self.pending.len() - self.scanned).min(*left);
+                    self.scanned += taken;
                     *left -= taken;
                     if *left == 0 {
                         self.position = Position::Header(Vec::new());
@@ -133,8 +134,8 @@ impl<B> Budgeted<B> {
                 }
                 Position::Header(header) => {
                     if header.len() < HEADER_BYTES {
-                        header.push(self.pending[self.passed]);
-                        self.passed += 1;
+                        header.push(self.pending[self.scanned]);
+                        self.scanned += 1;
                     }
                     let Ok([_flags, length @ ..]) = <[u8; HEADER_BYTES]>::try_from(&header[..])
                     else {
@@ -142,8 +143,8 @@ impl<B> Budgeted<B> {
                     };
                     let length = u32::from_be_bytes(length) as usize;
 
-                    // The previous message has been handled. tonic refuses a message that is too
-                    // long.
+                    // The previous message has been handled, so release its memory before waiting
+                    // for more.
                     self.reserved.set(None);
                     let permit = ready!(self.budget.poll_acquire_many(cx, units(length)));
                     self.reserved.set(permit);
@@ -159,7 +160,7 @@ impl<B> Budgeted<B> {
     }
 }
 
-impl<B: Body<Data = Bytes>> Body for Budgeted<B> {
+impl<B: Body<Data = Bytes>> Body for BudgetedBody<B> {
     type Data = Bytes;
     type Error = B::Error;
 
@@ -170,7 +171,7 @@ impl<B: Body<Data = Bytes>> Body for Budgeted<B> {
         loop {
             if self.pending.has_remaining() {
                 ready!(self.poll_reserve(cx));
-                self.passed = 0;
+                self.scanned = 0;
                 return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.pending)))));
             }
             match ready!(self.inner.as_mut().poll_frame(cx)) {
@@ -244,30 +245,34 @@ mod tests {
             .map(|length| 5 + *length as usize)
             .sum::<usize>();
         for piece_bytes in [1, 2, 3, 5, 7, 64, 100_000] {
-            let budget = Arc::new(Semaphore::new(cost(5_000).div_ceil(UNIT_BYTES)));
-            let reserved = Reserved::default();
-            let mut body = Budgeted::new(
+            let budget = Arc::new(Semaphore::new(memory_cost(5_000).div_ceil(UNIT_BYTES)));
+            let reserved = Reservation::default();
+            let mut body = BudgetedBody::new(
                 messages(&lengths, piece_bytes),
                 budget.clone(),
                 reserved.clone(),
             );
             assert_eq!(read(&mut body).await, total);
             drop((body, reserved));
-            assert_eq!(budget.available_permits(), cost(5_000).div_ceil(UNIT_BYTES));
+            assert_eq!(
+                budget.available_permits(),
+                memory_cost(5_000).div_ceil(UNIT_BYTES)
+            );
         }
     }
 
     #[tokio::test]
     async fn a_second_large_message_waits_until_the_first_call_has_ended() {
-        let budget = Arc::new(Semaphore::new(cost(5_000).div_ceil(UNIT_BYTES)));
-        let first = Reserved::default();
-        read(&mut Budgeted::new(
+        let budget = Arc::new(Semaphore::new(memory_cost(5_000).div_ceil(UNIT_BYTES)));
+        let first = Reservation::default();
+        read(&mut BudgetedBody::new(
             messages(&[5_000], 1_000),
             budget.clone(),
             first.clone(),
         ))
         .await;
-        let mut second = Budgeted::new(messages(&[5_000], 1_000), budget, Reserved::default());
+        let mut second =
+            BudgetedBody::new(messages(&[5_000], 1_000), budget, Reservation::default());
         let early =
             poll_fn(|cx| Poll::Ready(Pin::new(&mut second).poll_frame(cx).is_ready())).await;
         assert!(!early, "the first call still holds its message");

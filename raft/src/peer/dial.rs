@@ -137,6 +137,7 @@ impl Dial for TlsDial {
         };
         let name = ServerName::try_from(server_name(to, &self.cluster_id))
             .map_err(|error| invalid_address(&error))?;
+        // The scheme is `http`, because the connector below does the TLS handshake itself.
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|error| invalid_address(&error))?
             .http2_keep_alive_interval(KEEPALIVE)
@@ -148,7 +149,7 @@ impl Dial for TlsDial {
         let dial = self.clone();
         let address = address.to_owned();
         let channel = endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
-            let addresses = dial.addresses.candidates(to, &address);
+            let addresses = dial.addresses.next_candidates(to, &address);
             let connecting = dial.clone().connect_any(to, name.clone(), addresses);
             // In its own task, because tonic only drives a connection attempt while a call waits
             // for it. Calls with a short timeout would never get a connection to a distant member.

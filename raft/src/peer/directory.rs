@@ -140,7 +140,8 @@ pub(crate) struct Directory {
 /// Reports of other members about changes that the applied state does not contain yet.
 #[derive(Default)]
 struct PeerReports {
-    new: BTreeMap<NodeId, Announced>,
+    /// The members that have joined.
+    joined: BTreeMap<NodeId, Announcement>,
     /// The nodes that were removed, including those in `gone`.
     removed: BTreeSet<NodeId>,
     /// The nodes whose removal is complete.
@@ -152,7 +153,7 @@ struct PeerReports {
 }
 
 /// A member that the applied state does not contain yet.
-struct Announced {
+struct Announcement {
     public_key: String,
     /// The members that announced this node. A malicious member can invent nodes, so an
     /// announcement expires once all its announcers are removed.
@@ -187,7 +188,7 @@ fn announced_by_most(
     answers: &[&MemberReport],
     node: NodeId,
     public_key: &String,
-) -> Option<Announced> {
+) -> Option<Announcement> {
     let mut announcers = Vec::new();
     let mut objections = 0;
     for answer in answers {
@@ -198,14 +199,17 @@ fn announced_by_most(
         }
     }
 
-    (announcers.len() > objections).then(|| Announced {
+    (announcers.len() > objections).then(|| Announcement {
         public_key: public_key.clone(),
         announcers,
     })
 }
 
 /// Returns the nodes that most answers name, and that `cluster` does not contain yet.
-fn find_new_members(answers: &[&MemberReport], cluster: &Cluster) -> BTreeMap<NodeId, Announced> {
+fn find_new_members(
+    answers: &[&MemberReport],
+    cluster: &Cluster,
+) -> BTreeMap<NodeId, Announcement> {
     // A set, because most answers name the same nodes, and each check reads all answers.
     let unknown: BTreeSet<_> = answers
         .iter()
@@ -233,10 +237,10 @@ impl PeerReports {
         cluster: &Cluster,
         applied: Option<u64>,
     ) -> Option<String> {
-        let Announced {
+        let Announcement {
             public_key,
             announcers,
-        } = self.new.get(&node)?;
+        } = self.joined.get(&node)?;
         announcers
             .iter()
             .any(|announcer| !is_gone(cluster, applied, *announcer))
@@ -269,11 +273,13 @@ impl Directory {
     ) -> Self {
         let mut reports = PeerReports::default();
         for (node, public_key) in announced {
-            let announcement = Announced {
+            // These members come from the join reply. Each counts as its own announcer, so its
+            // announcement expires when it is removed.
+            let announcement = Announcement {
                 public_key,
                 announcers: vec![node],
             };
-            reports.new.insert(node, announcement);
+            reports.joined.insert(node, announcement);
         }
 
         Self {
@@ -370,7 +376,7 @@ impl Directory {
 
     /// The members that others have announced, and that the applied state does not contain yet.
     pub(crate) fn announced(&self) -> Vec<NodeId> {
-        self.reports.lock().new.keys().copied().collect()
+        self.reports.lock().joined.keys().copied().collect()
     }
 
     /// Updates the list of joined and removed nodes from the answers of the other members, if most
@@ -404,14 +410,14 @@ impl Directory {
         }
         // Without any answer, keep the known announcements, such as those from the join.
         if !answers.is_empty() {
-            reports.new = new;
+            reports.joined = new;
         }
         drop(reports);
         self.was_probed.send_replace(true);
     }
 
     /// Waits until the first member probe of this process has finished.
-    pub(crate) async fn first_probe(&self) {
+    pub(crate) async fn wait_for_first_probe(&self) {
         if !*self.was_probed.borrow() {
             // An error means that the node is stopping.
             let _ = self
@@ -428,7 +434,7 @@ impl Directory {
     pub(crate) fn confirm_state(&self) {
         let mut reports = self.reports.lock();
         reports.confirmed_at = Some(Instant::now());
-        reports.new.clear();
+        reports.joined.clear();
     }
 
     /// True if a majority has confirmed the applied state lately.
@@ -652,7 +658,7 @@ mod tests {
             PeerStatus::Unknown
         );
         directory.update(&[liar], 0);
-        assert_eq!(directory.reports.lock().new.len(), NODES_MAX);
+        assert_eq!(directory.reports.lock().joined.len(), NODES_MAX);
     }
 
     #[test]

@@ -106,13 +106,13 @@ impl Peers {
 
     /// The channel to this member at this address.
     pub(crate) fn channel(&self, to: NodeId, address: &str) -> Result<Channel, Error> {
-        self.cached(&self.channels, to, address)
+        self.get_or_dial(&self.channels, to, address)
     }
 
     /// Prepares uploads to this member at this address. `term` is the term in which this node sends
     /// them as the leader, or 0.
     pub(crate) fn uploader(&self, to: NodeId, address: &str, term: u64) -> Result<Uploader, Error> {
-        let channel = self.cached(&self.upload_channels, to, address)?;
+        let channel = self.get_or_dial(&self.upload_channels, to, address)?;
         Ok(Uploader {
             channel,
             header: self.header(to),
@@ -141,7 +141,12 @@ impl Peers {
         self.uploading.lock().contains(&to)
     }
 
-    fn cached(&self, channels: &Channels, to: NodeId, address: &str) -> Result<Channel, Error> {
+    fn get_or_dial(
+        &self,
+        channels: &Channels,
+        to: NodeId,
+        address: &str,
+    ) -> Result<Channel, Error> {
         let mut channels = channels.lock();
         if let Some(channel) = channels.get(&(to, address.to_owned())) {
             return Ok(channel.clone());

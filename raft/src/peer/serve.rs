@@ -41,7 +41,7 @@ use crate::peer::{
 /// The time limit for the TLS handshake and for asking the other members about an unknown node.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many evicted connections may still be closing when file descriptors run out.
-const DISPLACED_MAX: i32 = 20;
+const CLOSING_MAX: i32 = 20;
 /// Maximum number of connections per member. Two are in use, and the others may be half-open.
 const MEMBER_CONNECTIONS_MAX: usize = 8;
 /// Maximum number of connections of unauthenticated callers. `cargo xtask bench security` measures
@@ -58,8 +58,20 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// The interval and the timeout of HTTP/2 pings.
 const KEEPALIVE: Duration = Duration::from_secs(10);
 
+/// The HTTP/2 limits for members.
+const MEMBER_HEADER_BYTES_MAX: u32 = 16 << 10;
+const MEMBER_STREAMS_MAX: u32 = 200;
+
+/// The HTTP/2 limits for unauthenticated callers.
+const PREAUTH_STREAMS_MAX: u32 = 4;
+const PREAUTH_STREAM_WINDOW_BYTES: u32 = 16 << 10;
+/// The smallest possible window, because HTTP/2 starts with this one.
+const PREAUTH_CONNECTION_WINDOW_BYTES: u32 = 65_535;
+/// Small, because a repeated header costs the sender one byte, and this node about a hundred.
+const PREAUTH_HEADER_BYTES_MAX: u32 = 1 << 10;
+
 /// A connection after its handshake.
-struct Accepted {
+struct AcceptedConnection {
     stream: TlsStream<Join<LimitedReader<OwnedReadHalf>, OwnedWriteHalf>>,
     preauth_limit: PreauthLimit,
     connection: PeerConnection,
@@ -80,7 +92,7 @@ pub(crate) async fn serve(
     config.alpn_protocols = vec![b"h2".to_vec()];
     let acceptor = TlsAcceptor::from(Arc::new(config));
 
-    let mut handshakes = JoinSet::<io::Result<Accepted>>::new();
+    let mut handshakes = JoinSet::<io::Result<AcceptedConnection>>::new();
     let member_ips = &services.authenticator().directory.ips;
     let mut handshake_limiter = HandshakeLimiter::new(member_ips.clone());
 
@@ -121,13 +133,13 @@ pub(crate) async fn serve(
             }
             accepted = listener.accept() => match accepted {
                 Ok((tcp, address)) => {
-                    // The number of a new descriptor shows how many are open. Storage needs the
-                    // rest.
+                    // The kernel assigns the lowest free descriptor, so a high number means that
+                    // only the descriptors that are reserved for storage are left.
                     if tcp.as_raw_fd() >= descriptors_end {
                         handshake_limiter.displace();
                         preauth_limiter.evict();
                         // Evicted connections close asynchronously, so allow some headroom.
-                        if tcp.as_raw_fd() >= descriptors_end.saturating_add(DISPLACED_MAX) {
+                        if tcp.as_raw_fd() >= descriptors_end.saturating_add(CLOSING_MAX) {
                             continue;
                         }
                     }
@@ -153,8 +165,8 @@ pub(crate) async fn serve(
 
 /// Returns the connection of a handshake task, unless the task has failed or was aborted.
 fn completed_handshake(
-    ended: Result<(tokio::task::Id, io::Result<Accepted>), JoinError>,
-) -> Option<Accepted> {
+    ended: Result<(tokio::task::Id, io::Result<AcceptedConnection>), JoinError>,
+) -> Option<AcceptedConnection> {
     let (_, handshake) = ended.ok()?;
     match handshake {
         Ok(accepted) => Some(accepted),
@@ -178,7 +190,7 @@ async fn accept(
     address: SocketAddr,
     tls: TlsAcceptor,
     services: Authorized,
-) -> io::Result<Accepted> {
+) -> io::Result<AcceptedConnection> {
     tcp.set_nodelay(true)?;
     let authenticator = services.authenticator();
     let preauth_limit = PreauthLimit::default();
@@ -199,7 +211,7 @@ async fn accept(
             },
             None => None,
         };
-        Ok(Accepted {
+        Ok(AcceptedConnection {
             stream,
             preauth_limit,
             connection: PeerConnection {
@@ -219,8 +231,12 @@ async fn accept(
     })
 }
 
-async fn serve_connection(accepted: Accepted, services: Authorized, shutdown: CancellationToken) {
-    let Accepted {
+async fn serve_connection(
+    accepted: AcceptedConnection,
+    services: Authorized,
+    shutdown: CancellationToken,
+) {
+    let AcceptedConnection {
         stream,
         preauth_limit,
         connection,
@@ -232,26 +248,25 @@ async fn serve_connection(accepted: Accepted, services: Authorized, shutdown: Ca
         .keep_alive_interval(KEEPALIVE)
         .keep_alive_timeout(KEEPALIVE);
 
-    let limit = if member.is_some() {
+    let lifetime = if member.is_some() {
         preauth_limit.lift();
         server
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .max_header_list_size(16 << 10)
-            .max_concurrent_streams(200);
+            .max_header_list_size(MEMBER_HEADER_BYTES_MAX)
+            .max_concurrent_streams(MEMBER_STREAMS_MAX);
         Duration::MAX
     } else {
-        // Use the smallest possible flow control window: HTTP/2 starts with 64 KiB.
         server
-            .initial_stream_window_size(16 << 10)
-            .initial_connection_window_size(65_535)
-            // A repeated header costs the sender one byte, and this node about a hundred.
-            .max_header_list_size(1 << 10)
-            .max_concurrent_streams(4);
+            .initial_stream_window_size(PREAUTH_STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(PREAUTH_CONNECTION_WINDOW_BYTES)
+            .max_header_list_size(PREAUTH_HEADER_BYTES_MAX)
+            .max_concurrent_streams(PREAUTH_STREAMS_MAX);
         PREAUTH_TIMEOUT
     };
 
     let directory = services.authenticator().directory.clone();
+    // `None` for an unauthenticated caller, whose connection ends with its lifetime instead.
     let certificate = member.and(connection.certificate.clone());
     let service = tower::service_fn(move |mut request: Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(connection.clone());
@@ -263,7 +278,7 @@ async fn serve_connection(accepted: Accepted, services: Authorized, shutdown: Ca
     tokio::pin!(serving);
     tokio::select! {
         // Ignore connection errors, which the caller sees too.
-        _ = timeout(limit, &mut serving) => return,
+        _ = timeout(lifetime, &mut serving) => return,
         () = shutdown.cancelled() => {}
         // The connection has the limits of a member, so a removed node must not keep it.
         Some(()) = async { directory.wait_for_removal(certificate.as_ref()?).await } => {}

@@ -18,9 +18,36 @@ const FEATURE_LEVEL: &[u8] = b"a";
 /// The maximum length of an id in the key of a record, in bytes.
 const ID_BYTES_MAX: usize = 1 << 10;
 
+/// The first byte of the key suffix of each type of record. These values are stored, and must not
+/// change.
+mod tag {
+    pub(super) const CANARY: u8 = b'c';
+    pub(super) const DRAIN: u8 = b'd';
+    pub(super) const EVICTED: u8 = b'e';
+    pub(super) const FOUNDING: u8 = b'f';
+    pub(super) const GOSSIP_KEYS: u8 = b'g';
+    pub(super) const LEASE: u8 = b'h';
+    pub(super) const JOIN_TOKEN: u8 = b'j';
+    pub(super) const LEAVING: u8 = b'l';
+    pub(super) const NODE: u8 = b'n';
+    pub(super) const ORDER: u8 = b'o';
+    pub(super) const OLD_PEPPERS: u8 = b'p';
+    pub(super) const DEFAULT_GUARD: u8 = b'r';
+    pub(super) const TICKET_SECRET: u8 = b's';
+    pub(super) const ADMIN_TOKEN: u8 = b't';
+    pub(super) const LOGIN: u8 = b'u';
+    pub(super) const ORDER_WAIT: u8 = b'w';
+    pub(super) const FREEZE: u8 = b'z';
+}
+
+/// Returns the key suffix that consists of `tag` and `id`.
+fn tagged(tag: u8, id: impl AsRef<[u8]>) -> Vec<u8> {
+    [[tag].as_slice(), id.as_ref()].concat()
+}
+
 /// True if the change would create a record with an overlong key. No correct member proposes such a
 /// change. With a key of 64 KiB, no node could write a snapshot again.
-pub(super) fn has_long_id(change: &ClusterChange) -> bool {
+pub(super) fn has_overlong_id(change: &ClusterChange) -> bool {
     match change {
         ClusterChange::PutJoinToken { id, .. }
         | ClusterChange::PutAdminToken { id, .. }
@@ -35,12 +62,12 @@ pub(super) fn has_long_id(change: &ClusterChange) -> bool {
 
 /// Returns the key suffix of the record of a login.
 pub(super) fn login_part(id: &str) -> Vec<u8> {
-    [b"u", id.as_bytes()].concat()
+    tagged(tag::LOGIN, id.as_bytes())
 }
 
 /// Returns the key suffix of the record of a lease.
 pub(super) fn lease_part(upstream: &Name, address: SocketAddr) -> Vec<u8> {
-    format!("h{upstream}/{address}").into_bytes()
+    tagged(tag::LEASE, format!("{upstream}/{address}"))
 }
 
 /// Splits the cluster state into records, by key suffix (the part after the first byte). Logins and
@@ -51,53 +78,56 @@ pub(super) fn cluster_parts(cluster: &Cluster) -> BTreeMap<Vec<u8>, Vec<u8>> {
         parts.insert(FEATURE_LEVEL.to_vec(), json(&cluster.feature_level));
     }
     if let Some(freeze) = &cluster.freeze {
-        parts.insert(b"z".to_vec(), json(freeze));
+        parts.insert(vec![tag::FREEZE], json(freeze));
     }
     if let Some(founding) = &cluster.founding {
-        parts.insert(b"f".to_vec(), json(founding));
+        parts.insert(vec![tag::FOUNDING], json(founding));
     }
 
     for (id, node) in &cluster.nodes {
-        parts.insert([b"n".as_slice(), &id.0.to_be_bytes()].concat(), json(node));
+        parts.insert(tagged(tag::NODE, id.0.to_be_bytes()), json(node));
     }
     for (id, token) in &cluster.join_tokens {
-        parts.insert([b"j", id.as_bytes()].concat(), json(token));
+        parts.insert(tagged(tag::JOIN_TOKEN, id.as_bytes()), json(token));
     }
     for (id, token) in &cluster.admin_tokens {
-        parts.insert([b"t", id.as_bytes()].concat(), json(token));
+        parts.insert(tagged(tag::ADMIN_TOKEN, id.as_bytes()), json(token));
     }
 
     for (name, order) in &cluster.orders.pending {
-        parts.insert([b"o", name.as_str().as_bytes()].concat(), json(order));
+        parts.insert(tagged(tag::ORDER, name.as_str().as_bytes()), json(order));
     }
     for (key, until_s) in &cluster.orders.waits {
-        parts.insert([b"w", key.as_bytes()].concat(), json(until_s));
+        parts.insert(tagged(tag::ORDER_WAIT, key.as_bytes()), json(until_s));
     }
 
     for drain @ (upstream, address) in cluster.drains.iter() {
-        parts.insert(format!("d{upstream}/{address}").into_bytes(), json(&drain));
+        parts.insert(
+            tagged(tag::DRAIN, format!("{upstream}/{address}")),
+            json(&drain),
+        );
     }
     if let Some(guard) = &cluster.default_guard {
-        parts.insert(b"r".to_vec(), json(guard));
+        parts.insert(vec![tag::DEFAULT_GUARD], json(guard));
     }
     for canary @ (route, _) in cluster.canaries.iter() {
-        parts.insert(format!("c{route}").into_bytes(), json(&canary));
+        parts.insert(tagged(tag::CANARY, route.to_string()), json(&canary));
     }
 
     if !cluster.gossip_keys.is_empty() {
-        parts.insert(b"g".to_vec(), json(&cluster.gossip_keys));
+        parts.insert(vec![tag::GOSSIP_KEYS], json(&cluster.gossip_keys));
     }
     if let Some(secret) = &cluster.ticket_secret {
-        parts.insert(b"s".to_vec(), json(secret));
+        parts.insert(vec![tag::TICKET_SECRET], json(secret));
     }
     if !cluster.leaving.is_empty() {
-        parts.insert(b"l".to_vec(), json(&cluster.leaving));
+        parts.insert(vec![tag::LEAVING], json(&cluster.leaving));
     }
     if !cluster.evicted.is_empty() {
-        parts.insert(b"e".to_vec(), json(&cluster.evicted));
+        parts.insert(vec![tag::EVICTED], json(&cluster.evicted));
     }
     if !cluster.old_peppers.is_empty() {
-        parts.insert(b"p".to_vec(), json(&cluster.old_peppers));
+        parts.insert(vec![tag::OLD_PEPPERS], json(&cluster.old_peppers));
     }
     parts
 }
@@ -108,9 +138,9 @@ pub(super) fn insert_cluster_part(
     part: &[u8],
     value: &[u8],
 ) -> Result<(), BadRecord> {
-    let bad = |what: &str| BadRecord::Payload(what.to_owned());
-    let text =
-        |bytes: &[u8]| String::from_utf8(bytes.to_vec()).map_err(|_| bad("an id is not UTF-8"));
+    let invalid = |what: &str| BadRecord::Payload(what.to_owned());
+    let read_id =
+        |bytes: &[u8]| String::from_utf8(bytes.to_vec()).map_err(|_| invalid("an id is not UTF-8"));
 
     match part.split_first() {
         _ if part == FEATURE_LEVEL => {
@@ -118,50 +148,57 @@ pub(super) fn insert_cluster_part(
             needed.check()?;
             cluster.feature_level = needed;
         }
-        Some((b'z', [])) => cluster.freeze = Some(read_json(value)?),
-        Some((b'f', [])) => cluster.founding = Some(read_json(value)?),
-        Some((b'g', [])) => cluster.gossip_keys = read_json(value)?,
-        Some((b's', [])) => cluster.ticket_secret = Some(read_json(value)?),
-        Some((b'l', [])) => cluster.leaving = read_json(value)?,
-        Some((b'e', [])) => cluster.evicted = read_json(value)?,
-        Some((b'p', [])) => cluster.old_peppers = read_json(value)?,
-        Some((b'o', name)) => {
-            let name =
-                Name::new(&text(name)?).map_err(|_| bad("a certificate's name is not valid"))?;
+        Some((&tag::FREEZE, [])) => cluster.freeze = Some(read_json(value)?),
+        Some((&tag::FOUNDING, [])) => cluster.founding = Some(read_json(value)?),
+        Some((&tag::GOSSIP_KEYS, [])) => cluster.gossip_keys = read_json(value)?,
+        Some((&tag::TICKET_SECRET, [])) => cluster.ticket_secret = Some(read_json(value)?),
+        Some((&tag::LEAVING, [])) => cluster.leaving = read_json(value)?,
+        Some((&tag::EVICTED, [])) => cluster.evicted = read_json(value)?,
+        Some((&tag::OLD_PEPPERS, [])) => cluster.old_peppers = read_json(value)?,
+        Some((&tag::ORDER, name)) => {
+            let name = Name::new(&read_id(name)?)
+                .map_err(|_| invalid("a certificate's name is not valid"))?;
             cluster.orders.pending.insert(name, read_json(value)?);
         }
-        Some((b'd', _)) => {
+        Some((&tag::DRAIN, _)) => {
             let (upstream, address) = read_json(value)?;
             cluster.drains.insert(upstream, address);
         }
-        Some((b'h', _)) => {
+        Some((&tag::LEASE, _)) => {
             let (upstream, address, lease) = read_json(value)?;
             cluster.leases.insert(upstream, address, lease);
         }
-        Some((b'r', [])) => cluster.default_guard = Some(read_json(value)?),
-        Some((b'c', _)) => {
+        Some((&tag::DEFAULT_GUARD, [])) => cluster.default_guard = Some(read_json(value)?),
+        Some((&tag::CANARY, _)) => {
             let (route, progress) = read_json(value)?;
             cluster.canaries.insert(route, progress);
         }
-        Some((b'w', key)) => {
-            cluster.orders.waits.insert(text(key)?, read_json(value)?);
+        Some((&tag::ORDER_WAIT, key)) => {
+            cluster
+                .orders
+                .waits
+                .insert(read_id(key)?, read_json(value)?);
         }
-        Some((b'n', id)) => {
+        Some((&tag::NODE, id)) => {
             let id = id
                 .try_into()
-                .map_err(|_| bad("a node's id is not 8 bytes"))?;
+                .map_err(|_| invalid("a node's id is not 8 bytes"))?;
             cluster
                 .nodes
                 .insert(NodeId(u64::from_be_bytes(id)), read_json(value)?);
         }
-        Some((b'j', id)) => {
-            cluster.join_tokens.insert(text(id)?, read_json(value)?);
+        Some((&tag::JOIN_TOKEN, id)) => {
+            cluster.join_tokens.insert(read_id(id)?, read_json(value)?);
         }
-        Some((b't', id)) => {
-            cluster.admin_tokens.insert(text(id)?, read_json(value)?);
+        Some((&tag::ADMIN_TOKEN, id)) => {
+            cluster.admin_tokens.insert(read_id(id)?, read_json(value)?);
         }
-        Some((b'u', id)) => cluster.logins.insert(text(id)?, read_json(value)?),
-        _ => return Err(bad("a part of the cluster that this version does not know")),
+        Some((&tag::LOGIN, id)) => cluster.logins.insert(read_id(id)?, read_json(value)?),
+        _ => {
+            return Err(invalid(
+                "a part of the cluster that this version does not know",
+            ));
+        }
     }
     Ok(())
 }

@@ -1,4 +1,7 @@
 //! Reads and writes the records of the state.
+//!
+//! A large document is split into parts of [`PART_BYTES`]. Part 0 is in the object's own record,
+//! and each further part has a record in the space [`PART`].
 
 use std::sync::Arc;
 
@@ -116,7 +119,7 @@ impl State {
 
     /// Adds one record to the state. `rest` is the part of its key after `space`.
     pub(crate) fn load(&mut self, space: u8, rest: &[u8], payload: &[u8]) -> Result<(), BadRecord> {
-        let number = || {
+        let key_as_number = || {
             rest.try_into()
                 .map(u64::from_be_bytes)
                 .map_err(|_| journal::BadRecord::Short)
@@ -143,7 +146,7 @@ impl State {
                 self.config.canaries = self.cluster.canaries.clone();
             }
             OUTCOME => {
-                let index = number()?;
+                let index = key_as_number()?;
                 let outcome = record::decode::<OutcomeRecord>(payload)?;
                 self.outcomes
                     .insert(index, outcome.try_into().map_err(BadRecord::payload)?);
@@ -155,7 +158,7 @@ impl State {
                 }
                 self.usage.insert(used.into());
             }
-            PURGE => self.purges.insert(number()?, read_json(payload)?),
+            PURGE => self.purges.insert(key_as_number()?, read_json(payload)?),
             HISTORY => self.history.load(rest, payload)?,
             _ => {
                 return Err(BadRecord::payload(
@@ -190,6 +193,7 @@ impl State {
                 .keys()
                 .filter(|(object_kind, _)| *object_kind == kind)
                 .map(|(_, name)| name.clone());
+            // Every name sorts after the empty string.
             for name in self.config.names_after(kind, "").chain(unreadable) {
                 let Some(stored) = self.config.get(kind, &name) else {
                     continue;
@@ -245,6 +249,7 @@ pub(crate) fn object_record(kind: Kind, stored: &StoredObject) -> ObjectRecord {
         changed,
         doc,
     } = stored;
+    // `bytes` is the size of the complete document, or 0 if the document is not split.
     let (doc, bytes) = match doc.get(..PART_BYTES) {
         Some(first) if kind.is_stored_in_parts() => (first, doc.len() as u64),
         _ => (&**doc, 0),

@@ -4,6 +4,10 @@
 //!
 //! All nodes must keep the same records. So the limits depend only on numbers of records and on
 //! uncompressed bytes, and no clock is used.
+//!
+//! A *controller* is a program that owns some objects, such as the Kubernetes controller. Methods
+//! that change the history add the keys of the affected records to `touched`, so that the caller
+//! can write these records to the store.
 
 mod controllers;
 mod past;
@@ -30,7 +34,8 @@ pub use self::{
 };
 pub(crate) use self::{records::HistoryKey, retention::PER_ROLE_LEVEL};
 
-/// How many changes of the config can be undone. As many revisions by controllers are kept besides.
+/// How many changes of the config can be undone. The same number of revisions by controllers is
+/// kept in addition.
 pub const CHANGES_MAX: usize = 1_000;
 /// Maximum total size of old versions, in bytes. The newest change can always be undone.
 const OLD_BYTES_MAX: u64 = 64 << 20;
@@ -40,6 +45,8 @@ pub const EVENTS_MAX: u64 = 10_000;
 const EVENT_BYTES_MAX: u64 = 32 << 20;
 /// The memory overhead of an old version or of an object in an event, besides its texts, in bytes.
 const OVERHEAD_BYTES: u64 = 100;
+/// The memory overhead of an event, besides its texts and objects, in bytes.
+const EVENT_OVERHEAD_BYTES: u64 = 4 * OVERHEAD_BYTES;
 
 /// The events, and the old versions of the objects in documents. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -54,6 +61,7 @@ pub struct History {
     changes: OrdMap<Revision, u64>,
     /// The size of the old versions of `changes`.
     bytes: u64,
+    /// The events by role, for the retention limits.
     pools: Pools,
     /// The revisions by controllers, which have limits of their own.
     by_controllers: controllers::Revisions,
@@ -75,8 +83,13 @@ struct Head {
     controller_series: Option<(Revision, Revision)>,
 }
 
+/// Returns the smallest key that an old version of `revision` can have, as the bound of a range.
+fn first_key(revision: Revision) -> (Revision, Kind, Name) {
+    (revision, Kind::ALL[0], Name::min())
+}
+
 /// Returns the size that an old version counts towards the limit.
-fn size(name: &Name, stored: Option<&StoredObject>) -> u64 {
+fn old_version_size(name: &Name, stored: Option<&StoredObject>) -> u64 {
     let doc = stored.map_or(0, |stored| stored.doc.len());
     OVERHEAD_BYTES + (name.as_str().len() + doc) as u64
 }
@@ -97,7 +110,7 @@ fn event_size(event: &Event) -> u64 {
         .flat_map(|row| &row.routes)
         .map(|route| OVERHEAD_BYTES + route.len() as u64)
         .sum();
-    4 * OVERHEAD_BYTES + texts as u64 + objects + guarded_routes
+    EVENT_OVERHEAD_BYTES + texts as u64 + objects + guarded_routes
 }
 
 /// An action that was applied, for a new event.
@@ -250,7 +263,7 @@ impl History {
         name: Name,
         old: Option<StoredObject>,
     ) {
-        let bytes = size(&name, old.as_ref());
+        let bytes = old_version_size(&name, old.as_ref());
         // When records are loaded, all events come before the old versions.
         if self.by_controllers.contains(revision) {
             self.by_controllers.add(revision, bytes);
@@ -285,7 +298,6 @@ impl History {
     }
 
     fn drop_old_versions(&mut self, revision: Revision, touched: &mut Vec<HistoryKey>) {
-        let first_key = |revision| (revision, Kind::ALL[0], Name::min());
         let versions = self
             .old
             .range(first_key(revision)..first_key(revision.next()));

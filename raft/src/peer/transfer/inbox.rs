@@ -32,15 +32,15 @@ const MEMORY_BYTES_MAX: usize = 2 * MESSAGE_BYTES_MAX;
 /// Maximum length of a key, in bytes.
 const KEY_BYTES_MAX: usize = 32;
 /// Maximum number of parts that have overtaken a missing one.
-const EARLY_PARTS_MAX: usize = 1_024;
+const OUT_OF_ORDER_PARTS_MAX: usize = 1_024;
 /// How long an interrupted upload can be resumed.
 const KEEP_INCOMPLETE: Duration = Duration::from_secs(600);
 /// How long a complete upload is kept, so that its call can be repeated.
 const KEEP_COMPLETE: Duration = Duration::from_secs(30);
 
 /// The sender and the key of an upload.
-type Id = (NodeId, Bytes);
-type Slots = BTreeMap<Id, Slot>;
+type UploadId = (NodeId, Bytes);
+type Slots = BTreeMap<UploadId, Slot>;
 
 enum Content {
     Memory(Arc<Vec<u8>>),
@@ -51,12 +51,14 @@ enum Content {
 struct Slot {
     kind: UploadKind,
     content: Content,
+    /// The size of the complete upload, in bytes.
     total: u64,
     /// The number of bytes without a gap from the start.
     received: u64,
     /// The start and end of each part after a gap.
-    early: BTreeMap<u64, u64>,
-    used: Instant,
+    out_of_order: BTreeMap<u64, u64>,
+    last_used: Instant,
+    /// The task that runs [`expire`]. It ends with the slot.
     _expiry: AbortOnDropHandle<()>,
 }
 
@@ -71,7 +73,7 @@ impl Slot {
         } else {
             KEEP_INCOMPLETE
         };
-        self.used.elapsed() >= keep_for
+        self.last_used.elapsed() >= keep_for
     }
 
     fn memory_bytes(&self) -> usize {
@@ -84,9 +86,9 @@ impl Slot {
     /// Records a stored part. Returns the number of bytes by which `received` has grown.
     fn record(&mut self, start: u64, end: u64) -> u64 {
         let before = self.received;
-        let stored_end = self.early.entry(start).or_default();
+        let stored_end = self.out_of_order.entry(start).or_default();
         *stored_end = end.max(*stored_end);
-        while let Some(part) = self.early.first_entry()
+        while let Some(part) = self.out_of_order.first_entry()
             && *part.key() <= self.received
         {
             self.received = self.received.max(part.remove());
@@ -104,7 +106,7 @@ pub(crate) struct Inbox {
 
 /// Removes the matching uploads. They are dropped without the lock, because a snapshot then deletes
 /// its file, and the disk may hang.
-fn discard(slots: &Mutex<Slots>, matches: impl Fn(&Id, &Slot) -> bool) {
+fn discard(slots: &Mutex<Slots>, matches: impl Fn(&UploadId, &Slot) -> bool) {
     let removed: Vec<_> = slots
         .lock()
         .extract_if(.., |id, slot| matches(id, slot))
@@ -112,7 +114,7 @@ fn discard(slots: &Mutex<Slots>, matches: impl Fn(&Id, &Slot) -> bool) {
     drop(removed);
 }
 
-fn unknown() -> Status {
+fn unknown_upload() -> Status {
     Status::not_found("the receiver does not have this upload: send it again")
 }
 
@@ -144,11 +146,12 @@ impl Inbox {
         }
 
         let id = new_id(from, upload)?;
+        // An upload with the same key can only be resumed if it has the same kind.
         discard(&self.slots, |other, slot| *other == id && slot.kind != kind);
 
         let mut slots = self.slots.lock();
-        let new = || self.new_slot(&id, kind, Content::Memory(Arc::default()), 0);
-        let mut slot = slots.remove(&id).unwrap_or_else(new);
+        let empty_slot = || self.new_slot(&id, kind, Content::Memory(Arc::default()), 0);
+        let mut slot = slots.remove(&id).unwrap_or_else(empty_slot);
         make_room(&mut slots, from, bytes.max(slot.memory_bytes()));
 
         // A repeated upload of log entries may have further entries at its end.
@@ -161,7 +164,7 @@ impl Inbox {
             slot.total = upload.bytes;
         }
 
-        slot.used = Instant::now();
+        slot.last_used = Instant::now();
         let received = slot.received.min(upload.bytes);
         slots.insert(id, slot);
         Ok(received)
@@ -198,11 +201,11 @@ impl Inbox {
         let slot = slots
             .get_mut(&id)
             .filter(|slot| slot.kind == UploadKind::Snapshot)?;
-        slot.used = Instant::now();
+        slot.last_used = Instant::now();
         Some(slot.received)
     }
 
-    fn new_slot(&self, id: &Id, kind: UploadKind, content: Content, total: u64) -> Slot {
+    fn new_slot(&self, id: &UploadId, kind: UploadKind, content: Content, total: u64) -> Slot {
         let expiring = expire(Arc::downgrade(&self.slots), id.clone());
         let expiry = AbortOnDropHandle::new(tokio::spawn(expiring));
         Slot {
@@ -210,8 +213,8 @@ impl Inbox {
             content,
             total,
             received: 0,
-            early: BTreeMap::new(),
-            used: Instant::now(),
+            out_of_order: BTreeMap::new(),
+            last_used: Instant::now(),
             _expiry: expiry,
         }
     }
@@ -229,17 +232,17 @@ impl Inbox {
         let outside = || Status::invalid_argument("the part is outside of its upload");
         let file = {
             let mut slots = self.slots.lock();
-            let slot = slots.get_mut(&id).ok_or_else(unknown)?;
+            let slot = slots.get_mut(&id).ok_or_else(unknown_upload)?;
             if end > slot.total {
                 return Err(outside());
             }
-            if offset > slot.received && slot.early.len() >= EARLY_PARTS_MAX {
+            if offset > slot.received && slot.out_of_order.len() >= OUT_OF_ORDER_PARTS_MAX {
                 return Err(Status::resource_exhausted(
                     "too many parts have overtaken a missing one",
                 ));
             }
 
-            slot.used = Instant::now();
+            slot.last_used = Instant::now();
             match &mut slot.content {
                 Content::Memory(data) => {
                     let start = usize::try_from(offset).map_err(|_| outside())?;
@@ -261,15 +264,16 @@ impl Inbox {
             .map_err(not_stored)?;
 
         let mut slots = self.slots.lock();
-        let slot = slots.get_mut(&id).ok_or_else(unknown)?;
+        let slot = slots.get_mut(&id).ok_or_else(unknown_upload)?;
         // The upload may have restarted during the write.
         if !matches!(&slot.content, Content::File(_, current) if Arc::ptr_eq(current, &file)) {
-            return Err(unknown());
+            return Err(unknown_upload());
         }
         self.record(slot, offset, end);
         Ok(())
     }
 
+    /// Records a stored part, and counts it for [`Self::received`].
     fn record(&self, slot: &mut Slot, start: u64, end: u64) {
         let grown = slot.record(start, end);
         if slot.kind != UploadKind::Question {
@@ -282,13 +286,13 @@ impl Inbox {
         let mut slots = self.slots.lock();
         let slot = slots
             .get_mut(&(from, upload.key.clone()))
-            .ok_or_else(unknown)?;
-        slot.used = Instant::now();
+            .ok_or_else(unknown_upload)?;
+        slot.last_used = Instant::now();
         match (&slot.content, usize::try_from(upload.bytes)) {
             (Content::Memory(data), Ok(bytes)) if upload.bytes <= slot.received => {
                 Ok(Bytes::from_owner(SharedData(data.clone())).slice(..bytes))
             }
-            _ => Err(unknown()),
+            _ => Err(unknown_upload()),
         }
     }
 
@@ -304,7 +308,7 @@ impl Inbox {
         let slot = self.slots.lock().remove(&(from, key.clone()));
         match slot.filter(Slot::is_complete).map(|slot| slot.content) {
             Some(Content::File(snapshot, _)) => Ok(snapshot),
-            _ => Err(unknown()),
+            _ => Err(unknown_upload()),
         }
     }
 
@@ -327,7 +331,7 @@ impl Inbox {
         let active = slots.values().filter(|slot| {
             slot.kind != UploadKind::Question
                 && !slot.is_complete()
-                && slot.used.elapsed() < STALL_TIMEOUT
+                && slot.last_used.elapsed() < STALL_TIMEOUT
         });
         let slot = active.max_by_key(|slot| slot.total)?;
         let kind = if slot.kind == UploadKind::Snapshot {
@@ -352,7 +356,7 @@ impl AsRef<[u8]> for SharedData {
     }
 }
 
-fn new_id(from: NodeId, upload: &Upload) -> Result<Id, Status> {
+fn new_id(from: NodeId, upload: &Upload) -> Result<UploadId, Status> {
     if upload.key.len() > KEY_BYTES_MAX {
         return Err(Status::invalid_argument(
             "the key of an upload may have at most 32 bytes",
@@ -366,18 +370,18 @@ fn new_id(from: NodeId, upload: &Upload) -> Result<Id, Status> {
 /// complete uploads first, starting with the least recently used.
 fn make_room(slots: &mut Slots, from: NodeId, bytes: usize) {
     loop {
-        let own: Vec<_> = slots
+        let uploads: Vec<_> = slots
             .iter()
             .filter(|((sender, _), slot)| *sender == from && slot.kind != UploadKind::Snapshot)
             .collect();
-        let used: usize = own.iter().map(|(_, slot)| slot.memory_bytes()).sum();
-        if own.len() < UPLOADS_MAX && used + bytes <= MEMORY_BYTES_MAX {
+        let used_bytes: usize = uploads.iter().map(|(_, slot)| slot.memory_bytes()).sum();
+        if uploads.len() < UPLOADS_MAX && used_bytes + bytes <= MEMORY_BYTES_MAX {
             return;
         }
 
-        let oldest = own
+        let oldest = uploads
             .into_iter()
-            .min_by_key(|(_, slot)| (!slot.is_complete(), slot.used));
+            .min_by_key(|(_, slot)| (!slot.is_complete(), slot.last_used));
         let Some(id) = oldest.map(|(id, _)| id.clone()) else {
             return;
         };
@@ -386,7 +390,7 @@ fn make_room(slots: &mut Slots, from: NodeId, bytes: usize) {
 }
 
 /// Removes an upload once it has been unused for too long.
-async fn expire(slots: Weak<Mutex<Slots>>, id: Id) {
+async fn expire(slots: Weak<Mutex<Slots>>, id: UploadId) {
     loop {
         sleep(KEEP_COMPLETE / 2).await;
         let Some(slots) = slots.upgrade() else { return };

@@ -44,7 +44,7 @@ impl Source {
     pub(crate) async fn describe(&self) -> Result<Upload, Status> {
         let bytes = match self {
             Self::Memory(data) => data.len() as u64,
-            Self::File(file) => file.length().map_err(unreadable)?,
+            Self::File(file) => file.length().map_err(read_error)?,
         };
         let source = self.clone();
         let hashing = move || -> io::Result<Upload> {
@@ -62,8 +62,8 @@ impl Source {
         };
         blocking::run(hashing)
             .await
-            .map_err(unreadable)?
-            .map_err(unreadable)
+            .map_err(read_error)?
+            .map_err(read_error)
     }
 
     async fn read(self, start: u64, end: u64) -> Result<Bytes, Status> {
@@ -72,9 +72,9 @@ impl Source {
         } else {
             blocking::run(move || self.read_blocking(start, end))
                 .await
-                .map_err(unreadable)?
+                .map_err(read_error)?
         };
-        data.map_err(unreadable)
+        data.map_err(read_error)
     }
 
     /// Reads a range that is within the data.
@@ -97,11 +97,11 @@ impl Source {
     }
 }
 
-fn unreadable(error: impl std::fmt::Display) -> Status {
+fn read_error(error: impl std::fmt::Display) -> Status {
     Status::internal(format!("the data to send can't be read: {error}"))
 }
 
-fn stalled() -> Status {
+fn stall_error() -> Status {
     Status::deadline_exceeded(format!(
         "the transfer has made no progress for {STALL_TIMEOUT:?}"
     ))
@@ -143,7 +143,7 @@ impl Uploader {
         let mut client = self.client();
         let reply = timeout(STALL_TIMEOUT, client.begin_upload(request))
             .await
-            .map_err(|_| stalled())??;
+            .map_err(|_| stall_error())??;
 
         let received = reply.into_inner().received;
         self.send_rest(kind, &upload, Source::Memory(data), received)
@@ -166,34 +166,35 @@ impl Uploader {
             total_bytes,
             resumed_from: received,
             done_bytes: received,
-            began: Instant::now(),
+            started_at: Instant::now(),
             next_log_after: SLOW_AFTER,
         };
-        let mut next = received;
+        let mut next_offset = received;
         let mut window = Window::new();
         let mut in_flight = 0;
         let mut parts = FuturesUnordered::new();
 
         let result = loop {
-            while next < total_bytes
-                && let Some(room) = window.next_part(in_flight)
+            while next_offset < total_bytes
+                && let Some(part_max) = window.next_part(in_flight)
             {
-                let bytes = usize::try_from(total_bytes - next).map_or(room, |left| left.min(room));
-                let end = next + bytes as u64;
-                let sending = self.send_part(upload.key.clone(), source.clone(), next, end);
-                next = end;
+                let bytes = usize::try_from(total_bytes - next_offset)
+                    .map_or(part_max, |left| left.min(part_max));
+                let end = next_offset + bytes as u64;
+                let sending = self.send_part(upload.key.clone(), source.clone(), next_offset, end);
+                next_offset = end;
                 in_flight += bytes;
                 parts.push(async move { (bytes, in_flight, sending.await) });
             }
 
             let bytes = match timeout(STALL_TIMEOUT, parts.next()).await {
-                Ok(Some((bytes, sent_with, Ok(round_trip)))) => {
-                    window.acknowledge(bytes, sent_with, round_trip);
+                Ok(Some((bytes, in_flight_when_sent, Ok(round_trip)))) => {
+                    window.acknowledge(bytes, in_flight_when_sent, round_trip);
                     bytes
                 }
                 Ok(Some((_, _, Err(status)))) => break Err(status),
                 Ok(None) => break Ok(()),
-                Err(_) => break Err(stalled()),
+                Err(_) => break Err(stall_error()),
             };
             in_flight -= bytes;
             self.sent.fetch_add(bytes as u64, Ordering::Relaxed);
@@ -235,8 +236,8 @@ struct ProgressLog {
     /// The number of bytes that the receiver had at the beginning.
     resumed_from: u64,
     done_bytes: u64,
-    began: Instant,
-    /// When the next log record is due, as the time since `began`.
+    started_at: Instant,
+    /// When the next log record is due, as the time since `started_at`.
     next_log_after: Duration,
 }
 
@@ -244,7 +245,7 @@ impl ProgressLog {
     /// Records that the receiver has acknowledged `bytes` more bytes.
     fn advance(&mut self, bytes: u64) {
         self.done_bytes += bytes;
-        let elapsed = self.began.elapsed();
+        let elapsed = self.started_at.elapsed();
         if elapsed < self.next_log_after {
             return;
         }
@@ -273,7 +274,7 @@ impl ProgressLog {
                 node = self.node,
                 kind = ?self.kind,
                 total_bytes = self.total_bytes,
-                seconds = self.began.elapsed().as_secs(),
+                seconds = self.started_at.elapsed().as_secs(),
                 "a slow transfer is complete"
             ),
             Err(status) => tracing::warn!(

@@ -37,6 +37,7 @@ impl Window {
 
     /// Returns the size of the next part, or `None` if `in_flight` bytes leave no room for one.
     pub(super) fn next_part(&self, in_flight: usize) -> Option<usize> {
+        // Aim for eight parts in flight.
         let part = (self.bytes / 8).clamp(BYTES_MIN / 2, PART_BYTES_MAX);
         (in_flight + part <= self.bytes).then_some(part)
     }
@@ -46,12 +47,14 @@ impl Window {
     pub(super) fn acknowledge(&mut self, bytes: usize, in_flight: usize, round_trip: Duration) {
         self.base = self.base.min(round_trip);
         let delay = round_trip.saturating_sub(self.base);
-        // The smallest window can't shrink to avoid this delay. It has another cause, such as a
-        // busy machine, other traffic or a longer route. To yield to that would starve the upload.
+        // If even the smallest window sees this delay, the upload is not its cause. The cause may
+        // be a busy machine, other traffic or a longer route. Tolerate the delay with a margin of
+        // 25%, because backing off would starve the upload.
         if in_flight <= BYTES_MIN {
             self.tolerance = self.tolerance.max(delay + delay / 4).min(TOLERANCE_MAX);
         }
-        // The window grows or shrinks by half in each round trip.
+        // Each part changes the window by half of its size. Over one round trip, that adds up to
+        // half of the window.
         self.bytes = if delay <= self.tolerance {
             (self.bytes + bytes / 2).min(BYTES_MAX)
         } else {

@@ -10,7 +10,7 @@ use model::{
     Code, Config, Kind, Name, Op, Revision, config::StoredObject, event::Event, usage::NodeProcess,
 };
 
-use super::{CHANGES_MAX, History};
+use super::{CHANGES_MAX, History, first_key};
 use crate::Error;
 
 /// The config of a node, with its history.
@@ -38,7 +38,7 @@ pub struct Difference {
 /// Old versions of objects.
 type Versions = BTreeMap<(Kind, Name), Option<StoredObject>>;
 
-fn put_back(config: &mut Config, kind: Kind, name: Name, old: Option<StoredObject>) {
+fn restore_object(config: &mut Config, kind: Kind, name: Name, old: Option<StoredObject>) {
     match old {
         Some(old) => config.insert(kind, name, old),
         None => {
@@ -52,7 +52,7 @@ fn has_same_doc(a: Option<&StoredObject>, b: Option<&StoredObject>) -> bool {
     a.map(|stored| &stored.doc) == b.map(|stored| &stored.doc)
 }
 
-fn unknown(reason: String) -> Error {
+fn not_found(reason: String) -> Error {
     Error::Refused {
         code: Code::NotFound,
         reason,
@@ -61,16 +61,16 @@ fn unknown(reason: String) -> Error {
 
 impl Past {
     /// Checks that the config at this revision is known.
-    fn check(&self, revision: Revision) -> Result<(), Error> {
+    fn check_revision(&self, revision: Revision) -> Result<(), Error> {
         let since = self.history.since();
         let newest = self.config.revision;
         if revision > newest {
-            return Err(unknown(format!(
+            return Err(not_found(format!(
                 "there is no revision {revision}: the config is at {newest}"
             )));
         }
         if revision < since {
-            return Err(unknown(format!(
+            return Err(not_found(format!(
                 "the config at revision {revision} is not known any more: the history begins with \
                  revision {since}"
             )));
@@ -83,7 +83,7 @@ impl Past {
         if self.history.has_diff(revision) {
             return Ok(());
         }
-        self.check(revision)?;
+        self.check_revision(revision)?;
 
         let reason = if revision == self.history.since() {
             format!(
@@ -97,13 +97,13 @@ impl Past {
                  last {CHANGES_MAX} revisions are known"
             )
         };
-        Err(unknown(reason))
+        Err(not_found(reason))
     }
 
     /// Returns the version at `revision` of each object that was changed later.
     fn versions_at(&self, revision: Revision) -> Versions {
         let mut versions = Versions::new();
-        let first = (revision.next(), Kind::ALL[0], Name::min());
+        let first = first_key(revision.next());
         for ((_, kind, name), old) in self.history.old.range(first..) {
             versions
                 .entry((*kind, name.clone()))
@@ -118,18 +118,20 @@ impl Past {
     /// # Errors
     /// The history does not have this revision.
     pub fn at(&self, revision: Revision) -> Result<Config, Error> {
-        self.check(revision)?;
+        self.check_revision(revision)?;
         let mut config = self.config.clone();
         for ((kind, name), old) in self.versions_at(revision) {
-            put_back(&mut config, kind, name, old);
+            restore_object(&mut config, kind, name, old);
         }
         config.revision = revision;
         Ok(config)
     }
 
-    /// Returns the config that a process may give its data plane. While another process goes first,
-    /// the objects of the open change have their old versions. Later revocations are included, and
-    /// the revision is the newest. `None` stands for a process that is not the first node.
+    /// Returns the config that a process may give its data plane.
+    ///
+    /// An unconfirmed (*open*) change may be tried on one *first node*. All other processes, and
+    /// `None`, then get the old versions of the objects of that change. They still get later
+    /// revocations, and the newest revision number.
     pub fn served_by(&self, process: Option<NodeProcess>) -> Config {
         if let Some(open) = self.history.unconfirmed()
             && let Some(first) = open.first_node()
@@ -144,10 +146,9 @@ impl Past {
     pub(crate) fn without_open_change(&self) -> Config {
         let mut config = self.config.clone();
         if let Some(open) = self.history.unconfirmed() {
-            let first_key = |revision| (revision, Kind::ALL[0], Name::min());
             let of_change = first_key(open.revision)..first_key(open.revision.next());
             for ((_, kind, name), old) in self.history.old.range(of_change) {
-                put_back(&mut config, *kind, name.clone(), old.clone());
+                restore_object(&mut config, *kind, name.clone(), old.clone());
             }
             config.held_back = Some(open.revision);
         }
@@ -159,8 +160,8 @@ impl Past {
     /// # Errors
     /// The history does not have `from` or `to`.
     pub fn between(&self, from: Revision, to: Revision) -> Result<Vec<Difference>, Error> {
-        self.check(from)?;
-        self.check(to)?;
+        self.check_revision(from)?;
+        self.check_revision(to)?;
         let mut differences = self.differences(from, to);
         differences.retain(|difference| !difference.name.belongs_to_controller());
         Ok(differences)
@@ -208,7 +209,7 @@ impl Past {
     /// # Errors
     /// The history does not have this revision.
     pub fn rollback(&self, revision: Revision) -> Result<Vec<Op>, Error> {
-        self.check(revision)?;
+        self.check_revision(revision)?;
         let mut versions = self.versions_at(revision);
         versions.retain(|(_, name), _| !name.belongs_to_controller());
         Ok(self.restore(versions))
@@ -239,7 +240,7 @@ impl Past {
             code: Code::Conflict,
             reason,
         };
-        let first = (revision, Kind::ALL[0], Name::min());
+        let first = first_key(revision);
 
         // The changes of each object from this revision on, with the version before each change.
         let mut changes = BTreeMap::<(Kind, Name), Vec<(Revision, Option<&StoredObject>)>>::new();
@@ -258,8 +259,9 @@ impl Past {
         for ((kind, name), changes) in changes {
             let current = self.config.get(kind, &name);
 
-            // Find the first change that gave the object its current content. Later ones cancel
-            // out.
+            // Find the first change that gave the object its current content; the changes after it
+            // cancel each other out. The result of a change is stored as the old version of the
+            // next change.
             let source_index = changes
                 .iter()
                 .skip(1)
@@ -290,7 +292,7 @@ impl Past {
         Ok(ops)
     }
 
-    /// Returns the operations that restore these versions, with the ages of the objects.
+    /// Returns the operations that restore these versions, including their `created` revisions.
     fn restore(&self, versions: Versions) -> Vec<Op> {
         let mut ops = Vec::new();
         for ((kind, name), version) in versions {
