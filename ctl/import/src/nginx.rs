@@ -99,7 +99,7 @@ pub fn nginx(
     nginx.report_settings();
     let servers = Server::read(&http, &mut nginx.output);
     for server in &servers {
-        let rules = nginx.server(server, &servers);
+        let rules = nginx.translate_server(server, &servers);
         let rules = order::settle(rules, &mut nginx.output);
         nginx.output.add_rules(rules, Source::Nginx);
     }

@@ -1,4 +1,7 @@
 //! Parses YAML, JSON and TOML, recording the line number of each value.
+//!
+//! Looking up a key marks its value as read. At the end of an import, [`Node::unread`] lists the
+//! options that no code has looked at, so that none is dropped silently.
 
 mod formats;
 
@@ -28,8 +31,8 @@ pub(crate) struct Node {
 struct Usage {
     /// True if the node was found by its key.
     is_read: Cell<bool>,
-    /// True if a key was looked up in the node. Then its keys are options, and not the user's
-    /// names.
+    /// True if a key was looked up in the node. This shows that its keys are fixed option names,
+    /// unlike those of a map of headers, for example.
     is_searched: Cell<bool>,
 }
 
@@ -101,7 +104,7 @@ impl Node {
         }
     }
 
-    /// Returns a field of a map. Returns `None` if it is missing or null.
+    /// Returns a field of a map, and marks it as read. Returns `None` if it is missing or null.
     pub(crate) fn get(&self, key: &str) -> Option<&Self> {
         self.usage.is_searched.set(true);
         let (_, value) = self.fields().find(|(name, _)| *name == key)?;
@@ -202,7 +205,7 @@ impl Node {
             .collect()
     }
 
-    /// Returns a field as a number.
+    /// Returns a field as an integer. Also accepts a whole float, such as `5.0`.
     pub(crate) fn number(&self, key: &str) -> Option<u64> {
         let text = self.text(key)?;
         text.parse()
@@ -267,7 +270,8 @@ impl Node {
     /// so the label `tls=true` keeps `tls.options`.
     pub(crate) fn insert(&mut self, path: &[&str], value: Self) {
         let Some((key, rest)) = path.split_first() else {
-            if value.as_text().is_none() || self.fields().next().is_none() {
+            let would_replace_map = value.as_text().is_some() && self.fields().next().is_some();
+            if !would_replace_map {
                 *self = value;
             }
             return;
@@ -310,6 +314,7 @@ impl Node {
 #[derive(Default)]
 struct YamlConverter {
     file: Arc<str>,
+    /// The number of values so far. Limited, because nested aliases expand exponentially.
     values: usize,
     /// By the id of the value, so that an anchor counts as read if one of its aliases is.
     usages: HashMap<usize, Rc<Usage>>,
@@ -342,6 +347,7 @@ impl YamlConverter {
             ),
             yaml::Content::Map(children) => {
                 let mut fields = Vec::new();
+                // Keys and values alternate.
                 for [key, value] in children.as_chunks::<2>().0 {
                     let key = self.convert(key)?.as_text().unwrap_or_default().to_owned();
                     fields.push((key, self.convert(value)?));

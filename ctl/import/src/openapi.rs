@@ -40,9 +40,10 @@ pub fn openapi(
     let mut output = Output::new(file, options);
     output.refer(Kind::Upstream, upstream.as_str());
 
-    let all_servers = servers(root, &mut output);
+    let document_servers = read_servers(root, &mut output);
     let mut rules = Vec::new();
     for (template, item) in root.entries("paths") {
+        // Other keys are extensions, such as `x-internal`.
         if !template.starts_with('/') {
             continue;
         }
@@ -63,19 +64,21 @@ pub fn openapi(
         }
 
         // Vendors describe one path twice by adding a suffix such as `#lock` or `?action=lock`.
-        let described = template;
+        let path_key = template;
         let template = template.split(['#', '?']).next().unwrap_or(template);
         if !path::is_normal(template) {
             output.skip(
                 &item.position,
-                described,
+                path_key,
                 "no request has this path after it was normalised",
             );
             continue;
         }
 
-        for (own, methods) in group_by_servers(item, &methods, &all_servers, &mut output) {
-            let mut rule = draft_rule(item, described, template, &own, &methods);
+        for (path_servers, methods) in
+            group_by_servers(item, &methods, &document_servers, &mut output)
+        {
+            let mut rule = draft_rule(item, path_key, template, &path_servers, &methods);
             rule.treatment.forward_to(upstream.as_str());
             rules.push((specificity(template), rule));
         }
@@ -91,11 +94,11 @@ pub fn openapi(
     Ok(output.finish())
 }
 
-/// Returns the rule for these methods of a path. `described` is the key of the path item, and
+/// Returns the rule for these methods of a path. `path_key` is the key of the path item, and
 /// `template` is that key without a vendor's suffix.
 fn draft_rule(
     item: &Node,
-    described: &str,
+    path_key: &str,
     template: &str,
     servers: &[Server],
     methods: &[&str],
@@ -104,7 +107,7 @@ fn draft_rule(
         [method] => item.at(&[*method, "operationId"]).and_then(Node::as_text),
         _ => None,
     };
-    let mut name = operation_id.unwrap_or(described);
+    let mut name = operation_id.unwrap_or(path_key);
     if text::name(name).is_empty() {
         name = "root";
     }
@@ -118,7 +121,7 @@ fn draft_rule(
                 .iter()
                 .map(|method| method.to_ascii_uppercase())
                 .collect(),
-            ..Condition::new(condition(&path))
+            ..Condition::new(translate_template(&path))
         };
         if !rule.conditions.contains(&condition) {
             rule.conditions.push(condition);
@@ -168,19 +171,24 @@ fn group_by_servers<'m>(
             .into_iter()
             .chain([item])
             .find(|node| !node.list("servers").is_empty());
-        let own = match owner {
-            Some(node) => servers(node, output),
+        let method_servers = match owner {
+            Some(node) => read_servers(node, output),
             None => document_servers.to_vec(),
         };
-        match groups.iter_mut().find(|(servers, _)| *servers == own) {
+        match groups
+            .iter_mut()
+            .find(|(servers, _)| *servers == method_servers)
+        {
             Some((_, group)) => group.push(method),
-            None => groups.push((own, vec![method])),
+            None => groups.push((method_servers, vec![method])),
         }
     }
     groups
 }
 
-fn servers(node: &Node, output: &mut Output) -> Vec<Server> {
+/// Returns the servers of a document, path or operation, and reports invalid URLs. Without a valid
+/// server, returns one that matches all hosts.
+fn read_servers(node: &Node, output: &mut Output) -> Vec<Server> {
     if node.get("swagger").is_some() {
         let path = node
             .text("basePath")
@@ -224,23 +232,24 @@ fn servers(node: &Node, output: &mut Output) -> Vec<Server> {
 }
 
 /// Returns the condition for a path with variables in braces.
-fn condition(template: &str) -> Path {
+fn translate_template(template: &str) -> Path {
     if !template.contains('{') {
         return Path::Exact(template.to_owned());
     }
-    let is_whole = |segment: &str| {
+    let is_literal_or_variable = |segment: &str| {
         let variable = segment
             .strip_prefix('{')
             .and_then(|rest| rest.strip_suffix('}'));
         !segment.contains(['{', '}']) || variable.is_some_and(|name| !name.contains(['{', '}']))
     };
-    if !template.split('/').all(is_whole) {
+    if !template.split('/').all(is_literal_or_variable) {
         return Path::Regex(template_to_regex(template));
     }
 
     let segments: Vec<String> = template.split('/').map(sanitize_variable).collect();
+    // The variables of a Phalanx template need unique, non-empty names.
     let is_ambiguous = |(index, segment): (usize, &String)| {
-        segment == "{}" || segment.starts_with('{') && segments[..index].contains(segment)
+        segment == "{}" || (segment.starts_with('{') && segments[..index].contains(segment))
     };
     if segments.iter().enumerate().any(is_ambiguous) {
         return Path::Regex(template_to_regex(template));
@@ -271,12 +280,23 @@ fn template_to_regex(template: &str) -> String {
     pattern + &regex::escape(rest)
 }
 
+/// The kinds of path segments, from most to least specific.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum SegmentKind {
+    Literal,
+    /// Text and variables, such as `{name}.json`.
+    Mixed,
+    Variable,
+}
+
 /// Returns the sort key of a path. Paths with earlier literal segments come first.
-fn specificity(template: &str) -> Vec<u8> {
+fn specificity(template: &str) -> Vec<SegmentKind> {
     let kind = |segment: &str| match segment.find('{') {
-        None => 0,
-        Some(0) if segment.ends_with('}') && segment.matches('{').count() == 1 => 2,
-        Some(_) => 1,
+        None => SegmentKind::Literal,
+        Some(0) if segment.ends_with('}') && segment.matches('{').count() == 1 => {
+            SegmentKind::Variable
+        }
+        Some(_) => SegmentKind::Mixed,
     };
     template.split('/').map(kind).collect()
 }
@@ -313,7 +333,7 @@ mod tests {
             ("/a/{name}.json", Path::Regex(r"/a/[^/]+\.json".into())),
             ("/{a}-{b}", Path::Regex(r"/[^/]+\-[^/]+".into())),
         ] {
-            assert_eq!(condition(template), want);
+            assert_eq!(translate_template(template), want);
         }
     }
 }

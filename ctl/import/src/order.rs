@@ -90,7 +90,9 @@ fn can_merge(left: &Rule, right: &Rule) -> bool {
 
 /// Two overlapping rules, of which Phalanx would pick the wrong one.
 struct Conflict {
+    /// The index of the rule that the old gateway picks.
     winner: usize,
+    /// The index of the rule that Phalanx would pick instead.
     loser: usize,
     /// The indexes of the overlapping conditions in the winner and the loser.
     winner_condition: usize,
@@ -125,15 +127,15 @@ impl Conflict {
             return None;
         }
 
-        for (winner_condition, condition) in winning.conditions.iter().enumerate() {
-            for (loser_condition, rival) in losing.conditions.iter().enumerate() {
+        for (winner_condition, winning_condition) in winning.conditions.iter().enumerate() {
+            for (loser_condition, losing_condition) in losing.conditions.iter().enumerate() {
                 // A rule never wins on the paths that it excludes, regardless of its rank.
                 let wins = if is_earlier {
-                    !winning.excludes(&rival.path)
+                    !winning.excludes(&losing_condition.path)
                 } else {
-                    losing.excludes(&condition.path) && !condition.path.is_regex()
+                    losing.excludes(&winning_condition.path) && !winning_condition.path.is_regex()
                 };
-                if !wins || !condition.may_overlap(rival) {
+                if !wins || !winning_condition.may_overlap(losing_condition) {
                     continue;
                 }
 
@@ -146,9 +148,10 @@ impl Conflict {
                         host: host.to_owned(),
                         by_host: host_order.is_lt(),
                     };
-                    let is_right = host_order.is_gt()
-                        || (host_order.is_eq() && is_preferred(condition, rival));
-                    if !is_right && !solved.contains(&conflict.key(rules)) {
+                    let is_routed_correctly = host_order.is_gt()
+                        || (host_order.is_eq()
+                            && is_preferred(winning_condition, losing_condition));
+                    if !is_routed_correctly && !solved.contains(&conflict.key(rules)) {
                         return Some(conflict);
                     }
                 }
@@ -173,12 +176,13 @@ impl Conflict {
         )
     }
 
+    /// Applies the first remedy from the module's documentation that fits.
     fn solve(&self, rules: &mut Vec<Rule>, findings: &mut Report) {
         let (winner, loser) = self.conditions(rules);
         let winner = winner.clone();
         let loser = loser.clone();
         if self.by_host {
-            let mut copy = copy(&rules[self.winner]);
+            let mut copy = synthetic_copy(&rules[self.winner]);
             copy.hosts = vec![self.host.clone()];
             copy.conditions = vec![winner];
             rules.push(copy);
@@ -213,6 +217,8 @@ impl Conflict {
             };
             rules[self.loser].conditions.remove(self.loser_condition);
             if let Some(mut copy) = narrow(&rules[self.loser], &loser, exact) {
+                // Exactly one rule must count as the old route. The copy takes over if the loser
+                // has no conditions left.
                 copy.is_synthetic =
                     rules[self.loser].is_synthetic || !rules[self.loser].conditions.is_empty();
                 rules.push(copy);
@@ -269,14 +275,14 @@ impl Conflict {
         let condition = rules[self.loser].conditions.remove(self.loser_condition);
         let winner = &rules[self.winner];
         let loser = &rules[self.loser];
-        let mut rest = Rule {
+        let mut for_other_hosts = Rule {
             conditions: vec![condition],
             ..loser.clone()
         };
-        rest.hosts.retain(|host| *host != self.host);
-        if !rest.hosts.is_empty() {
-            rest.is_synthetic |= !loser.conditions.is_empty();
-            rules.push(rest);
+        for_other_hosts.hosts.retain(|host| *host != self.host);
+        if !for_other_hosts.hosts.is_empty() {
+            for_other_hosts.is_synthetic |= !loser.conditions.is_empty();
+            rules.push(for_other_hosts);
         } else if loser.conditions.is_empty() && !loser.is_synthetic {
             let text = format!(
                 "`{}` is left out. It got no requests, because the named route took them",
@@ -311,7 +317,8 @@ fn is_preferred(winner: &Condition, loser: &Condition) -> bool {
     }
 }
 
-fn copy(rule: &Rule) -> Rule {
+/// Returns a copy that doesn't count as a route of the old config.
+fn synthetic_copy(rule: &Rule) -> Rule {
     Rule {
         is_synthetic: true,
         ..rule.clone()
@@ -321,7 +328,7 @@ fn copy(rule: &Rule) -> Rule {
 /// Returns a copy of the rule with the condition `to`, which is more specific than `from`. Returns
 /// `None` if the copy can't preserve the path rewrite.
 fn narrow(rule: &Rule, from: &Condition, to: Condition) -> Option<Rule> {
-    let mut copy = copy(rule);
+    let mut copy = synthetic_copy(rule);
     let needs_path =
         matches!(rule.rewrite(), Rewrite::Parts(_)) || rule.rewrites_prefix_for_one_upstream();
     if needs_path && to.path != from.path {
@@ -344,8 +351,8 @@ fn narrow(rule: &Rule, from: &Condition, to: Condition) -> Option<Rule> {
     Some(copy)
 }
 
-/// Returns a condition for the requests that match both. The path of `specific` is at least as
-/// specific.
+/// Returns a condition for the requests that match both conditions. Returns `None` unless the path
+/// of `specific` lies within that of `winner`, and their headers and query parameters agree.
 fn intersect_conditions(winner: &Condition, specific: &Condition) -> Option<Condition> {
     let is_within = match (&winner.path, &specific.path) {
         _ if winner.path == specific.path => true,

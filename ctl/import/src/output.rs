@@ -1,4 +1,5 @@
-//! Builds the document.
+//! Collects the results of an import: the Phalanx document, the findings for the user, and a shell
+//! script that stores the credentials, which a document can't contain.
 
 mod certificates;
 mod forwarding;
@@ -43,6 +44,7 @@ const HARMLESS_POLICIES: [&str; 6] = [
 #[derive(Debug)]
 struct Object {
     value: Value,
+    /// The first line is usually the object's source position, as `file:line`.
     comments: Vec<String>,
 }
 
@@ -56,7 +58,9 @@ pub(crate) struct Output {
     /// Maps the old names of groups and consumers to their new names.
     names: BTreeMap<(Kind, String), String>,
     pub(crate) findings: Report,
+    /// The number of routes in the old config.
     routes: usize,
+    /// The number of those routes that are closed or left out.
     closed: usize,
     /// The lines of the credentials script.
     script: Vec<String>,
@@ -168,9 +172,9 @@ impl Output {
         value: Value,
         position: &SourcePosition,
     ) -> String {
-        let start = text::name(preferred_name);
+        let base_name = text::name(preferred_name);
         for ((object_kind, name), object) in &self.objects {
-            if *object_kind == kind && name.starts_with(&start) && object.value == value {
+            if *object_kind == kind && name.starts_with(&base_name) && object.value == value {
                 return name.clone();
             }
         }
@@ -179,12 +183,12 @@ impl Output {
 
     /// Adds an empty group or consumer unless it exists. Returns its name. `Admin` and `admin` get
     /// different names, so that neither gains the rights of the other.
-    pub(crate) fn ensure(&mut self, kind: Kind, old: &str) -> String {
-        let key = (kind, old.to_owned());
+    pub(crate) fn ensure(&mut self, kind: Kind, old_name: &str) -> String {
+        let key = (kind, old_name.to_owned());
         if let Some(name) = self.names.get(&key) {
             return name.clone();
         }
-        let name = self.add(kind, old, json!({}), Vec::new());
+        let name = self.add(kind, old_name, json!({}), Vec::new());
         self.names.insert(key, name.clone());
         name
     }
@@ -209,15 +213,16 @@ impl Output {
             .is_some_and(|policy| policy["type"] == policy_type)
     }
 
-    /// True if `rule` lacks a check that `than` has.
-    pub(crate) fn is_weaker(&self, rule: &Rule, than: &Rule) -> bool {
+    /// True if `rule` lacks an access check that `baseline` has.
+    pub(crate) fn is_weaker(&self, rule: &Rule, baseline: &Rule) -> bool {
         if rule.refuses_all() {
             return false;
         }
-        if than.refuses_all() {
+        if baseline.refuses_all() {
             return true;
         }
-        than.treatment
+        baseline
+            .treatment
             .policies
             .iter()
             .any(|name| self.is_check(name) && !rule.treatment.policies.contains(name))
@@ -243,12 +248,12 @@ impl Output {
     /// Adds a command to the script that stores credentials. `input` is its standard input.
     pub(crate) fn add_credential(&mut self, command: &str, input: &str) {
         // A quoted heredoc prevents expansion. Pick a delimiter that does not occur in the input.
-        let end = (0..)
+        let delimiter = (0..)
             .map(|number| format!("END{number}"))
-            .find(|end| !input.contains(end.as_str()));
-        let end = end.unwrap_or_default();
+            .find(|delimiter| !input.contains(delimiter.as_str()));
+        let delimiter = delimiter.unwrap_or_default();
         self.script.push(format!(
-            "{command} <<'{end}'\n{}\n{end}",
+            "{command} <<'{delimiter}'\n{}\n{delimiter}",
             input.trim_end_matches('\n')
         ));
     }
@@ -349,6 +354,7 @@ impl Output {
     fn violations(&self, value: &Value) -> Vec<model::Violation> {
         let (document, mut violations) = document::Document::read_leniently(&value.to_string());
         let mut config = Config::default();
+        // Create placeholders for outside objects, so that references to them pass the checks.
         let outside = self.outside.iter().filter_map(|(kind, name)| {
             let doc = match kind {
                 Kind::Upstream => json!({"targets": [{"address": "outside:80"}]}),
@@ -365,18 +371,20 @@ impl Output {
             ops: outside.collect(),
         });
 
-        let change = document.change(&config, false);
+        let prune = false;
+        let change = document.change(&config, prune);
         violations.extend(check::check(&config, &change, &NoPolicyTypes));
         violations
     }
 
-    /// Returns the source position of an object.
+    /// Returns the source position of the object that contains a field, such as `routes.a.hosts`.
     fn position_of(&self, path: &str) -> SourcePosition {
         let objects = self.objects.iter().filter(|((kind, name), _)| {
             let object = format!("{}.{name}", kind.plural());
             path.strip_prefix(&object)
                 .is_some_and(|rest| !rest.starts_with(|char: char| char.is_alphanumeric()))
         });
+        // `routes.a-2` also matches the object `a`. The longest matching name sorts last.
         let comment = objects
             .filter_map(|(_, object)| object.comments.first())
             .next_back();

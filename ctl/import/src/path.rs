@@ -114,7 +114,7 @@ impl Path {
             _ if self == other => true,
             Self::Start(start) => other.start().starts_with(start),
             // Such a regex also matches every extension of a matching path.
-            Self::Regex(whole) if whole.ends_with(".*") && !whole.contains(['$', '\\']) => {
+            Self::Regex(regex) if regex.ends_with(".*") && !regex.contains(['$', '\\']) => {
                 self.matches(&other.start())
             }
             _ => false,
@@ -161,8 +161,12 @@ impl Path {
             }
             (Self::Longer(longer), Self::Below(below) | Self::Inside(below))
             | (Self::Below(below) | Self::Inside(below), Self::Longer(longer)) => {
-                let longer_matches = Self::Longer(longer.clone()).matches(below);
-                Self::Below(below.clone()).matches(longer) && below != longer || longer_matches
+                // For `Longer("/a")`, these are prefixes such as `/ab` and `/`, but not `/a`
+                // itself.
+                let contains_prefix = Self::Longer(longer.clone()).matches(below);
+                let is_within_prefix =
+                    Self::Below(below.clone()).matches(longer) && below != longer;
+                is_within_prefix || contains_prefix
             }
             _ => {
                 let left = self.start();

@@ -3,10 +3,13 @@
 
 /// Converts an unanchored regex, as in nginx, to a regex for the whole path. Returns `None` if the
 /// `regex` crate does not support the syntax.
-pub(crate) fn whole(pattern: &str, ignores_case: bool) -> Option<String> {
+///
+/// `\.php$` becomes `.*\.php`, and `^/api` becomes `/api.*`.
+pub(crate) fn to_full_match(pattern: &str, ignores_case: bool) -> Option<String> {
     regex::Regex::new(pattern).ok()?;
     let flags = if ignores_case { "(?i)" } else { "" };
     if has_alternation(pattern) {
+        // An anchor applies to only one alternative, so it can't be removed.
         return Some(format!("{flags}.*(?:{pattern}).*"));
     }
 
@@ -14,37 +17,42 @@ pub(crate) fn whole(pattern: &str, ignores_case: bool) -> Option<String> {
         Some(rest) => ("", rest),
         None => (".*", pattern),
     };
-    let is_end = rest.ends_with('$') && !is_escaped(rest, rest.len() - 1);
-    let (rest, end) = if is_end {
+    let has_end_anchor = rest.ends_with('$') && !is_escaped(rest, rest.len() - 1);
+    let (rest, end) = if has_end_anchor {
         (&rest[..rest.len() - 1], "")
     } else {
         (rest, ".*")
     };
 
-    // One `.*` at each end is enough.
-    let is_whole = |shorter: &&str| regex::Regex::new(shorter).is_ok() && !shorter.ends_with('\\');
+    // Drop a `.*` that would be doubled, unless it is part of something else, as in `\.*` or `.*?`.
+    let is_still_valid =
+        |shorter: &&str| regex::Regex::new(shorter).is_ok() && !shorter.ends_with('\\');
     let rest = if start.is_empty() {
         rest
     } else {
-        rest.strip_prefix(".*").filter(is_whole).unwrap_or(rest)
+        rest.strip_prefix(".*")
+            .filter(is_still_valid)
+            .unwrap_or(rest)
     };
     let rest = if end.is_empty() {
         rest
     } else {
-        rest.strip_suffix(".*").filter(is_whole).unwrap_or(rest)
+        rest.strip_suffix(".*")
+            .filter(is_still_valid)
+            .unwrap_or(rest)
     };
     let text = format!("{flags}{start}{rest}{end}");
     regex::Regex::new(&text).is_ok().then_some(text)
 }
 
-/// Like `whole`, for a regex that is anchored only at the start, as in Kong.
+/// Like [`to_full_match`], for a regex that is anchored only at the start, as in Kong.
 pub(crate) fn from_start(pattern: &str) -> Option<String> {
     if has_alternation(pattern) {
-        whole(&format!("^(?:{pattern})"), false)
+        to_full_match(&format!("^(?:{pattern})"), false)
     } else if pattern.starts_with('^') {
-        whole(pattern, false)
+        to_full_match(pattern, false)
     } else {
-        whole(&format!("^{pattern}"), false)
+        to_full_match(&format!("^{pattern}"), false)
     }
 }
 
@@ -105,16 +113,16 @@ pub(crate) fn plain_start(pattern: &str) -> &str {
 }
 
 /// Appends the leading literals of a regex. Returns false once it reaches a non-literal.
-fn append_literals(hir: &regex_syntax::hir::Hir, to: &mut String) -> bool {
+fn append_literals(hir: &regex_syntax::hir::Hir, prefix: &mut String) -> bool {
     use regex_syntax::hir::HirKind;
     match hir.kind() {
         HirKind::Empty | HirKind::Look(_) => true,
         HirKind::Literal(literal) => {
-            to.push_str(&String::from_utf8_lossy(&literal.0));
+            prefix.push_str(&String::from_utf8_lossy(&literal.0));
             true
         }
-        HirKind::Capture(capture) => append_literals(&capture.sub, to),
-        HirKind::Concat(parts) => parts.iter().all(|part| append_literals(part, to)),
+        HirKind::Capture(capture) => append_literals(&capture.sub, prefix),
+        HirKind::Concat(parts) => parts.iter().all(|part| append_literals(part, prefix)),
         HirKind::Class(_) | HirKind::Repetition(_) | HirKind::Alternation(_) => false,
     }
 }
@@ -171,10 +179,10 @@ mod tests {
             ("^/(a|b)/.*$", "/(a|b)/.*"),
             ("^/x.*", "/x.*"),
         ] {
-            assert_eq!(whole(found, false).as_deref(), Some(whole_path));
+            assert_eq!(to_full_match(found, false).as_deref(), Some(whole_path));
         }
-        assert_eq!(whole("(?!a)b", false), None);
-        assert_eq!(whole("png$", true).as_deref(), Some("(?i).*png"));
+        assert_eq!(to_full_match("(?!a)b", false), None);
+        assert_eq!(to_full_match("png$", true).as_deref(), Some("(?i).*png"));
         assert_eq!(from_start("/a|/b").as_deref(), Some("(?:/a|/b).*"));
     }
 
@@ -206,7 +214,7 @@ mod tests {
         fn a_whole_expression_fits_the_same_paths(
             found in "(\\^)?[/ab.*|()?+\\\\$]{0,8}(\\$)?", path in "/[ab/]{0,6}", ignores_case: bool
         ) {
-            if let Some(whole) = whole(&found, ignores_case) {
+            if let Some(whole) = to_full_match(&found, ignores_case) {
                 let flags = if ignores_case { "(?i)" } else { "" };
                 let finds = regex::Regex::new(&format!("{flags}{found}")).unwrap().is_match(&path);
                 let fits = regex::Regex::new(&format!(r"\A(?:{whole})\z")).unwrap().is_match(&path);

@@ -86,7 +86,8 @@ impl<'k> Kong<'k> {
 
         if name != kong_name {
             let text = format!(
-                "the consumer `{kong_name}` is now `{name}`, also in the header `X-Consumer-Username`"
+                "the consumer `{kong_name}` is now `{name}`, also in the header \
+                 `X-Consumer-Username`"
             );
             self.output
                 .findings
@@ -147,13 +148,13 @@ impl<'k> Kong<'k> {
             if preferred_name.is_empty() {
                 preferred_name = format!("certificate-{}", index + 1);
             }
-            let name = self.output.certificate_name(&preferred_name);
+            let name = self.output.reserve_certificate_name(&preferred_name);
             self.output.report_no_renewal(&certificate.position);
 
             // The chain needs a temporary file, because standard input carries the key.
-            let file = "[ -n \"${chain:-}\" ] || { chain=$(mktemp); trap 'rm -f \"$chain\"' EXIT; \
-                        }\ncat > \"$chain\"";
-            self.output.add_credential(write_chain_command, chain);
+            let write_chain = "[ -n \"${chain:-}\" ] || { chain=$(mktemp); \
+                               trap 'rm -f \"$chain\"' EXIT; }\ncat > \"$chain\"";
+            self.output.add_credential(write_chain, chain);
             self.output.add_credential(
                 &format!("gwctl certificate set {name} --chain \"$chain\" --key -"),
                 key,

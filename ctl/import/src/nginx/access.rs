@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::{
     Nginx, Scope, reply,
     syntax::{Directive, named},
-    upstream::time,
+    upstream::parse_duration_ms,
 };
 use crate::{Effect, field::put, rule::Rule, text};
 
@@ -49,8 +49,8 @@ impl<'n> Nginx<'n> {
 
     /// Translates `limit_except`, which usually denies all other methods.
     fn translate_limit_except(&self, rule: &mut Rule, scope: &Scope<'_>) {
-        for limit in named(scope.own(), "limit_except") {
-            limit.mark();
+        for limit in named(scope.local_block(), "limit_except") {
+            limit.mark_read();
             let denies_all =
                 |directive: &Directive| directive.name == "deny" && directive.first() == "all";
             if !matches!(&limit.block[..], [only] if denies_all(only)) {
@@ -89,7 +89,7 @@ impl<'n> Nginx<'n> {
             .filter(|directive| is_address_rule(directive))
             .collect();
         for directive in &list {
-            directive.mark();
+            directive.mark_read();
         }
 
         let mut allowed = Vec::new();
@@ -142,7 +142,7 @@ impl<'n> Nginx<'n> {
         let auth_scope = scope.within(&location.block);
         let url = auth_scope.expand_constants(pass.first());
         let before_variables = url.split('$').next().unwrap_or_default();
-        let Some(address) = reply::address(before_variables) else {
+        let Some(address) = reply::parse_address(before_variables) else {
             return rule.close(
                 &pass.position,
                 format!("the address `{url}` has variables. Use the policy `forward-auth`"),
@@ -239,7 +239,7 @@ impl<'n> Nginx<'n> {
             }
 
             let requests = requests.parse::<u64>().ok()?;
-            let per_ms = time(&format!("1{unit}"))?;
+            let per_ms = parse_duration_ms(&format!("1{unit}"))?;
             // nginx counts only the excess requests as the burst, and Phalanx also the first.
             let burst = text::burst(burst.saturating_add(1), requests, per_ms);
             let limit = json!({"requests": requests, "per": format!("1{unit}"), "burst": burst});
@@ -308,7 +308,8 @@ impl<'n> Nginx<'n> {
             };
             for (name, value) in pairs {
                 let name = name.trim().to_ascii_lowercase();
-                let Some(value) = self.response_value(header, &name, value.trim(), rule, scope)
+                let Some(value) =
+                    self.translate_response_value(header, &name, value.trim(), rule, scope)
                 else {
                     continue;
                 };
@@ -334,7 +335,7 @@ impl<'n> Nginx<'n> {
             // Ten years, as in nginx.
             "max" => Some("max-age=315360000".to_owned()),
             past if past == "epoch" || past.starts_with('-') => Some("no-cache".to_owned()),
-            other => time(other).map(|expires| format!("max-age={}", expires / 1_000)),
+            other => parse_duration_ms(other).map(|expires| format!("max-age={}", expires / 1_000)),
         };
         match value {
             Some(value) => {
@@ -412,7 +413,7 @@ fn translate_limit_key(key: &str, scope: &Scope<'_>) -> Option<Value> {
         "$binary_remote_addr" | "$remote_addr" => json!("address"),
         // A constant, because the client chooses the host of a catch-all or wildcard server.
         "$server_name" => {
-            let names = named(scope.server().own(), "server_name").next();
+            let names = named(scope.server().local_block(), "server_name").next();
             json!({"expression": text::literal(names.map_or("", Directive::first))})
         }
         "$host" | "$http_host" => json!({"expression": "request.host"}),

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{Nginx, Scope, syntax::Directive, upstream::time};
+use super::{Nginx, Scope, syntax::Directive, upstream::parse_duration_ms};
 use crate::{Effect, field::put, rule::Rule, text::milliseconds};
 
 /// The maximum `ttl` of the policy `cache`, in milliseconds: a year.
@@ -44,7 +44,9 @@ fn ttl(scope: &Scope<'_>) -> Map<String, Value> {
         let Some((last, statuses)) = valid.arguments.split_last() else {
             continue;
         };
-        let Some(ttl_ms) = time(last) else { continue };
+        let Some(ttl_ms) = parse_duration_ms(last) else {
+            continue;
+        };
 
         // Round down to whole seconds.
         let ttl_ms = (ttl_ms - ttl_ms % 1_000).min(TTL_MS_MAX);

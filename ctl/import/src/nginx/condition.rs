@@ -54,8 +54,8 @@ impl<'n> Nginx<'n> {
         scope: &Scope<'n>,
     ) -> BranchRules {
         let mut branches = BranchRules::default();
-        for block in named(scope.own(), "if") {
-            block.mark();
+        for block in named(scope.local_block(), "if") {
+            block.mark_read();
             let body = &block.block;
             let is_passive_block = body
                 .iter()
@@ -114,7 +114,7 @@ impl<'n> Nginx<'n> {
             return;
         }
 
-        let status = reply::answer(reply).map_or(0, |(status, _)| status);
+        let status = reply::parse_reply(reply).map_or(0, |(status, _)| status);
         match parse(&text, path) {
             Some(Branch::Refused(expression)) if status >= 400 => {
                 if status != 403 {
@@ -152,11 +152,11 @@ fn condition_text(block: &Directive) -> String {
 /// Returns the `return` or `rewrite` of a block that does nothing else, for all of its requests.
 fn find_plain_reply<'n>(scope: &Scope<'n>) -> Option<&'n Directive> {
     let reply = scope
-        .own_one("return")
-        .or_else(|| scope.own_one("rewrite"))?;
+        .find_local("return")
+        .or_else(|| scope.find_local("rewrite"))?;
     // A `rewrite` has a condition of its own.
-    let is_unconditional = reply.name == "return" || rewrite::is_for_all(reply);
-    let only_replies = scope.own().iter().all(|directive| {
+    let is_unconditional = reply.name == "return" || rewrite::matches_all_paths(reply);
+    let only_replies = scope.local_block().iter().all(|directive| {
         matches!(directive.name.as_str(), "return" | "rewrite" | "break") || is_passive(directive)
     });
     (is_unconditional && only_replies).then_some(reply)
@@ -332,7 +332,7 @@ impl Comparison<'_> {
         if self.variable == "request_uri" && !is_prefix {
             None
         } else if self.is_regex {
-            pattern::whole(self.value, !self.flags.is_empty()).map(Path::Regex)
+            pattern::to_full_match(self.value, !self.flags.is_empty()).map(Path::Regex)
         } else {
             Some(Path::Exact(self.value.to_owned()))
         }

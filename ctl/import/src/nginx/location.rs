@@ -1,4 +1,8 @@
 //! Locations, in the order in which nginx tries them.
+//!
+//! nginx first looks for an exact location, and then remembers the longest matching prefix. Unless
+//! that prefix has `^~`, the first matching regex beats it. This module flattens that search,
+//! including nested locations, into one list of rules in which the first match wins.
 
 use std::cmp::Reverse;
 
@@ -55,7 +59,7 @@ enum Kind {
 }
 
 /// True if the rule matches all paths and has no other conditions.
-pub(super) fn is_for_all(rule: &Rule) -> bool {
+pub(super) fn matches_all_paths(rule: &Rule) -> bool {
     rule.conditions.iter().any(|condition| {
         let (Path::Start(path) | Path::Below(path)) = &condition.path else {
             return false;
@@ -89,41 +93,43 @@ fn parse_location(location: &Directive) -> Option<(Kind, String)> {
 
 impl<'n> Nginx<'n> {
     /// Returns the rules for the locations of a server.
-    pub(super) fn locations(
+    pub(super) fn translate_locations(
         &mut self,
         server: &'n Directive,
         base: &Rule,
         scope: &Scope<'n>,
     ) -> Vec<Rule> {
-        let bare = Rule {
+        // `return` and `rewrite` at server level run before nginx searches for a location.
+        let blank_rule = Rule {
             conditions: vec![Condition::new(Path::ANY)],
             ..base.clone()
         };
-        let mut whole = bare.clone();
-        if let Some(reply) = scope.own_one("return") {
-            self.translate_reply(reply, &mut whole, scope);
+        let mut server_rule = blank_rule.clone();
+        if let Some(reply) = scope.find_local("return") {
+            self.translate_reply(reply, &mut server_rule, scope);
         }
 
-        let mut rules = self.rewrites(&mut whole, &bare, &Path::ANY, scope);
-        if whole.treatment.responds_directly() || scope.own_one("return").is_some() {
-            rules.push(whole);
+        let mut rules = self.translate_rewrites(&mut server_rule, &blank_rule, &Path::ANY, scope);
+        if server_rule.treatment.responds_directly() || scope.find_local("return").is_some() {
+            rules.push(server_rule);
             return rules;
         }
 
         let base = Rule {
-            problems: whole.problems,
+            problems: server_rule.problems,
             ..base.clone()
         };
         let mut ranked = Vec::new();
-        self.collect(server, "", &base, scope, &mut ranked);
+        self.collect_locations(server, "", &base, scope, &mut ranked);
         close_ambiguous_prefixes(&mut ranked);
         ranked.sort_by_key(|location| location.rank);
         rules.extend(ranked.into_iter().map(|location| location.rule));
         rules
     }
 
-    /// Adds the rules of all locations in a block, recursively.
-    fn collect(
+    /// Adds the rules of all locations in a block, recursively. `parent` is the prefix of the
+    /// enclosing location, or empty at server level.
+    fn collect_locations(
         &mut self,
         block: &'n Directive,
         parent: &str,
@@ -146,24 +152,25 @@ impl<'n> Nginx<'n> {
                 Kind::Regex { .. } => (Class::Final, parent),
                 Kind::Prefix => (Class::Prefix, text.as_str()),
             };
-            let path = condition(kind, &text, parent, &mut rule);
-            let inner = scope.within(&location.block);
-            let branches = self.translate_conditions(&mut rule, &path, &inner);
+            let path = translate_pattern(kind, &text, parent, &mut rule);
+            let location_scope = scope.within(&location.block);
+            let branches = self.translate_conditions(&mut rule, &path, &location_scope);
             rule.conditions = vec![Condition::new(path.clone())];
             let mut rules = branches.before;
-            let inner = self.translate_body(location, &path, &mut rule, inner, &mut rules);
+            let location_scope =
+                self.translate_body(location, &path, &mut rule, location_scope, &mut rules);
 
             if let Path::Start(start) = &path {
                 if is_proxied(location) {
                     self.add_slash_redirect(block, start, &rule, ranked);
                 }
                 // Nested locations take precedence over their parent.
-                self.collect(location, &text, base, &inner, ranked);
+                self.collect_locations(location, &text, base, &location_scope, ranked);
             } else if let Some(nested) = find_wider_child(location, &path) {
                 let text = "this location is within a regular expression. Move it to the server";
                 rule.close(&nested.position, text);
             } else {
-                self.collect(location, parent, base, &inner, ranked);
+                self.collect_locations(location, parent, base, &location_scope, ranked);
             }
 
             for rule in rules.into_iter().chain([rule]).chain(branches.other_hosts) {
@@ -222,22 +229,22 @@ impl<'n> Nginx<'n> {
         scope: Scope<'n>,
         extra_rules: &mut Vec<Rule>,
     ) -> Scope<'n> {
-        let bare = rule.clone();
+        let blank_rule = rule.clone();
         let (choices, scope) = self
-            .choices(rule, path, &scope)
+            .expand_map(rule, path, &scope)
             .unwrap_or((Vec::new(), scope));
         for choice in choices {
-            let mut chosen = bare.clone();
-            self.content(location, &mut chosen, &choice.scope);
-            let rewritten = self.rewrites(&mut chosen, &bare, path, &choice.scope);
+            let mut chosen = blank_rule.clone();
+            self.translate_content(location, &mut chosen, &choice.scope);
+            let rewritten = self.translate_rewrites(&mut chosen, &blank_rule, path, &choice.scope);
             for candidate in rewritten.into_iter().chain([chosen]) {
                 extra_rules.extend(choice.restrict(candidate));
             }
         }
 
-        self.content(location, rule, &scope);
-        extra_rules.extend(self.rewrites(rule, &bare, path, &scope));
-        if scope.own_one("internal").is_none() {
+        self.translate_content(location, rule, &scope);
+        extra_rules.extend(self.translate_rewrites(rule, &blank_rule, path, &scope));
+        if scope.find_local("internal").is_none() {
             self.report_unread(&location.block, rule);
         }
         scope
@@ -252,11 +259,11 @@ impl<'n> Nginx<'n> {
         ranked: &mut Vec<RankedRule>,
     ) {
         let path = start.trim_end_matches('/');
-        let is_same = |location: &Directive| {
+        let has_same_path = |location: &Directive| {
             parse_location(location)
                 .is_some_and(|(kind, text)| !matches!(kind, Kind::Regex { .. }) && text == path)
         };
-        if path.is_empty() || path == start || block.all("location").any(is_same) {
+        if path.is_empty() || path == start || block.all("location").any(has_same_path) {
             return;
         }
 
@@ -290,6 +297,13 @@ impl<'n> Nginx<'n> {
     }
 }
 
+/// The prefix of a [`Class::Final`] location.
+struct FinalPrefix {
+    prefix: String,
+    /// True if the prefix is that of the parent, as for a nested regex.
+    is_nested: bool,
+}
+
 /// Closes ambiguous prefixes below a [`Class::Final`] location. Such a prefix beats that location,
 /// but loses to the server's regexes. No linear order can express both, so the prefix is closed if
 /// the server has regex locations.
@@ -297,12 +311,15 @@ fn close_ambiguous_prefixes(ranked: &mut [RankedRule]) {
     let has_regex = ranked
         .iter()
         .any(|location| location.rank.class == Class::Regex);
-    let finals: Vec<(String, bool)> = ranked
+    let finals: Vec<FinalPrefix> = ranked
         .iter()
         .filter(|location| location.rank.class == Class::Final)
-        .map(|last| (last.prefix.clone(), last.prefix == last.parent))
+        .map(|location| FinalPrefix {
+            prefix: location.prefix.clone(),
+            is_nested: location.prefix == location.parent,
+        })
         .collect();
-    let has_nested = finals.iter().any(|(_, is_nested)| *is_nested);
+    let has_nested = finals.iter().any(|prefix| prefix.is_nested);
 
     for location in ranked {
         let RankedRule {
@@ -311,18 +328,18 @@ fn close_ambiguous_prefixes(ranked: &mut [RankedRule]) {
             prefix,
             parent,
         } = location;
-        // A regex takes precedence over the prefixes in the same location.
-        let is_below = |(last, is_nested): &(String, bool)| {
-            prefix.len() > last.len()
-                && prefix.starts_with(last)
-                && !(*is_nested && parent.starts_with(last))
+        let is_below = |outer: &FinalPrefix| {
+            let is_longer = prefix.len() > outer.prefix.len() && prefix.starts_with(&outer.prefix);
+            // A regex takes precedence over the prefixes in the same location.
+            let is_sibling_regex = outer.is_nested && parent.starts_with(&outer.prefix);
+            is_longer && !is_sibling_regex
         };
         if rank.class != Class::Prefix || !finals.iter().any(is_below) {
             continue;
         }
 
         rank.class = Class::Final;
-        if has_regex || has_nested && !parent.is_empty() {
+        if has_regex || (has_nested && !parent.is_empty()) {
             let text = "a shorter location has `^~` or regular expressions of its own, and other \
                         expressions win against this one. Add `^~` here, and import again";
             rule.close_itself(text);
@@ -342,18 +359,19 @@ fn is_within(location: &Directive, outer: &Path) -> bool {
     let Some((Kind::Regex { ignores_case }, text)) = parse_location(location) else {
         return false;
     };
-    pattern::whole(&text, ignores_case).is_some_and(|whole| outer.covers(&Path::Regex(whole)))
+    pattern::to_full_match(&text, ignores_case)
+        .is_some_and(|whole| outer.covers(&Path::Regex(whole)))
 }
 
 /// True if the location only serves the files of an ACME client (RFC 8555, section 8.3).
 fn is_challenge_folder(location: &Directive, pattern: &str) -> bool {
-    let decides = |directive: &Directive| {
+    let handles_request = |directive: &Directive| {
         directives::is_listed("*_pass return rewrite deny", &directive.name)
     };
     let path = pattern.replace(['\\', '^'], "");
     path.starts_with("/.well-known/acme-challenge")
         && !path.contains('|')
-        && !location.contains(&decides)
+        && !location.contains(&handles_request)
 }
 
 fn is_proxied(location: &Directive) -> bool {
@@ -384,8 +402,8 @@ fn match_spellings(path: &str) -> String {
     path.bytes().map(spell).collect()
 }
 
-/// Returns the condition of a location.
-fn condition(kind: Kind, text: &str, parent: &str, rule: &mut Rule) -> Path {
+/// Translates the pattern of a location. Closes the rule if the pattern has no equivalent.
+fn translate_pattern(kind: Kind, text: &str, parent: &str, rule: &mut Rule) -> Path {
     let Kind::Regex { ignores_case } = kind else {
         if !rule.check_path(text) {
             let suffix = if kind == Kind::Exact { "" } else { ".*" };
@@ -398,19 +416,21 @@ fn condition(kind: Kind, text: &str, parent: &str, rule: &mut Rule) -> Path {
         };
     };
 
-    let mut whole = pattern::whole(text, ignores_case);
+    let mut whole = pattern::to_full_match(text, ignores_case);
     if whole.is_none() {
         rule.close_itself(format!(
             "the expression `{text}` uses look-around or back references. Write it without them"
         ));
         whole = pattern::without_look_around(text)
-            .and_then(|wider| pattern::whole(&wider, ignores_case));
+            .and_then(|wider| pattern::to_full_match(&wider, ignores_case));
     }
     let Some(whole) = whole else { return Path::ANY };
 
-    let is_floating = whole.trim_start_matches("(?i)").starts_with(".*");
+    // A nested regex without `^` only sees paths below its parent, so prepend the parent's prefix:
+    // `\.php$` within `/app/` becomes `/app/.*\.php`.
+    let is_unanchored = whole.trim_start_matches("(?i)").starts_with(".*");
     Path::Regex(match parent.strip_suffix('/') {
-        _ if !is_floating || parent.is_empty() => whole,
+        _ if !is_unanchored || parent.is_empty() => whole,
         // The expression may match the last slash of the prefix.
         Some(parent) if text.starts_with('/') && !text.contains('|') => {
             regex::escape(parent) + &whole.replacen(".*", "(?:/.*)?", 1)

@@ -33,7 +33,7 @@ impl Choice<'_> {
         if let Some(name) = &self.host {
             let hosts: Vec<String> = rule
                 .patterns()
-                .filter_map(|own| host::intersect(own, name))
+                .filter_map(|pattern| host::intersect(pattern, name))
                 .map(str::to_owned)
                 .collect();
             if hosts.is_empty() {
@@ -59,16 +59,17 @@ impl<'n> Nginx<'n> {
     /// Returns the entries of the `map` in `proxy_pass` in the order in which nginx tries them, and
     /// the scope for its default. Returns `None` without such a map, or if a key has no equivalent.
     /// Also returns `None`, and closes the rule, if maps would give too many routes.
-    pub(super) fn choices(
+    pub(super) fn expand_map(
         &mut self,
         rule: &mut Rule,
         path: &Path,
         scope: &Scope<'n>,
     ) -> Option<(Vec<Choice<'n>>, Scope<'n>)> {
-        let url = scope.expand_constants(scope.own_one("proxy_pass")?.first());
+        let url = scope.expand_constants(scope.find_local("proxy_pass")?.first());
         let http = self.http;
         let (map, source, variable) = http.iter().find_map(|map| match &map.arguments[..] {
             [source, variable] if map.name == "map" && map.block.len() <= ENTRIES_MAX => {
+                // The URL uses the variable if giving it a value changes the URL.
                 let is_used = scope.with_variable(variable, "").expand_constants(&url) != url;
                 is_used.then_some((map, source, variable))
             }
@@ -101,6 +102,7 @@ impl<'n> Nginx<'n> {
                 .into_iter()
                 .find(|operator| key.starts_with(*operator));
             let key = &key[operator.map_or(0, str::len)..];
+            // Express the entry as the condition of an `if`, to reuse that parser.
             let test = format!("{source} {} {key}", operator.unwrap_or("="));
 
             // An `include` remains if its file is missing.

@@ -13,6 +13,7 @@ pub(super) fn hosts(name: &str, domains: &[String]) -> Option<Vec<String>> {
     let patterns = match (name.strip_prefix('~'), name.strip_prefix('.')) {
         (Some(regex), _) => expand_regex(regex)?,
         _ if name == "$hostname" || !name.contains(char::is_alphanumeric) => Vec::new(),
+        // `.example.com` stands for the domain and all of its subdomains.
         (_, Some(rest)) => vec![rest.to_owned(), format!("*.{rest}")],
         _ => vec![name.to_owned()],
     };
@@ -71,10 +72,11 @@ fn expand(hir: &Hir) -> Option<Vec<String>> {
         HirKind::Concat(parts) => {
             let mut texts = vec![String::new()];
             for part in parts {
-                let ends = expand(part).filter(|ends| ends.len() * texts.len() <= HOSTS_MAX)?;
+                let suffixes =
+                    expand(part).filter(|suffixes| suffixes.len() * texts.len() <= HOSTS_MAX)?;
                 let mut longer = Vec::new();
-                for start in &texts {
-                    longer.extend(ends.iter().map(|end| format!("{start}{end}")));
+                for prefix in &texts {
+                    longer.extend(suffixes.iter().map(|suffix| format!("{prefix}{suffix}")));
                 }
                 texts = longer;
             }

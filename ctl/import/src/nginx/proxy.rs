@@ -49,17 +49,17 @@ fn is_default(name: &str, value: &str) -> bool {
 
 /// Returns the location with a name such as `@app`.
 fn find_named_location<'n>(name: &str, scope: &Scope<'n>) -> Option<&'n Directive> {
-    let mut all = scope
+    let mut locations = scope
         .blocks()
         .flatten()
         .filter(|directive| directive.name == "location");
-    all.find(|location| location.first() == name)
+    locations.find(|location| location.first() == name)
 }
 
 /// True if `proxy_pass` has variables and a path. That path replaces the whole request path, even
 /// after a `rewrite`.
 pub(super) fn has_own_path(scope: &Scope<'_>) -> bool {
-    let Some(pass) = scope.own_one("proxy_pass") else {
+    let Some(pass) = scope.find_local("proxy_pass") else {
         return false;
     };
     if !pass.first().contains('$') {
@@ -73,49 +73,55 @@ pub(super) fn has_own_path(scope: &Scope<'_>) -> bool {
 
 impl<'n> Nginx<'n> {
     /// Translates the content of a location.
-    pub(super) fn content(&mut self, location: &'n Directive, rule: &mut Rule, scope: &Scope<'n>) {
-        if scope.own_one("internal").is_some() {
+    pub(super) fn translate_content(
+        &mut self,
+        location: &'n Directive,
+        rule: &mut Rule,
+        scope: &Scope<'n>,
+    ) {
+        if scope.find_local("internal").is_some() {
             // An `internal` location is not reachable by clients.
             rule.is_synthetic = true;
             rule.treatment.answer("respond", json!({"status": 404}));
             return self.report_internal(location, rule, scope);
         }
-        if let Some(reply) = scope.own_one("return") {
+        if let Some(reply) = scope.find_local("return") {
             return self.translate_reply(reply, rule, scope);
         }
 
         self.translate_access(rule, scope);
+        // `deny all` has already set the response.
         if !rule.treatment.action.is_empty() {
             return;
         }
 
         self.report_unsupported(rule, scope);
-        if self.skip_files(rule, scope) {
+        if self.translate_try_files(rule, scope) {
             return;
         }
         self.translate_limits(rule, scope);
         self.translate_response_changes(rule, scope);
 
-        let own = |name: &str| scope.own_one(name);
+        let find_local = |name: &str| scope.find_local(name);
         let advice = if self.output.options.old_gateway.is_some() {
             "Keep nginx for it"
         } else {
             WEB_SERVER_ADVICE
         };
-        if let Some(pass) = own("proxy_pass").or_else(|| own("grpc_pass")) {
+        if let Some(pass) = find_local("proxy_pass").or_else(|| find_local("grpc_pass")) {
             self.translate_cache(rule, scope);
-            self.pass(pass, rule, scope);
-        } else if let Some(pass) = OTHER_PROTOCOLS.iter().find_map(|name| own(name)) {
+            self.translate_pass(pass, rule, scope);
+        } else if let Some(pass) = OTHER_PROTOCOLS.iter().find_map(|name| find_local(name)) {
             rule.close(
                 &pass.position,
                 format!("`{}` does not speak HTTP. {advice}", pass.name),
             );
-        } else if own("stub_status").is_some() {
+        } else if find_local("stub_status").is_some() {
             rule.close(
                 &location.position,
                 "nodes have metrics of their own, at `/metrics` of the admin API",
             );
-        } else if let Some(files) = own("try_files") {
+        } else if let Some(files) = find_local("try_files") {
             rule.close(
                 &files.position,
                 format!("nginx looks for files first. {advice}"),
@@ -130,22 +136,27 @@ impl<'n> Nginx<'n> {
 
     /// Translates `try_files … @name` as that location, if it only forwards. Returns false if not,
     /// or if the old gateway can serve the files.
-    fn skip_files(&mut self, rule: &mut Rule, scope: &Scope<'n>) -> bool {
-        // Not marked yet: next to `proxy_pass`, no code translates it.
-        let Some(files) = scope.own().iter().find(|files| files.name == "try_files") else {
+    fn translate_try_files(&mut self, rule: &mut Rule, scope: &Scope<'n>) -> bool {
+        // Look without marking it as read, so that it is reported if nothing translates it.
+        let Some(files) = scope
+            .local_block()
+            .iter()
+            .find(|files| files.name == "try_files")
+        else {
             return false;
         };
         let fallback = files.arguments.last().filter(|name| name.starts_with('@'));
-        let Some(named) = fallback.and_then(|name| find_named_location(name, scope)) else {
+        let Some(named_location) = fallback.and_then(|name| find_named_location(name, scope))
+        else {
             return false;
         };
 
         let has_logic = ["try_files", "if", "rewrite", "return", "internal"]
             .into_iter()
-            .any(|name| named.has_child(name));
-        let is_plain = named.has_child("proxy_pass") && !has_logic;
+            .any(|name| named_location.has_child(name));
+        let is_plain = named_location.has_child("proxy_pass") && !has_logic;
         if !is_plain
-            || scope.own_one("proxy_pass").is_some()
+            || scope.find_local("proxy_pass").is_some()
             || self.output.options.old_gateway.is_some()
         {
             return false;
@@ -155,9 +166,13 @@ impl<'n> Nginx<'n> {
             "`try_files` is left out, so the target gets the requests for files. \
              {WEB_SERVER_ADVICE}"
         );
-        self.report(Effect::Breaking, files.mark(), &text, rule);
-        self.content(named, rule, &scope.server().within(&named.block));
-        self.report_unread(&named.mark().block, rule);
+        self.report(Effect::Breaking, files.mark_read(), &text, rule);
+        self.translate_content(
+            named_location,
+            rule,
+            &scope.server().within(&named_location.block),
+        );
+        self.report_unread(&named_location.mark_read().block, rule);
 
         // Both locations inherit the checks of the server.
         text::remove_repeats(&mut rule.treatment.policies);
@@ -165,13 +180,15 @@ impl<'n> Nginx<'n> {
     }
 
     /// Translates `proxy_pass` and similar directives.
-    fn pass(&mut self, pass: &Directive, rule: &mut Rule, scope: &Scope<'n>) {
+    fn translate_pass(&mut self, pass: &Directive, rule: &mut Rule, scope: &Scope<'n>) {
         let url = scope.expand_constants(pass.first());
         let (without_query, keeps_query) = reply::without_query(&url);
+        // `http://app$request_uri` forwards the path unchanged, like `http://app`. A path in front
+        // of such a variable has no equivalent.
         let server = ["$request_uri", "$uri"]
             .iter()
             .find_map(|path| without_query.strip_suffix(path));
-        let address = reply::address(server.unwrap_or(without_query));
+        let address = reply::parse_address(server.unwrap_or(without_query));
         let Some(address) = address.filter(|address| server.is_none() || address.path.is_empty())
         else {
             let reason = if url.contains("unix:") {
@@ -197,9 +214,10 @@ impl<'n> Nginx<'n> {
         let upstream = self.ensure_upstream(&address, pass, rule, scope);
         rule.treatment.forward_to(&upstream);
         rule.treatment.rewrite = self.translate_pass_path(pass, &address.path, rule);
-        self.request_headers(&address, rule, scope);
+        self.translate_request_headers(&address, rule, scope);
 
         let keeps_location = match scope.text("proxy_redirect") {
+            // The directive is absent.
             "" => pass.first().contains('$'),
             value => value == "off",
         };
@@ -254,7 +272,7 @@ impl<'n> Nginx<'n> {
     }
 
     /// Translates the upstream request headers.
-    fn request_headers(&mut self, address: &Address, rule: &mut Rule, scope: &Scope<'_>) {
+    fn translate_request_headers(&mut self, address: &Address, rule: &mut Rule, scope: &Scope<'_>) {
         rule.treatment.host = Some(address.authority());
         for header in [scope.all("proxy_set_header"), scope.all("grpc_set_header")].concat() {
             let name = header.first().to_ascii_lowercase();

@@ -17,7 +17,10 @@ const PATH_VARIABLES: [&str; 2] = ["$request_uri", "$uri"];
 /// Variables for the host of the request.
 const HOST_VARIABLES: [&str; 3] = ["$host", "$http_host", "$ssl_server_name"];
 
-/// The parts of a URL in a redirect.
+/// The non-standard status that makes nginx close the connection without a response.
+const CLOSE_CONNECTION_STATUS: u16 = 444;
+
+/// The parts of a URL in a redirect. A scheme or host of `None` keeps that of the request.
 struct Target<'t> {
     scheme: Option<&'t str>,
     host: Option<&'t str>,
@@ -55,22 +58,25 @@ impl<'t> Target<'t> {
 /// Strips trailing query variables from a URL. Also returns whether the URL preserves the request's
 /// query.
 pub(super) fn without_query(url: &str) -> (&str, bool) {
-    let ends = [
+    let query_suffixes = [
         "$is_args$args",
         "$is_args$query_string",
         "?$args",
         "?$query_string",
     ];
-    match ends.iter().find_map(|end| url.strip_suffix(end)) {
+    match query_suffixes
+        .iter()
+        .find_map(|suffix| url.strip_suffix(suffix))
+    {
         Some(stripped) => (stripped, true),
         None => (url, url.ends_with("$request_uri")),
     }
 }
 
 /// Returns the status of a `return` or a redirecting `rewrite`, with its URL or body.
-pub(super) fn answer(reply: &Directive) -> Option<(u16, String)> {
+pub(super) fn parse_reply(reply: &Directive) -> Option<(u16, String)> {
     match (reply.name.as_str(), &reply.arguments[..]) {
-        ("rewrite", _) => rewrite::redirect(reply),
+        ("rewrite", _) => rewrite::parse_redirect(reply),
         (_, [url]) if url.contains("://") => Some((302, url.clone())),
         (_, [status, rest @ ..]) => {
             let status = status
@@ -85,7 +91,7 @@ pub(super) fn answer(reply: &Directive) -> Option<(u16, String)> {
 
 /// True if a `return` or `rewrite` only redirects to the same URL with HTTPS.
 pub(super) fn is_to_https(reply: &Directive) -> bool {
-    let Some((_, url)) = answer(reply) else {
+    let Some((_, url)) = parse_reply(reply) else {
         return false;
     };
     let (url, _) = without_query(&url);
@@ -103,24 +109,27 @@ impl Nginx<'_> {
         rule: &mut Rule,
         scope: &Scope<'_>,
     ) {
+        // Only the check of the client certificate comes earlier.
         rule.treatment
             .policies
             .retain(|policy| self.output.has_policy(policy, "client-certificate"));
-        let Some((mut status, text)) = answer(reply) else {
+        let Some((mut status, content)) = parse_reply(reply) else {
             let text = format!(
                 "this `{}` has no equivalent. Use `redirect` or `respond` of a route",
                 reply.name
             );
             return rule.close(&reply.position, text);
         };
-        if status == 444 {
+        if status == CLOSE_CONNECTION_STATUS {
             let text = "nginx closes the connection for the status 444. Here clients get 403";
             self.report(Effect::Changed, reply, text, rule);
             status = 403;
         }
 
         self.report_for_reply(status, rule, scope);
-        if reply.name == "rewrite" && text.contains('$') || text.contains("$uri") {
+        let uses_decoded_path =
+            (reply.name == "rewrite" && content.contains('$')) || content.contains("$uri");
+        if uses_decoded_path {
             let text = format!(
                 "nginx decodes the path in this `{}`. Here escapes stay",
                 reply.name
@@ -128,14 +137,14 @@ impl Nginx<'_> {
             self.report(Effect::Changed, reply, &text, rule);
         }
 
-        let text = scope.expand_constants(&text);
+        let content = scope.expand_constants(&content);
         let is_redirect = matches!(status, 301 | 302 | 303 | 307 | 308);
         let action = if is_redirect {
-            self.redirect_action(reply, status, &text, rule)
-        } else if text.contains('$') {
+            self.redirect_action(reply, status, &content, rule)
+        } else if content.contains('$') {
             None
         } else {
-            Some(("respond", respond(status, &text, scope)))
+            Some(("respond", respond(status, &content, scope)))
         };
         self.add_reply_headers(rule, scope);
 
@@ -165,7 +174,7 @@ impl Nginx<'_> {
             }
             None => rule.close(
                 &reply.position,
-                format!("`{text}` has variables without an equivalent"),
+                format!("`{content}` has variables without an equivalent"),
             ),
         }
     }
@@ -184,7 +193,7 @@ impl Nginx<'_> {
         }
 
         let (base, keeps_query) = without_query(url);
-        if let Some(redirect) = redirect(status, base, rule) {
+        if let Some(redirect) = build_redirect(status, base, rule) {
             if !keeps_query {
                 let text = "nginx drops the query in this redirect. Here it stays";
                 self.report(Effect::Changed, reply, text, rule);
@@ -206,7 +215,7 @@ impl Nginx<'_> {
                 continue;
             };
             let name = name.to_ascii_lowercase();
-            if let Some(value) = self.response_value(header, &name, value, rule, scope) {
+            if let Some(value) = self.translate_response_value(header, &name, value, rule, scope) {
                 rule.treatment.response.set.insert(name, value);
             }
         }
@@ -217,15 +226,15 @@ fn respond(status: u16, body: &str, scope: &Scope<'_>) -> Value {
     if body.is_empty() || matches!(status, 204 | 205 | 304) {
         return json!({"status": status});
     }
-    let kind = scope
+    let content_type = scope
         .one("default_type")
         .map_or("text/plain", Directive::first);
-    json!({"status": status, "headers": {"content-type": kind}, "body": body})
+    json!({"status": status, "headers": {"content-type": content_type}, "body": body})
 }
 
 /// Returns a redirect to a URL with variables. The rule gets a regular expression if the new path
 /// needs one.
-fn redirect(status: u16, url: &str, rule: &mut Rule) -> Option<Value> {
+fn build_redirect(status: u16, url: &str, rule: &mut Rule) -> Option<Value> {
     let Target { scheme, host, path } = if url.starts_with('/') {
         Target {
             scheme: None,
@@ -239,22 +248,23 @@ fn redirect(status: u16, url: &str, rule: &mut Rule) -> Option<Value> {
     let mut redirect = json!({"status": status});
     put(&mut redirect, "scheme", scheme);
     if let Some(host) = host {
-        let (host, port) = split_port(host, 0)?;
+        const NO_PORT: u16 = 0;
+        let (host, port) = split_port(host, NO_PORT)?;
         redirect["host"] = json!(host.to_ascii_lowercase());
-        put(&mut redirect, "port", (port > 0).then_some(port));
+        put(&mut redirect, "port", (port != NO_PORT).then_some(port));
     }
     if PATH_VARIABLES.contains(&path) {
         return Some(redirect);
     }
 
-    let before = PATH_VARIABLES
+    let prefix = PATH_VARIABLES
         .iter()
-        .find_map(|same| path.strip_suffix(same));
-    let full = match (before, &mut rule.conditions[..]) {
+        .find_map(|variable| path.strip_suffix(variable));
+    let full = match (prefix, &mut rule.conditions[..]) {
         // The redirect prepends a prefix to the request path.
-        (Some(before), [condition]) if path::is_normal(before) && !before.contains('$') => {
+        (Some(prefix), [condition]) if path::is_normal(prefix) && !prefix.contains('$') => {
             condition.path = Path::Regex(format!("(?<path>{})", condition.path.to_regex()));
-            model::template::escape(before.trim_end_matches('/')) + &text::group("path")
+            model::template::escape(prefix.trim_end_matches('/')) + &text::group("path")
         }
         (None, _) if path.is_empty() => "/".to_owned(),
         (None, [condition]) if rewrite::has_groups(&condition.path, path) => {
@@ -290,10 +300,11 @@ fn location_template(url: &str) -> Option<String> {
 }
 
 /// Parses the address of `proxy_pass` and similar directives.
-pub(super) fn address(url: &str) -> Option<Address> {
+pub(super) fn parse_address(url: &str) -> Option<Address> {
     let url = if url.contains("://") {
         url.to_owned()
     } else {
+        // Only `grpc_pass` may omit the scheme.
         format!("grpc://{url}")
     };
     Address::parse(&url)

@@ -1,4 +1,11 @@
-//! `rewrite`: redirects and upstream path rewrites.
+//! Translates `rewrite REGEX REPLACEMENT [FLAG]`.
+//!
+//! Two forms have an equivalent: a redirect, and `rewrite … break`, which changes the path that the
+//! upstream receives. All other forms restart nginx's search for a location. They *close* the
+//! affected rule, which then responds with 501 or forwards to the old gateway.
+//!
+//! A `rewrite` that matches all paths of its location changes the rule of that location. One that
+//! matches only some paths becomes an additional rule, which takes precedence.
 
 use super::{Nginx, Scope, proxy, syntax::Directive};
 use crate::{
@@ -13,16 +20,18 @@ const MATCH_ALL_REGEXES: [&str; 12] = [
     "^", "^/", "^.*$", ".*", "^/(.*)$", "^/(.*)", "/(.*)", "^/?(.*)$", "^(.*)$", "^(.*)", "(.*)",
     "^(/.*)$",
 ];
+/// The highest group number that nginx can refer to, as `$9`.
+const GROUP_NUMBER_MAX: usize = 9;
 const ADVICE: &str =
     "this `rewrite` has no equivalent. Use `request.path` or `redirect` of a route";
 
 /// True if the expression of a `rewrite` matches every path.
-pub(super) fn is_for_all(rewrite: &Directive) -> bool {
+pub(super) fn matches_all_paths(rewrite: &Directive) -> bool {
     MATCH_ALL_REGEXES.contains(&rewrite.first())
 }
 
-/// Turns the named groups of each `location` and `rewrite` in a block into numbered ones, also
-/// where a new path refers to them.
+/// Turns the named groups of each `location` and `rewrite` in a block into numbered ones, so that
+/// later steps only handle numbers. `rewrite ^/(?<id>.*) /a/$id` becomes `rewrite ^/(.*) /a/$1`.
 pub(super) fn number_groups(directive: &mut Directive) {
     for child in &mut directive.block {
         number_groups(child);
@@ -36,11 +45,11 @@ pub(super) fn number_groups(directive: &mut Directive) {
         return;
     };
 
-    // nginx has only `$1` to `$9`.
+    // The first item is group 0, the whole match.
     let groups: Vec<(usize, &str)> = regex
         .capture_names()
         .enumerate()
-        .take(10)
+        .take(GROUP_NUMBER_MAX + 1)
         .filter_map(|(number, name)| Some((number, name?)))
         .collect();
     for (_, name) in &groups {
@@ -49,27 +58,33 @@ pub(super) fn number_groups(directive: &mut Directive) {
             .replace(&format!("(?P<{name}>"), "(");
     }
 
-    // In a `rewrite` with groups, numbers refer to its own groups.
-    let inner = directive
+    let child_arguments = directive
         .block
         .iter_mut()
-        .filter(|inner| match inner.name.as_str() {
-            "rewrite" => !inner.first().contains('('),
-            name => matches!(name, "return" | "proxy_pass"),
-        });
-    let inner_arguments = inner.flat_map(|inner| &mut inner.arguments);
-    for text in inner_arguments.chain(&mut directive.arguments) {
+        .filter(|child| can_use_location_groups(child))
+        .flat_map(|child| &mut child.arguments);
+    for argument in child_arguments.chain(&mut directive.arguments) {
         for (number, name) in &groups {
-            *text = Scope::new(&[])
+            // An otherwise empty scope expands only this one variable.
+            *argument = Scope::new(&[])
                 .with_variable(&format!("${name}"), &format!("${number}"))
-                .expand_constants(text);
+                .expand_constants(argument);
         }
+    }
+}
+
+/// True if `$1` in this directive refers to a group of the enclosing location.
+fn can_use_location_groups(directive: &Directive) -> bool {
+    match directive.name.as_str() {
+        // If a `rewrite` has groups itself, the numbers refer to those.
+        "rewrite" => !directive.first().contains('('),
+        name => matches!(name, "return" | "proxy_pass"),
     }
 }
 
 /// Returns the status and URL of a redirecting `rewrite`. The URL ends with `$is_args$args` if the
 /// query is preserved.
-pub(super) fn redirect(rewrite: &Directive) -> Option<(u16, String)> {
+pub(super) fn parse_redirect(rewrite: &Directive) -> Option<(u16, String)> {
     let [regex, url, flags @ ..] = &rewrite.arguments[..] else {
         return None;
     };
@@ -83,12 +98,17 @@ pub(super) fn redirect(rewrite: &Directive) -> Option<(u16, String)> {
     };
 
     let mut url = url.clone();
-    if is_for_all(rewrite) {
+    if matches_all_paths(rewrite) {
+        // The group captures the request path: `^/(.*)` without its leading slash, `^(.*)` with it.
         url = url.replace("/$1", "$uri");
-        if regex.trim_start_matches('^').starts_with('(') {
+        let captures_leading_slash = regex.trim_start_matches('^').starts_with('(');
+        if captures_leading_slash {
             url = url.replace("$1", "$uri");
         }
     }
+
+    // nginx appends the request's query unless the replacement ends with `?`. `$request_uri`
+    // already contains the query.
     match url.strip_suffix('?') {
         Some(url) => Some((status, url.to_owned())),
         None if url.ends_with("$request_uri") => Some((status, url)),
@@ -102,8 +122,8 @@ fn matching_paths(regex: &str, location: &Path) -> Option<Path> {
     if !regex.starts_with('^') {
         return None;
     }
-    let whole = Path::Regex(pattern::whole(regex, false)?);
-    (*location == Path::ANY || location.covers(&whole)).then_some(whole)
+    let matched = Path::Regex(pattern::to_full_match(regex, false)?);
+    (*location == Path::ANY || location.covers(&matched)).then_some(matched)
 }
 
 /// True if `path` has all capture groups that `replacement` refers to. For a missing
@@ -121,16 +141,16 @@ pub(super) fn has_groups(path: &Path, replacement: &str) -> bool {
 
 /// A `rewrite` that replaces a prefix, such as `^/a/(.*)$ /b/$1`.
 struct PrefixRewrite<'r> {
-    old: &'r str,
-    new: &'r str,
-    /// True if the expression matches only paths below the old prefix.
+    old_prefix: &'r str,
+    new_prefix: &'r str,
+    /// True if the regex requires a slash after the old prefix, so it matches `/a/x` but not `/a`.
     needs_slash: bool,
 }
 
 impl<'r> PrefixRewrite<'r> {
-    fn parse(regex: &'r str, to: &'r str) -> Option<Self> {
+    fn parse(regex: &'r str, replacement: &'r str) -> Option<Self> {
         // Matching pairs of a regex suffix and a replacement suffix.
-        const ENDS: [(&str, &str); 6] = [
+        const SUFFIX_PAIRS: [(&str, &str); 6] = [
             ("(/|$)(.*)", "/$2"),
             ("/?(.*)", "/$1"),
             ("/(.*)", "/$1"),
@@ -140,52 +160,58 @@ impl<'r> PrefixRewrite<'r> {
         ];
 
         let regex = regex.trim_start_matches('^').trim_end_matches('$');
-        let is_plain = |text: &str| {
+        let is_literal_prefix = |text: &str| {
             (text.is_empty() || path::is_normal(text))
                 && !text.ends_with('/')
                 && !text.contains(['$', '(', '[', '*', '+', '{'])
         };
-        ENDS.iter().find_map(|(end, new_end)| {
-            let old = regex.strip_suffix(end)?;
-            let new = to.strip_suffix(new_end)?;
-            let needs_slash = matches!(*end, "/(.*)" | "(/.*)");
-            (is_plain(old) && is_plain(new)).then_some(Self {
-                old,
-                new,
-                needs_slash,
+        SUFFIX_PAIRS
+            .iter()
+            .find_map(|(regex_suffix, replacement_suffix)| {
+                let old_prefix = regex.strip_suffix(regex_suffix)?;
+                let new_prefix = replacement.strip_suffix(replacement_suffix)?;
+                let needs_slash = matches!(*regex_suffix, "/(.*)" | "(/.*)");
+                (is_literal_prefix(old_prefix) && is_literal_prefix(new_prefix)).then_some(Self {
+                    old_prefix,
+                    new_prefix,
+                    needs_slash,
+                })
             })
-        })
     }
 
     /// Returns the paths of `location` that are rewritten, and the rewrite.
     fn within(&self, location: &Path) -> Option<(Path, Rewrite)> {
         let Self {
-            old,
-            new,
+            old_prefix,
+            new_prefix,
             needs_slash,
         } = *self;
         match location {
-            Path::Start(start) if start == old && needs_slash => Some((
-                Path::Start(format!("{old}/")),
-                Rewrite::Prefix(new.to_owned()),
+            // `location /a` also takes `/a` and `/ab`, but only the paths below `/a/` are
+            // rewritten.
+            Path::Start(start) if start == old_prefix && needs_slash => Some((
+                Path::Start(format!("{old_prefix}/")),
+                Rewrite::Prefix(new_prefix.to_owned()),
             )),
+            // The whole location is below the old prefix: `/a/x` becomes `/b/x`.
             Path::Start(start) | Path::Exact(start) => {
                 let rest = start
-                    .strip_prefix(old)
-                    .filter(|rest| rest.starts_with('/') || rest.is_empty() && !needs_slash)?;
-                let path = format!("{new}{rest}");
+                    .strip_prefix(old_prefix)
+                    .filter(|rest| rest.starts_with('/') || (rest.is_empty() && !needs_slash))?;
+                let path = format!("{new_prefix}{rest}");
                 let rewrite = match location {
                     Path::Start(_) => Rewrite::Prefix(path.trim_end_matches('/').to_owned()),
                     _ => Rewrite::full_or_root(path),
                 };
                 Some((location.clone(), rewrite))
             }
-            Path::Regex(whole) if location.start().starts_with(&format!("{old}/")) => {
-                let rest = whole.strip_prefix(old)?.strip_prefix('/')?;
-                let path = Path::Regex(format!("{old}/(?<rest>{rest})"));
+            // A regex route has no prefix to replace, so capture everything after the old prefix.
+            Path::Regex(regex) if location.start().starts_with(&format!("{old_prefix}/")) => {
+                let rest = regex.strip_prefix(old_prefix)?.strip_prefix('/')?;
+                let path = Path::Regex(format!("{old_prefix}/(?<rest>{rest})"));
                 Some((
                     path,
-                    Rewrite::Parts(format!("{new}/{}", text::group("rest"))),
+                    Rewrite::Parts(format!("{new_prefix}/{}", text::group("rest"))),
                 ))
             }
             _ => None,
@@ -200,44 +226,77 @@ enum Coverage {
     SomePaths,
 }
 
-/// Translates `rewrite … break`. Returns the affected paths of the location, and their rewrite.
-fn new_path(rewrite: &Directive, location: &Path) -> Option<(Path, Rewrite, Coverage)> {
-    let [regex, to, flag] = &rewrite.arguments[..] else {
+impl Coverage {
+    fn from_paths(matched: &Path, location: &Path) -> Self {
+        if matched == location {
+            Self::AllPaths
+        } else {
+            Self::SomePaths
+        }
+    }
+}
+
+/// The translation of a `rewrite … break`.
+struct PathChange {
+    /// The affected paths of the location.
+    path: Path,
+    change: Rewrite,
+    coverage: Coverage,
+}
+
+/// Translates `rewrite … break`. Returns `None` for other forms, or if no rewrite is equivalent.
+fn translate_break(rewrite: &Directive, location: &Path) -> Option<PathChange> {
+    let [regex, replacement, flag] = &rewrite.arguments[..] else {
         return None;
     };
-    // With any other flag, nginx restarts the location search.
-    if flag != "break" || to.ends_with('?') {
+    let restarts_location_search = flag != "break";
+    let drops_query = replacement.ends_with('?');
+    if restarts_location_search || drops_query {
         return None;
     }
 
-    if let Some(prefixes) = PrefixRewrite::parse(regex, to)
+    if let Some(prefixes) = PrefixRewrite::parse(regex, replacement)
         && let Some((path, change)) = prefixes.within(location)
     {
-        let coverage = if path == *location || path.is_regex() {
+        let coverage = if path.is_regex() {
+            // This is the location's regex with an added group, so it matches the same paths.
             Coverage::AllPaths
         } else {
-            Coverage::SomePaths
+            Coverage::from_paths(&path, location)
         };
-        return Some((path, change, coverage));
+        return Some(PathChange {
+            path,
+            change,
+            coverage,
+        });
     }
 
-    let parts = Rewrite::Parts(text::translate_replacement(to)?);
-    if is_for_all(rewrite) && !to.contains('$') {
-        return Some((location.clone(), parts, Coverage::AllPaths));
+    let change = Rewrite::Parts(text::translate_replacement(replacement)?);
+    let is_constant = !replacement.contains('$');
+    if matches_all_paths(rewrite) && is_constant {
+        return Some(PathChange {
+            path: location.clone(),
+            change,
+            coverage: Coverage::AllPaths,
+        });
     }
 
-    let path = matching_paths(regex, location).filter(|path| has_groups(path, to))?;
-    let coverage = if path == *location {
-        Coverage::AllPaths
-    } else {
-        Coverage::SomePaths
-    };
-    Some((path, parts, coverage))
+    let path = matching_paths(regex, location).filter(|path| has_groups(path, replacement))?;
+    let coverage = Coverage::from_paths(&path, location);
+    Some(PathChange {
+        path,
+        change,
+        coverage,
+    })
 }
 
 /// Returns a copy of `rule` that forwards the paths of a `rewrite … break`.
 fn forwarding_rule(rewrite: &Directive, rule: &Rule, location: &Path) -> Option<(Rule, Coverage)> {
-    let (path, change, coverage) = new_path(rewrite, location)?;
+    let PathChange {
+        path,
+        change,
+        coverage,
+    } = translate_break(rewrite, location)?;
     let mut rewritten = Rule {
         conditions: vec![Condition::new(path)],
         ..rule.clone()
@@ -245,39 +304,33 @@ fn forwarding_rule(rewrite: &Directive, rule: &Rule, location: &Path) -> Option<
     rewritten.treatment.rewrite = change;
     if coverage == Coverage::SomePaths {
         rewritten.parents.push(rule.origin());
-        name_after(rewrite, &mut rewritten);
+        set_rewrite_origin(rewrite, &mut rewritten);
     }
     Some((rewritten, coverage))
 }
 
 /// Sets the name and position of a rule that takes only the paths of a `rewrite`.
-fn name_after(rewrite: &Directive, rule: &mut Rule) {
+fn set_rewrite_origin(rewrite: &Directive, rule: &mut Rule) {
     rule.name.push_str("-rewrite");
     rule.position = rewrite.position.clone();
 }
 
 /// Returns a closed rule for the paths of a server's `rewrite`, so that its other paths stay open.
-fn close_paths(rewrite: &Directive, bare: &Rule, scope: &Scope<'_>) -> Option<Rule> {
-    if is_for_all(rewrite) {
+fn closed_rule(rewrite: &Directive, blank_rule: &Rule, scope: &Scope<'_>) -> Option<Rule> {
+    if matches_all_paths(rewrite) {
         return None;
     }
 
-    let whole = pattern::whole(rewrite.first(), false)?;
+    let regex = pattern::to_full_match(rewrite.first(), false)?;
     let mut rule = Rule {
-        conditions: vec![Condition::new(Path::Regex(whole))],
-        ..bare.clone()
+        conditions: vec![Condition::new(Path::Regex(regex))],
+        ..blank_rule.clone()
     };
-    name_after(rewrite, &mut rule);
+    set_rewrite_origin(rewrite, &mut rule);
 
-    // The new path may lead to a location that checks the client's address.
-    let is_deny = |directive: &Directive| directive.name == "deny";
-    let checks_address = |location: &Directive| {
-        location.contains(&is_deny)
-            && location.contains(&|directive: &Directive| {
-                directive.name == "allow" || is_deny(directive) && directive.first() != "all"
-            })
-    };
-    if scope.one("deny").is_some() || scope.own().iter().any(checks_address) {
+    // The new path may lead to a location that checks the client's address. The old gateway would
+    // see only the node's address, so such requests must not be forwarded to it.
+    if scope.one("deny").is_some() || scope.local_block().iter().any(checks_client_address) {
         rule.close_without_fallback(&rewrite.position, ADVICE);
     } else {
         rule.close(&rewrite.position, ADVICE);
@@ -285,29 +338,41 @@ fn close_paths(rewrite: &Directive, bare: &Rule, scope: &Scope<'_>) -> Option<Ru
     Some(rule)
 }
 
+/// True if a block denies some addresses. A lone `deny all` doesn't depend on the address.
+fn checks_client_address(block: &Directive) -> bool {
+    let is_deny = |directive: &Directive| directive.name == "deny";
+    let is_selective = |directive: &Directive| {
+        directive.name == "allow" || (is_deny(directive) && directive.first() != "all")
+    };
+    block.contains(&is_deny) && block.contains(&is_selective)
+}
+
 impl Nginx<'_> {
-    /// Translates the `rewrite` directives of the innermost block, which matches `location`. `rule`
-    /// includes the block's other directives, and `bare` does not. A rewrite of all paths changes
-    /// `rule`. Returns extra rules for rewrites that affect only some paths.
-    pub(super) fn rewrites(
+    /// Translates the `rewrite` directives of the innermost block, which matches `location`.
+    /// A rewrite of all paths changes `rule`. Returns extra rules for rewrites of only some paths.
+    ///
+    /// `blank_rule` is `rule` without the block's other directives. Redirects start from it,
+    /// because nginx sends them before it runs any access checks.
+    pub(super) fn translate_rewrites(
         &mut self,
         rule: &mut Rule,
-        bare: &Rule,
+        blank_rule: &Rule,
         location: &Path,
         scope: &Scope<'_>,
     ) -> Vec<Rule> {
         let mut rules = Vec::new();
+        // nginx never reaches a `rewrite` after a `return`.
         let before_return = scope
-            .own()
+            .local_block()
             .iter()
             .take_while(|directive| directive.name != "return");
         for rewrite in before_return.filter(|directive| directive.name == "rewrite") {
-            rewrite.mark();
-            let forwards =
+            rewrite.mark_read();
+            let forwards_rewritten_path =
                 rule.treatment.action.contains_key("upstream") && !proxy::has_own_path(scope);
-            let translated = if redirect(rewrite).is_some() {
-                self.redirect_rule(rewrite, bare, location, scope)
-            } else if forwards {
+            let translated = if parse_redirect(rewrite).is_some() {
+                self.redirect_rule(rewrite, blank_rule, location, scope)
+            } else if forwards_rewritten_path {
                 forwarding_rule(rewrite, rule, location)
             } else {
                 None
@@ -322,7 +387,9 @@ impl Nginx<'_> {
                     is_synthetic: true,
                     ..rewritten
                 }),
-                None => match close_paths(rewrite, bare, scope) {
+                None => match closed_rule(rewrite, blank_rule, scope) {
+                    // Within a location, a rule for the regex could also take the paths of other
+                    // locations. So the whole location is closed instead.
                     Some(closed) if *location == Path::ANY => rules.push(closed),
                     _ => {
                         rule.close(&rewrite.position, ADVICE);
@@ -338,11 +405,11 @@ impl Nginx<'_> {
     fn redirect_rule(
         &mut self,
         rewrite: &Directive,
-        bare: &Rule,
+        blank_rule: &Rule,
         location: &Path,
         scope: &Scope<'_>,
     ) -> Option<(Rule, Coverage)> {
-        let (path, coverage) = if is_for_all(rewrite) {
+        let (path, coverage) = if matches_all_paths(rewrite) {
             (location.clone(), Coverage::AllPaths)
         } else {
             (
@@ -352,10 +419,10 @@ impl Nginx<'_> {
         };
         let mut rule = Rule {
             conditions: vec![Condition::new(path)],
-            ..bare.clone()
+            ..blank_rule.clone()
         };
         if coverage == Coverage::SomePaths {
-            name_after(rewrite, &mut rule);
+            set_rewrite_origin(rewrite, &mut rule);
         }
         self.translate_reply(rewrite, &mut rule, scope);
         Some((rule, coverage))

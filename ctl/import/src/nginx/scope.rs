@@ -5,6 +5,8 @@ use crate::SourcePosition;
 
 /// The maximum size of a value after variable expansion, in bytes.
 const VALUE_BYTES_MAX: usize = 65_536;
+/// The number of blocks in the scope of a server: `http` and `server`.
+const SERVER_DEPTH: usize = 2;
 
 /// The directives of nested blocks, outermost first.
 #[derive(Debug, Clone)]
@@ -33,7 +35,7 @@ impl<'d> Scope<'d> {
     /// Returns the scope of the enclosing server.
     pub(super) fn server(&self) -> Self {
         Self {
-            blocks: self.blocks.iter().copied().take(2).collect(),
+            blocks: self.blocks.iter().copied().take(SERVER_DEPTH).collect(),
             mapped: None,
         }
     }
@@ -46,15 +48,15 @@ impl<'d> Scope<'d> {
         }
     }
 
-    /// Returns all directives with this name. An inner block replaces inherited directives. Both
-    /// are marked as read.
+    /// Returns the directives with this name from the innermost block that has any. Marks them as
+    /// read, and also the outer directives that they override.
     pub(super) fn all(&self, name: &str) -> Vec<&'d Directive> {
         let mut innermost = Vec::new();
         for &block in &self.blocks {
             let named = block.iter().filter(|directive| directive.name == name);
-            let own: Vec<&Directive> = named.map(Directive::mark).collect();
-            if !own.is_empty() {
-                innermost = own;
+            let in_block: Vec<&Directive> = named.map(Directive::mark_read).collect();
+            if !in_block.is_empty() {
+                innermost = in_block;
             }
         }
         innermost
@@ -89,7 +91,7 @@ impl<'d> Scope<'d> {
     }
 
     /// Returns the directives of the innermost block.
-    pub(super) fn own(&self) -> &'d [Directive] {
+    pub(super) fn local_block(&self) -> &'d [Directive] {
         self.blocks.last().copied().unwrap_or_default()
     }
 
@@ -99,11 +101,11 @@ impl<'d> Scope<'d> {
     }
 
     /// Returns the first directive with this name in the innermost block, and marks it as read.
-    pub(super) fn own_one(&self, name: &str) -> Option<&'d Directive> {
-        self.own()
+    pub(super) fn find_local(&self, name: &str) -> Option<&'d Directive> {
+        self.local_block()
             .iter()
             .find(|directive| directive.name == name)
-            .map(Directive::mark)
+            .map(Directive::mark_read)
     }
 
     /// Expands the variables to which `set` or an entry of a `map` assigns a constant.
@@ -116,14 +118,18 @@ impl<'d> Scope<'d> {
             _ => None,
         });
         for (name, value) in constants.chain(self.mapped) {
-            let Some(plain) = name.strip_prefix('$').filter(|plain| !plain.is_empty()) else {
+            let Some(identifier) = name
+                .strip_prefix('$')
+                .filter(|identifier| !identifier.is_empty())
+            else {
                 continue;
             };
+            // Variables that refer to each other can make the text grow exponentially.
             let growth_max = text.matches('$').count().saturating_mul(value.len());
             if growth_max + text.len() > VALUE_BYTES_MAX {
                 break;
             }
-            text = replace_variable(&text, plain, value);
+            text = replace_variable(&text, identifier, value);
         }
         text
     }

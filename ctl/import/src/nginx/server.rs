@@ -1,4 +1,7 @@
 //! Servers: their hosts, and whether clients use TLS.
+//!
+//! nginx chooses a server by address, port and host, but Phalanx only by scheme and host. So
+//! servers on different ports compete for their hosts, and some must be left out.
 
 use serde_json::json;
 
@@ -45,27 +48,36 @@ fn server_names(server: &Directive) -> impl Iterator<Item = &String> {
 
 /// Returns the server to which nginx sends unknown hosts: the port's `default_server`, or else its
 /// first server.
-fn default_server<'n>(all: &[&'n Directive], port: u16) -> Option<&'n Directive> {
-    let mut sharing = all.iter().copied().filter(|server| has_port(server, port));
-    let marked = sharing.clone().find(|server| is_marked_default(server));
-    marked.or_else(|| sharing.next())
+fn default_server<'n>(servers: &[&'n Directive], port: u16) -> Option<&'n Directive> {
+    let mut on_port = servers
+        .iter()
+        .copied()
+        .filter(|server| has_port(server, port));
+    let marked = on_port.clone().find(|server| is_marked_default(server));
+    marked.or_else(|| on_port.next())
 }
 
 /// True if another server on the same port has an exact name or a leading wildcard for `host`.
 /// nginx prefers these to all other forms.
-fn is_shadowed(host: &str, server: &Directive, all: &[&Directive]) -> bool {
-    let own = listeners(server);
-    all.iter()
+fn is_shadowed(host: &str, server: &Directive, servers: &[&Directive]) -> bool {
+    let server_listeners = listeners(server);
+    servers
+        .iter()
         .copied()
         .filter(|other| !std::ptr::eq(*other, server))
-        .filter(|other| own.iter().any(|listener| has_port(other, listener.port)))
+        .filter(|other| {
+            server_listeners
+                .iter()
+                .any(|listener| has_port(other, listener.port))
+        })
         .flat_map(server_names)
         .any(|name| host::is_valid(name) && host::covers(name, host))
 }
 
 /// True if a wildcard of another server covers `host`.
-fn is_covered(host: &str, server: &Directive, all: &[&Directive]) -> bool {
-    all.iter()
+fn is_covered(host: &str, server: &Directive, servers: &[&Directive]) -> bool {
+    servers
+        .iter()
         .copied()
         .filter(|other| other.position != server.position)
         .flat_map(server_names)
@@ -77,31 +89,35 @@ fn is_covered(host: &str, server: &Directive, all: &[&Directive]) -> bool {
 /// equal. An `if` compares the two, so it always gets the name. Without a literal name the variable
 /// stays, and is reported where it is used.
 pub(super) fn replace_own_name(server: &mut Directive) {
-    fn replace(block: &mut [Directive], name: &str, first: &str) {
+    fn replace(block: &mut [Directive], replacement: &str, first_name: &str) {
         for directive in block {
-            let new = if directive.name == "if" { first } else { name };
+            let new = if directive.name == "if" {
+                first_name
+            } else {
+                replacement
+            };
             for argument in &mut directive.arguments {
                 *argument = argument.replace("$server_name", new);
             }
-            replace(&mut directive.block, name, first);
+            replace(&mut directive.block, replacement, first_name);
         }
     }
 
     let names: Vec<&String> = server_names(server).collect();
-    let Some(first) = names.first().map(|name| name.trim_start_matches('.')) else {
+    let Some(first_name) = names.first().map(|name| name.trim_start_matches('.')) else {
         return;
     };
-    if !host::is_valid(first) || first == "_" || first.contains('*') {
+    if !host::is_valid(first_name) || first_name == "_" || first_name.contains('*') {
         return;
     }
 
     // In a catch-all server, the client chooses `$host`.
-    let is_catch_all = first == "localhost" || is_marked_default(server);
-    let is_only_host = names.len() == 1 && names[0] == first && !is_catch_all;
-    let name = if is_only_host { "$host" } else { first };
-    let name = name.to_owned();
-    let first = first.to_owned();
-    replace(&mut server.block, &name, &first);
+    let is_catch_all = first_name == "localhost" || is_marked_default(server);
+    let is_only_host = names.len() == 1 && names[0] == first_name && !is_catch_all;
+    let replacement = if is_only_host { "$host" } else { first_name };
+    let replacement = replacement.to_owned();
+    let first_name = first_name.to_owned();
+    replace(&mut server.block, &replacement, &first_name);
 }
 
 /// Reports a server that is left out. Each of its locations counts as a route.
@@ -127,9 +143,9 @@ fn describe_unsupported(names: &[String]) -> String {
 impl<'n> Server<'n> {
     /// Returns the servers that Phalanx can distinguish.
     pub(super) fn read(http: &'n [Directive], output: &mut Output) -> Vec<Self> {
-        let all: Vec<&Directive> = named(http, "server").collect();
-        let everywhere: Vec<Listener> = all.iter().copied().flat_map(listeners).collect();
-        let (internal, public) = split_internal(&all);
+        let blocks: Vec<&Directive> = named(http, "server").collect();
+        let config_listeners: Vec<Listener> = blocks.iter().copied().flat_map(listeners).collect();
+        let (internal, public) = split_internal(&blocks);
         let domains = &output.options.domains;
         let mut candidates: Vec<Self> = public
             .iter()
@@ -163,7 +179,7 @@ impl<'n> Server<'n> {
                 Err(reason) => skip(server.node, &server.name(), &reason, output),
             }
         }
-        Self::report_listeners(&servers, &everywhere, output);
+        Self::report_listeners(&servers, &config_listeners, output);
         servers
     }
 
@@ -190,17 +206,17 @@ impl<'n> Server<'n> {
             return Err(text.to_owned());
         }
 
-        let rivals: Vec<&Self> = earlier
+        let same_scheme: Vec<&Self> = earlier
             .iter()
             .filter(|server| self.shares_scheme(server))
             .collect();
-        let is_taken = |host: &String| rivals.iter().any(|rival| rival.hosts.contains(host));
-        let is_lost = if self.hosts.is_empty() {
-            rivals.iter().any(|rival| rival.hosts.is_empty())
+        let is_taken = |host: &String| same_scheme.iter().any(|server| server.hosts.contains(host));
+        let are_all_hosts_taken = if self.hosts.is_empty() {
+            same_scheme.iter().any(|server| server.hosts.is_empty())
         } else {
             self.hosts.iter().all(is_taken)
         };
-        if is_lost {
+        if are_all_hosts_taken {
             let text = "another server has the same host. Phalanx has one address for HTTP and \
                         one for HTTPS, so servers on other ports need a host of their own";
             return Err(text.to_owned());
@@ -239,8 +255,8 @@ impl<'n> Server<'n> {
     }
 
     /// Reports servers that will be reachable by different clients than before.
-    fn report_listeners(all: &[Self], everywhere: &[Listener], output: &mut Output) {
-        let public = || all.iter().filter(|server| !server.is_internal);
+    fn report_listeners(servers: &[Self], config_listeners: &[Listener], output: &mut Output) {
+        let public = || servers.iter().filter(|server| !server.is_internal);
         let plain: Vec<&Self> = public().filter(|server| server.accepts_plain).collect();
         let tls: Vec<&Self> = public().filter(|server| server.accepts_tls).collect();
         Self::report_lost_default(&plain, output);
@@ -248,7 +264,7 @@ impl<'n> Server<'n> {
 
         for server in public() {
             let rule = Rule::new(&server.name(), &server.node.position);
-            output.report_reach(&listeners(server.node), everywhere, &rule);
+            output.report_reach(&listeners(server.node), config_listeners, &rule);
 
             let mut listens = server.node.all("listen");
             if let Some(listen) = listens.find(|listen| listen.has("proxy_protocol")) {
@@ -271,12 +287,12 @@ impl<'n> Server<'n> {
         }
     }
 
-    fn new(node: &'n Directive, all: &[&Directive], domains: &[String]) -> Self {
-        let own = listeners(node);
+    fn new(node: &'n Directive, servers: &[&Directive], domains: &[String]) -> Self {
+        let server_listeners = listeners(node);
         let is_all_tls = node.all("ssl").any(|ssl| ssl.first() == "on");
-        let is_default = own
+        let is_default = server_listeners
             .iter()
-            .filter_map(|listener| default_server(all, listener.port))
+            .filter_map(|listener| default_server(servers, listener.port))
             .any(|default| std::ptr::eq(default, node));
         let mut server = Self {
             node,
@@ -284,8 +300,8 @@ impl<'n> Server<'n> {
             unsupported: Vec::new(),
             is_default,
             is_internal: false,
-            accepts_plain: !is_all_tls && own.iter().any(|listener| !listener.is_tls),
-            accepts_tls: is_all_tls || own.iter().any(|listener| listener.is_tls),
+            accepts_plain: !is_all_tls && server_listeners.iter().any(|listener| !listener.is_tls),
+            accepts_tls: is_all_tls || server_listeners.iter().any(|listener| listener.is_tls),
         };
 
         for name in server_names(node) {
@@ -294,7 +310,7 @@ impl<'n> Server<'n> {
                 continue;
             };
             if name.starts_with('~') || name.ends_with('*') {
-                hosts.retain(|host| !is_shadowed(host, node, all));
+                hosts.retain(|host| !is_shadowed(host, node, servers));
             }
             server.hosts.extend(hosts);
         }
@@ -304,11 +320,15 @@ impl<'n> Server<'n> {
         server.is_default |= matches_all;
 
         // `localhost` comes from the nginx examples. Most such servers rely on being the default.
-        let is_for_all = is_marked_default(node)
-            || is_default && server.hosts.iter().any(|host| host == "localhost");
+        let is_catch_all = is_marked_default(node)
+            || (is_default && server.hosts.iter().any(|host| host == "localhost"));
         // A catch-all route is enough, unless another server's wildcard covers this server's hosts.
-        if matches_all || is_for_all && !server.hosts.iter().any(|host| is_covered(host, node, all))
-        {
+        let needs_no_hosts = is_catch_all
+            && !server
+                .hosts
+                .iter()
+                .any(|host| is_covered(host, node, servers));
+        if matches_all || needs_no_hosts {
             server.hosts.clear();
             server.unsupported.clear();
         }
@@ -317,7 +337,7 @@ impl<'n> Server<'n> {
 
     /// A name for the routes of the server.
     fn name(&self) -> String {
-        let named = || {
+        let first_usable_name = || {
             self.node
                 .all("server_name")
                 .map(Directive::first)
@@ -327,7 +347,7 @@ impl<'n> Server<'n> {
             .hosts
             .first()
             .map(|host| host.trim_start_matches("*."))
-            .or_else(named);
+            .or_else(first_usable_name);
         text::name(first.unwrap_or("default"))
     }
 
@@ -341,9 +361,9 @@ impl<'n> Server<'n> {
 
     /// True if this server is public, and has content for a host of `other`.
     fn serves(&self, other: &Self) -> bool {
-        let covers = |host: &String| self.hosts.iter().any(|own| host::covers(own, host));
-        !self.is_internal
-            && (self.hosts.is_empty() && forwards(self.node) || other.hosts.iter().any(covers))
+        let covers = |host: &String| self.hosts.iter().any(|pattern| host::covers(pattern, host));
+        let forwards_all_hosts = self.hosts.is_empty() && forwards(self.node);
+        !self.is_internal && (forwards_all_hosts || other.hosts.iter().any(covers))
     }
 
     /// True if requests that match no route of `other` would fall through to this server.
@@ -359,21 +379,28 @@ impl<'n> Server<'n> {
     /// True if the server has a redirect to the same URL with HTTPS. The conditions of `if` and the
     /// patterns of `rewrite` are not checked.
     fn redirects_to_https(&self) -> bool {
-        let returns = |block: &Directive| block.all("return").any(reply::is_to_https);
+        let returns_redirect = |block: &Directive| block.all("return").any(reply::is_to_https);
         let has_rewrite = self.node.all("rewrite").any(reply::is_to_https);
         let root = self
             .node
             .all("location")
             .find(|location| location.arguments == ["/"]);
-        let by_if = self.node.all("if").any(returns);
+        let by_if = self.node.all("if").any(returns_redirect);
         !self.accepts_tls
-            && (has_rewrite || returns(self.node) || by_if || root.is_some_and(returns))
+            && (has_rewrite
+                || returns_redirect(self.node)
+                || by_if
+                || root.is_some_and(returns_redirect))
     }
 }
 
 impl<'n> Nginx<'n> {
     /// Returns the rules of a server in the order in which nginx tries them.
-    pub(super) fn server(&mut self, server: &Server<'n>, all: &[Server<'n>]) -> Vec<Rule> {
+    pub(super) fn translate_server(
+        &mut self,
+        server: &Server<'n>,
+        servers: &[Server<'n>],
+    ) -> Vec<Rule> {
         let scope = Scope::new(self.http).within(&server.node.block);
         let name = server.name();
         let mut base = Rule::new(&name, &server.node.position);
@@ -385,47 +412,50 @@ impl<'n> Nginx<'n> {
                 && (other.hosts.is_empty()
                     || server.hosts.iter().any(|host| other.hosts.contains(host)))
         };
-        let others: Vec<&Server<'_>> = all.iter().filter(shares_host).collect();
+        let others: Vec<&Server<'_>> = servers.iter().filter(shares_host).collect();
         let scheme = self.choose_scheme(server, &others, &mut base);
         let has_tls_server = |host: &String| {
             others
                 .iter()
                 .any(|other| other.accepts_tls && other.hosts.contains(host))
         };
-        let is_replaced = server.redirects_to_https()
+        let is_redundant_redirect = server.redirects_to_https()
             && !server.hosts.is_empty()
             && server.hosts.iter().all(has_tls_server);
-        self.report_tls(server, &scope, &name, &mut base);
+        self.translate_tls(server, &scope, &name, &mut base);
 
         let BranchRules {
             before: mut rules,
             other_hosts,
         } = self.translate_conditions(&mut base, &Path::ANY, &scope);
-        let locations = self.locations(server.node, &base, &scope);
+        let locations = self.translate_locations(server.node, &base, &scope);
         if locations.iter().any(|rule| rule.problems.is_empty()) {
             self.report_unread(&server.node.block, &base);
         }
 
-        let has_all_paths = locations.iter().any(location::is_for_all);
+        let has_all_paths = locations.iter().any(location::matches_all_paths);
         rules.extend(locations);
-        if !is_replaced && !has_all_paths {
+        if !is_redundant_redirect && !has_all_paths {
             let text = "nginx serves files for paths without a location. Here they get 404";
             self.output.report_change(&server.node.position, text);
         }
-        if is_replaced {
+        if is_redundant_redirect {
             // The other server's routes already redirect to HTTPS.
-            rules.retain(|rule| !location::is_for_all(rule) && !is_https_redirect(rule));
+            rules.retain(|rule| !location::matches_all_paths(rule) && !is_https_redirect(rule));
         } else if !has_all_paths
-            && (!other_hosts.is_empty() || all.iter().any(|other| other.is_fallback_for(server)))
+            && (!other_hosts.is_empty()
+                || servers.iter().any(|other| other.is_fallback_for(server)))
         {
             // Unmatched requests must not fall through to other servers.
-            let mut rest = Rule {
+            let mut not_found = Rule {
                 is_synthetic: true,
                 ..base
             };
-            rest.name.push_str("-rest");
-            rest.treatment.answer("respond", json!({"status": 404}));
-            rules.push(rest);
+            not_found.name.push_str("-rest");
+            not_found
+                .treatment
+                .answer("respond", json!({"status": 404}));
+            rules.push(not_found);
         }
 
         rules.extend(other_hosts);
@@ -467,7 +497,7 @@ impl<'n> Nginx<'n> {
                 self.report(Effect::Changed, server.node, text, base);
             }
         } else if !server.accepts_plain {
-            // The server for the same host without TLS, the one for exactly this host first.
+            // Find the server that handles plain HTTP. Prefer one with hosts to a catch-all.
             let plain = others.iter().filter(|other| other.accepts_plain);
             let (node, text) = match plain.max_by_key(|other| !other.hosts.is_empty()) {
                 Some(plain) if !plain.redirects_to_https() => return Some("https"),
@@ -488,11 +518,17 @@ impl<'n> Nginx<'n> {
     }
 
     /// Adds the command for the certificate, and the policy for client certificates.
-    fn report_tls(&mut self, server: &Server<'_>, scope: &Scope<'_>, name: &str, base: &mut Rule) {
+    fn translate_tls(
+        &mut self,
+        server: &Server<'_>,
+        scope: &Scope<'_>,
+        name: &str,
+        base: &mut Rule,
+    ) {
         if !server.accepts_tls {
             return;
         }
-        let client = match scope.text("ssl_verify_client") {
+        let client_ca_option = match scope.text("ssl_verify_client") {
             "on" => {
                 let policy = json!({"type": "client-certificate"});
                 self.output
@@ -522,7 +558,7 @@ impl<'n> Nginx<'n> {
                 name,
                 chain.first(),
                 key.first(),
-                &client,
+                &client_ca_option,
                 &hosts,
                 &chain.position,
             );

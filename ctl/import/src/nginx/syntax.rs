@@ -40,7 +40,7 @@ impl Directive {
     }
 
     /// Marks the directive as read, so that it is not reported as left out.
-    pub(super) fn mark(&self) -> &Self {
+    pub(super) fn mark_read(&self) -> &Self {
         self.is_read.set(true);
         self
     }
@@ -88,9 +88,9 @@ pub(super) fn named<'d>(
 #[derive(Debug, PartialEq, Eq)]
 enum Token {
     Word(String),
-    End,
-    Open,
-    Close,
+    Semicolon,
+    OpenBrace,
+    CloseBrace,
 }
 
 struct Lexer<'t> {
@@ -122,9 +122,9 @@ impl Lexer<'_> {
 
         let line = self.line;
         let token = match self.next() {
-            Some(';') => Token::End,
-            Some('{') => Token::Open,
-            Some('}') => Token::Close,
+            Some(';') => Token::Semicolon,
+            Some('{') => Token::OpenBrace,
+            Some('}') => Token::CloseBrace,
             Some(quote @ ('"' | '\'')) => Token::Word(self.quoted(quote)?),
             Some(first) => Token::Word(self.read_word(first)),
             None => return Ok(None),
@@ -152,8 +152,9 @@ impl Lexer<'_> {
     fn read_word(&mut self, first: char) -> String {
         let mut text = String::from(first);
         while let Some(&char) = self.rest.peek() {
+            // The brace of `${name}` doesn't open a block.
             let is_variable = char == '{' && text.ends_with('$');
-            if char.is_whitespace() || char == ';' || char == '{' && !is_variable {
+            if char.is_whitespace() || char == ';' || (char == '{' && !is_variable) {
                 break;
             }
             self.next();
@@ -197,52 +198,58 @@ pub(super) fn parse(file: &str, text: &str) -> Result<Vec<Directive>, Error> {
         rest: text.chars().peekable(),
         line: 1,
     };
-    let mut open: Vec<Directive> = Vec::new();
-    let mut done: Vec<Directive> = Vec::new();
+    let mut open_blocks: Vec<Directive> = Vec::new();
+    let mut top_level: Vec<Directive> = Vec::new();
     let mut words: Vec<String> = Vec::new();
-    let mut start = 1;
-    while let Some((token, line)) = lexer.token().map_err(|message| fail(start, &message))? {
+    let mut directive_line = 1;
+    while let Some((token, line)) = lexer
+        .token()
+        .map_err(|message| fail(directive_line, &message))?
+    {
         if let Token::Word(word) = &token {
             if words.is_empty() {
-                start = line;
+                directive_line = line;
             }
             let is_code = words.is_empty() && word.ends_with("_by_lua_block");
             words.push(word.clone());
             if !is_code {
                 continue;
             }
+            // A Lua block has another syntax, and ends its directive without a `;`.
             lexer.skip_code();
         }
 
-        let directive = Directive::from_words(std::mem::take(&mut words), position(start));
+        let directive = Directive::from_words(std::mem::take(&mut words), position(directive_line));
         let finished = match (token, directive) {
-            (Token::Open, Some(_)) if open.len() >= DEPTH_MAX => {
+            (Token::OpenBrace, Some(_)) if open_blocks.len() >= DEPTH_MAX => {
                 return Err(fail(line, "blocks are nested too deeply"));
             }
-            (Token::Open, Some(directive)) => {
-                open.push(directive);
+            (Token::OpenBrace, Some(directive)) => {
+                open_blocks.push(directive);
                 continue;
             }
-            (Token::Open, None) => return Err(fail(line, "a block has no name")),
-            (Token::Close, None) => open
+            (Token::OpenBrace, None) => return Err(fail(line, "a block has no name")),
+            (Token::CloseBrace, None) => open_blocks
                 .pop()
                 .ok_or_else(|| fail(line, "there is a `}` too many"))?,
-            (Token::Close, Some(_)) => {
-                return Err(fail(start, "the directive does not end with `;`"));
+            (Token::CloseBrace, Some(_)) => {
+                return Err(fail(directive_line, "the directive does not end with `;`"));
             }
-            (Token::End | Token::Word(_), Some(directive)) => directive,
-            (Token::End | Token::Word(_), None) => continue,
+            (Token::Semicolon | Token::Word(_), Some(directive)) => directive,
+            (Token::Semicolon | Token::Word(_), None) => continue,
         };
-        match open.last_mut() {
+        match open_blocks.last_mut() {
             Some(parent) => parent.block.push(finished),
-            None => done.push(finished),
+            None => top_level.push(finished),
         }
     }
 
-    match open.last() {
+    match open_blocks.last() {
         Some(block) => Err(fail(block.position.line, "the block is not closed")),
-        None if !words.is_empty() => Err(fail(start, "the directive does not end with `;`")),
-        None => Ok(done),
+        None if !words.is_empty() => {
+            Err(fail(directive_line, "the directive does not end with `;`"))
+        }
+        None => Ok(top_level),
     }
 }
 

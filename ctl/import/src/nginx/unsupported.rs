@@ -74,11 +74,12 @@ impl Nginx<'_> {
             let name = directive.name.as_str();
             let handling = directives::look_up(name);
             if handling != Handling::Accepted {
-                directive.mark();
+                directive.mark_read();
             }
             match handling {
                 Handling::Accepted => {}
                 Handling::Unsupported(effect, advice) => {
+                    // `scope.all` omits a directive that an inner block overrides.
                     if is_neutral(directive) || !scope.all(name).contains(&directive) {
                         continue;
                     }
@@ -194,8 +195,10 @@ impl Nginx<'_> {
     }
 
     fn report_error_page(&mut self, page: &Directive, rule: &Rule) {
-        let is_jump = |word: &String| word.starts_with(['=', '@']) || word.contains("://");
-        if page.arguments.iter().any(is_jump) {
+        // A new status, a named location or a URL replaces the response, and not only its body.
+        let replaces_response =
+            |word: &String| word.starts_with(['=', '@']) || word.contains("://");
+        if page.arguments.iter().any(replaces_response) {
             let text = "`error_page` is left out, so clients get the error instead of another \
                         response. Let the target handle the error";
             self.report(Effect::Breaking, page, text, rule);
@@ -208,7 +211,7 @@ impl Nginx<'_> {
     /// Reports an `internal` location that only the header `X-Accel-Redirect` can reach.
     pub(super) fn report_internal(&mut self, location: &Directive, rule: &Rule, scope: &Scope<'_>) {
         let path = location.arguments.last().map_or("", String::as_str);
-        let refers = |directive: &Directive| {
+        let refers_to_location = |directive: &Directive| {
             let can_refer = directives::is_listed(
                 "auth_request error_page try_files rewrite mirror",
                 &directive.name,
@@ -219,9 +222,11 @@ impl Nginx<'_> {
                     .iter()
                     .any(|argument| argument.starts_with(path))
         };
-        let server = scope.server().own();
-        let is_referenced = self.http.iter().any(refers)
-            || server.iter().any(|directive| directive.contains(&refers));
+        let server = scope.server().local_block();
+        let is_referenced = self.http.iter().any(refers_to_location)
+            || server
+                .iter()
+                .any(|directive| directive.contains(&refers_to_location));
         if !is_referenced {
             let text = "no directive refers to this `internal` location, so a target probably \
                         sends `X-Accel-Redirect`. Clients get that header and an empty body. Let \

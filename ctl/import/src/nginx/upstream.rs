@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// The default idle timeout of Phalanx within a response, in milliseconds.
-const IDLE_MS: u64 = 300_000;
+const DEFAULT_IDLE_MS: u64 = 300_000;
 /// The maximum idle timeout of Phalanx, in milliseconds.
 const IDLE_MS_MAX: u64 = 86_400_000;
 /// The default connect and read timeout of nginx, in milliseconds.
@@ -23,8 +23,8 @@ const DEFAULT_TIMEOUT_MS: u64 = 60_000;
 const POOL_DIRECTIVES: &str =
     "server least_conn least_time random ip_hash hash sticky keepalive* zone resolver*";
 
-/// Returns the name of a directive in `upstream` if it has no translation, or else the names of
-/// such parameters.
+/// Returns the parts of a directive in `upstream` that have no translation: the name of the whole
+/// directive, or the names of single parameters of a `server`.
 fn untranslated_parts(directive: &Directive) -> Vec<&str> {
     if !directives::is_listed(POOL_DIRECTIVES, &directive.name) {
         return vec![directive.name.as_str()];
@@ -47,8 +47,8 @@ fn untranslated_parts(directive: &Directive) -> Vec<&str> {
 }
 
 /// Parses a duration such as `30s`, `5m` or `1h 30m` to milliseconds. A bare number means seconds.
-pub(super) fn time(text: &str) -> Option<u64> {
-    let mut total = 0_u64;
+pub(super) fn parse_duration_ms(text: &str) -> Option<u64> {
+    let mut total_ms = 0_u64;
     let mut rest = text.trim();
     while !rest.is_empty() {
         let digits = rest
@@ -70,14 +70,14 @@ pub(super) fn time(text: &str) -> Option<u64> {
             "y" => 31_536_000_000,
             _ => return None,
         };
-        total = total.checked_add(number.parse::<u64>().ok()?.checked_mul(unit_ms)?)?;
+        total_ms = total_ms.checked_add(number.parse::<u64>().ok()?.checked_mul(unit_ms)?)?;
         rest = after.trim_start();
     }
-    Some(total)
+    Some(total_ms)
 }
 
 impl Nginx<'_> {
-    /// Returns the name of the upstream for an address.
+    /// Adds the upstream for an address unless an equal one exists, and returns its name.
     pub(super) fn ensure_upstream(
         &mut self,
         address: &Address,
@@ -86,11 +86,11 @@ impl Nginx<'_> {
         scope: &Scope<'_>,
     ) -> String {
         let mut upstream = address.upstream(scope.is_on("proxy_ssl_verify"));
-        let group = self.http.iter().find(|directive| {
+        let pool = self.http.iter().find(|directive| {
             directive.name == "upstream" && directive.first().eq_ignore_ascii_case(&address.host)
         });
-        if let Some(group) = group {
-            self.translate_pool(group, &mut upstream, rule);
+        if let Some(pool) = pool {
+            self.translate_pool(pool, &mut upstream, rule);
         }
 
         if let Some(name) = scope.one("proxy_ssl_name")
@@ -103,12 +103,13 @@ impl Nginx<'_> {
         upstream["timeout"] = timeouts(pass.name.trim_end_matches("_pass"), scope);
         put(&mut upstream, "retry", retry(scope));
 
-        let position = group.map_or(&pass.position, |group| &group.position);
+        let position = pool.map_or(&pass.position, |pool| &pool.position);
         let has_letters = address
             .host
             .contains(|char: char| char.is_ascii_alphabetic());
-        let is_name = group.is_some() || (has_letters && address.host != "localhost");
-        let name = if is_name {
+        // An IP address or `localhost` says little by itself, so its name includes the port.
+        let is_descriptive = pool.is_some() || (has_letters && address.host != "localhost");
+        let name = if is_descriptive {
             address.host.clone()
         } else {
             address.target()
@@ -117,9 +118,9 @@ impl Nginx<'_> {
     }
 
     /// Translates an `upstream` block.
-    fn translate_pool(&mut self, group: &Directive, upstream: &mut Value, rule: &Rule) {
+    fn translate_pool(&mut self, pool: &Directive, upstream: &mut Value, rule: &Rule) {
         let mut targets = Vec::new();
-        for server in group.all("server").filter(|server| !server.has("down")) {
+        for server in pool.all("server").filter(|server| !server.has("down")) {
             let Some((host, port)) = split_port(server.first(), 80) else {
                 let text = format!(
                     "the target `{}` is left out: it has no host and port",
@@ -143,9 +144,9 @@ impl Nginx<'_> {
         }
         upstream["targets"] = Value::Array(targets);
 
-        for directive in &group.block {
+        for directive in &pool.block {
             for name in untranslated_parts(directive) {
-                let text = format!("`{name}` of the upstream `{}` is left out", group.first());
+                let text = format!("`{name}` of the upstream `{}` is left out", pool.first());
                 // Lua code chooses the targets, so the listed servers are placeholders.
                 let is_balancer = directive.name.starts_with("balancer_by_lua");
                 let effect = if is_balancer {
@@ -157,12 +158,12 @@ impl Nginx<'_> {
             }
         }
 
-        let balance = group.block.iter().find_map(translate_balance);
-        let by_client = group
+        let balance = pool.block.iter().find_map(translate_balance);
+        let affinity = pool
             .block
             .iter()
             .find(|directive| matches!(directive.name.as_str(), "hash" | "sticky"));
-        if let Some(directive) = by_client
+        if let Some(directive) = affinity
             && (balance.is_none() || directive.name == "sticky")
         {
             let text = format!(
@@ -178,7 +179,7 @@ impl Nginx<'_> {
 /// Translates the timeouts of the module `proxy` or `grpc`.
 fn timeouts(module: &str, scope: &Scope<'_>) -> Value {
     let timeout_ms = |name: &str| {
-        time(scope.text(&format!("{module}_{name}_timeout")))
+        parse_duration_ms(scope.text(&format!("{module}_{name}_timeout")))
             .filter(|timeout| *timeout > 0)
             .unwrap_or(DEFAULT_TIMEOUT_MS)
     };
@@ -189,7 +190,8 @@ fn timeouts(module: &str, scope: &Scope<'_>) -> Value {
         "connect": milliseconds(connect_ms.min(TIMEOUT_MS_MAX)),
         "response": milliseconds(read_ms.min(TIMEOUT_MS_MAX)),
     });
-    if read_ms > IDLE_MS {
+    // The read timeout of nginx also limits the gaps within a response.
+    if read_ms > DEFAULT_IDLE_MS {
         timeouts["idle"] = json!(milliseconds(read_ms.min(IDLE_MS_MAX)));
     }
     timeouts
@@ -198,7 +200,10 @@ fn timeouts(module: &str, scope: &Scope<'_>) -> Value {
 /// Translates `max_fails` and `fail_timeout` of a target.
 fn passive_check(server: &Directive) -> Option<Value> {
     let failures: u32 = server.option("max_fails")?.parse().ok()?;
-    let eject_ms = server.option("fail_timeout").and_then(time).unwrap_or(0);
+    let eject_ms = server
+        .option("fail_timeout")
+        .and_then(parse_duration_ms)
+        .unwrap_or(0);
     let mut passive = json!({"failures": failures});
     if failures > 0 && eject_ms > 0 {
         passive["eject"] = json!(milliseconds(eject_ms));
@@ -278,8 +283,14 @@ mod tests {
             ("7d", 604_800_000),
             ("1h30m", 5_400_000),
         ] {
-            assert_eq!(super::time(text), Some(ms), "{text}");
+            assert_eq!(super::parse_duration_ms(text), Some(ms), "{text}");
         }
-        assert_eq!((super::time("x"), super::time("1q")), (None, None));
+        assert_eq!(
+            (
+                super::parse_duration_ms("x"),
+                super::parse_duration_ms("1q")
+            ),
+            (None, None)
+        );
     }
 }

@@ -12,19 +12,26 @@ pub(super) fn translate(value: &str) -> Option<String> {
     let mut text = String::new();
     let mut rest = value;
     while let Some((literal, after)) = rest.split_once('$') {
-        text.push_str(&literal.replace('{', "{{").replace('}', "}}"));
+        text.push_str(&escape_braces(literal));
         let after = after.strip_prefix('{').unwrap_or(after);
-        let is_name = |char: char| char.is_ascii_alphanumeric() || char == '_';
-        let end = after.find(|char| !is_name(char)).unwrap_or(after.len());
+        let is_name_char = |char: char| char.is_ascii_alphanumeric() || char == '_';
+        let end = after
+            .find(|char| !is_name_char(char))
+            .unwrap_or(after.len());
         let (name, tail) = after.split_at(end);
         text.push_str(&model::template::from_nginx_variable(name)?);
+        // The closing brace of `${name}` belongs to the variable.
         rest = if value.contains("${") {
             tail.strip_prefix('}').unwrap_or(tail)
         } else {
             tail
         };
     }
-    Some(text + &rest.replace('{', "{{").replace('}', "}}"))
+    Some(text + &escape_braces(rest))
+}
+
+fn escape_braces(text: &str) -> String {
+    text.replace('{', "{{").replace('}', "}}")
 }
 
 /// Translates the value of a header. With `underscores_in_headers`, `$http_a_b` reads `a-b` or
@@ -39,13 +46,14 @@ pub(super) fn translate_header(value: &str, scope: &Scope<'_>) -> Option<String>
         let name = rest
             .split(|char: char| !char.is_ascii_alphanumeric() && char != '_')
             .next()?;
-        // Another spelling must not get around `trusted_proxies`.
+        // Clients must not be able to bypass `trusted_proxies` by sending `X_Forwarded_For`.
         if name.contains('_') && !directives::is_listed("x_forwarded_* x_real_ip", name) {
             let dashed = name.replace('_', "-");
-            let first = format!("request.headers['{dashed}']");
-            let both =
-                format!("{{'{dashed}' in request.headers ? {first} : request.headers['{name}']}}");
-            text = text.replace(&format!("{{{first}}}"), &both);
+            let dashed_lookup = format!("request.headers['{dashed}']");
+            let either_lookup = format!(
+                "{{'{dashed}' in request.headers ? {dashed_lookup} : request.headers['{name}']}}"
+            );
+            text = text.replace(&format!("{{{dashed_lookup}}}"), &either_lookup);
         }
     }
     Some(text)

@@ -22,7 +22,11 @@ fn mentions(text: &str, variable: &str) -> bool {
 
 /// Adds the variables whose values depend on `variable`. Returns false if `variable` affects more
 /// than variables, response headers and logs.
-fn follow<'n>(block: &'n [Directive], variable: &str, dependents: &mut Vec<&'n str>) -> bool {
+fn collect_dependents<'n>(
+    block: &'n [Directive],
+    variable: &str,
+    dependents: &mut Vec<&'n str>,
+) -> bool {
     for directive in block {
         let uses_variable = directive
             .arguments
@@ -42,7 +46,7 @@ fn follow<'n>(block: &'n [Directive], variable: &str, dependents: &mut Vec<&'n s
                 }
             }
         }
-        if !follow(&directive.block, variable, dependents) {
+        if !collect_dependents(&directive.block, variable, dependents) {
             return false;
         }
     }
@@ -56,11 +60,13 @@ impl<'n> Nginx<'n> {
             return false;
         }
 
+        // A work list, which grows while the loop follows the value through other variables.
         let mut dependents = vec![set.first()];
         let mut next = 0;
         while let Some(&variable) = dependents.get(next) {
             // Setting a built-in variable such as `$args` changes the request.
-            if value::translate(variable).is_some() || !follow(self.http, variable, &mut dependents)
+            if value::translate(variable).is_some()
+                || !collect_dependents(self.http, variable, &mut dependents)
             {
                 return false;
             }
@@ -70,7 +76,7 @@ impl<'n> Nginx<'n> {
     }
 
     /// Translates the value of a response header, or reports that the header is left out.
-    pub(super) fn response_value(
+    pub(super) fn translate_response_value(
         &mut self,
         header: &Directive,
         name: &str,

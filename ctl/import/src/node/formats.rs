@@ -1,4 +1,4 @@
-//! Parses JSON and TOML. YAML is no superset of JSON in practice: it lacks surrogate pairs.
+//! Parses JSON and TOML. JSON needs its own parser, because YAML lacks escaped surrogate pairs.
 
 use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
@@ -35,7 +35,7 @@ impl<'s> Source<'s> {
     }
 
     /// Returns the position of a value, or an error if the value is nested too deeply.
-    fn enter(&self, offset: usize, depth: usize) -> Result<SourcePosition, Error> {
+    fn checked_position(&self, offset: usize, depth: usize) -> Result<SourcePosition, Error> {
         let position = self.position(offset);
         if depth > DEPTH_MAX {
             let message = format!("values are nested more than {DEPTH_MAX} levels deep");
@@ -47,12 +47,14 @@ impl<'s> Source<'s> {
     /// Returns `None` if the text is not JSON.
     pub(super) fn parse_json(&self) -> Option<Result<Node, Error>> {
         let root: &RawValue = serde_json::from_str(self.text).ok()?;
-        Some(self.json(root, 0))
+        Some(self.convert_json(root, 0))
     }
 
-    fn json(&self, value: &RawValue, depth: usize) -> Result<Node, Error> {
+    fn convert_json(&self, value: &RawValue, depth: usize) -> Result<Node, Error> {
         let text = value.get();
-        let position = self.enter(text.as_ptr().addr() - self.text.as_ptr().addr(), depth)?;
+        // A raw value borrows from the file's text, so its address gives its offset.
+        let offset = text.as_ptr().addr() - self.text.as_ptr().addr();
+        let position = self.checked_position(offset, depth)?;
         let invalid = |error: serde_json::Error| Error {
             position: position.clone(),
             message: format!("the value is not valid JSON: {error}"),
@@ -62,15 +64,18 @@ impl<'s> Source<'s> {
                 let fields: BTreeMap<String, &RawValue> =
                     serde_json::from_str(text).map_err(invalid)?;
                 let mut fields = Vec::from_iter(fields);
+                // Restore the order of the file.
                 fields.sort_by_key(|(_, value)| value.get().as_ptr().addr());
                 let fields = fields
                     .into_iter()
-                    .map(|(key, value)| Ok((key, self.json(value, depth + 1)?)));
+                    .map(|(key, value)| Ok((key, self.convert_json(value, depth + 1)?)));
                 Content::Map(fields.collect::<Result<_, Error>>()?)
             }
             Some(b'[') => {
                 let items: Vec<&RawValue> = serde_json::from_str(text).map_err(invalid)?;
-                let items = items.into_iter().map(|item| self.json(item, depth + 1));
+                let items = items
+                    .into_iter()
+                    .map(|item| self.convert_json(item, depth + 1));
                 Content::List(items.collect::<Result<_, Error>>()?)
             }
             Some(b'"') => Content::Scalar(serde_json::from_str(text).map_err(invalid)?),
@@ -89,25 +94,31 @@ impl<'s> Source<'s> {
             position: self.position(error.span().map_or(0, |span| span.start)),
             message: format!("the text is not valid TOML: {}", error.message()),
         })?;
-        self.toml(&DeValue::Table(root.into_inner()), 0, 0)
+        self.convert_toml(&DeValue::Table(root.into_inner()), 0, 0)
     }
 
-    fn toml(&self, value: &DeValue<'_>, offset: usize, depth: usize) -> Result<Node, Error> {
-        let position = self.enter(offset, depth)?;
+    fn convert_toml(
+        &self,
+        value: &DeValue<'_>,
+        offset: usize,
+        depth: usize,
+    ) -> Result<Node, Error> {
+        let position = self.checked_position(offset, depth)?;
         let content = match value {
             DeValue::Table(table) => {
                 let mut fields = Vec::new();
                 for (key, value) in table {
-                    let node = self.toml(value.get_ref(), key.span().start, depth + 1)?;
+                    let node = self.convert_toml(value.get_ref(), key.span().start, depth + 1)?;
                     fields.push((key.get_ref().to_string(), node));
                 }
+                // Restore the order of the file.
                 fields.sort_by_key(|(_, node)| node.position.line);
                 Content::Map(fields)
             }
             DeValue::Array(items) => {
                 let items = items
                     .iter()
-                    .map(|item| self.toml(item.get_ref(), item.span().start, depth + 1));
+                    .map(|item| self.convert_toml(item.get_ref(), item.span().start, depth + 1));
                 Content::List(items.collect::<Result<_, Error>>()?)
             }
             DeValue::String(text) => Content::Scalar(text.to_string()),

@@ -3,7 +3,7 @@
 
 use serde_json::json;
 
-use super::{copy, narrow};
+use super::{narrow, synthetic_copy};
 use crate::{
     Effect, host,
     output::Output,
@@ -14,8 +14,8 @@ use crate::{
 /// Replaces every [`Path::Start`].
 ///
 /// A rule without a prefix rewrite gets an extra condition for paths such as `/ab`, unless
-/// `whole_segments` is set. A rule with a prefix rewrite can't, and no client needs that. Such
-/// requests must still not fall through to a rule with fewer checks.
+/// `whole_segments` is set. A prefix rewrite can't be applied to such paths, so a rule with one
+/// loses them. They get 404 if they would otherwise fall through to a rule with fewer checks.
 pub(super) fn resolve(rules: &mut Vec<Rule>, output: &mut Output) {
     for rule_index in 0..rules.len() {
         for index in 0..rules[rule_index].conditions.len() {
@@ -29,9 +29,10 @@ pub(super) fn resolve(rules: &mut Vec<Rule>, output: &mut Output) {
                 path,
                 ..condition.clone()
             };
+            let has_trailing_slash = base != *start;
             if base.is_empty() {
                 rules[rule_index].conditions[index].path = Path::ANY;
-            } else if base == *start {
+            } else if !has_trailing_slash {
                 rules[rule_index].conditions[index].path = Path::Below(base.clone());
                 handle_partial_segments(rules, rule_index, with_path(Path::Longer(base)), output);
             } else {
@@ -50,32 +51,34 @@ fn handle_partial_segments(
     output: &mut Output,
 ) {
     let next = find_next_overlap(rules, rule_index, &longer);
-    let is_taken_alike = next.is_some_and(|(next, condition)| {
-        let has_paths = condition.path == Path::ANY || condition.path.covers(&longer.path);
+    let next_is_equivalent = next.is_some_and(|(next, condition)| {
+        let covers_paths = condition.path == Path::ANY || condition.path.covers(&longer.path);
         next.treats_alike(&rules[rule_index])
-            && has_paths
+            && covers_paths
             && covers_except_path(next, condition, &rules[rule_index], &longer)
     });
     let next = next.map(|(next, _)| next);
     let replaces_prefix = matches!(rules[rule_index].rewrite(), Rewrite::Prefix(_));
     if !replaces_prefix && !output.options.whole_segments {
-        if !is_taken_alike {
+        if !next_is_equivalent {
             rules[rule_index].conditions.push(longer);
         }
         return;
     }
 
     if next.is_some_and(|next| output.is_weaker(next, &rules[rule_index])) {
-        let mut rest = copy(&rules[rule_index]);
-        rest.name.push_str("-rest");
-        rest.conditions = vec![longer];
-        rest.notes = vec![format!(
+        let mut not_found = synthetic_copy(&rules[rule_index]);
+        not_found.name.push_str("-rest");
+        not_found.conditions = vec![longer];
+        not_found.notes = vec![format!(
             "Keeps these paths from a route with fewer checks. `{}` took them before.",
             rules[rule_index].name
         )];
-        rest.treatment = Treatment::default();
-        rest.treatment.answer("respond", json!({"status": 404}));
-        rules.push(rest);
+        not_found.treatment = Treatment::default();
+        not_found
+            .treatment
+            .answer("respond", json!({"status": 404}));
+        rules.push(not_found);
     }
 
     let text = "a path such as `/a` also took `/ab`. Here it takes only `/a` and `/a/…`";
@@ -103,7 +106,7 @@ fn preserve_exact_path(
     others.sort_by_key(|other| other.rank);
 
     let mut copies = Vec::new();
-    let mut is_taken = false;
+    let mut is_fully_covered = false;
     let candidates = others.iter().flat_map(|other| {
         other
             .conditions
@@ -111,6 +114,7 @@ fn preserve_exact_path(
             .map(move |condition| (*other, condition))
     });
     for (other, condition) in candidates.filter(|(_, condition)| exact.may_overlap(condition)) {
+        // No copy is needed if the other rule wins anyway, or if the choice makes no difference.
         let is_settled =
             other.rank < rule.rank || condition.path == exact.path || other.treats_alike(&rule);
         let from = match &condition.path {
@@ -140,14 +144,14 @@ fn preserve_exact_path(
             copies.push(copy);
         }
 
-        is_taken = covers_except_path(other, condition, &rule, exact);
-        if is_taken {
+        is_fully_covered = covers_except_path(other, condition, &rule, exact);
+        if is_fully_covered {
             break;
         }
     }
 
     rules.append(&mut copies);
-    if !is_taken {
+    if !is_fully_covered {
         let text = "a path such as `/a/` did not take `/a`. Here it does";
         output.report(Effect::Changed, &rule.position, text, &rule);
     }
@@ -183,7 +187,7 @@ fn find_next_overlap<'r>(
             let overlap = later
                 .conditions
                 .iter()
-                .find(|rival| condition.may_overlap(rival))?;
+                .find(|candidate| condition.may_overlap(candidate))?;
             Some((later, overlap))
         })
         .min_by_key(|(later, _)| later.rank)

@@ -1,5 +1,6 @@
-//! Respells conditions that Phalanx would refuse as the wildcards of another router, such as
-//! `location /a/*`. The old gateway has compared them literally too.
+//! Rewrites conditions that Phalanx would reject because they look like another router's wildcard
+//! syntax, such as `location /a/*`. The old gateway compared them literally, so the result does
+//! too.
 
 use model::check::foreign_syntax;
 
@@ -25,6 +26,7 @@ pub(super) fn preserve(rule: &mut Rule, output: &mut Output) {
         condition
             .methods
             .retain(|method| !foreign_syntax::is_method_wildcard(method));
+        // An emptied list would match all methods, so drop such a condition.
         if is_for_all_methods || !condition.methods.is_empty() {
             rule.conditions.push(condition);
         }
@@ -55,17 +57,16 @@ fn looks_like_pattern(path: &Path) -> bool {
     }
 }
 
-/// Respells a regex that Phalanx would take for a glob, or for the beginning of a path.
+/// Rewrites a regex that Phalanx would mistake for a glob or for a prefix match. Adds only a `$` or
+/// a group, so the regex matches the same paths.
 pub(super) fn preserve_regex(path: &mut Path) {
     let mut regex = path.to_regex();
 
     let text = regex.trim_start_matches("(?i)");
     let looks_like_prefix =
         text.starts_with('^') || text.ends_with('/') || !text.contains(['[', '(', '*', '+']);
-    if looks_like_prefix
-        && !text.ends_with('$')
-        && !text.trim_end_matches([')', '?']).ends_with(".*")
-    {
+    let has_explicit_end = text.ends_with('$') || text.trim_end_matches([')', '?']).ends_with(".*");
+    if looks_like_prefix && !has_explicit_end {
         regex.push('$');
     }
     if foreign_syntax::check_regex(&regex).is_err() {

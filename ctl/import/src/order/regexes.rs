@@ -20,23 +20,25 @@ pub(super) fn convert(rule: &mut Rule, index: usize) -> Option<()> {
 /// Converts a rule with a prefix rewrite to a regex rewrite. Returns `None` unless its only
 /// condition is a prefix.
 fn prefix_to_regex(rule: &mut Rule) -> Option<()> {
-    let Rewrite::Prefix(new) = &rule.treatment.rewrite else {
+    let Rewrite::Prefix(new_prefix) = &rule.treatment.rewrite else {
         return None;
     };
     let [Condition { path, .. }] = &mut rule.conditions[..] else {
         return None;
     };
 
-    let (old, rest, slash) = match (&*path, new.is_empty()) {
-        (Path::Inside(old), _) => (old, "/(.*)", "/"),
-        (Path::Below(old), true) => (old, "(?:/(.*))?", "/"),
-        (Path::Below(old), false) => (old, "(/.*)?", ""),
+    // The new path is the new prefix, `slash`, and the group that `rest_regex` captures.
+    let (old_prefix, rest_regex, slash) = match (&*path, new_prefix.is_empty()) {
+        (Path::Inside(old_prefix), _) => (old_prefix, "/(.*)", "/"),
+        // Without a new prefix, `/a` must become `/` and not an empty path.
+        (Path::Below(old_prefix), true) => (old_prefix, "(?:/(.*))?", "/"),
+        (Path::Below(old_prefix), false) => (old_prefix, "(/.*)?", ""),
         _ => return None,
     };
-    *path = Path::Regex(regex::escape(old) + rest);
+    *path = Path::Regex(regex::escape(old_prefix) + rest_regex);
     rule.treatment.rewrite = Rewrite::Parts(format!(
         "{}{slash}{}",
-        model::template::escape(new),
+        model::template::escape(new_prefix),
         text::group("1")
     ));
     Some(())
@@ -46,10 +48,11 @@ fn prefix_to_regex(rule: &mut Rule) -> Option<()> {
 fn to_regex(conditions: &mut Vec<Condition>, index: usize) {
     let condition = conditions[index].clone();
     if let Path::Below(path) = &condition.path {
-        let longer = |other: &Condition| {
+        // `Below` and `Longer` are the two halves of a string prefix, so one regex replaces both.
+        let is_other_half = |other: &Condition| {
             other.path == Path::Longer(path.clone()) && other.equals_except_path(&condition)
         };
-        if let Some(longer) = conditions.iter().position(longer) {
+        if let Some(longer) = conditions.iter().position(is_other_half) {
             conditions[longer].path = Path::Regex(Path::Start(path.clone()).to_regex());
             conditions.remove(index);
             return;
@@ -67,6 +70,7 @@ pub(super) fn lower(rule: &mut Rule, index: usize) {
 
 /// Pads regexes of the same rank to preserve their order, because Phalanx prefers the longest one.
 pub(super) fn pad(rules: &mut [Rule]) {
+    // Go backwards, because each regex must exceed the final lengths of the later ones.
     for rule_index in (0..rules.len()).rev() {
         for index in 0..rules[rule_index].conditions.len() {
             let condition = &rules[rule_index].conditions[index];
@@ -75,12 +79,12 @@ pub(super) fn pad(rules: &mut [Rule]) {
             }
 
             let text = condition.path.to_regex();
-            let missing =
+            let padding =
                 length_to_win(rules, &rules[rule_index], condition).saturating_sub(text.len());
             let rule = &mut rules[rule_index];
-            if missing > 0 {
+            if padding > 0 {
                 // A leading `^` always matches, so it is harmless padding.
-                rule.conditions[index].path = Path::Regex("^".repeat(missing) + &text);
+                rule.conditions[index].path = Path::Regex("^".repeat(padding) + &text);
                 rule.add_note("`^` at the beginning changes nothing: the longest expression wins.");
             }
             // This can make the regex longer, so it must happen before earlier rules are padded.
@@ -99,7 +103,7 @@ fn length_to_win(rules: &[Rule], rule: &Rule, condition: &Condition) -> usize {
         }
         let has_same_host = rule
             .patterns()
-            .any(|host| later.patterns().any(|rival| host == rival));
+            .any(|host| later.patterns().any(|later_host| host == later_host));
         if !has_same_host {
             continue;
         }

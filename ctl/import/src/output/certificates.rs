@@ -24,20 +24,24 @@ const PRIVATE_DOMAINS: &str = "arpa consul corp home internal intranet invalid l
     localdomain localhost private svc test";
 
 fn is_public(name: &str) -> bool {
-    let is_private = |top: &str| PRIVATE_DOMAINS.split(' ').any(|domain| domain == top);
+    let is_private = |top_level_domain: &str| {
+        PRIVATE_DOMAINS
+            .split(' ')
+            .any(|domain| domain == top_level_domain)
+    };
     name.parse::<IpAddr>().is_err()
         && name
             .rsplit_once('.')
-            .is_some_and(|(_, top)| !is_private(top))
+            .is_some_and(|(_, top_level_domain)| !is_private(top_level_domain))
 }
 
 /// A certificate of the old gateway.
 #[derive(Debug)]
 pub(super) struct Certificate {
     preferred_name: String,
-    /// The path of its chain. Empty if it must be ordered.
+    /// The path of the chain file. Empty if the certificate must be ordered with ACME.
     chain: String,
-    /// The options that store its files. Empty if it must be ordered.
+    /// The `gwctl certificate set` options for its files, with a leading space. Empty like `chain`.
     files: String,
     /// True if it came from an ACME authority.
     is_acme: bool,
@@ -92,10 +96,12 @@ impl Output {
 
     /// Adds a certificate that the old gateway ordered by itself.
     pub(crate) fn order_certificate(&mut self, hosts: &[String], position: &SourcePosition) {
-        // A wildcard must not keep the other hosts from getting their certificate.
+        // Wildcards need a DNS-01 challenge, which the user must set up. Order them separately, so
+        // that the other hosts don't depend on that.
         let (wildcards, exact): (Vec<String>, Vec<String>) =
             hosts.iter().cloned().partition(|host| host.contains('*'));
         for group in [exact, wildcards] {
+            // Without any hosts, keep one empty certificate, so that it is reported.
             if group.is_empty() && !hosts.is_empty() {
                 continue;
             }
@@ -167,7 +173,7 @@ impl Output {
             position,
             ..
         } = certificate;
-        let name = self.certificate_name(&preferred_name);
+        let name = self.reserve_certificate_name(&preferred_name);
         hosts.retain(|name| host::is_valid(name));
         hosts.sort();
         hosts.dedup();
@@ -178,7 +184,7 @@ impl Output {
             self.report_step(&position, text);
         }
 
-        let options: String = hosts
+        let host_options: String = hosts
             .iter()
             .map(|host| format!(" --host {}", text::shell(host)))
             .collect();
@@ -189,23 +195,24 @@ impl Output {
             commands.push(format!("{set}{files}"));
         }
 
+        let has_wildcard = host_options.contains('*');
         if !is_acme || hosts.is_empty() || hosts.len() > ACME_HOSTS_MAX {
             self.report_no_renewal(&position);
-        } else if options.contains('*') {
+        } else if has_wildcard {
             let command = if files.is_empty() { add } else { set };
             let text = format!(
                 "nothing renews this certificate, because wildcards need DNS-01. Run \
-                 `{command} --acme{options}` with `--acme-dns-server` or `--acme-dns-webhook`"
+                 `{command} --acme{host_options}` with `--acme-dns-server` or `--acme-dns-webhook`"
             );
             self.report_step(&position, text);
         } else {
             // `set` needs an existing certificate, and `add` fails if the script runs again.
             let create = if files.is_empty() {
-                format!("{add} --acme{options} || ")
+                format!("{add} --acme{host_options} || ")
             } else {
                 String::new()
             };
-            commands.push(format!("{create}{set} --acme{options}"));
+            commands.push(format!("{create}{set} --acme{host_options}"));
             let renew = format!("gwctl certificate renew {name}");
             commands.push(format!("echo 'After the DNS change, run: {renew}'"));
             let text = format!(
@@ -220,7 +227,7 @@ impl Output {
     }
 
     /// Reserves a name for a certificate of the script.
-    pub(crate) fn certificate_name(&mut self, preferred_name: &str) -> String {
+    pub(crate) fn reserve_certificate_name(&mut self, preferred_name: &str) -> String {
         self.add(
             Kind::Certificate,
             preferred_name,

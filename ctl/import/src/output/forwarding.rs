@@ -2,6 +2,9 @@
 //!
 //! Decides which routes get `raw_path`, and reports the differences that remain. `cargo xtask bench
 //! imports` compares these claims with nginx and Traefik.
+//!
+//! A *guard* is a rule with restrictions that a request could bypass by spelling its path
+//! differently, so that another rule matches.
 
 use super::Output;
 use crate::{
@@ -34,14 +37,13 @@ pub(super) enum PathMode {
     Unsafe,
 }
 
-const DECODED: &str = "nginx decodes a path that it rewrites. Here escapes such as `%40` stay, \
-                       and paths with `%2F`, `%5C` or `%252F` get 400. To forward them unchanged, \
-                       set `raw_path: true`";
-const UNSAFE: &str = "paths with `%2F` get 400. `raw_path: true` would forward them, but \
-                      `//admin` could then bypass a route for `/admin` that sets or removes \
-                      further request headers, or that needs the old gateway's checks. Set it \
-                      when the host has no such route";
-const GENERAL: &str = "unusual paths and forwarding headers are treated differently: see \
+const DECODED_MESSAGE: &str = "nginx decodes a path that it rewrites. Here escapes such as `%40` \
+    stay, and paths with `%2F`, `%5C` or `%252F` get 400. To forward them unchanged, set \
+    `raw_path: true`";
+const UNSAFE_MESSAGE: &str = "paths with `%2F` get 400. `raw_path: true` would forward them, but \
+    `//admin` could then bypass a route for `/admin` that sets or removes further request \
+    headers, or that needs the old gateway's checks. Set it when the host has no such route";
+const GENERAL_MESSAGE: &str = "unusual paths and forwarding headers are treated differently: see \
     docs/recipes/migrate.md#encoded-paths-and-headers";
 
 impl Output {
@@ -77,15 +79,15 @@ impl Output {
                 let Path::Exact(path) = &condition.path else {
                     continue;
                 };
-                let Some((rule, open)) = find_route_with_slash(rules, guard, path) else {
+                let Some((rule, forwarded_path)) = find_route_with_slash(rules, guard, path) else {
                     continue;
                 };
                 if !is_error && !self.has_further_policy(guard, rule) {
                     continue;
                 }
 
-                // The home page of a route matters more than a stray spelling.
-                let effect = if open.start().trim_end_matches('/') == path {
+                // If `path/` is the root of the forwarding route, clients are likely to request it.
+                let effect = if forwarded_path.start().trim_end_matches('/') == path {
                     Effect::Breaking
                 } else {
                     Effect::Changed
@@ -101,38 +103,42 @@ impl Output {
         }
     }
 
-    /// True if the route of `guard` is no redirect, and has a policy that the route of `than`
-    /// lacks.
-    fn has_further_policy(&self, guard: &Rule, than: &Rule) -> bool {
-        let mut further = guard
+    /// True if `guard` is not a redirect, and has a policy that `baseline` lacks.
+    fn has_further_policy(&self, guard: &Rule, baseline: &Rule) -> bool {
+        let mut extra_policies = guard
             .treatment
             .policies
             .iter()
-            .filter(|name| !than.treatment.policies.contains(name));
+            .filter(|name| !baseline.treatment.policies.contains(name));
         if !guard.problems.is_empty() {
             // A route to the old gateway keeps only these policies.
-            return further.any(|name| self.has_policy(name, "ip"));
+            return extra_policies.any(|name| self.has_policy(name, "ip"));
         }
         !guard.treatment.action.contains_key("redirect")
-            && (further.next().is_some() || !guard.refused.is_empty())
+            && (extra_policies.next().is_some() || !guard.refused.is_empty())
     }
 
     /// Reports how an open route treats paths and headers differently than before.
     pub(super) fn report_forwarding(&mut self, rule: &Rule, mode: PathMode, source: Source) {
         match mode {
-            PathMode::Decoded => {
-                self.findings
-                    .add_route(Effect::Changed, &rule.position, DECODED, &rule.name)
-            }
-            PathMode::Unsafe => {
-                self.findings
-                    .add_route(Effect::Breaking, &rule.position, UNSAFE, &rule.name)
-            }
+            PathMode::Decoded => self.findings.add_route(
+                Effect::Changed,
+                &rule.position,
+                DECODED_MESSAGE,
+                &rule.name,
+            ),
+            PathMode::Unsafe => self.findings.add_route(
+                Effect::Breaking,
+                &rule.position,
+                UNSAFE_MESSAGE,
+                &rule.name,
+            ),
             PathMode::Normal | PathMode::Raw => {}
         }
         // This concerns most routes, so a list of routes would only make the report longer.
         if source != Source::OpenApi {
-            self.findings.add(Effect::Changed, &self.start, GENERAL);
+            self.findings
+                .add(Effect::Changed, &self.start, GENERAL_MESSAGE);
         }
     }
 }
@@ -193,20 +199,20 @@ fn find_route_with_slash<'r>(
         .then_some((rule, matched))
 }
 
-/// True if `rule` is open, and sets or removes a request header that `than` leaves to the client,
-/// or copies from the request.
-fn scrubs_more_headers(rule: &Rule, than: &Rule) -> bool {
-    let own = &rule.treatment.request;
-    let other = &than.treatment.request;
-    let mut names = own.set.keys().chain(&own.remove);
-    let is_left = |name: &String| match other.set.get(name) {
+/// True if `rule` is open, and sets or removes a request header that the client controls on the
+/// route of `baseline`.
+fn scrubs_more_headers(rule: &Rule, baseline: &Rule) -> bool {
+    let changes = &rule.treatment.request;
+    let baseline_changes = &baseline.treatment.request;
+    let mut names = changes.set.keys().chain(&changes.remove);
+    let is_client_controlled = |name: &String| match baseline_changes.set.get(name) {
         Some(value) => {
             let is_copy = value.contains("request.headers") || value.contains("request.query");
-            is_copy && own.set.get(name) != Some(value)
+            is_copy && changes.set.get(name) != Some(value)
         }
-        None => !other.remove.contains(name),
+        None => !baseline_changes.remove.contains(name),
     };
-    rule.problems.is_empty() && names.any(is_left) && rule.treatment.forwards()
+    rule.problems.is_empty() && names.any(is_client_controlled) && rule.treatment.forwards()
 }
 
 /// True if `rule`, with `raw_path`, might match another spelling of a path of `other`.
@@ -216,15 +222,19 @@ fn scrubs_more_headers(rule: &Rule, than: &Rule) -> bool {
 fn could_bypass(rule: &Rule, other: &Rule) -> bool {
     rule.shares_host(other)
         && rule.conditions.iter().any(|condition| {
-            // All readings of a path stay below its prefix, where only earlier rules win. But they
-            // can leave a regex: `/[^/]+` matches `/admin%2Fusers`.
+            // However a path is normalised, it stays below its prefix, where only earlier rules
+            // win. That doesn't hold for a regex: `/[^/]+` matches `/admin%2Fusers`, but not
+            // `/admin/users`.
             let can_lose = other.rank < rule.rank
                 || matches!(condition.path, Path::Regex(_) | Path::Template(_));
             let start = condition.path.start();
-            let mut others = other
+            let mut other_starts = other
                 .conditions
                 .iter()
                 .map(|condition| condition.path.start());
-            can_lose && others.any(|other| other.starts_with(&start) || start.starts_with(&other))
+            can_lose
+                && other_starts.any(|other_start| {
+                    other_start.starts_with(&start) || start.starts_with(&other_start)
+                })
         })
 }

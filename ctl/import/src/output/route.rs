@@ -34,27 +34,37 @@ impl Output {
             .add_route(Effect::Missing, position, text, name);
     }
 
-    /// Reports an open rule whose listeners `own` are not for all clients. `all` has the listeners
-    /// of the whole config.
-    pub(crate) fn report_reach(&mut self, own: &[Listener], all: &[Listener], rule: &Rule) {
-        let widest = own
+    /// Reports an open rule that more clients can reach after the import than before.
+    pub(crate) fn report_reach(
+        &mut self,
+        rule_listeners: &[Listener],
+        config_listeners: &[Listener],
+        rule: &Rule,
+    ) {
+        let widest = rule_listeners
             .iter()
             .max_by_key(|listener| (listener.reach, listener.host.is_empty()));
         let Some(widest) = widest else {
             return;
         };
 
-        let is_other = |other: &Listener| {
-            other.reach == Reach::Public && own.iter().all(|listener| listener.host != other.host)
+        let is_other_public_address = |other: &Listener| {
+            other.reach == Reach::Public
+                && rule_listeners
+                    .iter()
+                    .all(|listener| listener.host != other.host)
         };
         let host = &widest.host;
+        // An empty host stands for all addresses.
+        let lacks_public_address =
+            !host.is_empty() && config_listeners.iter().any(is_other_public_address);
         if widest.reach < Reach::Public {
             let text = format!(
                 "the old gateway accepts clients only at `{host}`. Give the nodes such an address \
                  too: `proxy` and `proxy_tls`"
             );
             self.report(Effect::Step, &rule.position, &text, rule);
-        } else if !host.is_empty() && all.iter().any(is_other) || listener::is_internal(own, all) {
+        } else if lacks_public_address || listener::is_internal(rule_listeners, config_listeners) {
             let address = if host.is_empty() {
                 format!("port {}", widest.port)
             } else {
@@ -153,7 +163,13 @@ impl Output {
             return NAME.to_owned();
         }
         let comment = "The old gateway, for everything that is not imported yet.".to_owned();
-        self.add(Kind::Upstream, NAME, address.upstream(false), vec![comment])
+        let verifies_certificate = false;
+        self.add(
+            Kind::Upstream,
+            NAME,
+            address.upstream(verifies_certificate),
+            vec![comment],
+        )
     }
 
     /// Makes the route respond with an error or forward to the old gateway, and adds a comment on
@@ -176,18 +192,19 @@ impl Output {
                 .add_route(Effect::Closed, &problem.position, &problem.text, &rule.name);
         }
 
-        let field = match self.old_gateway_for(rule) {
+        let placeholder_field = match self.old_gateway_for(rule) {
             Some(old) => {
                 let name = self.ensure_old_gateway(&old);
 
                 // The old gateway checks everything except the client's address, which it does not
                 // see.
-                let kept = rule
+                let ip_policies = rule
                     .treatment
                     .policies
                     .iter()
                     .filter(|name| self.has_policy(name, "ip"));
-                put(route, "policies", kept.cloned().collect::<Vec<_>>());
+                put(route, "policies", ip_policies.cloned().collect::<Vec<_>>());
+                // The old gateway must get the path exactly as the client sent it.
                 action.remove("raw_path");
                 route["raw_path"] = json!(true);
                 route["upstream"] = json!(name);
@@ -208,7 +225,9 @@ impl Output {
             } else {
                 " an `upstream` of your own, and"
             };
-            comments.push(format!("When this is solved, replace `{field}` by{rest}:"));
+            comments.push(format!(
+                "When this is solved, replace `{placeholder_field}` by{rest}:"
+            ));
             let text = yaml::to_string(&action).unwrap_or_default();
             comments.extend(text.lines().map(|line| format!("  {line}")));
         }

@@ -49,7 +49,7 @@ impl Output {
                 .add_route(Effect::Changed, &rule.position, &text, &rule.name);
         }
 
-        // A request has only one id.
+        // A request has only one id, so replace the header instead of adding a second value.
         if let Some(id) = treatment.request.add.remove("x-request-id") {
             treatment.request.set.insert("x-request-id".to_owned(), id);
         }

@@ -9,6 +9,7 @@ use crate::{Effect, SourcePosition, rule::Rule};
 impl Output {
     /// Adds the policies that accept only the users of a password file or list to a rule.
     /// The policy `basic` alone would accept every consumer of the cluster.
+    /// `list` is the name of the file or list. `hide` keeps the credentials from the upstream.
     pub(crate) fn add_users(
         &mut self,
         rule: &mut Rule,
@@ -46,7 +47,7 @@ impl Output {
 
         let basic = json!({"type": "basic", "hide": hide});
         self.attach(rule, "basic", basic, position);
-        let only = json!({"type": "authorize", "allow": [{"groups": [group]}]});
-        self.attach(rule, &format!("only-{group}"), only, position);
+        let members_only = json!({"type": "authorize", "allow": [{"groups": [group]}]});
+        self.attach(rule, &format!("only-{group}"), members_only, position);
     }
 }

@@ -240,7 +240,7 @@ fn path_alternatives(name: &str, arguments: &[String]) -> Result<Vec<Alternative
     for text in arguments {
         let path = match name {
             "pathregexp" => {
-                let whole = pattern::whole(text, false)
+                let whole = pattern::to_full_match(text, false)
                     .ok_or_else(|| format!("the expression `{text}`"))?;
                 Path::Regex(whole)
             }
