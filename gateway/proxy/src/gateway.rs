@@ -116,22 +116,25 @@ impl Gateway {
         let (sources, unresolved) = Sources::new();
         let initial = initial_plan(&settings, catalog, sources.clone());
         let plan = Arc::new(ArcSwap::from_pointee(initial));
-        let first = config.borrow_and_update().clone();
+        let first_config = config.borrow_and_update().clone();
         let installer = Installer::new(plan.clone(), sources.clone(), registry)?;
         let installed = installer.publish.subscribe();
 
-        let (running, ended) = watch::channel(());
+        let (running, shutdown) = watch::channel(());
         let dns_metrics = sources::DnsMetrics::new(registry)?;
         sources::start(
             sources.clone(),
             unresolved,
             settings.options.dns_servers.clone(),
             dns_metrics,
-            ended.clone(),
+            shutdown.clone(),
         )?;
-        start_policy_types(&plan, &settings, registry, ended.clone())?;
+        start_policy_types(&plan, &settings, registry, shutdown.clone())?;
+        // Compiling needs the same stack size here as on the installer's thread.
         panics::with_stack(INSTALL_THREAD, STACK_BYTES, || {
-            installer.install(&first);
+            installer.install(&first_config);
+            // The config has registered its sources, so they can now take the answers from the
+            // settings.
             sources.adopt(&settings.source_answers);
             installer.refresh();
         });
@@ -150,7 +153,7 @@ impl Gateway {
         metrics::register(registry, &plan)?;
         register_body_memory(registry, memories)?;
         register_request_memory(registry, shared.client.request_budget.clone())?;
-        installer.spawn(config, ended)?;
+        installer.spawn(config, shutdown)?;
 
         let started_at = Timestamp::now();
         let worker_metrics = counts
@@ -235,7 +238,7 @@ impl Gateway {
     /// Returns the decisions of one policy or of all policies, by name.
     pub fn policy_counts(&self, only: Option<&Name>) -> BTreeMap<String, PolicyCounts> {
         let plan = self.plan.load();
-        let mut all = BTreeMap::new();
+        let mut by_policy = BTreeMap::new();
         for (name, stats) in plan.stats() {
             if only.is_some_and(|only| only != name) {
                 continue;
@@ -251,9 +254,9 @@ impl Gateway {
                 would_refuse,
                 reasons,
             };
-            all.insert(name.to_string(), counts);
+            by_policy.insert(name.to_string(), counts);
         }
-        all
+        by_policy
     }
 
     /// Returns the numbers of client connections of all workers.
@@ -464,7 +467,7 @@ impl Installer {
     fn spawn(
         self,
         mut config: watch::Receiver<Arc<Config>>,
-        mut ended: watch::Receiver<()>,
+        mut shutdown: watch::Receiver<()>,
     ) -> Result<(), Error> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
@@ -487,7 +490,7 @@ impl Installer {
                     () = tokio::time::sleep(delay.unwrap_or_default()), if delay.is_some() => {
                         self.refresh();
                     }
-                    _ = ended.changed() => return,
+                    _ = shutdown.changed() => return,
                 }
             }
         };
@@ -501,7 +504,8 @@ impl Installer {
         Ok(())
     }
 
-    /// Replaces the Plan that new requests use.
+    /// Replaces the Plan that new requests use. First enforces the drains of each upstream that has
+    /// a drain or a lease in either Plan.
     fn activate(&self, old: &Plan, new: Plan) {
         let before = &old.config;
         let after = &new.config;
@@ -515,7 +519,8 @@ impl Installer {
         self.plan.store(Arc::new(new));
     }
 
-    /// Makes one new Plan for all answers that have arrived and all holds that have ended. Notifies
+    /// Compiles the outdated upstreams again, all in one new Plan. An upstream is outdated if one
+    /// of its sources has a new answer, or if the time to hold on to removed targets is over. Wakes
     /// the requests that wait for the first addresses.
     fn refresh(&self) {
         let old = self.plan.load_full();

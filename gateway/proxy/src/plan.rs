@@ -102,8 +102,8 @@ pub struct Plan {
     pub(crate) router: Router,
     /// When this node began to install the revision, in whole milliseconds.
     pub(crate) revision_at: Timestamp,
-    /// Changes whenever a route is removed or replaced. The revision can't show this: while another
-    /// node goes first, two configs have the same revision.
+    /// Changes whenever a route is removed or replaced. The revision can't show this: while a
+    /// change is staged on another node, two configs have the same revision.
     routes_version: u64,
     /// The number of routes with `raw_path`.
     raw_routes: usize,
@@ -242,12 +242,13 @@ impl Plan {
 
     /// Finds the route for one interpretation of a request.
     fn route_in(&self, head: &Head<'_>, reading: &Reading) -> Option<Matched<'_>> {
-        let own = if self.catalog.has_path(head.path) {
+        // The routes that the gateway adds for policies take precedence over the config's routes.
+        let policy_route = if self.catalog.has_path(head.path) {
             self.own_routes.all.route(head, reading)
         } else {
             None
         };
-        let (route, index) = own.or_else(|| self.router.route(head, reading))?;
+        let (route, index) = policy_route.or_else(|| self.router.route(head, reading))?;
         Some(Matched::new(route, index))
     }
 

@@ -46,21 +46,23 @@ async fn find_down(
     timer::refresh();
     let limits = Limits::clone(&plan.limits);
     let shared = SharedState::new(&limits);
+    let worker_index = 0;
+    let worker_count = 1;
     let client = &Rc::new(Client::new(
-        0,
-        1,
+        worker_index,
+        worker_count,
         limits,
         Arc::default(),
         Arc::default(),
         &shared,
     ));
 
-    let checking = stream::iter(checks).map(|(name, default)| async move {
+    let checking = stream::iter(checks).map(|(name, default_check)| async move {
         let compile = || {
             let spec = &specs.get(name)?.spec;
             plan.compile_upstream(name, spec, None).ok()
         };
-        let is_down = availability::is_down(client, compile, default).await;
+        let is_down = availability::is_down(client, compile, default_check).await;
         is_down.then_some(name)
     });
     let mut results = checking.buffer_unordered(CONCURRENCY);

@@ -43,7 +43,7 @@ use crate::{
 };
 
 /// The total timeout for all policies of a route.
-const WAIT_MAX: Duration = Duration::from_secs(2);
+const POLICIES_TIMEOUT: Duration = Duration::from_secs(2);
 /// The simulated peer address. It is the client address unless `X-Forwarded-For` is set.
 const PEER: [u8; 4] = [127, 0, 0, 1];
 
@@ -86,6 +86,7 @@ fn explain_policies(
     else {
         return;
     };
+    // Paths that a policy type serves itself are not dry-run.
     if plan.catalog.has_path(&path) {
         return;
     }
@@ -108,12 +109,12 @@ fn explain_policies(
         plan,
         settings,
         body: &request.body,
-        ends_at: Instant::now() + WAIT_MAX,
+        deadline: Instant::now() + POLICIES_TIMEOUT,
     };
     let running = dry_run.run(&parsed, &path, matched, &mut explanation.policies);
-    let side = Handle::current().block_on(running);
+    let variant = Handle::current().block_on(running);
     if let Some(canary) = canary {
-        explanation.action = Some(canary.describe(plan, side, &route.action.describe()));
+        explanation.action = Some(canary.describe(plan, variant, &route.action.describe()));
     }
 }
 
@@ -122,7 +123,7 @@ struct PolicyDryRun<'p> {
     plan: &'p Plan,
     settings: &'p Settings,
     body: &'p str,
-    ends_at: Instant,
+    deadline: Instant,
 }
 
 /// The parts of a request that policies change.
@@ -174,6 +175,8 @@ impl PolicyDryRun<'_> {
         };
         headers::clean_request(&mut headers, trust);
 
+        // The simulated peer counts as a trusted proxy, so that `X-Forwarded-For` can set the
+        // client.
         let proxies = self.settings.options.trusted_proxies.iter().cloned();
         let proxies: Vec<Cidr> = proxies.chain("127.0.0.0/8".parse().ok()).collect();
         let id = HeaderValue::from_static("explain");
@@ -233,6 +236,7 @@ impl PolicyDryRun<'_> {
                 _ => {}
             }
 
+            // These refusals depend on the caller, which a skipped policy might have identified.
             let caller_reasons = [Reason::RuleDenied, Reason::ScopeMissing].map(Reason::as_str);
             if let Some(first) = unchecked.first()
                 && let Some(reason) = policy.reason.as_deref()
@@ -252,6 +256,7 @@ impl PolicyDryRun<'_> {
             return;
         };
         let mut before = RequestSnapshot::copy(exchange);
+        // A policy in shadow mode objects, but lets the request pass.
         let mut objection = None;
         let observe = |policy: &CompiledPolicy,
                        decided: &Result<Verdict, Refusal>,
@@ -271,12 +276,12 @@ impl PolicyDryRun<'_> {
         timer::refresh();
         let deadlines = Deadlines::default();
         let running = run_policies(&deadlines, iter::once(Some(&policy)), exchange, observe);
-        let outcome = tokio::time::timeout_at(self.ends_at, running).await;
+        let outcome = tokio::time::timeout_at(self.deadline, running).await;
 
         match (outcome, objection) {
             (Ok(Ok(None)), None) => {
-                let caller = exchange.caller.as_ref().map(describe);
-                let is_new = caller != before.caller.as_ref().map(describe);
+                let caller = exchange.caller.as_ref().map(describe_caller);
+                let is_new = caller != before.caller.as_ref().map(describe_caller);
                 explained.result = PolicyResult::Passes;
                 explained.caller = if is_new { caller } else { None };
             }
@@ -290,6 +295,7 @@ impl PolicyDryRun<'_> {
             }
             (Ok(Err(refused)), _) => record_refusal(explained, refused.refusal),
             (Err(_), _) => {
+                // Undo the changes of the policy that timed out.
                 before.swap(exchange);
                 let why = match policy.stage {
                     Stage::Authenticate => "the identity provider has not answered within 2 s",
@@ -339,7 +345,7 @@ fn explain_decision(
     why.or_else(|| Some(refusal?.detail.to_string()))
 }
 
-fn describe(caller: &Caller<'_>) -> ExplainedCaller {
+fn describe_caller(caller: &Caller<'_>) -> ExplainedCaller {
     let text = |fact| Some(caller.fact(fact)?.to_text()?.into_owned());
     ExplainedCaller {
         consumer: caller.consumer.clone(),

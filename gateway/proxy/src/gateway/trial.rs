@@ -99,26 +99,27 @@ async fn run_untimed(
     config: Config,
     request: &TrialRequest,
 ) -> Result<Trial, TrialError> {
-    let explained = ExplainRequest {
+    let explain_request = ExplainRequest {
         method: request.method.clone(),
         url: request.url.clone(),
         headers: request.headers.clone(),
         body: request.body.clone(),
         ..ExplainRequest::default()
     };
-    let (message, is_tls) = read(&explained, &settings.limits).map_err(TrialError::Request)?;
+    let (message, is_tls) =
+        build_request(&explain_request, &settings.limits).map_err(TrialError::Request)?;
     for response in request.responses.values() {
         header_map::parse(&response.headers, h1::response::HEADERS_MAX)
             .map_err(|error| TrialError::Request(error.to_string()))?;
     }
 
-    let route = find_route(&settings, &catalog, config.clone(), explained).await?;
+    let route = find_route(&settings, &catalog, config.clone(), explain_request).await?;
     let mut config = config_with_only_route(&config, route.as_ref());
     let secrets = SecretValues::new(&config, &catalog, route.as_ref());
 
     let log = Log::default();
     let mut recorders = JoinSet::new();
-    let start_relay = |config: Config| start(&settings, &catalog, config, Hop::Relay);
+    let start_relay = |config: Config| start_gateway(&settings, &catalog, config, Hop::Relay);
     let relay = match &route {
         Some(route) => {
             divert_to_recorders(
@@ -139,7 +140,7 @@ async fn run_untimed(
         log: Some(problems.log()),
         ..settings
     };
-    let gateway = start(&settings, &catalog, config, Hop::Route)?;
+    let gateway = start_gateway(&settings, &catalog, config, Hop::Route)?;
     let response = message::exchange(gateway.address(), message, is_tls)
         .await
         .map_err(failed)?;
@@ -149,8 +150,8 @@ async fn run_untimed(
     let failures = gateway.server.shared.failures.clone();
     gateway.drain(Duration::ZERO).await;
     // The request has ended now, so its record is complete.
-    let failed = failures.list(&ListFailedRequests::default()).pop();
-    let (policy, cause, reason) = failed
+    let failure_record = failures.list(&ListFailedRequests::default()).pop();
+    let (policy, cause, reason) = failure_record
         .map(|record| (record.policy, record.cause, record.reason))
         .unwrap_or_default();
     if let Some(relay) = relay {
@@ -190,7 +191,10 @@ async fn find_route(
 }
 
 /// Returns the request as a client sends it, and `true` if its URL begins with `https`.
-fn read(request: &ExplainRequest, limits: &Limits) -> Result<(Request<Full<Bytes>>, bool), String> {
+fn build_request(
+    request: &ExplainRequest,
+    limits: &Limits,
+) -> Result<(Request<Full<Bytes>>, bool), String> {
     let ParsedRequest {
         method,
         path,
@@ -227,7 +231,7 @@ fn config_with_only_route(config: &Config, route: Option<&Name>) -> Config {
 
 /// Starts a single-worker data plane on the loopback address. Only the relay gateway forwards
 /// client identity headers, because they come from the first gateway.
-fn start(
+fn start_gateway(
     settings: &Settings,
     catalog: &Catalog,
     mut config: Config,
@@ -267,7 +271,8 @@ fn start(
     }
 }
 
-/// Returns the error for a canned response whose step the route does not have.
+/// Returns the error for a canned response whose step the route does not have. The request of a
+/// route without a composition counts as a step with an empty name.
 fn unknown_step(route: &Name, steps: &[String], unknown: &str) -> TrialError {
     let named: Vec<&str> = steps
         .iter()
@@ -328,36 +333,39 @@ async fn divert_to_recorders(
     };
 
     // `safe: true` does not count, because a document can claim it for any request.
-    let writes = |name: &str| {
+    let has_side_effects = |name: &str| {
         let step = entry.spec.compose.as_ref()?.steps.get(name)?;
         Some(!step.is_safe() || !matches!(step.method.as_str(), "GET" | "HEAD"))
     };
     for (step, upstream) in spec.calls_mut() {
         let response = request.responses.get(step);
-        let real = config.upstreams.get(upstream).map(|entry| &*entry.spec);
-        let target = real.and_then(|real| real.targets.first());
-        let headers =
-            real.and_then(|real| UpstreamHeaders::compile(upstream, real, &config.secrets).ok()?);
+        let real_upstream = config.upstreams.get(upstream).map(|entry| &*entry.spec);
+        let target = real_upstream.and_then(|real_upstream| real_upstream.targets.first());
+        let headers = real_upstream.and_then(|real_upstream| {
+            UpstreamHeaders::compile(upstream, real_upstream, &config.secrets).ok()?
+        });
         let recorder = Recorder {
-            writes: writes(step),
+            has_side_effects: has_side_effects(step),
             host: target.and_then(|target| HeaderValue::from_str(target.address.as_deref()?).ok()),
             headers: headers.map(Arc::from),
-            has_token: real.is_some_and(|real| real.token.is_some()),
+            has_token: real_upstream.is_some_and(|real_upstream| real_upstream.token.is_some()),
             step: step.to_owned(),
             upstream: upstream.clone(),
             response: response.cloned(),
             secret: secret.clone(),
             relay: relay.as_ref().map(Gateway::address),
-            write: request.write,
+            allows_side_effects: request.write,
             log: log.clone(),
         };
         let address = recorder.start(recorders).await.map_err(failed)?;
 
         // Each upstream is named after its port, which is unique.
         let name = Name::new(&format!("trial-{}", address.port())).map_err(failed)?;
-        let recorded =
+        let recorder_upstream =
             json!({"targets": [{"address": address.to_string()}], "retry": {"attempts": 1}});
-        config.upstreams.insert(name.clone(), new_entry(&recorded)?);
+        config
+            .upstreams
+            .insert(name.clone(), new_entry(&recorder_upstream)?);
         *upstream = name;
     }
 
@@ -423,7 +431,7 @@ mod tests {
                 url: url.into(),
                 ..ExplainRequest::default()
             };
-            read(&request, &Limits::default())
+            build_request(&request, &Limits::default())
                 .map(|(message, is_tls)| (message.uri().to_string(), is_tls))
         };
         assert_eq!(read("https://a/b?c").unwrap(), ("/b?c".to_owned(), true));

@@ -1,4 +1,5 @@
-//! The taps, failed requests, sinks, access log and stalled workers of a gateway.
+//! Observing a running gateway: taps (live samples of requests), failed requests, sinks, the access
+//! log and stalled workers.
 
 use std::{sync::Arc, time::Duration};
 
@@ -77,7 +78,7 @@ impl Gateway {
         self.server.shared.failures.list(filter)
     }
 
-    /// Returns the longest time for which a worker has now not run its event loop. Idle workers
+    /// Returns the longest time since any worker last ran its event loop. Idle workers
     /// count as running. A stall counts from the worker's next tick, so the result can be up to a
     /// second too short.
     pub fn longest_stall(&self) -> Duration {

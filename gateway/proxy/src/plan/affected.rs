@@ -20,11 +20,11 @@ use crate::plan::{Plan, route::PolicyKinds};
 
 /// The routes that a change affects, and access to their compiled policies.
 pub(super) struct Affected<'c> {
-    /// Has the config with the change applied.
+    /// Looks up the types of policies, in the config with the change applied.
     pub(super) kinds: PolicyKinds<'c>,
     /// The routes that the change puts, and the routes whose policies it changes.
     pub(super) routes: Vec<(&'c Name, &'c Entry<Route>)>,
-    /// Each policy is compiled at most once.
+    /// A cache, so that each policy is compiled at most once. `None` for an invalid policy.
     compiled: RefCell<BTreeMap<Name, Option<Arc<GroupedPolicy>>>>,
 }
 
@@ -32,39 +32,43 @@ impl<'c> Affected<'c> {
     /// Takes the policies that `ops` don't change from `plan`, if there is one.
     pub(super) fn new(kinds: PolicyKinds<'c>, ops: &[Op], plan: Option<&Plan>) -> Self {
         let config = kinds.config;
-        let of_kind = |kind: Kind| ops.iter().filter(move |op| op.kind() == kind).map(Op::name);
-        let mut policies =
+        let changed_names =
+            |kind: Kind| ops.iter().filter(move |op| op.kind() == kind).map(Op::name);
+        let mut changed_policies =
             dependent_policies(kinds.catalog, config, ops, &[Kind::Policy, Kind::Schema]);
-        policies.extend(of_kind(Kind::Policy));
-        let groups = of_kind(Kind::Group).filter_map(|name| config.groups.get(name));
-        policies.extend(groups.flat_map(|group| group.spec.policies.keys()));
+        changed_policies.extend(changed_names(Kind::Policy));
+        let groups = changed_names(Kind::Group).filter_map(|name| config.groups.get(name));
+        changed_policies.extend(groups.flat_map(|group| group.spec.policies.keys()));
 
-        let put: BTreeSet<&Name> = of_kind(Kind::Route).collect();
-        let has_requirement = of_kind(Kind::Requirement).next().is_some();
+        let changed_routes: BTreeSet<&Name> = changed_names(Kind::Route).collect();
+        let changes_requirement = changed_names(Kind::Requirement).next().is_some();
         let has_changed_policy = |route: &Route| {
             config
                 .all_policies_of(route)
-                .any(|name| policies.contains(name))
+                .any(|name| changed_policies.contains(name))
         };
-        let routes = if has_requirement {
+        let routes = if changes_requirement {
             config.routes.iter().collect()
-        } else if !policies.is_empty() {
+        } else if !changed_policies.is_empty() {
             config
                 .routes
                 .iter()
-                .filter(|(name, entry)| put.contains(name) || has_changed_policy(&entry.spec))
+                .filter(|(name, entry)| {
+                    changed_routes.contains(name) || has_changed_policy(&entry.spec)
+                })
                 .collect()
         } else {
-            put.iter()
+            changed_routes
+                .iter()
                 .filter_map(|name| config.routes.get_key_value(*name))
                 .collect()
         };
 
-        let kept = plan
+        let reusable = plan
             .iter()
             .flat_map(|plan| &plan.policies)
-            .filter(|(name, _)| !policies.contains(name));
-        let compiled = kept
+            .filter(|(name, _)| !changed_policies.contains(name));
+        let compiled = reusable
             .map(|(name, policy)| (name.clone(), Some(policy.clone())))
             .collect();
         Self {

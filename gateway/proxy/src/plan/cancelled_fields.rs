@@ -122,6 +122,7 @@ fn broken_sessions(config: &Config, changed: &Changed<'_>) -> Vec<String> {
     };
 
     let mut warnings = Vec::new();
+    // The first route that uses each cookie, by the hosts, name and path of the cookie.
     let mut first_routes = BTreeMap::new();
     for (name, entry) in &config.routes {
         let route: &Route = &entry.spec;
@@ -159,18 +160,19 @@ fn sticky<'c>(config: &'c Config, upstream: &Name) -> Option<&'c Sticky> {
     config.upstreams.get(upstream)?.spec.sticky.as_ref()
 }
 
-/// Returns an upstream without `sticky` that shares its requests with a sticky one.
+/// Returns an upstream without `sticky` that shares its requests with a sticky one, which means
+/// that their splits have the same `when` condition.
 fn split_without_sticky<'r>(config: &Config, route: &'r Route) -> Option<&'r Name> {
     let mut sticky_conditions = Vec::new();
-    let mut others = Vec::new();
+    let mut non_sticky_splits = Vec::new();
     for split in route.upstreams.iter().filter(|split| split.weight > 0) {
         match &split.upstream {
             Some(name) if sticky(config, name).is_some() => sticky_conditions.push(&split.when),
-            Some(_) => others.push(split),
+            Some(_) => non_sticky_splits.push(split),
             None => {}
         }
     }
-    let shared = others
+    let shared = non_sticky_splits
         .into_iter()
         .find(|split| sticky_conditions.contains(&&split.when))?;
     shared.upstream.as_ref()
@@ -183,7 +185,7 @@ fn are_separate_services(first: &Route, second: &Route) -> bool {
     let has_same_paths = paths.eq(second.matches_or_any().map(|matching| &matching.path));
     let shares_upstream = first
         .forwards_to()
-        .any(|name| second.forwards_to().any(|own| own == name));
+        .any(|name| second.forwards_to().any(|other_name| other_name == name));
     !has_same_paths && !shares_upstream
 }
 

@@ -1,5 +1,5 @@
-//! Checks changes of certificates, so that mTLS ends only when somebody ends it (ADR 0018). Also
-//! warns about chains that clients may refuse.
+//! Checks changes of certificates, so that mTLS is never turned off as a side effect (ADR 0018).
+//! Also warns about chains that clients may refuse.
 
 mod hosts;
 mod mtls;
@@ -26,14 +26,15 @@ pub(super) fn check(
 ) {
     let after = affected.kinds.config;
     let earlier_violations = violations.len();
-    // While these are alive, their revocation lists are not parsed again.
+    // Parsed CRLs are shared while a compiled certificate holds them. Keeping the certificates
+    // until the end saves the checks below from parsing the CRLs again.
     let mut compiled = Vec::new();
     for name in change.put_names(Kind::Certificate) {
         let Some(entry) = after.certificates.get(name) else {
             continue;
         };
         match certificate::compile(name, &entry.spec, &Tickets::off()) {
-            Ok(served) => compiled.push(served),
+            Ok(certificate) => compiled.push(certificate),
             Err(more) => violations.extend(more),
         }
     }
@@ -56,6 +57,7 @@ fn check_revocation_lists(before: &Config, after: &Config, violations: &mut Viol
         };
 
         let new = client_auth(after, name);
+        // An empty `crl` is the explicit removal.
         if new.is_some_and(|new| new.crl.is_empty() || new == old) {
             continue;
         }
@@ -89,7 +91,7 @@ fn client_auth<'c>(config: &'c Config, certificate: &Name) -> Option<&'c ClientA
 
 /// Returns the warnings about the certificates that `ops` change in the config `before`.
 pub fn certificate_warnings(catalog: &Catalog, before: &Config, ops: &[Op]) -> Vec<String> {
-    if !changes_own_certificate(ops) {
+    if !changes_user_certificate(ops) {
         return Vec::new();
     }
 
@@ -114,7 +116,7 @@ pub fn certificate_warnings(catalog: &Catalog, before: &Config, ops: &[Op]) -> V
         };
         let replaced = old
             .map(|old| &*old.spec)
-            .or_else(|| find_rival(before, &new.spec));
+            .or_else(|| find_predecessor(before, &new.spec));
         let old_chain = replaced.and_then(ChainInfo::read);
         let risk = chain.find_risk(old_chain.as_ref(), now).map(str::to_owned);
         if let Some(reason) = risk.or_else(|| chain.find_fault(&new.spec.hosts, now)) {
@@ -134,15 +136,15 @@ fn find_default(config: &Config) -> Option<&Name> {
 }
 
 /// Returns a certificate that shares a host with `new`, as before a renewal under a new name.
-fn find_rival<'c>(config: &'c Config, new: &Certificate) -> Option<&'c Certificate> {
-    let served = hosts::Hosts::new(config);
+fn find_predecessor<'c>(config: &'c Config, new: &Certificate) -> Option<&'c Certificate> {
+    let certificates = hosts::Hosts::new(config);
     hosts::served_by(new)
         .iter()
-        .find_map(|host| Some(served.by_host.get(host)?.first()?.spec))
+        .find_map(|host| Some(certificates.by_host.get(host)?.first()?.spec))
 }
 
 /// True if the operations put or delete a certificate that is not from Kubernetes.
-fn changes_own_certificate(ops: &[Op]) -> bool {
+fn changes_user_certificate(ops: &[Op]) -> bool {
     ops.iter()
         .map(Op::target)
         .any(|(kind, name)| kind == Kind::Certificate && !name.belongs_to_controller())

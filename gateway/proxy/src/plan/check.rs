@@ -54,7 +54,7 @@ pub fn check_applied(
     change: &Change,
 ) -> Vec<Violation> {
     let mut violations = Violations::default();
-    let mut policies = dependent_policies(catalog, after, &change.ops, &REFERENCED_KINDS);
+    let mut policies_to_check = dependent_policies(catalog, after, &change.ops, &REFERENCED_KINDS);
     let mut has_changed_sinks = false;
     for op in &change.ops {
         let Op::Put { kind, name, .. } = op else {
@@ -71,8 +71,8 @@ pub fn check_applied(
         }
         match kind {
             Kind::Upstream => check_upstream(after, name, &mut violations),
-            Kind::Policy => policies.extend([name]),
-            Kind::Group => policies.extend(check_group(after, name, &mut violations)),
+            Kind::Policy => policies_to_check.extend([name]),
+            Kind::Group => policies_to_check.extend(check_group(after, name, &mut violations)),
             Kind::Route => check_route(catalog, config, after, name, &mut violations),
             Kind::Registry => check_registry(after, name, &mut violations),
             Kind::TcpRoute => {
@@ -94,7 +94,7 @@ pub fn check_applied(
         }
     }
 
-    for name in policies {
+    for name in policies_to_check {
         check_policy(catalog, after, name, &mut violations);
     }
     violations.extend(review_policies(catalog, config, after, &change.ops));
@@ -124,6 +124,7 @@ fn review_policies(
     ops: &[Op],
 ) -> Vec<Violation> {
     let mut refusals = catalog.review(after, ops).refusals;
+    // The time only decides whether a deleted revocation has expired. At the epoch, none has.
     let only_revokes = |op: &Op| before.only_revokes_access(op, catalog, Timestamp::EPOCH);
     if !refusals.is_empty() && ops.iter().all(only_revokes) {
         let stored = catalog.review(before, ops).refusals;
@@ -197,12 +198,12 @@ fn check_upstream(after: &Config, name: &Name, violations: &mut Violations) {
         }
     }
 
-    let certificate = |name: &Name| {
+    let certificate_key = |name: &Name| {
         let entry = after.certificates.get(name)?;
-        let served = tls::certificate::compile(name, &entry.spec, &tls::tickets::Tickets::off());
-        served.ok().map(|served| served.key)
+        let compiled = tls::certificate::compile(name, &entry.spec, &tls::tickets::Tickets::off());
+        compiled.ok().map(|compiled| compiled.key)
     };
-    violations.extend(transport::check(name, &entry.spec, certificate));
+    violations.extend(transport::check(name, &entry.spec, certificate_key));
     if let Some(spec) = &entry.spec.token {
         token::check(name, spec, &after.secrets, violations);
     }
@@ -218,17 +219,17 @@ fn check_users_of_secrets(
     change: &Change,
     violations: &mut Violations,
 ) {
-    let put: BTreeSet<&Name> = change.put_names(Kind::Secret).collect();
-    if put.is_empty() {
+    let changed_secrets: BTreeSet<&Name> = change.put_names(Kind::Secret).collect();
+    if changed_secrets.is_empty() {
         return;
     }
 
     for (name, entry) in &after.upstreams {
-        if install::names_any(&entry.spec.secret_references(), &put) {
+        if install::names_any(&entry.spec.secret_references(), &changed_secrets) {
             check_upstream(after, name, violations);
         }
     }
-    for (name, entry) in install::routes_with_secrets(after, &put) {
+    for (name, entry) in install::routes_with_secrets(after, &changed_secrets) {
         if let Err(more) = install::compile_route(catalog, name, entry, after) {
             violations.extend(more);
         }
@@ -276,9 +277,9 @@ fn check_routes_of_policies(
     change: &Change,
     violations: &mut Violations,
 ) {
-    let put: BTreeSet<&Name> = change.put_names(Kind::Policy).collect();
+    let changed_policies: BTreeSet<&Name> = change.put_names(Kind::Policy).collect();
     let requirements = required::changed(before, after);
-    if put.is_empty() && requirements.is_empty() {
+    if changed_policies.is_empty() && requirements.is_empty() {
         return;
     }
 
@@ -287,11 +288,15 @@ fn check_routes_of_policies(
         violations.extend(more);
     }
 
-    let kind = |config: &Config, name: &Name| Some(config.policies.get(name)?.spec.kind.clone());
-    let is_retyped = |name: &Name| put.contains(name) && kind(before, name) != kind(after, name);
+    let policy_type =
+        |config: &Config, name: &Name| Some(config.policies.get(name)?.spec.kind.clone());
+    let is_retyped = |name: &Name| {
+        changed_policies.contains(name) && policy_type(before, name) != policy_type(after, name)
+    };
     for (name, entry) in &after.routes {
         let is_affected = if entry.spec.kubernetes.is_some() {
-            // Such a route is closed if it does not fit a requirement.
+            // A route from Kubernetes never blocks a requirement: it answers 500 if it does not
+            // fit.
             entry.spec.policies.iter().any(is_retyped)
         } else {
             after.all_policies_of(&entry.spec).any(is_retyped)

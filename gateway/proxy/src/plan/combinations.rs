@@ -15,10 +15,11 @@ pub(super) fn check(before: &Config, affected: &Affected<'_>, violations: &mut V
             .routes
             .get(name)
             .is_none_or(|stored| stored.spec != entry.spec);
+        // An unchanged route from Kubernetes must not block the change: see `closed_routes`.
         if is_changed || entry.spec.kubernetes.is_none() {
             affected.check_route(name, &entry.spec, violations);
         }
-        // Other routes only get a warning, so that none of them can block a revocation.
+        // Unchanged routes only get a warning, so that none of them can block a revocation.
         if is_changed {
             needs::check(affected, name, &entry.spec, violations);
         }
@@ -74,7 +75,7 @@ impl Affected<'_> {
                 if !policies.can_meet(first, second) {
                     continue;
                 }
-                if let Some(problem) = self.compete_for_credential(first, second) {
+                if let Some(problem) = self.find_credential_conflict(first, second) {
                     let first = policies.describe(first);
                     let second = policies.describe(second);
                     let message = format!(
@@ -89,15 +90,18 @@ impl Affected<'_> {
 
     /// Refuses response headers of the route that a policy overwrites.
     fn check_response_headers(&self, name: &Name, route: &Route, violations: &mut Violations) {
-        // These policies change a response last.
         let policies = self.kinds.config.policies_of(route);
-        let mut at_edge = self.policies_in_stage(route, Stage::Edge);
-        at_edge.retain(|policy| policies.always_runs(policy));
+        // Policies of the edge stage are the last to change a response.
+        let mut edge_policies = self.policies_in_stage(route, Stage::Edge);
+        edge_policies.retain(|policy| policies.always_runs(policy));
 
         let changes = &route.response.headers;
         for (field, headers) in [("set", &changes.set), ("add", &changes.add)] {
             for header in headers.keys() {
-                for policy in at_edge.iter().filter(|policy| self.writes(policy, header)) {
+                for policy in edge_policies
+                    .iter()
+                    .filter(|policy| self.writes(policy, header))
+                {
                     let policy = policies.describe(policy);
                     violations.add(
                         format!("routes.{name}.response.headers.{field}.{header}"),
@@ -117,7 +121,7 @@ impl Affected<'_> {
     }
 
     /// Says why no request can pass both policies. `first` runs before `second`.
-    fn compete_for_credential(&self, first: &Name, second: &Name) -> Option<String> {
+    fn find_credential_conflict(&self, first: &Name, second: &Name) -> Option<String> {
         let earlier = self.declaration(first);
         let later = self.declaration(second);
         if !later.requires_credential {
@@ -125,7 +129,8 @@ impl Affected<'_> {
         }
 
         let source = later.credentials.first()?;
-        let is_covered = later
+        // True if `first` reads every source from which `second` could get a credential.
+        let shares_all_sources = later
             .credentials
             .iter()
             .all(|source| earlier.credentials.contains(source));
@@ -133,7 +138,7 @@ impl Affected<'_> {
             let spec = &self.kinds.config.policies.get(name)?.spec;
             self.kinds.catalog.credentials(name, spec)?.issuer
         };
-        if is_covered
+        if shares_all_sources
             && earlier.requires_credential
             && let Some(first_issuer) = issuer(first)
             && issuer(second).is_some_and(|second_issuer| second_issuer != first_issuer)
@@ -143,19 +148,19 @@ impl Affected<'_> {
             ));
         }
 
-        if is_covered && earlier.hides_credential {
+        if shares_all_sources && earlier.hides_credential {
             return Some(format!(
                 "{first} removes the credential in {source} that {second} needs, unless it has \
                  `hide: false`"
             ));
         }
 
-        let is_other_scheme = matches!(
+        let schemes_differ = matches!(
             (&earlier.credentials[..], &later.credentials[..]),
             ([CredentialSource::Basic], [CredentialSource::Bearer])
                 | ([CredentialSource::Bearer], [CredentialSource::Basic])
         );
-        (is_other_scheme && earlier.requires_credential)
+        (schemes_differ && earlier.requires_credential)
             .then(|| "both need the header `Authorization`, but with different schemes".to_owned())
     }
 

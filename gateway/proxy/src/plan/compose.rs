@@ -96,7 +96,7 @@ impl Composition {
         kinds: &PolicyKinds<'_>,
         violations: &mut Violations,
     ) -> Option<Self> {
-        let before = violations.len();
+        let earlier_violations = violations.len();
         if spec.steps.len() > StepSet::STEPS_MAX {
             let count = spec.steps.len();
             let max = StepSet::STEPS_MAX;
@@ -136,8 +136,10 @@ impl Composition {
             .as_ref()
             .map(|respond| Respond::compile(respond, &format!("{path}.respond"), &mut reader));
         let uses = reader.uses;
-        let waits = order(spec, &constraints, path, violations);
+        let waits = order_steps(spec, &constraints, path, violations);
 
+        // The response depends on the client's headers that steps forward. A credential makes it
+        // specific to the caller, and the other headers go into `Vary`.
         let (credentials, mut vary): (Vec<HeaderName>, Vec<HeaderName>) = steps
             .iter()
             .flat_map(|step| step.send.iter().cloned())
@@ -165,7 +167,8 @@ impl Composition {
             counts,
         };
         // A step can also fail to compile because of a violation that only `model` reports.
-        (violations.len() == before && compiled.steps.len() == spec.steps.len()).then_some(compiled)
+        (violations.len() == earlier_violations && compiled.steps.len() == spec.steps.len())
+            .then_some(compiled)
     }
 
     /// Reuses the counters of an earlier version that has the same steps.
@@ -214,7 +217,7 @@ impl Respond {
 }
 
 /// Returns the execution order of the steps. Adds a violation if no valid order exists.
-fn order(
+fn order_steps(
     spec: &Compose,
     constraints: &[StepConstraints],
     path: &str,
@@ -224,6 +227,7 @@ fn order(
     match graph::order(constraints) {
         Ok(waits) => Some(waits),
         Err(OrderError::Cycle(steps)) => {
+            // The first step is repeated at the end: `a → b → a`.
             let cycle: Vec<&str> = steps
                 .iter()
                 .chain(steps.first())

@@ -31,9 +31,12 @@ const CANDIDATES_MAX: usize = 100;
 
 /// A match of a route whose host pattern matches the request.
 struct ExaminedMatch<'p> {
+    /// The host pattern. It is empty if the route matches any host.
     host: String,
     route: &'p Arc<CompiledRoute>,
+    /// The index of the match in its route.
     index: usize,
+    /// Why the match does not get the request. `None` for the winner.
     failed: Option<String>,
     distance: Distance,
 }
@@ -72,28 +75,31 @@ impl Plan {
         };
         let parsed = match ParsedRequest::read(request, &self.limits) {
             Ok(parsed) => parsed,
-            Err((why, refused)) => {
+            Err((reason, refused)) => {
                 explanation.refused = Some(refused);
-                explanation.reason = reason(why);
+                explanation.reason = reason_name(reason);
                 return explanation;
             }
         };
 
         let host = &parsed.host;
-        let sent = &parsed.path;
-        let (matched, path) = match self.find(&parsed.head(), sent, &mut Reading::default()) {
+        let sent_path = &parsed.path;
+        let (matched, path) = match self.find(&parsed.head(), sent_path, &mut Reading::default()) {
             Ok((matched, path)) => (Some(matched), path),
-            Err(Unrouted::NoRoute) => (None, path::normalise(sent).unwrap_or(Cow::Borrowed(sent))),
+            Err(Unrouted::NoRoute) => (
+                None,
+                path::normalise(sent_path).unwrap_or(Cow::Borrowed(sent_path)),
+            ),
             Err(refused) => {
                 explanation.refused = Some(refused.to_string());
-                explanation.reason = reason(Reason::Invalid);
+                explanation.reason = reason_name(Reason::Invalid);
                 return explanation;
             }
         };
 
         // The patterns of routes with `raw_path` are compared with an equivalent path.
         let is_raw = matched.is_some_and(|matched| matched.route.raw_path);
-        let compared = match RawPath::read(&path) {
+        let equivalent_path = match RawPath::read(&path) {
             Ok(raw) if is_raw => Some(raw.equivalent),
             _ => None,
         };
@@ -101,25 +107,29 @@ impl Plan {
         // A HEAD request can fall back to the route for GET.
         let get = Method::GET;
         let methods = matched.map(|matched| matched.route.matches[matched.index].methods());
-        let is_get = methods
+        let falls_back_to_get = methods
             .is_some_and(|methods| methods.contains(&get) && !methods.contains(&parsed.method));
-        let method = if is_get { &get } else { &parsed.method };
+        let method = if falls_back_to_get {
+            &get
+        } else {
+            &parsed.method
+        };
         let head = Head {
             method,
-            path: compared.as_deref().unwrap_or(&path),
+            path: equivalent_path.as_deref().unwrap_or(&path),
             ..parsed.head()
         };
 
         match matched {
             Some(matched) => self.explain_route(matched, &parsed, &path, role, &mut explanation),
-            None => explanation.reason = reason(Reason::NoRoute),
+            None => explanation.reason = reason_name(Reason::NoRoute),
         }
         (explanation.candidates, explanation.candidates_left_out) = self.candidates(&head, role);
         if parsed.arrival.listener == Listener::ProxyTls {
-            let through = self
+            let passthrough_route = self
                 .tcp
                 .for_tls(Some(host), &self.certificates, &self.router);
-            explanation.tcp_route = through.map(|route| route.name.clone());
+            explanation.tcp_route = passthrough_route.map(|route| route.name.clone());
         }
         explanation.host.clone_from(host);
         explanation.path = path.into_owned();
@@ -141,7 +151,7 @@ impl Plan {
             explanation.action = Some("redirect to https with 308".to_owned());
         } else if self.bypasses_mtls(&request.head(), matched) {
             explanation.refused = Some("the host needs HTTPS with a client certificate".to_owned());
-            explanation.reason = reason(Reason::MtlsRequired);
+            explanation.reason = reason_name(Reason::MtlsRequired);
         } else {
             explanation.policies = self.unchecked_policies(matched, &request.host, path);
             explanation.action = Some(route.describe_action(role));
@@ -149,6 +159,7 @@ impl Plan {
         }
     }
 
+    /// Lists the policies of a request, with no decision yet.
     fn unchecked_policies(
         &self,
         matched: Matched<'_>,
@@ -201,6 +212,7 @@ impl Plan {
     /// Returns the closest candidates in order of precedence, and the number of omitted ones.
     fn candidates(&self, head: &Head<'_>, role: Role) -> (Vec<Candidate>, usize) {
         let mut examined = self.examine(head);
+        // The distance decides which matches are kept, and the precedence how they are listed.
         examined.sort_by(|a, b| a.distance.cmp(&b.distance).then_with(|| a.order(b)));
         let left_out = examined.len().saturating_sub(CANDIDATES_MAX);
         examined.truncate(CANDIDATES_MAX);
@@ -262,7 +274,7 @@ impl ExaminedMatch<'_> {
     }
 }
 
-fn reason(reason: Reason) -> Option<String> {
+fn reason_name(reason: Reason) -> Option<String> {
     Some(reason.as_str().to_owned())
 }
 
@@ -324,11 +336,11 @@ impl ParsedRequest {
             return Err((Reason::TargetTooLong, text));
         }
 
-        let is_too_large = request.headers.len() > limits.headers_max;
+        let has_too_many_headers = request.headers.len() > limits.headers_max;
         let mut headers =
             header_map::parse(&request.headers, limits.headers_max).map_err(|error| {
                 let text = error.to_string();
-                if is_too_large {
+                if has_too_many_headers {
                     (Reason::HeadersTooLarge, text)
                 } else {
                     invalid(text)

@@ -5,7 +5,9 @@ use policy::{Dependence, Stage};
 
 use crate::plan::{CompiledRoute, affected::Affected};
 
-/// The dependence of a route or policy. The greatest value is the cause to report.
+/// A reason why responses differ between requests: the route or a policy depends on the caller or
+/// on the request. The fields are in order of importance, so the greatest value is the cause to
+/// report.
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Cause<'r> {
     dependence: Dependence,
@@ -44,11 +46,11 @@ impl<'r> Cause<'r> {
     }
 }
 
-/// Returns a warning for each affected route whose messages depend on more than its cache tells
-/// apart.
+/// Returns a warning for each affected route whose messages depend on something that is not part of
+/// its cache key.
 pub(super) fn warnings(affected: &Affected<'_>) -> Vec<String> {
     let kinds = &affected.kinds;
-    let after = affected.kinds.config;
+    let config = affected.kinds.config;
     let is_cache = |policy: &Name| {
         kinds
             .get(policy)
@@ -57,16 +59,16 @@ pub(super) fn warnings(affected: &Affected<'_>) -> Vec<String> {
 
     let mut warnings = Vec::new();
     for &(name, entry) in &affected.routes {
-        let policies = after.policies_of(&entry.spec);
+        let policies = config.policies_of(&entry.spec);
         let Some(cache) = policies.names().into_iter().find(|policy| is_cache(policy)) else {
             continue;
         };
-        let Ok(route) = CompiledRoute::compile(name, entry, &after.requirements, kinds) else {
+        let Ok(route) = CompiledRoute::compile(name, entry, &config.requirements, kinds) else {
             continue;
         };
 
-        let of_steps = route.steps().iter().flat_map(|step| &step.policies);
-        let later = route
+        let step_policies = route.steps().iter().flat_map(|step| &step.policies);
+        let policies_after_cache = route
             .policies
             .iter()
             .skip_while(|policy| *policy != cache)
@@ -76,7 +78,7 @@ pub(super) fn warnings(affected: &Affected<'_>) -> Vec<String> {
             dependence: route.dependence(),
             ..Cause::default()
         };
-        for policy in later.chain(of_steps) {
+        for policy in policies_after_cache.chain(step_policies) {
             cause = cause.max(Cause::from_policy(affected, policy));
         }
 

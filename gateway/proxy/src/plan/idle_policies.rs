@@ -5,13 +5,16 @@ use model::{Name, Route, route::PathMatch};
 
 use crate::plan::{Plan, affected::Affected};
 
-/// Returns the warnings for the affected routes. `routed` returns the plan with the new routes,
+/// Returns the warnings for the affected routes. `new_plan` returns the plan with the new routes,
 /// which is built only if it is needed.
-pub(super) fn warnings<'p>(affected: &Affected<'_>, routed: impl Fn() -> &'p Plan) -> Vec<String> {
+pub(super) fn warnings<'p>(
+    affected: &Affected<'_>,
+    new_plan: impl Fn() -> &'p Plan,
+) -> Vec<String> {
     let mut warnings = Vec::new();
     for &(name, entry) in &affected.routes {
         let capped = find_capped_body_limit(affected, &entry.spec);
-        let lost = find_lost_preflight(affected, name, &entry.spec, &routed);
+        let lost = find_lost_preflight(affected, name, &entry.spec, &new_plan);
         for problem in capped.into_iter().chain(lost) {
             warnings.push(format!("route {name}: {problem}"));
         }
@@ -19,9 +22,10 @@ pub(super) fn warnings<'p>(affected: &Affected<'_>, routed: impl Fn() -> &'p Pla
     warnings
 }
 
-/// Describes a body limit of a route that a lower limit cancels. In nginx and Kong, the more
-/// specific limit replaces the general one.
+/// Describes a body limit of a route that a lower limit cancels. All limits apply here, which
+/// surprises users of nginx and Kong, where the more specific limit replaces the general one.
 fn find_capped_body_limit(affected: &Affected<'_>, route: &Route) -> Option<String> {
+    // A limit that groups can override is not compared.
     let fixed_limit = |name: &Name| {
         let policy = affected
             .policy(name)
@@ -29,17 +33,17 @@ fn find_capped_body_limit(affected: &Affected<'_>, route: &Route) -> Option<Stri
         policy.declaration().body_bytes_max
     };
 
-    for own in &route.policies {
-        let Some(own_limit) = fixed_limit(own) else {
+    for policy in &route.policies {
+        let Some(policy_limit) = fixed_limit(policy) else {
             continue;
         };
         let policies = affected.kinds.config.policies_of(route);
         for other in policies.names() {
             if policies.always_runs(other)
-                && fixed_limit(other).is_some_and(|limit| limit < own_limit)
+                && fixed_limit(other).is_some_and(|limit| limit < policy_limit)
             {
                 return Some(format!(
-                    "policy {own} has no effect, because policy {} has a lower body limit: use \
+                    "policy {policy} has no effect, because policy {} has a lower body limit: use \
                      only one of them for this route",
                     policies.describe(other)
                 ));
@@ -54,7 +58,7 @@ fn find_lost_preflight<'p>(
     affected: &Affected<'_>,
     name: &Name,
     route: &Route,
-    routed: impl Fn() -> &'p Plan,
+    new_plan: impl Fn() -> &'p Plan,
 ) -> Option<String> {
     let answers_preflights = |name: &Name| {
         let Some(policy) = affected.policy(name) else {
@@ -67,13 +71,14 @@ fn find_lost_preflight<'p>(
     };
     let host = route.hosts.first().map_or("", String::as_str);
 
-    for entry in &route.matches {
-        let mut methods = entry.methods.iter().map(String::as_str);
+    for matching in &route.matches {
+        // Simple GET and HEAD requests need no preflight.
+        let mut methods = matching.methods.iter().map(String::as_str);
         let Some(method) = methods.find(|method| !matches!(*method, "GET" | "HEAD")) else {
             continue;
         };
 
-        let path = match &entry.path {
+        let path = match &matching.path {
             Some(PathMatch::Exact(path) | PathMatch::Prefix(path) | PathMatch::Template(path)) => {
                 path.as_str()
             }
@@ -87,7 +92,7 @@ fn find_lost_preflight<'p>(
 
         // The example is valid only if the match has no further conditions.
         let mut headers = HeaderMap::new();
-        let request = routed().route_for(host, &method.parse().ok()?, path, &headers);
+        let request = new_plan().route_for(host, &method.parse().ok()?, path, &headers);
         let is_valid_example = request.is_some_and(|matched| {
             matched.route.name == *name && matched.policies().any(answers_preflights)
         });
@@ -99,7 +104,7 @@ fn find_lost_preflight<'p>(
             header::ACCESS_CONTROL_REQUEST_METHOD,
             HeaderValue::from_str(method).ok()?,
         );
-        let preflight = routed().route_for(host, &Method::OPTIONS, path, &headers);
+        let preflight = new_plan().route_for(host, &Method::OPTIONS, path, &headers);
         if !preflight.is_some_and(|matched| matched.policies().any(answers_preflights)) {
             return Some(format!(
                 "policy {cors} never gets the preflight of browsers for {method} {path}: add \

@@ -58,8 +58,8 @@ impl Plan {
         let mut violations = Violations::default();
         report_unreadable(config, &mut violations);
 
-        let has_new_secrets = self.config.cluster_secrets != config.cluster_secrets;
-        if has_new_secrets {
+        let has_new_cluster_secrets = self.config.cluster_secrets != config.cluster_secrets;
+        if has_new_cluster_secrets {
             next.install_cluster_secrets(config);
         }
 
@@ -70,13 +70,17 @@ impl Plan {
 
         // Each step comes before the objects that refer to its results: certificates, upstreams,
         // sinks, policies, and then routes.
-        let renewed = next.install_certificates(config, &mut violations);
+        let renewed_certificates = next.install_certificates(config, &mut violations);
         let has_removed_upstream = next.install_upstreams(config, &mut violations);
-        next.recompile_named(&with_other_drains_or_leases(&self.config, config));
-        if !renewed.is_empty() {
-            next.recompile(|upstream| upstream.uses_certificate(&renewed));
+        next.recompile_named(&upstreams_with_changed_drains_or_leases(
+            &self.config,
+            config,
+        ));
+        if !renewed_certificates.is_empty() {
+            next.recompile(|upstream| upstream.uses_certificate(&renewed_certificates));
         }
-        if has_new_secrets {
+        if has_new_cluster_secrets {
+            // Affinity uses a secret that is derived from the pepper.
             next.recompile(|upstream| upstream.affinity.is_some());
         }
 
@@ -98,8 +102,8 @@ impl Plan {
 
         let has_reordered_policies = next.install_policies(config, &mut violations);
         if !next.sinks.headers.is_empty() {
-            let of_policies = next.credential_headers();
-            next.sinks.hide_credentials(&of_policies);
+            let credential_headers = next.credential_headers();
+            next.sinks.hide_credentials(&credential_headers);
         }
 
         next.install_routes(config, &mut violations);
@@ -107,6 +111,7 @@ impl Plan {
             next.put_route(name, entry, config, &mut violations);
         }
 
+        // Configs share their unchanged maps, so equal pointers prove that nothing has changed.
         let has_same_policies = self.config.policies.ptr_eq(&config.policies);
         if !has_same_policies || !self.config.rotating_keys.ptr_eq(&config.rotating_keys) {
             next.install_own_routes_and_cookies(config, &mut violations);
@@ -114,7 +119,7 @@ impl Plan {
         next.install_consumers(config);
         next.install_revocations(config);
 
-        if !has_same_callers(&self.config, config) || !renewed.is_empty() {
+        if !has_same_callers(&self.config, config) || !renewed_certificates.is_empty() {
             next.access_version += 1;
         }
 
@@ -210,14 +215,14 @@ impl Plan {
         self.recompile_named(&names);
     }
 
-    /// Like [`Self::recompile`], without a look at the other upstreams.
+    /// Like [`Self::recompile`], but only visits the upstreams with these names.
     fn recompile_named(&mut self, names: &BTreeSet<Name>) {
-        let old: Vec<_> = names
+        let upstreams: Vec<_> = names
             .iter()
             .filter_map(|name| self.upstreams.get(name))
             .cloned()
             .collect();
-        for old in &old {
+        for old in &upstreams {
             match self.compile_upstream(&old.name, &old.spec, Some(old)) {
                 Ok(upstream) => self.put_upstream(&old.name, Some(Arc::new(upstream))),
                 // This should never happen, because the same spec was compiled before.
@@ -230,8 +235,8 @@ impl Plan {
     fn install_upstreams(&mut self, config: &Config, violations: &mut Violations) -> bool {
         let rerouted = self.select_proxied_upstreams(config);
         let mut has_removed_upstream = false;
-        let old = self.config.upstreams.clone();
-        for item in old.diff(&config.upstreams) {
+        let old_specs = self.config.upstreams.clone();
+        for item in old_specs.diff(&config.upstreams) {
             match item {
                 Diff::Removed(name, _) => {
                     has_removed_upstream = true;
@@ -265,6 +270,7 @@ impl Plan {
         })
     }
 
+    /// Inserts or replaces an upstream, or removes it with `None`.
     fn put_upstream(&mut self, name: &Name, upstream: Option<Arc<CompiledUpstream>>) {
         if let Some(new) = &upstream
             && new.transport.proxy_protocol.is_some()
@@ -293,8 +299,8 @@ impl Plan {
     fn install_policies(&mut self, config: &Config, violations: &mut Violations) -> bool {
         let mut is_reordered = false;
         let mut stale = policies_with_changed_overrides(&self.config, config);
-        let old = self.config.policies.clone();
-        for item in old.diff(&config.policies) {
+        let old_specs = self.config.policies.clone();
+        for item in old_specs.diff(&config.policies) {
             match item {
                 Diff::Removed(name, _) => {
                     is_reordered = true;
@@ -376,8 +382,8 @@ impl Plan {
         }
 
         // A compiled certificate contains the secret of its session tickets.
-        let has_new_secrets = self.config.cluster_secrets != config.cluster_secrets;
-        let outdated: Vec<&Name> = if has_new_secrets {
+        let has_new_cluster_secrets = self.config.cluster_secrets != config.cluster_secrets;
+        let outdated: Vec<&Name> = if has_new_cluster_secrets {
             config.certificates.keys().collect()
         } else {
             renewed.iter().collect()
@@ -387,7 +393,7 @@ impl Plan {
                 continue;
             };
             match tls::certificate::compile(name, &entry.spec, &self.certificates.tickets) {
-                Ok(served) => self.certificates.insert(Arc::new(served)),
+                Ok(certificate) => self.certificates.insert(Arc::new(certificate)),
                 Err(more) => violations.extend(more),
             }
         }
@@ -414,7 +420,7 @@ fn has_same_callers(old: &Config, new: &Config) -> bool {
 }
 
 /// Returns the upstreams whose drains or leases differ.
-fn with_other_drains_or_leases(old: &Config, new: &Config) -> BTreeSet<Name> {
+fn upstreams_with_changed_drains_or_leases(old: &Config, new: &Config) -> BTreeSet<Name> {
     let names = [old, new]
         .into_iter()
         .flat_map(|config| config.drains.upstreams().chain(config.leases.upstreams()));

@@ -13,6 +13,9 @@ use model::key::{KeyChange, Keys, StoredKey};
 /// The HMAC-SHA256 of an API key, with a pepper as its key.
 pub(crate) type Digest = [u8; 32];
 
+/// The value of `last_used_s` for a key that this node has never accepted.
+const NEVER_USED: u32 = 0;
+
 /// An API key of the config.
 #[derive(Debug)]
 pub(crate) struct KnownKey {
@@ -20,7 +23,7 @@ pub(crate) struct KnownKey {
     pub(crate) stored: Arc<StoredKey>,
     /// A part of the digest, stored inline so that a look-up need not load the bucket's other keys.
     tag: u32,
-    /// When this node last accepted the key, in seconds since the Unix epoch; 0 if it never did.
+    /// When this node last accepted the key, in seconds since the Unix epoch, or [`NEVER_USED`].
     last_used_s: AtomicU32,
 }
 
@@ -81,7 +84,7 @@ impl KnownKeys {
     /// never did.
     pub(crate) fn last_used_s(&self, key: &StoredKey) -> Option<u64> {
         match self.get(&key.digest)?.last_used_s.load(Relaxed) {
-            0 => None,
+            NEVER_USED => None,
             seconds => Some(seconds.into()),
         }
     }
@@ -111,15 +114,16 @@ impl KnownKeys {
     fn update_bucket(&mut self, bucket: u16, changes: &[BucketChange<'_>]) {
         let (removed, added) = changes.split_at(changes.partition_point(|change| !change.is_added));
         let before = self.0.get(&bucket).map_or(&[][..], |keys| &keys[..]);
-        let kept = before
+        // A removed key comes from the old config, whose `Arc`s the bucket shares.
+        let remaining = before
             .iter()
             .map(|key| &key.stored)
             .filter(|key| !removed.iter().any(|change| Arc::ptr_eq(change.key, key)));
 
         let mut keys = Vec::new();
-        for key in kept.chain(added.iter().map(|change| change.key)) {
+        for key in remaining.chain(added.iter().map(|change| change.key)) {
             let earlier = before.iter().find(|old| old.stored.digest == key.digest);
-            let last_used_s = earlier.map_or(0, |old| old.last_used_s.load(Relaxed));
+            let last_used_s = earlier.map_or(NEVER_USED, |old| old.last_used_s.load(Relaxed));
             keys.push(KnownKey::new(key, last_used_s));
         }
 

@@ -22,23 +22,23 @@ pub(crate) fn register(
     registry: &Registry,
     plan: &Arc<ArcSwap<Plan>>,
 ) -> Result<(), prometheus::Error> {
-    let parts: [fn(&Plan) -> Vec<Family>; 7] = [
-        policies,
+    let collectors: [fn(&Plan) -> Vec<Family>; 7] = [
+        collect_policies,
         routes::collect,
         sinks::collect,
         upstreams::collect,
         compose::collect,
-        certificates,
+        collect_certificates,
         tcp::collect,
     ];
-    for collect in parts {
+    for collect in collectors {
         let plan = plan.clone();
         registry.add_families(move || collect(&plan.load()))?;
     }
     Ok(())
 }
 
-fn policies(plan: &Plan) -> Vec<Family> {
+fn collect_policies(plan: &Plan) -> Vec<Family> {
     let mut requests = Family::counter(
         "phalanx_policy_requests_total",
         &["policy", "outcome"],
@@ -72,7 +72,7 @@ fn policies(plan: &Plan) -> Vec<Family> {
     vec![requests, refusals, revocations]
 }
 
-fn certificates(plan: &Plan) -> Vec<Family> {
+fn collect_certificates(plan: &Plan) -> Vec<Family> {
     let mut expiry = Family::gauge(
         "phalanx_certificate_expiry_timestamp_seconds",
         &["certificate"],
@@ -80,13 +80,13 @@ fn certificates(plan: &Plan) -> Vec<Family> {
          certificates that expire first.",
     );
 
-    let mut all: Vec<_> = plan
+    let mut by_expiry: Vec<_> = plan
         .certificates
         .ends()
         .map(|(name, expires_at)| (expires_at, name))
         .collect();
-    all.sort_unstable();
-    for (expires_at, name) in all.into_iter().take(CERTIFICATES_MAX) {
+    by_expiry.sort_unstable();
+    for (expires_at, name) in by_expiry.into_iter().take(CERTIFICATES_MAX) {
         expiry.add(&[name.as_str()], expires_at.as_secs());
     }
     vec![expiry]

@@ -52,6 +52,7 @@ pub(super) fn missing_facts(affected: &Affected<'_>, plan: &Plan) -> Vec<String>
     let authenticates = |policy_name: &Name| {
         affected.kinds.enforcing_stage(policy_name) == Some(Stage::Authenticate)
     };
+    // The policies that some route with authentication uses. This visits all routes, so it is lazy.
     let on_authenticated_routes = LazyCell::new(|| {
         let mut policies = BTreeSet::<&Name>::new();
         for entry in config.routes.values() {
@@ -73,13 +74,13 @@ pub(super) fn missing_facts(affected: &Affected<'_>, plan: &Plan) -> Vec<String>
         };
 
         // The policies of steps run after all policies of the route.
-        let of_route = route.policies.iter().map(|policy| (policy, Some(policy)));
-        let of_steps = route
+        let route_policies = route.policies.iter().map(|policy| (policy, Some(policy)));
+        let step_policies = route
             .steps()
             .iter()
             .flat_map(|step| &step.policies)
             .map(|policy| (policy, None));
-        for (policy_name, position) in of_route.chain(of_steps) {
+        for (policy_name, reader) in route_policies.chain(step_policies) {
             let Some(policy) = affected.policy(policy_name) else {
                 continue;
             };
@@ -88,14 +89,15 @@ pub(super) fn missing_facts(affected: &Affected<'_>, plan: &Plan) -> Vec<String>
             } = policy.declaration();
             let mut needs = needs.clone();
 
-            // A public route may share a policy whose overrides are meant for other routes.
+            // Overrides by group need the caller's groups. The exception is a public route that
+            // shares the policy with authenticated routes, for which the overrides are meant.
             if policy.has_variants()
                 && (route.policies.iter().any(authenticates)
                     || !on_authenticated_routes.contains(policy_name))
             {
                 needs.push(CallerFact::Groups);
             }
-            let problem = find_missing(affected, &entry.spec, position, &needs, variables);
+            let problem = find_missing(affected, &entry.spec, reader, &needs, variables);
             if let Some(problem) = problem {
                 warnings.push(format!("route {name}: policy {policy_name} {problem}"));
             }
@@ -109,12 +111,12 @@ pub(super) fn missing_facts(affected: &Affected<'_>, plan: &Plan) -> Vec<String>
     warnings
 }
 
-/// Describes the first of these facts and variables that no policy gives before the policy `user`
+/// Describes the first of these facts and variables that no policy sets before the policy `reader`
 /// runs. With `None`, all policies of the route have run.
 fn find_missing(
     affected: &Affected<'_>,
     route: &Route,
-    user: Option<&Name>,
+    reader: Option<&Name>,
     facts: &[CallerFact],
     variables: &[expression::Name],
 ) -> Option<String> {
@@ -123,7 +125,7 @@ fn find_missing(
         let variable = variable.as_str();
         let is_needed =
             facts.contains(&fact) || variables.iter().any(|read| read.as_str() == variable);
-        if !is_needed || is_provided(affected, route, user, fact) {
+        if !is_needed || is_provided(affected, route, reader, fact) {
             continue;
         }
 
@@ -142,19 +144,20 @@ fn find_missing(
     None
 }
 
-/// True if a policy that runs before `user` may set this fact. An invalid policy may set any fact.
+/// True if a policy that runs before `reader` may set this fact. An invalid policy may set any
+/// fact.
 fn is_provided(
     affected: &Affected<'_>,
     route: &Route,
-    user: Option<&Name>,
+    reader: Option<&Name>,
     fact: CallerFact,
 ) -> bool {
     let policies = affected.kinds.config.policies_of(route);
     let names = affected.kinds.sort(policies.names());
     names
         .iter()
-        .take_while(|name| Some(*name) != user)
-        .filter(|name| user.is_none_or(|user| policies.can_meet(name, user)))
+        .take_while(|name| Some(*name) != reader)
+        .filter(|name| reader.is_none_or(|reader| policies.can_meet(name, reader)))
         .map(|name| affected.policy(name))
         .any(|policy| policy.is_none_or(|policy| policy.may_give(fact)))
 }
@@ -162,17 +165,22 @@ fn is_provided(
 /// Returns a warning for each policy that needs HTTP/2 to an upstream without it.
 pub(super) fn missing_http2(affected: &Affected<'_>, ops: &[Op]) -> Vec<String> {
     let config = affected.kinds.config;
-    let put: BTreeSet<&Name> = ops
+    let changed_http1_upstreams: BTreeSet<&Name> = ops
         .iter()
         .map(Op::target)
         .filter(|(kind, name)| *kind == Kind::Upstream && lacks_http2(config, name))
         .map(|(_, name)| name)
         .collect();
 
+    // `affected` does not include the routes whose upstream has changed.
     let mut warnings = Vec::new();
-    if !put.is_empty() {
+    if !changed_http1_upstreams.is_empty() {
         for (name, entry) in &config.routes {
-            if entry.spec.calls().any(|(_, called)| put.contains(called)) {
+            if entry
+                .spec
+                .calls()
+                .any(|(_, called)| changed_http1_upstreams.contains(called))
+            {
                 warnings.extend(missing_http2_in_route(affected, name, &entry.spec));
             }
         }
@@ -216,6 +224,7 @@ fn lacks_http2(config: &Config, upstream: &Name) -> bool {
         return false;
     };
     match entry.spec.protocol {
+        // HTTP/2 is only negotiated in a TLS handshake (ALPN).
         Protocol::Auto => entry.spec.tls.is_none(),
         protocol => protocol == Protocol::Http1,
     }

@@ -77,22 +77,24 @@ impl NewPathTemplate {
         pattern: &PathPattern,
         path: &str,
     ) -> Option<(String, Option<String>)> {
-        // A captured path variable can span several segments.
-        let part = |program: &Program| {
+        // A captured path variable is inserted as it is, because it can span several segments.
+        let captured_variable = |program: &Program| {
             pattern
-                .variable(variable(program.text())?, path)
+                .variable(path_variable_name(program.text())?, path)
                 .map(str::to_owned)
         };
-        let rendered = self.path.render_path_with(facts, COST_ON_WORKER, &part);
-        let log =
+        let rendered = self
+            .path
+            .render_path_with(facts, COST_ON_WORKER, &captured_variable);
+        let log_failure =
             |failure| tracing::debug!(target: DIAGNOSTIC, %failure, "the path can't be built");
-        let new_path = self.validate(rendered.map_err(log).ok()?)?;
+        let new_path = self.validate(rendered.map_err(log_failure).ok()?)?;
 
         let Some(query) = &self.query else {
             return Some((new_path, None));
         };
         let rendered = query.render_query(facts, COST_ON_WORKER);
-        let new_query = rendered.map_err(log).ok()?;
+        let new_query = rendered.map_err(log_failure).ok()?;
         Some((new_path, Some(new_query)))
     }
 
@@ -104,7 +106,10 @@ impl NewPathTemplate {
         }
 
         // An expression must not allow path traversal.
-        if rendered.split('/').any(|part| matches!(part, "." | "..")) {
+        if rendered
+            .split('/')
+            .any(|segment| matches!(segment, "." | ".."))
+        {
             return None;
         }
         path::normalise(&rendered).ok().map(Cow::into_owned)
@@ -112,7 +117,7 @@ impl NewPathTemplate {
 }
 
 /// Returns the name in `request.params.NAME` or `request.params['NAME']`.
-fn variable(expression: &str) -> Option<&str> {
+fn path_variable_name(expression: &str) -> Option<&str> {
     let rest = expression.trim().strip_prefix("request.params")?;
     let quoted = |quote: char| {
         rest.strip_prefix('[')?
@@ -141,8 +146,8 @@ pub(crate) fn join_queries(new: Option<String>, client: Option<&str>) -> Option<
             .iter()
             .any(|name| Spelling::Parameter.matches(sent, name))
     };
-    let kept = query_edit::without(client.unwrap_or_default(), is_set);
-    for pair in kept {
+    let client_pairs = query_edit::without(client.unwrap_or_default(), is_set);
+    for pair in client_pairs {
         joined.push('&');
         joined.push_str(&pair);
     }

@@ -1,6 +1,10 @@
 //! Finds the routes that don't get the requests that they seem to match. It invents requests that
 //! two routes match, and asks the router which route wins.
 //!
+//! A [`Claim`] is one match of a route on one of its hosts. Its competitors are the claims that may
+//! match the same requests. A protection is a policy that controls access. Only problems that
+//! involve a selected route, usually a changed one, are reported.
+//!
 //! An overlap of two regexes is missed if no invented request matches both. An exact comparison
 //! could take exponential time.
 
@@ -20,12 +24,12 @@ use crate::plan::{
     route::PolicyKinds,
 };
 
-/// The number of pairs can be quadratic, so the search has a budget. One step is a look at a pair.
+/// The number of pairs can be quadratic, so the search has a budget. Comparing a pair is one step.
 const STEPS_MAX: usize = 2_000_000;
 /// The cost of an invented path, in steps.
 const STEPS_PER_PATH: usize = 10;
 /// At most this many unchanged routes are tested for whether they still get any request.
-const UNCHANGED_MAX: usize = 100;
+const UNCHANGED_ROUTES_MAX: usize = 100;
 /// What to do about a regex that seems to be meant as a prefix.
 const REGEX_END_ADVICE: &str = "append `.*` to take longer paths too, or `$` if the path ends here";
 
@@ -102,7 +106,7 @@ pub(super) fn find(
     for claim in changed.iter().copied().flatten() {
         losses.extend(find_plain_regex(claim));
     }
-    let unchanged = unchanged.into_iter().take(UNCHANGED_MAX);
+    let unchanged = unchanged.into_iter().take(UNCHANGED_ROUTES_MAX);
     for claims in changed.into_iter().chain(unchanged) {
         if !reported.contains(&claims[0].route.name) {
             for claim in claims {
@@ -121,12 +125,13 @@ pub(super) fn find(
 struct Search<'p, 'c> {
     plan: &'p Plan,
     policies: &'p Affected<'c>,
+    /// The part of the budget [`STEPS_MAX`] that is used up.
     steps: usize,
 }
 
 impl Search<'_, '_> {
     fn find_all_unprotected(&mut self, claims: &[Claim<'_>]) -> Vec<LostRequests> {
-        // The claims of a group have the same rivals.
+        // The claims of a group have the same competitors, so each group needs only one look-up.
         let mut groups = BTreeMap::<_, Vec<&Claim<'_>>>::new();
         for claim in claims.iter().filter(|claim| claim.may_protect()) {
             let key = (
@@ -145,20 +150,20 @@ impl Search<'_, '_> {
         let mut losses = Vec::new();
         for group in groups.values() {
             let first = group[0];
-            let mut rivals = index.overlapping(first);
-            self.steps += rivals.len();
-            rivals.retain(|rival| rival.may_expose(first));
-            if !rivals.is_empty() && (first.denies() || self.is_protected(first)) {
+            let mut competitors = index.overlapping(first);
+            self.steps += competitors.len();
+            competitors.retain(|competitor| competitor.may_expose(first));
+            if !competitors.is_empty() && (first.denies() || self.is_protected(first)) {
                 for claim in group {
-                    losses.extend(self.find_unprotected(claim, &rivals));
+                    losses.extend(self.find_unprotected(claim, &competitors));
                 }
             }
 
             if self.steps > STEPS_MAX {
                 let what =
                     "too many routes overlap to find all requests that avoid a protected route";
-                let next = "check important requests with `gwctl route explain`";
-                losses.push(LostRequests::new(first, what.to_owned(), next));
+                let advice = "check important requests with `gwctl route explain`";
+                losses.push(LostRequests::new(first, what.to_owned(), advice));
                 break;
             }
         }
@@ -170,39 +175,46 @@ impl Search<'_, '_> {
         !protections(self.policies, claim.matched()).is_empty()
     }
 
-    /// Returns an example for each rival that takes requests from `claim` and lacks its protection.
-    fn find_unprotected(&mut self, claim: &Claim<'_>, rivals: &[&Claim<'_>]) -> Vec<LostRequests> {
-        self.steps += rivals.len();
+    /// Returns an example for each competitor that takes requests from `claim` and lacks its
+    /// protection.
+    fn find_unprotected(
+        &mut self,
+        claim: &Claim<'_>,
+        competitors: &[&Claim<'_>],
+    ) -> Vec<LostRequests> {
+        self.steps += competitors.len();
         if self.steps > STEPS_MAX {
             return Vec::new();
         }
 
-        let winners = rivals
+        let winners = competitors
             .iter()
             .copied()
-            .filter(|rival| rival.may_take_from(claim));
-        if !claim.is_selected && !winners.clone().any(|rival| rival.is_selected) {
+            .filter(|competitor| competitor.may_take_from(claim));
+        if !claim.is_selected && !winners.clone().any(|competitor| competitor.is_selected) {
             return Vec::new();
         }
+
+        // An exception, such as `/admin/health` below `/admin`, is taken to be public on purpose.
         let (exceptions, others): (Vec<_>, Vec<_>) =
-            winners.partition(|rival| rival.is_exception_to(claim));
+            winners.partition(|competitor| competitor.is_exception_to(claim));
 
         let mut losses = Vec::new();
-        for rival in others {
-            if !rival.is_selected && !claim.is_selected {
+        for competitor in others {
+            if !competitor.is_selected && !claim.is_selected {
                 continue;
             }
             self.steps +=
-                STEPS_PER_PATH * claim.paths().len() * rival.paths().len() + exceptions.len();
+                STEPS_PER_PATH * claim.paths().len() * competitor.paths().len() + exceptions.len();
             if self.steps > STEPS_MAX {
                 break;
             }
 
-            let loss = claim.find_request(rival, &claim.shared_paths(rival), |head| {
+            let loss = claim.find_request(competitor, &claim.shared_paths(competitor), |head| {
                 if exceptions.iter().any(|exception| exception.matches(head)) {
                     return None;
                 }
-                self.describe_loss(claim, rival, head)
+                self.describe_loss(claim, competitor, head)
             });
             losses.extend(loss);
         }
@@ -226,17 +238,17 @@ impl Search<'_, '_> {
 
         claim.find_request(claim, claim.paths(), |head| {
             let path = format!("{}/1", head.path);
-            let below = Head {
+            let subpath_request = Head {
                 path: &path,
                 ..*head
             };
-            let winner = self.plan.matched(&below)?;
+            let winner = self.plan.matched(&subpath_request)?;
             let name = &winner.route.name;
-            if claim.matches(&below) {
+            if claim.matches(&subpath_request) {
                 return None;
             }
 
-            let policy = self.first_lost_policy(claim, winner, &below)?;
+            let policy = self.first_lost_policy(claim, winner, &subpath_request)?;
             let what =
                 format!("{claim} does not get {path}, and route {name} lacks policy {policy}");
             Some(LostRequests::new(claim, what, REGEX_END_ADVICE))
@@ -256,37 +268,37 @@ impl Search<'_, '_> {
         find_lost(expected, &actual).into_iter().next()
     }
 
-    /// Returns `None` unless `rival` gets the request, and lacks a protection of `claim`.
+    /// Returns `None` unless `competitor` gets the request, and lacks a protection of `claim`.
     fn describe_loss(
         &self,
         claim: &Claim<'_>,
-        rival: &Claim<'_>,
+        competitor: &Claim<'_>,
         head: &Head<'_>,
     ) -> Option<LostRequests> {
         let winner = self.plan.matched(head)?;
-        if winner.route.name != rival.route.name || winner.index != rival.index {
+        if winner.route.name != competitor.route.name || winner.index != competitor.index {
             return None;
         }
 
-        let (loss, next) = if claim.denies() {
+        let (loss, advice) = if claim.denies() {
             (
                 "does not refuse it".to_owned(),
                 "make the refusing route more specific, or narrow the other route",
             )
         } else {
             let policy = self.first_lost_policy(claim, winner, head)?;
-            let next = "add the policy there, or make the protected route more specific. For an \
+            let advice = "add the policy there, or make the protected route more specific. For an \
                         exception, use an exact path or a longer prefix";
-            (format!("lacks policy {policy}"), next)
+            (format!("lacks policy {policy}"), advice)
         };
         let what = format!(
-            "{} fits {claim}, but goes to {rival}, which {loss}",
+            "{} fits {claim}, but goes to {competitor}, which {loss}",
             describe_request(head)
         );
         Some(LostRequests {
-            open_route: Some(rival.route.name.clone()),
-            is_by_regex: rival.is_regex(),
-            ..LostRequests::new(claim, what, next)
+            open_route: Some(competitor.route.name.clone()),
+            is_by_regex: competitor.is_regex(),
+            ..LostRequests::new(claim, what, advice)
         })
     }
 }
@@ -294,14 +306,14 @@ impl Search<'_, '_> {
 /// Keeps one example for each pair of routes, and a second if only one of the two is by a regex.
 fn first_of_each_pair(losses: Vec<LostRequests>) -> Vec<LostRequests> {
     let mut seen = BTreeSet::new();
-    let mut kept = Vec::new();
+    let mut examples = Vec::new();
     for lost in losses {
         let pair = (lost.route.clone(), lost.open_route.clone());
         if seen.insert((pair, lost.is_by_regex)) {
-            kept.push(lost);
+            examples.push(lost);
         }
     }
-    kept
+    examples
 }
 
 /// Reports the route with these claims if other routes take all of its requests.

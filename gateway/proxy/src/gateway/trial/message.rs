@@ -43,7 +43,7 @@ pub(super) async fn exchange(
 /// Removes the forwarding header entries that the relay gateway will add again. Both gateways see a
 /// local client, so the target gets the same headers as from a single gateway.
 pub(super) fn strip_forwarding_entries(headers: &mut HeaderMap) {
-    for (name, own) in [(X_FORWARDED_FOR, "127.0.0.1"), (header::VIA, "1.1 phalanx")] {
+    for (name, gateway_entry) in [(X_FORWARDED_FOR, "127.0.0.1"), (header::VIA, "1.1 phalanx")] {
         let lines = headers
             .get_all(&name)
             .iter()
@@ -52,7 +52,7 @@ pub(super) fn strip_forwarding_entries(headers: &mut HeaderMap) {
             .flat_map(|line| line.split(','))
             .map(str::trim)
             .collect();
-        entries.pop_if(|last| *last == own);
+        entries.pop_if(|last| *last == gateway_entry);
         match HeaderValue::try_from(entries.join(", ")) {
             Ok(value) if !value.is_empty() => {
                 headers.insert(name, value);
@@ -71,10 +71,12 @@ pub(super) async fn read(body: Incoming) -> io::Result<Bytes> {
 
 /// Reads a body and its trailers.
 pub(super) async fn collect(body: Incoming) -> io::Result<Collected<Bytes>> {
-    let read = Limited::new(body, BODY_BYTES_MAX).collect().await;
-    let error =
-        |_| io::Error::other("a body is incomplete, or has more than the 16 MiB of a trial");
-    read.map_err(error)
+    Limited::new(body, BODY_BYTES_MAX)
+        .collect()
+        .await
+        .map_err(|_| {
+            io::Error::other("a body is incomplete, or has more than the 16 MiB of a trial")
+        })
 }
 
 /// Reads a response and records it.
@@ -89,7 +91,7 @@ pub(super) async fn record_response(response: Response<Incoming>) -> io::Result<
 
 /// Records a message. Credentials are hidden.
 pub(super) fn record(headers: &HeaderMap, body: &Bytes) -> TrialMessage {
-    let shown = |(name, value): (&HeaderName, &HeaderValue)| {
+    let record_header = |(name, value): (&HeaderName, &HeaderValue)| {
         let value = if credential::is_credential(name.as_str()) {
             HIDDEN.into()
         } else {
@@ -98,14 +100,15 @@ pub(super) fn record(headers: &HeaderMap, body: &Bytes) -> TrialMessage {
         (name.to_string(), value)
     };
 
-    // A gRPC message can be valid UTF-8, but it begins with a zero byte.
+    // Binary bodies are not shown. A gRPC message can be valid UTF-8, but it begins with a zero
+    // byte.
     let text = match std::str::from_utf8(body) {
         Ok(text) if !text.contains('\0') => text.chars().take(SHOWN_CHARS_MAX).collect(),
         _ => String::new(),
     };
     TrialMessage {
         status: None,
-        headers: headers.iter().map(shown).collect(),
+        headers: headers.iter().map(record_header).collect(),
         body: text,
         body_bytes: body.len() as u64,
     }

@@ -48,6 +48,7 @@ impl Subscriber for Problems {
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {
+        // Spans are ignored, so all get the same id. It must not be 0.
         Id::from_u64(1)
     }
 

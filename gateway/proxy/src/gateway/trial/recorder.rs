@@ -34,6 +34,7 @@ impl Log {
         calls.len() - 1
     }
 
+    /// Completes the record at the index that `begin` returned.
     fn end(&self, index: usize, change: impl FnOnce(&mut TrialCall)) {
         let mut calls = self.0.lock();
         if let Some(call) = calls.get_mut(index) {
@@ -56,7 +57,7 @@ pub(super) struct Recorder {
     pub(super) relay: Option<SocketAddr>,
     /// Whether the composition step has side effects. `None` for other routes, where the request
     /// method decides.
-    pub(super) writes: Option<bool>,
+    pub(super) has_side_effects: Option<bool>,
     /// The target's host. Compositions send it unless the config sets another.
     pub(super) host: Option<HeaderValue>,
     /// The headers that the real upstream sets.
@@ -64,7 +65,7 @@ pub(super) struct Recorder {
     /// True if the real upstream sends a token.
     pub(super) has_token: bool,
     /// True if requests with side effects are forwarded.
-    pub(super) write: bool,
+    pub(super) allows_side_effects: bool,
     pub(super) log: Log,
 }
 
@@ -89,16 +90,17 @@ impl Recorder {
         Ok(address)
     }
 
+    /// Records a request and its response. `address` is the recorder's own address.
     async fn answer(
         &self,
         request: Request<Incoming>,
         address: SocketAddr,
     ) -> Response<Full<Bytes>> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let (mut head, body) = request.into_parts();
         let body = match message::read(body).await {
             Ok(body) => body,
-            Err(problem) => return error(&problem.to_string()).map(Full::new),
+            Err(problem) => return error_response(&problem.to_string()).map(Full::new),
         };
 
         // A composition takes the recorder for its target, and sends the recorder's address.
@@ -109,10 +111,10 @@ impl Recorder {
             head.headers.insert(header::HOST, real_host.clone());
         }
 
-        let may_change = self.writes.unwrap_or(!head.method.is_safe());
+        let has_side_effects = self.has_side_effects.unwrap_or(!head.method.is_safe());
         let source = match &self.response {
             Some(_) => TrialSource::Request,
-            None if may_change && !self.write => TrialSource::NotSent,
+            None if has_side_effects && !self.allows_side_effects => TrialSource::NotSent,
             None => TrialSource::Target,
         };
         let target = head
@@ -135,7 +137,7 @@ impl Recorder {
             (None, _) => Some(self.forward_to_relay(head, body).await),
         };
         self.log.end(index, |call| {
-            call.duration_ms = began.elapsed().as_micros() as f64 / 1e3;
+            call.duration_ms = started_at.elapsed().as_micros() as f64 / 1e3;
             call.received = response.as_ref().map(|response| TrialMessage {
                 status: Some(response.status().as_u16()),
                 ..message::record(response.headers(), response.body())
@@ -143,16 +145,18 @@ impl Recorder {
         });
 
         // The body stays empty, or policies would report a body that the target never sent.
-        response.unwrap_or_else(|| error("")).map(Full::new)
+        response
+            .unwrap_or_else(|| error_response(""))
+            .map(Full::new)
     }
 
     /// Returns the headers of a request after the changes that the real upstream makes.
     fn headers_at_target(&self, headers: &HeaderMap) -> HeaderMap {
         let mut headers = headers.clone();
-        if let Some(of_upstream) = &self.headers {
+        if let Some(upstream_headers) = &self.headers {
             let authority = self.host.as_ref().and_then(|host| host.to_str().ok());
-            of_upstream.remove_replaced(&mut headers);
-            of_upstream.add_to(&mut headers, authority.unwrap_or_default());
+            upstream_headers.remove_replaced(&mut headers);
+            upstream_headers.add_to(&mut headers, authority.unwrap_or_default());
         }
         if self.has_token {
             headers.insert(
@@ -166,7 +170,7 @@ impl Recorder {
     /// Sends the request to the real upstream.
     async fn forward_to_relay(&self, mut head: Parts, body: Bytes) -> Response<Bytes> {
         let Some(relay) = self.relay else {
-            return error("There is no upstream.");
+            return error_response("There is no upstream.");
         };
         if let Ok(upstream) =
             HeaderValue::from_str(&relay_header_value(&self.secret, &self.upstream))
@@ -175,23 +179,27 @@ impl Recorder {
         }
         message::strip_forwarding_entries(&mut head.headers);
 
-        let passing = async {
+        let forwarding = async {
             let request = Request::from_parts(head, Full::new(body));
-            let (mut head, body) = message::exchange(relay, request, false).await?.into_parts();
+            let is_tls = false;
+            let (mut head, body) = message::exchange(relay, request, is_tls)
+                .await?
+                .into_parts();
             head.headers.remove(header::TRANSFER_ENCODING);
             let body = message::collect(body).await?;
+            // The buffered response has no trailers, so the gRPC status moves to the headers.
             if let Some(trailers) = body.trailers() {
                 gateway_core::message::grpc::copy_status(trailers, &mut head.headers);
             }
             io::Result::Ok(Response::from_parts(head, body.to_bytes()))
         };
-        passing
+        forwarding
             .await
-            .unwrap_or_else(|problem| error(&problem.to_string()))
+            .unwrap_or_else(|problem| error_response(&problem.to_string()))
     }
 }
 
-fn error(text: &str) -> Response<Bytes> {
+fn error_response(text: &str) -> Response<Bytes> {
     let mut response = Response::new(Bytes::copy_from_slice(text.as_bytes()));
     *response.status_mut() = StatusCode::NOT_IMPLEMENTED;
     response

@@ -28,12 +28,13 @@ impl SecretValues {
             values.extend([
                 value.clone(),
                 path::encode(value).into_owned(),
+                // Some JSON encoders also escape slashes.
                 json.replace('/', r"\/"),
                 json,
             ]);
         }
 
-        // One secret can contain another.
+        // The longest value is replaced first, because one secret can contain another.
         values.sort_by_key(|value| Reverse(value.len()));
         values.dedup();
         Self(values)

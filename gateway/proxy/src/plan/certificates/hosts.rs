@@ -23,8 +23,8 @@ pub(super) struct HostCertificate<'c> {
     pub(super) authorities: BTreeSet<Vec<u8>>,
 }
 
-/// The certificates of a config. Those from Kubernetes are left out, because they have no mTLS and
-/// yield to every certificate with it.
+/// The certificates of a config, by host. Certificates from Kubernetes are left out, because they
+/// have no mTLS, and a certificate with mTLS always takes precedence over them.
 pub(super) struct Hosts<'c> {
     pub(super) by_host: BTreeMap<String, Vec<Rc<HostCertificate<'c>>>>,
 }
@@ -84,8 +84,10 @@ impl<'c> Hosts<'c> {
     pub(super) fn of_route<'a>(&'a self, route: &'a Route) -> BTreeSet<&'a str> {
         let mut hosts: BTreeSet<&str> = route.hosts.iter().map(String::as_str).collect();
         if hosts.is_empty() || hosts.iter().any(|host| host.starts_with('*')) {
-            let served = self.by_host.keys().map(String::as_str);
-            hosts.extend(served.filter(|host| route.hosts.is_empty() || names_host(route, host)));
+            let certificate_hosts = self.by_host.keys().map(String::as_str);
+            hosts.extend(
+                certificate_hosts.filter(|host| route.hosts.is_empty() || names_host(route, host)),
+            );
             hosts.insert(DEFAULT_HOST);
         }
         hosts
@@ -94,7 +96,7 @@ impl<'c> Hosts<'c> {
 
 /// True if `hosts` of the route has this host, or a wildcard above it.
 pub(super) fn names_host(route: &Route, host: &str) -> bool {
-    route.hosts.iter().any(|own| includes(own, host))
+    route.hosts.iter().any(|pattern| includes(pattern, host))
 }
 
 /// Returns the hosts for which a certificate is used.

@@ -7,7 +7,7 @@ use model::{Certificate, Config, Name, Op, Route, Violation, objects::Diff};
 use policy::{Stage, credential_source::CredentialSource};
 
 use super::{
-    changes_own_certificate,
+    changes_user_certificate,
     hosts::{DEFAULT_HOST, HostCertificate, Hosts, names_host},
 };
 use crate::plan::{affected::Affected, route::PolicyKinds};
@@ -30,7 +30,7 @@ impl Problems {
 }
 
 /// The config before or after a change.
-struct Side<'a, 'c> {
+struct ConfigView<'a, 'c> {
     config: &'c Config,
     policies: &'a Affected<'c>,
     hosts: Hosts<'c>,
@@ -39,14 +39,15 @@ struct Side<'a, 'c> {
 /// Compares the config `before` with the result of `ops`.
 pub(super) fn review(before: &Config, affected: &Affected<'_>, ops: &[Op]) -> Problems {
     let mut problems = Problems::default();
-    let changes_certificate = changes_own_certificate(ops);
-    if !changes_certificate && (affected.routes.is_empty() || !has_mtls(affected.kinds.config)) {
+    let changes_certificate = changes_user_certificate(ops);
+    let affects_mtls_routes = || !affected.routes.is_empty() && has_mtls(affected.kinds.config);
+    if !changes_certificate && !affects_mtls_routes() {
         return problems;
     }
 
     let old_policies = Affected::new(PolicyKinds::new(affected.kinds.catalog, before), &[], None);
-    let old = Side::new(&old_policies);
-    let new = Side::new(affected);
+    let old = ConfigView::new(&old_policies);
+    let new = ConfigView::new(affected);
     let is_rotation = rotates_ca(before, new.config);
 
     let mut routes: Vec<&Name> = affected.routes.iter().map(|(name, _)| *name).collect();
@@ -60,6 +61,7 @@ pub(super) fn review(before: &Config, affected: &Affected<'_>, ops: &[Op]) -> Pr
 
     for route in routes {
         let trusted = new.trusted_by(route);
+        // One set of CAs is always fine. Several are only reported if this change adds one.
         if trusted.len() > old.trusted_by(route).len().max(1) {
             let message = format!(
                 "route {route} checks client certificates, but the certificates {} and {} of its \
@@ -67,7 +69,8 @@ pub(super) fn review(before: &Config, affected: &Affected<'_>, ops: &[Op]) -> Pr
                  the route's hosts, or give both certificates the same CAs",
                 trusted[0].name, trusted[1].name
             );
-            problems.add(!is_rotation, format!("routes.{route}.hosts"), message);
+            let is_refused = !is_rotation;
+            problems.add(is_refused, format!("routes.{route}.hosts"), message);
         }
         if changes_certificate && old.describe_wider_route(route).is_none() {
             problems.warnings.extend(new.describe_wider_route(route));
@@ -76,18 +79,18 @@ pub(super) fn review(before: &Config, affected: &Affected<'_>, ops: &[Op]) -> Pr
     problems
 }
 
-/// Returns a warning for each affected route that relies on the mTLS of a host, but takes more
-/// hosts.
+/// Returns a warning for each affected route that relies on the mTLS of a host, but also matches
+/// hosts without mTLS.
 pub(in crate::plan) fn wider_routes(affected: &Affected<'_>) -> Vec<String> {
     if affected.routes.is_empty() || !has_mtls(affected.kinds.config) {
         return Vec::new();
     }
 
-    let side = Side::new(affected);
+    let view = ConfigView::new(affected);
     affected
         .routes
         .iter()
-        .filter_map(|(name, _)| side.describe_wider_route(name))
+        .filter_map(|(name, _)| view.describe_wider_route(name))
         .collect()
 }
 
@@ -118,8 +121,8 @@ fn client_authorities(spec: &Certificate) -> BTreeSet<Vec<u8>> {
 
 /// Finds certificates of one host whose settings differ. Clients can choose among them.
 fn find_conflicts(
-    old: &Side<'_, '_>,
-    new: &Side<'_, '_>,
+    old: &ConfigView<'_, '_>,
+    new: &ConfigView<'_, '_>,
     is_rotation: bool,
     problems: &mut Problems,
 ) {
@@ -142,6 +145,7 @@ fn find_conflicts(
                     continue;
                 }
 
+                // Only these differences let a client avoid authentication.
                 let is_refused = field == "client" || (field == "client.ca" && !is_rotation);
                 let message = format!(
                     "certificates {0} and {1} both serve host {host}, but differ in {field}, and \
@@ -180,7 +184,7 @@ fn differing_field(
 
 /// Finds the hosts that no longer require a client certificate of their CAs. The loss is refused if
 /// it is a side effect, and opens a route.
-fn find_losses(old: &Side<'_, '_>, new: &Side<'_, '_>, problems: &mut Problems) {
+fn find_losses(old: &ConfigView<'_, '_>, new: &ConfigView<'_, '_>, problems: &mut Problems) {
     let mut hosts: BTreeSet<&String> = old.hosts.by_host.keys().collect();
     hosts.extend(new.hosts.by_host.keys());
     for route in new.config.routes.values() {
@@ -202,13 +206,14 @@ fn find_losses(old: &Side<'_, '_>, new: &Side<'_, '_>, problems: &mut Problems) 
             continue;
         }
 
+        // Deleting the certificate, or changing its own `client` field, ends mTLS on purpose.
         let successors = new.hosts.candidates(host);
         let is_deleted = successors.is_empty() && !new.config.certificates.contains_key(name);
         let is_explicit = is_deleted || successors.iter().any(|next| next.name == name);
-        let opened = new.config.routes.iter().find(|(_, route)| {
+        let exposed_route = new.config.routes.iter().find(|(_, route)| {
             names_host(&route.spec, host) || (route.spec.hosts.is_empty() && !successors.is_empty())
         });
-        let Some((route, _)) = opened.filter(|_| !is_explicit) else {
+        let Some((route, _)) = exposed_route.filter(|_| !is_explicit) else {
             problems.warnings.push(format!(
                 "host {host} loses mTLS: it no longer requires a client certificate"
             ));
@@ -234,7 +239,7 @@ fn find_losses(old: &Side<'_, '_>, new: &Side<'_, '_>, problems: &mut Problems) 
     }
 }
 
-impl<'a, 'c> Side<'a, 'c> {
+impl<'a, 'c> ConfigView<'a, 'c> {
     fn new(policies: &'a Affected<'c>) -> Self {
         let config = policies.kinds.config;
         Self {
@@ -295,13 +300,17 @@ impl<'a, 'c> Side<'a, 'c> {
             return None;
         }
 
-        let lists = |route: &Route, host: &str| route.hosts.iter().any(|own| own == host);
+        let has_exact_host =
+            |route: &Route, host: &str| route.hosts.iter().any(|listed| listed == host);
         let mut protected = hosts
             .into_iter()
             .filter(|host| self.hosts.requiring(host).is_some());
         let routes = &self.config.routes;
         let host = protected.find(|host| {
-            lists(route, host) || !routes.values().any(|other| lists(&other.spec, host))
+            has_exact_host(route, host)
+                || !routes
+                    .values()
+                    .any(|other| has_exact_host(&other.spec, host))
         })?;
         Some(format!(
             "host {host} requires a client certificate, but its route {name} also takes host \

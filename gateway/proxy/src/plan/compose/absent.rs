@@ -15,7 +15,7 @@ pub(super) struct Absences<'c> {
     spec: &'c Compose,
     sources: &'c [Source],
     /// The step that contains the expressions, or `None` for the response.
-    reader: Option<&'c Step>,
+    current_step: Option<&'c Step>,
     /// The steps that this step's condition has checked to be present.
     present: StepSet,
 }
@@ -32,21 +32,25 @@ enum Part {
 }
 
 impl<'c> Absences<'c> {
-    /// `reader` is the step with the expressions, or `None` for the response.
-    pub(super) fn new(spec: &'c Compose, sources: &'c [Source], reader: Option<usize>) -> Self {
-        let reader = reader.and_then(|step| spec.steps.values().nth(step));
+    /// `current_step` is the index of the step with the expressions, or `None` for the response.
+    pub(super) fn new(
+        spec: &'c Compose,
+        sources: &'c [Source],
+        current_step: Option<usize>,
+    ) -> Self {
+        let current_step = current_step.and_then(|step| spec.steps.values().nth(step));
         Self {
             spec,
             sources,
-            reader,
+            current_step,
             present: StepSet::EMPTY,
         }
     }
 
     /// Records that the following expressions run only if this condition is true.
     pub(super) fn rely_on(&mut self, condition: &Program) {
-        // A failing condition counts as false. But one with alternatives may succeed without the
-        // value.
+        // A condition that fails without a value counts as false, so it proves that the value is
+        // present. That does not hold with `?:`, `.?` or `||`, which may avoid the failing part.
         let has_alternatives = condition.text().contains(['?', '|']);
         for step in self.steps(condition).iter() {
             let effect = self.effect(condition, step, Part::All);
@@ -58,7 +62,7 @@ impl<'c> Absences<'c> {
 
     /// Returns an error message for each absent value that would make the expression fail.
     pub(super) fn check(&self, program: &Program, must_not_be_null: bool) -> Vec<String> {
-        let is_wrong = |effect: AbsenceEffect| effect.fails || (must_not_be_null && effect.is_null);
+        let is_error = |effect: AbsenceEffect| effect.fails || (must_not_be_null && effect.is_null);
         let mut messages = Vec::new();
         for index in self.steps(program).iter() {
             let Some((name, step)) = self.spec.steps.iter().nth(index) else {
@@ -73,12 +77,12 @@ impl<'c> Absences<'c> {
             }
 
             // Expressions in an optional step are allowed to fail.
-            if self.reader.is_some_and(|reader| reader.optional) {
+            if self.current_step.is_some_and(|current| current.optional) {
                 continue;
             }
             if self.may_be_absent(step, program)
                 && !self.present.contains(index)
-                && is_wrong(self.effect(program, index, Part::All))
+                && is_error(self.effect(program, index, Part::All))
             {
                 messages.push(if self.effect(program, index, Part::Response).fails {
                     format!(
@@ -92,7 +96,7 @@ impl<'c> Absences<'c> {
                          {name} != null first, or give {name} a default"
                     )
                 });
-            } else if is_wrong(self.effect(program, index, Part::Elements)) {
+            } else if is_error(self.effect(program, index, Part::Elements)) {
                 messages.push(format!(
                     "needs all elements of {name}, but those whose request has failed are null: \
                      write ELEMENT.?MEMBER.orValue(…), or {name}.filter(e, e != null)"
@@ -124,10 +128,11 @@ impl<'c> Absences<'c> {
     fn may_be_absent(&self, step: &Step, program: &Program) -> bool {
         let may_be_skipped = step.when.as_ref().is_some_and(|when| {
             // Two steps with the same condition either both run or are both skipped.
-            let has_same = self
-                .reader
-                .is_some_and(|reader| reader.when.as_ref() == Some(when));
-            !has_same && !program.text().contains(when.trim())
+            let has_same_condition = self
+                .current_step
+                .is_some_and(|current| current.when.as_ref() == Some(when));
+            // An expression that repeats the condition is assumed to guard its use of the value.
+            !has_same_condition && !program.text().contains(when.trim())
         });
         step.optional || may_be_skipped
     }

@@ -60,7 +60,7 @@ impl StepOutcome {
     }
 }
 
-/// One worker's request counters, by outcome.
+/// One worker's request counters, by outcome. The alignment avoids false sharing between workers.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub(crate) struct RequestCounts([Count; RequestOutcome::ALL.len()]);
@@ -82,6 +82,7 @@ pub(crate) struct StepCounts {
     outcomes: [Count; StepOutcome::ALL.len()],
     /// The histogram of step durations, excluding skipped steps.
     pub(crate) durations: [Count; BOUNDS.len() + 1],
+    /// The sum of these durations.
     pub(crate) duration_us: Count,
 }
 
@@ -89,10 +90,11 @@ impl StepCounts {
     pub(crate) fn add(&self, outcome: StepOutcome, duration: Duration) {
         self.outcomes[outcome as usize].add(1);
         if outcome != StepOutcome::Skipped {
-            let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-            let bucket = BOUNDS.partition_point(|bound| *bound < Duration::from_micros(us));
+            let duration_us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
+            let bucket =
+                BOUNDS.partition_point(|bound| *bound < Duration::from_micros(duration_us));
             self.durations[bucket].add(1);
-            self.duration_us.add(us);
+            self.duration_us.add(duration_us);
         }
     }
 

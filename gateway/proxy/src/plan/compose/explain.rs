@@ -34,12 +34,12 @@ impl Composition {
         while let Some(index) = self.next_ready(done) {
             done.insert(index);
             let step = &self.steps[index];
-            let Some(spec) = spec.steps.get(&*step.name) else {
+            let Some(step_spec) = spec.steps.get(&*step.name) else {
                 continue;
             };
 
-            let path = show(&spec.path, credential::hide_in_path);
-            let query = spec.query.iter();
+            let path = show(&step_spec.path, credential::hide_in_path);
+            let query = step_spec.query.iter();
             let query: Vec<String> = query
                 .map(|(name, value)| match value {
                     TextOrSecret::Text(text) => {
@@ -50,16 +50,16 @@ impl Composition {
                     }
                 })
                 .collect();
-            let mark = if query.is_empty() { "" } else { "?" };
+            let separator = if query.is_empty() { "" } else { "?" };
             explained.push(ExplainedStep {
                 name: step.name.to_string(),
-                request: format!("{} {path}{mark}{}", spec.method, query.join("&")),
+                request: format!("{} {path}{separator}{}", step_spec.method, query.join("&")),
                 upstream: step.upstream.clone(),
                 waits_for: self.waits[index]
                     .iter()
                     .map(|index| self.steps[index].name.to_string())
                     .collect(),
-                requests_max: spec.each.as_ref().map_or(1, |each| each.max_calls),
+                requests_max: step_spec.each.as_ref().map_or(1, |each| each.max_calls),
                 optional: step.optional,
                 writes: step.writes,
                 policies: step.policies.to_vec(),

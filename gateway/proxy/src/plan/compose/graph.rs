@@ -40,6 +40,7 @@ impl StepSet {
         let mut rest = self.0;
         std::iter::from_fn(move || {
             let step = rest.trailing_zeros() as usize;
+            // Clears the lowest set bit. If no bit was set, `step` is 32.
             rest &= rest.wrapping_sub(1);
             (step < Self::STEPS_MAX).then_some(step)
         })
@@ -114,14 +115,14 @@ fn ancestors(steps: &[StepConstraints]) -> Result<Vec<StepSet>, OrderError> {
     }
 
     match (0..steps.len()).find(|step| ancestors[*step].contains(*step)) {
-        Some(step) => Err(OrderError::Cycle(cycle(steps, step))),
+        Some(step) => Err(OrderError::Cycle(shortest_cycle(steps, step))),
         None => Ok(ancestors),
     }
 }
 
 /// Returns the shortest cycle through `first`, which must be part of a cycle.
-fn cycle(steps: &[StepConstraints], first: usize) -> Vec<usize> {
-    // Paths from the first step, shortest ones first.
+fn shortest_cycle(steps: &[StepConstraints], first: usize) -> Vec<usize> {
+    // A breadth-first search, so shorter paths come first.
     let mut paths = std::collections::VecDeque::from([vec![first]]);
     let mut seen = StepSet::single(first);
     while let Some(path) = paths.pop_front() {

@@ -37,6 +37,7 @@ pub(super) struct Names {
 
 impl Names {
     pub(super) fn new(compose: &Compose, variables: &Variables) -> Self {
+        // A variable's index in the scope is its index in `sources`, so both grow together.
         let mut sources: Vec<Source> = request_facts().map(Source::Request).collect();
         let mut scope = facts::request_scope().clone();
         for (index, name) in variables.names.iter().enumerate() {
@@ -100,13 +101,14 @@ pub(super) struct Variables {
 
 impl Variables {
     pub(super) fn new(route: &Route) -> Self {
-        let template = |matching: &Match| match &matching.path {
+        let template_variables = |matching: &Match| match &matching.path {
             Some(PathMatch::Template(text)) => template::variables(text)
                 .map(|variable| variable.name.into())
                 .collect(),
             _ => BTreeSet::new(),
         };
-        let matches: Vec<BTreeSet<Box<str>>> = route.matches_or_any().map(template).collect();
+        let matches: Vec<BTreeSet<Box<str>>> =
+            route.matches_or_any().map(template_variables).collect();
         let names: BTreeSet<Box<str>> = matches.iter().flatten().cloned().collect();
         let lacking = names
             .iter()

@@ -23,7 +23,7 @@ pub(super) struct Reader<'r, 'k> {
     variables: &'r Variables,
     spec: &'r Compose,
     /// The scope with the current element, in a step with `each`.
-    extended: Option<Scope>,
+    item_scope: Option<Scope>,
     /// The steps whose values may be absent where the current expressions run.
     absences: Absences<'r>,
     kinds: &'r PolicyKinds<'k>,
@@ -31,6 +31,13 @@ pub(super) struct Reader<'r, 'k> {
     pub(super) needs: StepSet,
     pub(super) uses: Uses,
     violations: &'r mut Violations,
+}
+
+/// Whether an expression may evaluate to null.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Null {
+    Allowed,
+    Forbidden,
 }
 
 /// The inputs that a composition's expressions read.
@@ -53,7 +60,7 @@ impl<'r, 'k> Reader<'r, 'k> {
             names,
             variables,
             spec,
-            extended: None,
+            item_scope: None,
             absences: Absences::new(spec, &names.sources, None),
             kinds,
             needs: StepSet::EMPTY,
@@ -65,20 +72,26 @@ impl<'r, 'k> Reader<'r, 'k> {
     /// Starts compiling the expressions of this step, or of the response if `step` is `None`.
     pub(super) fn begin(&mut self, step: Option<usize>) {
         self.needs = StepSet::EMPTY;
-        self.extended = None;
+        self.item_scope = None;
         self.absences = Absences::new(self.spec, &self.names.sources, step);
     }
 
     /// Binds the current `each` item to the variable `item` for the following expressions.
     pub(super) fn begin_items(&mut self, item: &str) {
-        self.extended = Some(self.names.scope.clone().value(item));
+        self.item_scope = Some(self.names.scope.clone().value(item));
     }
 
     /// True if an expression outside of `each` reads only client-controlled values.
     pub(super) fn is_client_controlled(&self, program: &Program) -> bool {
-        are_client_controlled(&self.names.sources, program.names(), false)
+        let is_item_client_controlled = false;
+        are_client_controlled(
+            &self.names.sources,
+            program.names(),
+            is_item_client_controlled,
+        )
     }
 
+    /// Reports a violation at this path in the config.
     pub(super) fn add(&mut self, path: String, message: impl Into<String>) {
         self.violations.add(path, message.into());
     }
@@ -86,14 +99,14 @@ impl<'r, 'k> Reader<'r, 'k> {
     /// Compiles an expression. `path` is its path in the config.
     pub(super) fn program(&mut self, path: &str, text: &str) -> Option<Program> {
         let program = self.compile(path, text)?;
-        self.check_absent(path, &program, false);
+        self.check_absent(path, &program, Null::Allowed);
         Some(program)
     }
 
     /// Compiles an expression whose value must not be null.
     pub(super) fn program_not_null(&mut self, path: &str, text: &str) -> Option<Program> {
         let program = self.compile(path, text)?;
-        self.check_absent(path, &program, true);
+        self.check_absent(path, &program, Null::Forbidden);
         Some(program)
     }
 
@@ -116,9 +129,12 @@ impl<'r, 'k> Reader<'r, 'k> {
     /// Compiles a string template. If it consists of a single expression, the value may be null.
     pub(super) fn template(&mut self, path: &str, text: &str) -> Option<Template> {
         let template = self.compile_template(path, text)?;
-        let must_not_be_null = template.as_program().is_none();
+        let null = match template.as_program() {
+            Some(_) => Null::Allowed,
+            None => Null::Forbidden,
+        };
         for program in template.programs() {
-            self.check_absent(path, program, must_not_be_null);
+            self.check_absent(path, program, null);
         }
         Some(template)
     }
@@ -127,7 +143,7 @@ impl<'r, 'k> Reader<'r, 'k> {
     pub(super) fn template_not_null(&mut self, path: &str, text: &str) -> Option<Template> {
         let template = self.compile_template(path, text)?;
         for program in template.programs() {
-            self.check_absent(path, program, true);
+            self.check_absent(path, program, Null::Forbidden);
         }
         Some(template)
     }
@@ -184,15 +200,19 @@ impl<'r, 'k> Reader<'r, 'k> {
         self.kinds.sort(names.iter().collect())
     }
 
+    fn scope(&self) -> &Scope {
+        self.item_scope.as_ref().unwrap_or(&self.names.scope)
+    }
+
     fn compile(&mut self, path: &str, text: &str) -> Option<Program> {
-        let compiled = Program::compile(text, self.extended.as_ref().unwrap_or(&self.names.scope));
+        let compiled = Program::compile(text, self.scope());
         let program = self.report(path, compiled)?;
         self.record_reads(path, program.names());
         Some(program)
     }
 
     fn compile_template(&mut self, path: &str, text: &str) -> Option<Template> {
-        let compiled = Template::compile(text, self.extended.as_ref().unwrap_or(&self.names.scope));
+        let compiled = Template::compile(text, self.scope());
         let template = self.report(path, compiled)?;
         self.record_reads(path, template.names());
         Some(template)
@@ -212,7 +232,9 @@ impl<'r, 'k> Reader<'r, 'k> {
         }
     }
 
-    fn check_absent(&mut self, path: &str, program: &Program, must_not_be_null: bool) {
+    /// Reports an expression that would fail if a step that it reads has no value.
+    fn check_absent(&mut self, path: &str, program: &Program, null: Null) {
+        let must_not_be_null = null == Null::Forbidden;
         for message in self.absences.check(program, must_not_be_null) {
             self.violations.add(path.to_owned(), message);
         }

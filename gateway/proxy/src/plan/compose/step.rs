@@ -83,16 +83,17 @@ impl Each {
     fn compile(step: &Step, path: &str, reader: &mut Reader<'_, '_>) -> Option<Self> {
         let spec = step.each.as_ref()?;
         let list = reader.program_not_null(&format!("{path}.each.in"), &spec.list);
+        // The item is bound even if the list is invalid, so that its uses cause no further errors.
         reader.begin_items(&spec.item);
 
         let list = list?;
-        let limit = |number: u32| usize::try_from(number).unwrap_or(usize::MAX).max(1);
+        let at_least_one = |number: u32| usize::try_from(number).unwrap_or(usize::MAX).max(1);
         Some(Self {
             is_client_controlled: reader.is_client_controlled(&list),
             list,
             add: spec.add.as_deref().map(Into::into),
-            calls_max: limit(spec.max_calls),
-            parallel: limit(spec.parallel),
+            calls_max: at_least_one(spec.max_calls),
+            parallel: at_least_one(spec.parallel),
         })
     }
 }
@@ -108,7 +109,7 @@ impl PlannedStep {
         1 + parameters + self.headers.len()
     }
 
-    /// Returns the policies that run after this one, or all of them.
+    /// Returns the policies that run after the policy `after`. With `None`, returns all policies.
     pub(crate) fn policies_after(&self, after: Option<&Name>) -> &[Name] {
         let position = self.policies.iter().position(|name| Some(name) == after);
         &self.policies[position.map_or(0, |index| index + 1)..]
@@ -135,6 +136,7 @@ impl PlannedStep {
             .collect();
         let body = match spec.body.as_deref() {
             None => RequestBody::None,
+            // The bare variable `body` needs no parsing, so the body need not be JSON.
             Some(text) if text.trim() == "body" => {
                 reader.uses.client_body.is_forwarded = true;
                 RequestBody::FromClient
@@ -182,12 +184,13 @@ impl PlannedStep {
             writes: !spec.is_safe(),
             policies,
             chosen_headers,
-            version: version(name, spec),
+            version: hash_config(name, spec),
         })
     }
 }
 
-fn version(name: &str, spec: &Step) -> u64 {
+/// Computes [`PlannedStep::version`].
+fn hash_config(name: &str, spec: &Step) -> u64 {
     if spec.policies.is_empty() {
         return 0;
     }
@@ -227,15 +230,15 @@ fn compile_secret_query(
     (!pairs.is_empty()).then(|| Secret(pairs.join("&")))
 }
 
-fn compile_target(spec: &Step, path: &str, reader: &mut Reader<'_, '_>) -> Option<Target> {
-    let location = format!("{path}.path");
+fn compile_target(spec: &Step, step_path: &str, reader: &mut Reader<'_, '_>) -> Option<Target> {
+    let location = format!("{step_path}.path");
     let template = reader.template_not_null(&location, &spec.path);
     let mut query: Vec<(Box<str>, Template)> = Vec::with_capacity(spec.query.len());
     for (name, value) in &spec.query {
         let TextOrSecret::Text(text) = value else {
             continue;
         };
-        let value = reader.template(&format!("{path}.query.{name}"), text)?;
+        let value = reader.template(&format!("{step_path}.query.{name}"), text)?;
         query.push((path::encode(name).into(), value));
     }
 

@@ -23,14 +23,18 @@ impl Plan {
             }
         }
 
-        let changed = required::changed(&self.config, config);
-        if changed.is_empty() {
+        let changed_requirements = required::changed(&self.config, config);
+        if changed_requirements.is_empty() {
             return;
         }
         required::check(&PolicyKinds::new(&self.catalog, config), violations);
         for (name, entry) in &config.routes {
             // New routes were just compiled.
-            if old.contains_key(name) && changed.iter().any(|spec| spec.concerns(&entry.spec)) {
+            if old.contains_key(name)
+                && changed_requirements
+                    .iter()
+                    .any(|spec| spec.concerns(&entry.spec))
+            {
                 self.put_route(name, entry, config, violations);
             }
         }
@@ -47,7 +51,8 @@ impl Plan {
             let lacks_upstream = route
                 .upstreams()
                 .any(|upstream| !config.upstreams.contains_key(upstream));
-            // The route may have been closed because of a policy.
+            // A route from Kubernetes that a policy made invalid has a fixed response. It may be
+            // valid again.
             let may_be_closed =
                 route.kubernetes().is_some() && matches!(route.action, Action::Respond(_));
             if lacks_upstream || route.has_policies() || may_be_closed {
@@ -56,7 +61,8 @@ impl Plan {
         }
     }
 
-    /// Compiles and inserts a route. An invalid route from Kubernetes is closed instead of refused.
+    /// Compiles and inserts a route. An invalid route from Kubernetes does not fail the config. It
+    /// is closed instead, which means that it answers 500.
     pub(super) fn put_route(
         &mut self,
         name: &Name,
@@ -74,6 +80,8 @@ impl Plan {
             Ok(route) => route,
             Err(more) => return violations.extend(more),
         };
+        // A compiled policy may have another stage than its type. The sort is stable, so the order
+        // within a stage stays.
         route
             .policies
             .sort_by_key(|name| self.policies.get(name).map(|policy| policy.stage));

@@ -61,9 +61,9 @@ pub(super) fn dependent_policies<'a>(
         .filter_map(|(name, entry)| Some((name, catalog.references(&entry.spec)?)))
         .collect();
 
-    // A policy can refer to a policy that refers to a third policy.
+    // References can be transitive, so repeat until a round finds no further policy.
     loop {
-        let count = policies.len();
+        let count_before = policies.len();
         for (name, references) in &references {
             let is_stale = references
                 .iter()
@@ -73,7 +73,7 @@ pub(super) fn dependent_policies<'a>(
                 changed.insert((Kind::Policy, *name));
             }
         }
-        if policies.len() == count {
+        if policies.len() == count_before {
             return policies;
         }
     }

@@ -26,7 +26,7 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
         "Steps of compositions: `ok`, `absent` (404 or 410), `skipped` or `failed`. Only \
          for the first 1,000 steps.",
     );
-    let mut seconds = Family::histogram(
+    let mut durations = Family::histogram(
         "phalanx_compose_step_seconds",
         &["route", "step"],
         "Histogram of the time of a step, with all its requests. Only for the first 1,000 steps.",
@@ -38,13 +38,14 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
         };
         let name = route.name.as_str();
         let counts = &composition.counts;
-        if !counts.requests.is_used() || seconds.values.len() >= STEPS_MAX {
+        // `durations` has one series for each step so far.
+        if !counts.requests.is_used() || durations.values.len() >= STEPS_MAX {
             continue;
         }
 
-        for (outcome, word) in RequestOutcome::ALL {
+        for (outcome, label) in RequestOutcome::ALL {
             requests.add(
-                &[name, word],
+                &[name, label],
                 counts.requests.sum(|worker| worker.get(outcome)),
             );
         }
@@ -57,8 +58,8 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
             }
             let bucket = |index: usize| counts.sum(|worker| worker.durations[index].get());
             let sum = Duration::from_micros(counts.sum(|worker| worker.duration_us.get()));
-            seconds.push(&[name, &*step.name], histogram(&BOUNDS, bucket, sum));
+            durations.push(&[name, &*step.name], histogram(&BOUNDS, bucket, sum));
         }
     }
-    vec![requests, steps, seconds]
+    vec![requests, steps, durations]
 }

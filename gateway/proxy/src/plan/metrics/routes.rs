@@ -57,19 +57,21 @@ pub(crate) struct RouteCounts {
 
 #[derive(Debug, Default)]
 struct Indexes {
-    /// The route at each index, and the counter values when the index was assigned.
+    /// The route at each index, and the counter values when the index was assigned. A reused index
+    /// is not reset, so this baseline is subtracted from its counters.
     assigned: Vec<(Name, Responses)>,
-    /// The last version of the routes at which all indexes were in use.
+    /// The last version of the routes at which all indexes were in use. Searching again is useless
+    /// until the version changes.
     full_at: Option<u64>,
 }
 
 /// True if the Plan has a route with this name and index.
 fn is_current(plan: &Plan, name: &Name, index: usize) -> bool {
-    let held = plan
+    let route_index = plan
         .routes
         .get(name)
         .and_then(|route| route.counter_index.get());
-    held.is_some_and(|held| held as usize == index)
+    route_index.is_some_and(|route_index| route_index as usize == index)
 }
 
 impl RouteCounts {
@@ -102,11 +104,12 @@ impl RouteCounts {
     /// Assigns an index to the route, at its first request.
     fn assign_index(&self, plan: &Plan, route: &CompiledRoute) -> u32 {
         let mut indexes = self.indexes.lock();
+        // Another worker may have assigned the index while this one waited for the lock.
         if let Some(index) = route.counter_index.get() {
             return index;
         }
 
-        let index = indexes.free(plan);
+        let index = indexes.find_free(plan);
         if index != OTHERS_INDEX {
             let assigned = (route.name.clone(), self.sum(index));
             match indexes.assigned.get_mut(index as usize) {
@@ -129,7 +132,7 @@ impl RouteCounts {
 
 impl Indexes {
     /// Returns an index that no route of the Plan uses, or [`OTHERS_INDEX`].
-    fn free(&mut self, plan: &Plan) -> u32 {
+    fn find_free(&mut self, plan: &Plan) -> u32 {
         let next = u32::try_from(self.assigned.len()).unwrap_or(OTHERS_INDEX);
         if next < ROUTES_MAX {
             return next;
@@ -162,9 +165,9 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
 
     let counts = &plan.route_counts;
     let assigned = counts.indexes.lock().assigned.clone();
-    for (index, (name, before)) in (0_u32..).zip(&assigned) {
+    for (index, (name, baseline)) in (0_u32..).zip(&assigned) {
         if is_current(plan, name, index as usize) {
-            let responses = counts.sum(index).since(before);
+            let responses = counts.sum(index).since(baseline);
             requests.add_responses(&mut durations, name.as_str(), &responses);
         }
     }

@@ -20,10 +20,10 @@ use crate::plan::Plan;
 /// The maximum number of upstreams with their own metrics. All others are added up.
 const UPSTREAMS_MAX: usize = 1_000;
 
-type Read = fn(&UpstreamStats) -> &Count;
+type SelectCount = fn(&UpstreamStats) -> &Count;
 
 /// The name, help text and value of each counter whose only label is the upstream.
-const COUNTERS: [(&str, &str, Read); 13] = [
+const COUNTERS: [(&str, &str, SelectCount); 13] = [
     (
         "phalanx_upstream_requests_total",
         "Requests to forward.",
@@ -94,7 +94,7 @@ const COUNTERS: [(&str, &str, Read); 13] = [
 /// Returns the upstreams with traffic or health checks, in the order of their names. The first
 /// [`UPSTREAMS_MAX`] have their own entries, and all others share one.
 fn group_active_upstreams(plan: &Plan) -> Vec<(&str, Vec<&CompiledUpstream>)> {
-    let all = plan
+    let upstreams = plan
         .config()
         .upstreams
         .keys()
@@ -102,17 +102,17 @@ fn group_active_upstreams(plan: &Plan) -> Vec<(&str, Vec<&CompiledUpstream>)> {
     let is_used = |upstream: &&CompiledUpstream| {
         upstream.state.stats.is_used() || upstream.spec.health.active.is_some()
     };
-    let mut used = all.map(|upstream| &**upstream).filter(is_used);
-    let mut named: Vec<_> = used
+    let mut used = upstreams.map(|upstream| &**upstream).filter(is_used);
+    let mut groups: Vec<_> = used
         .by_ref()
         .take(UPSTREAMS_MAX)
         .map(|upstream| (upstream.name.as_str(), vec![upstream]))
         .collect();
     let rest: Vec<_> = used.collect();
     if !rest.is_empty() {
-        named.push((OTHERS, rest));
+        groups.push((OTHERS, rest));
     }
-    named
+    groups
 }
 
 fn sum(upstreams: &[&CompiledUpstream], read: impl Fn(&UpstreamStats) -> u64) -> u64 {
@@ -180,10 +180,11 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
         "Histogram of the time from forwarding a request to the response head.",
     );
 
+    // The health of targets is evaluated with this thread's cached time.
     timer::refresh();
     for (name, upstreams) in group_active_upstreams(plan) {
-        for (counter, (_, _, read)) in counters.iter_mut().zip(COUNTERS) {
-            counter.add(&[name], sum(&upstreams, |stats| read(stats).get()));
+        for (counter, (_, _, select)) in counters.iter_mut().zip(COUNTERS) {
+            counter.add(&[name], sum(&upstreams, |stats| select(stats).get()));
         }
         for (index, reason) in REASONS.into_iter().enumerate() {
             retries.add(
