@@ -112,7 +112,7 @@ impl<S: AsRawFd> Batch<S> {
     /// may be partial.
     pub fn push(&mut self, socket: S, data: &[IoSlice<'_>]) {
         let start = self.bytes.len();
-        for slice in data.iter() {
+        for slice in data {
             self.bytes.extend_from_slice(slice);
         }
         self.sends.push(PendingSend {

@@ -53,7 +53,7 @@ pub fn has_work(config: &Config) -> bool {
 /// had it. A name can occur twice.
 fn controlled_registries(config: &Config) -> Vec<Name> {
     let mut names = Vec::new();
-    for (name, entry) in config.registries.iter() {
+    for (name, entry) in &config.registries {
         if entry.spec.gateway_api.is_some() || changes::owned_objects(config, name).next().is_some()
         {
             names.push(name.clone());

@@ -323,7 +323,7 @@ fn write_lines(headers: &HeaderMap, name: &str, key: &mut KeyBytes) {
     // A message has at most 32,768 lines.
     let count = u16::try_from(lines.iter().count()).unwrap_or(u16::MAX);
     key.extend_from_slice(&count.to_le_bytes());
-    for line in lines.iter() {
+    for line in &lines {
         write(line.as_bytes(), key);
     }
 }

@@ -194,7 +194,7 @@ fn main() -> ExitCode {
             direct,
         } => up(nodes, image, direct),
         Command::Sweep => {
-            for project in Compose::sweep().iter() {
+            for project in &Compose::sweep() {
                 println!("{project}: removed");
             }
             true
@@ -295,7 +295,7 @@ fn soak(cluster: ClusterOptions, minutes: usize, seed: u64) -> bool {
         "\n{minutes} minutes: {} requests failed; {} operations",
         result.failed, result.operations
     );
-    for violation in result.violations.iter() {
+    for violation in &result.violations {
         println!("{violation}");
     }
     passed
@@ -342,7 +342,7 @@ fn power(
 /// Prints the violations in a history. Returns true if there are none.
 fn check(history: &History) -> bool {
     let violations = history::judge(history);
-    for violation in violations.iter() {
+    for violation in &violations {
         println!("{violation}");
     }
     violations.is_empty()

@@ -193,7 +193,7 @@ pub trait Nodes {
 
     /// Starts several nodes, and waits until all of their admin sockets respond.
     fn start_all(&mut self, indexes: &[usize]) {
-        for index in indexes.iter() {
+        for index in indexes {
             self.start(*index);
         }
     }

@@ -56,7 +56,7 @@ pub fn soak(platform: Platform, nodes: usize, minutes: usize, seed: u64) -> Soak
     let origin = nodes.route_to_origin();
     let began = Instant::now();
     let mut traffic = Traffic::new(began);
-    for member in nodes.members().iter() {
+    for member in &nodes.members() {
         traffic.add(member);
     }
 

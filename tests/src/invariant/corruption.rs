@@ -28,7 +28,7 @@ const STEPS: [&str; 3] = [
 /// Finds failed starts with a wrong exit code, an incomplete message, or changed files.
 pub(super) fn check(observed: &Observed) -> Vec<String> {
     let mut problems = Vec::new();
-    for damaged in observed.damaged_starts.iter() {
+    for damaged in &observed.damaged_starts {
         let Some(exit) = damaged.exit else { continue };
         let what = &damaged.what;
         if exit != 78 {

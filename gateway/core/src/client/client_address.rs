@@ -222,7 +222,7 @@ mod tests {
             (&["10.0.0.3, 10.0.0.2"], "10.0.0.3", true),
         ] {
             let mut headers = HeaderMap::new();
-            for line in lines.iter() {
+            for line in lines {
                 headers
                     .try_append(X_FORWARDED_FOR, HeaderValue::from_static(line))
                     .unwrap();

@@ -143,7 +143,7 @@ fn append(buffer: &mut Vec<u8>, parts: [Bytes; 2], announced: Option<u64>, bytes
         };
         buffer.reserve_exact(wanted.min(bytes_max).max(needed) - buffer.len());
     }
-    for part in parts.iter() {
+    for part in &parts {
         buffer.extend_from_slice(part);
     }
 }

@@ -290,7 +290,7 @@ mod tests {
 
     fn routes(all: &[(&str, &str)]) -> TcpRoutes {
         let mut routes = TcpRoutes::new(RandomState::new());
-        for (name, spec) in all.iter() {
+        for (name, spec) in all {
             routes.insert(&compiled(name, spec));
         }
         routes

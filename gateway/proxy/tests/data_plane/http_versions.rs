@@ -133,7 +133,7 @@ fn received(target: &Recorder) -> Vec<Received> {
     let one = |seen: RecordedRequest| {
         let mut headers = seen.headers();
         headers.retain(|(name, _)| !["via", "x-request-id"].contains(&&*name.to_ascii_lowercase()));
-        for (name, _) in headers.iter_mut() {
+        for (name, _) in &mut headers {
             name.make_ascii_lowercase();
         }
         headers.sort();

@@ -91,7 +91,7 @@ impl Decisions {
                     let values = headers.get_all(name);
                     has_header |= values.iter().next().is_some();
                     add(&values.iter().count().to_le_bytes());
-                    for value in values.iter() {
+                    for value in &values {
                         add(value.as_bytes());
                     }
                 }

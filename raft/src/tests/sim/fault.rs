@@ -51,7 +51,7 @@ impl Simulation {
             }
             5 => {
                 self.group.log("all power fails");
-                for id in ids.iter() {
+                for id in &ids {
                     self.group.end(*id, End::Power);
                 }
             }

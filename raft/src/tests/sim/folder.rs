@@ -170,7 +170,7 @@ impl Folder {
             .partition(|naming| naming.folder() == Some(folder));
         self.unsynced = elsewhere;
         let here: Vec<Naming> = here;
-        for naming in here.iter() {
+        for naming in &here {
             naming.play(&mut self.durable);
         }
     }

@@ -214,7 +214,7 @@ fn a_node_is_outdated_while_it_knows_of_newer_revisions_but_not_when_it_is_alone
         let gossip = || {
             let newest = revision(group, leader);
             let now = Instant::now().into_std();
-            for id in others.iter() {
+            for id in &others {
                 lagging.record_gossip(*id, newest, now);
             }
             lagging.outdated() == expected

@@ -28,7 +28,7 @@ impl Experiment {
         // A node can be down permanently, so its impairment must outlast the traffic.
         let served = self.traffic.stop();
         let now_us = self.recording.now_us();
-        for period in self.impaired_periods.iter_mut() {
+        for period in &mut self.impaired_periods {
             period.to_us = period.to_us.min(now_us);
         }
 

@@ -51,7 +51,7 @@ pub(super) const FAULTS: &[Fault] = &[
             experiment.expect_elections(1);
             let leader = experiment.nodes.leader();
             let others = experiment.nodes.others(leader);
-            for other in others.iter() {
+            for other in &others {
                 experiment.nodes.cut(*other, leader);
             }
             experiment.nodes.leader_among(&others);

@@ -15,7 +15,7 @@ pub(super) const FAULTS: &[Fault] = &[Fault {
     inject: |experiment| {
         experiment.expect_elections(1);
         let indexes = experiment.nodes.indexes();
-        for index in indexes.iter() {
+        for index in &indexes {
             experiment.begin_impairment(*index, Impairment::Down);
         }
         experiment.lose_power(Loss::All);

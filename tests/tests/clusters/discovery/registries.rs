@@ -240,10 +240,10 @@ fn replace_pods(site: &Site, api: &ApiServer, consul: &Consul, old: &[Origin]) -
     let pods: Vec<Origin> = (0..3).map(|_| start_pod()).collect();
     let addresses: Vec<SocketAddr> = pods.iter().map(|pod| pod.address).collect();
     api.put_endpoints("shop/orders", &addresses);
-    for address in addresses.iter() {
+    for address in &addresses {
         consul.register("billing", *address, &["v2", "eu"], "passing");
     }
-    for pod in old.iter() {
+    for pod in old {
         consul.deregister(pod.address);
     }
 

@@ -191,7 +191,7 @@ fn no_wrong_clock_changes_the_usage_and_the_next_period_shows_it() {
     }
 
     // The day ends.
-    for node in cluster.nodes.iter() {
+    for node in &cluster.nodes {
         preload.set_clock(node, right_s + 9 * HOUR_S);
     }
     until_true("the node is in the next day", || {

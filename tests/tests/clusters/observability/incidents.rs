@@ -16,7 +16,7 @@ fn send_traffic(proxies: Vec<SocketAddr>, paths: &'static [&str]) -> mpsc::Sende
     let (sender, stopped) = mpsc::channel();
     thread::spawn(move || {
         for proxy in proxies.iter().cycle() {
-            for path in paths.iter() {
+            for path in paths {
                 let _ = http::get(*proxy, path, &[]);
             }
             if stopped.recv_timeout(Duration::from_millis(100))

@@ -143,7 +143,7 @@ fn each_problem_arrives_once_while_the_leader_and_the_quorum_are_lost() {
         cluster.nodes[index].kill();
         keys.push(format!("NodeDown/{}", ids[index]));
     }
-    for key in keys.iter() {
+    for key in &keys {
         receiver.wait_for(key, "found");
     }
     for key in &keys {

@@ -265,7 +265,7 @@ fn no_node_uses_a_target_that_does_not_respond() {
     until_true("two nodes check the target", || {
         checkers(&cluster, &all).len() == 2
     });
-    for index in all.iter() {
+    for index in &all {
         links.cut(*index, 3);
     }
     until_true("no node uses the target", || {

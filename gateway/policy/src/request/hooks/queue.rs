@@ -60,7 +60,7 @@ impl HookQueue {
     pub fn responded(&self, now: impl FnOnce() -> Timestamp) {
         if !self.resources.is_empty() {
             let now = now();
-            for resource in self.resources.iter() {
+            for resource in &self.resources {
                 resource.responded(now);
             }
         }

@@ -477,7 +477,7 @@ fn xml_with_definitions_or_errors_is_refused() {
 fn values(json: &serde_json::Value, found: &mut Vec<String>) {
     match json {
         serde_json::Value::Array(elements) if !elements.is_empty() => {
-            for element in elements.iter() {
+            for element in elements {
                 values(element, found);
             }
         }

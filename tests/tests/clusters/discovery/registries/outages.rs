@@ -105,7 +105,7 @@ pub(super) fn check_last_targets_stay(site: &Site, api: &ApiServer, consul: &Con
 
     api.grant("other", "discovery");
     site.feed("secret set consul-refused", &kept.secret);
-    for relay in relays.iter() {
+    for relay in &relays {
         relay.reset(Mode::Forward);
     }
     check_all_use(site, &new);

@@ -138,7 +138,7 @@ impl<'a> Oracle<'a> {
 
     fn run_link(&mut self, rule: &Rule, link: &'a Link) -> usize {
         if link.is_always() {
-            for effect in link.effects.iter() {
+            for effect in &link.effects {
                 self.apply(effect);
             }
             return 1;
@@ -226,7 +226,7 @@ impl<'a> Oracle<'a> {
             }
         }
 
-        for effect in link.effects.iter() {
+        for effect in &link.effects {
             self.apply(effect);
         }
         true

@@ -41,7 +41,7 @@ fn build(pattern: &Hir, rng: &mut TestRng, text: &mut Vec<u8>) {
         }
         HirKind::Capture(capture) => build(&capture.sub, rng, text),
         HirKind::Concat(parts) => {
-            for part in parts.iter() {
+            for part in parts {
                 build(part, rng, text);
             }
         }
