@@ -15,16 +15,19 @@ pub mod command {
 }
 /// Requests that nodes forward to the leader.
 #[allow(missing_docs, clippy::all, unreachable_pub, clippy::large_futures)]
+#[allow(clippy::missing_errors_doc)]
 pub mod forward {
     tonic::include_proto!("phalanx.forward");
 }
 /// Requests between nodes that are not part of Raft, for example for joining a cluster.
 #[allow(missing_docs, clippy::all, unreachable_pub, clippy::large_futures)]
+#[allow(clippy::missing_errors_doc)]
 pub mod peer {
     tonic::include_proto!("phalanx.peer");
 }
 /// Raft requests.
 #[allow(missing_docs, clippy::all, unreachable_pub, clippy::large_futures)]
+#[allow(clippy::missing_errors_doc)]
 pub mod raft {
     tonic::include_proto!("phalanx.raft");
 }

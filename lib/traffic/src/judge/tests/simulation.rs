@@ -310,15 +310,16 @@ fn outage(model: &mut Model) -> (Weather, u64) {
     } else {
         0.3 + 0.7 * model.random.share()
     };
-    let weather = match model.random.share() < 0.7 {
-        true => Weather {
+    let weather = if model.random.share() < 0.7 {
+        Weather {
             errors: part,
             ..Weather::default()
-        },
-        false => Weather {
+        }
+    } else {
+        Weather {
             refused: part,
             ..Weather::default()
-        },
+        }
     };
     #[allow(clippy::cast_possible_truncation, reason = "the number is small")]
     let lasted_s = (6.0 * 50.0_f64.powf(model.random.share())) as u64;
