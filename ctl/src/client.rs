@@ -37,6 +37,8 @@ use crate::{failure::Failure, input::clean_secret};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A node's default timeout for a change, plus a margin for the network.
 const NODE_TIMEOUT: Duration = Duration::from_secs(12);
+/// How much earlier than the client a node times out.
+const NETWORK_MARGIN: Duration = Duration::from_secs(2);
 /// The maximum length of a socket path in bytes (unix(7)).
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 /// The maximum size of a response in bytes.
@@ -51,7 +53,8 @@ pub(crate) struct Client {
     /// Empty for the local socket.
     pub(crate) addresses: Addresses,
     timeout: Duration,
-    /// True if the client reads the cluster's status while a change is slow.
+    /// True if the client polls the cluster's status during a slow change, and keeps waiting while
+    /// the status shows progress.
     watches_status: bool,
 }
 
@@ -175,7 +178,7 @@ impl Client {
         Self { timeout, ..self }
     }
 
-    /// Returns a client for a token that may not read the cluster's status.
+    /// Turns off status polling, for a token that is not allowed to read the cluster's status.
     pub(crate) fn without_status(self) -> Self {
         Self {
             watches_status: false,
@@ -225,7 +228,8 @@ impl Client {
     pub(crate) async fn send<T: DeserializeOwned>(&self, call: Call<T>) -> Result<T, Failure> {
         let body = self.exchange(call.raw, read_body).await?;
 
-        // An unexpected body is ignored. Otherwise a stolen node could use it to abort its removal.
+        // Ignore a body that the operation doesn't have. Otherwise a compromised node could send
+        // invalid JSON to abort the command that removes it.
         let json = if call.has_content { &body[..] } else { b"null" };
         serde_json::from_slice(json).map_err(|error| {
             Failure::refused(format!("the node's response is invalid: {error}"))
@@ -297,19 +301,21 @@ impl Client {
             self.prepare_write(&mut call)?;
         }
 
-        let order = if self.is_local() {
+        let addresses = if self.is_local() {
+            // The socket has no address. This label only appears in messages.
             vec!["the socket".to_owned()]
         } else {
             self.addresses.order()
         };
         let mut reasons = Vec::new();
-        for address in &order {
+        for address in &addresses {
             match self.attempt(address, &call, &read).await {
-                Ok(Err(failure)) if failure.code == "removed" && order.len() > 1 => {
+                Ok(Err(failure)) if failure.code == "removed" && addresses.len() > 1 => {
                     self.addresses.avoid(address);
                     reasons.push(format!("{address}: the node was removed from the cluster"));
                 }
-                Ok(Err(failure)) if failure.code == "disk" && order.last() != Some(address) => {
+                // With no node left to try, the disk error itself is returned.
+                Ok(Err(failure)) if failure.code == "disk" && addresses.last() != Some(address) => {
                     self.addresses.avoid(address);
                     reasons.push(format!("{address}: {}", failure.text));
                 }
@@ -429,9 +435,7 @@ fn no_response(call: &RawCall) -> Failure {
 /// Returns the server-side timeout. It is shorter than `timeout`, so that the node's error reaches
 /// the user before the client gives up.
 pub(crate) fn node_timeout(timeout: Duration) -> Duration {
-    timeout
-        .saturating_sub(Duration::from_secs(2))
-        .max(timeout / 2)
+    timeout.saturating_sub(NETWORK_MARGIN).max(timeout / 2)
 }
 
 /// Parses CA certificates in PEM format.

@@ -170,7 +170,7 @@ impl fmt::Display for Finding {
         write!(f, "{}", self.text)?;
         match self.positions.len() {
             0 | 1 => {}
-            // The routes lead to the other locations.
+            // The route names that follow are enough to find the other locations.
             count if count <= self.routes.len() => {}
             2 => f.write_str(" (and in 1 other location)")?,
             count => write!(f, " (and in {} other locations)", count - 1)?,

@@ -1,4 +1,7 @@
 //! The intermediate representation of routes, shared by all import formats.
+//!
+//! A rule with a [`Problem`] is *closed*: it still takes its requests, but responds with 501 or
+//! forwards them to the old gateway. So they can't reach a route with fewer checks.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +32,8 @@ pub(crate) struct Rule {
     pub(crate) problems: Vec<Problem>,
     /// Notes for the comment above the route.
     pub(crate) notes: Vec<String>,
-    /// Expressions for requests to refuse: they belong to another rule, but match this route first.
+    /// Expressions for requests that get 403, for example because they belong to another rule but
+    /// match this route first.
     pub(crate) refused: Vec<String>,
     /// Paths that the old route excluded, although its conditions match them. They are also in
     /// `refused`.
@@ -275,7 +279,7 @@ impl Condition {
         }
     }
 
-    /// The match of a route.
+    /// Returns the condition as an entry of a route's `match`.
     pub(crate) fn to_json(&self) -> Value {
         let mut fields = json!({});
         put(&mut fields, "path", self.path.to_json());
@@ -344,13 +348,13 @@ impl Condition {
 
     /// The rank by which Phalanx chooses among routes for the same host. Higher ranks win.
     pub(crate) fn rank(&self) -> impl Ord + use<> {
-        let others = (
+        let tie_breakers = (
             self.scheme.is_some(),
             !self.methods.is_empty(),
             self.headers.len(),
             self.query.len(),
         );
-        (self.path.rank(), others)
+        (self.path.rank(), tie_breakers)
     }
 }
 
@@ -372,17 +376,19 @@ fn value_expression(map: &str, name: &str, matcher: &Value) -> String {
 /// True if both sides require different exact values for the same name.
 fn values_conflict(left: &BTreeMap<String, Value>, right: &BTreeMap<String, Value>) -> bool {
     left.iter().any(|(name, matcher)| {
-        let Some(rival) = right.get(name) else {
+        let Some(other_matcher) = right.get(name) else {
             return false;
         };
-        matcher["exact"].is_string() && rival["exact"].is_string() && matcher != rival
+        matcher["exact"].is_string()
+            && other_matcher["exact"].is_string()
+            && matcher != other_matcher
     })
 }
 
 impl Headers {
     /// Sets the headers with the client's address and port that Kong and Traefik add by themselves,
     /// unless the config changes them.
-    pub(crate) fn describe_client(&mut self) {
+    pub(crate) fn set_client_headers(&mut self) {
         for (name, value) in [
             ("x-real-ip", "{request.address}"),
             ("x-forwarded-port", "{request.port}"),

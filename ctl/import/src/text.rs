@@ -6,6 +6,8 @@ use model::{duration, template};
 
 /// The maximum length of a generated name.
 const NAME_CHARS_MAX: usize = 80;
+/// A burst in Phalanx must cover at least the requests of this many milliseconds.
+const BURST_MS_MIN: u64 = 100;
 
 /// Converts any string to a valid object name. The result is empty if the string has no letters or
 /// digits.
@@ -38,8 +40,9 @@ pub(crate) fn milliseconds(number: u64) -> String {
 
 /// Quotes a string as a literal of the expression language.
 pub(crate) fn literal(text: &str) -> String {
-    let has_escapes = text.contains(['\'', '\n', '\r']);
-    if text.contains('\\') && !has_escapes {
+    // A raw string keeps regexes readable, but can't contain quotes or line breaks.
+    let needs_escapes = text.contains(['\'', '\n', '\r']);
+    if text.contains('\\') && !needs_escapes {
         return format!("r'{text}'");
     }
 
@@ -72,9 +75,12 @@ pub(crate) fn translate_replacement(path: &str) -> Option<String> {
     Some(text)
 }
 
-/// Returns the burst size, raised to the minimum in Phalanx: 100 ms worth of requests.
+/// Returns the burst size for a limit of `requests` per `per_ms`, raised to the minimum in Phalanx.
 pub(crate) fn burst(wanted: u64, requests: u64, per_ms: u64) -> u64 {
-    wanted.max(requests.saturating_mul(100).div_ceil(per_ms.max(1)))
+    let minimum = requests
+        .saturating_mul(BURST_MS_MIN)
+        .div_ceil(per_ms.max(1));
+    wanted.max(minimum)
 }
 
 /// Quotes a word for a shell if necessary.

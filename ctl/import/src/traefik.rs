@@ -1,4 +1,7 @@
 //! Translates configs of Traefik, and labels in Compose files.
+//!
+//! Traefik ignores the case of option names, so all keys are converted to lower case when read. A
+//! *qualified* name includes its provider, as in `auth@file`.
 
 mod entry_point;
 mod labels;
@@ -40,11 +43,11 @@ const CHECK_MS_FALLBACK: u64 = 5_000;
 const TCP_ADVICE: &str = "only routers for HTTP are imported. For TCP, see `gwctl tcp-route add`";
 /// The advice for references to unknown objects.
 const MISSING_ADVICE: &str = "Name its file too: `gwctl import traefik FILE FILE`";
-/// Objects from labels have this field if they use a variable that is not set. It has the name of
-/// the variable.
-const UNSET: &str = "unset variable";
+/// The key of a synthetic field. An object from labels gets it if it uses a variable that is not
+/// set. The value is the name of that variable.
+const UNSET_VARIABLE_KEY: &str = "unset variable";
 /// Most applications work without these options, and without the options in them.
-const HARMLESS: [&str; 20] = [
+const HARMLESS_OPTIONS: [&str; 20] = [
     "addvaryheader",
     "ciphersuites",
     "cookie",
@@ -116,13 +119,13 @@ fn translate_routers(traefik: &mut Traefik<'_>) -> Vec<Rule> {
         .entries("routers")
         .map(|(name, router)| (name, router, Exposure::new(router, &sources.settings)))
         .collect();
-    let has_plain = routers.iter().any(|(.., exposure)| exposure.accepts_http());
+    let has_http_router = routers.iter().any(|(.., exposure)| exposure.accepts_http());
     let is_internal =
         |router: &Node| entry_point::is_internal(router, &sources.http, &sources.settings);
-    let has_public = routers
+    let has_public_router = routers
         .iter()
         .any(|(_, router, exposure)| !exposure.entry_points.is_empty() && !is_internal(router));
-    if has_public {
+    if has_public_router {
         entry_point::report_redirections(&sources.settings, &mut traefik.output);
     }
 
@@ -139,7 +142,8 @@ fn translate_routers(traefik: &mut Traefik<'_>) -> Vec<Rule> {
             continue;
         }
 
-        if exposure.entry_points.is_empty() && !has_public {
+        // If no entry point looks public, the unusual ones must be those that clients use.
+        if exposure.entry_points.is_empty() && !has_public_router {
             exposure = Exposure::unrecognised(router, &sources.settings);
         }
         if exposure.entry_points.is_empty() || is_internal(router) {
@@ -155,7 +159,7 @@ fn translate_routers(traefik: &mut Traefik<'_>) -> Vec<Rule> {
         }
 
         let priority = priority(router);
-        let translated = traefik.router(name, router, &exposure, has_plain);
+        let translated = traefik.translate_router(name, router, &exposure, has_http_router);
         rules.extend(translated.into_iter().map(|rule| (priority, rule)));
     }
 
@@ -188,7 +192,7 @@ fn describe_unreadable_rule(router: &Node, part: &str) -> String {
 
 /// Returns the position and the message for a variable in the object that is not set.
 fn unset_variable(object: &Node) -> Option<(&SourcePosition, String)> {
-    let variable = object.get(UNSET)?;
+    let variable = object.get(UNSET_VARIABLE_KEY)?;
     let name = variable.as_text()?;
     let text = if name.starts_with(variables::RESERVED_PREFIX) {
         format!(
@@ -216,7 +220,7 @@ impl<'t> Traefik<'t> {
         for (path, option) in object.unread(ignored) {
             let is_harmless = path
                 .split('.')
-                .any(|name| HARMLESS.contains(&name) || name.starts_with("domains"));
+                .any(|name| HARMLESS_OPTIONS.contains(&name) || name.starts_with("domains"));
             let effect = if is_harmless {
                 Effect::Changed
             } else {
@@ -229,7 +233,7 @@ impl<'t> Traefik<'t> {
 
     /// Returns the object of the section `http` with this qualified name. Closes the rule if the
     /// object is missing or uses a variable that is not set.
-    fn find(&self, kind: &str, name: &str, rule: &mut Rule) -> Option<&'t Node> {
+    fn find_or_close(&self, kind: &str, name: &str, rule: &mut Rule) -> Option<&'t Node> {
         let Some(object) = self.sources.http.at(&[kind, name]) else {
             rule.close_itself(format!(
                 "`{name}` is not among the `{kind}`. {MISSING_ADVICE}"
@@ -244,12 +248,12 @@ impl<'t> Traefik<'t> {
     }
 
     /// Returns a rule for each alternative of a router. `name` includes the provider.
-    fn router(
+    fn translate_router(
         &mut self,
         name: &str,
         router: &Node,
         exposure: &Exposure<'_>,
-        has_plain: bool,
+        has_http_router: bool,
     ) -> Vec<Rule> {
         let mut base = Rule::new(unqualified(name), &router.position);
         let alternatives = match rule::parse(router.text("rule").unwrap_or_default()) {
@@ -266,13 +270,15 @@ impl<'t> Traefik<'t> {
         exposure.report_listeners(&self.sources.settings, &base, &mut self.output);
 
         let mut scheme = exposure.scheme;
-        if scheme == Some("https") && !has_plain {
+        // No router serves plain HTTP, so such requests can be redirected instead of getting 404.
+        if scheme == Some("https") && !has_http_router {
             scheme = None;
             base.treatment.https_redirect = true;
         }
         for tls in &exposure.tls {
             self.check_tls(name, tls, &mut base);
         }
+        // The default TLS options also apply to a router without `tls`.
         if exposure.tls.is_empty() && exposure.scheme != Some("http") {
             self.check_tls(name, &Node::null(&router.position), &mut base);
         }
@@ -366,11 +372,11 @@ impl<'t> Traefik<'t> {
     ) {
         let earlier_problems = rule.problems.len();
         if let Some(service) = router.text("service") {
-            self.service(&qualify(service, name), rule);
+            self.translate_service(&qualify(service, name), rule);
         }
         let service_problems = earlier_problems..rule.problems.len();
 
-        self.apply(middlewares.to_vec(), rule);
+        self.apply_middlewares(middlewares.to_vec(), rule);
         // No request reaches the service of a router that only redirects.
         if rule.treatment.responds_directly() && rule.conditions[0].scheme == Some("http") {
             rule.problems.drain(service_problems);
@@ -385,7 +391,7 @@ impl<'t> Traefik<'t> {
             rule.close(&router.position, "the router has no service");
         }
         if !rule.treatment.responds_directly() {
-            rule.treatment.request.describe_client();
+            rule.treatment.request.set_client_headers();
             let text = "targets no longer get `X-Forwarded-Server`, the host name of Traefik";
             self.output
                 .report(Effect::Changed, &router.position, text, rule);
@@ -416,14 +422,15 @@ impl<'t> Traefik<'t> {
     }
 
     /// Makes the rule forward to the service with this qualified name.
-    fn service(&mut self, name: &str, rule: &mut Rule) {
+    fn translate_service(&mut self, name: &str, rule: &mut Rule) {
         if name.ends_with("@internal") {
+            // `noop` is the placeholder service of routers that only redirect.
             if name != "noop@internal" {
                 rule.close_itself(format!("`{name}` is a part of Traefik itself"));
             }
             return;
         }
-        let Some(service) = self.find("services", name, rule) else {
+        let Some(service) = self.find_or_close("services", name, rule) else {
             return;
         };
 
@@ -432,10 +439,10 @@ impl<'t> Traefik<'t> {
             for part in weighted.list("services") {
                 let name = qualify(part.text("name").unwrap_or_default(), name);
                 let weight = part.number("weight").unwrap_or(1);
-                let Some(service) = self.find("services", &name, rule) else {
+                let Some(service) = self.find_or_close("services", &name, rule) else {
                     continue;
                 };
-                if let Some(upstream) = self.upstream(&name, service, rule) {
+                if let Some(upstream) = self.ensure_upstream(&name, service, rule) {
                     upstreams.push(json!({"upstream": upstream, "weight": weight}));
                 }
             }
@@ -443,13 +450,14 @@ impl<'t> Traefik<'t> {
                 .action
                 .insert("upstreams".to_owned(), upstreams.into());
             self.report_unread("the service", service, &[], rule);
-        } else if let Some(upstream) = self.upstream(name, service, rule) {
+        } else if let Some(upstream) = self.ensure_upstream(name, service, rule) {
             rule.treatment.forward_to(&upstream);
         }
     }
 
-    /// Returns the name of the upstream for a service with a load balancer.
-    fn upstream(&mut self, name: &str, service: &Node, rule: &mut Rule) -> Option<String> {
+    /// Adds the upstream for a service, and returns its name. Closes the rule and returns `None` if
+    /// the service has no valid load balancer.
+    fn ensure_upstream(&mut self, name: &str, service: &Node, rule: &mut Rule) -> Option<String> {
         let Some(balancer) = service.get("loadbalancer") else {
             rule.close(
                 &service.position,
@@ -472,10 +480,13 @@ impl<'t> Traefik<'t> {
 
         let transport = match balancer.text("serverstransport") {
             None | Some("default@internal") => self.sources.settings.get("serverstransport"),
-            Some(transport) => self.find("serverstransports", &qualify(transport, name), rule),
+            Some(transport) => {
+                self.find_or_close("serverstransports", &qualify(transport, name), rule)
+            }
         };
-        let skips_check = transport.is_some_and(|transport| transport.is_on("insecureskipverify"));
-        let mut upstream = first.upstream(!skips_check);
+        let skips_verification =
+            transport.is_some_and(|transport| transport.is_on("insecureskipverify"));
+        let mut upstream = first.upstream(!skips_verification);
         let target = |(address, server): (&Address, &Node)| match server.number("weight") {
             Some(weight) => json!({"address": address.target(), "weight": weight}),
             None => json!({"address": address.target()}),

@@ -72,8 +72,8 @@ fn add_name_completion(command: Command, kind: Option<Kind>) -> Command {
     command
         .mut_args(
             |argument| match kind_of_argument(argument.get_id().as_str()) {
-                Some(kind) => argument.add(ArgValueCompleter::new(move |start: &OsStr| {
-                    fetch_name_candidates(kind, start)
+                Some(kind) => argument.add(ArgValueCompleter::new(move |prefix: &OsStr| {
+                    fetch_name_candidates(kind, prefix)
                 })),
                 None => argument,
             },
@@ -81,16 +81,16 @@ fn add_name_completion(command: Command, kind: Option<Kind>) -> Command {
         .mut_subcommands(|command| add_name_completion(command, kind))
 }
 
-/// Returns the names of objects that begin with `start`. Returns nothing if no node responds.
-fn fetch_name_candidates(kind: Kind, start: &OsStr) -> Vec<CompletionCandidate> {
-    let Some(start) = start.to_str() else {
+/// Returns the names of objects that begin with `prefix`. Returns nothing if no node responds.
+fn fetch_name_candidates(kind: Kind, prefix: &OsStr) -> Vec<CompletionCandidate> {
+    let Some(prefix) = prefix.to_str() else {
         return Vec::new();
     };
-    fetch_objects_after(kind, start)
+    fetch_objects_after(kind, prefix)
         .unwrap_or_default()
         .into_iter()
         .map(|object| object.name.to_string())
-        .take_while(|name| name.starts_with(start))
+        .take_while(|name| name.starts_with(prefix))
         .map(CompletionCandidate::new)
         .collect()
 }

@@ -57,7 +57,7 @@ const ABOUT_WIDTH: usize = 78 - NAME_WIDTH;
 
 /// Lists the commands in groups in the help. clap has only one heading for all commands.
 pub(super) fn with_groups(root: Command) -> Command {
-    let mut rest: Vec<&Command> = root
+    let mut ungrouped: Vec<&Command> = root
         .get_subcommands()
         .filter(|command| !command.is_hide_set())
         .collect();
@@ -65,13 +65,16 @@ pub(super) fn with_groups(root: Command) -> Command {
     for (heading, names) in GROUPS {
         let mut commands = Vec::new();
         for name in names.split(' ') {
-            if let Some(position) = rest.iter().position(|command| command.get_name() == name) {
-                commands.push(rest.remove(position));
+            if let Some(position) = ungrouped
+                .iter()
+                .position(|command| command.get_name() == name)
+            {
+                commands.push(ungrouped.remove(position));
             }
         }
         groups.push_str(&format_group(heading, &commands));
     }
-    groups.push_str(&format_group("Other", &rest));
+    groups.push_str(&format_group("Other", &ungrouped));
 
     let head = "{before-help}{about-with-newline}\n{usage-heading} {usage}";
     root.help_template(format!(
@@ -122,12 +125,12 @@ pub(super) fn chosen_type(words: &[OsString]) -> Option<&str> {
     option.strip_prefix("--type=").or_else(|| words.next())
 }
 
-/// Adds [`ALIASES`] to all subcommands, except for words that another subcommand has.
+/// Adds [`ALIASES`] to all subcommands, unless a sibling command has the alias as its name.
 pub(super) fn with_aliases(parent: Command) -> Command {
-    let mut free = ALIASES.to_vec();
-    free.retain(|(alias, _)| parent.find_subcommand(alias).is_none());
+    let mut available = ALIASES.to_vec();
+    available.retain(|(alias, _)| parent.find_subcommand(alias).is_none());
     parent.mut_subcommands(|command| {
-        let aliases: Vec<&str> = free
+        let aliases: Vec<&str> = available
             .iter()
             .filter(|(_, verb)| *verb == command.get_name())
             .map(|(alias, _)| *alias)
@@ -197,6 +200,7 @@ fn related_commands(root: &Command, word: &str) -> Vec<String> {
 /// Suggests `--set` for an unknown option of a command that changes an object. A similar global
 /// option, such as `--ca` for `--cache`, is not suggested.
 fn suggest_field(root: &Command, words: &[OsString], mut error: Error) -> Error {
+    // Descend to the innermost subcommand, skipping options and values.
     let command = words.iter().fold(root, |command, word| {
         command.find_subcommand(word).unwrap_or(command)
     });

@@ -14,7 +14,7 @@ pub(crate) struct Addresses {
 struct State {
     order: Vec<String>,
     /// The addresses at which no member responded.
-    lost: Vec<String>,
+    failed: Vec<String>,
 }
 
 impl Addresses {
@@ -22,7 +22,7 @@ impl Addresses {
         Self {
             state: RefCell::new(State {
                 order,
-                lost: Vec::new(),
+                failed: Vec::new(),
             }),
         }
     }
@@ -41,12 +41,13 @@ impl Addresses {
 
     /// Records that no member responded at this address.
     pub(super) fn record_failure(&self, address: &str) {
-        self.state.borrow_mut().lost.push(address.to_owned());
+        self.state.borrow_mut().failed.push(address.to_owned());
     }
 
     /// Moves the address of a leaving node to the end, and marks it for removal from contexts.
     pub(crate) fn avoid(&self, address: &str) {
         self.record_failure(address);
+        // The sort is stable and `false` comes first, so the other addresses keep their order.
         self.state
             .borrow_mut()
             .order
@@ -76,7 +77,7 @@ impl Addresses {
             return false;
         }
         state.order.retain(|known| known != address);
-        state.lost.push(address.to_owned());
+        state.failed.push(address.to_owned());
         true
     }
 
@@ -93,16 +94,20 @@ impl Addresses {
             .map(|member| &member.admin)
             .filter(|admin| !admin.is_empty())
             .collect();
-        let first = state
+        let responding = state
             .order
             .first()
-            .filter(|address| known.contains(address) && !state.lost.contains(address));
-        let kept = known
+            .filter(|address| known.contains(address) && !state.failed.contains(address));
+        let retained = known
             .iter()
-            .filter(|address| !state.lost.contains(address) || members.contains(address));
+            .filter(|address| !state.failed.contains(address) || members.contains(address));
 
         let mut addresses: Vec<String> = Vec::new();
-        for address in first.into_iter().chain(kept).chain(members.iter().copied()) {
+        for address in responding
+            .into_iter()
+            .chain(retained)
+            .chain(members.iter().copied())
+        {
             if !addresses.contains(address) {
                 addresses.push(address.clone());
             }

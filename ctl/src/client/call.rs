@@ -3,7 +3,7 @@
 use std::marker::PhantomData;
 
 use bytes::Bytes;
-use http::{HeaderName, Method, header};
+use http::{HeaderName, Method, StatusCode, header};
 use model::api::{self, CommonParameters, Declaration, Operation, RequestBody};
 
 /// An untyped request, such as one forwarded by `gwctl console`.
@@ -55,7 +55,7 @@ impl<T> Call<T> {
                 headers,
                 body: body.unwrap_or_default().into(),
             },
-            has_content: statuses != [204],
+            has_content: statuses != [StatusCode::NO_CONTENT.as_u16()],
             response: PhantomData,
         }
     }

@@ -1,5 +1,5 @@
-//! Explains the reasons that a command shows. The node has the texts, because its policy types can
-//! add reasons.
+//! Explains the reason codes of failed and refused requests. The explanations come from the node,
+//! because its policy types can add reasons.
 
 use model::api::{ListReasons, ReasonHelp};
 
@@ -9,7 +9,7 @@ use crate::{
     text::paragraph,
 };
 
-/// The reasons that are not explained yet.
+/// The help texts that were not printed yet. Each is printed at most once.
 #[derive(Debug, Default)]
 pub(crate) struct Legend(Vec<ReasonHelp>);
 

@@ -19,7 +19,7 @@ fn from_environment() -> Option<PathBuf> {
 }
 
 /// Returns the most likely data directory of the node on this machine.
-pub(crate) fn data() -> PathBuf {
+pub(crate) fn data_dir() -> PathBuf {
     if let Some(directory) = from_environment() {
         return directory;
     }

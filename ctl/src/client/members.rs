@@ -42,12 +42,12 @@ async fn try_update_contexts(client: &Client, status: &ClusterStatus) -> Result<
 pub(crate) async fn trusted_ca(client: &Client) -> Result<String, Failure> {
     match client.ca() {
         Some(ca) => Ok(ca.to_owned()),
-        None => ca(client).await,
+        None => fetch_ca(client).await,
     }
 }
 
 /// Fetches the CA certificate of the cluster in PEM format.
-pub(crate) async fn ca(client: &Client) -> Result<String, Failure> {
+pub(crate) async fn fetch_ca(client: &Client) -> Result<String, Failure> {
     Ok(client.call(&GetCa {}).await?.pem)
 }
 

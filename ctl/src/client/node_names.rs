@@ -18,7 +18,7 @@ use crate::{
 #[derive(Debug, Clone, Default)]
 pub(crate) struct NodeNames {
     names: BTreeMap<NodeId, String>,
-    /// The names of former members, as far as a report has them.
+    /// The names of the former members that a report mentions.
     former: BTreeMap<NodeId, String>,
     /// The reason why the names could not be fetched.
     failure: Option<Failure>,
@@ -117,6 +117,7 @@ impl NodeNames {
     /// Parses `ID` or `NAME#ID` of a node that is not among the known members.
     fn unlisted_id(&self, text: &str) -> Result<NodeId, Failure> {
         let number = text.rsplit_once('#').map_or(text, |(_, number)| number);
+        // The id of a current member only gets here with the wrong name, which is an error.
         if let Ok(id) = number.parse::<u64>().map(NodeId)
             && !self.names.contains_key(&id)
         {

@@ -62,8 +62,8 @@ impl Progress {
 }
 
 impl Client {
-    /// Counts the node's work on a large change as progress. So do transfers between nodes, because
-    /// a change is only committed once it has reached a majority. Never returns.
+    /// Polls the cluster's status, and records progress while the node works on a large change or
+    /// transfers it to other nodes. A change only commits once a majority has it. Never returns.
     pub(super) async fn watch_status(&self, address: &str, progress: &Progress) {
         let mut last_transfers = Vec::new();
         loop {

@@ -30,7 +30,7 @@ struct Document {
 
 impl Document {
     /// Reads the files. The origins map each part of the document to its file and line.
-    fn request(&self) -> Result<(ApplyRequest, Origins), Failure> {
+    fn read_request(&self) -> Result<(ApplyRequest, Origins), Failure> {
         let MergedDocument { json, origins } = input::document(&self.file, &self.values)?;
         let request = ApplyRequest {
             document: json.unwrap_or_default(),
@@ -41,8 +41,8 @@ impl Document {
     }
 }
 
-/// Returns the client, and names its cluster on standard error.
-fn announced_client(global: &Global) -> Result<Client, Failure> {
+/// Prints the name of the cluster to standard error, and returns a client for it.
+fn announce_cluster(global: &Global) -> Result<Client, Failure> {
     let client = global.client()?;
     let addresses = client.addresses.order().join(", ");
     let cluster = match global.context_name() {
@@ -79,12 +79,12 @@ pub(crate) struct Apply {
 impl Apply {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let (mut request, origins) = self.document.request()?;
+        let (mut request, origins) = self.document.read_request()?;
         request.dry_run = self.dry_run;
         let parameters = self.confirm.parameters(&self.wait, global);
         let call = Call::new(&api::Apply {}, &request, &parameters).if_match(self.base);
 
-        let applied = announced_client(global)?
+        let applied = announce_cluster(global)?
             .send(call)
             .await
             .map_err(|failure| failure.locate(&origins))?;
@@ -109,9 +109,9 @@ pub(crate) struct Plan {
 impl Plan {
     /// Shows all objects that would change, with their changed fields.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let (mut request, origins) = self.document.request()?;
+        let (mut request, origins) = self.document.read_request()?;
         request.dry_run = true;
-        let planned = announced_client(global)?
+        let planned = announce_cluster(global)?
             .call_with(&api::Apply {}, &request)
             .await
             .map_err(|failure| failure.locate(&origins))?;

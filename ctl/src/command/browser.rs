@@ -30,23 +30,24 @@ pub(super) async fn listen() -> Result<(TcpListener, u16), Failure> {
     Ok((listener, port))
 }
 
-/// Serves connections, and never returns. If `refusal` is set, other users get that text instead of
-/// a response of `handle`. Set it if a secret URL was passed to a browser's command line, where all
-/// local users can read it.
+/// Serves connections, and never returns. If `other_user_refusal` is set, other local users get 403
+/// with that text. Set it if a secret URL was passed to a browser's command line, where all local
+/// users can read it.
 pub(super) async fn serve(
     listener: TcpListener,
-    refusal: Option<&'static str>,
+    other_user_refusal: Option<&'static str>,
     handle: impl AsyncFn(Request<Incoming>) -> Response<Full<Bytes>> + 'static,
 ) {
     let tasks = LocalSet::new();
     let handle = Rc::new(handle);
     loop {
+        // The tasks of open connections run while this waits for the next one.
         let Ok((stream, client)) = tasks.run_until(listener.accept()).await else {
             tokio::time::sleep(ACCEPT_BACKOFF).await;
             continue;
         };
 
-        let refusal = match refusal {
+        let refusal = match other_user_refusal {
             Some(text) if !is_from_same_user(&stream, client) => Some(text),
             _ => None,
         };

@@ -84,7 +84,7 @@ fn format_expiries(items: &[Object], now_s: u64) -> String {
             optional(expiry_s(&item.spec).map(format_date))
         })
         .column("DAYS LEFT", |item| {
-            optional(expiry_s(&item.spec).map(|end_s| days_left(end_s, now_s)))
+            optional(expiry_s(&item.spec).map(|expires_at_s| days_left(expires_at_s, now_s)))
         })
         .column("STATE", |item| describe_state(&item.spec, now_s))
         .column("RENEWAL", |item| {
@@ -99,14 +99,14 @@ fn format_expiries(items: &[Object], now_s: u64) -> String {
         .text()
 }
 
-fn days_left(end_s: u64, now_s: u64) -> u64 {
-    end_s.saturating_sub(now_s) / SECONDS_PER_DAY
+fn days_left(expires_at_s: u64, now_s: u64) -> u64 {
+    expires_at_s.saturating_sub(now_s) / SECONDS_PER_DAY
 }
 
 fn describe_state(spec: &Value, now_s: u64) -> &'static str {
     match expiry_s(spec) {
-        Some(end_s) if end_s <= now_s => "EXPIRED",
-        Some(end_s) if days_left(end_s, now_s) < WARNING_DAYS => "EXPIRES SOON",
+        Some(expires_at_s) if expires_at_s <= now_s => "EXPIRED",
+        Some(expires_at_s) if days_left(expires_at_s, now_s) < WARNING_DAYS => "EXPIRES SOON",
         Some(_) => "valid",
         None if is_placeholder(spec) => "NOT ISSUED YET",
         None => "",
@@ -145,6 +145,7 @@ async fn renew(global: &Global, name: Name, message: Option<String>) -> Result<(
     let mut status = client.send(call).await?;
 
     let old_fingerprint = status.fingerprint.clone();
+    // A stale read could return an even older certificate, which would look like a renewal.
     let linearizable = CommonParameters {
         consistency: Some(Consistency::Linearizable),
         ..CommonParameters::default()
@@ -156,15 +157,15 @@ async fn renew(global: &Global, name: Name, message: Option<String>) -> Result<(
             .as_deref()
             .map(|error| format!(": {}", sanitize(error)))
             .unwrap_or_default();
-        let left = global.timeout.saturating_sub(started.elapsed());
-        if status.wait_s > left.as_secs() {
+        let remaining = global.timeout.saturating_sub(started.elapsed());
+        if status.wait_s > remaining.as_secs() {
             return Err(Failure::unknown(format!(
                 "certificate {name} is not renewed yet{reason}. The authority has asked for a \
                  wait, so the cluster orders it in {}",
                 format_span(status.wait_s)
             )));
         }
-        if left.is_zero() {
+        if remaining.is_zero() {
             return Err(Failure::unknown(format!(
                 "certificate {name} is not renewed yet{reason}. The cluster keeps trying: see \
                  `gwctl doctor`"
@@ -304,6 +305,7 @@ fn read_crl(file: &str) -> Result<String, Failure> {
     if file == "-" {
         bytes = read(file)?.into_bytes();
     } else {
+        // Read one extra byte to detect a file that is too large.
         let limit = CRL_FILE_BYTES_MAX as u64 + 1;
         File::open(file)
             .and_then(|opened| opened.take(limit).read_to_end(&mut bytes))
@@ -323,6 +325,7 @@ fn read_crl(file: &str) -> Result<String, Failure> {
             "it is empty; to remove the lists, use --no-client-crl".to_owned(),
         )),
         Ok(text) => Ok(text.trim_start_matches('\u{feff}').to_owned() + "\n"),
+        // Binary content is DER.
         Err(_) => Ok(format!(
             "-----BEGIN X509 CRL-----\n{}\n-----END X509 CRL-----\n",
             STANDARD.encode(&bytes)
@@ -339,13 +342,13 @@ fn format_crls(spec: &Value) -> String {
             .flatten()
             .filter_map(move |list| list[field].as_u64())
     };
-    let Some(end_s) = numbers("next_update_s").min() else {
+    let Some(expires_at_s) = numbers("next_update_s").min() else {
         return String::new();
     };
     format!(
         "{} revoked, expires {}",
         numbers("revoked").sum::<u64>(),
-        format_date(end_s)
+        format_date(expires_at_s)
     )
 }
 

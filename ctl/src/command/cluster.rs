@@ -51,14 +51,14 @@ pub(crate) enum Command {
     /// Write the whole state of the cluster, including secrets, to a file for `gwnode restore`.
     Backup(Backup),
     /// Remove the node on this machine from its cluster. Returns when the node may be stopped.
-    Leave(Local),
+    Leave(LocalNode),
     /// Reconnect the node on this machine to the cluster after all members have new addresses.
     Reconnect {
         /// Peer addresses of other members. One is enough if that member knows the others.
         #[arg(required = true, value_name = "HOST:PORT")]
         addresses: Vec<String>,
         #[command(flatten)]
-        local: Local,
+        local: LocalNode,
     },
     /// Remove a member permanently.
     Remove {
@@ -98,16 +98,16 @@ Examples:
 
 /// Selects the node on this machine.
 #[derive(Debug, Args)]
-pub(crate) struct Local {
+pub(crate) struct LocalNode {
     /// Data directory of the node on this machine. It contains the socket `admin.sock` [default:
     /// PHALANX_DATA, or ./phalanx-data, or /var/lib/phalanx]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
 }
 
-impl Local {
+impl LocalNode {
     fn data_dir(&self) -> PathBuf {
-        self.data.clone().unwrap_or_else(local::data)
+        self.data.clone().unwrap_or_else(local::data_dir)
     }
 
     fn client(&self, global: &Global) -> Client {
@@ -213,7 +213,7 @@ async fn transfer_leadership(client: &Client, to: Option<String>) -> Result<(), 
 
 async fn print_ca(global: &Global) -> Result<(), Failure> {
     let ca = CaCertificate {
-        pem: members::ca(&global.client()?).await?,
+        pem: members::fetch_ca(&global.client()?).await?,
     };
     output::print(global.output, &ca, |ca| sanitize_lines(&ca.pem))
 }

@@ -157,7 +157,7 @@ async fn create(
     // be shown.
     let status = status::fetch(client).await?;
     let addresses = client.addresses.updated(&client.addresses.order(), &status);
-    let ca = members::ca(client).await?;
+    let ca = members::fetch_ca(client).await?;
 
     let NewAdminToken { id, token } = client.call_with(&CreateAdminToken {}, request).await?;
     let context = line::encode(&Context {

@@ -116,7 +116,7 @@ impl<'k> Kong<'k> {
 
         self.apply_plugins(route, service, &mut rule);
         if !rule.treatment.responds_directly() {
-            rule.treatment.request.describe_client();
+            rule.treatment.request.set_client_headers();
             let text = "targets no longer get `X-Forwarded-Path`, `X-Forwarded-Prefix` and \
                         `X-Kong-Request-Id`. If they need them, set them in `request.headers`, \
                         with `request.path` or `request.id`";

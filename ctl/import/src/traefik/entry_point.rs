@@ -1,4 +1,8 @@
 //! Entry points: the schemes of a router, and the defaults that the static config gives it.
+//!
+//! An entry point is a listener of Traefik. Only routers on public entry points are imported. The
+//! static config (`settings`) is often missing, so conventional names such as `web` count as
+//! public, as do the ports 80 and 443.
 
 use super::texts;
 use crate::{
@@ -10,9 +14,10 @@ use crate::{
 };
 
 /// The usual names of the public entry points without and with TLS.
-const PLAIN: [&str; 2] = ["web", "http"];
-const SECURE: [&str; 4] = ["websecure", "https", "web-secure", "web_secure"];
+const HTTP_NAMES: [&str; 2] = ["web", "http"];
+const HTTPS_NAMES: [&str; 4] = ["websecure", "https", "web-secure", "web_secure"];
 
+/// Returns the address of an entry point, or an empty string if it is unknown.
 fn address(config: Option<&Node>) -> &str {
     config
         .and_then(|config| config.text("address"))
@@ -20,21 +25,23 @@ fn address(config: Option<&Node>) -> &str {
         .trim_end_matches("/tcp")
 }
 
-/// Returns the listener of an entry point. Without an address, its name stands for one.
+/// Returns the listener of an entry point. If the address is unknown, an unusual name is parsed as
+/// a host name, which makes the listener private and distinct from all others.
 fn find_listener(name: &str, settings: &Node) -> Listener {
-    let is_usual = PLAIN.contains(&name) || SECURE.contains(&name);
+    let has_usual_name = HTTP_NAMES.contains(&name) || HTTPS_NAMES.contains(&name);
     let mut listener = Listener::parse(match address(settings.at(&["entrypoints", name])) {
-        "" if is_usual => "80",
+        "" if has_usual_name => "80",
         "" => name,
         address => address,
     });
+    // The usual HTTPS port of containers.
     listener.is_tls |= listener.port == 8443;
 
     // The usual names stand in for the standard ports, unless an entry point has one.
-    let mut all = settings
+    let mut addresses = settings
         .entries("entrypoints")
         .map(|(_, config)| address(Some(config)));
-    if is_usual && !all.any(|address| standard_port(address).is_some()) {
+    if has_usual_name && !addresses.any(|address| standard_port(address).is_some()) {
         listener.port = 80;
     }
     listener
@@ -57,12 +64,13 @@ fn standard_port(address: &str) -> Option<u16> {
     (matches!(port, 80 | 443) && address.ends_with(&format!(":{port}"))).then_some(port)
 }
 
-/// Tells by its port, or else by its name, whether an entry point is for HTTPS or for HTTP.
+/// Decides by its port, or else by its name, whether an entry point is for HTTPS. Returns `None` if
+/// both are unusual.
 fn is_secure(name: &str, address: &str) -> Option<bool> {
     match standard_port(address) {
         Some(port) => Some(port == 443),
-        _ if PLAIN.contains(&name) => Some(false),
-        _ => SECURE.contains(&name).then_some(true),
+        _ if HTTP_NAMES.contains(&name) => Some(false),
+        _ => HTTPS_NAMES.contains(&name).then_some(true),
     }
 }
 
@@ -72,7 +80,8 @@ pub(super) fn is_internal(router: &Node, http: &Node, settings: &Node) -> bool {
         .entries("entrypoints")
         .any(|(_, config)| !address(Some(config)).is_empty());
     let listeners = |router: &Node| {
-        let mut names = names(router, settings);
+        let mut names = entry_point_names(router, settings);
+        // If the static config is known, ignore names that it doesn't define.
         names.retain(|name| {
             !has_addresses || !address(settings.at(&["entrypoints", name.as_str()])).is_empty()
         });
@@ -82,43 +91,46 @@ pub(super) fn is_internal(router: &Node, http: &Node, settings: &Node) -> bool {
             .collect::<Vec<_>>()
     };
 
-    // Without addresses, two names may just be the entry points for HTTP and HTTPS.
-    let is_peer =
-        |other: &&Node| has_addresses || own_tls(other).is_some() == own_tls(router).is_some();
-    let mut all = usual_listeners(settings);
+    // Without addresses, two names may just be the entry points for HTTP and HTTPS. Then compare
+    // only routers with the same scheme.
+    let is_peer = |other: &&Node| {
+        has_addresses || router_tls(other).is_some() == router_tls(router).is_some()
+    };
+    let mut config_listeners = usual_listeners(settings);
     let peers = http
         .entries("routers")
         .map(|(_, other)| other)
         .filter(is_peer);
-    all.extend(peers.flat_map(listeners));
-    listener::is_internal(&listeners(router), &all)
+    config_listeners.extend(peers.flat_map(listeners));
+    listener::is_internal(&listeners(router), &config_listeners)
 }
 
-/// Returns the names of the entry points of a router, in lower case.
-fn names(router: &Node, settings: &Node) -> Vec<String> {
+/// Returns the names of the entry points of a router, in lower case. Falls back to those with
+/// `asDefault`, then to all entry points, and then to the usual two.
+fn entry_point_names(router: &Node, settings: &Node) -> Vec<String> {
     let mut names = texts(router, "entrypoints");
     if names.is_empty() {
-        let all = || settings.entries("entrypoints");
-        let defaults = all().filter(|(_, config)| config.is_on("asdefault"));
+        let configured = || settings.entries("entrypoints");
+        let defaults = configured().filter(|(_, config)| config.is_on("asdefault"));
         names.extend(defaults.map(|(name, _)| name.to_owned()));
         if names.is_empty() {
-            names.extend(all().map(|(name, _)| name.to_owned()));
+            names.extend(configured().map(|(name, _)| name.to_owned()));
         }
     }
     if names.is_empty() {
-        names = vec![PLAIN[0].to_owned(), SECURE[0].to_owned()];
+        names = vec![HTTP_NAMES[0].to_owned(), HTTPS_NAMES[0].to_owned()];
     }
     names.iter().map(|name| name.to_ascii_lowercase()).collect()
 }
 
-fn own_tls(router: &Node) -> Option<&Node> {
+fn router_tls(router: &Node) -> Option<&Node> {
     router.get("tls").filter(|tls| !tls.is_false())
 }
 
 /// Returns the `tls` of the router, or else the `tls` of each of its entry points.
 fn effective_tls<'e>(router: &'e Node, entry_points: &[EntryPoint<'e>]) -> Vec<&'e Node> {
-    match own_tls(router) {
-        Some(own) => vec![own],
+    match router_tls(router) {
+        Some(tls) => vec![tls],
         None => entry_points
             .iter()
             .filter_map(|entry_point| entry_point.http()?.get("tls"))
@@ -174,7 +186,7 @@ impl<'e> EntryPoint<'e> {
     }
 }
 
-/// Reports the entry points that redirect all requests, because routes redirect only their own.
+/// Reports the entry points that redirect all requests. Phalanx redirects only matched requests.
 pub(super) fn report_redirections(settings: &Node, output: &mut Output) {
     for (name, config) in settings.entries("entrypoints") {
         if EntryPoint::find(name, settings).is_some_and(|entry_point| entry_point.redirects()) {
@@ -201,7 +213,7 @@ pub(super) struct Exposure<'e> {
 
 impl<'e> Exposure<'e> {
     pub(super) fn new(router: &'e Node, settings: &'e Node) -> Self {
-        let names = names(router, settings);
+        let names = entry_point_names(router, settings);
         let public = names
             .iter()
             .filter_map(|name| EntryPoint::find(name, settings));
@@ -212,7 +224,7 @@ impl<'e> Exposure<'e> {
             .iter()
             .any(|entry_point| !entry_point.is_secure);
         let has_secure = entry_points.iter().any(|entry_point| entry_point.is_secure);
-        let scheme = if !has_plain || own_tls(router).is_some() {
+        let scheme = if !has_plain || router_tls(router).is_some() {
             Some("https")
         } else if has_secure {
             None
@@ -227,12 +239,13 @@ impl<'e> Exposure<'e> {
         }
     }
 
-    /// Takes the entry points that were not recognised. For configs in which no router is public.
+    /// Treats the router's unrecognised entry points as public. For configs without a public
+    /// router.
     pub(super) fn unrecognised(router: &'e Node, settings: &'e Node) -> Self {
         let mut entry_points = Vec::new();
-        for name in names(router, settings) {
+        for name in entry_point_names(router, settings) {
             let config = settings.at(&["entrypoints", &name]);
-            let tls = own_tls(router).or_else(|| config?.at(&["http", "tls"]));
+            let tls = router_tls(router).or_else(|| config?.at(&["http", "tls"]));
             if EntryPoint::find(&name, settings).is_none() {
                 entry_points.push(EntryPoint {
                     is_secure: tls.is_some(),
@@ -261,14 +274,15 @@ impl<'e> Exposure<'e> {
             .map(|entry_point| address(entry_point.config))
             .filter(|address| !address.is_empty());
 
-        // The ports were compared when the router was opened.
-        let own: Vec<Listener> = addresses
+        // `is_internal` has already accepted the ports. Use the standard port, so that only the IP
+        // addresses can cause a finding.
+        let router_listeners: Vec<Listener> = addresses
             .map(|address| Listener {
                 port: 80,
                 ..Listener::parse(address)
             })
             .collect();
-        output.report_reach(&own, &usual_listeners(settings), rule);
+        output.report_reach(&router_listeners, &usual_listeners(settings), rule);
 
         let is_plain = !self.entry_points.is_empty()
             && self

@@ -1,6 +1,6 @@
 //! Labels of containers in Compose files.
 
-use super::{TCP_ADVICE, UNSET, variables::Variables};
+use super::{TCP_ADVICE, UNSET_VARIABLE_KEY, variables::Variables};
 use crate::{
     node::{DEPTH_MAX, Node},
     output::Output,
@@ -52,16 +52,16 @@ pub(super) fn pairs(node: &Node, field: &str, variables: &Variables<'_>) -> Vec<
 }
 
 /// Returns the `http` section that the labels of a container describe. Returns `None` if Traefik
-/// ignores the container. `parts` has its definitions, of which later ones override earlier ones.
+/// ignores the container. Later `definitions` of the container override earlier ones.
 pub(super) fn read(
     name: &str,
-    parts: &[&Node],
+    definitions: &[&Node],
     is_exposed_by_default: bool,
     variables: &Variables<'_>,
     output: &mut Output,
 ) -> Option<Node> {
-    let container = *parts.first()?;
-    let labels = merge_labels(parts, variables);
+    let container = *definitions.first()?;
+    let labels = merge_labels(definitions, variables);
     let enable = labels.iter().find(|label| label.key == "traefik.enable");
     let is_enabled = enable.map(|label| !label.value.is_false());
     if !is_enabled.unwrap_or(is_exposed_by_default) {
@@ -83,7 +83,7 @@ pub(super) fn read(
             && let [kind, object, ..] = &path[..]
         {
             http.insert(
-                &[*kind, *object, UNSET],
+                &[*kind, *object, UNSET_VARIABLE_KEY],
                 Node::scalar(&value.position, variable),
             );
         }
@@ -101,6 +101,9 @@ pub(super) fn read(
             "the container has no router for HTTP. If it relies on `defaultRule`, give it a `rule`";
         output.report_step(&container.position, text);
     }
+
+    // Routers without a service use the container's only service, which is implicit if the labels
+    // define none.
     routers.retain(|router| http.at(&["routers", router, "service"]).is_none());
     if services.is_empty() && !routers.is_empty() {
         services.push(name.to_ascii_lowercase());
@@ -108,7 +111,7 @@ pub(super) fn read(
 
     for service in &services {
         let server = http.at(&["services", service, "loadbalancer", "server"]);
-        let url = server_url(server, name, parts, variables, output);
+        let url = server_url(server, name, definitions, variables, output);
         let url = Node::scalar(&server.unwrap_or(container).position, &url);
         http.insert(
             &["services", service, "loadbalancer", "servers", "url"],
@@ -129,11 +132,11 @@ pub(super) fn read(
 }
 
 /// Returns the last label with each key in the definitions of a container.
-fn merge_labels(parts: &[&Node], variables: &Variables<'_>) -> Vec<Pair> {
+fn merge_labels(definitions: &[&Node], variables: &Variables<'_>) -> Vec<Pair> {
     let mut labels: Vec<Pair> = Vec::new();
-    for &part in parts {
+    for &definition in definitions {
         // Swarm has the labels in `deploy`.
-        for owner in std::iter::once(part).chain(part.get("deploy")) {
+        for owner in std::iter::once(definition).chain(definition.get("deploy")) {
             for label in pairs(owner, "labels", variables) {
                 labels.retain(|earlier| earlier.key != label.key);
                 labels.push(label);
@@ -161,7 +164,7 @@ fn unsupported_router_advice(key: &str) -> Option<&'static str> {
 fn server_url(
     server: Option<&Node>,
     name: &str,
-    parts: &[&Node],
+    definitions: &[&Node],
     variables: &Variables<'_>,
     output: &mut Output,
 ) -> String {
@@ -171,15 +174,15 @@ fn server_url(
     }
 
     // A container may use the network of another container.
-    let host = parts
+    let host = definitions
         .iter()
         .rev()
-        .find_map(|part| part.text("network_mode"))
+        .find_map(|definition| definition.text("network_mode"))
         .and_then(|mode| mode.strip_prefix("service:"))
         .unwrap_or(name);
     let port = match option("port") {
         Some(port) => port.to_owned(),
-        None => exposed_port(name, parts, variables, output),
+        None => guess_port(name, definitions, variables, output),
     };
     let scheme = option("scheme").unwrap_or("http");
     format!("{scheme}://{host}:{port}")
@@ -193,21 +196,27 @@ fn parse_port(entry: &Node, variables: &Variables<'_>) -> Option<u16> {
     port.trim_end_matches("/tcp").parse().ok()
 }
 
-/// Returns the lowest port of a container, which Traefik uses if the labels have none.
-fn exposed_port(
+/// Returns the lowest port of a container, which Traefik uses if the labels have none. The image
+/// may expose ports that the file doesn't list, so a guess is reported.
+fn guess_port(
     name: &str,
-    parts: &[&Node],
+    definitions: &[&Node],
     variables: &Variables<'_>,
     output: &mut Output,
 ) -> String {
-    let ports: Vec<u16> = parts
+    let ports: Vec<u16> = definitions
         .iter()
-        .flat_map(|part| part.list("expose").iter().chain(part.list("ports")))
+        .flat_map(|definition| {
+            definition
+                .list("expose")
+                .iter()
+                .chain(definition.list("ports"))
+        })
         .filter_map(|entry| parse_port(entry, variables))
         .collect();
     let port = ports.iter().min().copied().unwrap_or(80);
     if ports.len() != 1
-        && let Some(container) = parts.first()
+        && let Some(container) = definitions.first()
     {
         let text =
             format!("Traefik asks Docker for the port of `{name}`. Here it is {port}: check that");

@@ -29,7 +29,8 @@ const MIDDLEWARES_MAX: usize = 200;
 
 impl Traefik<'_> {
     /// Applies the middlewares with these qualified names, in this order.
-    pub(super) fn apply(&mut self, mut names: Vec<String>, rule: &mut Rule) {
+    pub(super) fn apply_middlewares(&mut self, mut names: Vec<String>, rule: &mut Rule) {
+        // `names` is a stack, so that the members of a chain can take its place.
         names.reverse();
         for _ in 0..MIDDLEWARES_MAX {
             // No request gets past a redirect.
@@ -39,7 +40,7 @@ impl Traefik<'_> {
             let Some(name) = names.pop() else {
                 return;
             };
-            let Some(middleware) = self.find("middlewares", &name, rule) else {
+            let Some(middleware) = self.find_or_close("middlewares", &name, rule) else {
                 continue;
             };
             for (kind, config) in middleware.fields() {
@@ -56,6 +57,7 @@ impl Traefik<'_> {
     }
 
     /// Reports options of a middleware that have no translation, but that applications rely on.
+    /// `options` has pairs of a name and advice.
     fn report_options(&mut self, config: &Node, options: &[(&str, &str)], rule: &Rule) {
         for (name, advice) in options {
             if let Some(option) = config.get(&name.to_ascii_lowercase()) {
@@ -71,7 +73,7 @@ impl Traefik<'_> {
         &mut self,
         name: &str,
         mut policy: Value,
-        by: Value,
+        default_key: Value,
         config: &Node,
         rule: &mut Rule,
     ) {
@@ -83,7 +85,7 @@ impl Traefik<'_> {
             _ if source.is_some_and(|source| source.get("ipstrategy").is_some()) => {
                 json!("address")
             }
-            _ => by,
+            _ => default_key,
         };
 
         if let Some(source) = source {
@@ -99,7 +101,7 @@ impl Traefik<'_> {
             "stripprefix" | "addprefix" | "replacepath" | "replacepathregex" => {
                 self.change_path(kind, config, rule)
             }
-            "redirectscheme" => self.redirect_scheme(config, rule),
+            "redirectscheme" => self.translate_redirect_scheme(config, rule),
             "redirectregex" => {
                 if redirect::by_regex(config, rule).is_none() {
                     let text = "this `redirectRegex` changes more than the scheme and the host, \
@@ -107,13 +109,13 @@ impl Traefik<'_> {
                     return rule.close(position, text);
                 }
             }
-            "headers" => self.headers(config, rule),
-            "basicauth" => self.basic_auth(name, config, rule),
+            "headers" => self.translate_headers(config, rule),
+            "basicauth" => self.translate_basic_auth(name, config, rule),
             "forwardauth" => {
                 let Some(address) = config.text("address").and_then(Address::parse) else {
                     return rule.close(position, "the address of `forwardAuth` can't be read");
                 };
-                self.forward_auth(&address, config, rule);
+                self.translate_forward_auth(&address, config, rule);
             }
             "ipwhitelist" | "ipallowlist" => {
                 self.report_options(config, &[IP_STRATEGY], rule);
@@ -177,7 +179,7 @@ impl Traefik<'_> {
         }
     }
 
-    fn redirect_scheme(&mut self, config: &Node, rule: &mut Rule) {
+    fn translate_redirect_scheme(&mut self, config: &Node, rule: &mut Rule) {
         // Requests that already use the scheme pass through this middleware.
         let scheme = config.text("scheme");
         let accepts_https = rule.conditions[0].scheme != Some("http");
@@ -200,7 +202,7 @@ impl Traefik<'_> {
             .report(Effect::Changed, &config.position, &text, rule);
     }
 
-    fn basic_auth(&mut self, name: &str, config: &Node, rule: &mut Rule) {
+    fn translate_basic_auth(&mut self, name: &str, config: &Node, rule: &mut Rule) {
         let position = &config.position;
         let hide = config.is_on("removeheader");
         let users = texts(config, "users");
@@ -221,12 +223,12 @@ impl Traefik<'_> {
         }
     }
 
-    fn forward_auth(&mut self, address: &Address, config: &Node, rule: &mut Rule) {
+    fn translate_forward_auth(&mut self, address: &Address, config: &Node, rule: &mut Rule) {
         let position = &config.position;
-        let skips_check = config
+        let skips_verification = config
             .get("tls")
             .is_some_and(|tls| tls.is_on("insecureskipverify"));
-        let upstream = address.upstream(!skips_check);
+        let upstream = address.upstream(!skips_verification);
         let upstream = self
             .output
             .share(Kind::Upstream, &address.host, upstream, position);
@@ -248,7 +250,7 @@ impl Traefik<'_> {
         self.output.attach(rule, "forward-auth", policy, position);
     }
 
-    fn headers(&mut self, config: &Node, rule: &mut Rule) {
+    fn translate_headers(&mut self, config: &Node, rule: &mut Rule) {
         if let Some(hosts) = config.get("allowedhosts") {
             rule.close(
                 &hosts.position,
@@ -257,13 +259,14 @@ impl Traefik<'_> {
         }
 
         let treatment = &mut rule.treatment;
-        let lists: [(&str, &mut Headers); 2] = [
+        let custom_headers: [(&str, &mut Headers); 2] = [
             ("customrequestheaders", &mut treatment.request),
             ("customresponseheaders", &mut treatment.response),
         ];
-        for (field, headers) in lists {
+        for (field, headers) in custom_headers {
             for (name, value) in config.entries(field) {
                 match value.as_text().unwrap_or_default() {
+                    // In Traefik, an empty value removes the header.
                     "" => headers.remove.push(name.to_owned()),
                     host if name == "host" => treatment.host = Some(host.to_ascii_lowercase()),
                     value => {
@@ -359,6 +362,7 @@ fn cors_policy(config: &Node) -> Option<Value> {
 
     let credentials = config.is_on("accesscontrolallowcredentials");
     let origins = origins.into_iter().map(|origin| match origin.as_str() {
+        // Browsers reject `*` with credentials. With a regex, the request's origin is reflected.
         "*" if credentials => json!({"regex": ".*"}),
         _ => json!(origin),
     });

@@ -23,25 +23,28 @@ pub(super) fn change(kind: &str, config: &Node, rule: &mut Rule) -> Option<()> {
     }
 
     // The path prefix after the earlier middlewares, and whether it is the whole path.
-    let (start, is_whole) = match (&rule.treatment.rewrite, &matched) {
+    let (current, is_full_path) = match (&rule.treatment.rewrite, &matched) {
         (Rewrite::Full(path), _) | (Rewrite::None, Path::Exact(path)) => (path.clone(), true),
         (Rewrite::Prefix(path), _) | (Rewrite::None, Path::Start(path) | Path::Below(path)) => {
             (path.clone(), false)
         }
         _ => return None,
     };
-    let new = match kind {
-        "addprefix" => format!("{}{start}", config.text("prefix")?.trim_end_matches('/')),
+    let new_path = match kind {
+        "addprefix" => format!("{}{current}", config.text("prefix")?.trim_end_matches('/')),
+        // `stripPrefix` removes the first prefix that matches.
         _ => {
             let prefixes = texts(config, "prefixes");
-            let may_fit = |prefix: &&String| {
-                start.starts_with(*prefix) || !is_whole && prefix.starts_with(&start)
+            let may_match = |prefix: &&String| {
+                current.starts_with(*prefix) || (!is_full_path && prefix.starts_with(&current))
             };
-            let Some(prefix) = prefixes.iter().find(may_fit) else {
+            let Some(prefix) = prefixes.iter().find(may_match) else {
+                // The middleware changes none of this rule's requests.
                 return Some(());
             };
 
-            let rest = start.strip_prefix(prefix.trim_end_matches('/'))?;
+            // Give up if only some requests have the prefix, or if it ends within a segment.
+            let rest = current.strip_prefix(prefix.trim_end_matches('/'))?;
             if !rest.is_empty() && !rest.starts_with('/') {
                 return None;
             }
@@ -53,10 +56,10 @@ pub(super) fn change(kind: &str, config: &Node, rule: &mut Rule) -> Option<()> {
         }
     };
 
-    rule.treatment.rewrite = if is_whole {
-        Rewrite::full_or_root(new)
+    rule.treatment.rewrite = if is_full_path {
+        Rewrite::full_or_root(new_path)
     } else {
-        Rewrite::Prefix(new.trim_end_matches('/').to_owned())
+        Rewrite::Prefix(new_path.trim_end_matches('/').to_owned())
     };
     Some(())
 }
@@ -72,10 +75,8 @@ fn replace_by_regex(config: &Node, matched: &Path, rule: &mut Rule) -> Option<()
         .strip_prefix('^')?
         .trim_end_matches('$')
         .strip_suffix("(.*)")?;
-    if rule.treatment.rewrite != Rewrite::None
-        || old != start
-        || pattern::literal_start(old) != *start
-    {
+    let is_rule_prefix = old == start && pattern::literal_start(old) == *start;
+    if rule.treatment.rewrite != Rewrite::None || !is_rule_prefix {
         return None;
     }
 

@@ -1,11 +1,14 @@
 //! The middleware `redirectRegex`, if it changes only the scheme and the host.
+//!
+//! Instead of translating the regex, this module runs it on sample URLs for each host and scheme of
+//! the rule. If all keep their path and get the same new origin, a fixed redirect is equivalent.
 
 use regex::Regex;
 use serde_json::json;
 
 use crate::{address::Address, node::Node, rule::Rule};
 
-/// Paths that show what a regex without conditions for the path does with all paths.
+/// The paths of the sample URLs. Two are enough, because the regex has no condition for the path.
 const PROBES: [&str; 2] = ["/", "/a/b?c=d"];
 
 /// Applies the middleware to a rule with one condition. Returns `None` if its requests would need
@@ -13,8 +16,9 @@ const PROBES: [&str; 2] = ["/", "/a/b?c=d"];
 pub(super) fn by_regex(config: &Node, rule: &mut Rule) -> Option<()> {
     let pattern = config.text("regex")?;
     let replacement = config.text("replacement")?;
-    let is_exact = !rule.hosts.is_empty() && rule.hosts.iter().all(|host| !host.contains('*'));
-    if !is_exact || !ignores_path(pattern) {
+    let has_exact_hosts =
+        !rule.hosts.is_empty() && rule.hosts.iter().all(|host| !host.contains('*'));
+    if !has_exact_hosts || !ignores_path(pattern) {
         return None;
     }
 
@@ -44,14 +48,16 @@ pub(super) fn by_regex(config: &Node, rule: &mut Rule) -> Option<()> {
     origins.dedup();
     let [origin] = &origins[..] else { return None };
     let Some(origin) = origin else {
+        // None of the rule's requests is redirected.
         return Some(());
     };
 
-    let to = Address::parse(origin).filter(|to| to.path.is_empty())?;
+    let target = Address::parse(origin).filter(|target| target.path.is_empty())?;
     let status = if config.is_on("permanent") { 301 } else { 302 };
-    let mut redirect = json!({"status": status, "scheme": to.scheme, "host": to.host});
-    if to.authority() != to.host {
-        redirect["port"] = json!(to.port);
+    let mut redirect = json!({"status": status, "scheme": target.scheme, "host": target.host});
+    let has_custom_port = target.authority() != target.host;
+    if has_custom_port {
+        redirect["port"] = json!(target.port);
     }
     rule.treatment.answer("redirect", redirect);
     Some(())
@@ -59,6 +65,7 @@ pub(super) fn by_regex(config: &Node, rule: &mut Rule) -> Option<()> {
 
 /// True if the regex consists of a condition for the origin and a group for the rest of the URL.
 fn ignores_path(pattern: &str) -> bool {
+    // The slash in `[^/]` doesn't begin a path, so replace the class with any letter.
     let pattern = pattern.replace("\\/", "/").replace("[^/]", "x");
     let pattern = pattern.trim_end_matches('$');
     let origin = ["(.*)", "(.+)", "(/.*)"]

@@ -2,24 +2,26 @@
 
 use crate::{Effect, output::Output, rule::Rule};
 
-/// Removes the hosts for which an earlier rule has the same conditions and treatment, and the rules
-/// that have no other hosts. A config can't have two routes for the same requests.
+/// Removes from each rule the hosts that an earlier rule serves with the same conditions and
+/// treatment. Drops a rule that has no hosts left. Phalanx refuses two routes for the same
+/// requests.
 pub(super) fn remove(rules: impl Iterator<Item = Rule>, output: &mut Output) -> Vec<Rule> {
-    let mut kept: Vec<Rule> = Vec::new();
+    let mut unique: Vec<Rule> = Vec::new();
     for mut rule in rules {
-        let mut taken: Vec<&str> = Vec::new();
-        for other in &kept {
-            if other.conditions == rule.conditions && other.treats_alike(&rule) {
-                taken.extend(other.patterns());
+        let mut served_hosts: Vec<&str> = Vec::new();
+        for earlier in &unique {
+            if earlier.conditions == rule.conditions && earlier.treats_alike(&rule) {
+                served_hosts.extend(earlier.patterns());
             }
         }
-        if rule.patterns().any(|host| !taken.contains(&host)) {
-            rule.hosts.retain(|host| !taken.contains(&host.as_str()));
-            kept.push(rule);
+        if rule.patterns().any(|host| !served_hosts.contains(&host)) {
+            rule.hosts
+                .retain(|host| !served_hosts.contains(&host.as_str()));
+            unique.push(rule);
         } else if !rule.is_synthetic {
             let text = "the router is not needed, because another one does the same for its `rule`";
             output.report(Effect::Changed, &rule.position, text, &rule);
         }
     }
-    kept
+    unique
 }

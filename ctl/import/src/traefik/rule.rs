@@ -70,13 +70,14 @@ impl Alternative {
     }
 }
 
-/// Parses a rule.
+/// Parses a rule into alternatives, of which one must match: `(A || B) && C` becomes `A && C` and
+/// `B && C`. The error names the unsupported part, as the subject for a message.
 pub(super) fn parse(text: &str) -> Result<Vec<Alternative>, String> {
     let mut parser = Parser {
         rest: text.trim_start(),
         depth: 0,
     };
-    let alternatives = parser.any_of()?;
+    let alternatives = parser.parse_or()?;
     match parser.rest {
         "" => Ok(alternatives),
         rest => Err(format!("`{rest}` can't be read")),
@@ -89,7 +90,7 @@ struct Parser<'t> {
 }
 
 impl Parser<'_> {
-    fn take(&mut self, token: &str) -> bool {
+    fn consume(&mut self, token: &str) -> bool {
         let rest = self.rest.strip_prefix(token);
         if let Some(rest) = rest {
             self.rest = rest.trim_start();
@@ -97,18 +98,18 @@ impl Parser<'_> {
         rest.is_some()
     }
 
-    fn any_of(&mut self) -> Result<Vec<Alternative>, String> {
-        let mut alternatives = self.all_of()?;
-        while self.take("||") {
-            alternatives.extend(self.all_of()?);
+    fn parse_or(&mut self) -> Result<Vec<Alternative>, String> {
+        let mut alternatives = self.parse_and()?;
+        while self.consume("||") {
+            alternatives.extend(self.parse_and()?);
         }
         Ok(alternatives)
     }
 
-    fn all_of(&mut self) -> Result<Vec<Alternative>, String> {
-        let mut alternatives = self.part()?;
-        while self.take("&&") {
-            let others = self.part()?;
+    fn parse_and(&mut self) -> Result<Vec<Alternative>, String> {
+        let mut alternatives = self.parse_operand()?;
+        while self.consume("&&") {
+            let others = self.parse_operand()?;
             if alternatives.len() * others.len() > ALTERNATIVES_MAX {
                 return Err("too many alternatives".to_owned());
             }
@@ -121,15 +122,16 @@ impl Parser<'_> {
     }
 
     /// Parses the operand of `!`, which may only contain path conditions.
-    fn negated(&mut self) -> Result<Vec<Alternative>, String> {
+    fn parse_negation(&mut self) -> Result<Vec<Alternative>, String> {
         let refused = || "`!` before other conditions than paths".to_owned();
         if self.rest.starts_with('!') {
             return Err(refused());
         }
 
         let mut excluded = Vec::new();
-        for alternative in self.part()? {
+        for alternative in self.parse_operand()? {
             let path = alternative.condition.path.clone();
+            // The alternative must have a path, and nothing else.
             if path == Path::ANY || alternative != Alternative::from_path(path.clone()) {
                 return Err(refused());
             }
@@ -142,18 +144,18 @@ impl Parser<'_> {
         }])
     }
 
-    fn part(&mut self) -> Result<Vec<Alternative>, String> {
-        if self.take("!") {
-            return self.negated();
+    fn parse_operand(&mut self) -> Result<Vec<Alternative>, String> {
+        if self.consume("!") {
+            return self.parse_negation();
         }
-        if self.take("(") {
+        if self.consume("(") {
             self.depth += 1;
             if self.depth > DEPTH_MAX {
                 return Err("too many parentheses".to_owned());
             }
-            let inner = self.any_of()?;
+            let inner = self.parse_or()?;
             self.depth -= 1;
-            return if self.take(")") {
+            return if self.consume(")") {
                 Ok(inner)
             } else {
                 Err("a missing `)`".to_owned())
@@ -168,7 +170,7 @@ impl Parser<'_> {
         self.rest = self.rest[end + 1..].trim_start();
 
         let mut arguments = Vec::new();
-        while !self.take(")") {
+        while !self.consume(")") {
             let quote = self
                 .rest
                 .chars()
@@ -179,14 +181,14 @@ impl Parser<'_> {
             let end = value.find(quote).ok_or("a value without an end")?;
             arguments.push(value[..end].to_owned());
             self.rest = value[end + 1..].trim_start();
-            self.take(",");
+            self.consume(",");
         }
-        function(&name, &arguments)
+        translate_matcher(&name, &arguments)
     }
 }
 
 /// Translates a matcher such as `Host(…)`. `name` is in lower case.
-fn function(name: &str, arguments: &[String]) -> Result<Vec<Alternative>, String> {
+fn translate_matcher(name: &str, arguments: &[String]) -> Result<Vec<Alternative>, String> {
     let mut alternative = Alternative::any();
     match name {
         "host" => {
@@ -240,12 +242,12 @@ fn path_alternatives(name: &str, arguments: &[String]) -> Result<Vec<Alternative
     for text in arguments {
         let path = match name {
             "pathregexp" => {
-                let whole = pattern::to_full_match(text, false)
+                let regex = pattern::to_full_match(text, false)
                     .ok_or_else(|| format!("the expression `{text}`"))?;
-                Path::Regex(whole)
+                Path::Regex(regex)
             }
-            "path" if has_variables => Path::Regex(with_variables(text)),
-            "pathprefix" if has_variables => Path::Regex(with_variables(text) + ".*"),
+            "path" if has_variables => Path::Regex(variables_to_regex(text)),
+            "pathprefix" if has_variables => Path::Regex(variables_to_regex(text) + ".*"),
             "path" if path::is_normal(text) => Path::Exact(text.clone()),
             "pathprefix" if path::is_normal(text) => Path::Start(text.clone()),
             _ => return Err("this path".to_owned()),
@@ -264,7 +266,8 @@ fn key_and_value(arguments: &[String]) -> Option<(&str, &str)> {
     }
 }
 
-/// Translates the common any-subdomain regexes to a wildcard host.
+/// Translates the common any-subdomain regexes to a wildcard host. Both `^.+\.a\.example$` and
+/// `{name:.+}.a.example` become `*.a.example`.
 fn wildcard(text: &str) -> Option<String> {
     let text = text
         .trim_start_matches('^')
@@ -281,7 +284,7 @@ fn wildcard(text: &str) -> Option<String> {
 }
 
 /// Returns the regex for a path with variables of Traefik 2.
-fn with_variables(path: &str) -> String {
+fn variables_to_regex(path: &str) -> String {
     let mut regex = String::new();
     let mut rest = path;
     while let Some((literal, after)) = rest.split_once('{') {

@@ -33,6 +33,7 @@ pub(super) fn qualify(name: &str, owner: &str) -> String {
         .split_once('@')
         .or_else(|| owner.split_once('@'))
         .map_or("file", |(_, provider)| provider);
+    // Labels are stored under `docker`, whichever of the two providers reads them.
     format!(
         "{}@{}",
         unqualified(name),
@@ -106,18 +107,18 @@ fn parse(file: &str, text: &str, variables: &Variables<'_>) -> Result<Vec<Node>,
     };
 
     // A dynamic config may be valid only after the expansion.
-    let plain = Node::parse_with_toml(file, text);
-    if let Ok(documents) = &plain
+    let unexpanded = Node::parse_with_toml(file, text);
+    if let Ok(documents) = &unexpanded
         && !is_dynamic(documents)
     {
-        return plain;
+        return unexpanded;
     }
 
     let expanded = Node::parse_with_toml(file, &variables.expand_templates(text))?;
     if is_dynamic(&expanded) {
         Ok(expanded)
     } else {
-        plain
+        unexpanded
     }
 }
 
@@ -127,10 +128,11 @@ impl Sources {
         environment: &dyn Fn(&str) -> Option<String>,
         output: &mut Output,
     ) -> Result<Self, Error> {
-        let taken = RefCell::new(BTreeSet::new());
+        // Record the variables that are read, because their values may be secrets.
+        let used_variables = RefCell::new(BTreeSet::new());
         let environment = |name: &str| {
             let value = environment(name)?;
-            taken.borrow_mut().insert(format!("`{name}`"));
+            used_variables.borrow_mut().insert(format!("`{name}`"));
             Some(value)
         };
         let empty = || Node::null(&SourcePosition::default());
@@ -145,6 +147,7 @@ impl Sources {
             .iter()
             .filter(|(file, _)| !variables::is_env_file(file))
             .collect();
+        // Main files come first, so that the others override them.
         configs.sort_by_key(|(file, _)| !is_main_file(file));
         for (file, text) in configs {
             let variables = Variables::new(file, files, &environment);
@@ -165,7 +168,7 @@ impl Sources {
             file.variables.check_size(file.name)?;
         }
 
-        let names = Vec::from_iter(taken.take()).join(", ");
+        let names = Vec::from_iter(used_variables.take()).join(", ");
         let router = sources.http.entries("routers").next();
         if let Some((_, router)) = router
             && !names.is_empty()
@@ -184,14 +187,15 @@ impl Sources {
     }
 
     fn add_labels(&mut self, containers: &[Container<'_>], output: &mut Output) {
-        let is_exposed = !DOCKER_PROVIDERS.into_iter().any(|provider| {
+        let is_exposed_by_default = !DOCKER_PROVIDERS.into_iter().any(|provider| {
             self.settings
                 .at(&["providers", provider, "exposedbydefault"])
                 .is_some_and(Node::is_false)
         });
         let providers = self.settings.get("providers");
-        let reads_labels = providers.is_none_or(|all| {
-            all.fields()
+        let reads_labels = providers.is_none_or(|providers| {
+            providers
+                .fields()
                 .any(|(name, _)| DOCKER_PROVIDERS.contains(&name))
         });
 
@@ -199,7 +203,7 @@ impl Sources {
             let http = labels::read(
                 container.name,
                 &container.parts,
-                is_exposed,
+                is_exposed_by_default,
                 container.variables,
                 output,
             );
@@ -229,6 +233,7 @@ impl Sources {
             }
         }
 
+        // `--providers.docker=true` and `TRAEFIK_PROVIDERS_DOCKER=true` set the same option.
         for (_, container) in document.entries("services") {
             for (field, prefix, separator) in
                 [("command", "--", '.'), ("environment", "traefik_", '_')]
@@ -273,12 +278,12 @@ impl Sources {
 }
 
 /// Adds the objects of a section. If two have the same name, the first stays.
-fn merge(section: Option<&Node>, provider: &str, all: &mut Node, output: &mut Output) {
+fn merge(section: Option<&Node>, provider: &str, merged: &mut Node, output: &mut Output) {
     for (kind, objects) in section.into_iter().flat_map(Node::fields) {
         for (name, object) in objects.fields() {
             let name = format!("{name}@{provider}");
-            match all.at(&[kind, &name]) {
-                None => all.insert(&[kind, &name], object.clone()),
+            match merged.at(&[kind, &name]) {
+                None => merged.insert(&[kind, &name], object.clone()),
                 Some(first) if first.has_same_value(object) => {}
                 Some(first) => {
                     let text = format!(

@@ -6,10 +6,12 @@ use crate::Error;
 
 /// The maximum nesting depth of defaults, as in `${A:-${B:-c}}`.
 const DEPTH_MAX: usize = 10;
-/// The maximum length of a value in `.env`, in bytes. Values that refer to each other can double.
+/// The maximum length of a value in `.env`, in bytes. Values that refer to each other can grow
+/// exponentially.
 const VALUE_BYTES_MAX: usize = 4_096;
 /// The maximum size of all values that are inserted into one file and its `.env`, in MiB.
 const INSERTED_MIB_MAX: usize = 4;
+const INSERTED_BYTES_MAX: usize = INSERTED_MIB_MAX << 20;
 /// Variables with this prefix are never read, because they hold the credentials of `gwctl`.
 pub(super) const RESERVED_PREFIX: &str = "PHALANX_";
 
@@ -69,7 +71,8 @@ impl<'v> Variables<'v> {
         }
     }
 
-    fn get(&self, name: &str) -> Option<String> {
+    /// Returns the value of a variable, and counts its size against the limit.
+    fn resolve(&self, name: &str) -> Option<String> {
         if name.starts_with(RESERVED_PREFIX) || self.is_exhausted() {
             return None;
         }
@@ -79,7 +82,7 @@ impl<'v> Variables<'v> {
     }
 
     fn is_exhausted(&self) -> bool {
-        self.inserted.get() > INSERTED_MIB_MAX << 20
+        self.inserted.get() > INSERTED_BYTES_MAX
     }
 
     /// Fails if the expansion stopped at the size limit.
@@ -101,7 +104,7 @@ impl<'v> Variables<'v> {
         for part in parts {
             if let Some((action, rest)) = part.split_once("}}")
                 && let Some(name) = action.trim().strip_prefix("env ")
-                && let Some(value) = self.get(name.trim().trim_matches(['"', '`']))
+                && let Some(value) = self.resolve(name.trim().trim_matches(['"', '`']))
             {
                 expanded.extend([value.as_str(), rest]);
             } else {
@@ -132,6 +135,7 @@ impl<'v> Variables<'v> {
                 {
                     after.split_at(name_end(after))
                 }
+                // `$$` is an escaped `$`, and a lone `$` is literal.
                 None => {
                     expanded.push('$');
                     text = after.strip_prefix('$').unwrap_or(after);
@@ -143,11 +147,14 @@ impl<'v> Variables<'v> {
             let (name, modifier) = variable.split_at(name_end(variable));
             // After a colon, an empty value counts as unset.
             let value = self
-                .get(name)
+                .resolve(name)
                 .filter(|value| !value.is_empty() || !modifier.starts_with(':'));
             match (modifier.trim_start_matches(':').split_at_checked(1), value) {
-                (Some(("-", other)), None) | (Some(("+", other)), Some(_)) if depth < DEPTH_MAX => {
-                    expanded.push_str(&self.expand_nested(other, unset, depth + 1));
+                // `${A-text}` gives `text` if A is unset, and `${A+text}` if A is set.
+                (Some(("-", substitute)), None) | (Some(("+", substitute)), Some(_))
+                    if depth < DEPTH_MAX =>
+                {
+                    expanded.push_str(&self.expand_nested(substitute, unset, depth + 1));
                 }
                 (Some(("+", _)), None) => {}
                 (_, Some(value)) => expanded.push_str(&value),
@@ -169,12 +176,12 @@ fn unquote(text: &str, quote: char) -> Option<&str> {
 
 /// Splits the text after a `{` at the matching `}`.
 fn split_at_closing_brace(text: &str) -> (&str, &str) {
-    let mut open = 1_usize;
+    let mut depth = 1_usize;
     for (offset, char) in text.char_indices() {
         match char {
-            '{' => open += 1,
-            '}' if open == 1 => return (&text[..offset], &text[offset + 1..]),
-            '}' => open -= 1,
+            '{' => depth += 1,
+            '}' if depth == 1 => return (&text[..offset], &text[offset + 1..]),
+            '}' => depth -= 1,
             _ => {}
         }
     }

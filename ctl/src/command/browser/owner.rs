@@ -2,7 +2,9 @@
 
 use std::net::SocketAddr;
 
-const ROOT: &str = "0";
+const ROOT_UID: &str = "0";
+/// The remote address of a listening socket in the kernel's table.
+const NO_REMOTE_ADDRESS: &str = "00000000:0000";
 
 /// True if the connection from `client` belongs to root, or to the user who listens at `server`.
 /// Also true on systems other than Linux, which don't report the owner.
@@ -17,9 +19,9 @@ pub(super) fn is_same_user(server: SocketAddr, client: SocketAddr) -> bool {
 fn is_same_user_in(table: &str, server: SocketAddr, client: SocketAddr) -> bool {
     let server = format_address(server);
     let client = format_address(client);
-    let listener = find_socket_owner(table, &server, "00000000:0000");
+    let server_owner = find_socket_owner(table, &server, NO_REMOTE_ADDRESS);
     find_socket_owner(table, &client, &server)
-        .is_some_and(|user| user == ROOT || Some(user) == listener)
+        .is_some_and(|user| user == ROOT_UID || Some(user) == server_owner)
 }
 
 /// Formats an address as the kernel's socket table does (proc_net(5)).
@@ -29,6 +31,7 @@ fn format_address(address: SocketAddr) -> String {
             let ip = u32::from_ne_bytes(address.ip().octets());
             format!("{ip:08X}:{:04X}", address.port())
         }
+        // The table lists only IPv4 sockets, and an empty string matches none.
         SocketAddr::V6(_) => String::new(),
     }
 }

@@ -12,7 +12,7 @@ use clap::Args;
 use http::HeaderMap;
 use model::{api::GetBackup, secrets::StoredSecrets};
 
-use self::{encryption::Encryption, writer::Output};
+use self::{encryption::Encryption, writer::BackupWriter};
 use crate::{client::Download, failure::Failure, global::Global, output, text::sanitize};
 
 /// The options of the command.
@@ -41,7 +41,7 @@ impl Backup {
 
         let file = self.file.display();
         let failed = |error: std::io::Error| Failure::refused(format!("{file}: {error}"));
-        let mut writer = Output::create(&self.file, encryptor).map_err(failed)?;
+        let mut writer = BackupWriter::create(&self.file, encryptor).map_err(failed)?;
         while let Some(chunk) = download.next().await? {
             writer.write_all(&chunk).map_err(failed)?;
         }
@@ -99,12 +99,13 @@ fn number_header(headers: &HeaderMap, name: &str) -> Option<u64> {
 /// Describes the traffic statistics in a backup, from the headers of its response.
 fn describe_traffic(headers: &HeaderMap) -> String {
     let days = number_header(headers, "x-phalanx-traffic-days").unwrap_or_default();
-    let silent = number_header(headers, "x-phalanx-silent").unwrap_or_default();
+    let unresponsive_nodes = number_header(headers, "x-phalanx-silent").unwrap_or_default();
 
     let mut text = format!("Days of traffic statistics: {days}\n");
-    if silent > 0 {
+    if unresponsive_nodes > 0 {
         text.push_str(&format!(
-            "Nodes that did not answer: {silent}. Their newest requests may be missing.\n"
+            "Nodes that did not answer: {unresponsive_nodes}. Their newest requests may be \
+             missing.\n"
         ));
     }
     text
@@ -125,6 +126,7 @@ fn describe_secrets(headers: &HeaderMap, is_encrypted: bool) -> String {
     for group in &secrets {
         text.push_str(&format!("  {}\n", sanitize(&group.to_string())));
     }
+    // The node sent no usable list, but a backup always has secrets.
     if secrets.is_empty() {
         text.push_str("  the CA key and all other secrets of the cluster\n");
     }

@@ -11,7 +11,7 @@ use model::{
     },
 };
 
-use super::{Local, status};
+use super::{LocalNode, status};
 use crate::{
     client::{
         Client, NodeNames,
@@ -34,7 +34,7 @@ const DEFAULT_CONTEXT: &str = "default";
 #[derive(Debug, Args)]
 pub(crate) struct Init {
     #[command(flatten)]
-    local: Local,
+    local: LocalNode,
     /// `host:port` at which other nodes can reach this node. Overrides the node's setting.
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
@@ -57,7 +57,7 @@ pub(crate) struct Join {
     #[arg(long, value_name = "FILE|-")]
     token_file: Option<String>,
     #[command(flatten)]
-    local: Local,
+    local: LocalNode,
     /// `host:port` at which other nodes can reach this node. Overrides the node's setting.
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,

@@ -38,8 +38,8 @@ impl Encryption {
             .iter()
             .map(|key| key.parse())
             .collect::<Result<Vec<PublicKey>, Error>>()
-            .map_err(explain)?;
-        let encryptor = backup_keys::encryptor(&keys).map_err(explain)?;
+            .map_err(to_failure)?;
+        let encryptor = backup_keys::encryptor(&keys).map_err(to_failure)?;
         Ok(Some(encryptor))
     }
 
@@ -58,10 +58,10 @@ fn passphrase_encryptor(file: &str) -> Result<Encryptor, Failure> {
     let mut recipient = age::scrypt::Recipient::new(passphrase);
     recipient.set_work_factor(WORK_FACTOR);
     Encryptor::with_recipients(std::iter::once(&recipient as &dyn Recipient))
-        .map_err(|error| explain(Error::Refused(error.to_string())))
+        .map_err(|error| to_failure(Error::Refused(error.to_string())))
 }
 
-fn explain(error: Error) -> Failure {
+fn to_failure(error: Error) -> Failure {
     let usage = Failure::usage(format!("--encrypt-to: {error}"));
     match error {
         Error::PrivateKey => usage.hint(

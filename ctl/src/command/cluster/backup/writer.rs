@@ -17,12 +17,12 @@ pub(super) struct Destination {
 }
 
 /// A backup that is being written.
-pub(super) enum Output {
+pub(super) enum BackupWriter {
     Plain(Destination),
     Encrypted(StreamWriter<Destination>),
 }
 
-impl Output {
+impl BackupWriter {
     /// Starts a backup on standard output if `file` is `-`, otherwise in a temporary file next to
     /// `file`.
     pub(super) fn create(file: &Path, encryptor: Option<Encryptor>) -> io::Result<Self> {
@@ -44,10 +44,10 @@ impl Output {
     }
 
     /// Appends a chunk to the backup.
-    pub(super) fn write_all(&mut self, part: &[u8]) -> io::Result<()> {
+    pub(super) fn write_all(&mut self, chunk: &[u8]) -> io::Result<()> {
         match self {
-            Self::Plain(destination) => destination.write_all(part),
-            Self::Encrypted(writer) => writer.write_all(part),
+            Self::Plain(destination) => destination.write_all(chunk),
+            Self::Encrypted(writer) => writer.write_all(chunk),
         }
     }
 
