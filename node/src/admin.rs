@@ -80,10 +80,11 @@ impl Api for Arc<Node> {
         let routing = pin!(async {
             let routing = route(self, request, origin, &request_id, &body_bytes);
             match panics::catch_future(routing).await {
-                Ok(answered) => answered,
+                Ok(result) => result,
                 Err(panic) => Err(report_panic(panic, &method, &path, &request_id)),
             }
         });
+        // Bytes of the body and bytes that move between nodes both restart the timeout.
         let progress = || body_bytes.load(Ordering::Relaxed) + transferred_bytes(self);
 
         // The member stops after the grace period, so the request could not finish.
@@ -91,8 +92,8 @@ impl Api for Arc<Node> {
             self.stopping().cancelled().await;
             tokio::time::sleep(STOP_GRACE).await;
         };
-        let answered = tokio::select! {
-            answered = with_progress_timeout(routing, progress) => answered,
+        let result = tokio::select! {
+            result = with_progress_timeout(routing, progress) => result,
             () = stopped => Err(Refusal::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "unknown_outcome",
@@ -101,8 +102,11 @@ impl Api for Arc<Node> {
             )),
         };
 
-        let mut response = answered
-            .unwrap_or_else(|refusal| refusal.blame_disk(|| own_fault(self)).response(&request_id));
+        let mut response = result.unwrap_or_else(|refusal| {
+            refusal
+                .blame_disk(|| storage_fault(self))
+                .response(&request_id)
+        });
         tracing::debug!(%method, path, status = response.status().as_u16(), request_id, "admin");
         if let Ok(id) = header::HeaderValue::from_str(&request_id) {
             response.headers_mut().insert("x-request-id", id);
@@ -134,10 +138,11 @@ where
     F: Future<Output = Result<Response<Body>, Refusal>>,
 {
     loop {
-        let answered = raft::while_progressing(REQUEST_TIMEOUT, progress, routing.as_mut()).await;
-        if let Some(answered) = answered {
-            return answered;
+        let result = raft::while_progressing(REQUEST_TIMEOUT, progress, routing.as_mut()).await;
+        if let Some(result) = result {
+            return result;
         }
+        // The extra time of any request counts, because this one may be queued behind that work.
         if !allowance::ALLOWANCES.is_busy() {
             let detail = "the request made no progress for 90 s";
             return Err(Refusal::from_code(Code::Timeout, detail));
@@ -145,8 +150,8 @@ where
     }
 }
 
-/// Returns why this node can't store changes.
-fn own_fault(node: &Node) -> Option<raft::Fault> {
+/// Returns the fault that keeps this node from storing changes, if there is one.
+fn storage_fault(node: &Node) -> Option<raft::Fault> {
     node.member
         .get()
         .and_then(|member| member.consensus.fault(member.identity.node_id))
@@ -184,13 +189,13 @@ async fn route(
     let bytes_max = operation.body_bytes_max_at(request.uri().path());
     let length = announced_length(&body);
     let has_authenticated_body = !is_public && length != Some(0);
-    let _memory = if has_authenticated_body {
+    let _memory_permit = if has_authenticated_body {
         // A body of unknown length is assumed to have the maximum size.
         Some(memory::for_body(length.unwrap_or(bytes_max).min(bytes_max)).await?)
     } else {
         None
     };
-    let _login = if operation.is_login {
+    let _login_permit = if operation.is_login {
         Some(admit_login(node, origin)?)
     } else {
         None
@@ -317,13 +322,15 @@ async fn poll_blocking<F: Future + Unpin>(mut future: F) -> F::Output {
     static THREADS: Semaphore = Semaphore::const_new(HANDLER_THREADS_MAX);
     loop {
         let permit = THREADS.acquire().await;
-        let polling =
+        // Polls exactly once, and yields the `Poll` itself, so that no permit is held while
+        // waiting.
+        let poll_once =
             poll_fn(|context| Poll::Ready(block_in_place(|| Pin::new(&mut future).poll(context))));
-        if let Poll::Ready(output) = polling.await {
+        if let Poll::Ready(output) = poll_once.await {
             return output;
         }
         drop(permit);
-        // The future has registered the waker of this task.
+        // Suspends until the future wakes this task. The poll above has registered the waker.
         futures::pending!();
     }
 }
@@ -369,8 +376,11 @@ fn add_age_headers(node: &Node, response: &mut Response<Body>) {
     };
     let headers = response.headers_mut();
     headers.insert("x-phalanx-installed", node.installed.borrow().0.into());
-    if let Some(heard) = member.consensus.status().leader_contact {
-        headers.insert("x-phalanx-leader-contact-ms", clock::millis(heard).into());
+    if let Some(since_contact) = member.consensus.status().leader_contact {
+        headers.insert(
+            "x-phalanx-leader-contact-ms",
+            clock::millis(since_contact).into(),
+        );
     }
 }
 
@@ -383,21 +393,21 @@ async fn read_body(
     received: &AtomicU64,
 ) -> Result<Bytes, Refusal> {
     let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-    let mut whole: Vec<u8> = Vec::with_capacity(announced.min(bytes_max));
+    let mut buffer: Vec<u8> = Vec::with_capacity(announced.min(bytes_max));
     loop {
         let data = match body.frame().await {
             Some(Ok(frame)) => frame.into_data().unwrap_or_default(),
             Some(Err(_)) => break,
-            None => return Ok(whole.into()),
+            None => return Ok(buffer.into()),
         };
-        if whole.len() + data.len() > bytes_max {
+        if buffer.len() + data.len() > bytes_max {
             break;
         }
         received.fetch_add(data.len() as u64, Ordering::Relaxed);
-        whole.extend_from_slice(&data);
+        buffer.extend_from_slice(&data);
     }
 
-    drop(whole);
+    drop(buffer);
     let mut rest = Limited::new(body, DISCARDED_BYTES_MAX);
     let discard = async { while let Some(Ok(_)) = rest.frame().await {} };
     // After the timeout, the connection is closed.

@@ -17,7 +17,7 @@ const BYTES_PER_OBJECT: usize = 128;
 /// The allowances of the requests that this process handles.
 pub(super) static ALLOWANCES: Allowances = Allowances(Mutex::new(Vec::new()));
 
-/// The deadlines of all open allowances.
+/// The deadlines of all open allowances. A weak reference dies when its [`Allowance`] is dropped.
 pub(super) struct Allowances(Mutex<Vec<Weak<Instant>>>);
 
 /// The extra time of one request. It ends early when it is dropped.
@@ -26,12 +26,12 @@ pub(super) struct Allowance(Arc<Instant>);
 impl Allowances {
     /// Grants the time to check, commit and install this many objects.
     pub(super) fn for_objects(&self, count: usize) -> Allowance {
-        let end =
+        let deadline =
             Arc::new(Instant::now() + TIME_PER_OBJECT * u32::try_from(count).unwrap_or(u32::MAX));
-        let mut ends = self.0.lock();
-        ends.retain(|end| end.strong_count() > 0);
-        ends.push(Arc::downgrade(&end));
-        Allowance(end)
+        let mut deadlines = self.0.lock();
+        deadlines.retain(|deadline| deadline.strong_count() > 0);
+        deadlines.push(Arc::downgrade(&deadline));
+        Allowance(deadline)
     }
 
     /// Grants the time for a request body of this size.
@@ -41,10 +41,11 @@ impl Allowances {
 
     /// True if a request has extra time left.
     pub(super) fn is_busy(&self) -> bool {
-        let ends = self.0.lock();
-        ends.iter()
+        let deadlines = self.0.lock();
+        deadlines
+            .iter()
             .filter_map(Weak::upgrade)
-            .any(|end| Instant::now() < *end)
+            .any(|deadline| Instant::now() < *deadline)
     }
 }
 

@@ -100,9 +100,10 @@ pub(super) fn all_endpoints(catalog: &Catalog) -> &'static [Endpoint] {
         trial::endpoints,
         usage::endpoints,
     ];
-    let own = modules.into_iter().flat_map(|endpoints| endpoints());
+    let built_in = modules.into_iter().flat_map(|endpoints| endpoints());
     ALL.get_or_init(|| {
-        own.chain(catalog.endpoints().map(policy_types::adapt))
+        built_in
+            .chain(catalog.endpoints().map(policy_types::adapt))
             .collect()
     })
 }

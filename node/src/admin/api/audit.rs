@@ -16,7 +16,7 @@ use crate::{
     node::{Node, questions::GetRefusals},
 };
 
-endpoints!(list, refused);
+endpoints!(list, list_refusals);
 
 /// The maximum of the parameter `limit`. It covers the events of all roles.
 const LIMIT_MAX: usize = 100_000;
@@ -37,7 +37,7 @@ async fn list(node: Arc<Node>, call: Call<ListAuditEvents>) -> Answer<AuditRepor
 }
 
 /// Asks all nodes for the attempts that they have refused.
-async fn refused(node: Arc<Node>, call: Call<ListRefusals>) -> Answer<RefusalReport> {
+async fn list_refusals(node: Arc<Node>, call: Call<ListRefusals>) -> Answer<RefusalReport> {
     let filter = Filter::new(&call.parameters.filter, LIMIT_MAX)?;
     let member = &*node.member()?;
     let Answers { answers, silent } = member.ask(&GetRefusals).await;

@@ -62,8 +62,8 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
         Refusal::from_code(model::Code::Unavailable, reason)
     })?;
 
-    let days = export.days.len();
-    let silent = export.silent.len();
+    let traffic_days = export.days.len();
+    let silent_nodes = export.silent.len();
     let secrets = serde_json::to_string(&backup.secrets(&node.catalog)).unwrap_or_default();
     let content = Content {
         traffic: export,
@@ -74,6 +74,7 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
 
     let (parts, body) = mpsc::channel(2);
     tokio::spawn(panics::contain(panics::Operation::Admin, async move {
+        // The backup counts against the limit until its last part is sent.
         let _slot = slot;
         send_content(&content, &parts).await;
     }));
@@ -81,8 +82,8 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
     let reply = Reply::raw(StreamBody::new(ReceiverStream::new(body)).boxed_unsync())
         .with_header(header::CONTENT_LENGTH, length)
         .with_header("x-phalanx-revision", revision.0)
-        .with_header("x-phalanx-traffic-days", days)
-        .with_header("x-phalanx-silent", silent);
+        .with_header("x-phalanx-traffic-days", traffic_days)
+        .with_header("x-phalanx-silent", silent_nodes);
     Ok(match HeaderValue::try_from(secrets) {
         Ok(secrets) => reply.with_header("x-phalanx-secrets", secrets),
         Err(_) => reply,

@@ -41,7 +41,7 @@ async fn renew(node: Arc<Node>, call: Call<RenewCertificate>) -> Answer<RenewalS
     cluster::propose(member, &call, ClusterChange::Order { change }).await?;
     reply::json(&RenewalStatus {
         pending: true,
-        ..describe(member, &target)
+        ..renewal_status(member, &target)
     })
 }
 
@@ -49,9 +49,10 @@ async fn renewal(node: Arc<Node>, call: Call<GetRenewal>) -> Answer<RenewalStatu
     let config = objects::config(&node, &call).await?;
     let target = find_target(&config, &call.parameters.name)?;
     let member = &*node.member()?;
-    reply::json(&describe(member, &target))
+    reply::json(&renewal_status(member, &target))
 }
 
+/// Returns the certificate as a target of ACME renewal. Fails if no ACME authority manages it.
 fn find_target(config: &Config, name: &Name) -> Result<Target, Refusal> {
     if let Some(target) = Target::find(config, name) {
         return Ok(target);
@@ -65,7 +66,7 @@ fn find_target(config: &Config, name: &Name) -> Result<Target, Refusal> {
     )))
 }
 
-fn describe(member: &Member, target: &Target) -> RenewalStatus {
+fn renewal_status(member: &Member, target: &Target) -> RenewalStatus {
     let cluster = member.consensus.cluster().borrow().clone();
     let order = target.order(&cluster.orders);
     RenewalStatus {
@@ -106,26 +107,32 @@ pub(super) fn add_facts(spec: &mut Value) {
     }
 }
 
-/// Removes the fields that [`add_facts`] adds. Returns `true` if the private key is missing, as it
-/// is in admin API responses.
-pub(super) fn lacks_key(spec: &mut Value) -> bool {
-    let Some(fields) = spec.as_object_mut() else {
-        return false;
-    };
-    fields.remove("leaf");
-    fields.remove("crls");
-    !fields.contains_key("key")
+/// Removes the fields that [`add_facts`] adds.
+pub(super) fn remove_facts(spec: &mut Value) {
+    if let Some(fields) = spec.as_object_mut() {
+        fields.remove("leaf");
+        fields.remove("crls");
+    }
 }
 
-/// Returns `true` if the stored revocation lists must be kept, because `client` does not mention
-/// them. Removes an empty `client.crl`, which asks for their removal.
-pub(super) fn lacks_crl(spec: &mut Value) -> bool {
-    let Some(client) = spec.get_mut("client").and_then(Value::as_object_mut) else {
-        return false;
-    };
-    let is_missing = !client.contains_key("crl");
-    client.retain(|field, value| field != "crl" || value.as_str() != Some(""));
-    is_missing
+/// True if the private key is missing, as it is in admin API responses.
+pub(super) fn lacks_key(spec: &Value) -> bool {
+    spec.as_object()
+        .is_some_and(|fields| !fields.contains_key("key"))
+}
+
+/// True if the stored revocation lists must be kept, because `client` does not mention them.
+pub(super) fn lacks_crl(spec: &Value) -> bool {
+    let client = spec.get("client").and_then(Value::as_object);
+    client.is_some_and(|client| !client.contains_key("crl"))
+}
+
+/// Removes an empty `client.crl`, which asks to delete the stored revocation lists. Call
+/// [`lacks_crl`] first, because afterwards the field looks as if it was left out.
+pub(super) fn remove_empty_crl(spec: &mut Value) {
+    if let Some(client) = spec.get_mut("client").and_then(Value::as_object_mut) {
+        client.retain(|field, value| field != "crl" || value.as_str() != Some(""));
+    }
 }
 
 /// Adds the revocation lists of the stored certificate. [`lacks_crl`] must be true for `spec`.
@@ -184,7 +191,8 @@ mod tests {
         let doc = json!({"chain": made.cert.pem(), "key": "hush"}).to_string();
         let created = model::Revision(1);
         let changed = model::Revision(2);
-        assert!(lacks_key(&mut spec));
+        remove_facts(&mut spec);
+        assert!(lacks_key(&spec));
 
         keep_key(
             &mut spec,
@@ -198,7 +206,8 @@ mod tests {
             spec,
             json!({"chain": made.cert.pem(), "key": "hush", "default": true})
         );
-        assert!(!lacks_key(&mut spec));
+        remove_facts(&mut spec);
+        assert!(!lacks_key(&spec));
 
         let mut unreadable = json!({"chain": 7});
         add_facts(&mut unreadable);

@@ -120,7 +120,9 @@ async fn remove_member(
     let options = WriteOptions::read(call)?;
     crate::traffic::hand_over_before_removal(&node.traffic, member, node_id).await;
     // A removed node may repeat `leave`, so skip the check that would refuse it.
-    if node_id != member.identity.node_id || !member.consensus.was_removed_itself() {
+    let has_already_left =
+        node_id == member.identity.node_id && member.consensus.was_removed_itself();
+    if !has_already_left {
         check_still_allowed(member, call)?;
     }
 

@@ -56,11 +56,11 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; st
 
 /// The path prefix of all assets. It changes with their content, so browsers can cache them.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
-    let all: Vec<u8> = FILES
+    let contents: Vec<u8> = FILES
         .iter()
         .flat_map(|(_, content)| content.iter().copied())
         .collect();
-    hex::encode(&digest(&SHA256, &all).as_ref()[..8])
+    hex::encode(&digest(&SHA256, &contents).as_ref()[..8])
 });
 
 /// A file, ready to be sent.
@@ -73,6 +73,7 @@ struct File {
 impl File {
     fn new(name: &'static str, content: &'static [u8]) -> Self {
         let plain = match name {
+            // The page links to its assets with the placeholder `VERSION` in their paths.
             PAGE => Bytes::from(String::from_utf8_lossy(content).replace("VERSION", &VERSION)),
             _ => Bytes::from_static(content),
         };
@@ -143,17 +144,17 @@ fn send(name: &str, call: &Context, cache_control: &'static str) -> Answer<Strin
         .iter()
         .find(|file| file.name == name)
         .ok_or_else(|| Refusal::not_found(format!("the console has no file {name:?}")))?;
-    let kind = match name.rsplit_once('.') {
+    let content_type = match name.rsplit_once('.') {
         Some((_, "css")) => "text/css; charset=utf-8",
         Some((_, "js")) => "text/javascript; charset=utf-8",
         Some((_, "svg")) => "image/svg+xml",
         _ => "text/html; charset=utf-8",
     };
-    let accepted = call
+    let accept_encoding = call
         .headers
         .get(header::ACCEPT_ENCODING)
         .and_then(|value| value.to_str().ok());
-    let gzip = if accepted.is_some_and(accepts_gzip) {
+    let gzip = if accept_encoding.is_some_and(accepts_gzip) {
         file.gzip.as_ref()
     } else {
         None
@@ -161,7 +162,7 @@ fn send(name: &str, call: &Context, cache_control: &'static str) -> Answer<Strin
 
     let mut reply = Reply::raw(reply::full_body(gzip.unwrap_or(&file.plain).clone()));
     let headers = [
-        (header::CONTENT_TYPE, kind),
+        (header::CONTENT_TYPE, content_type),
         (header::CACHE_CONTROL, cache_control),
         (header::VARY, "accept-encoding"),
         (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),

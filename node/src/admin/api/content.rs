@@ -4,18 +4,22 @@
 use model::credential::HIDDEN;
 
 /// The parts of a limit key whose values come from the gateway, not from the client.
-const OWN_PROPERTIES: [&str; 6] = ["consumer", "group", "key", "route", "address", "network"];
+const GATEWAY_PROPERTIES: [&str; 6] = ["consumer", "group", "key", "route", "address", "network"];
 
-/// Redacts header and expression values in a counter description such as `consumer acme, x-tenant
-/// blue`. Values can contain commas, so the rest is cut off after the first one.
-pub(super) fn hide_in_counter(by: &mut String) {
+/// Redacts header and expression values in a counter description. In
+/// `consumer acme, x-tenant blue`, the value `blue` is replaced with [`HIDDEN`].
+///
+/// A client's value can contain commas, so everything after the first redacted value is dropped.
+pub(super) fn hide_in_counter(description: &mut String) {
     let mut shown = Vec::new();
-    for part in by.split_terminator(", ") {
+    for part in description.split_terminator(", ") {
         let (name, value) = part.split_once(' ').unwrap_or_default();
-        if OWN_PROPERTIES.contains(&name) && !value.contains([' ', '"']) {
+        let is_from_gateway = GATEWAY_PROPERTIES.contains(&name) && !value.contains([' ', '"']);
+        if is_from_gateway {
             shown.push(part.to_owned());
             continue;
         }
+
         let is_name = name
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte));
@@ -26,7 +30,7 @@ pub(super) fn hide_in_counter(by: &mut String) {
         });
         break;
     }
-    *by = shown.join(", ");
+    *description = shown.join(", ");
 }
 
 #[cfg(test)]

@@ -36,13 +36,14 @@ async fn put_schema(node: Arc<Node>, call: Call<PutSchema>) -> Answer<WriteResul
 }
 
 async fn put_rule_set(node: Arc<Node>, call: Call<PutRuleSet>) -> Answer<WriteResult> {
+    let skip_unsupported = false;
     put(
         &node,
         &call.context,
         Kind::RuleSet,
         call.parameters.name,
         call.body,
-        false,
+        skip_unsupported,
     )
     .await
 }
@@ -67,10 +68,10 @@ async fn put(
         ..set.clone()
     }));
     if doc.len() > kind.bytes_max() {
-        let mebibytes = doc.len() >> 20;
-        let most = kind.bytes_max() >> 20;
+        let size_mib = doc.len() >> 20;
+        let limit_mib = kind.bytes_max() >> 20;
         return Err(Refusal::invalid(format!(
-            "the files have {mebibytes} MiB after compression, but may have at most {most} MiB"
+            "the files have {size_mib} MiB after compression, but may have at most {limit_mib} MiB"
         )));
     }
 
@@ -90,7 +91,8 @@ async fn put(
     reply::tagged(&applied, applied.revision, applied.revision)
 }
 
-/// Returns a warning for each part for which a set without `skip_unsupported` is refused.
+/// Returns a warning for each part that `skip_unsupported` has left out. These parts are found by
+/// validating the set without that option, against an empty config.
 fn list_left_out(catalog: &Catalog, kind: Kind, name: Name, set: &FileSet) -> Vec<String> {
     let prefix = format!("{}.{name}.", kind.plural());
     let config = Config::default();

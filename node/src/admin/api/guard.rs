@@ -1,4 +1,8 @@
-//! Prepares the guard of a write: its duration, its first node, and the moves of requests.
+//! Prepares the guard of a write.
+//!
+//! A guard watches the traffic for a while after a change, and reverts the change if it does harm.
+//! With "one node first", only one node, the *first node*, serves the change during that time.
+//! A *move* is a shift of requests from one route to another that the change causes.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -73,10 +77,11 @@ pub(super) async fn prepare(
 ) -> Result<Prepared, Refusal> {
     let cluster = member.consensus.cluster().borrow().clone();
     let config = node.config.borrow().clone();
-    let settings = choose(&node.catalog, call, &cluster, &config, ops)?;
+    let settings = choose_settings(&node.catalog, call, &cluster, &config, ops)?;
     let Some(GuardSettings { duration, first }) = settings else {
         return Ok(Prepared::default());
     };
+    // Only the kinds in config documents have old versions that a guard could restore.
     let has_history = ops.iter().any(|op| op.kind().is_in_documents());
     if !has_history {
         return Ok(Prepared::default());
@@ -97,7 +102,7 @@ pub(super) async fn prepare(
         });
     };
 
-    let first = find_healthy(member, first).await?;
+    let first = resolve_first_node(member, first).await?;
     let status = member.consensus.status();
     // A write that will be refused must not disturb an open change or the steps of canaries.
     let can_succeed = || {
@@ -109,11 +114,12 @@ pub(super) async fn prepare(
             && cluster.freeze.is_none()
             && admission::check_model(&node.catalog, &config, &change).is_ok()
     };
+    // The change could crash the first node, so another node must lead and be able to revert it.
     if status.leader == Some(first) && status.voters.len() > 1 && can_succeed() {
         member.consensus.transfer(None, timeout).await?;
     }
 
-    let Checked {
+    let CheckResult {
         process,
         preview,
         warnings,
@@ -131,7 +137,7 @@ pub(super) async fn prepare(
 }
 
 /// Returns the duration and the first node of the guard, or `None` if the write has none.
-fn choose(
+fn choose_settings(
     catalog: &dyn PolicyCatalog,
     call: &Context,
     cluster: &Cluster,
@@ -196,10 +202,11 @@ fn choose_first_node(
 
 /// True if the operations can be reverted, and do more than revoke access or add consumers.
 fn takes_default(catalog: &dyn PolicyCatalog, config: &Config, ops: &[Op]) -> bool {
+    // At the epoch no revocation has expired, so deleting one is never exempt.
     let is_exempt = |op: &Op| {
         config.is_sign_up(op) || config.only_revokes_access(op, catalog, Timestamp::EPOCH)
     };
-    history::check_reversible("", ops).is_ok() && !ops.iter().all(is_exempt)
+    ops.iter().all(history::is_reversible) && !ops.iter().all(is_exempt)
 }
 
 /// Finds a member by its name as `gwctl` prints it, or by its id.
@@ -234,7 +241,8 @@ async fn get_load(node: Arc<Node>, _: GetLoad) -> Result<u64, String> {
         .map_err(|error| error.to_string())
 }
 
-async fn find_healthy(member: &Member, first: FirstNode) -> Result<NodeId, Refusal> {
+/// Returns the id of the first node. Only a node that is ready reports its load, and is eligible.
+async fn resolve_first_node(member: &Member, first: FirstNode) -> Result<NodeId, Refusal> {
     let loads = member.ask_within(&GetLoad, LOAD_TIMEOUT).await.answers;
     let leader = member.consensus.status().leader;
     let me = member.identity.node_id;
@@ -276,8 +284,9 @@ impl CheckChange {
     }
 }
 
+/// The answer of the first node to [`CheckChange`].
 #[derive(Serialize, Deserialize)]
-struct Checked {
+struct CheckResult {
     process: NodeProcess,
     preview: Result<Preview, Vec<Violation>>,
     warnings: Vec<String>,
@@ -293,7 +302,7 @@ struct Preview {
 
 impl Question for CheckChange {
     const NAME: &'static str = "check_change";
-    type Answer = Checked;
+    type Answer = CheckResult;
 }
 
 async fn ask_to_check(
@@ -301,7 +310,7 @@ async fn ask_to_check(
     first: NodeId,
     ops: &[Op],
     timeout: Duration,
-) -> Result<Checked, Refusal> {
+) -> Result<CheckResult, Refusal> {
     let answer = member.ask_one(first, &CheckChange::new(ops), timeout).await;
     // Clients don't retry after this status. A retry could crash the next node.
     answer.map_err(|error| {
@@ -313,7 +322,7 @@ async fn ask_to_check(
     })
 }
 
-async fn check_change(node: Arc<Node>, question: CheckChange) -> Result<Checked, String> {
+async fn check_change(node: Arc<Node>, question: CheckChange) -> Result<CheckResult, String> {
     let member = node.member.require()?;
     member
         .consensus
@@ -324,7 +333,7 @@ async fn check_change(node: Arc<Node>, question: CheckChange) -> Result<Checked,
     let process = member.process();
     let ops = question.into_ops().map_err(|error| error.to_string())?;
     let routing_ops = warnings::routing_ops(&ops);
-    let mut checked = Checked {
+    let mut checked = CheckResult {
         process,
         preview: preview(&node, ops).await,
         warnings: Vec::new(),
@@ -363,7 +372,8 @@ async fn preview(node: &Node, ops: Vec<Op>) -> Result<Preview, Vec<Violation>> {
     })
 }
 
-/// Returns the sets of routes that these moves connect.
+/// Returns the sets of routes that these moves connect. For example, the moves `a` to `b`, `b` to
+/// `c` and `x` to `y` give the sets `[a, b, c]` and `[x, y]`.
 fn group_moves(reroutes: &[Reroute]) -> Vec<Vec<String>> {
     let mut sets: Vec<BTreeSet<String>> = Vec::new();
     for Reroute { from, to, .. } in reroutes.iter().take(MOVES_MAX) {
@@ -383,6 +393,7 @@ fn group_moves(reroutes: &[Reroute]) -> Vec<Vec<String>> {
 /// Returns the routes ordered by name, with [`NO_ROUTE`] last.
 fn sort_routes(routes: BTreeSet<String>) -> Vec<String> {
     let mut routes = Vec::from_iter(routes);
+    // The sort is stable, so the other routes keep the order of the set.
     routes.sort_by_key(|route| route == NO_ROUTE);
     routes
 }

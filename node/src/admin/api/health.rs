@@ -40,6 +40,7 @@ async fn drain(node: Arc<Node>, call: Call<DrainTarget>) -> Answer<()> {
     let address = canonical_address(&call.body.target);
     let member = &*node.member()?;
     catch_up(member, &call, WriteOptions::read(&call)?.timeout()).await?;
+    // Rejects unknown targets. A drained target may be gone by now, so a repeat skips the check.
     if !has_drain(member, &upstream, &address) {
         find_target(member, &upstream, &address).await?;
     }
@@ -57,13 +58,14 @@ async fn undrain(node: Arc<Node>, call: Call<UndrainTarget>) -> Answer<UndrainRe
         return reply::json(&UndrainResult { was_drained: true });
     }
 
+    // The same target may have been drained under another address. If so, name that address.
     let mut drains = find_target(member, &upstream, &address)
         .await?
         .into_iter()
         .filter_map(|row| row.drain);
-    match drains.find(|other| has_drain(member, &upstream, other)) {
-        Some(other) => Err(Refusal::invalid(format!(
-            "{address} was drained as {other}: gwctl upstream undrain {upstream} {other}"
+    match drains.find(|drained_as| has_drain(member, &upstream, drained_as)) {
+        Some(drained_as) => Err(Refusal::invalid(format!(
+            "{address} was drained as {drained_as}: gwctl upstream undrain {upstream} {drained_as}"
         ))),
         None => reply::json(&UndrainResult { was_drained: false }),
     }

@@ -31,7 +31,7 @@ endpoints!(list, get, diff, revert, rollback, confirm);
 /// The default number of changes in a response.
 const DEFAULT_PAGE_SIZE: usize = 100;
 /// Maximum number of retries of a revert or rollback after a concurrent config change.
-const RETRIES: usize = 4;
+const RETRIES_MAX: usize = 4;
 /// The maximum number of revisions in the error message for a conflict.
 const LISTED_REVISIONS_MAX: usize = 5;
 /// How long a conflict response waits for this node to apply the conflicting changes.
@@ -40,6 +40,7 @@ const CONFLICT_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Returns this node's config and history. With `consistency=linearizable`, they include every
 /// change committed before this call.
 pub(super) async fn past(node: &Node, call: &Context) -> Result<Past, Refusal> {
+    // Called for its wait: it catches up with the leader if the request asks for that.
     objects::config(node, call).await?;
     Ok(node.member()?.consensus.past())
 }
@@ -79,7 +80,7 @@ impl<'a> Filter<'a> {
 }
 
 /// Returns the object that the query filters by, for example `route=orders`.
-fn object(query: &ListChanges) -> Option<(Kind, &Name)> {
+fn filtered_object(query: &ListChanges) -> Option<(Kind, &Name)> {
     let ListChanges {
         filter: _,
         upstream,
@@ -142,7 +143,7 @@ fn has_existed(past: &Past, kind: Kind, name: &Name) -> bool {
 
 async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport> {
     let filter = Filter::new(&call.parameters.filter, CHANGES_MAX)?;
-    let object = object(&call.parameters);
+    let object = filtered_object(&call.parameters);
     let past = past(&node, &call).await?;
     let open = node
         .member
@@ -323,12 +324,14 @@ async fn undo(
 ) -> Answer<WriteResult> {
     let UndoRequest { revision, dry_run } = request;
     call.action.message = undo.message(revision);
+    // The cluster's default guard does not apply to an undo.
     call.common.guard.get_or_insert(GuardChoice::Off);
     let requested_base = write::if_match(&call.headers)?;
     let _memory = memory::for_list().await?;
 
-    let mut tries = 0;
+    let mut retries = 0;
     loop {
+        // Catches up with the leader, so that the plan is based on the newest config.
         objects::newest(node, &call).await?;
         let past = past(node, &call).await?;
         let current = past.config.revision;
@@ -370,7 +373,7 @@ async fn undo(
                 applied.steps = steps;
                 return reply::tagged(&applied, applied.revision, applied.revision);
             }
-            Err(refusal) if refusal.is_conflict() && tries < RETRIES => tries += 1,
+            Err(refusal) if refusal.is_conflict() && retries < RETRIES_MAX => retries += 1,
             Err(refusal) => return Err(refusal),
         }
     }
@@ -469,7 +472,7 @@ pub(super) fn check_reversible(option: &str, ops: &[Op]) -> Result<(), Refusal> 
 }
 
 /// True if a change with this operation may be reverted. A deleted key stays deleted.
-fn is_reversible(op: &Op) -> bool {
+pub(super) fn is_reversible(op: &Op) -> bool {
     let deletes_key = op.kind() == Kind::Key && matches!(op, Op::Delete { .. });
     op.kind().is_in_documents() || deletes_key
 }

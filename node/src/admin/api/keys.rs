@@ -64,7 +64,7 @@ async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
         let existing = NewKey {
             id,
             key: String::new(),
-            warnings: warnings(&node.catalog, &config),
+            warnings: unused_key_warnings(&node.catalog, &config),
             revision: config.revision,
             lagging: Vec::new(),
         };
@@ -81,16 +81,17 @@ async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
         ttl_s,
     );
     let id = tokens::object_id('k');
-    let written = write::change(&node, &call, vec![put(&id, &key)], Vec::new(), None).await?;
+    let written = write::change(&node, &call, vec![put_op(&id, &key)], Vec::new(), None).await?;
 
     respond(&NewKey {
         id,
+        // Only a generated key is returned. The caller already has an imported one.
         key: if is_imported {
             String::new()
         } else {
             credential
         },
-        warnings: warnings(&node.catalog, &config),
+        warnings: unused_key_warnings(&node.catalog, &config),
         revision: written.revision,
         lagging: written.lagging,
     })
@@ -162,11 +163,13 @@ async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
         old.label.to_string(),
         ttl_s,
     );
+
+    // The old key expires at the end of the overlap, unless it expires earlier anyway.
     let overlap_end_s = key.issued_at_s + overlap_s;
     old.expires_at_s = Some(overlap_end_s.min(old.expires_at_s.unwrap_or(u64::MAX)));
 
     let id = tokens::object_id('k');
-    let ops = vec![put(&id, &key), put(&old_id, &old)];
+    let ops = vec![put_op(&id, &key), put_op(&old_id, &old)];
     let expect = vec![Expect {
         kind: Kind::Key,
         name: old_id,
@@ -178,7 +181,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
     respond(&NewKey {
         id,
         key: credential,
-        warnings: warnings(&node.catalog, &config),
+        warnings: unused_key_warnings(&node.catalog, &config),
         revision,
         lagging,
     })
@@ -208,7 +211,7 @@ fn new_key(
     }
 }
 
-fn put(id: &Name, key: &model::Key) -> Op {
+fn put_op(id: &Name, key: &model::Key) -> Op {
     Op::Put {
         kind: Kind::Key,
         name: id.clone(),
@@ -245,6 +248,7 @@ fn find_imported(
         )));
     }
 
+    // A stored digest may have been computed with a pepper that has since been rotated.
     let peppers = std::iter::once(&secrets.pepper).chain(&secrets.old_peppers);
     let digests: BTreeSet<[u8; 32]> = peppers
         .map(|pepper| tokens::key_digest(pepper, credential))
@@ -264,8 +268,8 @@ fn find_imported(
 }
 
 /// Returns a warning if no route accepts API keys.
-fn warnings(catalog: &Catalog, config: &Config) -> Vec<String> {
-    let mut accepting = BTreeSet::new();
+fn unused_key_warnings(catalog: &Catalog, config: &Config) -> Vec<String> {
+    let mut key_policies = BTreeSet::new();
     for (name, entry) in &config.policies {
         if let Some(declared) = catalog.credentials(name, &entry.spec)
             && declared.accepts_api_keys
@@ -274,15 +278,15 @@ fn warnings(catalog: &Catalog, config: &Config) -> Vec<String> {
             if declared.issues_tokens {
                 return Vec::new();
             }
-            accepting.insert(name);
+            key_policies.insert(name);
         }
     }
 
-    let mut used = config
+    let mut attached_policies = config
         .routes
         .values()
         .flat_map(|route| config.policies_of(&route.spec).names());
-    if used.any(|name| accepting.contains(name)) {
+    if attached_policies.any(|name| key_policies.contains(name)) {
         return Vec::new();
     }
 
@@ -307,7 +311,8 @@ pub(super) async fn add_last_use(node: &Node, keys: &mut [Object]) -> Result<Vec
     let member = &*node.member()?;
     let Answers { answers, silent } = member.ask(&question).await;
 
-    let since_s = answers.values().map(|answer| answer.since_s).max();
+    // A key is only known to be unused for the period that all nodes have observed.
+    let observed_since_s = answers.values().map(|answer| answer.since_s).max();
     for key in keys {
         let last_used_s = answers
             .values()
@@ -317,7 +322,7 @@ pub(super) async fn add_last_use(node: &Node, keys: &mut [Object]) -> Result<Vec
             Some(at_s) => ("last_used_s", Some(*at_s)),
             None => (
                 "unused_since_s",
-                since_s.max(key.spec["issued_at_s"].as_u64()),
+                observed_since_s.max(key.spec["issued_at_s"].as_u64()),
             ),
         };
         if let Some(time) = time

@@ -55,6 +55,7 @@ async fn register(node: Arc<Node>, call: Call<RegisterTarget>) -> Answer<Registe
                 format!("the leader did not answer ({error}): try again"),
             )
         })?;
+    // The leader has no such lease to renew, so the target must be registered.
     if !is_renewed {
         let change = ClusterChange::Register {
             upstream,

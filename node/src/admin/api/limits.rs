@@ -21,18 +21,18 @@ use crate::{
     node::Node,
 };
 
-endpoints!(used);
+endpoints!(report);
 
 /// The default number of keys or rows in a report.
-pub(super) const TOP: usize = 20;
+pub(super) const DEFAULT_ROWS: usize = 20;
 
-async fn used(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
+async fn report(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
     let GetLimits {
         limit,
         policy,
         consumer,
     } = &call.parameters;
-    let top = limit.unwrap_or(TOP);
+    let rows_max = limit.unwrap_or(DEFAULT_ROWS);
     let selection = KeySelection {
         policy: policy.clone(),
         consumer: consumer.clone(),
@@ -41,16 +41,16 @@ async fn used(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
     let member = &*node.member()?;
     let view = &member.limits;
     let names = find_names(member, &selection).await;
-    let windows = view.most_used(top, |rule| rule.window().is_some(), &selection, &names);
-    let permits = view.most_used(top, Rule::is_in_flight, &selection, &names);
+    let rate_limits = view.most_used(rows_max, |rule| rule.window().is_some(), &selection, &names);
+    let concurrency_limits = view.most_used(rows_max, Rule::is_in_flight, &selection, &names);
 
     let config = member.consensus.config().borrow().clone();
-    let mut items: Vec<_> = windows
+    let mut items: Vec<_> = rate_limits
         .items
         .into_iter()
         .map(|used| to_limit_item(used, &config))
         .collect();
-    let mut in_flight: Vec<_> = permits
+    let mut in_flight: Vec<_> = concurrency_limits
         .items
         .into_iter()
         .map(|used| to_concurrency_item(used, view.me()))
@@ -71,7 +71,7 @@ async fn used(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
         node_id: view.me(),
         nodes: view.limiter.nodes(),
         partitioned: view.limiter.is_isolated(),
-        keys: windows.keys,
+        keys: rate_limits.keys,
         items,
         in_flight,
     })

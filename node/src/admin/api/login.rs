@@ -28,6 +28,8 @@ endpoints!(list, log_in, log_out);
 
 /// How many hexadecimal digits of its digest end a label that was too long.
 const DIGEST_DIGITS: usize = 32;
+/// Separates a shortened label from its digest. Percent-encoding never produces it.
+const DIGEST_SEPARATOR: &str = "%%";
 
 fn single_sign_on(node: &Node) -> Result<&Arc<dyn SingleSignOn>, Refusal> {
     let missing = || Refusal::not_found("single sign-on needs a build with the policy type login");
@@ -35,7 +37,7 @@ fn single_sign_on(node: &Node) -> Result<&Arc<dyn SingleSignOn>, Refusal> {
 }
 
 /// Returns the address of the client, or `None` on the local socket.
-fn address(call: &Context) -> Option<IpAddr> {
+fn client_address(call: &Context) -> Option<IpAddr> {
     call.action.address.parse().ok()
 }
 
@@ -54,7 +56,7 @@ async fn list(node: Arc<Node>, call: Call<ListLoginProviders>) -> Answer<LoginPr
             client_id: client.id.clone(),
             scopes: entry.spec.scopes.clone(),
         });
-        discoveries.push(checker.authorization_url(&entry.spec, address(&call)));
+        discoveries.push(checker.authorization_url(&entry.spec, client_address(&call)));
     }
 
     let urls = join_all(discoveries).await;
@@ -74,7 +76,8 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
     let proof = read_proof(body)?;
     check_still_allowed(&member, &call)?;
 
-    let client = address(&call);
+    let client = client_address(&call);
+    // Rate-limits the redemption of authorization codes for each client network.
     let admit_code = || node.logins.codes.admit(client.map(network), Instant::now());
     let config = node.config.borrow().clone();
     let verified = single_sign_on(&node)?
@@ -109,6 +112,7 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
         token: stored,
         sso,
         sso_changed: entry.changed,
+        // The cluster assigns the number when it stores the login.
         number: 0,
     };
 
@@ -172,7 +176,7 @@ fn read_proof(request: LoginRequest) -> Result<Proof, Refusal> {
 
 /// Records a failed login in the memory of this node, and returns the response.
 fn refuse(node: &Node, call: &Context, label: Option<&str>, code: Code, text: String) -> Refusal {
-    if let Some(address) = address(call) {
+    if let Some(address) = client_address(call) {
         node.auth_failures.refuse(ADMIN_PORT, address, label, &text);
     }
     let action = Action {
@@ -205,9 +209,10 @@ fn label(sso: &Name, who: &str) -> String {
     }
 
     let digest = tokens::sha256_hex(label.as_bytes());
+    let prefix_bytes = LABEL_BYTES_MAX - DIGEST_DIGITS - DIGEST_SEPARATOR.len();
     format!(
-        "{}%%{}",
-        &label[..LABEL_BYTES_MAX - DIGEST_DIGITS - 2],
+        "{}{DIGEST_SEPARATOR}{}",
+        &label[..prefix_bytes],
         &digest[..DIGEST_DIGITS]
     )
 }

@@ -25,8 +25,8 @@ struct Computed {
     value: Option<f64>,
 }
 
-/// Returns the metrics about the cluster. Most have no value while the node is in no cluster, and
-/// none has one without a node.
+/// Returns the metrics about the cluster. Most have no value until the node has joined one.
+/// With `None`, only the names and help texts are filled in.
 fn cluster_metrics(node: Option<&Node>) -> [Computed; 13] {
     let member = node.and_then(|node| node.member.get());
     let consensus = member.as_ref().map(|member| &member.consensus);
@@ -144,8 +144,8 @@ async fn metrics(node: Arc<Node>, _: Call<GetMetrics>) -> Answer<String> {
         .encode_to_string(&node.registry.gather())
         .unwrap_or_default();
 
-    let of_cluster = cluster_metrics(Some(&node));
-    for Computed { name, help, value } in of_cluster.into_iter().chain(local_metrics()) {
+    let cluster = cluster_metrics(Some(&node));
+    for Computed { name, help, value } in cluster.into_iter().chain(local_metrics()) {
         let Some(value) = value else { continue };
         let kind = if name.ends_with("_total") {
             "counter"

@@ -89,7 +89,8 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Hides the texts that the caller may not see. Of files, responses have only names and sizes.
+    /// Hides the values that the caller may not see. File sets need no redaction, because responses
+    /// only show their names and sizes.
     pub(super) fn hide_credentials(self, kind: Kind, spec: &mut Value) {
         if !self.caller.role.may_see_values() && !kind.has_files() {
             credential::hide(kind, spec, self.config, self.catalog);
@@ -97,7 +98,8 @@ impl<'a> View<'a> {
     }
 }
 
-/// Lists in an object the policies that only requirements add to it. Only routes have any.
+/// For a route, fills in the policies that it gets from requirements and does not list itself.
+/// Returns any other object unchanged.
 fn with_required_policies(config: &Config, object: Object) -> Object {
     if object.kind != Kind::Route {
         return object;
@@ -184,7 +186,7 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
         ));
     }
 
-    let (mut used, mut silent) = match since {
+    let (mut traffic_by_name, mut silent) = match since {
         Some(_) => {
             let period = TrafficPeriod {
                 since,
@@ -196,14 +198,15 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
         None => Default::default(),
     };
     let _memory = memory::for_list().await?;
-    let (names, total) = search.page(&config, &node.catalog, &used, after, limit + 1);
+    // One name more than the limit shows whether there is a next page.
+    let (names, total) = search.page(&config, &node.catalog, &traffic_by_name, after, limit + 1);
 
     // Lists don't show the contents of files.
-    let bytes = |name: &Name| match config.get(kind, name) {
+    let listed_bytes = |name: &Name| match config.get(kind, name) {
         Some(stored) if !kind.has_files() => stored.doc.len(),
         _ => 0,
     };
-    let count = memory::count_fitting(names.iter().take(limit).map(bytes));
+    let count = memory::count_fitting(names.iter().take(limit).map(listed_bytes));
     let has_next = names.len() > count && !search.is_sorted();
     let names = &names[..count];
 
@@ -212,7 +215,7 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
     for name in names {
         if let Some(stored) = config.get(kind, name) {
             let mut object = with_required_policies(&config, view.show(kind, name, &stored));
-            object.traffic = used.remove(name.as_str());
+            object.traffic = traffic_by_name.remove(name.as_str());
             items.push(object);
         }
     }
@@ -272,12 +275,13 @@ async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
 
     let mut expect = write::read_preconditions(&call.headers, kind, &name)?;
     if kind == Kind::Certificate {
-        let source = keep_stored_fields(&node, &call, &name, &mut value).await?;
-        if source.is_some() && expect.is_empty() {
+        let copied_from = keep_stored_fields(&node, &call, &name, &mut value).await?;
+        // The copied fields are only right if nobody replaces the certificate in the meantime.
+        if copied_from.is_some() && expect.is_empty() {
             expect.push(Expect {
                 kind,
                 name: name.clone(),
-                changed: source,
+                changed: copied_from,
             });
         }
         certificates::begin_order(&mut value).map_err(Refusal::invalid)?;
@@ -292,8 +296,9 @@ async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
             let document = Document {
                 objects: [((kind, name), invalid.rest)].into(),
             };
-            let all = violations::all(&node.catalog, &config, &document, invalid.violations);
-            return Err(Refusal::violations(all));
+            let all_violations =
+                violations::all(&node.catalog, &config, &document, invalid.violations);
+            return Err(Refusal::violations(all_violations));
         }
     };
 
@@ -319,8 +324,10 @@ async fn keep_stored_fields(
     name: &Name,
     spec: &mut Value,
 ) -> Result<Option<Revision>, Refusal> {
+    certificates::remove_facts(spec);
     let lacks_key = certificates::lacks_key(spec);
     let lacks_crl = certificates::lacks_crl(spec);
+    certificates::remove_empty_crl(spec);
     if !lacks_key && !lacks_crl {
         return Ok(None);
     }
@@ -376,8 +383,8 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
     }];
     let config = config(&node, &call).await?;
     if with_keys == Some(true) {
-        let own = config.keys.iter().filter(|key| key.consumer == name);
-        ops.extend(own.map(|key| Op::Delete {
+        let consumer_keys = config.keys.iter().filter(|key| key.consumer == name);
+        ops.extend(consumer_keys.map(|key| Op::Delete {
             kind: Kind::Key,
             name: key.name(),
         }));
@@ -415,7 +422,8 @@ async fn preview(
 
     let (counts, steps) = steps::describe(View::new(node, &call.caller, config), &change.ops);
     let mut warnings = warnings::deleted_routes(config, &change.ops);
-    // This is no error, so that users can plan a copy of a served file before they save it.
+    // Only a warning, so that users can plan an edited copy of the config file that this node
+    // serves before they save it.
     let overwritten = node.served.lock().find_overwritten(config, &change.ops);
     warnings.extend(overwritten.map(|violation| violation.to_string()));
     warnings.extend(warnings::certificates(node, config, &change.ops));
@@ -448,12 +456,12 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
     drop(request.document);
     if !parse_errors.is_empty() {
         let config = config(&node, &call).await?;
-        let all = violations::all(&node.catalog, &config, &document, parse_errors);
-        return Err(Refusal::violations(all));
+        let all_violations = violations::all(&node.catalog, &config, &document, parse_errors);
+        return Err(Refusal::violations(all_violations));
     }
 
     let requested_base = write::if_match(&call.headers)?;
-    let mut tries = 0;
+    let mut retries = 0;
     loop {
         let config = config_to_plan(&node, &call, requested_base, request.dry_run).await?;
         let mut change = document.change(&config, request.prune);
@@ -476,7 +484,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
                 applied.steps = steps;
                 return reply::tagged(&applied, applied.revision, applied.revision);
             }
-            Err(refusal) if refusal.is_conflict() && tries < APPLY_RETRIES => tries += 1,
+            Err(refusal) if refusal.is_conflict() && retries < APPLY_RETRIES => retries += 1,
             Err(refusal) => return Err(refusal),
         }
     }

@@ -44,6 +44,7 @@ pub(super) fn adapt(admin::Endpoint { signature, start }: admin::Endpoint) -> En
             };
             let response = start(node.clone(), Box::new(caller), parameters, body)?;
             Ok(Box::pin(async move {
+                // Fails before the handler runs if this node is in no cluster.
                 node.member()?;
                 Ok(Reply::raw(reply::full_body(response.await?)))
             }))
@@ -51,6 +52,7 @@ pub(super) fn adapt(admin::Endpoint { signature, start }: admin::Endpoint) -> En
     )
 }
 
+/// The caller of an operation, as the handler of a policy type sees it.
 struct Caller {
     node: Arc<Node>,
     context: Context,

@@ -18,6 +18,7 @@ async fn list(node: Arc<Node>, _: Call<ListProblems>) -> Answer<ProblemReport> {
     reply::json(&doctor::report(&node, member).await)
 }
 
+/// Accepts the present traffic of a route as its new baseline, which closes its open problem.
 async fn accept(node: Arc<Node>, call: Call<AcceptTraffic>) -> Answer<()> {
     let route = call.parameters.route;
     let answers = node

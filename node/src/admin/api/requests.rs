@@ -40,7 +40,7 @@ async fn get(node: Arc<Node>, call: Call<GetFailedRequest>) -> Answer<FailedRequ
 
     let member = node.member()?;
     let silent: Vec<String> = report.silent.iter().map(|id| member.name_of(*id)).collect();
-    let result = if silent.is_empty() {
+    let summary = if silent.is_empty() {
         format!("no node has the request {id}")
     } else {
         format!(
@@ -49,7 +49,7 @@ async fn get(node: Arc<Node>, call: Call<GetFailedRequest>) -> Answer<FailedRequ
         )
     };
     Err(Refusal::not_found(format!(
-        "{result}. Nodes keep only failed and refused requests, about 30,000 each, until they \
+        "{summary}. Nodes keep only failed and refused requests, about 30,000 each, until they \
          restart. They know the id of a client only if a request-id policy accepts it"
     )))
 }

@@ -34,9 +34,9 @@ pub(crate) async fn find(node: &Node, config: &Config, ops: Vec<Op>) -> Result<E
     let plan = node
         .with_gateway(Gateway::plan)
         .map_err(|_| Refusal::draining())?;
-    if let Some(open) = plan.config().held_back {
+    if let Some(revision) = plan.config().held_back {
         let detail = format!(
-            "revision {open} is on one node first, and only that node can preview a change. Ask \
+            "revision {revision} is on one node first, and only that node can preview a change. Ask \
              that node, or wait: see `gwctl rollout status`"
         );
         return Err(raft::Error::Unconfirmed(detail).into());
@@ -53,10 +53,10 @@ pub(super) async fn find_unprotected(
     ops: Vec<Op>,
     revision: Revision,
 ) -> Vec<Unprotected> {
-    let can_lose = !before.policies.is_empty()
+    let can_lose_protection = !before.policies.is_empty()
         && !before.routes.is_empty()
         && ops.iter().any(affects_requests);
-    if !can_lose {
+    if !can_lose_protection {
         return Vec::new();
     }
     let Ok(plan) = node.with_gateway(Gateway::plan) else {
@@ -74,7 +74,8 @@ pub(super) async fn find_unprotected(
     };
     let old = before.clone();
 
-    // Most writes lose nothing, and must not wait for other nodes. So this node looks first.
+    // Most writes remove no protection, and must not wait for other nodes. So the others are only
+    // asked if this node's own recent requests show a loss.
     let requests = node
         .traffic
         .samples

@@ -73,7 +73,7 @@ async fn reset(
 
     let options = WriteOptions::read(call)?;
     let member = &*node.member()?;
-    // The number of resets must be the newest, or the reset would have no effect.
+    // A reset increments the key's reset counter. Starting from a stale value would have no effect.
     write::catch_up(member, call, options.timeout()).await?;
 
     let keys = find_keys(member, selection, limit_type).await;
@@ -84,7 +84,7 @@ async fn reset(
     commit_resets(member, call, &options, &keys).await?;
     let lagging = wait_for_reset(member, last).await;
 
-    let items = keys.iter().take(limits::TOP).map(|key| ResetKey {
+    let items = keys.iter().take(limits::DEFAULT_ROWS).map(|key| ResetKey {
         policy: key.policy.clone(),
         limit: key.limit_name.clone(),
         by: key.by.clone(),
@@ -142,6 +142,7 @@ async fn wait_for_reset(member: &Member, last: &QuotaUsage) -> Vec<NodeId> {
     };
     let mut lagging = wait::briefly(member, goal, ANSWER_TIMEOUT).await;
 
+    // Stopped members have not applied the reset either.
     let cluster = member.consensus.cluster().borrow().clone();
     for &id in cluster.nodes.keys() {
         if cluster.is_stopped(id) && id != member.identity.node_id {
@@ -166,7 +167,8 @@ async fn find_keys(
     let answers = member.ask(&question).await.answers;
     let committed = member.consensus.usage().borrow().clone();
 
-    let mut unique = BTreeMap::new();
+    // Quotas are also in the replicated state, even if no running node has counted them.
+    let mut by_key = BTreeMap::new();
     if limit_type == LimitType::Quota {
         let now_s = Timestamp::now().as_secs();
         let current = committed
@@ -174,15 +176,15 @@ async fn find_keys(
             .filter(|usage| usage.is_quota() && usage.ends_at_s > now_s);
         for usage in current {
             if selection.matches(&usage.policy, &usage.by) {
-                unique.insert(usage.key, QuotaUsage::clone(usage));
+                by_key.insert(usage.key, QuotaUsage::clone(usage));
             }
         }
     }
     for usage in answers.into_values().flatten() {
-        unique.insert(usage.key, usage);
+        by_key.insert(usage.key, usage);
     }
 
-    let mut keys: Vec<QuotaUsage> = unique.into_values().collect();
+    let mut keys: Vec<QuotaUsage> = by_key.into_values().collect();
     for usage in &mut keys {
         let resets = committed.get(usage.key).map_or(0, |stored| stored.resets);
         usage.resets = resets.saturating_add(1);

@@ -44,8 +44,8 @@ async fn add(node: Arc<Node>, call: Call<RevokeTokens>) -> Answer<Created> {
     let config = objects::config(&node, &call).await?;
     let issuer = find_issuer(&node.catalog, &config, &request.issuer)?;
     let now_s = Timestamp::now().as_secs();
-    // Also reject tokens that were issued in the current second.
-    let difference_s = if issuer.is_own {
+    // The margin covers tokens from the current second and, for an external issuer, clock skew.
+    let margin_s = if issuer.is_own {
         1
     } else {
         revocation::CLOCK_DIFFERENCE.as_secs()
@@ -53,7 +53,7 @@ async fn add(node: Arc<Node>, call: Call<RevokeTokens>) -> Answer<Created> {
     let revocation = Revocation {
         issuer: issuer.address,
         tokens: request.tokens,
-        issued_before_s: now_s + difference_s,
+        issued_before_s: now_s + margin_s,
         ends_at_s: now_s + duration_s,
     };
 
@@ -85,9 +85,13 @@ struct Issuer {
 ///
 /// # Errors
 /// If no policy has the issuer. A revocation with a mistyped issuer would refuse nothing.
-fn find_issuer(catalog: &Catalog, config: &Config, named: &str) -> Result<Issuer, Refusal> {
+fn find_issuer(
+    catalog: &Catalog,
+    config: &Config,
+    name_or_address: &str,
+) -> Result<Issuer, Refusal> {
     let mut matching = Vec::new();
-    let mut others = BTreeSet::new();
+    let mut other_addresses = BTreeSet::new();
     for (name, entry) in &config.policies {
         let Some(declared) = catalog.credentials(name, &entry.spec) else {
             continue;
@@ -95,22 +99,26 @@ fn find_issuer(catalog: &Catalog, config: &Config, named: &str) -> Result<Issuer
         let Some(address) = declared.issuer else {
             continue;
         };
-        if name.as_str() == named || address == named {
+        if name.as_str() == name_or_address || address == name_or_address {
             matching.push(Issuer {
                 address,
                 is_own: declared.issues_tokens,
             });
         } else {
-            others.insert(address);
+            other_addresses.insert(address);
         }
     }
+    // Several policies can name one issuer. Prefer the policy that issues the tokens.
     if let Some(issuer) = matching.into_iter().max_by_key(|issuer| issuer.is_own) {
         return Ok(issuer);
     }
 
-    let shown: Vec<String> = others.into_iter().take(ISSUERS_SHOWN_MAX).collect();
+    let shown: Vec<String> = other_addresses
+        .into_iter()
+        .take(ISSUERS_SHOWN_MAX)
+        .collect();
     let list = shown.join(", ");
-    let mut detail = format!("no policy accepts tokens of the issuer {named}");
+    let mut detail = format!("no policy accepts tokens of the issuer {name_or_address}");
     if !list.is_empty() {
         detail.push_str(&format!("; write exactly one of these: {list}"));
     }

@@ -49,7 +49,8 @@ async fn promote(node: Arc<Node>, call: Call<PromoteCanary>) -> Answer<CanarySta
         )),
     };
     // No retry: the leader may just have taken the same step.
-    move_canary(&node, call.context, route, 0, promote).await
+    let retries = 0;
+    move_canary(&node, call.context, route, retries, promote).await
 }
 
 async fn abort(node: Arc<Node>, call: Call<AbortCanary>) -> Answer<CanaryStatus> {
@@ -117,7 +118,7 @@ async fn move_canary(
             }
             Err(refusal) if refusal.is_conflict() && retries > 0 => {
                 retries -= 1;
-                // The key now stands for the refused attempt.
+                // With the same idempotency key, the retry would get the stored conflict again.
                 call.headers.remove("idempotency-key");
             }
             Err(refusal) => return Err(refusal),
@@ -152,7 +153,7 @@ async fn change_default(node: &Node, mut call: Context, guard: Option<DefaultGua
 
     let member = &*node.member()?;
     cluster::propose(member, &call, ClusterChange::SetDefaultGuard { guard }).await?;
-    // The node that receives a write applies the default.
+    // Each node applies the default to the writes that it receives, so all nodes must know it.
     wait::until_served(member).await;
     Ok(reply::empty())
 }

@@ -1,5 +1,7 @@
 //! Filters and sorts the objects of a kind, so that clients need not load 100,000 routes to show
 //! 50.
+//!
+//! A filter is a list of terms that must all match, such as `shop upstream=orders errors>1`.
 
 use std::{cmp::Ordering, collections::HashMap};
 
@@ -19,7 +21,7 @@ pub(super) type Traffic = HashMap<String, TrafficRow>;
 
 /// Returns the searchable strings of an object, with their field names. `used` are the objects that
 /// a route uses.
-fn texts<'c>(
+fn searchable_texts<'c>(
     config: &'c Config,
     kind: Kind,
     name: &'c Name,
@@ -42,7 +44,12 @@ fn texts<'c>(
                 let objects = used.iter().filter(|(kind, _)| *kind == wanted);
                 texts.extend(objects.map(|(_, name)| (field, name.as_str())));
             }
-            texts.extend(route.labels.values().filter_map(|value| label(value)));
+            texts.extend(
+                route
+                    .labels
+                    .values()
+                    .filter_map(|value| searchable_label(value)),
+            );
         }
         Kind::Consumer => {
             let consumer = &config.consumers.get(name)?.spec;
@@ -52,7 +59,12 @@ fn texts<'c>(
             for alias in &consumer.aliases {
                 texts.push(("alias", alias.as_str()));
             }
-            texts.extend(consumer.labels.values().filter_map(|value| label(value)));
+            texts.extend(
+                consumer
+                    .labels
+                    .values()
+                    .filter_map(|value| searchable_label(value)),
+            );
         }
         Kind::Upstream => {
             for target in &config.upstreams.get(name)?.spec.targets {
@@ -88,11 +100,11 @@ fn texts<'c>(
 /// One term of a filter.
 #[derive(Debug, PartialEq)]
 enum Condition<'q> {
-    /// `text`, or `field:text`
+    /// `text` or `field:text`: any field, or this field, contains the text.
     Contains(Option<&'q str>, &'q str),
-    /// `field=one,other`
+    /// `field=a,b`: the field equals one of the comma-separated values.
     Equals(&'q str, &'q str),
-    /// `field>1` or `field<1`
+    /// `field>1` or `field<1`: the numeric field has this ordering relative to the number.
     Compares(&'q str, Ordering, f64),
 }
 
@@ -136,8 +148,9 @@ impl Candidate<'_> {
             Condition::Contains(field, part) => {
                 let searches_paths =
                     self.kind == Kind::Route && matches!(field, None | Some("path"));
-                self.values(field).any(|text| contains(text, part))
-                    || (searches_paths && takes_path(self.config, self.name, part))
+                self.values(field)
+                    .any(|text| contains_ignore_case(text, part))
+                    || (searches_paths && covers_path(self.config, self.name, part))
             }
             Condition::Equals(field, values) => self
                 .values(Some(field))
@@ -169,7 +182,8 @@ impl Candidate<'_> {
     }
 }
 
-/// An object that passes the filter, with the value of its sort field.
+/// An object that passes the filter, with the value of its sort field. A field is either numeric
+/// or textual, so the other value is the same for all hits and does not affect the order.
 struct Hit<'a> {
     name: &'a Name,
     number: f64,
@@ -196,7 +210,7 @@ impl<'q> Search<'q> {
 
         let conditions: Vec<_> = filter
             .split_whitespace()
-            .map(|word| condition(kind, word))
+            .map(|word| parse_condition(kind, word))
             .collect();
         if conditions.len() > TERMS_MAX {
             return Err(Refusal::invalid(format!(
@@ -264,6 +278,7 @@ impl<'q> Search<'q> {
     /// Returns the names of the matching objects, in the requested order.
     fn run(&self, config: &Config, catalog: &dyn PolicyCatalog, traffic: &Traffic) -> Vec<Name> {
         let names = config.names(self.kind);
+        // No field has an empty name, so without an order the sort values stay empty.
         let sort_field = self.order.map_or("", |order| order.field);
         let mut hits = Vec::new();
         let mut dependencies = Dependencies::new(config, catalog);
@@ -278,7 +293,7 @@ impl<'q> Search<'q> {
                 traffic,
                 kind: self.kind,
                 name,
-                texts: texts(config, self.kind, name, &used).unwrap_or_default(),
+                texts: searchable_texts(config, self.kind, name, &used).unwrap_or_default(),
             };
             let is_match = self.conditions.iter().all(|term| candidate.satisfies(term));
             if is_match {
@@ -306,28 +321,30 @@ impl<'q> Search<'q> {
 }
 
 /// Parses a filter term. A term without a known field, such as `10.0.0.1:80`, is a plain substring.
-fn condition(kind: Kind, word: &str) -> Condition<'_> {
-    let text = Condition::Contains(None, word);
+fn parse_condition(kind: Kind, word: &str) -> Condition<'_> {
+    let substring = Condition::Contains(None, word);
     let Some(operator) = word.find([':', '=', '<', '>']) else {
-        return text;
+        return substring;
     };
 
     let field = &word[..operator];
     let value = &word[operator + 1..];
-    let has_text = ListObjects::text_fields(kind).contains(&field);
-    let has_number = ListObjects::NUMERIC_FIELDS.contains(&field);
+    let is_text_field = ListObjects::text_fields(kind).contains(&field);
+    let is_numeric_field = ListObjects::NUMERIC_FIELDS.contains(&field);
     match (word.as_bytes()[operator], value.parse::<f64>()) {
-        (b':', _) if has_text => Condition::Contains(Some(field), value),
-        (b'=', _) if has_text => Condition::Equals(field, value),
-        (b'>', Ok(limit)) if has_number => Condition::Compares(field, Ordering::Greater, limit),
-        (b'<', Ok(limit)) if has_number => Condition::Compares(field, Ordering::Less, limit),
-        _ => text,
+        (b':', _) if is_text_field => Condition::Contains(Some(field), value),
+        (b'=', _) if is_text_field => Condition::Equals(field, value),
+        (b'>', Ok(limit)) if is_numeric_field => {
+            Condition::Compares(field, Ordering::Greater, limit)
+        }
+        (b'<', Ok(limit)) if is_numeric_field => Condition::Compares(field, Ordering::Less, limit),
+        _ => substring,
     }
 }
 
 /// True if a prefix or a template of the route covers `path`. The prefix `/` does not count,
 /// because it would match every search for a path.
-fn takes_path(config: &Config, route: &Name, path: &str) -> bool {
+fn covers_path(config: &Config, route: &Name, path: &str) -> bool {
     if !path.starts_with('/') {
         return false;
     }
@@ -343,6 +360,8 @@ fn takes_path(config: &Config, route: &Name, path: &str) -> bool {
     })
 }
 
+/// True if `path` fits a template such as `/orders/{id}`. A last placeholder such as `{rest...}`
+/// also takes all further segments.
 fn matches_template(template: &str, path: &str) -> bool {
     let mut segments = path.split('/');
     for pattern in template.split('/') {
@@ -357,7 +376,7 @@ fn matches_template(template: &str, path: &str) -> bool {
 }
 
 /// True if `text` contains `part`, ignoring ASCII case.
-fn contains(text: &str, part: &str) -> bool {
+fn contains_ignore_case(text: &str, part: &str) -> bool {
     part.is_empty()
         || text
             .as_bytes()
@@ -381,7 +400,7 @@ fn traffic_statistic(row: &TrafficRow, field: &str) -> Option<f64> {
 
 /// Returns a label for the search, unless it has a credential. Viewers could otherwise guess it by
 /// its prefixes.
-fn label(value: &str) -> Option<(&'static str, &str)> {
+fn searchable_label(value: &str) -> Option<(&'static str, &str)> {
     (model::credential::hide_in_urls(value) == value).then_some(("label", value))
 }
 

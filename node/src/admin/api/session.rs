@@ -24,7 +24,8 @@ const LIFETIME_S: u64 = 8 * 3_600;
 
 /// Without a session, the status is 204: not being logged in is not an error.
 async fn get(_: Arc<Node>, call: Call<GetSession>) -> Answer<Session> {
-    if call.caller.label.is_empty() {
+    let is_anonymous = call.caller.label.is_empty();
+    if is_anonymous {
         return Ok(reply::empty().with_status(StatusCode::NO_CONTENT));
     }
     let has_cookie = bearer(&call.headers).is_none() && cookie(&call.headers).is_some();
@@ -40,20 +41,26 @@ async fn begin(node: Arc<Node>, call: Call<BeginSession>) -> Answer<Session> {
     }
 
     // Require a token, so that a session can't extend itself.
-    let missing = || {
+    let missing_token = || {
         Refusal::unauthenticated(
             "a session begins with an admin token: Authorization: Bearer gwa1.…",
         )
     };
-    let token = bearer(&call.headers).ok_or_else(missing)?;
+    let token = bearer(&call.headers).ok_or_else(missing_token)?;
     let cluster = node.member()?.consensus.cluster().borrow().clone();
     let expires_at = Timestamp::now() + Duration::from_secs(LIFETIME_S);
-    let issued = issue(&cluster, token, expires_at).ok_or_else(missing)?;
-    let reply = set_cookie(describe(call.context, true)?, &issued.cookie, LIFETIME_S)?;
+    let issued = issue(&cluster, token, expires_at).ok_or_else(missing_token)?;
+    let has_cookie = true;
+    let reply = set_cookie(
+        describe(call.context, has_cookie)?,
+        &issued.cookie,
+        LIFETIME_S,
+    )?;
     Ok(reply.with_header(KEY_HEADER, header_value(&issued.key)?))
 }
 
 async fn end(_: Arc<Node>, _: Call<EndSession>) -> Answer<()> {
+    // A lifetime of zero makes the browser delete the cookie.
     set_cookie(reply::empty(), "", 0)
 }
 

@@ -49,10 +49,10 @@ async fn status(node: Arc<Node>, _: Call<GetCluster>) -> Answer<ClusterStatus> {
 async fn ping_all(member: &Member) -> Vec<(NodeId, raft::Ping)> {
     let mut ids = vec![member.identity.node_id];
     for peer in member.gossip.peers() {
-        let is_heard = peer
+        let has_recent_contact = peer
             .last_contact
             .is_some_and(|time| time.elapsed() <= SILENCE_MAX);
-        if is_heard && !ids.contains(&peer.node_id) {
+        if has_recent_contact && !ids.contains(&peer.node_id) {
             ids.push(peer.node_id);
         }
     }
@@ -88,13 +88,13 @@ fn describe_members(
     let mut reached = BTreeSet::new();
     for (id, listed) in &cluster.nodes {
         let peer = peers.iter().find(|peer| peer.node_id == *id);
-        let own = (*id == me).then(|| node.facts(Some(member)));
-        let facts = own.as_ref().or_else(|| peer?.facts.as_ref());
-        let silence = match own {
+        let local_facts = (*id == me).then(|| node.facts(Some(member)));
+        let facts = local_facts.as_ref().or_else(|| peer?.facts.as_ref());
+        let silence = match local_facts {
             Some(_) => Some(Duration::ZERO),
             None => peer
                 .and_then(|peer| peer.last_contact)
-                .map(|at| at.elapsed()),
+                .map(|last_contact| last_contact.elapsed()),
         };
         let reach = Reachability::new(*id, silence, status, followers, SILENCE_MAX);
 
@@ -112,7 +112,7 @@ fn describe_members(
         let (health, problem) = match fault {
             Some(fault @ Fault::Behind) => ("behind", fault.to_string()),
             Some(fault) => ("faulty", fault.to_string()),
-            None => verdict(reach, &listed.address),
+            None => assess_health(reach, &listed.address),
         };
         members.push(MemberStatus {
             id: *id,
@@ -157,12 +157,12 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
     status.leader = status
         .leader
         .filter(|id| status.quorum || *id == me || reached.contains(id));
-    let planned = member
+    let planned_voters = member
         .consensus
         .planned_voters(|id| id == me || reached.contains(&id));
     let scaled_in = member.scaled_in(node.settings.cluster_size);
     for entry in &mut members {
-        entry.role = role(entry.id, &status, &planned).to_owned();
+        entry.role = role(entry.id, &status, &planned_voters).to_owned();
         // Without a quorum, a member can't announce that it has started again.
         let has_started = entry.id == me || entry.phase == "starting";
         if cluster.is_stopped(entry.id) && !has_started {
@@ -219,7 +219,7 @@ fn find_outdated(cluster: &Cluster, members: &[MemberStatus]) -> Vec<NodeId> {
 }
 
 /// Returns the member's health, and a description of its problem.
-fn verdict(reach: Reachability, address: &str) -> (&'static str, String) {
+fn assess_health(reach: Reachability, address: &str) -> (&'static str, String) {
     match (reach.replicates, reach.gossips) {
         (Some(true) | None, true) => ("healthy", String::new()),
         (Some(false), true) => (
@@ -256,7 +256,8 @@ fn describe_stopped(member: &mut MemberStatus, is_scaled_in: bool) {
     member.phase = "stopped".to_owned();
 }
 
-fn role(id: NodeId, status: &Status, planned: &BTreeSet<NodeId>) -> &'static str {
+/// Returns the role to show. A learner is about to get a vote, and a non-voter is not.
+fn role(id: NodeId, status: &Status, planned_voters: &BTreeSet<NodeId>) -> &'static str {
     // During joint consensus, a node is only shown as a voter once it is in both voter sets: users
     // may stop another node as soon as they see the new voter.
     let votes = status.voter_sets.iter().all(|voters| voters.contains(&id));
@@ -264,7 +265,7 @@ fn role(id: NodeId, status: &Status, planned: &BTreeSet<NodeId>) -> &'static str
         "leader"
     } else if votes {
         "voter"
-    } else if planned.contains(&id) || status.voters.contains(&id) {
+    } else if planned_voters.contains(&id) || status.voters.contains(&id) {
         "learner"
     } else {
         "non-voter"
@@ -278,7 +279,7 @@ mod tests {
     #[test]
     fn a_member_is_healthy_only_if_both_ways_work() {
         let health = |replicates, gossips| {
-            verdict(
+            assess_health(
                 Reachability {
                     replicates,
                     gossips,

@@ -41,7 +41,11 @@ fn summarize<T: ObjectChange>(view: View<'_>, changes: &[T]) -> (Counts, Vec<Ste
         .iter()
         .map(|change| (change.verb(view), change))
         .collect();
-    sorted.sort_by_key(|(verb, _)| (*verb != Verb::Delete, *verb != Verb::Update));
+    sorted.sort_by_key(|(verb, _)| match verb {
+        Verb::Delete => 0,
+        Verb::Update => 1,
+        Verb::Create => 2,
+    });
     let counts = sorted.iter().map(|(verb, _)| *verb).collect();
 
     sorted.truncate(STEPS_MAX);

@@ -31,14 +31,15 @@ use crate::{
 endpoints!(tap);
 
 /// How long a tap runs by default.
-const DURATION: Duration = Duration::from_secs(60);
+const DEFAULT_DURATION: Duration = Duration::from_secs(60);
 /// The interval for polling the nodes.
-const INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Time limit for the client to read the final lines.
 const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest condition, in bytes.
 const WHEN_BYTES_MAX: usize = 2 << 10;
 
+/// A chunk of the response body.
 type Part = io::Result<Frame<Bytes>>;
 type NodeAnswers = Answers<Result<TapBatch, TapError>>;
 
@@ -79,14 +80,14 @@ async fn tap(node: Arc<Node>, call: Call<StartTap>) -> Answer<TapLine> {
         filter,
         missing: BTreeMap::new(),
     };
-    let first = tap
+    let first_answers = tap
         .poll(PollMode::KeepAlive)
         .await
         .ok_or_else(Refusal::not_in_cluster)?;
     let (parts, body) = mpsc::channel(2);
     tokio::spawn(panics::contain(
         panics::Operation::Admin,
-        tap.stream(first, duration, parts),
+        tap.stream(first_answers, duration, parts),
     ));
     Ok(Reply::raw(
         StreamBody::new(ReceiverStream::new(body)).boxed_unsync(),
@@ -102,7 +103,7 @@ fn check(parameters: &StartTap) -> Result<(TapFilter, Duration), Refusal> {
         headers,
         body,
     } = parameters.clone();
-    let duration = duration.unwrap_or(DURATION);
+    let duration = duration.unwrap_or(DEFAULT_DURATION);
     if duration > TapFilter::DURATION_MAX {
         return Err(invalid("for", "a tap can run for at most 10m"));
     }
@@ -181,10 +182,15 @@ struct Tap {
 impl Tap {
     /// Streams lines until the duration ends or the client disconnects. While the client does not
     /// read, the requests stay buffered on their nodes.
-    async fn stream(mut self, first: NodeAnswers, duration: Duration, parts: mpsc::Sender<Part>) {
+    async fn stream(
+        mut self,
+        first_answers: NodeAnswers,
+        duration: Duration,
+        parts: mpsc::Sender<Part>,
+    ) {
         let end = Instant::now() + duration;
         let stop = self.node.stopping().clone();
-        let streaming = self.send_until(first, end, &parts);
+        let streaming = self.send_until(first_answers, end, &parts);
         let completed = stop.run_until_cancelled(streaming).await.flatten();
         if completed.is_none() {
             // Abort the body, so that the client does not mistake it for a complete response.
@@ -198,17 +204,18 @@ impl Tap {
     /// Polls the nodes and sends their lines until `end`. Returns `None` if the tap ends early.
     async fn send_until(
         &mut self,
-        first: NodeAnswers,
+        first_answers: NodeAnswers,
         end: Instant,
         parts: &mpsc::Sender<Part>,
     ) -> Option<()> {
-        parts.send(self.part(first)).await.ok()?;
+        parts.send(self.encode_part(first_answers)).await.ok()?;
         while Instant::now() < end {
-            tokio::time::sleep(INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             if let Ok(permit) = parts.try_reserve() {
                 let answers = self.poll(PollMode::Drain).await?;
-                permit.send(self.part(answers));
+                permit.send(self.encode_part(answers));
             } else {
+                // The client is slow or gone. Leave the requests on their nodes.
                 self.poll(PollMode::KeepAlive).await?;
                 if parts.is_closed() {
                     return None;
@@ -221,10 +228,12 @@ impl Tap {
             return None;
         };
         let mut last = self.poll(PollMode::Drain).await?;
+        // No further poll will fetch the requests that are still buffered, so they count as
+        // skipped.
         for batch in last.answers.values_mut().flatten() {
             batch.skipped = batch.skipped.saturating_add(batch.waiting);
         }
-        permit.send(self.part(last));
+        permit.send(self.encode_part(last));
         Some(())
     }
 
@@ -242,8 +251,8 @@ impl Tap {
     }
 
     /// Encodes these answers as lines, or returns an empty keep-alive line.
-    fn part(&mut self, answers: NodeAnswers) -> Part {
-        let lines = lines(answers, &mut self.missing, |id| self.member.name_of(id));
+    fn encode_part(&mut self, answers: NodeAnswers) -> Part {
+        let lines = merge_into_lines(answers, &mut self.missing, |id| self.member.name_of(id));
         let lines: Vec<String> = lines
             .iter()
             .map(serde_json::to_string)
@@ -254,7 +263,7 @@ impl Tap {
 
 /// Returns the requests of all nodes in time order, followed by notices. A node that stays in
 /// `missing` for the same reason gets no further notice.
-fn lines(
+fn merge_into_lines(
     Answers { answers, silent }: NodeAnswers,
     missing: &mut BTreeMap<NodeId, String>,
     name_of: impl Fn(NodeId) -> String,
@@ -349,7 +358,10 @@ mod tests {
             },
             {"node_id": 3, "notice": "requests of node n3 are missing: it does not answer"},
         ]);
-        assert_eq!(json!(lines(answers(), &mut missing, name_of)), expected);
-        assert_eq!(lines(answers(), &mut missing, name_of).len(), 3);
+        assert_eq!(
+            json!(merge_into_lines(answers(), &mut missing, name_of)),
+            expected
+        );
+        assert_eq!(merge_into_lines(answers(), &mut missing, name_of).len(), 3);
     }
 }

@@ -37,7 +37,7 @@ const JOIN_USES_MAX: u32 = 1_000;
 /// The longest validity of a token, in milliseconds: ten years.
 const TTL_MS_MAX: u64 = 10 * 365 * 86_400_000;
 
-fn ttl_ms(text: Option<&str>) -> Result<Option<u64>, Refusal> {
+fn parse_ttl_ms(text: Option<&str>) -> Result<Option<u64>, Refusal> {
     let Some(text) = text else { return Ok(None) };
     let ttl = model::duration::parse(text).map_err(Refusal::invalid)?;
     match u64::try_from(ttl.as_millis()) {
@@ -69,7 +69,7 @@ async fn create_join(node: Arc<Node>, call: Call<CreateJoinToken>) -> Answer<New
     }
 
     let expires_at_ms =
-        Timestamp::now().as_millis() + ttl_ms(request.ttl.as_deref())?.unwrap_or(JOIN_TTL_MS);
+        Timestamp::now().as_millis() + parse_ttl_ms(request.ttl.as_deref())?.unwrap_or(JOIN_TTL_MS);
     let member = &*node.member()?;
     let cluster = member.consensus.cluster().borrow().clone();
     // This node's own certificate may still be signed by a replaced CA.
@@ -132,7 +132,8 @@ async fn create_admin(node: Arc<Node>, call: Call<CreateAdminToken>) -> Answer<N
             "label must name the owner of the token, in 1 to 128 bytes",
         ));
     }
-    if request.upstream.is_some() != (request.role == Role::Registrar) {
+    let needs_upstream = request.role == Role::Registrar;
+    if request.upstream.is_some() != needs_upstream {
         return Err(Refusal::invalid(
             "the role registrar needs an upstream (--upstream), and other roles take none",
         ));
@@ -144,7 +145,7 @@ async fn create_admin(node: Arc<Node>, call: Call<CreateAdminToken>) -> Answer<N
     }
 
     let expires_at_ms =
-        ttl_ms(request.ttl.as_deref())?.map(|ttl| Timestamp::now().as_millis() + ttl);
+        parse_ttl_ms(request.ttl.as_deref())?.map(|ttl| Timestamp::now().as_millis() + ttl);
     let token = tokens::Admin::generate();
     let expires_at = expires_at_ms.map(Timestamp::from_millis);
     let stored = AdminToken {

@@ -1,4 +1,7 @@
 //! Cluster traffic reports: requests, errors and latency.
+//!
+//! Each node stores its own statistics. A report asks all nodes for one or more time spans, and
+//! adds up their answers. Nodes that don't answer are listed as `silent`.
 
 mod admitted;
 mod chart;
@@ -36,25 +39,28 @@ endpoints!(report, compare, series, unused, admitted_requests);
 
 /// The default report period.
 const DEFAULT_PERIOD_S: u64 = 5 * MINUTE_S;
+/// The index of the first span in the answer of a node. Most reports ask for only one.
+const FIRST_SPAN: usize = 0;
 
 /// Returns the length of a period in seconds, at least 1.
-fn seconds(last: Option<Duration>, default_s: u64) -> u64 {
+fn period_length_s(last: Option<Duration>, default_s: u64) -> u64 {
     last.map_or(default_s, |last| last.as_secs().max(1))
 }
 
 /// Returns the start and the end of a period, in seconds since the Unix epoch.
-fn times(period: &TrafficPeriod, now_s: u64) -> Result<Range<u64>, Refusal> {
+fn time_range_s(period: &TrafficPeriod, now_s: u64) -> Result<Range<u64>, Refusal> {
+    // The end is exclusive, and the current second should count.
     let to_s = period.to_s.unwrap_or(now_s + 1);
     let from_s = period
         .from_s
-        .unwrap_or_else(|| to_s.saturating_sub(seconds(period.since, DEFAULT_PERIOD_S)));
+        .unwrap_or_else(|| to_s.saturating_sub(period_length_s(period.since, DEFAULT_PERIOD_S)));
     if from_s >= to_s {
         return Err(Refusal::invalid("the time ends before it begins"));
     }
     Ok(from_s..to_s)
 }
 
-fn query(parameters: &GetTraffic) -> Result<Query, Refusal> {
+fn read_query(parameters: &GetTraffic) -> Result<Query, Refusal> {
     let by = parameters
         .by
         .as_deref()
@@ -65,7 +71,7 @@ fn query(parameters: &GetTraffic) -> Result<Query, Refusal> {
         route: parameters.route.clone(),
         consumer: parameters.consumer.clone(),
         upstream: parameters.upstream.clone(),
-        top: parameters.limit.unwrap_or(limits::TOP),
+        top: parameters.limit.unwrap_or(limits::DEFAULT_ROWS),
         ..Query::new(by)
     };
     query
@@ -76,8 +82,8 @@ fn query(parameters: &GetTraffic) -> Result<Query, Refusal> {
 
 async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport> {
     let now_s = Timestamp::now().as_secs();
-    let times_s = times(&call.parameters.period, now_s)?;
-    let query = query(&call.parameters)?;
+    let times_s = time_range_s(&call.parameters.period, now_s)?;
+    let query = read_query(&call.parameters)?;
     let member = &*node.member()?;
     let span = Span::new(times_s.clone(), query.parts());
     let Answers {
@@ -90,7 +96,7 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
     let sum = sum_by_node(&answers);
     let config = member.consensus.config().borrow().clone();
     check_label(&query, &config)?;
-    let label = |route: &str| {
+    let label_of_route = |route: &str| {
         let route = config.routes.get(route)?;
         route
             .spec
@@ -99,7 +105,7 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
             .map(|value| &**value)
     };
     let table = query
-        .answer(&sum, label)
+        .answer(&sum, label_of_route)
         .map_err(|error| Refusal::invalid(error.to_string()))?;
     let (members, former): (Vec<NodeId>, Vec<NodeId>) = answers
         .keys()
@@ -110,7 +116,7 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
         to_s: times_s.end.min(now_s),
         total: total(&query, sum.counts(), &config)?,
         by: query.by.to_string(),
-        rows: table.rows.into_iter().map(row).collect(),
+        rows: table.rows.into_iter().map(to_traffic_row).collect(),
         more: table.more,
         nodes: members
             .into_iter()
@@ -160,7 +166,7 @@ fn select_node(
 /// Adds up the first span of all nodes, for a [`Query`].
 fn sum_by_node(answers: &BTreeMap<NodeId, Received>) -> Sum {
     let mut sum = Sum::default();
-    for (id, summary) in summaries(answers, 0) {
+    for (id, summary) in summaries(answers, FIRST_SPAN) {
         sum.add(&id.to_string(), summary);
     }
     sum
@@ -168,7 +174,7 @@ fn sum_by_node(answers: &BTreeMap<NodeId, Received>) -> Sum {
 
 /// Returns the earliest time in the first span of which a node has statistics.
 fn first_s(answers: &BTreeMap<NodeId, Received>) -> Option<u64> {
-    summaries(answers, 0)
+    summaries(answers, FIRST_SPAN)
         .map(|(_, summary)| summary.from_s)
         .min()
 }
@@ -214,7 +220,7 @@ fn total(query: &Query, counts: &Counts, config: &Config) -> Result<TrafficTotal
     })
 }
 
-fn row(source: Row) -> TrafficRow {
+fn to_traffic_row(source: Row) -> TrafficRow {
     let row = TrafficRow {
         keys: source.keys,
         requests: source.requests,
@@ -291,7 +297,7 @@ pub(super) async fn traffic_by_object(
     };
     let now_s = Timestamp::now().as_secs();
     let member = &*node.member()?;
-    let span = Span::new(times(period, now_s)?, query.parts());
+    let span = Span::new(time_range_s(period, now_s)?, query.parts());
     let Answers { answers, silent } = ask_for(&node.traffic, member, span).await;
 
     let sum = sum_by_node(&answers);
@@ -300,7 +306,7 @@ pub(super) async fn traffic_by_object(
             .answer(&sum, |_| None)
             .into_iter()
             .flat_map(|table| table.rows)
-            .map(row)
+            .map(to_traffic_row)
     };
     let mut by_name: search::Traffic = rows(&query)
         .filter_map(|row| Some((row.keys.first()?.clone(), row)))
@@ -321,15 +327,15 @@ pub(super) async fn traffic_by_object(
 }
 
 async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Answer<UnusedRoutes> {
-    const DEFAULT_PERIOD_S: u64 = 90 * 86_400;
+    const UNUSED_PERIOD_S: u64 = 90 * 86_400;
 
     let now_s = Timestamp::now().as_secs();
-    let from_s = now_s.saturating_sub(seconds(call.parameters.since, DEFAULT_PERIOD_S));
+    let from_s = now_s.saturating_sub(period_length_s(call.parameters.since, UNUSED_PERIOD_S));
     let member = &*node.member()?;
     let span = Span::new(from_s..now_s + 1, Parts::ROUTES).with_overlapping_days();
     let Answers { answers, silent } = ask_for(&node.traffic, member, span).await;
 
-    let counts = add_up(&answers, 0);
+    let counts = add_up(&answers, FIRST_SPAN);
     let first_s = first_s(&answers).unwrap_or(now_s).min(now_s);
     let config = member.consensus.config().borrow().clone();
     let is_unused = |name: &&Name| counts.route(name.as_str()).is_none();

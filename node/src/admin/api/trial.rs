@@ -56,16 +56,16 @@ async fn run(node: Arc<Node>, call: Call<TryRequest>) -> Answer<Trial> {
         "tried"
     );
 
-    let what = if write {
+    let description = if write {
         format!("{what}, with write")
     } else {
         what
     };
     let config = match &request.document {
-        Some(document) => config_with(&node, &call, &what, document).await?,
+        Some(document) => config_with(&node, &call, &description, document).await?,
         None => {
             if write {
-                record::record(&node, &call, &what, &[]).await?;
+                record::record(&node, &call, &description, &[]).await?;
             }
             Config::clone(&*objects::config(&node, &call).await?)
         }
@@ -91,9 +91,10 @@ async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Explanation> {
         body: request,
         ..
     } = call;
-    let _explanation = EXPLANATIONS.acquire().await;
+    let _explanation_permit = EXPLANATIONS.acquire().await;
 
     let mut config = None;
+    // Declared here, so that the permits are held until the explanation is done.
     let mut _permits = None;
     if let Some(document) = &request.document {
         if call.caller.role < Role::Operator {
@@ -147,7 +148,8 @@ fn apply_document(
     document: &str,
 ) -> Result<(Config, Vec<SecretUse>), Refusal> {
     let document = Document::read(document).map_err(Refusal::violations)?;
-    let change = document.change(config, false);
+    let prune = false;
+    let change = document.change(config, prune);
     let violations = crate::cluster::admission::violations(catalog, config, &change);
     if !violations.is_empty() {
         return Err(Refusal::violations(violations));

@@ -19,15 +19,15 @@ use crate::{
     node::Node,
 };
 
-endpoints!(used);
+endpoints!(report);
 
-async fn used(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
+async fn report(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
     let GetQuotas {
         limit,
         policy,
         consumer,
     } = &call.parameters;
-    let top = limit.unwrap_or(limits::TOP);
+    let rows_max = limit.unwrap_or(limits::DEFAULT_ROWS);
     let selection = KeySelection {
         policy: policy.clone(),
         consumer: consumer.clone(),
@@ -49,7 +49,7 @@ async fn used(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
     if keys == 0 {
         limits::check_names(member, &selection)?;
     }
-    items.truncate(top);
+    items.truncate(rows_max);
     if !call.caller.role.may_see_values() {
         for item in &mut items {
             content::hide_in_counter(&mut item.by);
@@ -67,8 +67,8 @@ fn most_used_first(left: &QuotaReportItem, right: &QuotaReportItem) -> Ordering 
         .then_with(|| left.key.cmp(&right.key))
 }
 
-/// Returns the total in the limiter, which also has the counts and refunds of the last seconds,
-/// but only of current periods.
+/// Returns the total in this node's limiter, which is seconds ahead of the committed usage.
+/// Returns `None` if the period has ended, or if the two disagree about a reset.
 fn live_total(limiter: &Limiter, committed: &QuotaUsage, now_s: u64) -> Option<u64> {
     let live = limiter.usage(Key::new(committed.key)?, Timestamp::now())?;
     let is_current = live.resets == committed.resets && committed.ends_at_s > now_s;
@@ -120,8 +120,8 @@ fn to_quota_item(
 ) -> QuotaReportItem {
     let used = period.usage;
     let mut nodes = BTreeMap::<NodeId, u64>::new();
-    for (start, count) in &used.counts {
-        *nodes.entry(start.node).or_default() += count.used;
+    for (process, count) in &used.counts {
+        *nodes.entry(process.node).or_default() += count.used;
     }
 
     let replicated = used.total();

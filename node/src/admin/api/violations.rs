@@ -16,10 +16,12 @@ pub(crate) fn all(
     parse_errors: Vec<Violation>,
 ) -> Vec<Violation> {
     // The check never prunes. Otherwise an object that could not be read would count as deleted.
-    let change = document.change(config, false);
+    let prune = false;
+    let change = document.change(config, prune);
     let mut after = config.clone();
     after.apply(&change);
-    let unreadable: BTreeSet<String> = after
+    // References to an object that could not be parsed are reported with these messages.
+    let follow_up_messages: BTreeSet<String> = after
         .unreadable
         .keys()
         .map(|(kind, name)| format!("there is no {kind} {name}"))
@@ -30,7 +32,7 @@ pub(crate) fn all(
         .collect();
 
     let mut violations = admission::violations(catalog, config, &change);
-    violations.retain(|violation| !unreadable.contains(&violation.message));
+    violations.retain(|violation| !follow_up_messages.contains(&violation.message));
     // An unknown field may be a misspelled required one, which causes a follow-up violation for the
     // whole object.
     violations.retain(|violation| !has_path_within(&error_paths, &violation.path));
@@ -40,7 +42,8 @@ pub(crate) fn all(
     violations
 }
 
-/// True if `paths` contains `parent` or a path below it.
+/// True if `paths` contains `parent` or a path below it: for `routes.a`, that is `routes.a.hosts`,
+/// but not `routes.ab`.
 fn has_path_within(paths: &BTreeSet<String>, parent: &str) -> bool {
     paths
         .range(parent.to_owned()..)

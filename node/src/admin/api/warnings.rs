@@ -39,7 +39,7 @@ pub(super) async fn bypasses(node: &Node, config: &Config, ops: Vec<Op>) -> Vec<
     let Ok(plan) = node.with_gateway(Gateway::plan) else {
         return Vec::new();
     };
-    // Only the first node may compile a change that this node holds back.
+    // While a guarded change is served by one other node first, only that node may compile it.
     if ops.is_empty() || plan.config().held_back.is_some() {
         return Vec::new();
     }

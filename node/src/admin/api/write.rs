@@ -1,5 +1,8 @@
 //! Proposes changes to the Raft group, and waits until nodes have installed them if the client
 //! requests that.
+//!
+//! A write goes through [`submit`]: local checks, the preparation of its [`guard`], the commit on
+//! the leader, the wait for other nodes, and the warnings for the response.
 
 use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
@@ -31,7 +34,7 @@ use crate::{
 };
 
 /// Default time limit for a write.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum timeout that a client may request.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// How long a change may wait for its confirmation.
@@ -73,7 +76,7 @@ impl WriteOptions {
             return Err(Refusal::invalid("confirm_within must be from 1s to 1h"));
         }
 
-        let timeout = timeout.unwrap_or(TIMEOUT).min(TIMEOUT_MAX);
+        let timeout = timeout.unwrap_or(DEFAULT_TIMEOUT).min(TIMEOUT_MAX);
         Ok(Self {
             wait: wait.unwrap_or(WaitFor::Nobody),
             timeout,
@@ -83,7 +86,7 @@ impl WriteOptions {
         })
     }
 
-    /// The request, for the history.
+    /// Returns the request for the history. Always `Some`, in the form that proposals take.
     pub(crate) fn action(&self) -> Option<Action> {
         Some(self.action.clone())
     }
@@ -235,14 +238,15 @@ pub(crate) async fn submit(
     let before = node.member()?.consensus.config().borrow().clone();
     let routing_ops = warnings::routing_ops(&edit.ops);
 
-    // Only the first node may compile a change that this node holds back, also after its revert.
+    // While a guarded change is served by one other node first, only that node may compile it.
+    // Decide before the write, because the write may be the revert of that change.
     let may_compile = node
         .with_gateway(Gateway::plan)
         .is_ok_and(|plan| plan.config().held_back.is_none());
     let allowance = ALLOWANCES.for_objects(edit.ops.len());
     let mut result = Box::pin(propose(node, call, edit, &allowance)).await?;
 
-    // The preparation of a guard has found these requests already.
+    // Report the requests that have lost a protection. For a guarded write, that is already done.
     if result.changed && !result.guarded && may_compile {
         let finding = reroutes::find_unprotected(node, before, routing_ops, result.revision);
         result.unprotected = Box::pin(finding).await;
@@ -296,18 +300,18 @@ async fn propose(
 
     // A new policy can't serve requests without its first key, which the leader adds in a later
     // revision.
-    let mut usable = revision;
+    let mut usable_revision = revision;
     if !needed_keys.is_empty() && options.wait != WaitFor::Nobody {
         let waiting =
             rotation::wait_for_keys(&member.consensus, revision, &needed_keys, options.timeout);
         match waiting.await {
-            Some(with_keys) => usable = with_keys,
+            Some(with_keys) => usable_revision = with_keys,
             None => warnings.push(
                 "a new policy answers 503 until the leader has created its first key".to_owned(),
             ),
         }
     }
-    let lagging = wait_for(node, member, &options, Goal::Installed(usable)).await;
+    let lagging = wait_for(node, member, &options, Goal::Installed(usable_revision)).await;
 
     if options.wait == WaitFor::All {
         let cluster = member.consensus.cluster();
@@ -408,6 +412,7 @@ fn find_early_warnings(node: &Node, member: &Member, ops: &[Op]) -> Vec<String> 
 fn revokes_access(node: &Node, ops: &[Op]) -> bool {
     ops.iter().any(|op| {
         let config = node.config.borrow();
+        // At the epoch no revocation has expired, so deleting one never counts.
         config.only_revokes_access(op, &node.catalog, Timestamp::EPOCH)
     })
 }
@@ -438,8 +443,11 @@ fn check_served_files(
     call: &Context,
     edit: &Edit,
 ) -> Result<(), Refusal> {
-    let has_grown = member.consensus.cluster().borrow().nodes.len() > 1;
-    if has_grown || call.action.request == SERVE_REQUEST || edit.reverts_unconfirmed.is_some() {
+    let has_other_members = member.consensus.cluster().borrow().nodes.len() > 1;
+    if has_other_members
+        || call.action.request == SERVE_REQUEST
+        || edit.reverts_unconfirmed.is_some()
+    {
         return Ok(());
     }
 
@@ -468,12 +476,13 @@ fn check_policy_types(node: &Node, member: &Member, ops: &[Op]) -> Result<(), Re
             continue;
         };
 
+        // A type that this node lacks too is reported as unknown by the regular validation.
         if let Some(peer) = peers.iter().find(|peer| lacks_policy_type(peer, &kind))
             && node.catalog.get(&kind).is_some()
         {
-            let lacking = member.name_of(peer.node_id);
+            let peer_name = member.name_of(peer.node_id);
             let message = format!(
-                "node {lacking} has no policy type {kind}; first install the same binary on all \
+                "node {peer_name} has no policy type {kind}; first install the same binary on all \
                  nodes"
             );
             return Err(Refusal::violations(vec![Violation {

@@ -75,6 +75,11 @@ impl Caller {
         }
     }
 
+    /// Returns the caller of a public operation that has sent no valid credential.
+    fn anonymous() -> Self {
+        Self::new("", Role::Viewer)
+    }
+
     /// True if the request registers or deregisters a target of this registrar's upstream.
     fn may_register(&self, operation: &Declaration, path: &str) -> bool {
         if !operation.admits_registrar {
@@ -133,8 +138,9 @@ pub(crate) fn check_access(
 /// Fails if this node was removed, because its data and its list of tokens are out of date. It
 /// still reports its own state, and answers all requests on the local socket.
 fn check_membership(node: &Node, operation: &Declaration, origin: &Origin) -> Result<(), Refusal> {
-    if matches!(origin, Origin::Socket) || operation.role.is_none() || operation.works_when_removed
-    {
+    let is_local = matches!(origin, Origin::Socket);
+    let is_public = operation.role.is_none();
+    if is_local || is_public || operation.works_when_removed {
         return Ok(());
     }
     match node.member.get() {
@@ -143,6 +149,7 @@ fn check_membership(node: &Node, operation: &Declaration, origin: &Origin) -> Re
     }
 }
 
+/// Identifies the caller and checks its role. Returns the caller with its effective role.
 fn authorize(
     node: &Node,
     request: &Request<()>,
@@ -155,7 +162,7 @@ fn authorize(
         Origin::Network { address, .. } => {
             let identified = identify(node, request, operation, *address, action);
             origin.set_has_token(matches!(identified, Ok(Some(_))));
-            identified?.unwrap_or_else(|| Caller::new("", Role::Viewer))
+            identified?.unwrap_or_else(Caller::anonymous)
         }
     };
 

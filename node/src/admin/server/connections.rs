@@ -25,9 +25,13 @@ type Eviction = Arc<CancellationToken>;
 /// The open connections of the admin port.
 pub(super) struct Connections(Mutex<Open>);
 
+/// Each open connection is in one of these three sets.
 struct Open {
+    /// Unauthenticated connections from other machines.
     remote: ConnectionLimiter<IpAddr, Eviction>,
+    /// Unauthenticated connections from loopback addresses.
     local: ConnectionLimiter<IpAddr, Eviction>,
+    /// Connections whose last request had a valid token. They are never evicted.
     token_holders: Vec<Eviction>,
 }
 
@@ -79,14 +83,16 @@ impl Open {
 impl Permit {
     /// Records whether the last request had a valid token, which protects from eviction.
     pub(super) fn set_has_token(&self, has_token: bool) {
-        let is_own = |other: &Eviction| Arc::ptr_eq(other, &self.evicted);
+        let is_this_connection = |other: &Eviction| Arc::ptr_eq(other, &self.evicted);
         let mut open = self.connections.0.lock();
         if has_token && open.token_holders.len() < TOKEN_HOLDERS_MAX {
-            let own = open.limiter(self.address).remove(is_own);
-            open.token_holders.extend(own);
-        } else if !has_token && let Some(index) = open.token_holders.iter().position(is_own) {
-            let own = open.token_holders.swap_remove(index);
-            open.limiter(self.address).add(self.address, own);
+            let eviction = open.limiter(self.address).remove(is_this_connection);
+            open.token_holders.extend(eviction);
+        } else if !has_token
+            && let Some(index) = open.token_holders.iter().position(is_this_connection)
+        {
+            let eviction = open.token_holders.swap_remove(index);
+            open.limiter(self.address).add(self.address, eviction);
         }
     }
 
@@ -98,10 +104,11 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let is_own = |other: &Eviction| Arc::ptr_eq(other, &self.evicted);
+        let is_this_connection = |other: &Eviction| Arc::ptr_eq(other, &self.evicted);
         let mut open = self.connections.0.lock();
-        open.token_holders.retain(|other| !is_own(other));
-        open.limiter(self.address).remove(is_own);
+        open.token_holders
+            .retain(|other| !is_this_connection(other));
+        open.limiter(self.address).remove(is_this_connection);
     }
 }
 

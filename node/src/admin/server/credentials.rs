@@ -1,7 +1,7 @@
 //! Parses admin API credentials. The input is unauthenticated, so the fuzz target `tokens` covers
 //! this file.
 //!
-//! A session has two halves (docs/adr/0064). The cookie, `END.TOKEN`, holds the encrypted admin
+//! A session has two halves (docs/adr/0064). The cookie, `EXPIRY.TOKEN`, holds the encrypted admin
 //! token. Scripts can't read it, but browsers send it to all ports of the host. The session key
 //! decrypts the token, and only pages from the admin port can read the key. Sessions are stateless,
 //! so they are valid on every node, need no quorum, and expire with their token. A node's data or a
@@ -59,6 +59,7 @@ pub fn is_same_origin<B>(request: &Request<B>) -> bool {
         return site == "same-origin";
     }
 
+    // Older browsers don't send `Sec-Fetch-Site`, so compare `Origin` with the host.
     let host = request
         .uri()
         .authority()

@@ -100,6 +100,8 @@ impl Endpoint {
             .decode(path, query)
             .map_err(Refusal::invalid)?;
         context.common = common;
+        // A repeat would return a newly generated secret together with the outcome of the first
+        // request, which has stored another one.
         if declaration.creates_secret {
             context.headers.remove("idempotency-key");
         }

@@ -93,7 +93,8 @@ pub(crate) async fn serve_tls(
             continue;
         };
 
-        // The remaining file descriptors are reserved for storage and peer connections.
+        // The kernel assigns the lowest free descriptor, so its number shows how many are in use.
+        // The remaining ones are reserved for storage and peer connections.
         if stream.as_raw_fd() >= api.descriptors().peer_end {
             continue;
         }
@@ -188,6 +189,7 @@ where
     }
 
     connection.as_mut().graceful_shutdown();
+    // Requests are answered with an error after one grace period. The second one is for sending it.
     let _ = timeout(STOP_GRACE * 2, connection).await;
 }
 

@@ -30,22 +30,22 @@ pub(crate) type Share = SemaphorePermit<'static>;
 
 /// Reserves memory to receive a body of this size.
 pub(crate) async fn for_body(bytes: usize) -> Result<Share, Refusal> {
-    wait(&BODIES_KIB, kib(bytes)).await
+    acquire(&BODIES_KIB, kib(bytes)).await
 }
 
 /// Reserves memory to read and apply a document of this size. Small ones don't wait for a large
 /// one.
 pub(crate) async fn for_document(bytes: usize) -> Result<Share, Refusal> {
     if bytes > SMALL_BYTES_MAX {
-        wait(&LARGE, 1).await
+        acquire(&LARGE, 1).await
     } else {
-        wait(&SMALL_KIB, kib(bytes)).await
+        acquire(&SMALL_KIB, kib(bytes)).await
     }
 }
 
 /// Reserves memory for a response with many objects.
 pub(crate) async fn for_list() -> Result<Share, Refusal> {
-    wait(&LISTS, 1).await
+    acquire(&LISTS, 1).await
 }
 
 /// Returns how many items fit into one list response, given the sizes of their documents. The first
@@ -63,11 +63,12 @@ pub(crate) fn count_fitting(sizes: impl Iterator<Item = usize>) -> usize {
     count
 }
 
+/// Returns the permits for this size: one for each whole KiB, and one for the rest.
 fn kib(bytes: usize) -> u32 {
     u32::try_from(bytes / 1_024 + 1).unwrap_or(u32::MAX)
 }
 
-async fn wait(budget: &'static Semaphore, permits: u32) -> Result<Share, Refusal> {
+async fn acquire(budget: &'static Semaphore, permits: u32) -> Result<Share, Refusal> {
     match timeout(PERMIT_TIMEOUT, budget.acquire_many(permits)).await {
         Ok(Ok(share)) => Ok(share),
         _ => Err(Refusal::new(

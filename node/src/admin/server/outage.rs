@@ -40,7 +40,8 @@ impl Api for Outage {
                     self.revision
                 );
                 let refusal = Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "disk", detail);
-                return refusal.response(&hex::encode(&tokens::random::<8>()));
+                let request_id = hex::encode(&tokens::random::<8>());
+                return refusal.response(&request_id);
             }
         };
         let reply = reply::json(&ProbeResult {

@@ -22,8 +22,9 @@ struct Loaded {
 }
 
 struct Resolver {
-    /// The certificate of the node.
-    own: Arc<dyn ResolvesServerCert>,
+    /// Resolves the node's own certificate from the cluster CA.
+    fallback: Arc<dyn ResolvesServerCert>,
+    /// The name of the public certificate in the config.
     name: Name,
     config: watch::Receiver<Arc<Config>>,
     loaded: Mutex<Option<Loaded>>,
@@ -37,7 +38,7 @@ pub(crate) fn with_public_certificate(
 ) -> Arc<ServerConfig> {
     let mut tls = tls.clone();
     tls.cert_resolver = Arc::new(Resolver {
-        own: tls.cert_resolver.clone(),
+        fallback: tls.cert_resolver.clone(),
         name,
         config,
         loaded: Mutex::default(),
@@ -47,7 +48,7 @@ pub(crate) fn with_public_certificate(
 
 impl Resolver {
     /// Returns the public certificate. Each version of it is parsed only once.
-    fn public(&self) -> Option<Arc<CertifiedKey>> {
+    fn load_public(&self) -> Option<Arc<CertifiedKey>> {
         let entry = self.config.borrow().certificates.get(&self.name).cloned();
         let changed = entry.as_ref().map(|entry| entry.changed);
         let mut loaded = self.loaded.lock();
@@ -58,7 +59,7 @@ impl Resolver {
         }
 
         let parsed = match entry {
-            Some(entry) => read(&entry.spec),
+            Some(entry) => parse_certified_key(&entry.spec),
             None => Err(anyhow::anyhow!("it is not in the config")),
         };
         if let Err(error) = &parsed {
@@ -79,14 +80,14 @@ impl Resolver {
         hello.alpn()?.next()?;
 
         let host = ServerName::try_from(hello.server_name()?).ok()?;
-        let public = self.public()?;
+        let public = self.load_public()?;
         let leaf = ParsedCertificate::try_from(public.cert.first()?).ok()?;
         rustls::client::verify_server_name(&leaf, &host).ok()?;
         Some(public)
     }
 }
 
-fn read(certificate: &Certificate) -> anyhow::Result<CertifiedKey> {
+fn parse_certified_key(certificate: &Certificate) -> anyhow::Result<CertifiedKey> {
     let chain = CertificateDer::pem_slice_iter(certificate.chain.as_bytes())
         .collect::<Result<Vec<_>, _>>()?;
     let key = PrivateKeyDer::from_pem_slice(certificate.key.0.as_bytes())?;
@@ -96,7 +97,8 @@ fn read(certificate: &Certificate) -> anyhow::Result<CertifiedKey> {
 
 impl ResolvesServerCert for Resolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.public_for(&hello).or_else(|| self.own.resolve(hello))
+        self.public_for(&hello)
+            .or_else(|| self.fallback.resolve(hello))
     }
 }
 

@@ -13,20 +13,21 @@ use super::Computed;
 const TICKS_PER_S: f64 = 100.0;
 /// The position of the start time in `/proc/self/stat`, counted from the field after the binary's
 /// name (proc(5)).
-const START_TIME: usize = 19;
+const START_TIME_FIELD: usize = 19;
 
 /// Returns the metrics. A metric has no value if the system does not report it.
 pub(super) fn metrics() -> [Computed; 7] {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let status = |field: &str| {
+    let status_value = |field: &str| {
         let value = status.lines().find_map(|line| line.strip_prefix(field))?;
         value.split_whitespace().next()?.parse::<f64>().ok()
     };
-    let kib = |field| status(field).map(|kib| kib * 1_024.0);
-    let open = fs::read_dir("/proc/self/fd")
+    // The file gives sizes in KiB.
+    let status_bytes = |field| status_value(field).map(|kib| kib * 1_024.0);
+    let open_fds = fs::read_dir("/proc/self/fd")
         .ok()
-        .map(|open| open.count() as f64);
-    let open_max = getrlimit(Resource::Nofile).current.map(|max| max as f64);
+        .map(|open_fds| open_fds.count() as f64);
+    let max_fds = getrlimit(Resource::Nofile).current.map(|max| max as f64);
     let cpu = seconds(clock_gettime(ClockId::ProcessCPUTime));
     [
         Computed {
@@ -42,27 +43,27 @@ pub(super) fn metrics() -> [Computed; 7] {
         Computed {
             name: "process_resident_memory_bytes",
             help: "Resident memory of the process.",
-            value: kib("VmRSS:"),
+            value: status_bytes("VmRSS:"),
         },
         Computed {
             name: "process_virtual_memory_bytes",
             help: "Virtual memory of the process.",
-            value: kib("VmSize:"),
+            value: status_bytes("VmSize:"),
         },
         Computed {
             name: "process_threads",
             help: "Threads of the process.",
-            value: status("Threads:"),
+            value: status_value("Threads:"),
         },
         Computed {
             name: "process_open_fds",
             help: "Open file descriptors.",
-            value: open,
+            value: open_fds,
         },
         Computed {
             name: "process_max_fds",
             help: "The limit for open file descriptors.",
-            value: open_max,
+            value: max_fds,
         },
     ]
 }
@@ -70,8 +71,9 @@ pub(super) fn metrics() -> [Computed; 7] {
 /// When the process started, in seconds since the Unix epoch.
 fn start_time() -> Option<f64> {
     let stat = fs::read_to_string("/proc/self/stat").ok()?;
+    // The binary's name is in parentheses, and may itself contain spaces and parentheses.
     let (_, fields) = stat.rsplit_once(") ")?;
-    let ticks: f64 = fields.split(' ').nth(START_TIME)?.parse().ok()?;
+    let ticks: f64 = fields.split(' ').nth(START_TIME_FIELD)?.parse().ok()?;
     let age_s = seconds(clock_gettime(ClockId::Boottime)) - ticks / TICKS_PER_S;
     Some(base::clock::unix_time().as_secs_f64() - age_s)
 }

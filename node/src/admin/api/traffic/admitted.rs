@@ -10,7 +10,7 @@ use model::{
 use serde_json::json;
 use traffic::{By, Columns, NONE, OTHERS, Query};
 
-use super::{super::objects::View, check_names, first_s, former_nodes, sum_by_node, times};
+use super::{super::objects::View, check_names, first_s, former_nodes, sum_by_node, time_range_s};
 use crate::{
     admin::server::{Answer, Call, Refusal, reply},
     cluster::questions::Answers,
@@ -23,7 +23,7 @@ pub(super) async fn admitted_requests(
     call: Call<GetAdmittedRequests>,
 ) -> Answer<AdmittedReport> {
     let now_s = Timestamp::now().as_secs();
-    let times_s = times(&call.parameters.period, now_s)?;
+    let times_s = time_range_s(&call.parameters.period, now_s)?;
     let query = Query {
         consumer: call.parameters.consumer.clone(),
         top: usize::MAX,
@@ -59,6 +59,8 @@ pub(super) async fn admitted_requests(
     if items.is_empty() {
         check_names(&query, &config)?;
     }
+    // Neither row is a consumer: `NONE` has the anonymous requests, and `OTHERS` those that the
+    // statistics could not keep by name.
     items.remove(NONE);
     let unassigned = items.remove(OTHERS).map_or(0, |others| others.admitted);
 

@@ -10,7 +10,7 @@ use model::{
 use raft::Past;
 use traffic::{Counts, Parts};
 
-use super::{DEFAULT_PERIOD_S, committed_at_s, quantiles, select_node, times};
+use super::{DEFAULT_PERIOD_S, FIRST_SPAN, committed_at_s, quantiles, select_node, time_range_s};
 use crate::{
     admin::{
         api::history,
@@ -46,7 +46,7 @@ fn step_length_s(times_s: &Range<u64>, now_s: u64) -> u64 {
 
 pub(super) async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<TrafficSeries> {
     let now_s = Timestamp::now().as_secs();
-    let times_s = times(&call.parameters.period, now_s)?;
+    let times_s = time_range_s(&call.parameters.period, now_s)?;
     let length_s = step_length_s(&times_s, now_s);
     let filter = read_step_filter(&call.parameters)?;
     let only_route = match filter {
@@ -68,27 +68,28 @@ pub(super) async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Ans
     } = ask(&node.traffic, member, TrafficQuestion { sums, steps }, &[]).await;
     select_node(member, call.parameters.node, &mut answers, &mut silent)?;
 
-    let mut steps = BTreeMap::<u64, Counts>::new();
+    let mut counts_by_start = BTreeMap::<u64, Counts>::new();
     for step in answers.values().flat_map(|received| &received.steps) {
-        steps.entry(step.from_s).or_default().add(step);
+        counts_by_start.entry(step.from_s).or_default().add(step);
     }
 
-    let points = steps
+    let points = counts_by_start
         .iter()
         .filter_map(|(from_s, counts)| to_point(*from_s, counts, only_route))
         .collect();
 
+    // The chart marks the installation of each revision that concerns the selected object.
     let past = member.consensus.past();
     let objects = selected_object(&call.parameters)
         .map(|(kind, name)| history::find_related(&node, &past.config, kind, &name));
-    let mut installs = add_up(&answers, 0).totals().installs.clone();
+    let mut installs = add_up(&answers, FIRST_SPAN).totals().installs.clone();
     installs.retain(|revision, at_s| {
         is_timely_install(&past, *revision, *at_s)
             && history::is_listed(&past, Revision(*revision), objects.as_deref())
     });
 
     // Trim the empty start, or a new cluster's data would be squeezed against the chart's edge.
-    let first_s = steps.keys().next().map_or(0, |first_s| {
+    let first_s = counts_by_start.keys().next().map_or(0, |first_s| {
         (*first_s).min(now_s.saturating_sub(DEFAULT_PERIOD_S))
     });
     let series = TrafficSeries {

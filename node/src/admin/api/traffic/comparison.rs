@@ -54,10 +54,12 @@ pub(super) async fn compare(
     ];
     let question = TrafficQuestion { sums, steps: None };
     let Answers { answers, silent } = ask(&node.traffic, member, question, &silent).await;
+    // The indices are those of the spans in `sums`.
     let before = add_up(&answers, 0);
     let after = add_up(&answers, 1);
 
-    // The cluster may be younger than the first side, and the second side may not have ended.
+    // Either window can be shorter than planned: the cluster may be too young, or the change too
+    // recent.
     let before_start_s = first_s(&answers).unwrap_or(minute_s);
     let before_length = Duration::from_secs(minute_s.saturating_sub(before_start_s));
     let after_end = Timestamp::from_secs(after_s.end).min(Timestamp::now());
@@ -67,9 +69,10 @@ pub(super) async fn compare(
     if let Some(change) = Change::new(&past, Revision(revision))
         && change.can_revert
     {
+        // Report only the harm that this change can have caused.
         harms.retain(|route, harm| {
-            (after.route(route).is_some() || change.moves_requests())
-                && change.can_cause(&past.config, &node.catalog, route, harm)
+            let is_affected = after.route(route).is_some() || change.moves_requests();
+            is_affected && change.can_cause(&past.config, &node.catalog, route, harm)
         });
     }
 

@@ -44,7 +44,7 @@ pub(super) async fn record(
         check_no_secrets(uses, "the config is frozen")?;
     }
 
-    let messages = messages(description, uses).ok_or_else(|| {
+    let messages = split_into_messages(description, uses).ok_or_else(|| {
         Refusal::invalid(
             "the audit log can't list all secrets and addresses of the document. Try a part of it",
         )
@@ -72,18 +72,22 @@ fn check_no_secrets(uses: &[SecretUse], obstacle: &str) -> Result<(), Refusal> {
     Err(Refusal::from_code(Code::Unavailable, detail))
 }
 
-/// Returns the audit messages, or `None` if the uses of secrets don't all fit. This prevents hiding
-/// a secret behind many other objects.
-fn messages(description: &str, uses: &[SecretUse]) -> Option<Vec<String>> {
+/// Splits the description and the uses into at most [`RECORDS_MAX`] audit messages, at spaces.
+///
+/// Returns `None` if the list would be cut off at a use with secrets. This prevents hiding a secret
+/// behind many other objects.
+fn split_into_messages(description: &str, uses: &[SecretUse]) -> Option<Vec<String>> {
     let mut messages = vec![description.to_owned()];
     for usage in uses {
         let text = format!("; {usage}");
         for word in text.split_inclusive(' ') {
             let is_last = messages.len() == RECORDS_MAX;
             let message = messages.last_mut()?;
-            if message.len() + word.len() + MORE.len() <= MESSAGE_BYTES_MAX {
+            // Each message keeps room for the suffix.
+            let needed_bytes = word.len() + MORE.len();
+            if message.len() + needed_bytes <= MESSAGE_BYTES_MAX {
                 message.push_str(word);
-            } else if !is_last && word.len() + MORE.len() <= MESSAGE_BYTES_MAX {
+            } else if !is_last && needed_bytes <= MESSAGE_BYTES_MAX {
                 messages.push(word.to_owned());
             } else {
                 message.push_str(MORE);
@@ -112,7 +116,7 @@ mod tests {
                     .collect(),
                 addresses,
             };
-            messages("GET /", &[one])
+            split_into_messages("GET /", &[one])
         };
         assert_eq!(
             records(1, true).unwrap(),
