@@ -454,7 +454,7 @@ impl Consensus {
         let waiting = self.inner.state_machine.waiting();
         waiting.borrow().as_ref().map(|waiting| PendingChange {
             change: waiting.change.clone(),
-            time_left: waiting.left(),
+            time_left: waiting.time_left(),
         })
     }
 

@@ -123,7 +123,7 @@ pub fn reencode_log_entry(bytes: &[u8]) -> Result<Vec<u8>, FuzzError> {
 /// Fails if the entry is invalid.
 pub fn reencode_wire_entry(message: proto::Entry) -> Result<proto::Entry, FuzzError> {
     wire::read_entry(message)
-        .map(|entry| wire::entry(&entry))
+        .map(|entry| wire::entry_message(&entry))
         .map_err(FuzzError::new)
 }
 
@@ -135,14 +135,14 @@ pub fn reencode_wire_membership(
     message: proto::StoredMembership,
 ) -> Result<proto::StoredMembership, FuzzError> {
     wire::read_stored_membership(message)
-        .map(|stored| wire::stored_membership(&stored))
+        .map(|stored| wire::stored_membership_message(&stored))
         .map_err(FuzzError::new)
 }
 
 /// Decodes a vote from a Raft message and encodes it again.
 #[must_use]
 pub fn reencode_wire_vote(message: proto::Vote) -> proto::Vote {
-    wire::vote(&wire::read_vote(message))
+    wire::vote_message(&wire::read_vote(message))
 }
 
 /// A record of the state.
@@ -273,7 +273,8 @@ pub fn raise_high_water(bytes: &[u8]) -> Result<Vec<u8>, FuzzError> {
     let files = MemoryFiles::default();
     let path = Path::new(HIGH_WATER);
     files.put(path, bytes);
-    let mut file = HighWater::open(&files, path, false).map_err(FuzzError::new)?;
+    let is_journal_empty = false;
+    let mut file = HighWater::open(&files, path, is_journal_empty).map_err(FuzzError::new)?;
 
     let before = file.mark().clone();
     let term = before.vote.as_ref().map_or(0, |vote| vote.term);
@@ -292,7 +293,7 @@ pub fn raise_high_water(bytes: &[u8]) -> Result<Vec<u8>, FuzzError> {
     };
     file.write(raised.clone()).map_err(FuzzError::new)?;
 
-    let reopened = HighWater::open(&files, path, false).map_err(FuzzError::new)?;
+    let reopened = HighWater::open(&files, path, is_journal_empty).map_err(FuzzError::new)?;
     let expected = Mark {
         sequence: before.sequence + 1,
         ..raised

@@ -24,7 +24,7 @@ use model::{Config, Purges, Usage, cluster::Cluster};
 use tokio::sync::watch;
 
 use self::{
-    boot::Boot,
+    boot::BootIdFile,
     disk_watch::{DiskWatch, WatchedFiles},
     high_water::{HighWater, Mark},
     journal::{Journal, Record, SEGMENT_BYTES},
@@ -43,11 +43,18 @@ use crate::{
     state::{State, history::Past, record::VoteRecord, wire},
 };
 
+// The names in the data directory. See `Storage`.
+const LOG_DIR: &str = "log";
+const SNAPSHOTS_DIR: &str = "snapshots";
+const HIGH_WATER_FILE: &str = "high-water";
+const STORE_DIR: &str = "store";
+const STORE_BOOT_FILE: &str = "store-boot";
+
 /// Everything that this node has on disk, in its data directory:
 ///
 /// - `log`: the journal with the log and the vote.
 /// - `snapshots`: the newest snapshot.
-/// - `high-water`: how far the log was at least. A log that ends earlier has lost writes.
+/// - `high-water`: the position that the log has reached. A log that ends earlier has lost writes.
 /// - `store`: the applied state, in sled. It is only a copy, and is rebuilt from the log and the
 ///   snapshot if it is damaged or mostly unused, or if the machine has restarted.
 /// - `store-boot`: the boot id of the machine under which the store was built.
@@ -79,7 +86,7 @@ impl Storage {
     /// # Errors
     /// [`Error::Storage`] if there is no log.
     pub fn check_log_exists(dir: &Path) -> Result<(), Error> {
-        let log = dir.join("log");
+        let log = dir.join(LOG_DIR);
         if log.exists() {
             return Ok(());
         }
@@ -97,12 +104,18 @@ impl Storage {
     /// The same as for [`Storage::open`].
     pub fn delete_if_unused(data: &DataDir) -> Result<bool, Error> {
         let dir = data.path();
-        if !dir.join("log").is_dir() || Self::salvage(data)?.applied.is_some() {
+        if !dir.join(LOG_DIR).is_dir() || Self::salvage(data)?.applied.is_some() {
             return Ok(false);
         }
 
-        let paths =
-            ["store", "store-boot", "snapshots", "high-water", "log"].map(|name| dir.join(name));
+        let paths = [
+            STORE_DIR,
+            STORE_BOOT_FILE,
+            SNAPSHOTS_DIR,
+            HIGH_WATER_FILE,
+            LOG_DIR,
+        ]
+        .map(|name| dir.join(name));
         for path in paths.iter().filter(|path| path.exists()) {
             let removed = if path.is_dir() {
                 std::fs::remove_dir_all(path)
@@ -119,8 +132,8 @@ impl Storage {
     /// # Errors
     /// [`Error::Io`] if it can't be deleted.
     pub fn delete_store(dir: &Path) -> Result<(), Error> {
-        Boot::new(Arc::new(SystemFiles), dir.join("store-boot")).forget()?;
-        let store = dir.join("store");
+        BootIdFile::new(Arc::new(SystemFiles), dir.join(STORE_BOOT_FILE)).forget()?;
+        let store = dir.join(STORE_DIR);
         if store.exists() {
             std::fs::remove_dir_all(&store).map_err(|error| Error::io(&store, &error))?;
         }
@@ -156,14 +169,14 @@ impl Storage {
             }),
             cipher: data.cipher().cloned(),
             stores: Arc::new(SledStores {
-                dir: data.subdirectory("store"),
+                dir: data.subdirectory(STORE_DIR),
                 watch: disk.clone(),
             }),
             boot: boot::current(),
             segment_bytes: SEGMENT_BYTES,
             store_limits: StoreLimits::default(),
         };
-        let (storage, worker) = Self::open_over(backend, dir)?;
+        let (storage, worker) = Self::open_with_backend(backend, dir)?;
         worker.start()?;
         Ok(Self { disk, ..storage })
     }
@@ -195,10 +208,10 @@ impl Storage {
         Self::check_log_exists(dir)?;
 
         let files = data.files();
-        let snapshots = Snapshots::open(files.clone(), dir.join("snapshots"))?;
-        let journal = Journal::open(files, dir.join("log"), SEGMENT_BYTES)?;
+        let snapshots = Snapshots::open(files.clone(), dir.join(SNAPSHOTS_DIR))?;
+        let journal = Journal::open(files, dir.join(LOG_DIR), SEGMENT_BYTES)?;
         let high_water =
-            HighWater::open(&SystemFiles, &dir.join("high-water"), journal.is_empty())?;
+            HighWater::open(&SystemFiles, &dir.join(HIGH_WATER_FILE), journal.is_empty())?;
         check_end(&journal, high_water.mark())?;
 
         let upto = upto(&journal, high_water.mark());
@@ -212,7 +225,7 @@ impl Storage {
 
     /// Opens the storage like [`Storage::open`], on this `backend`. Also returns the worker that
     /// makes writes durable.
-    pub(crate) fn open_over(backend: Backend, dir: &Path) -> Result<(Self, Worker), Error> {
+    pub(crate) fn open_with_backend(backend: Backend, dir: &Path) -> Result<(Self, Worker), Error> {
         let Backend {
             files,
             cipher,
@@ -224,15 +237,16 @@ impl Storage {
 
         // The high-water mark stays plain: it has only numbers, and is overwritten in place.
         let encrypted = encryption::layer(files.clone(), cipher);
-        let snapshots = Snapshots::open(encrypted.clone(), dir.join("snapshots"))?;
-        let journal = Arc::new(Journal::open(encrypted, dir.join("log"), segment_bytes)?);
-        let mut high_water = HighWater::open(&*files, &dir.join("high-water"), journal.is_empty())?;
+        let snapshots = Snapshots::open(encrypted.clone(), dir.join(SNAPSHOTS_DIR))?;
+        let journal = Arc::new(Journal::open(encrypted, dir.join(LOG_DIR), segment_bytes)?);
+        let mut high_water =
+            HighWater::open(&*files, &dir.join(HIGH_WATER_FILE), journal.is_empty())?;
         let mark = high_water.mark().clone();
         check_end(&journal, &mark)?;
 
         let store = StoreWriter::new(
             stores,
-            Boot::new(files, dir.join("store-boot")),
+            BootIdFile::new(files, dir.join(STORE_BOOT_FILE)),
             boot,
             store_limits,
         );
@@ -372,7 +386,7 @@ fn abstain_from_reserved_terms(journal: &Journal, mark: &Mark) -> Result<(), Err
     if term <= journal.vote().map_or(0, |vote| vote.term) {
         return Ok(());
     }
-    // No node has the id 0.
+    // Record a vote for node 0, which does not exist, so that no candidate can get the vote.
     journal.write(&[Record::Vote(VoteRecord {
         term,
         node_id: 0,
@@ -388,6 +402,7 @@ fn cover_purged_entries(
     snapshots: &Snapshots,
 ) -> Result<(), Error> {
     let last_in_log = journal.last().map(wire::read_log_id);
+    // If the state is ahead of the log, the log lacks all entries up to the applied one.
     let last_missing = if state.applied > last_in_log {
         state.applied
     } else {
@@ -402,7 +417,7 @@ fn cover_purged_entries(
 /// Fails if the journal ends before its mark. It has lost acknowledged writes, even if it looks
 /// complete.
 fn check_end(journal: &Journal, mark: &Mark) -> Result<(), Error> {
-    let behind = |what: String| {
+    let lost_writes = |what: String| {
         let end = journal.end();
         let reason = format!(
             "{what}: it lost writes that this node acknowledged, which high-water beside it shows"
@@ -413,7 +428,7 @@ fn check_end(journal: &Journal, mark: &Mark) -> Result<(), Error> {
     if let Some(marked) = &mark.vote {
         let vote = journal.vote().unwrap_or_default();
         if (vote.term, vote.committed) < (marked.term, marked.committed) {
-            return behind(format!(
+            return lost_writes(format!(
                 "the vote is of term {}, and was of term {}",
                 vote.term, marked.term
             ));
@@ -428,5 +443,5 @@ fn check_end(journal: &Journal, mark: &Mark) -> Result<(), Error> {
         Some(last) => format!("ends at entry {}", last.index),
         None => "is empty".to_owned(),
     };
-    behind(format!("the log {log_end}, and ended at {}", marked.index))
+    lost_writes(format!("the log {log_end}, and ended at {}", marked.index))
 }

@@ -118,8 +118,8 @@ pub(super) async fn run(consensus: Consensus, cutoff: Cutoff) -> Option<()> {
             let sent_bytes_max = kept_bytes.max(snapshot_bytes);
             LogExtent {
                 new_bytes: journal.entry_bytes(snapshot_end, index_after(applied_index)),
-                purge_upto: journal.last_excess(snapshot_end, kept_bytes),
-                first_sent: index_after(journal.last_excess(snapshot_end, sent_bytes_max)),
+                purge_upto: journal.last_index_to_purge(snapshot_end, kept_bytes),
+                first_sent: index_after(journal.last_index_to_purge(snapshot_end, sent_bytes_max)),
             }
         });
         let log = reading.await.ok()?;

@@ -250,7 +250,7 @@ async fn poll_until_lost(consensus: &Consensus, voter: NodeId, vote: Vote) -> Op
     let mut retry = 0;
     loop {
         if let Ok(reply) = query_leader_state(consensus, voter).await
-            && reply.lost == Some(wire::vote(&vote))
+            && reply.lost == Some(wire::vote_message(&vote))
         {
             return reply.last.map(wire::read_log_id);
         }
@@ -289,7 +289,7 @@ impl Consensus {
             .is_some_and(|contact| contact.vote == vote && (contact.is_lost || contact.is_failing));
         Ok(LeaderState {
             is_leader: vote.committed && vote.leader_id.voted_for == self.identity().node_id.0,
-            lost: is_lost.then(|| wire::vote(&vote)),
+            lost: is_lost.then(|| wire::vote_message(&vote)),
             last: last.as_ref().map(wire::log_id_message),
             has_quorum: self.status().quorum,
             is_uploading: self.inner.peers.is_uploading(caller),

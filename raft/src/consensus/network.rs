@@ -128,9 +128,12 @@ impl Link {
     fn vote_request(&self, rpc: &VoteRequest<Types>) -> proto::VoteRequest {
         proto::VoteRequest {
             header: Some(self.peers.header(self.to)),
-            vote: Some(wire::vote(&rpc.vote)),
+            vote: Some(wire::vote_message(&rpc.vote)),
             last: rpc.last_log_id.as_ref().map(wire::log_id_message),
-            transfer_from: rpc.leadership_transfer_from.as_ref().map(wire::vote),
+            transfer_from: rpc
+                .leadership_transfer_from
+                .as_ref()
+                .map(wire::vote_message),
         }
     }
 }
@@ -186,7 +189,7 @@ impl RaftNetworkV2<Types> for Link {
         self.gate.wait(self.to).await.map_err(unreachable_error)?;
 
         // The log limits the bytes of one batch.
-        let entries: Vec<_> = rpc.entries.iter().map(wire::entry).collect();
+        let entries: Vec<_> = rpc.entries.iter().map(wire::entry_message).collect();
         let bytes: usize = entries.iter().map(prost::Message::encoded_len).sum();
         let last = rpc
             .entries
@@ -195,7 +198,7 @@ impl RaftNetworkV2<Types> for Link {
             .or(rpc.prev_log_id);
         let mut request = proto::AppendRequest {
             header: Some(self.peers.header(self.to)),
-            vote: Some(wire::vote(&rpc.vote)),
+            vote: Some(wire::vote_message(&rpc.vote)),
             prev: rpc.prev_log_id.as_ref().map(wire::log_id_message),
             entries,
             committed: rpc.leader_commit.as_ref().map(wire::log_id_message),
@@ -274,7 +277,7 @@ impl RaftNetworkV2<Types> for Link {
     ) -> Result<TransferLeaderResponse<Types>, RpcError> {
         let request = proto::TransferLeaderRequest {
             header: Some(self.peers.header(self.to)),
-            from: Some(wire::vote(rpc.from_leader())),
+            from: Some(wire::vote_message(rpc.from_leader())),
             to: *rpc.to_node_id(),
             last: rpc.last_log_id().map(wire::log_id_message),
         };

@@ -64,9 +64,11 @@ pub(super) async fn send_snapshot(
     let upload = source.describe().await?;
     let request = SnapshotRequest {
         header: Some(uploader.header.clone()),
-        vote: Some(wire::vote(&vote)),
+        vote: Some(wire::vote_message(&vote)),
         last: snapshot.meta.last_log_id.as_ref().map(wire::log_id_message),
-        membership: Some(wire::stored_membership(&snapshot.meta.last_membership)),
+        membership: Some(wire::stored_membership_message(
+            &snapshot.meta.last_membership,
+        )),
         upload: Some(upload.clone()),
     };
 

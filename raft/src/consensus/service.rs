@@ -181,7 +181,7 @@ impl Service {
 
 fn vote_reply(reply: openraft::raft::VoteResponse<Types>) -> Response<proto::VoteReply> {
     Response::new(proto::VoteReply {
-        vote: Some(wire::vote(&reply.vote)),
+        vote: Some(wire::vote_message(&reply.vote)),
         granted: reply.vote_granted,
         last: reply.last_log_id.as_ref().map(wire::log_id_message),
     })
@@ -239,7 +239,7 @@ impl RaftService for Service {
                     .map(wire::log_id_message);
                 Outcome::Conflict(proto::Conflict { last })
             }
-            Err(AppendError::HigherVote(vote)) => Outcome::HigherVote(wire::vote(&vote)),
+            Err(AppendError::HigherVote(vote)) => Outcome::HigherVote(wire::vote_message(&vote)),
         };
         Ok(Response::new(proto::AppendReply {
             outcome: Some(outcome),
@@ -276,7 +276,7 @@ impl RaftService for Service {
         let is_current = vote >= current;
         if !is_current {
             return Ok(Response::new(proto::SnapshotReply {
-                vote: Some(wire::vote(&current)),
+                vote: Some(wire::vote_message(&current)),
                 received: None,
             }));
         }
@@ -314,7 +314,7 @@ impl RaftService for Service {
             .await
             .map_err(stopped)?;
         Ok(Response::new(proto::SnapshotReply {
-            vote: Some(wire::vote(&reply.vote)),
+            vote: Some(wire::vote_message(&reply.vote)),
             received: None,
         }))
     }
@@ -368,7 +368,9 @@ impl RaftService for Service {
             .map_err(stopped)?;
         let accepted = reply.is_ok();
         let vote = match reply {
-            Err(TransferLeaderError::VoteChanged { actual, .. }) => Some(wire::vote(&actual)),
+            Err(TransferLeaderError::VoteChanged { actual, .. }) => {
+                Some(wire::vote_message(&actual))
+            }
             Ok(()) | Err(TransferLeaderError::LogNotFlushed { .. }) => None,
         };
         Ok(Response::new(proto::TransferLeaderReply { vote, accepted }))

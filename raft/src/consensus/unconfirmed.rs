@@ -65,7 +65,7 @@ pub(crate) fn check_edit(
         return Ok(());
     }
 
-    let left = model::duration::format(Duration::from_secs(waiting.left().as_secs()));
+    let left = model::duration::format(Duration::from_secs(waiting.time_left().as_secs()));
     let state = match guard {
         Some(_) => "is guarded, and has no verdict yet: see `gwctl rollout status`".to_owned(),
         None => format!("must be confirmed first, and is reverted in {left} otherwise"),

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use crate::{
     Error,
     state::record::Step,
-    storage::store::{Pair, Store},
+    storage::store::{ScanItem, Store},
 };
 
 #[derive(Debug, Default)]
@@ -18,10 +18,10 @@ impl Store for MemoryStore {
         Ok(self.0.lock().get(key).cloned())
     }
 
-    fn scan(&self, from: &[u8], to: &[u8]) -> Box<dyn Iterator<Item = Pair> + '_> {
+    fn scan(&self, from: &[u8], to: &[u8]) -> Box<dyn Iterator<Item = ScanItem> + '_> {
         let pairs = self.0.lock();
         let range = pairs.range(from.to_vec()..to.to_vec());
-        let matching: Vec<Pair> = range
+        let matching: Vec<ScanItem> = range
             .map(|(key, value)| Ok((key.clone(), value.clone())))
             .collect();
         Box::new(matching.into_iter())

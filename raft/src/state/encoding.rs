@@ -96,7 +96,7 @@ impl State {
     pub(crate) fn applied_payload(&self) -> Vec<u8> {
         let record = AppliedRecord {
             last: self.applied.as_ref().map(wire::log_id_message),
-            membership: Some(wire::stored_membership(&self.membership)),
+            membership: Some(wire::stored_membership_message(&self.membership)),
             revision: self.config.revision.0,
             made_by: self.made_by,
         };

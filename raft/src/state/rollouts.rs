@@ -18,7 +18,7 @@ impl State {
     pub(super) fn is_waiting_for(&self, revision: Option<Revision>, request: &Request) -> bool {
         let open = self.history.unconfirmed();
         revision.is_none_or(|revision| {
-            open.is_some_and(|open| open.takes(revision, request.action.as_ref()))
+            open.is_some_and(|open| open.can_be_ended_by(revision, request.action.as_ref()))
         })
     }
 
@@ -137,9 +137,9 @@ impl State {
         );
         if may_outdate_canaries
             && self.history.unconfirmed().is_none()
-            && let Some(rest) = self.cluster.canaries.without_outdated(&self.config.routes)
+            && let Some(remaining) = self.cluster.canaries.without_outdated(&self.config.routes)
         {
-            self.change_cluster(steps, |cluster| cluster.canaries = rest);
+            self.change_cluster(steps, |cluster| cluster.canaries = remaining);
         }
         self.config.canaries = self.cluster.canaries.clone();
     }

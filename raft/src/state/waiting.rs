@@ -9,8 +9,8 @@ use tokio::time::Instant;
 
 use crate::{runtime::now, state::history::Unconfirmed};
 
-/// The open change, with its deadline on this node's clock. The deadline counts only once the
-/// change has no guard.
+/// The open change, with its deadline on this node's clock. The deadline is not enforced while the
+/// change has a guard.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct PendingConfirmation {
     pub(crate) change: Unconfirmed,
@@ -35,7 +35,8 @@ impl PendingConfirmation {
         }
     }
 
-    /// Follows the open change. The verdict of its guard doesn't move the deadline.
+    /// Returns `change` with its deadline. Keeps the deadline of `old` if that is the same change
+    /// in the same phase, so that the verdict of a guard doesn't extend it.
     pub(crate) fn update(old: Option<&Self>, change: Unconfirmed) -> Self {
         if let Some(old) = old
             && old.change.revision == change.revision
@@ -50,7 +51,7 @@ impl PendingConfirmation {
     }
 
     /// The time that is left.
-    pub(crate) fn left(&self) -> Duration {
+    pub(crate) fn time_left(&self) -> Duration {
         self.until.saturating_duration_since(Instant::now())
     }
 }
@@ -74,7 +75,7 @@ mod tests {
         let hour_ms = 3_600_000;
         let left_s = |at_ms| {
             PendingConfirmation::after_restart(&change(at_ms))
-                .left()
+                .time_left()
                 .as_secs_f64()
                 .round()
         };
@@ -90,6 +91,6 @@ mod tests {
         // A running process does not use that clock.
         let waiting = PendingConfirmation::from_now(change(now().as_millis() - hour_ms));
         tokio::time::advance(Duration::from_secs(20)).await;
-        assert_eq!(waiting.left(), Duration::from_secs(40));
+        assert_eq!(waiting.time_left(), Duration::from_secs(40));
     }
 }

@@ -22,7 +22,7 @@ pub(crate) fn read_log_id(id: proto::LogId) -> LogId {
     log_id(id.term, id.index)
 }
 
-pub(crate) fn membership(membership: &Membership) -> proto::Membership {
+pub(crate) fn membership_message(membership: &Membership) -> proto::Membership {
     let configs = membership.get_joint_config().iter();
     let nodes = membership.nodes();
     proto::Membership {
@@ -51,6 +51,7 @@ pub(crate) fn read_membership(message: proto::Membership) -> Result<Membership, 
         .into_iter()
         .map(|(id, proto::Member { address })| (id, PeerNode { address }))
         .collect();
+    // A node that has not joined a group stores an empty membership.
     if configs.is_empty() && nodes.is_empty() {
         return Ok(Membership::default());
     }
@@ -60,10 +61,10 @@ pub(crate) fn read_membership(message: proto::Membership) -> Result<Membership, 
     })
 }
 
-pub(crate) fn stored_membership(stored: &StoredMembership) -> proto::StoredMembership {
+pub(crate) fn stored_membership_message(stored: &StoredMembership) -> proto::StoredMembership {
     proto::StoredMembership {
         log_id: stored.log_id().as_ref().map(log_id_message),
-        membership: Some(membership(stored.membership())),
+        membership: Some(membership_message(stored.membership())),
     }
 }
 
@@ -77,7 +78,7 @@ pub(crate) fn read_stored_membership(
     ))
 }
 
-pub(crate) fn vote(vote: &Vote) -> proto::Vote {
+pub(crate) fn vote_message(vote: &Vote) -> proto::Vote {
     let Vote {
         leader_id,
         committed,
@@ -97,14 +98,14 @@ pub(crate) fn read_vote(vote: proto::Vote) -> Vote {
     }
 }
 
-pub(crate) fn entry(entry: &Entry) -> proto::Entry {
+pub(crate) fn entry_message(entry: &Entry) -> proto::Entry {
     use proto::entry::Payload;
     let payload = match &entry.payload {
         EntryPayload::Blank => Payload::Blank(true),
         EntryPayload::Normal(request) => {
             Payload::Request(command::Request::from(request).encode_to_vec().into())
         }
-        EntryPayload::Membership(members) => Payload::Membership(membership(members)),
+        EntryPayload::Membership(members) => Payload::Membership(membership_message(members)),
     };
     proto::Entry {
         log_id: Some(log_id_message(&entry.log_id)),
@@ -217,7 +218,7 @@ mod tests {
     proptest! {
         #[test]
         fn decoding_entries_reverses_encoding(one in any_entry()) {
-            let bytes = entry(&one).encode_to_vec();
+            let bytes = entry_message(&one).encode_to_vec();
             prop_assert_eq!(read_entry(proto::Entry::decode(&*bytes).unwrap()), Ok(one));
         }
 
@@ -229,12 +230,12 @@ mod tests {
         ) {
             let stored =
                 StoredMembership::new(id.map(|[term, index]| log_id(term, index)), members);
-            let bytes = stored_membership(&stored).encode_to_vec();
-            let encoded = stored_membership(&stored).encode_to_vec();
+            let bytes = stored_membership_message(&stored).encode_to_vec();
+            let encoded = stored_membership_message(&stored).encode_to_vec();
             prop_assert_eq!(encoded, bytes, "the encoding is not unique");
-            prop_assert_eq!(read_stored_membership(stored_membership(&stored)), Ok(stored));
+            prop_assert_eq!(read_stored_membership(stored_membership_message(&stored)), Ok(stored));
             let message = proto::Vote { term: of.0, node_id: of.1, committed: of.2 };
-            prop_assert_eq!(vote(&read_vote(message)), message);
+            prop_assert_eq!(vote_message(&read_vote(message)), message);
         }
 
         #[test]
@@ -243,7 +244,7 @@ mod tests {
             at in any::<prop::sample::Index>(),
             byte in any::<u8>(),
         ) {
-            let mut bytes = entry(&one).encode_to_vec();
+            let mut bytes = entry_message(&one).encode_to_vec();
             let index = at.index(bytes.len());
             bytes[index] = byte;
             if let Ok(message) = proto::Entry::decode(&*bytes) {

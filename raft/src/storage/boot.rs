@@ -22,12 +22,12 @@ pub(crate) fn current() -> Option<String> {
 }
 
 /// The file with the boot id under which the store was created.
-pub(crate) struct Boot {
+pub(crate) struct BootIdFile {
     files: Arc<dyn Files>,
     path: PathBuf,
 }
 
-impl Boot {
+impl BootIdFile {
     pub(crate) fn new(files: Arc<dyn Files>, path: PathBuf) -> Self {
         Self { files, path }
     }
@@ -41,7 +41,7 @@ impl Boot {
     }
 
     /// True if the store was created under this boot.
-    pub(crate) fn is(&self, boot: Option<&str>) -> Result<bool, Error> {
+    pub(crate) fn matches(&self, boot: Option<&str>) -> Result<bool, Error> {
         let Some(boot) = boot else { return Ok(false) };
         if !self.files.exists(&self.path) {
             return Ok(false);
@@ -91,13 +91,15 @@ mod tests {
     #[test]
     fn a_store_belongs_only_to_the_boot_under_which_it_was_created() {
         let dir = tempfile::tempdir().unwrap();
-        let boot = Boot::new(Arc::new(SystemFiles), dir.path().join("store-boot"));
-        assert!(!boot.is(Some("a")).unwrap());
+        let boot = BootIdFile::new(Arc::new(SystemFiles), dir.path().join("store-boot"));
+        assert!(!boot.matches(Some("a")).unwrap());
         boot.remember(Some("a")).unwrap();
         assert!(
-            boot.is(Some("a")).unwrap() && !boot.is(Some("b")).unwrap() && !boot.is(None).unwrap()
+            boot.matches(Some("a")).unwrap()
+                && !boot.matches(Some("b")).unwrap()
+                && !boot.matches(None).unwrap()
         );
         boot.forget().unwrap();
-        assert!(!boot.is(Some("a")).unwrap());
+        assert!(!boot.matches(Some("a")).unwrap());
     }
 }

@@ -41,7 +41,8 @@ struct Operation {
 #[derive(Debug, Default)]
 struct Operations {
     pending: BTreeMap<u64, Operation>,
-    begun: u64,
+    /// The number of operations so far. It provides the keys of `pending`.
+    started_count: u64,
     /// How late the last two syncs were, the newest first.
     sync_delays: [Duration; 2],
     /// The last sync, and when it ended.
@@ -52,8 +53,8 @@ struct Operations {
 /// The state of a disk at one moment.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct DiskState {
-    /// How late a running operation is, or both of the last two syncs were. One slow sync in the
-    /// past does not count.
+    /// How late the oldest running operation is, or the faster of the last two syncs if that was
+    /// later. So a single slow sync in the past does not count.
     pub(crate) delay: Duration,
     /// Like `delay`, but one slow sync counts too.
     pub(crate) worst_delay: Duration,
@@ -94,8 +95,8 @@ impl DiskWatch {
         let due = Instant::now() + Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND_MIN);
 
         let mut operations = self.0.lock();
-        operations.begun += 1;
-        let number = operations.begun;
+        operations.started_count += 1;
+        let number = operations.started_count;
         operations
             .pending
             .insert(number, Operation { access, path, due });
@@ -133,17 +134,18 @@ impl DiskWatch {
             .min_by_key(|operation| operation.due);
         let running = oldest.map_or(Duration::ZERO, |operation| operation.due.elapsed());
 
-        let [last, before] = operations.sync_delays;
+        let [last, previous] = operations.sync_delays;
+        let sustained = last.min(previous);
         let last_sync = operations.last_sync.as_ref();
-        let operation = if running >= last.min(before) {
+        let operation = if running >= sustained {
             oldest
         } else {
             last_sync.map(|(sync, _)| sync)
         };
 
         DiskState {
-            delay: running.max(last.min(before)),
-            worst_delay: running.max(last).max(before),
+            delay: running.max(sustained),
+            worst_delay: running.max(last).max(previous),
             operation: operation.map(Operation::describe).unwrap_or_default(),
             idle_for: match oldest {
                 Some(_) => Duration::ZERO,

@@ -51,15 +51,19 @@ pub(crate) struct HighWater {
     path: PathBuf,
     mark: Mark,
     /// The slot, 0 or 1, in which the mark is durable.
-    durable: usize,
+    durable_slot: usize,
 }
 
 impl HighWater {
-    /// Opens the file. A missing file is only created if `fresh`, which means an empty journal.
-    pub(crate) fn open(files: &dyn Files, path: &Path, fresh: bool) -> Result<Self, Error> {
+    /// Opens the file. A missing file is only created if the journal is empty.
+    pub(crate) fn open(
+        files: &dyn Files,
+        path: &Path,
+        is_journal_empty: bool,
+    ) -> Result<Self, Error> {
         let io = |error| Error::io(path, &error);
         let exists = files.exists(path);
-        if !exists && !fresh {
+        if !exists && !is_journal_empty {
             return Err(Error::damaged(
                 path,
                 "the whole file",
@@ -89,11 +93,11 @@ impl HighWater {
         let marks = slots.filter_map(|(slot, mark)| Some((slot, mark?)));
         // A crash during a write can leave one slot incomplete, but never both.
         match marks.max_by_key(|(_, mark)| mark.sequence) {
-            Some((durable, mark)) => Ok(Self {
+            Some((durable_slot, mark)) => Ok(Self {
                 file,
                 path: path.to_owned(),
                 mark,
-                durable,
+                durable_slot,
             }),
             None => Err(Error::damaged(
                 path,
@@ -114,13 +118,14 @@ impl HighWater {
 
     /// Makes this the newest mark. Returns when it is durable.
     pub(crate) fn write(&mut self, mut mark: Mark) -> Result<(), Error> {
+        // Skip the write if nothing but the sequence number would change.
         mark.sequence = self.mark.sequence;
         if mark == self.mark {
             return Ok(());
         }
 
         mark.sequence += 1;
-        self.write_both(&slot(&mark))
+        self.write_both(&encode_slot(&mark))
             .map_err(|error| Error::io(&self.path, &error))?;
         self.mark = mark;
         Ok(())
@@ -129,7 +134,7 @@ impl HighWater {
     /// Writes the newest mark again, to test the disk. A failure loses nothing, because the durable
     /// slot is not touched.
     pub(crate) fn probe(&self) -> Result<(), Error> {
-        self.write_slot(self.spare_slot(), &slot(&self.mark))
+        self.write_slot(self.spare_slot(), &encode_slot(&self.mark))
             .and_then(|()| self.file.sync())
             .map_err(|error| Error::io(&self.path, &error))
     }
@@ -137,7 +142,7 @@ impl HighWater {
     fn write_both(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.write_slot(self.spare_slot(), bytes)?;
         self.file.sync()?;
-        self.durable = self.spare_slot();
+        self.durable_slot = self.spare_slot();
 
         // Not synced: the next mark replaces this slot.
         self.write_slot(self.spare_slot(), bytes)
@@ -145,7 +150,7 @@ impl HighWater {
 
     /// Returns the slot that may be overwritten, because the other one is durable.
     fn spare_slot(&self) -> usize {
-        1 - self.durable
+        1 - self.durable_slot
     }
 
     fn write_slot(&self, slot: usize, bytes: &[u8]) -> io::Result<()> {
@@ -155,14 +160,14 @@ impl HighWater {
 
 /// Atomically creates the file with one valid slot.
 fn create(files: &dyn Files, path: &Path) -> io::Result<()> {
-    let new = path.with_extension("new");
-    let mut bytes = slot(&Mark::default());
+    let temporary = path.with_extension("new");
+    let mut bytes = encode_slot(&Mark::default());
     bytes.resize(2 * SLOT_BYTES, 0);
 
-    let file = files.create(&new)?;
+    let file = files.create(&temporary)?;
     file.write_at(&bytes, 0)?;
     file.sync()?;
-    files.rename(&new, path)
+    files.rename(&temporary, path)
 }
 
 fn folder(path: &Path) -> &Path {
@@ -170,7 +175,7 @@ fn folder(path: &Path) -> &Path {
 }
 
 /// Encodes a mark as `[length u16][record]`, padded to the size of a slot.
-fn slot(mark: &Mark) -> Vec<u8> {
+fn encode_slot(mark: &Mark) -> Vec<u8> {
     let mut slot = record::seal_message(KEY, mark);
     let record_bytes = u16::try_from(slot.len())
         .expect("a mark is some 60 bytes")
@@ -215,10 +220,10 @@ mod tests {
             mark(5).last
         );
 
-        let next = (1 - file.durable) * SLOT_BYTES;
+        let next = (1 - file.durable_slot) * SLOT_BYTES;
         file.file
             .write_at(
-                &slot(&Mark {
+                &encode_slot(&Mark {
                     sequence: 6,
                     ..mark(6)
                 })[..12],

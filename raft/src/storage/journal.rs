@@ -129,8 +129,8 @@ impl Journal {
         self.lock().index.bytes(from, to)
     }
 
-    /// The end of the longest range from index `from` that has at most `bytes_max` and ends at `to`
-    /// or earlier. The range includes the first entry, whatever its size.
+    /// Shortens the index range `from..to` until its entries have at most `bytes_max`, and returns
+    /// the new end. The first entry is always included, whatever its size.
     pub(crate) fn end_within(&self, from: u64, to: u64, bytes_max: u64) -> u64 {
         let inner = self.lock();
         let is_excess = |index: &u64| inner.index.bytes(from, index + 1) > bytes_max;
@@ -145,7 +145,7 @@ impl Journal {
 
     /// The last entry that must be purged so that the entries before index `to` have at most
     /// `bytes_max`. `None` if they fit already.
-    pub(crate) fn last_excess(&self, to: u64, bytes_max: u64) -> Option<u64> {
+    pub(crate) fn last_index_to_purge(&self, to: u64, bytes_max: u64) -> Option<u64> {
         let inner = self.lock();
         let indexes = inner.index.range(0, to).map(|entry| entry.id.index);
         indexes
@@ -196,7 +196,7 @@ impl Journal {
         self.bytes.store(chain.bytes(), Ordering::Relaxed);
 
         for (record, position) in records.iter().zip(positions) {
-            index.play(record, position).map_err(bad_record)?;
+            index.apply(record, position).map_err(bad_record)?;
         }
         Ok(())
     }

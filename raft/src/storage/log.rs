@@ -48,7 +48,7 @@ pub(crate) fn seal(entry: &Entry) -> EntryV1 {
         ),
         EntryPayload::Membership(membership) => (
             KIND_MEMBERSHIP,
-            wire::membership(membership).encode_to_vec(),
+            wire::membership_message(membership).encode_to_vec(),
         ),
     };
     EntryV1 {
@@ -170,7 +170,7 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        let vote = wire::vote(vote);
+        let vote = wire::vote_message(vote);
         self.journal.write(&[Record::Vote(vote)])?;
         Ok(self.syncer.vote(vote).await?)
     }
@@ -206,6 +206,7 @@ impl RaftLogStorage<Types> for Log {
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         let upto = wire::log_id_message(&upto);
+        // If the purge empties the log, the purged entry becomes the end of the log.
         let mark_update = match self.journal.last() {
             Some(last) if last.index > upto.index => MarkUpdate::Nothing,
             _ => MarkUpdate::Last(upto),

@@ -11,13 +11,13 @@ use std::{
 use crate::Error;
 
 /// A file or directory that must stay at its path.
-pub(super) struct Pinned {
+pub(super) struct PinnedPath {
     path: PathBuf,
     /// While this is open, no other file can get the same inode number.
     file: File,
 }
 
-impl Pinned {
+impl PinnedPath {
     pub(super) fn open(path: &Path) -> Result<Self, Error> {
         let file = File::open(path).map_err(|error| Error::io(path, &error))?;
         Ok(Self {
@@ -29,7 +29,7 @@ impl Pinned {
     /// Fails if the path leads to another file, or to none.
     pub(super) fn check(&self) -> Result<(), Error> {
         let is_in_place = match (fs::metadata(&self.path), self.file.metadata()) {
-            (Ok(named), Ok(open)) => (named.dev(), named.ino()) == (open.dev(), open.ino()),
+            (Ok(at_path), Ok(open)) => (at_path.dev(), at_path.ino()) == (open.dev(), open.ino()),
             // Other errors don't prove that the file is gone.
             (Err(error), _) | (_, Err(error)) => error.kind() != io::ErrorKind::NotFound,
         };

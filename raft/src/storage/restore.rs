@@ -29,7 +29,7 @@ use crate::{
         types::{self, Membership, PeerNode, StoredMembership, Vote},
     },
     storage::{
-        Storage,
+        LOG_DIR, SNAPSHOTS_DIR, Storage,
         snapshot::{self, Snapshots},
     },
 };
@@ -67,13 +67,19 @@ impl RestoreSource {
     }
 
     fn new(from: &Path, state: State) -> Result<Self, Error> {
-        let bad = |reason: &str| Error::damaged(from, "its content", reason);
+        let unusable = |reason: &str| Error::damaged(from, "its content", reason);
         let applied = match state.applied {
             Some(applied) if state.cluster.founding.is_some() => applied,
-            _ => return Err(bad("it belongs to a node that was never part of a cluster")),
+            _ => {
+                return Err(unusable(
+                    "it belongs to a node that was never part of a cluster",
+                ));
+            }
         };
         if applied.index.max(state.config.revision.0) > u64::MAX - EPOCH_STRIDE {
-            return Err(bad("no log index or revision is left for a new cluster"));
+            return Err(unusable(
+                "no log index or revision is left for a new cluster",
+            ));
         }
 
         Ok(Self {
@@ -130,7 +136,7 @@ impl RestoreSource {
         node: Node,
         gossip_key: GossipKey,
     ) -> Result<Revision, Error> {
-        let me = self.index;
+        let node_id = self.index;
         let Self {
             mut state,
             index,
@@ -139,8 +145,8 @@ impl RestoreSource {
         state.applied = Some(types::log_id(term, index));
 
         let address = node.address.clone();
-        let nodes = BTreeMap::from([(me, PeerNode { address })]);
-        let membership = Membership::new(vec![BTreeSet::from([me])], nodes)
+        let nodes = BTreeMap::from([(node_id, PeerNode { address })]);
+        let membership = Membership::new(vec![BTreeSet::from([node_id])], nodes)
             .map_err(|error| Error::Fatal(error.to_string()))?;
         state.membership = StoredMembership::new(state.applied, membership);
 
@@ -154,7 +160,7 @@ impl RestoreSource {
             founding.epoch += 1;
             founding.restored_revision = restored_revision;
         }
-        cluster.nodes = BTreeMap::from([(NodeId(me), node)]);
+        cluster.nodes = BTreeMap::from([(NodeId(node_id), node)]);
         cluster.leaving.clear();
         cluster.evicted.clear();
         cluster.join_tokens.clear();
@@ -164,15 +170,15 @@ impl RestoreSource {
         cluster.freeze = None;
         cluster.gossip_keys = vec![gossip_key];
 
-        Snapshots::open(data.files(), data.path().join("snapshots"))?.write(&state)?;
+        Snapshots::open(data.files(), data.path().join(SNAPSHOTS_DIR))?.write(&state)?;
         // The storage reads its own copy of the state.
         let revision = state.config.revision;
         drop(state);
 
         let mut storage = Storage::open(data)?;
         // The term continues from the old cluster, because the terms in a log never decrease.
-        let voted = storage.log.save_vote(&Vote::new(term, me)).await;
-        voted.map_err(|error| Error::io(data.path().join("log"), &error))?;
+        let voted = storage.log.save_vote(&Vote::new(term, node_id)).await;
+        voted.map_err(|error| Error::io(data.path().join(LOG_DIR), &error))?;
         Ok(revision)
     }
 }

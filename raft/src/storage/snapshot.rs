@@ -1,10 +1,13 @@
 //! A snapshot: the whole state in one file. Each record has a checksum, and a trailer shows that
 //! the file is complete.
 //!
-//! The file begins with `PHXSNAP1`. Then follow frames of `[length u32][record]` (see `record`).
-//! Their number is their key, so that a missing, repeated or moved frame is detected. The first
-//! frame is the [`AppliedRecord`]. Then follow the records of the state as `[first byte of the key
-//! u8][key length u16][key][payload]`, and the trailer with the number of records.
+//! The file begins with `PHXSNAP1`, followed by frames of `[length u32][record]` (see `record`).
+//! A record's checksum covers the number of its frame, so that a missing, repeated or moved frame
+//! is detected. The frames are, in order:
+//!
+//! 1. The [`AppliedRecord`].
+//! 2. Each record of the state, as `[first byte of the key u8][key length u16][key][payload]`.
+//! 3. The trailer: `end`, and the number of frames before it.
 
 use std::{
     io::{BufReader, BufWriter, Read, Write},
@@ -38,7 +41,9 @@ const FRAME_BYTES_MAX: usize = cluster_proto::MESSAGE_BYTES_MAX;
 /// times its size in memory.
 const BACKUP_FRAME_BYTES_MAX: usize = 1 << 20;
 /// The prefix of incomplete files.
-const TEMPORARY: &str = "incoming-";
+const TEMPORARY_PREFIX: &str = "incoming-";
+/// The file name of the newest snapshot.
+const CURRENT_NAME: &str = "current";
 
 /// The file of a snapshot. A temporary file is deleted when the last handle to it is dropped.
 #[derive(Debug)]
@@ -141,7 +146,7 @@ impl Snapshots {
             .map_err(|error| Error::io(&folder, &error))?;
         for file in paths {
             let name = file.file_name().unwrap_or_default();
-            if name.to_string_lossy().starts_with(TEMPORARY) {
+            if name.to_string_lossy().starts_with(TEMPORARY_PREFIX) {
                 files
                     .remove(&file)
                     .map_err(|error| Error::io(&file, &error))?;
@@ -155,7 +160,7 @@ impl Snapshots {
             .map_err(|error| Error::io(&folder, &error))?;
 
         let bytes = files
-            .open(&folder.join("current"))
+            .open(&folder.join(CURRENT_NAME))
             .and_then(|file| file.length())
             .unwrap_or(0);
         Ok(Self {
@@ -170,11 +175,12 @@ impl Snapshots {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    fn file(&self, name: impl AsRef<Path>, temporary: bool) -> SnapshotFile {
+    /// Returns a handle to a permanent file in the folder.
+    fn file(&self, name: impl AsRef<Path>) -> SnapshotFile {
         SnapshotFile {
             files: self.files.clone(),
             path: self.folder.join(name),
-            temporary,
+            temporary: false,
             permit: None,
         }
     }
@@ -188,12 +194,14 @@ impl Snapshots {
     pub(crate) fn temporary(&self) -> SnapshotFile {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        self.file(format!("{TEMPORARY}{}-{number}", std::process::id()), true)
+        let mut file = self.file(format!("{TEMPORARY_PREFIX}{}-{number}", std::process::id()));
+        file.temporary = true;
+        file
     }
 
     /// The newest snapshot of this node.
     pub(crate) fn current(&self) -> Option<SnapshotFile> {
-        let file = self.file("current", false);
+        let file = self.file(CURRENT_NAME);
         self.files.exists(file.path()).then_some(file)
     }
 
@@ -225,7 +233,7 @@ impl Snapshots {
 
     /// Durably installs this file as the node's newest snapshot.
     pub(crate) fn adopt(&self, file: SnapshotFile) -> Result<SnapshotFile, Error> {
-        let current = self.file("current", false);
+        let current = self.file(CURRENT_NAME);
         file.open()
             .and_then(|file| file.sync())
             .and_then(|()| self.files.rename(file.path(), current.path()))
@@ -239,28 +247,28 @@ impl Snapshots {
 }
 
 fn write_frames(file: Arc<dyn OpenFile>, state: &State) -> std::io::Result<()> {
-    let mut writer = Writer {
+    let mut writer = FrameWriter {
         out: BufWriter::new(Sequential::new(file)),
         frames: 0,
     };
     writer.out.write_all(MAGIC)?;
-    writer.frame(&state.applied_payload())?;
+    writer.write_frame(&state.applied_payload())?;
     state.records(|space, rest, payload| {
         let length = u16::try_from(rest.len()).map_err(std::io::Error::other)?;
-        writer.frame(&[&[space][..], &length.to_le_bytes(), rest, payload].concat())
+        writer.write_frame(&[&[space][..], &length.to_le_bytes(), rest, payload].concat())
     })?;
     let count = writer.frames.to_le_bytes();
-    writer.frame(&[TRAILER, &count].concat())?;
+    writer.write_frame(&[TRAILER, &count].concat())?;
     writer.out.flush()
 }
 
-struct Writer {
+struct FrameWriter {
     out: BufWriter<Sequential>,
     frames: u64,
 }
 
-impl Writer {
-    fn frame(&mut self, payload: &[u8]) -> std::io::Result<()> {
+impl FrameWriter {
+    fn write_frame(&mut self, payload: &[u8]) -> std::io::Result<()> {
         let record = record::seal(&self.frames.to_le_bytes(), payload);
         let length = u32::try_from(record.len()).map_err(std::io::Error::other)?;
         self.out.write_all(&length.to_le_bytes())?;
@@ -278,7 +286,7 @@ fn read_frames(
     mut each: impl FnMut(&mut State, u8, &[u8], &[u8]) -> Result<(), BadRecord>,
 ) -> Result<State, BadRecord> {
     let mut magic = [0; 8];
-    input.read_exact(&mut magic).map_err(unreadable)?;
+    input.read_exact(&mut magic).map_err(read_error)?;
     if magic != *MAGIC {
         return Err(BadRecord::payload(
             "this is not a snapshot, or its format is unknown to this version",
@@ -290,6 +298,7 @@ fn read_frames(
     loop {
         *frames += 1;
         let frame = read_frame(input, *frames, frame_bytes_max)?;
+        // No key of the state begins with the first byte of the trailer.
         if let Some(count) = frame.strip_prefix(TRAILER) {
             let is_complete = count == frames.to_le_bytes() && is_at_end(input);
             if !is_complete {
@@ -315,7 +324,7 @@ fn is_at_end(input: &mut impl Read) -> bool {
     input.read(&mut [0; 1]).is_ok_and(|read| read == 0)
 }
 
-fn unreadable(error: std::io::Error) -> BadRecord {
+fn read_error(error: std::io::Error) -> BadRecord {
     match error.kind() {
         std::io::ErrorKind::UnexpectedEof => journal::BadRecord::Short.into(),
         _ => BadRecord::Payload(error.to_string()),
@@ -324,14 +333,14 @@ fn unreadable(error: std::io::Error) -> BadRecord {
 
 fn read_frame(input: &mut impl Read, number: u64, bytes_max: usize) -> Result<Vec<u8>, BadRecord> {
     let mut length = [0; 4];
-    input.read_exact(&mut length).map_err(unreadable)?;
+    input.read_exact(&mut length).map_err(read_error)?;
     let length = u32::from_le_bytes(length) as usize;
     if length > bytes_max {
         return Err(BadRecord::Payload(format!("a frame of {length} bytes")));
     }
 
     let mut record = vec![0; length];
-    input.read_exact(&mut record).map_err(unreadable)?;
+    input.read_exact(&mut record).map_err(read_error)?;
     record::open(&number.to_le_bytes(), &record).map(<[u8]>::to_vec)
 }
 

@@ -1,5 +1,5 @@
 //! The state machine for openraft. It applies a batch of log entries, publishes the new state, and
-//! then completes the store.
+//! then writes the remaining changes to the store.
 
 use std::{io, sync::Arc};
 
@@ -44,7 +44,7 @@ pub(crate) struct StateMachine {
     state: Arc<Mutex<State>>,
     /// Held while a snapshot is built or installed. Otherwise a snapshot that was started before an
     /// install could replace the newer, installed one.
-    own_snapshot: Arc<tokio::sync::Mutex<()>>,
+    snapshot_lock: Arc<tokio::sync::Mutex<()>>,
     config: watch::Sender<Arc<Config>>,
     past: watch::Sender<Past>,
     cluster: watch::Sender<Arc<Cluster>>,
@@ -76,7 +76,7 @@ impl StateMachine {
             store: Arc::new(store),
             syncer,
             snapshots,
-            own_snapshot: Arc::default(),
+            snapshot_lock: Arc::default(),
             config: watch::Sender::new(Arc::new(state.config.clone())),
             past: watch::Sender::new(state.past()),
             cluster: watch::Sender::new(state.cluster.clone()),
@@ -159,14 +159,14 @@ impl StateMachine {
         *self.state.lock() = state;
 
         self.publish_unconfirmed(unconfirmed);
-        replace(&self.cluster, cluster, |old, new| old == new);
-        replace(&self.config, config, |old, new| is_same_config(old, new));
-        replace(&self.past, past, |old, new| {
+        publish_if_changed(&self.cluster, cluster, |old, new| old == new);
+        publish_if_changed(&self.config, config, |old, new| is_same_config(old, new));
+        publish_if_changed(&self.past, past, |old, new| {
             is_same_config(&old.config, &new.config)
                 && old.history.unconfirmed() == new.history.unconfirmed()
         });
-        replace(&self.usage, usage, Usage::is_same);
-        replace(&self.purges, purges, |old, new| {
+        publish_if_changed(&self.usage, usage, Usage::is_same);
+        publish_if_changed(&self.purges, purges, |old, new| {
             old.newest() == new.newest()
         });
 
@@ -195,7 +195,7 @@ impl StateMachine {
         // On a blocking thread, because a large snapshot takes a while.
         let (state, file) = blocking::run(move || file.read().map(|state| (state, file))).await??;
 
-        let _own_snapshot = self.own_snapshot.lock().await;
+        let _snapshot_guard = self.snapshot_lock.lock().await;
         self.snapshots.adopt(file)?;
         self.publish(state.clone()).await?;
 
@@ -244,7 +244,7 @@ fn is_same_config(old: &Config, new: &Config) -> bool {
 }
 
 /// Replaces the value of a channel. Wakes the receivers only if the new value differs.
-fn replace<T>(channel: &watch::Sender<T>, new: T, is_same: impl FnOnce(&T, &T) -> bool) {
+fn publish_if_changed<T>(channel: &watch::Sender<T>, new: T, is_same: impl FnOnce(&T, &T) -> bool) {
     channel.send_if_modified(|value| {
         let old = std::mem::replace(value, new);
         !is_same(&old, value)
@@ -255,7 +255,7 @@ impl RaftSnapshotBuilder<Types> for StateMachine {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> Result<RaftSnapshot, io::Error> {
-        let _own_snapshot = self.own_snapshot.lock().await;
+        let _snapshot_guard = self.snapshot_lock.lock().await;
         let state = self.state.lock().clone();
         let snapshots = self.snapshots.clone();
         let meta = meta(&state);

@@ -21,7 +21,7 @@ use crate::{
 /// A key and its value.
 pub(crate) type KeyValue = (Vec<u8>, Vec<u8>);
 /// An item of a scan.
-pub(crate) type Pair = Result<KeyValue, Error>;
+pub(crate) type ScanItem = Result<KeyValue, Error>;
 
 /// An ordered map of bytes to bytes. Values stay below 64 KiB, because larger ones leak space in
 /// sled.
@@ -29,7 +29,7 @@ pub(crate) trait Store: Send + Sync + 'static {
     /// Returns the value of a key.
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error>;
     /// Returns the pairs with keys from `from` up to, but not including, `to`, in order.
-    fn scan(&self, from: &[u8], to: &[u8]) -> Box<dyn Iterator<Item = Pair> + '_>;
+    fn scan(&self, from: &[u8], to: &[u8]) -> Box<dyn Iterator<Item = ScanItem> + '_>;
     /// Applies all of these steps or none. Readers see them when this returns. If the process ends
     /// soon after, the last batches may be lost.
     fn apply(&self, batch: Vec<Step>) -> Result<(), Error>;

@@ -1,5 +1,9 @@
 //! A thread that makes writes durable. One sync serves many writes, and their callbacks run in the
 //! order of the writes.
+//!
+//! On a slow disk, a vote that waits for its sync would miss the election. So the node *reserves*
+//! the next terms in the high-water mark, and grants votes in these terms without waiting. After a
+//! crash it abstains in all reserved terms, so it never votes twice (docs/adr/0031).
 
 use std::{
     sync::{
@@ -18,7 +22,7 @@ use crate::{
     storage::{
         high_water::{HighWater, Mark},
         journal::Journal,
-        pinned::Pinned,
+        pinned::PinnedPath,
     },
 };
 
@@ -160,7 +164,7 @@ pub(crate) struct Worker {
     high_water: HighWater,
     queue: mpsc::UnboundedReceiver<Job>,
     /// The log directory and the high-water mark. Empty on a simulated disk.
-    pinned: Vec<Pinned>,
+    pinned: Vec<PinnedPath>,
     /// The first sync error. After it, the disk's state is unknown, so no more writes are
     /// acknowledged.
     failed: Option<Error>,
@@ -173,8 +177,8 @@ impl Worker {
     pub(crate) fn start(mut self) -> Result<(), Error> {
         let directory = self.journal.folder().to_owned();
         self.pinned = vec![
-            Pinned::open(&directory)?,
-            Pinned::open(self.high_water.path())?,
+            PinnedPath::open(&directory)?,
+            PinnedPath::open(self.high_water.path())?,
         ];
 
         thread::Builder::new()
@@ -210,6 +214,7 @@ impl Worker {
 
     /// Runs one sync for this job and all queued jobs. The sync began at `started`.
     fn sync(&mut self, first: Job, started: Instant) {
+        // A failed probe loses no data, so it does not set `failed`.
         if matches!(first.update, MarkUpdate::Probe) && self.failed.is_none() {
             let result = self.high_water.probe().and_then(|()| self.check_paths());
             self.record_sync(started);
@@ -242,7 +247,7 @@ impl Worker {
 
     /// Fails if the log directory or the high-water mark was deleted or replaced.
     fn check_paths(&self) -> Result<(), Error> {
-        self.pinned.iter().try_for_each(Pinned::check)
+        self.pinned.iter().try_for_each(PinnedPath::check)
     }
 
     /// Counts a sync that began at `started`, and returns true if it was slow.

@@ -317,8 +317,10 @@ impl ProjectedState<'_> {
         match &request.command {
             Command::Cluster(ClusterChange::Confirm { revision }) => {
                 if let Some(waiting) = &self.waiting
-                    && waiting.change.takes(*revision, request.action.as_ref())
-                    && !waiting.change.outlasts(request)
+                    && waiting
+                        .change
+                        .can_be_ended_by(*revision, request.action.as_ref())
+                    && !waiting.change.stays_open_after(request)
                 {
                     self.waiting = None;
                 }

@@ -15,7 +15,9 @@ pub(crate) const PER_ROLE_LEVEL: u32 = 2;
 /// A set of events with common limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Pool {
+    /// All events. Its limits apply below [`PER_ROLE_LEVEL`].
     All,
+    /// The events of one role, or with `None` the cluster's own events.
     Role(Option<Role>),
 }
 
@@ -61,7 +63,8 @@ impl Pools {
 }
 
 impl History {
-    /// True if the next batches of requests could exceed the shared limits.
+    /// True if the events use more than three quarters of a shared limit, so that the next batches
+    /// of requests could exceed it.
     pub(crate) fn is_nearly_full(&self) -> bool {
         let Some(all) = self.pools.0.get(&Pool::All) else {
             return false;
@@ -74,6 +77,7 @@ impl History {
         let count_max = EVENTS_MAX + self.changes.len() as u64;
         let newest = self.newest_number();
 
+        // A cursor is needed, because `drop_event` keeps the events of changes that can be undone.
         let mut from = 0_u64;
         while let Some(contents) = self.pools.0.get(&pool) {
             if contents.numbers.len() as u64 <= count_max && contents.bytes <= EVENT_BYTES_MAX {

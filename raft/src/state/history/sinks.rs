@@ -1,4 +1,4 @@
-//! How far each sink has got in the audit log, so that a new leader continues there (ADR 0099).
+//! The position of each sink in the audit log, so that a new leader resumes there (ADR 0099).
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use model::{Config, Name};
 use super::{History, HistoryKey};
 
 /// A new sink begins with this many of the latest events.
-const FIRST_EVENTS: u64 = 100;
+const BACKFILL_EVENTS: u64 = 100;
 
 impl History {
     /// The number of the last delivered event, for each sink that gets the audit log.
@@ -17,7 +17,7 @@ impl History {
 
     /// Adds and removes positions, so that exactly the sinks with `audit` have one.
     pub(super) fn follow_sinks(&mut self, config: &Config, touched: &mut Vec<HistoryKey>) {
-        let start = self.newest_number().saturating_sub(FIRST_EVENTS);
+        let start = self.newest_number().saturating_sub(BACKFILL_EVENTS);
         let mut positions = BTreeMap::new();
         for (name, _) in config.sinks.iter().filter(|(_, sink)| sink.spec.audit) {
             let position = self.head.delivered.get(name).copied().unwrap_or(start);
@@ -46,6 +46,7 @@ impl History {
         touched.push(HistoryKey::Head);
     }
 
+    /// The number of the newest event, or 0 if there is none.
     pub(super) fn newest_number(&self) -> u64 {
         self.events.get_max().map_or(0, |(newest, _)| *newest)
     }

@@ -1,5 +1,8 @@
 //! The open change: the cluster may still revert it, because it has a guard or waits for a
 //! confirmation.
+//!
+//! A *guard* watches the traffic after the change, and gives a verdict. A guarded change may have a
+//! *first phase*, in which only one node serves it.
 
 use model::{
     Kind, Name, Revision, Route,
@@ -56,19 +59,20 @@ impl Unconfirmed {
 
     /// True if a confirmation or revert of `revision` with this action applies to this change. A
     /// guard has only one verdict.
-    pub(crate) fn takes(&self, revision: Revision, action: Option<&Action>) -> bool {
-        self.revision == revision
-            && (self.guard.is_some() || action.is_none_or(|action| action.guard.is_none()))
+    pub(crate) fn can_be_ended_by(&self, revision: Revision, action: Option<&Action>) -> bool {
+        let is_verdict = action.is_some_and(|action| action.guard.is_some());
+        let is_repeated_verdict = is_verdict && self.guard.is_none();
+        self.revision == revision && !is_repeated_verdict
     }
 
     /// True if the change still waits for a person after this confirmation by its guard.
-    pub(crate) fn outlasts(&self, confirmation: &Request) -> bool {
+    pub(crate) fn stays_open_after(&self, confirmation: &Request) -> bool {
         self.within_ms.is_some()
-            && report_in(confirmation).is_some_and(|report| report.verdict == Verdict::Undecided)
+            && guard_report(confirmation).is_some_and(|report| report.verdict == Verdict::Undecided)
     }
 }
 
-fn report_in(request: &Request) -> Option<&GuardReport> {
+fn guard_report(request: &Request) -> Option<&GuardReport> {
     request.action.as_ref()?.guard.as_deref()
 }
 
@@ -131,10 +135,12 @@ impl History {
         if open.guard.is_some()
             && let Some(event) = self.event_of(open.revision)
         {
-            let report = match report_in(request) {
+            let report = match guard_report(request) {
                 Some(report) => report.clone(),
                 None => by_person(&request.author, open.revision),
             };
+            // Attach the report to the event of the change. That changes the event's size in its
+            // pools.
             let mut event = Event::clone(event);
             self.pools.remove(&event);
             event.action.guard = Some(Box::new(report));
@@ -142,10 +148,10 @@ impl History {
             self.insert_event(event);
         }
 
-        let rest = open.outlasts(request).then_some(Unconfirmed {
+        let still_open = open.stays_open_after(request).then_some(Unconfirmed {
             guard: None,
             ..open
         });
-        self.set_unconfirmed(rest, touched);
+        self.set_unconfirmed(still_open, touched);
     }
 }

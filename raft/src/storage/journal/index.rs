@@ -17,7 +17,7 @@ use crate::{
 pub(super) struct Entry {
     pub(super) id: LogIdRecord,
     pub(super) position: Position,
-    /// The total size of the entries before this one, counted from an arbitrary entry.
+    /// The running total of the sizes of earlier entries. Only differences between offsets matter.
     offset: u64,
 }
 
@@ -34,8 +34,9 @@ pub(super) struct Index {
     pub(super) purged: Option<LogIdRecord>,
     /// All entries that are not purged, ordered by index.
     entries: VecDeque<Entry>,
-    /// The highest entry index in each segment, including truncated entries, unless it is purged.
-    highest: BTreeMap<u64, u64>,
+    /// By segment number: the highest index written to the segment, including truncated entries. A
+    /// segment is removed from the map when that index is purged.
+    highest_index: BTreeMap<u64, u64>,
 }
 
 impl Replay for Index {
@@ -50,7 +51,7 @@ impl Replay for Index {
 
     fn record(&mut self, payload: &[u8], position: Position) -> Result<(), String> {
         let record = Record::decode(payload).map_err(|error| error.to_string())?;
-        self.play(&record, position)
+        self.apply(&record, position)
             .map_err(|error| error.to_string())
     }
 }
@@ -66,7 +67,7 @@ impl Index {
     }
 
     /// Updates the index for the next record, which is at this position.
-    pub(super) fn play(&mut self, record: &Record, position: Position) -> Result<(), BadRecord> {
+    pub(super) fn apply(&mut self, record: &Record, position: Position) -> Result<(), BadRecord> {
         match record {
             Record::Entry(entry) => {
                 let id = LogIdRecord {
@@ -80,8 +81,8 @@ impl Index {
                     return Err(BadRecord::Payload(reason));
                 }
 
-                let highest = self.highest.entry(position.segment).or_default();
-                *highest = id.index.max(*highest);
+                let highest_index = self.highest_index.entry(position.segment).or_default();
+                *highest_index = id.index.max(*highest_index);
                 let offset = self.entries.back().map_or(0, Entry::next_offset);
                 self.entries.push_back(Entry {
                     id,
@@ -99,7 +100,8 @@ impl Index {
                 self.purged = Some(*upto);
                 let purged = self.count_up_to(upto.index);
                 self.entries.drain(..purged);
-                self.highest.retain(|_, highest| *highest > upto.index);
+                self.highest_index
+                    .retain(|_, highest_index| *highest_index > upto.index);
             }
         }
         Ok(())
@@ -114,7 +116,7 @@ impl Index {
     /// True if a segment contains only purged entries.
     pub(super) fn is_purged(&self, segment: u64) -> bool {
         let purged = self.purged.as_ref().map(|purged| purged.index);
-        purged.is_some() && self.highest.get(&segment).copied() <= purged
+        purged.is_some() && self.highest_index.get(&segment).copied() <= purged
     }
 
     /// The last entry, or the last purged one if there are no entries.
@@ -143,7 +145,7 @@ impl Index {
         offset(to).saturating_sub(offset(from))
     }
 
-    /// The range of missing indexes between the last purged entry and the first stored one.
+    /// The first and last missing index between the last purged entry and the first stored one.
     pub(super) fn gap(&self) -> Option<(u64, u64)> {
         let from = self
             .purged

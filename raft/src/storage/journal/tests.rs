@@ -90,7 +90,7 @@ fn ranges_of_entries_are_limited_in_bytes() {
         [21, 23, 30]
     );
     assert_eq!(
-        [0, 3 * one, 20 * one].map(|bytes| journal.last_excess(30, bytes)),
+        [0, 3 * one, 20 * one].map(|bytes| journal.last_index_to_purge(30, bytes)),
         [Some(29), Some(26), None]
     );
     assert!(journal.bytes() > 40 * one);

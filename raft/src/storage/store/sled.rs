@@ -12,7 +12,7 @@ use std::{
 
 use journal::{DataDir, encryption::Cipher};
 
-use super::{Pair, Store, Stores};
+use super::{ScanItem, Store, Stores};
 use crate::{
     Error,
     state::record::Step,
@@ -22,10 +22,12 @@ use crate::{
 /// The size of sled's page cache. It is small because frequently used data, such as the config, is
 /// in memory anyway.
 const CACHE_BYTES: u64 = 8 << 20;
-/// A step needs CPU time too. It gets the time of this many more bytes.
-const STEP_BYTES: usize = 2 << 10;
-/// Deleting a store and creating a new one gets the time of this many bytes.
-const MAKE_BYTES: usize = 32 << 20;
+// `DiskWatch` derives the expected duration of an operation from its bytes. These constants express
+// other work as an equivalent number of bytes.
+/// The allowance for the CPU time of one step.
+const STEP_ALLOWANCE_BYTES: usize = 2 << 10;
+/// The allowance for deleting a store and creating a new one.
+const RECREATE_ALLOWANCE_BYTES: usize = 32 << 20;
 
 /// The folder of a node's store.
 pub(crate) struct SledStores {
@@ -44,7 +46,8 @@ impl Stores for SledStores {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io(path, &error)),
             _ => self.open(),
         };
-        self.watch.run(Access::Write, path, MAKE_BYTES, make)
+        self.watch
+            .run(Access::Write, path, RECREATE_ALLOWANCE_BYTES, make)
     }
 }
 
@@ -66,7 +69,7 @@ impl SledStore {
     /// Opens the store in this folder, or creates it.
     fn open(dir: &DataDir, watch: DiskWatch) -> Result<Self, Error> {
         let file = dir.path().join("db");
-        let failed = |error: sled::Error| match error {
+        let open_error = |error: sled::Error| match error {
             // Another process uses the store, or the disk can't be read. This doesn't mean that the
             // store is damaged.
             sled::Error::Io(error) if error.kind() != io::ErrorKind::UnexpectedEof => {
@@ -79,7 +82,7 @@ impl SledStore {
             .cache_capacity(CACHE_BYTES)
             .flush_every_ms(None)
             .open()
-            .map_err(failed)?;
+            .map_err(open_error)?;
         Ok(Self {
             db,
             cipher: dir.cipher().cloned(),
@@ -90,8 +93,8 @@ impl SledStore {
         })
     }
 
-    fn failed(&self, doing: &str, error: &dyn std::fmt::Display) -> Error {
-        Error::damaged(self.file(), doing, error.to_string())
+    fn damage_error(&self, operation: &str, error: &dyn std::fmt::Display) -> Error {
+        Error::damaged(self.file(), operation, error.to_string())
     }
 
     fn encrypt(&self, key: &[u8], value: Vec<u8>) -> Vec<u8> {
@@ -107,7 +110,7 @@ impl SledStore {
         };
         cipher
             .decrypt(key, value)
-            .ok_or_else(|| self.failed("decrypting", &"a value is damaged"))
+            .ok_or_else(|| self.damage_error("decrypting", &"a value is damaged"))
     }
 
     /// Runs a write of this many bytes, unless an earlier one has failed.
@@ -117,12 +120,12 @@ impl SledStore {
         write: impl FnOnce() -> sled::Result<()>,
     ) -> Result<(), Error> {
         // Usually the disk is full. This doesn't mean that existing data is damaged.
-        let failed = |reason| Error::Io {
+        let write_error = |reason| Error::Io {
             file: self.file.to_path_buf(),
             reason,
         };
         if self.poisoned.load(Ordering::SeqCst) {
-            return Err(failed(
+            return Err(write_error(
                 "an earlier write failed; nothing is written until a restart".to_owned(),
             ));
         }
@@ -132,7 +135,7 @@ impl SledStore {
             .run(Access::Write, self.file.clone(), bytes, write);
         if let Err(error) = written {
             self.poisoned.store(true, Ordering::SeqCst);
-            return Err(failed(format!("writing: {error}")));
+            return Err(write_error(format!("writing: {error}")));
         }
         Ok(())
     }
@@ -143,20 +146,23 @@ impl Store for SledStore {
         let value = self
             .db
             .get(key)
-            .map_err(|error| self.failed("reading", &error))?;
+            .map_err(|error| self.damage_error("reading", &error))?;
         value.map(|value| self.decrypt(key, &value)).transpose()
     }
 
-    fn scan(&self, from: &[u8], to: &[u8]) -> Box<dyn Iterator<Item = Pair> + '_> {
+    fn scan(&self, from: &[u8], to: &[u8]) -> Box<dyn Iterator<Item = ScanItem> + '_> {
         Box::new(self.db.range(from..to).map(|pair| {
-            let (key, value) = pair.map_err(|error| self.failed("scanning", &error))?;
+            let (key, value) = pair.map_err(|error| self.damage_error("scanning", &error))?;
             self.decrypt(&key, &value)
                 .map(|value| (key.to_vec(), value))
         }))
     }
 
     fn apply(&self, steps: Vec<Step>) -> Result<(), Error> {
-        let bytes = steps.iter().map(|step| step.bytes() + STEP_BYTES).sum();
+        let bytes = steps
+            .iter()
+            .map(|step| step.bytes() + STEP_ALLOWANCE_BYTES)
+            .sum();
         let mut batch = sled::Batch::default();
         for step in steps {
             match step {

@@ -15,7 +15,7 @@ use super::{Store, Stores, load};
 use crate::{
     Error,
     state::{APPLIED, State, key, record::Step, types::LogId},
-    storage::boot::Boot,
+    storage::boot::BootIdFile,
 };
 
 /// The store is rebuilt if it is this many times larger than a snapshot, plus the slack.
@@ -47,7 +47,7 @@ impl Default for StoreLimits {
 /// The only user of a node's store. All methods except [`StoreWriter::bytes`] block the thread.
 pub(crate) struct StoreWriter {
     stores: Arc<dyn Stores>,
-    boot: Boot,
+    boot: BootIdFile,
     boot_id: Option<String>,
     limits: StoreLimits,
     /// `None` before the store is loaded or built, and after a failed rebuild.
@@ -77,7 +77,7 @@ impl StoreWriter {
     /// Returns a writer without a store. `boot_id` is the id of the machine's current boot.
     pub(crate) fn new(
         stores: Arc<dyn Stores>,
-        boot: Boot,
+        boot: BootIdFile,
         boot_id: Option<String>,
         limits: StoreLimits,
     ) -> Self {
@@ -100,7 +100,7 @@ impl StoreWriter {
     /// Opens the existing store, and returns its state. Returns `None` if the store must be
     /// replaced: it is from another boot, incomplete, damaged, or older than the `snapshot`.
     pub(crate) fn load(&self, snapshot: Option<LogId>) -> Result<Option<State>, Error> {
-        if !self.boot.is(self.boot_id.as_deref())? {
+        if !self.boot.matches(self.boot_id.as_deref())? {
             return Ok(None);
         }
 
@@ -147,6 +147,8 @@ impl StoreWriter {
     /// Writes the steps that lead from the previous state to `state`. Calls must not overlap.
     pub(crate) fn write(&self, mut steps: Vec<Step>, state: &State) -> Result<(), Error> {
         let bytes: usize = steps.iter().map(Step::bytes).sum();
+        // During a rebuild, queue the steps. If the backlog is full, the lock below waits for the
+        // rebuild.
         if let Some(backlog) = &mut *self.backlog.lock()
             && backlog.bytes + bytes <= BACKLOG_BYTES_MAX
         {
@@ -174,6 +176,8 @@ impl StoreWriter {
         if steps.len() <= self.limits.batch_steps {
             open.store.apply(steps)?;
         } else {
+            // Too large for an atomic batch. The store is invalid until the last step restores
+            // `APPLIED`.
             open.store.write(Step::Delete(APPLIED.to_vec()))?;
             for step in steps {
                 open.store.write(step)?;
@@ -213,6 +217,7 @@ impl StoreWriter {
             bytes: 0,
             state: state.clone(),
         });
+        // The old store is closed before its files are removed.
         drop(store);
 
         let built = self.build(state);

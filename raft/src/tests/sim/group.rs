@@ -229,7 +229,7 @@ impl Group {
                 slack_bytes: below(4_096),
             },
         };
-        let (storage, worker) = Storage::open_over(backend, Path::new("simulated"))?;
+        let (storage, worker) = Storage::open_with_backend(backend, Path::new("simulated"))?;
         let watch = storage.disk.clone();
         tokio::spawn(worker.simulate(alive.clone(), move || {
             disk.clone().wait_for_sync(watch.clone())

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     Error,
     state::record::Step,
-    storage::store::{Pair, Store, Stores},
+    storage::store::{ScanItem, Store, Stores},
 };
 
 type Map = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -138,14 +138,14 @@ impl Store for SimStore {
         Ok(contents.records.current.get(key).cloned())
     }
 
-    fn scan(&self, from: &[u8], to: &[u8]) -> Box<dyn Iterator<Item = Pair> + '_> {
+    fn scan(&self, from: &[u8], to: &[u8]) -> Box<dyn Iterator<Item = ScanItem> + '_> {
         if from >= to {
             return Box::new(std::iter::empty());
         }
         match self.mount.contents() {
             Ok(contents) => {
                 let found = contents.records.current.range(from.to_vec()..to.to_vec());
-                let found: Vec<Pair> = found
+                let found: Vec<ScanItem> = found
                     .map(|(key, value)| Ok((key.clone(), value.clone())))
                     .collect();
                 Box::new(found.into_iter())

@@ -152,7 +152,7 @@ impl ProjectedState<'_> {
     fn may_revert(&self, edit: &Edit, revision: Revision) -> bool {
         self.waiting
             .as_ref()
-            .is_some_and(|open| open.change.takes(revision, edit.action.as_ref()))
+            .is_some_and(|open| open.change.can_be_ended_by(revision, edit.action.as_ref()))
     }
 
     /// Checks the edit against the change that waits for its confirmation, if any.

@@ -7,7 +7,7 @@ use openraft::EntryPayload;
 use super::*;
 use crate::{
     state::types::{Command, Entry, Request, log_id},
-    storage::store::{Pair, sled::SledStores},
+    storage::store::{ScanItem, sled::SledStores},
 };
 
 /// Observes and disturbs the real store.
@@ -42,7 +42,7 @@ impl Store for Hooked<Arc<dyn Store>> {
         self.0.get(key)
     }
 
-    fn scan(&self, from: &[u8], to: &[u8]) -> Box<dyn Iterator<Item = Pair> + '_> {
+    fn scan(&self, from: &[u8], to: &[u8]) -> Box<dyn Iterator<Item = ScanItem> + '_> {
         self.0.scan(from, to)
     }
 
@@ -84,7 +84,7 @@ fn start(dir: &Path) -> (Arc<StoreWriter>, Arc<Mutex<Hooks>>) {
         },
         hooks.clone(),
     ));
-    let boot = Boot::new(Arc::new(SystemFiles), dir.join("store-boot"));
+    let boot = BootIdFile::new(Arc::new(SystemFiles), dir.join("store-boot"));
     let limits = StoreLimits {
         slack_bytes: 1 << 20,
         ..StoreLimits::default()
