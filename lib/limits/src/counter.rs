@@ -1,4 +1,8 @@
 //! The state of one key, and the decision whether a request fits into its limit.
+//!
+//! Each admitted request adds its cost to an entry of the key's [`Log`]. A *charge* is final. A
+//! *hold* lasts until its request ends: see [`holds`]. To bound the memory, requests that are close
+//! in time share one entry.
 
 mod holds;
 mod pushes;
@@ -15,15 +19,15 @@ use crate::{
     log::{Entry, EntryId, Kind, Log},
 };
 
-/// Requests share an entry while it has at most this fraction of their node's even part of the
-/// limit. They expire with the first one, which lets this fraction of a limit expire early at most.
+/// Requests share an entry until its cost reaches `limit / nodes / ENTRY_COST_DIVISOR`. They all
+/// expire with the first request, so at most 1/32 of a limit expires early.
 const ENTRY_COST_DIVISOR: u64 = 32;
-/// Requests of any cost share an entry within this fraction of the window, and so expire that much
-/// too early. That limits the entries of a key whose costs are refunded.
+/// Requests of any cost share an entry if they arrive within `window / ENTRY_TIME_DIVISOR`. This
+/// bounds the number of entries of a key whose costs are refunded.
 const ENTRY_TIME_DIVISOR: u32 = 512;
-/// A key is flooded for this long after a refusal.
+/// A key counts as flooded for this long after a refusal. Its entries then expire with a jitter.
 const FLOODED_FOR: Duration = Duration::from_millis(20);
-/// A key is contended for this long after a refusal.
+/// A key counts as contended for this long after a refusal. Its permits then need an allowance.
 const CONTENDED_FOR: Duration = Duration::from_secs(1);
 /// The jitter of a flooded key is at most this fraction of the window.
 const JITTER_DIVISOR: u32 = 50;
@@ -57,6 +61,7 @@ pub struct Admission {
 pub struct Receipt {
     /// The request, with the cost that was charged.
     pub request: Request,
+    /// When the request was admitted.
     pub(crate) at: Timestamp,
     pub(crate) entry: EntryId,
     resets: u32,
@@ -83,9 +88,9 @@ pub struct LimitName {
 /// What a decision depends on, apart from the key's own state.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Context {
-    /// The time without the steps of the clock. All entries and timers use it.
+    /// The wall clock, corrected for its jumps. All entries and timers use this time.
     pub(crate) now: Timestamp,
-    /// The time by the clock, which other nodes and calendar periods use.
+    /// The uncorrected wall clock, for messages to other nodes and for calendar periods.
     pub(crate) clock: Timestamp,
     /// The number of reachable nodes, including this one.
     pub(crate) nodes: u32,
@@ -246,7 +251,8 @@ impl Counter {
         overload.refused = overload.refused.wrapping_add(request.cost);
 
         let wait = self.time_until_room_for(request.cost, context.now);
-        // The jitter keeps entries for longer, until the flood pauses.
+        // While the key is flooded, the jitter delays the expiry of entries. So the client must
+        // wait at least until the key no longer counts as flooded.
         let wait_min = if self.nodes(context) > 1 {
             FLOODED_FOR
         } else {
@@ -276,13 +282,13 @@ impl Counter {
     /// Replaces the cost of an admitted request by its final cost.
     pub(crate) fn settle(&mut self, receipt: Receipt, cost: u32, context: Context) {
         let charged = receipt.request.cost;
-        let kept = cost.min(charged);
+        let confirmed = cost.min(charged);
 
         // A reset has already removed the original charge.
         if receipt.resets == self.resets {
             match receipt.entry.kind() {
-                Kind::Charge => self.subtract(receipt.entry, charged - kept),
-                Kind::Hold => self.release(receipt, kept, context),
+                Kind::Charge => self.subtract(receipt.entry, charged - confirmed),
+                Kind::Hold => self.release(receipt, confirmed, context),
             }
         }
         if cost > charged {
@@ -379,7 +385,8 @@ impl Counter {
         self.overload = None;
     }
 
-    /// Returns by how much the usage above the limit has risen over its maximum in the last window.
+    /// Returns how far the usage above the limit has risen beyond its earlier peak in this window,
+    /// and records the new peak. So each excess is reported only once.
     pub(crate) fn take_new_excess(&mut self, now: Timestamp) -> u64 {
         let excess = self.log.used().saturating_sub(self.rule.limit().into());
         if excess == 0 {
@@ -419,12 +426,13 @@ impl Counter {
         self.was_overloaded_within(CONTENDED_FOR, now)
     }
 
-    fn was_overloaded_within(&self, time: Duration, now: Timestamp) -> bool {
+    fn was_overloaded_within(&self, duration: Duration, now: Timestamp) -> bool {
         let refused_at = self
             .overload
             .as_ref()
             .and_then(|overload| overload.refused_at);
-        refused_at.is_some_and(|at| at < now + CLOCK_LAG_MAX && now < at + time)
+        // A refusal far in the future means that the clock was set back.
+        refused_at.is_some_and(|at| at < now + CLOCK_LAG_MAX && now < at + duration)
     }
 
     /// True if forgetting the key changes no decision, on this node or on a peer.

@@ -50,6 +50,7 @@ pub struct Gradient {
     /// The long-term average response time in microseconds as the bits of an `f64`, or 0 before the
     /// first measurement.
     average_us: AtomicU64,
+    /// When the current measurement began. `samples` and `sum_us` belong to that measurement.
     started_us: AtomicU64,
     samples: AtomicU64,
     sum_us: AtomicU64,
@@ -106,11 +107,11 @@ impl Gradient {
 
     fn end_measurement(&self, bounds: Bounds, latest_us: f64, peak: u32) {
         let latest_us = latest_us.max(1.0);
-        let before = f64::from_bits(self.average_us.load(Relaxed));
-        let mut average_us = if before == 0.0 {
+        let previous_us = f64::from_bits(self.average_us.load(Relaxed));
+        let mut average_us = if previous_us == 0.0 {
             latest_us
         } else {
-            before + (latest_us - before) / AVERAGE_SAMPLES
+            previous_us + (latest_us - previous_us) / AVERAGE_SAMPLES
         };
         if average_us > 2.0 * latest_us {
             // The target has recovered. Let the average follow faster.
@@ -127,13 +128,13 @@ impl Gradient {
         }
 
         let headroom = limit.sqrt().max(HEADROOM_MIN);
-        let target = limit * gradient + headroom;
+        let desired = limit * gradient + headroom;
         // Raise the limit at once, because only more requests can show whether the target handles
         // them. Lower it gradually.
-        let next = if target > limit {
-            target
+        let next = if desired > limit {
+            desired
         } else {
-            limit + (target - limit) * SMOOTHING
+            limit + (desired - limit) * SMOOTHING
         };
 
         // `limit()` applies the bounds. This only prevents unbounded growth.

@@ -1,4 +1,14 @@
 //! The interface for workers: admits requests, and corrects their costs.
+//!
+//! A request is counted in one of three ways:
+//!
+//! - [`Limiter::acquire`] *charges* its cost. This node decides alone.
+//! - [`Limiter::hold`] *holds* its cost until the request ends. The request may have to wait while
+//!   the peers are asked whether their own holds still exist.
+//! - [`Limiter::reserve`] holds a large cost, and waits unless the peers have left room for it.
+//!
+//! The limiter does no IO. It queues changed keys and waiting requests for the
+//! [`Pusher`](crate::Pusher), which *pushes* this node's counts to the peers.
 
 mod stored;
 
@@ -32,12 +42,12 @@ pub struct Settings {
     pub seed: u64,
 }
 
-/// The owner of a request that waits for the peers. The thread of the pusher calls it.
+/// Receives the decision about a request that waits for the peers. Called on the pusher's thread.
 pub trait Waiter: Send {
-    /// Gets the decision.
+    /// Delivers the decision.
     fn decide(self: Box<Self>, decision: Decision);
 
-    /// True if the client has left. The request then gets no decision, and takes no room.
+    /// True if the client has left. The request then gets no decision, and is not counted.
     fn is_cancelled(&self) -> bool {
         false
     }
@@ -68,8 +78,11 @@ pub(crate) struct MergeEffect {
 /// The work that waits for the pusher.
 #[derive(Default)]
 pub(crate) struct Queues {
+    /// Keys to push with [`Priority::Urgent`].
     pub(crate) urgent: VecDeque<Key>,
+    /// Keys to push with [`Priority::Bulk`].
     pub(crate) bulk: VecDeque<Key>,
+    /// Requests for which the peers must be asked.
     pub(crate) waiting: Vec<WaitingRequest>,
 }
 
@@ -92,7 +105,7 @@ pub struct Limiter {
     /// True if the cluster has other members, reachable or not.
     pub(crate) has_peers: AtomicBool,
     pub(crate) is_isolated: AtomicBool,
-    /// The sum of all steps of the clock, in microseconds.
+    /// The sum of all jumps of the wall clock, in microseconds. See [`Self::step_clock`].
     clock_steps_us: AtomicI64,
     wake_pusher: Box<dyn Fn() + Send + Sync>,
 }
@@ -122,7 +135,7 @@ impl Limiter {
         })
     }
 
-    /// Charges a request to a rate limit or quota, if the requests that this node knows leave room.
+    /// Charges a request to a rate limit or quota, if it fits according to this node's counts.
     pub fn acquire(&self, request: Request, now: Timestamp) -> Decision {
         let context = self.context(now);
         self.update_refreshed(request, context, |counter| {
@@ -131,18 +144,18 @@ impl Limiter {
     }
 
     /// Holds a permit of a concurrency limit, or a cost that the response may lower, until the
-    /// receipt is settled or refunded. Peers refuse nothing for a hold that has ended, or whose
-    /// node is lost.
+    /// receipt is settled or refunded. Unlike a charge, a hold never causes a refusal on a peer
+    /// after the hold has ended or this node has become unreachable.
     ///
-    /// Returns `None` if the peers must be asked first. It then calls `waiter`, whose result gets
+    /// Returns `None` if the peers must be asked first. The [`Waiter`] from `make_waiter` then gets
     /// the decision within about twice the [`EXCHANGE_TIMEOUT`](crate::EXCHANGE_TIMEOUT).
     pub fn hold(
         &self,
         request: Request,
         now: Timestamp,
-        waiter: impl FnOnce() -> Box<dyn Waiter>,
+        make_waiter: impl FnOnce() -> Box<dyn Waiter>,
     ) -> Option<Decision> {
-        self.hold_or_wait(request, HoldSize::Small, now, waiter)
+        self.hold_or_wait(request, HoldSize::Small, now, make_waiter)
     }
 
     /// Like [`Self::hold`], for a cost that can be a large part of the limit. While all peers
@@ -151,9 +164,9 @@ impl Limiter {
         &self,
         request: Request,
         now: Timestamp,
-        waiter: impl FnOnce() -> Box<dyn Waiter>,
+        make_waiter: impl FnOnce() -> Box<dyn Waiter>,
     ) -> Option<Decision> {
-        self.hold_or_wait(request, HoldSize::Large, now, waiter)
+        self.hold_or_wait(request, HoldSize::Large, now, make_waiter)
     }
 
     fn hold_or_wait(
@@ -161,7 +174,7 @@ impl Limiter {
         request: Request,
         size: HoldSize,
         now: Timestamp,
-        waiter: impl FnOnce() -> Box<dyn Waiter>,
+        make_waiter: impl FnOnce() -> Box<dyn Waiter>,
     ) -> Option<Decision> {
         let context = self.context(now);
         let decision = self.update_refreshed(request, context, |counter| {
@@ -171,7 +184,7 @@ impl Limiter {
             let waiting = WaitingRequest {
                 request,
                 arrived_at: context.now,
-                waiter: waiter(),
+                waiter: make_waiter(),
             };
             self.queues.lock().waiting.push(waiting);
             (self.wake_pusher)();
@@ -192,31 +205,39 @@ impl Limiter {
     /// Replaces the cost of an admitted request by its final cost, even if that exceeds the limit.
     /// An additional cost counts from `now`. A request from before a reset gets no refund.
     pub fn settle(&self, receipt: Receipt, cost: u32, now: Timestamp) {
-        self.settle_in(receipt, cost, self.context(now));
+        self.settle_with_context(receipt, cost, self.context(now));
     }
 
     /// Makes the cost of an admitted request final, without changing the cost.
     pub fn confirm(&self, receipt: Receipt) {
         if receipt.entry.kind() == Kind::Hold {
-            self.settle_in(receipt, receipt.request.cost, self.context_of(receipt));
+            self.settle_with_context(
+                receipt,
+                receipt.request.cost,
+                self.context_at_admission(receipt),
+            );
         }
     }
 
     /// Takes back the whole cost of an admitted request.
     pub fn refund(&self, receipt: Receipt) {
-        self.settle_in(receipt, 0, self.context_of(receipt));
+        self.settle_with_context(receipt, 0, self.context_at_admission(receipt));
     }
 
-    /// Returns the context at the time of a request. Without an additional cost, a settlement needs
-    /// no later time.
-    fn context_of(&self, receipt: Receipt) -> Context {
+    /// Returns the context at the time at which a request was admitted. A settlement without an
+    /// additional cost can use it, so that the caller need not read the clock.
+    fn context_at_admission(&self, receipt: Receipt) -> Context {
+        // The wall clock is unknown here. A settlement uses it only when it sweeps the table, where
+        // the epoch is harmless: no calendar period is over, and the time of the last eviction
+        // stays.
+        let unknown_clock = Timestamp::EPOCH;
         Context {
             now: receipt.at,
-            ..self.context(Timestamp::EPOCH)
+            ..self.context(unknown_clock)
         }
     }
 
-    fn settle_in(&self, receipt: Receipt, cost: u32, context: Context) {
+    fn settle_with_context(&self, receipt: Receipt, cost: u32, context: Context) {
         let Request { key, rule, .. } = receipt.request;
         self.update(key, rule, context, |counter| {
             counter.settle(receipt, cost, context)
@@ -252,7 +273,7 @@ impl Limiter {
         self.table.evictions()
     }
 
-    /// Returns the context of a decision at the time that the clock shows.
+    /// Returns the context of a decision, given the wall clock.
     pub(crate) fn context(&self, clock: Timestamp) -> Context {
         let now_us = clock
             .as_micros()
@@ -274,13 +295,16 @@ impl Limiter {
         context: Context,
     ) -> MergeEffect {
         let entries = record.entries(from, sent_at, context);
-        let counts_here = from.node == Node::LOCAL || record.rule.scope() == Scope::Cluster;
-        if entries.is_empty() || !counts_here || !record.rule.is_valid() {
+        // A limit per node ignores the counts of peers, but not those of this node's earlier
+        // processes.
+        let applies_to_this_node =
+            from.node == Node::LOCAL || record.rule.scope() == Scope::Cluster;
+        if entries.is_empty() || !applies_to_this_node || !record.rule.is_valid() {
             return MergeEffect::default();
         }
 
-        // An expired entry still replaces its older version, which may seem younger and lack a
-        // refund.
+        // Expired entries don't justify a new counter. An existing counter still needs them: it may
+        // have an older version of an entry, with a later time and without a refund.
         let window = record.rule.window().unwrap_or(Duration::MAX);
         let is_expired = entries.iter().all(|entry| entry.at + window <= context.now);
         if is_expired && !self.has_counter(record.key) {
@@ -288,10 +312,13 @@ impl Limiter {
         }
 
         self.update(record.key, record.rule, context, |counter| {
+            // The record was counted before or after a reset that only one of the nodes has
+            // applied.
             if record.resets != counter.resets {
                 return MergeEffect::default();
             }
 
+            // Expire old entries first, so that their removal does not hide the growth.
             counter.refresh(record.key, record.rule, context);
             let used_before = counter.log.used();
             for entry in entries {
@@ -301,6 +328,7 @@ impl Limiter {
                     counter.log.merge(entry);
                 }
             }
+            // The merged entries may have expired already, and must then not count as growth.
             counter.refresh(record.key, record.rule, context);
 
             let growth = counter.log.used().saturating_sub(used_before);
@@ -338,18 +366,20 @@ impl Limiter {
         context: Context,
         change: impl FnOnce(&mut Counter) -> T,
     ) -> T {
-        let mut locked = self.table.lock(key);
-        let shard = &mut *locked;
+        let mut guard = self.table.lock(key);
+        let shard = &mut *guard;
         let counter = shard.counters.entry(key).or_insert_with(|| {
-            let counter = self.load(key, rule);
-            shard.used_room += table::room(&counter);
+            let counter = self.load_counter(key, rule);
+            shard.used_slots += table::slots(&counter);
             Box::new(counter)
         });
 
-        let room_before = table::room(counter);
+        // Only growth is accounted here. The next sweep of the shard recounts all slots.
+        let slots_before = table::slots(counter);
         let result = change(counter);
-        shard.used_room += table::room(counter).saturating_sub(room_before);
+        shard.used_slots += table::slots(counter).saturating_sub(slots_before);
 
+        // The usage of a quota must outlive this process.
         if rule.period().is_some() {
             shard.unstored.insert(key);
         }
@@ -360,7 +390,7 @@ impl Limiter {
             must_wake = self.queue_push(key, counter, priority);
         }
         self.table.make_room(shard, context);
-        drop(locked);
+        drop(guard);
 
         if must_wake {
             (self.wake_pusher)();
@@ -368,9 +398,11 @@ impl Limiter {
         result
     }
 
-    /// Queues a key for a push. Returns true if the pusher may be asleep.
+    /// Queues a key for a push. Returns true if the queues were empty, so that the caller must wake
+    /// the pusher.
     pub(crate) fn queue_push(&self, key: Key, counter: &mut Counter, priority: Priority) -> bool {
-        if counter.push.queued >= Some(priority) || !self.has_peers.load(Relaxed) {
+        let is_already_queued = counter.push.queued >= Some(priority);
+        if is_already_queued || !self.has_peers.load(Relaxed) {
             return false;
         }
 

@@ -30,7 +30,8 @@ impl EntryId {
             reason = "the lower bits tell entries apart"
         )]
         let time = at.as_micros() as u32;
-        Self(time << 1 | u32::from(kind == Kind::Hold))
+        let hold_bit = u32::from(kind == Kind::Hold);
+        Self((time << 1) | hold_bit)
     }
 
     pub(crate) fn kind(self) -> Kind {
@@ -126,8 +127,8 @@ impl Log {
         self.position(node, id).map(|index| self.entries[index])
     }
 
-    /// Stores an entry, unless the log has a newer version of it. Of two times for one entry, the
-    /// earlier one stays, because the delay of a report can only make a time later.
+    /// Stores an entry, unless the log has a newer version of it. If the versions have different
+    /// times, the earlier time wins, because a delayed report can only make a time later.
     pub(crate) fn merge(&mut self, entry: Entry) {
         let Some(index) = self.position(entry.node, entry.id) else {
             return self.insert(entry);

@@ -7,8 +7,8 @@ use crate::Timestamp;
 pub struct Node(u32);
 
 impl Node {
-    /// The node of this limiter, which counts requests before it knows its id. No node has the id
-    /// 0.
+    /// Stands for this node, which counts requests before it knows its own id. No real node has the
+    /// id 0.
     pub const LOCAL: Self = Self(0);
 
     /// Returns the node with this id.

@@ -21,8 +21,8 @@ use crate::{
     wire::{ENTRIES_MAX, Message, Push, RECORDS_BYTES_MAX, Record},
 };
 
-/// The average time between two rounds of pushes, for each peer. So a node sends about as many
-/// datagrams in a cluster of any size.
+/// The average time between two rounds of pushes is this, multiplied by the number of peers. So a
+/// node sends about the same number of datagrams in a cluster of any size.
 const ROUND_INTERVAL_PER_PEER: Duration = Duration::from_micros(500);
 /// After a pause, this many rounds may follow each other at once.
 const ROUND_BURST: u32 = 32;
@@ -34,7 +34,7 @@ const ROUND_BYTES: u64 = 8 * RECORDS_BYTES_MAX;
 /// The other nodes, as the failure detector sees them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peers {
-    /// This node. If two nodes need the rest of a limit at once, the lower one gets it.
+    /// This node. If two nodes need the rest of a limit at once, the lower id wins.
     pub me: Node,
     /// The processes whose datagrams arrive.
     pub reachable: Vec<Process>,
@@ -211,7 +211,7 @@ impl Pusher {
     fn receive_push(&mut self, from: Process, push: &Push, context: Context) {
         self.gaps_of(from).record_push(push.number, context.now);
 
-        // If the clock of the sender is ahead, only `resent_after_us` shows the delay.
+        // The push is at least as old as its resend delay, even if the sender's clock is ahead.
         let delay = Duration::from_micros(push.resent_after_us);
         let sent_at = push.sent_at.min(context.clock - delay);
         for record in &push.records {

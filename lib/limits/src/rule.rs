@@ -81,7 +81,7 @@ impl Period {
     }
 }
 
-/// The digest of a policy's name. Policies get equal parts of a full table.
+/// The digest of a policy's name. When the table is full, eviction shares it evenly among policies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PolicyId(u32);
 
@@ -114,7 +114,7 @@ impl Rule {
         rule.is_valid().then_some(rule)
     }
 
-    /// True if [`Self::new`] accepts the numbers. Peers may send any.
+    /// True if the limit and the window are in range. A rule from a peer may have any values.
     pub(crate) fn is_valid(self) -> bool {
         let has_valid_span = match self.span {
             Span::Window { length_ms, .. } => {

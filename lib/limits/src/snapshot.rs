@@ -22,20 +22,21 @@ impl Limiter {
         let mut bytes = HEADER.to_vec();
         wire::append(&now, &mut bytes);
 
-        for wants_much_used in [true, false] {
+        // Two passes, so that the keys with little usage are left out if the snapshot is full.
+        for is_first_pass in [true, false] {
             for shard in self.table.shards() {
                 let mut shard = shard.lock();
                 for (key, counter) in &mut shard.counters {
                     counter.expire(context.now);
-                    let is_much_used = counter.remaining() <= counter.rule().limit() / 2;
-                    if is_much_used != wants_much_used {
+                    let is_half_used = counter.remaining() <= counter.rule().limit() / 2;
+                    if is_half_used != is_first_pass {
                         continue;
                     }
-                    for entries in lasting_entries(counter, node).chunks(ENTRIES_MAX) {
-                        let length = bytes.len();
+                    for entries in persistent_entries(counter, node).chunks(ENTRIES_MAX) {
+                        let length_before = bytes.len();
                         wire::append(&Record::new(*key, counter, entries, context), &mut bytes);
                         if bytes.len() > bytes_max {
-                            bytes.truncate(length);
+                            bytes.truncate(length_before);
                             return bytes;
                         }
                     }
@@ -90,7 +91,7 @@ impl Limiter {
 }
 
 /// Returns the entries of a node that matter after a restart.
-fn lasting_entries(counter: &Counter, node: Node) -> Vec<Entry> {
+fn persistent_entries(counter: &Counter, node: Node) -> Vec<Entry> {
     if !counter.rule().has_long_window() {
         return Vec::new();
     }

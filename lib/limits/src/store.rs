@@ -19,8 +19,8 @@ pub trait UsageStore: Send + Sync {
 pub struct StoredUsage {
     /// How often an admin has reset the key.
     pub resets: u32,
-    /// The usage of a quota since the last reset. A process that started at the Unix epoch has the
-    /// sum of all processes of its node that are older than the listed ones.
+    /// The usage of a quota since the last reset, by process. The old processes of a node may be
+    /// merged into one count, which is marked by a start at the Unix epoch.
     pub counts: Vec<ProcessCount>,
 }
 
@@ -60,7 +60,8 @@ impl ProcessCount {
 }
 
 impl StoredUsage {
-    /// True if the count of this process is part of the sum of its node's old processes.
+    /// True if this process was merged into the sum of its node's old processes: the node has such
+    /// a sum, and the process is older than all its processes that are listed individually.
     fn is_summed(&self, process: Process) -> bool {
         let node_counts = self
             .counts

@@ -1,7 +1,9 @@
 //! The counters of all keys, in shards with one lock each.
 //!
-//! No timer removes idle keys. A shard removes them when it has doubled, so that work follows the
-//! requests. If that leaves too little room, the shard evicts keys.
+//! The capacity is measured in *slots*. A key takes one slot, or several if it has many entries.
+//!
+//! No timer removes idle keys. A shard sweeps them when it has doubled, so the work is proportional
+//! to the requests. If that frees too few slots, the shard evicts keys.
 
 use std::{
     cmp::Reverse,
@@ -17,13 +19,13 @@ use crate::{
     counter::{Context, Counter},
 };
 
-/// The number of keys for which a shard is meant. A thread that makes room visits them all.
+/// The target number of keys in a shard. A sweep visits all of them while it holds the lock.
 const SHARD_KEYS: usize = 1_024;
-/// A key with more entries than this takes the room of several keys.
-const ENTRIES_PER_KEY: usize = 20;
-/// A shard with less than this does not look for idle keys.
+/// The number of entries that fit into one slot.
+const ENTRIES_PER_SLOT: usize = 20;
+/// A shard with fewer used slots than this does not look for idle keys.
 const SWEEP_AT_MIN: usize = 16;
-/// A full shard frees this fraction of its room at once.
+/// A full shard frees its capacity divided by this at once.
 const EVICTION_DIVISOR: usize = 16;
 
 /// The keys that a node has forgotten because its table was full.
@@ -40,26 +42,27 @@ pub struct Evictions {
 #[derive(Debug)]
 pub(crate) struct Table {
     shards: Box<[Mutex<Shard>]>,
-    /// The room of each shard, in keys.
-    shard_room: usize,
+    /// The capacity of each shard, in slots.
+    shard_slots: usize,
     evictions: Mutex<Evictions>,
 }
 
+/// Aligned to a cache line, to avoid false sharing between shards.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub(crate) struct Shard {
     pub(crate) counters: HashMap<Key, Box<Counter>, BuildHasherDefault<KeyHasher>>,
     /// The keys of quotas that may have counts which the store lacks.
     pub(crate) unstored: HashSet<Key, BuildHasherDefault<KeyHasher>>,
-    /// The sum of the [`room`] of all counters, or more.
-    pub(crate) used_room: usize,
-    /// The shard removes its idle keys once it uses more room than this.
+    /// The sum of the [`slots`] of all counters, or more.
+    pub(crate) used_slots: usize,
+    /// The shard removes its idle keys once it uses more slots than this.
     sweep_at: usize,
 }
 
-/// Returns how many keys a counter counts as.
-pub(crate) fn room(counter: &Counter) -> usize {
-    counter.log.capacity().div_ceil(ENTRIES_PER_KEY).max(1)
+/// Returns the number of slots that a counter takes.
+pub(crate) fn slots(counter: &Counter) -> usize {
+    counter.log.capacity().div_ceil(ENTRIES_PER_SLOT).max(1)
 }
 
 impl Table {
@@ -70,19 +73,19 @@ impl Table {
         Self {
             shards: (0..shards).map(|_| Mutex::default()).collect(),
             // Shards don't fill evenly.
-            shard_room: shard_keys + shard_keys / 4,
+            shard_slots: shard_keys + shard_keys / 4,
             evictions: Mutex::default(),
         }
     }
 
     /// Returns the maximum number of keys.
     pub(crate) fn capacity(&self) -> usize {
-        self.shards.len() * self.shard_room
+        self.shards.len() * self.shard_slots
     }
 
     /// Locks the shard of a key.
     pub(crate) fn lock(&self, key: Key) -> MutexGuard<'_, Shard> {
-        // The maps use other bits, so the keys of a shard don't collide there.
+        // Invert the key, so that the shard is independent of the hash that the shard's map uses.
         let index = scaled(mix_bits(!key.get()), self.shards.len() as u64);
         self.shards[usize::try_from(index).unwrap_or_default()].lock()
     }
@@ -98,23 +101,26 @@ impl Table {
 
     /// Removes idle keys if the shard has grown enough, and evicts keys if it is still full.
     pub(crate) fn make_room(&self, shard: &mut Shard, context: Context) {
-        if shard.used_room <= shard.sweep_at {
+        if shard.used_slots <= shard.sweep_at {
             return;
         }
         shard.sweep(context);
 
-        let room_after_eviction = self.shard_room - self.shard_room / EVICTION_DIVISOR;
-        if shard.used_room > room_after_eviction {
+        let slots_after_eviction = self.shard_slots - self.shard_slots / EVICTION_DIVISOR;
+        if shard.used_slots > slots_after_eviction {
             let candidates = shard.eviction_order();
-            let keys = shard.evict(&candidates, room_after_eviction);
+            let keys = shard.evict(&candidates, slots_after_eviction);
 
             let mut evictions = self.evictions.lock();
             evictions.keys += keys;
-            // A refund has no time.
+            // The context of a refund has the Unix epoch as its clock, which must not lower the
+            // time.
             evictions.last_at = evictions.last_at.max(context.clock);
             evictions.policy = candidates[0].policy;
         }
-        shard.sweep_at = (2 * shard.used_room).max(SWEEP_AT_MIN).min(self.shard_room);
+        shard.sweep_at = (2 * shard.used_slots)
+            .max(SWEEP_AT_MIN)
+            .min(self.shard_slots);
     }
 }
 
@@ -127,27 +133,27 @@ struct Candidate {
     usage: Reverse<u64>,
     used_at: Reverse<Timestamp>,
     key: Key,
-    room: usize,
-    /// The room of this key and of the more used keys of its policy.
-    policy_room: usize,
+    slots: usize,
+    /// The slots of this key and of the more used keys of its policy.
+    policy_slots: usize,
 }
 
 impl Shard {
-    /// Removes expired entries and idle keys, and recounts the used room.
+    /// Removes expired entries and idle keys, and recounts the used slots.
     fn sweep(&mut self, context: Context) {
-        self.used_room = 0;
+        self.used_slots = 0;
         self.counters.retain(|key, counter| {
             counter.expire(context.now);
             if counter.is_idle(context) && !self.unstored.contains(key) {
                 return false;
             }
             counter.log.shrink();
-            self.used_room += room(counter);
+            self.used_slots += slots(counter);
             true
         });
     }
 
-    /// Returns all keys, first the least used keys of the policy that takes the most room.
+    /// Returns all keys, first the least used keys of the policy that takes the most slots.
     fn eviction_order(&self) -> Vec<Candidate> {
         let mut candidates = Vec::with_capacity(self.counters.len());
         for (key, counter) in &self.counters {
@@ -163,33 +169,35 @@ impl Shard {
                 usage: Reverse(usage),
                 used_at: Reverse(newest.map_or(Timestamp::EPOCH, |entry| entry.at)),
                 key: *key,
-                room: room(counter),
-                policy_room: 0,
+                slots: slots(counter),
+                policy_slots: 0,
             });
         }
         candidates.sort_unstable();
 
+        // Give each key the running total within its policy. Evicting the highest totals first
+        // trims the largest policy until it is as small as the next one.
         for same_policy in candidates.chunk_by_mut(|a, b| a.policy == b.policy) {
-            let mut policy_room = 0;
+            let mut policy_slots = 0;
             for candidate in same_policy {
-                policy_room += candidate.room;
-                candidate.policy_room = policy_room;
+                policy_slots += candidate.slots;
+                candidate.policy_slots = policy_slots;
             }
         }
-        candidates.sort_by_key(|candidate| Reverse(candidate.policy_room));
+        candidates.sort_by_key(|candidate| Reverse(candidate.policy_slots));
         candidates
     }
 
-    /// Evicts the first candidates, until the rest fits into `room`. Returns their number.
-    fn evict(&mut self, candidates: &[Candidate], room: usize) -> u64 {
+    /// Evicts the first candidates, until the rest fits into `slots_max`. Returns their number.
+    fn evict(&mut self, candidates: &[Candidate], slots_max: usize) -> u64 {
         let mut evicted = 0;
         for candidate in candidates {
-            if self.used_room <= room {
+            if self.used_slots <= slots_max {
                 break;
             }
             self.counters.remove(&candidate.key);
             self.unstored.remove(&candidate.key);
-            self.used_room -= candidate.room;
+            self.used_slots -= candidate.slots;
             evicted += 1;
         }
         evicted

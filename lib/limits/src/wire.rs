@@ -20,7 +20,7 @@ const FORMAT: u8 = 6;
 /// The maximum size of a datagram. With encryption and UDP headers, it fits into 1,280 bytes, which
 /// every IPv6 path delivers without fragmentation (RFC 8200, section 5).
 const DATAGRAM_BYTES_MAX: u64 = 1_176;
-/// The maximum size of the records in a datagram.
+/// The maximum size of the records in a datagram. The rest is for the other fields of a push.
 pub(crate) const RECORDS_BYTES_MAX: u64 = DATAGRAM_BYTES_MAX - 32;
 /// The maximum number of entries in a record. With that many, any record fits into a datagram.
 pub(crate) const ENTRIES_MAX: usize = 44;

@@ -38,7 +38,8 @@ impl Counter {
             return Some(self.admit(request, Kind::Hold, context));
         }
 
-        // A flood gets one exchange at a time, and not one for each request.
+        // Refuse a flooded key at once, so that not every request causes an exchange with the
+        // peers.
         if self.is_flooded(context.now) {
             return Some(self.refuse(request, context));
         }
@@ -71,7 +72,7 @@ impl Counter {
             self.add(Kind::Charge, cost, receipt.at, context);
         }
 
-        // While holds overlap, the pushes that their costs cause are enough.
+        // Request a push only when the last hold ends. Until then, new holds cause pushes anyway.
         if self.push.peers_know_holds && !self.has_local_holds() {
             self.push.have_holds_ended = true;
         }

@@ -8,9 +8,9 @@
 use super::{Context, Counter};
 use crate::{Scope, Timestamp, log::Entry};
 
-/// A node pushes once it has admitted this fraction of its even part of the remainder.
+/// A push is due once the unpushed cost reaches `remaining / nodes / PUSH_DIVISOR`.
 const PUSH_DIVISOR: u64 = 8;
-/// With more nodes than this, each may keep one request of a key that is far below its limit.
+/// In a larger cluster, a node may leave one request unpushed if its key is far below the limit.
 const FEW_NODES_MAX: u32 = 12;
 
 /// The queue in which a key waits for its push.
@@ -27,11 +27,11 @@ pub(crate) enum Priority {
 pub(crate) struct PushState {
     /// This node's new costs, less its refunds.
     growth: i32,
-    /// The time of this node's oldest entry that has changed.
+    /// The time of this node's oldest changed entry, or [`Timestamp::NEVER`] if none has changed.
     changed_since: Timestamp,
     /// True if this node had holds at the last push.
     pub(super) peers_know_holds: bool,
-    /// True if all of them have ended since.
+    /// True if all of this node's holds have ended since the last push.
     pub(super) have_holds_ended: bool,
     /// The queue in which the key waits, if any.
     pub(crate) queued: Option<Priority>,
@@ -111,6 +111,7 @@ impl Counter {
         let unpushed = u64::from(self.push.unpushed_cost());
         let nodes = u64::from(context.nodes);
         let remaining = u64::from(self.remaining());
+        // At least three quarters of the limit remain, and at least two requests for each node.
         let is_far_below_limit = remaining >= (u64::from(self.rule.limit()) * 3 / 4).max(2 * nodes);
         let may_defer_one = is_far_below_limit && context.nodes > FEW_NODES_MAX;
         let unpushed_min = if may_defer_one { 2 } else { 1 };

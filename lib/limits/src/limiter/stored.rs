@@ -17,18 +17,19 @@ impl Limiter {
         store: impl UsageStore + 'static,
         changed: impl IntoIterator<Item = Key>,
     ) {
+        // Free the previous version after the lock is released.
         let previous = self.store.write().replace(Box::new(store));
         drop(previous);
 
         for key in changed {
-            let mut locked = self.table.lock(key);
-            let shard = &mut *locked;
+            let mut guard = self.table.lock(key);
+            let shard = &mut *guard;
             let Some(counter) = shard.counters.get_mut(&key) else {
                 continue;
             };
-            let room_before = table::room(counter);
+            let slots_before = table::slots(counter);
             self.stored(key).unwrap_or_default().apply_to(counter);
-            shard.used_room += table::room(counter).saturating_sub(room_before);
+            shard.used_slots += table::slots(counter).saturating_sub(slots_before);
         }
     }
 
@@ -125,7 +126,7 @@ impl Limiter {
     }
 
     /// Creates the counter of a key that enters the table.
-    pub(super) fn load(&self, key: Key, rule: Rule) -> Counter {
+    pub(super) fn load_counter(&self, key: Key, rule: Rule) -> Counter {
         let mut counter = Counter::new(rule);
         if let Some(stored) = self.stored(key) {
             stored.apply_to(&mut counter);

@@ -1,6 +1,9 @@
 //! Asks the peers before a hold is refused, or admitted beyond this node's allowance
 //! (docs/adr/0123).
 //!
+//! An *exchange* is one query about a key to all peers, with their replies. An *allowance* is the
+//! part of a limit that a node may use without an exchange.
+//!
 //! A node claims an allowance before it sends a query, and uses none of it until the peers have
 //! replied. So of any two exchanges, at least one sees the claim of the other. A reply has the
 //! peer's entries and its allowance at one moment, and their sum can only grow with the peer's next
@@ -33,7 +36,7 @@ pub(super) struct Exchanges {
 }
 
 impl Exchanges {
-    /// The seed keeps a new process from accepting the replies to its predecessor.
+    /// Starts at a random number, so that a new process ignores the replies to its predecessor.
     pub(super) fn new(seed: u64) -> Self {
         Self {
             by_key: BTreeMap::new(),
@@ -60,7 +63,7 @@ struct WaitQueue {
 /// A query to all reachable peers.
 struct Exchange {
     query: Query,
-    began_at: Timestamp,
+    started_at: Timestamp,
     /// The allowance that this node wants. A peer's query can lower it.
     claim: u32,
     /// The part of the claim that is for the waiting requests.
@@ -68,7 +71,7 @@ struct Exchange {
     /// The holds that were known at the beginning.
     holds: Vec<Entry>,
     /// The peers that have not replied yet.
-    silent: Vec<Node>,
+    awaited: Vec<Node>,
     replied: Vec<Node>,
     /// The sum of the allowances in the replies.
     peer_allowances: u32,
@@ -90,7 +93,7 @@ impl Exchange {
     fn proven_demand(&self, counter: &Counter, requests: &[WaitingRequest]) -> u64 {
         let waiting_cost: u64 = requests
             .iter()
-            .filter(|waiting| waiting.arrived_at <= self.began_at)
+            .filter(|waiting| waiting.arrived_at <= self.started_at)
             .map(|waiting| u64::from(waiting.request.cost))
             .sum();
         counter.proven_usage(&self.holds) + waiting_cost
@@ -136,21 +139,21 @@ impl Pusher {
         };
 
         exchange
-            .silent
+            .awaited
             .retain(|node| self.peers.is_reachable(*node));
-        let ends_at = exchange.began_at + EXCHANGE_TIMEOUT;
-        if exchange.silent.is_empty() || ends_at <= context.now {
+        let deadline = exchange.started_at + EXCHANGE_TIMEOUT;
+        if exchange.awaited.is_empty() || deadline <= context.now {
             self.finish(latest, &exchange, &mut queue.requests, context);
             queue.due_at = context.now + BACKOFF;
             return;
         }
 
         if is_due {
-            for node in &exchange.silent {
+            for node in &exchange.awaited {
                 self.outbox
                     .push(Datagram::new(Some(*node), &Message::Query(exchange.query)));
             }
-            queue.due_at = ends_at.min(context.now + QUERY_INTERVAL);
+            queue.due_at = deadline.min(context.now + QUERY_INTERVAL);
         }
         queue.exchange = Some(exchange);
     }
@@ -175,11 +178,11 @@ impl Pusher {
                     number: self.exchanges.last_number,
                     share,
                 },
-                began_at: context.now,
+                started_at: context.now,
                 claim: need + share,
                 need,
                 holds: counter.holds(),
-                silent: self
+                awaited: self
                     .peers
                     .reachable
                     .iter()
@@ -205,7 +208,7 @@ impl Pusher {
         };
 
         if let Some(exchange) = self.exchanges.active_mut(key) {
-            // If both nodes need the rest of the limit, the lower one gets it.
+            // If both nodes need the rest of the limit, the lower id wins.
             let kept_need = if self.peers.me < from {
                 exchange.need
             } else {
@@ -242,7 +245,8 @@ impl Pusher {
             reply.allowance = reply.allowance.saturating_add(counter.push.unpushed_cost());
         }
 
-        // The peer keeps these entries. Only after a push is their refund due at once.
+        // The peer now counts these entries. Push them too, because only the refund of a pushed
+        // entry triggers another push.
         if counter.push.has_changes() {
             self.limiter.queue_push(key, counter, Priority::Urgent);
         }
@@ -253,11 +257,11 @@ impl Pusher {
         let Some(exchange) = self.exchanges.active_mut(reply.key) else {
             return;
         };
-        if exchange.query.number != reply.number || !exchange.silent.contains(&from.node) {
+        if exchange.query.number != reply.number || !exchange.awaited.contains(&from.node) {
             return;
         }
 
-        exchange.silent.retain(|node| *node != from.node);
+        exchange.awaited.retain(|node| *node != from.node);
         exchange.replied.push(from.node);
         exchange.peer_allowances = exchange.peer_allowances.saturating_add(reply.allowance);
 
@@ -299,6 +303,7 @@ impl Pusher {
         let limit = latest.rule.limit();
         let mut decided = Vec::new();
         self.limiter.update_refreshed(latest, context, |counter| {
+            // The holds of peers that have not replied are unconfirmed, so they don't count.
             counter.forget_holds(|hold| !exchange.replied.contains(&hold.node));
             let unclaimed = exchange.unclaimed(counter, limit);
             counter.allowance = counter
@@ -348,13 +353,15 @@ fn decide(
 ) -> Option<Decision> {
     let request = waiting.request;
     let fits = counter.fits(request.cost);
-    if !fits && (is_exceeded || !counter.fits_without_peer_holds(request.cost)) {
+    let is_certainly_over_limit =
+        !fits && (is_exceeded || !counter.fits_without_peer_holds(request.cost));
+    if is_certainly_over_limit {
         return Some(counter.refuse(request, context));
     }
 
-    let is_allowed = fits && request.cost <= counter.allowance;
-    let is_late = waiting.arrived_at + EXCHANGE_TIMEOUT <= context.now;
-    if !is_allowed && !is_late {
+    let is_within_allowance = fits && request.cost <= counter.allowance;
+    let has_timed_out = waiting.arrived_at + EXCHANGE_TIMEOUT <= context.now;
+    if !is_within_allowance && !has_timed_out {
         return None;
     }
 

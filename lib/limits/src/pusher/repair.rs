@@ -30,9 +30,9 @@ const ANNOUNCEMENT_DELAYS: [Duration; 3] = [
 /// How long a receiver waits for a push that may only have been overtaken.
 const REORDER_DELAY: Duration = Duration::from_millis(3);
 /// The time between two requests for missing pushes.
-const ASK_INTERVAL: Duration = Duration::from_millis(25);
+const RESEND_REQUEST_INTERVAL: Duration = Duration::from_millis(25);
 /// The maximum number of pushes for which one request asks. They must fit into a socket's buffer.
-const ASKED_MAX: usize = 32;
+const RESEND_BATCH_MAX: usize = 32;
 
 /// The latest pushes of this node.
 #[derive(Debug, Default)]
@@ -76,7 +76,7 @@ impl History {
     }
 
     /// Returns a copy of a push to send now, or `None` if it is no longer kept.
-    fn repeat(&self, number: u64, now: Timestamp) -> Option<Message> {
+    fn copy_for_resend(&self, number: u64, now: Timestamp) -> Option<Message> {
         let oldest = self.position.next - self.pushes.len() as u64;
         let index = usize::try_from(number.checked_sub(oldest)?).ok()?;
         let sent = self.pushes.get(index)?;
@@ -134,13 +134,14 @@ impl Gaps {
         }
 
         let oldest = self.missing.first().copied().unwrap_or(self.next);
-        let forgotten = next.saturating_sub(HISTORY_MAX + 1);
-        if oldest < forgotten {
-            // The peer no longer has this push, so asking for it repeats all older ones too.
-            self.missing = self.missing.split_off(&forgotten);
-            self.missing.insert(forgotten);
+        let newest_discarded = next.saturating_sub(HISTORY_MAX + 1);
+        if oldest < newest_discarded {
+            // One discarded push stands for all older ones: a request for it makes the peer push
+            // all its keys again.
+            self.missing = self.missing.split_off(&newest_discarded);
+            self.missing.insert(newest_discarded);
         }
-        self.missing.extend(self.next.max(forgotten)..next);
+        self.missing.extend(self.next.max(newest_discarded)..next);
         self.next = next;
     }
 }
@@ -171,10 +172,15 @@ impl Pusher {
                 continue;
             }
             if gaps.ask_at <= now {
-                let numbers = gaps.missing.iter().copied().take(ASKED_MAX).collect();
+                let numbers = gaps
+                    .missing
+                    .iter()
+                    .copied()
+                    .take(RESEND_BATCH_MAX)
+                    .collect();
                 self.outbox
                     .push(Datagram::new(Some(*node), &Message::Resend(numbers)));
-                gaps.ask_at = now + ASK_INTERVAL;
+                gaps.ask_at = now + RESEND_REQUEST_INTERVAL;
             }
             due_at = Some(due_at.map_or(gaps.ask_at, |at| at.min(gaps.ask_at)));
         }
@@ -185,14 +191,14 @@ impl Pusher {
     pub(super) fn resend(&mut self, to: Node, numbers: &[u64], now: Timestamp) {
         let Position { first, next } = self.history.position;
         let mut needs_position = false;
-        for &number in numbers.iter().take(ASKED_MAX) {
+        for &number in numbers.iter().take(RESEND_BATCH_MAX) {
             if number >= next {
                 continue;
             }
             if number < first {
                 // All keys were pushed again since then, so the peer can stop asking.
                 needs_position = true;
-            } else if let Some(push) = self.history.repeat(number, now) {
+            } else if let Some(push) = self.history.copy_for_resend(number, now) {
                 self.outbox.push(Datagram::new(Some(to), &push));
             } else {
                 // The push has left the history. Pushing all keys makes all older pushes obsolete.

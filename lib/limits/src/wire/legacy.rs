@@ -20,6 +20,8 @@ pub(crate) const HEADER: [u8; 8] = [0; 8];
 
 /// A record has 14 big-endian words.
 const RECORD_BYTES: usize = 56;
+const KEY_HIGH_WORD: usize = 0;
+const KEY_LOW_WORD: usize = 1;
 const WINDOW_NUMBER_WORD: usize = 2;
 const COUNT_WORD: usize = 3;
 const LIMIT_WORD: usize = 6;
@@ -47,7 +49,7 @@ pub(crate) fn decode(
 fn decode_record(bytes: &[u8; RECORD_BYTES], now: Timestamp) -> Option<Record> {
     let (words, _) = bytes.as_chunks::<4>();
     let word = |index: usize| u32::from_be_bytes(words[index]);
-    let key = Key::new(u64::from(word(0)) << 32 | u64::from(word(1)))?;
+    let key = Key::new((u64::from(word(KEY_HIGH_WORD)) << 32) | u64::from(word(KEY_LOW_WORD)))?;
 
     let scope = if word(WINDOW_MS_WORD) & NODE_SCOPE_BIT == 0 {
         Scope::Cluster
