@@ -12,7 +12,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         .map(|file| format!("proto/{file}"));
     let descriptors = protox::compile(&files, ["proto"])?;
     let out = env::var("OUT_DIR")?;
-    fs::write(Path::new(&out).join("schema.rs"), schema(&descriptors)?)?;
+    fs::write(
+        Path::new(&out).join("schema.rs"),
+        generate_schema(&descriptors)?,
+    )?;
 
     let mut config = tonic_prost_build::Config::new();
     config.enable_type_names();
@@ -29,7 +32,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 /// Returns the Rust source of the table `SCHEMA` in `src/codec.rs`: for each message type, the
 /// fields that contain messages or lists of numbers.
-fn schema(descriptors: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
+fn generate_schema(descriptors: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
     let mut types = Vec::new();
     for file in &descriptors.file {
         for message in &file.message_type {
@@ -62,6 +65,7 @@ fn schema(descriptors: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
     Ok(source)
 }
 
+/// Adds `message` and its nested types to `types`, each with its full name.
 fn add_types<'d>(
     scope: &str,
     message: &'d DescriptorProto,

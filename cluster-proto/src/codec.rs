@@ -47,7 +47,7 @@ pub fn check<M: Name>(message: &[u8]) -> Result<(), TooManyFields> {
         return Ok(());
     };
     let mut remaining = FIELDS_MAX;
-    count(message, message_type, &mut remaining, DEPTH_MAX)
+    count_fields(message, message_type, &mut remaining, DEPTH_MAX)
 }
 
 /// Encodes a message, for [`decode`].
@@ -66,11 +66,11 @@ pub fn decode<M: Name + Default>(message: &[u8]) -> Result<M, prost::DecodeError
 }
 
 /// Subtracts the number of fields in `message` from `remaining`.
-fn count(
+fn count_fields(
     mut message: &[u8],
     message_type: usize,
     remaining: &mut usize,
-    depth: usize,
+    depth_left: usize,
 ) -> Result<(), TooManyFields> {
     let (_, nested_fields) = SCHEMA[message_type];
     while message.has_remaining() {
@@ -86,8 +86,8 @@ fn count(
         }
 
         match nested_fields.iter().find(|(tag, _)| *tag == number) {
-            Some((_, Content::Message(nested))) if depth > 0 => {
-                count(field, *nested, remaining, depth - 1)?
+            Some((_, Content::Message(nested))) if depth_left > 0 => {
+                count_fields(field, *nested, remaining, depth_left - 1)?
             }
             Some((_, Content::Numbers)) => {
                 *remaining = remaining.checked_sub(field.len()).ok_or(TooManyFields)?;

@@ -162,7 +162,7 @@ pub fn optional_bytes(part: Option<&impl serde::Serialize>) -> bytes::Bytes {
 /// # Errors
 /// [`Error::Unknown`] if this version can't parse the action.
 pub fn action(json: &[u8]) -> Result<Option<Action>, Error> {
-    optional("action of an admin", json)
+    parse_optional("action of an admin", json)
 }
 
 /// Parses the guard of a change from JSON. Returns `None` for empty input.
@@ -170,10 +170,10 @@ pub fn action(json: &[u8]) -> Result<Option<Action>, Error> {
 /// # Errors
 /// [`Error::Unknown`] if this version can't parse the guard.
 pub fn guard(json: &[u8]) -> Result<Option<Guard>, Error> {
-    optional("guard", json)
+    parse_optional("guard", json)
 }
 
-fn optional<T: serde::de::DeserializeOwned>(
+fn parse_optional<T: serde::de::DeserializeOwned>(
     what: &'static str,
     json: &[u8],
 ) -> Result<Option<T>, Error> {
@@ -203,8 +203,8 @@ pub fn feature_level(needed: Option<command::FeatureLevel>) -> Result<FeatureLev
 }
 
 impl From<&QuotaUsage> for command::QuotaUsage {
-    fn from(used: &QuotaUsage) -> Self {
-        let counts = used
+    fn from(usage: &QuotaUsage) -> Self {
+        let counts = usage
             .counts
             .iter()
             .map(|(process, count)| command::UsageCount {
@@ -214,22 +214,22 @@ impl From<&QuotaUsage> for command::QuotaUsage {
                 refunds: count.refunds,
             });
         Self {
-            key: used.key,
-            period: used.period,
-            ends_at_s: used.ends_at_s,
-            policy: used.policy.clone(),
-            limit_name: used.limit_name.clone(),
-            by: used.by.clone(),
-            limit: used.limit,
-            resets: used.resets,
+            key: usage.key,
+            period: usage.period,
+            ends_at_s: usage.ends_at_s,
+            policy: usage.policy.clone(),
+            limit_name: usage.limit_name.clone(),
+            by: usage.by.clone(),
+            limit: usage.limit,
+            resets: usage.resets,
             counts: counts.collect(),
         }
     }
 }
 
 impl From<command::QuotaUsage> for QuotaUsage {
-    fn from(used: command::QuotaUsage) -> Self {
-        let counts = used.counts.iter().map(|count| {
+    fn from(usage: command::QuotaUsage) -> Self {
+        let counts = usage.counts.iter().map(|count| {
             let process = NodeProcess {
                 node: NodeId(count.node),
                 at_ms: count.at_ms,
@@ -241,15 +241,15 @@ impl From<command::QuotaUsage> for QuotaUsage {
             (process, count)
         });
         Self {
-            key: used.key,
-            period: used.period,
-            ends_at_s: used.ends_at_s,
+            key: usage.key,
+            period: usage.period,
+            ends_at_s: usage.ends_at_s,
             counts: counts.collect(),
-            policy: used.policy,
-            limit_name: used.limit_name,
-            by: used.by,
-            limit: used.limit,
-            resets: used.resets,
+            policy: usage.policy,
+            limit_name: usage.limit_name,
+            by: usage.by,
+            limit: usage.limit,
+            resets: usage.resets,
         }
     }
 }
@@ -309,12 +309,12 @@ impl TryFrom<command::Response> for Response {
             Some(Wire::Applied(revision)) => Self::Change(Outcome::Applied(Revision(revision))),
             Some(Wire::Unchanged(revision)) => Self::Change(Outcome::Unchanged(Revision(revision))),
             Some(Wire::Conflict(revision)) => Self::Change(Outcome::Conflict(Revision(revision))),
-            Some(Wire::Cluster(outcome)) => Self::Cluster(cluster_outcome(outcome)?),
+            Some(Wire::Cluster(outcome)) => Self::Cluster(read_cluster_outcome(outcome)?),
         })
     }
 }
 
-fn cluster_outcome(outcome: command::ClusterOutcome) -> Result<ClusterOutcome, Error> {
+fn read_cluster_outcome(outcome: command::ClusterOutcome) -> Result<ClusterOutcome, Error> {
     use command::cluster_outcome::Outcome as Wire;
     match outcome.outcome {
         None => Err(Error::Missing("the outcome of a cluster change")),
@@ -347,7 +347,7 @@ mod tests {
                 .contains("wombats")
         );
         assert_eq!(
-            cluster_outcome(command::ClusterOutcome::default()),
+            read_cluster_outcome(command::ClusterOutcome::default()),
             Err(Error::Missing("the outcome of a cluster change"))
         );
     }
