@@ -96,8 +96,10 @@ impl Counts {
     ) {
         let key = [self.route_key(route), upstream, target];
         self.targets.row(key).count_attempt(response);
-        if let Some((_, us)) = response {
-            self.totals.response_times.add(histogram::bucket(us), 1);
+        if let Some((_, latency_us)) = response {
+            self.totals
+                .response_times
+                .add(histogram::bucket(latency_us), 1);
         }
     }
 
@@ -188,6 +190,7 @@ impl Counts {
         self.totals.install(revision, installed_at.as_secs());
     }
 
+    /// Adds the traffic of a consumer on a route. Beyond [`ROWS_MAX`] rows, it counts as "others".
     pub(crate) fn add_caller(&mut self, route: u32, consumer: u32, caller: &Caller) {
         let mut key = (route, consumer);
         if self.callers.len() >= ROWS_MAX && !self.callers.contains_key(&key) {

@@ -34,6 +34,7 @@ pub(crate) struct IdMap(Vec<u32>);
 impl IdMap {
     const UNUSED: u32 = u32::MAX;
 
+    /// Returns the id in `to` of the name that has this `id` in `from`. Adds the name if necessary.
     #[inline]
     pub(crate) fn translate(&mut self, id: u32, from: &NameList, to: &mut Names) -> u32 {
         match self.0.get(id as usize) {

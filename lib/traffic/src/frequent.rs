@@ -11,6 +11,8 @@ const NAMES_AFTER_EVICTION: usize = 1_000;
 const SEGMENTS_MAX: usize = 6;
 /// Path segments longer than this many bytes are treated as ids.
 const WORD_BYTES_MAX: usize = 24;
+/// Path segments with at least this many digits are treated as ids.
+const ID_DIGITS_MIN: usize = 3;
 
 /// Approximate statistics from sampled requests.
 #[derive(Debug, Clone, Default)]
@@ -135,7 +137,7 @@ fn is_id(segment: &str) -> bool {
     let digits = segment.bytes().filter(u8::is_ascii_digit).count();
     let is_plain = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b'%' | b'@' | b';');
     let is_number = digits > 0 && digits == segment.len();
-    let is_token = segment.len() > WORD_BYTES_MAX || digits >= 3;
+    let is_token = segment.len() > WORD_BYTES_MAX || digits >= ID_DIGITS_MIN;
     is_number || is_token || !segment.bytes().all(is_plain)
 }
 

@@ -9,6 +9,8 @@ use std::iter::repeat_n;
 pub(crate) const BUCKETS_PER_DOUBLING: usize = 8;
 /// The number of buckets. The last one contains all durations above 12 days.
 pub(crate) const BUCKETS: usize = 40 * BUCKETS_PER_DOUBLING + 1;
+/// The number 1 in the fixed-point format of [`BOUNDS`].
+const ONE: u64 = 1 << 63;
 /// The fractions 2^(1/8) to 2^(7/8), multiplied by 2^63.
 const BOUNDS: [u64; BUCKETS_PER_DOUBLING - 1] = [
     0x8b95_c1e3_ea8b_d6e6,
@@ -29,13 +31,15 @@ pub(crate) fn bucket(us: u64) -> usize {
     // Between 1 and 2, multiplied by 2^63.
     let mantissa = us << (63 - doublings);
     let steps = match mantissa {
-        0x8000_0000_0000_0000 => 0,
+        // An exact power of two is the upper bound of its bucket.
+        ONE => 0,
         mantissa => 1 + BOUNDS.iter().filter(|bound| **bound < mantissa).count(),
     };
     (doublings as usize * BUCKETS_PER_DOUBLING + steps).min(BUCKETS - 1)
 }
 
-/// Returns the geometric mean of a bucket's bounds, in microseconds. It is 4.4 % from each bound.
+/// Returns the harmonic mean of a bucket's bounds, in microseconds. It is within 4.4 % of each
+/// bound.
 pub(crate) fn bucket_midpoint(bucket: usize) -> f64 {
     if bucket == 0 {
         return 1.0;
@@ -77,7 +81,7 @@ impl Default for Buckets {
 
 /// Returns `length` counts from bucket `from` on. `counts` begins at bucket `first`, and is
 /// extended if it lacks some of these buckets.
-fn cover<'c, T: Copy + Default>(
+fn ensure_range<'c, T: Copy + Default>(
     first: &mut usize,
     counts: &'c mut Vec<T>,
     from: usize,
@@ -103,6 +107,7 @@ impl Histogram {
     #[inline]
     pub(crate) fn add(&mut self, bucket: usize, count: u64) {
         // The fast path of each request: the bucket usually exists already.
+        // A bucket below `first` wraps to a large index, and takes the slow path.
         let index = bucket.wrapping_sub(self.first);
         match &mut self.counts {
             Buckets::Narrow { counts, sum }
@@ -143,9 +148,9 @@ impl Histogram {
             let new_sum = added.clone().fold(u64::from(*sum), u64::saturating_add);
             if let Ok(new_sum) = u16::try_from(new_sum) {
                 *sum = new_sum;
-                let buckets = cover(&mut self.first, counts, from, length);
-                for (own, count) in buckets.iter_mut().zip(added) {
-                    *own += u16::try_from(count).unwrap_or_default();
+                let buckets = ensure_range(&mut self.first, counts, from, length);
+                for (total, count) in buckets.iter_mut().zip(added) {
+                    *total += u16::try_from(count).unwrap_or_default();
                 }
                 return;
             }
@@ -153,11 +158,11 @@ impl Histogram {
         }
 
         if let Buckets::Wide(counts) = &mut self.counts {
-            let buckets = cover(&mut self.first, counts, from, length);
+            let buckets = ensure_range(&mut self.first, counts, from, length);
             // Real counts never overflow, and this loop is several times faster without an overflow
             // check.
-            for (own, count) in buckets.iter_mut().zip(added) {
-                *own = own.wrapping_add(count);
+            for (total, count) in buckets.iter_mut().zip(added) {
+                *total = total.wrapping_add(count);
             }
         }
     }
