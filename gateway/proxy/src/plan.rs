@@ -364,7 +364,7 @@ impl Directory for Plan {
     }
 
     fn is_revoked(&self, token: &AccessToken) -> bool {
-        self.revocations.refuse(token)
+        self.revocations.is_revoked(token)
     }
 
     fn consumer(&self, name_or_alias: &str) -> Option<(&Name, &Consumer)> {

@@ -104,6 +104,7 @@ pub(crate) async fn handle(
 ) -> Response<ClientBody> {
     let ending = Box::new(Ending::begin(services.clone(), connection.clone(), stream));
     let id = services.ids.for_request(&head.headers, connection.trusted);
+    // HTTP/2 heads are converted, so that all later phases see one format.
     let head_error = if ending.stream.is_some() {
         http2::to_http1(&mut head).err()
     } else {
@@ -121,6 +122,7 @@ pub(crate) async fn handle(
     let outcome = match head_error {
         Some(error) => Err(error.into()),
         None => {
+            // A panic fails only this request.
             let caught = {
                 let responding = pin!(flow.respond(head));
                 panics::catch_future(responding).await
@@ -181,6 +183,7 @@ struct Start {
     /// The policy after which to resume, or `None` to start with the first policy.
     after: Option<Name>,
     caller: Option<Box<Caller<'static>>>,
+    /// What admission has found in the headers that it cleaned.
     hop: HopInfo,
     /// The request as the client sent it, if a policy of the route needs that.
     received: Option<Rc<ReceivedRequest>>,
@@ -261,13 +264,14 @@ impl<'a> Flow<'a> {
 
     /// Admits, routes and serves the request. The response hooks have not run on the result yet.
     async fn respond(&mut self, mut head: Box<Parts>) -> Result<Response<ResponseBody>, Rejection> {
-        let mut removed = Vec::new();
-        let (RequestHost { authority, host }, hop) = self.admit(&mut head, &mut removed)?;
+        let mut removed_headers = Vec::new();
+        let (RequestHost { authority, host }, hop) = self.admit(&mut head, &mut removed_headers)?;
         if head.method == Method::OPTIONS && head.uri.path() == "*" {
             // The request is about the server as a whole, and not about a target (RFC 9112, section
             // 3.2.4).
             return Ok(Response::new(ResponseBody::empty()));
         }
+        // An ACME HTTP-01 challenge is answered before routing, so no route or policy can block it.
         if let Some(content) = self.services.settings.challenges.content(head.uri.path()) {
             return Ok(Response::new(ResponseBody::full(content.into())));
         }
@@ -291,7 +295,7 @@ impl<'a> Flow<'a> {
 
         let received = route
             .keeps_received_request()
-            .then(|| copy_received(&head, removed));
+            .then(|| copy_received(&head, removed_headers));
         if hop.has_punctuation {
             self.drop_punctuated(matched, &mut head);
         }

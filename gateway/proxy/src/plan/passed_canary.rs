@@ -25,12 +25,14 @@ pub(super) fn check(before: &Config, after: &Config, name: &Name, violations: &m
     let is_replaced_in_last_step =
         progress.step > 0 && progress.percent() == 100 && new.spec.canary.is_some();
     let is_released = progress.state() == CanaryState::Passed || is_replaced_in_last_step;
-    if !is_released || new.spec.canary == old.spec.canary || new.spec.upstream != old.spec.upstream
-    {
+    let replaces_only_canary =
+        new.spec.canary != old.spec.canary && new.spec.upstream == old.spec.upstream;
+    if !is_released || !replaces_only_canary {
         return;
     }
 
-    // A release can also be finished by giving the stable upstream new targets.
+    // A release can also be finished by giving the stable upstream new targets: either in this
+    // change, or earlier, so that it already has the canary's targets.
     let passed = &canary.upstream;
     let targets = after.upstreams.get(stable).map(|entry| &entry.spec.targets);
     let had_these_targets = |upstream: &Name| {

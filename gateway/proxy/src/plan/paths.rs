@@ -2,6 +2,11 @@
 //!
 //! Most routes get a normalised path, and routes with `raw_path` get the unchanged path. In both
 //! cases, policies and the target see the same bytes.
+//!
+//! A route *guards* a request against the matched route if it has an additional policy, or if the
+//! gateway answers it itself. If any reading of a request belongs to such a route, the request
+//! would *bypass* that route, and is refused. For example, `/Admin` must not reach a public route
+//! if `/admin` needs a login, because the target may ignore case.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -73,8 +78,8 @@ impl Plan {
         }
 
         let (matched, path) = self.find_by_path(head, sent, reading)?;
-        if *head.method == Method::HEAD && matched.route.matches[matched.index].methods().is_empty()
-        {
+        let allows_any_method = || matched.route.matches[matched.index].methods().is_empty();
+        if *head.method == Method::HEAD && allows_any_method() {
             // Targets serve HEAD with their GET handler (RFC 9110, section 9.3.2).
             let as_get = Head {
                 method: &Method::GET,
@@ -104,18 +109,20 @@ impl Plan {
         reading: &Reading,
     ) -> Result<(Matched<'_>, Cow<'h, str>), Unrouted> {
         let normal = path::normalise(sent);
-        let is_changed = !matches!(normal, Ok(Cow::Borrowed(_)));
-        let mut refusal = None;
-        if is_changed && self.raw_routes > 0 {
+        // An owned result does not prove a difference, so the path is also compared with `sent`
+        // below.
+        let may_differ = !matches!(normal, Ok(Cow::Borrowed(_)));
+        let mut raw_error = None;
+        if may_differ && self.raw_routes > 0 {
             match self.find_raw(head, sent, reading) {
                 Ok(Some(matched)) => return Ok((matched, Cow::Borrowed(sent))),
                 Ok(None) => {}
                 // Another route may still match the normalised path.
-                Err(why) => refusal = Some(why),
+                Err(why) => raw_error = Some(why),
             }
         }
 
-        let path = normal.map_err(|why| refusal.take().unwrap_or(why.into()))?;
+        let path = normal.map_err(|why| raw_error.take().unwrap_or(why.into()))?;
         let head = with_path(head, &path);
         let Some(matched) = self.route_in(&head, reading) else {
             return Err(Unrouted::NoRoute);
@@ -124,9 +131,9 @@ impl Plan {
             return Err(Unrouted::Guarded);
         }
 
-        if is_changed {
+        if may_differ {
             if matched.route.raw_path && path != sent {
-                return Err(refusal.unwrap_or(Unrouted::Changed));
+                return Err(raw_error.unwrap_or(Unrouted::Changed));
             }
             self.check_normal(&head, matched, reading)?;
             if path == sent {
@@ -215,6 +222,7 @@ impl Plan {
                 self.route_in(&other, reading)
                     .is_some_and(|other| other.route.has_more_policies_than(matched.route))
             } else if path == head.path {
+                // Only the method, a header or the query differs in this reading.
                 self.route_in(&other, reading).is_none()
                     || self.bypasses_route(&other, matched, reading)
             } else {

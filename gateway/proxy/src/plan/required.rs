@@ -3,6 +3,9 @@
 //! A compiled route lists all policies that run for any of its requests. If the route lies only
 //! partly inside a requirement, routing tests the request, and [`Matched::policies`] leaves out the
 //! policies from which the request is exempt.
+//!
+//! Such a requirement is called *partial*. It is tested against all *readings* of a path: the ways
+//! in which a target could interpret the path.
 
 pub(super) mod bypasses;
 pub(super) mod ways;
@@ -70,6 +73,7 @@ impl PartialRequirements {
                 .requirements
                 .iter()
                 .filter(|(spec, _)| spec.policies.contains(name));
+            // Each requirement has its own bit, so the sum is the union.
             let set: RequirementSet = requiring.map(|(_, bit)| *bit).sum();
             compiled.policies.push((name.clone(), set));
         }
@@ -88,8 +92,7 @@ impl PartialRequirements {
         (!compiled.policies.is_empty()).then_some(compiled)
     }
 
-    /// Returns the requirements on which it depends whether a policy runs, or `None` if it always
-    /// runs.
+    /// Returns the partial requirements that make a policy run, or `None` if it always runs.
     pub(super) fn requiring(&self, policy: &Name) -> Option<RequirementSet> {
         self.policies
             .iter()
@@ -107,6 +110,7 @@ impl PartialRequirements {
             exempting.map(|(_, bit)| *bit).sum::<RequirementSet>()
         })?;
 
+        // A policy runs unless the request is exempt from all requirements that name it.
         let runs = |set: &RequirementSet| (*set & !exempt) != 0;
         if self.conflicts.iter().any(|pair| pair.iter().all(runs)) {
             return Err(Unrouted::Requirements);
@@ -179,6 +183,7 @@ impl<'p> Matched<'p> {
     #[inline]
     pub(crate) fn policies(self) -> impl Iterator<Item = &'p Name> {
         let Self { route, exempt, .. } = self;
+        // A policy is skipped only if the request is exempt from all requirements that name it.
         route.policies.iter().filter(move |name| {
             exempt == 0 || route.requiring(name).is_none_or(|set| (set & !exempt) != 0)
         })
@@ -214,7 +219,8 @@ impl Plan {
         host: &str,
         path: &str,
     ) -> Option<Name> {
-        // The routes that the gateway adds itself are exempt.
+        // The routes that the gateway adds for policies are exempt. They are named after their
+        // policy, so only the pointer tells them from a configured route of the same name.
         let configured = self.routes.get(&matched.route.name)?;
         if !Arc::ptr_eq(configured, matched.route) {
             return None;

@@ -1,5 +1,6 @@
 //! Finds the requests that would match a different route after a config change, or that would
-//! lose a protection.
+//! lose a protection. It compares samples of recent requests, and requests that it invents from the
+//! config.
 
 pub(super) mod invented;
 
@@ -152,6 +153,7 @@ fn keeps_routing(before: &Config, after: &Config) -> bool {
     before.requirements.ptr_eq(&after.requirements)
         && before.routes.diff(&after.routes).all(|diff| match diff {
             Diff::Put(_, Some(old), new) => {
+                // The age of a route breaks ties in precedence.
                 old.created == new.created && routes_alike(&old.spec, &new.spec)
             }
             Diff::Put(_, None, _) | Diff::Removed(..) => false,
@@ -174,6 +176,7 @@ fn routes_alike(old: &Route, new: &Route) -> bool {
         mirror,
         ..
     } = old.clone();
+    // Compare after copying the irrelevant fields from the old version into the new one.
     *old == Route {
         labels,
         access_log,
@@ -256,8 +259,8 @@ pub(super) fn find_lost(before: Protections, after: &Protections) -> Vec<Name> {
         } else {
             names.len()
         };
-        if let Some(kept) = after.get(&protection) {
-            names.retain(|name| kept.len() < needed && !kept.contains(name));
+        if let Some(remaining) = after.get(&protection) {
+            names.retain(|name| remaining.len() < needed && !remaining.contains(name));
         }
         lost.extend(names);
     }
@@ -282,12 +285,14 @@ impl Tally {
         self.weight += request.weight();
 
         if origin == Origin::Sampled || self.descriptions.len() < EXAMPLES_MAX {
+            // The placeholder host is not shown: `GET any.invalid/a` becomes `GET /a`.
             let any_host = format!(" {}/", invented::ANY_HOST);
             let description = request.describe().replacen(&any_host, " /", 1);
             *self.descriptions.entry(description).or_default() += request.weight();
         }
     }
 
+    /// Returns the fraction of the weight `total` that these requests have.
     fn share(&self, total: f64) -> f64 {
         if total > 0.0 {
             self.weight / total

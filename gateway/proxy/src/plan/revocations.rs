@@ -45,8 +45,8 @@ impl Revocations {
         }
     }
 
-    /// True if a revocation refuses this token.
-    pub(crate) fn refuse(&self, token: &AccessToken) -> bool {
+    /// True if any revocation covers this token.
+    pub(crate) fn is_revoked(&self, token: &AccessToken) -> bool {
         if self.0.is_empty() {
             return false;
         }
@@ -91,23 +91,23 @@ mod tests {
         let name = Name::new("v1").unwrap();
         for tokens in all {
             let mut revocations = Revocations::new(RandomState::new());
-            assert!(!revocations.refuse(&old));
+            assert!(!revocations.is_revoked(&old));
             let revocation = revocation(tokens, 100);
             revocations.insert(&name, &revocation);
-            assert!(revocations.refuse(&old), "{revocation:?}");
+            assert!(revocations.is_revoked(&old), "{revocation:?}");
 
             let later = r#"{"iss":"https://a","sub":"7f","sid":"s","jti":"j","azp":"c","iat":100}"#;
-            assert!(!revocations.refuse(&token(later)), "{revocation:?}");
+            assert!(!revocations.is_revoked(&token(later)), "{revocation:?}");
             assert!(
-                revocations.refuse(&token(&later.replace(",\"iat\":100", ""))),
+                revocations.is_revoked(&token(&later.replace(",\"iat\":100", ""))),
                 "{revocation:?}"
             );
             assert!(
-                !revocations.refuse(&token(&later.replace("//a", "//b"))),
+                !revocations.is_revoked(&token(&later.replace("//a", "//b"))),
                 "{revocation:?}"
             );
             revocations.remove(&name, &revocation);
-            assert!(!revocations.refuse(&old));
+            assert!(!revocations.is_revoked(&old));
         }
     }
 
@@ -122,8 +122,8 @@ mod tests {
         let claims =
             Value::from_json(br#"{"iss":"https://a","sub":"7f","iat":50}"#.to_vec()).unwrap();
         let token = AccessToken::new(claims, "");
-        assert!(revocations.refuse(&token));
+        assert!(revocations.is_revoked(&token));
         revocations.remove(&one, &late);
-        assert!(!revocations.refuse(&token));
+        assert!(!revocations.is_revoked(&token));
     }
 }

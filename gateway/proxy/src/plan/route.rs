@@ -64,6 +64,7 @@ pub struct CompiledRoute {
     pub(crate) raw_path: bool,
     /// Which requests appear in the access log.
     pub(crate) access_log: LogRule,
+    /// The revision that created the route. Among equally specific routes, the oldest wins.
     pub(crate) created: Revision,
     /// The policies that run for any request, also the required ones. For one request, see
     /// [`Matched::policies`](super::Matched::policies).
@@ -74,7 +75,7 @@ pub struct CompiledRoute {
     pub(crate) matches: SmallVec<[CompiledMatch; 1]>,
     rare: Option<Box<RareParts>>,
     timeout: Rare<RouteTimeout>,
-    /// True if the spec has mirrors.
+    /// True if the spec has mirrors. The flag saves a cache miss on `spec`.
     is_mirrored: bool,
     /// The index of the route's counters.
     pub(crate) counter_index: CounterIndex,
@@ -166,7 +167,7 @@ impl CompiledRoute {
 
         let policy_types = || policies.iter().filter_map(|name| kinds.get(name));
         if policy_types().any(|kind| kind.stage == Stage::Cache) {
-            rare.get_or_insert_default().version = version(spec, &effective);
+            rare.get_or_insert_default().version = hash_response_config(spec, &effective);
         }
         if policy_types().any(|kind| kind.reads_received_request) {
             rare.get_or_insert_default().keeps_received_request = true;
@@ -206,7 +207,7 @@ impl CompiledRoute {
         }
     }
 
-    /// Returns what the parts of messages that the route computes depend on, besides the URL.
+    /// Returns the input, besides the URL, on which the route's expressions depend.
     pub(crate) fn dependence(&self) -> Dependence {
         let of_changes = match &self.rare {
             Some(rare) => rare.dependence,
@@ -220,25 +221,26 @@ impl CompiledRoute {
 
     /// Returns the variables of the request and its caller that the route's expressions read.
     pub(crate) fn variables(&self) -> impl Iterator<Item = &expression::Name> {
-        let own = self
+        let in_route = self
             .rare
             .iter()
             .flat_map(|rare| rare.variables([&self.request, &self.response]));
-        let of_mirrors = self
+        let in_mirrors = self
             .rare
             .iter()
             .flat_map(|rare| &rare.mirrors)
             .flat_map(CompiledHeaders::names);
-        let of_steps = if let Action::Compose(composition) = &self.action {
+        let in_steps = if let Action::Compose(composition) = &self.action {
             &*composition.reads
         } else {
             &[]
         };
-        own.chain(of_mirrors).chain(of_steps)
+        in_route.chain(in_mirrors).chain(in_steps)
     }
 
     /// True if the headers or the address of a request select its upstream, its path, its query, or
-    /// the changes for one upstream. A target's `public` then does not hold for the client's URL.
+    /// the changes for one upstream. A target's `Cache-Control: public` then does not hold for the
+    /// client's URL.
     pub(crate) fn selects_by_request(&self) -> bool {
         self.rare
             .as_ref()
@@ -262,7 +264,8 @@ impl CompiledRoute {
         self.rare.as_ref()?.redirect_path.as_ref()
     }
 
-    /// Returns whether the target's URLs are rewritten in responses.
+    /// Returns whether the target's URLs are rewritten in responses, or `None` if the route does
+    /// not say.
     pub(crate) fn public_urls(&self) -> Option<bool> {
         self.rare.as_ref()?.public_urls
     }
@@ -307,8 +310,8 @@ impl CompiledRoute {
         self.rare.as_ref()?.partial.as_ref()
     }
 
-    /// Returns the partial requirements on which it depends whether a policy of the route
-    /// runs, or `None` if it always runs.
+    /// Returns the partial requirements that make a policy of the route run, or `None` if it always
+    /// runs.
     pub(crate) fn requiring(&self, policy: &Name) -> Option<RequirementSet> {
         self.partial_requirements()?.requiring(policy)
     }
@@ -353,12 +356,12 @@ impl CompiledRoute {
     /// True if a match has a condition for this request header, a step sends it, or it is the
     /// key of the canary.
     pub(crate) fn names_header(&self, name: &HeaderName) -> bool {
-        let mut matched = self
+        let mut condition_headers = self
             .spec
             .matches
             .iter()
             .flat_map(|matcher| matcher.headers.keys());
-        matched.any(|text| text.eq_ignore_ascii_case(name.as_str()))
+        condition_headers.any(|text| text.eq_ignore_ascii_case(name.as_str()))
             || self.canary().is_some_and(|canary| canary.is_keyed_by(name))
             || self.steps().iter().any(|step| step.send.contains(name))
     }
@@ -439,8 +442,8 @@ fn compile_matches(
     matches
 }
 
-/// Returns the version of everything in a route that can change its responses.
-fn version(spec: &Route, policies: &RoutePolicies<'_>) -> u64 {
+/// Hashes everything in a route that can change its responses.
+fn hash_response_config(spec: &Route, policies: &RoutePolicies<'_>) -> u64 {
     let required: Vec<_> = policies
         .requirements
         .iter()
@@ -475,8 +478,8 @@ impl Action {
         kinds: &PolicyKinds<'_>,
         violations: &mut Violations,
     ) -> Option<Self> {
-        let forward = spec.upstream.is_some() || !spec.upstreams.is_empty();
-        match (forward, &spec.redirect, &spec.respond, &spec.compose) {
+        let has_upstream = spec.upstream.is_some() || !spec.upstreams.is_empty();
+        match (has_upstream, &spec.redirect, &spec.respond, &spec.compose) {
             (true, None, None, None) => Some(Self::Forward(Weighted::compile(spec))),
             (false, Some(redirect), None, None) => {
                 let path = format!("{path}.redirect");

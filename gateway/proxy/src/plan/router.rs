@@ -5,6 +5,13 @@
 //! literal beginning). For each shape, one look-up in a hash map finds the patterns that match the
 //! path. So the time depends on the number of shapes, not on the number of routes. Only regular
 //! expressions with the same beginning must be tried one after another.
+//!
+//! For example, `/users/{id}` and `/orders/{id}` have the same [`Shape`]: a literal, then a
+//! wildcard. Each is stored under the hash of its host, that shape and its literal. For the path
+//! `/users/7`, the shape says to hash only `users`, which finds the first pattern.
+//!
+//! Hosts are tried in order of specificity: the exact name, the wildcards from the longest to the
+//! shortest, and then the routes for any host.
 
 use std::{
     cmp::{Ordering, Reverse},
@@ -31,11 +38,13 @@ mod table;
 
 /// The maximum number of labels in a host name: 253 bytes have room for 127.
 const LABELS_MAX: usize = 127;
+/// The [`host_key`] of routes without hosts, which match any host.
+const ANY_HOST_KEY: &str = "";
 
 /// All routes by host and path. Clones share their data.
 #[derive(Clone)]
 pub(crate) struct Router {
-    /// The host patterns: exact names, `.suffix` for wildcards, and an empty name for all hosts.
+    /// The host patterns, by the hash of their [`host_key`].
     hosts: Table<Host>,
     /// The number of wildcard hosts for each label count, to skip useless look-ups.
     wildcards: Arc<[u32; LABELS_MAX + 1]>,
@@ -43,9 +52,9 @@ pub(crate) struct Router {
     wildcard_count: u32,
     /// The candidates by the hash of their host, shape and literals.
     buckets: Table<Bucket>,
-    hasher: RandomState,
-    next_host: u32,
-    /// A cache that is reset whenever the routes change.
+    hash_builder: RandomState,
+    next_host_id: u32,
+    /// The cache of [`Self::is_owner`]. It is reset whenever the routes change.
     overlaps: Arc<owner::Overlaps>,
 }
 
@@ -53,20 +62,28 @@ pub(crate) struct Router {
 #[derive(Clone)]
 struct Host {
     /// The key, as returned by [`host_key`].
-    name: CompactString,
+    key: CompactString,
+    /// Stands for the host in candidates and in the hashes of path patterns.
     id: u32,
     /// The number of the host's routes that are not from Kubernetes.
-    own_routes: u32,
-    /// The shapes of the host's path patterns, each with its pattern count, in ascending order.
-    shapes: SmallVec<[(Shape, u32); 2]>,
+    user_route_count: u32,
+    /// The shapes of the host's path patterns, sorted so that the highest precedence comes first.
+    shapes: SmallVec<[ShapeCount; 2]>,
+}
+
+/// A shape, and how many path patterns of a host have it.
+#[derive(Clone)]
+struct ShapeCount {
+    shape: Shape,
+    count: u32,
 }
 
 /// One match of a route, combined with one host of the route.
 #[derive(Clone)]
 struct Candidate {
     route: Arc<CompiledRoute>,
-    host: u32,
-    index: u16,
+    host_id: u32,
+    match_index: u16,
 }
 
 /// Candidates with the same hash, in the order of precedence. Nearly always, they have the same
@@ -80,20 +97,17 @@ enum Bucket {
 impl Host {
     fn new(key: &str, id: u32) -> Self {
         Self {
-            name: key.into(),
+            key: key.into(),
             id,
-            own_routes: 0,
+            user_route_count: 0,
             shapes: SmallVec::new(),
         }
     }
 
     fn add_pattern(&mut self, shape: Shape) {
         match self.find_shape(shape) {
-            Ok(index) => {
-                let (_, count) = &mut self.shapes[index];
-                *count += 1;
-            }
-            Err(index) => self.shapes.insert(index, (shape, 1)),
+            Ok(index) => self.shapes[index].count += 1,
+            Err(index) => self.shapes.insert(index, ShapeCount { shape, count: 1 }),
         }
     }
 
@@ -101,7 +115,7 @@ impl Host {
         let Ok(index) = self.find_shape(shape) else {
             return;
         };
-        let (_, count) = &mut self.shapes[index];
+        let count = &mut self.shapes[index].count;
         *count -= 1;
         if *count == 0 {
             self.shapes.remove(index);
@@ -111,23 +125,25 @@ impl Host {
     /// Returns the index of a shape, or else the index at which to insert it.
     fn find_shape(&self, shape: Shape) -> Result<usize, usize> {
         self.shapes
-            .binary_search_by_key(&shape, |(shape, _)| *shape)
+            .binary_search_by_key(&shape, |entry| entry.shape)
     }
 }
 
 impl Candidate {
     fn matcher(&self) -> &CompiledMatch {
-        &self.route.matches[usize::from(self.index)]
+        &self.route.matches[usize::from(self.match_index)]
     }
 
     /// Returns the order of candidates whose hosts are equally specific.
     fn order(&self, other: &Self) -> Ordering {
         precedence(
-            (&self.route, self.index.into()),
-            (&other.route, other.index.into()),
+            (&self.route, self.match_index.into()),
+            (&other.route, other.match_index.into()),
         )
     }
 
+    /// Compares pointers, because a name is not unique: all routes that one policy adds have its
+    /// name.
     fn belongs_to(&self, route: &Arc<CompiledRoute>) -> bool {
         Arc::ptr_eq(&self.route, route)
     }
@@ -161,11 +177,11 @@ impl Bucket {
             Self::Several(several) => {
                 let several = Arc::make_mut(several);
                 several.retain(|candidate| !candidate.belongs_to(route));
-                let left = several.len();
+                let remaining = several.len();
                 if let [only] = &several[..] {
                     *self = Self::One(only.clone());
                 }
-                left
+                remaining
             }
         }
     }
@@ -173,7 +189,8 @@ impl Bucket {
 
 /// Returns the order of two matches whose hosts are equally specific: by path, then method,
 /// headers, query, rank in Kubernetes (other routes come first), age of the route, name of the
-/// route, and position in the route.
+/// route, and position in the route. Each match is given as its route and its index. The lesser
+/// match wins.
 pub(crate) fn precedence(
     (a, a_index): (&CompiledRoute, usize),
     (b, b_index): (&CompiledRoute, usize),
@@ -184,11 +201,15 @@ pub(crate) fn precedence(
     let a_origin = a.kubernetes();
     let b_origin = b.kubernetes();
     by_path
-        // In the Gateway API, the scheme that a redirect implies makes no rule more specific.
         .then_with(|| {
+            // Conditions on the connection (scheme, listener, port) don't count for routes from
+            // Kubernetes. In the Gateway API, the scheme that a redirect implies makes no rule more
+            // specific.
+            let a_counts_connection = a_origin.is_none();
+            let b_counts_connection = b_origin.is_none();
             a_match
-                .rank(a_origin.is_none())
-                .cmp(&b_match.rank(b_origin.is_none()))
+                .rank(a_counts_connection)
+                .cmp(&b_match.rank(b_counts_connection))
         })
         .then_with(|| {
             a_origin
@@ -201,14 +222,14 @@ pub(crate) fn precedence(
 }
 
 impl Router {
-    pub(crate) fn new(hasher: RandomState) -> Self {
+    pub(crate) fn new(hash_builder: RandomState) -> Self {
         Self {
             hosts: Table::new(),
             wildcards: Arc::new([0; LABELS_MAX + 1]),
             wildcard_count: 0,
             buckets: Table::new(),
-            hasher,
-            next_host: 0,
+            hash_builder,
+            next_host_id: 0,
             overlaps: Arc::default(),
         }
     }
@@ -220,33 +241,35 @@ impl Router {
         reading: &Reading,
     ) -> Option<(&Arc<CompiledRoute>, usize)> {
         let segments = Segments::new(head.path);
-        let find = |key: &str| self.find(self.host(key)?, head, reading, &segments);
+        let find = |key: &str| self.best_candidate(self.host(key)?, head, reading, &segments);
 
         // A host with a leading dot must not be taken for the key of a wildcard.
-        let exact = if head.host.starts_with('.') {
-            ""
+        let exact_key = if head.host.starts_with('.') {
+            ANY_HOST_KEY
         } else {
             head.host
         };
-        let candidate = find(exact)
-            .or_else(|| self.suffixes(head.host).find_map(find))
-            .or_else(|| find(""))?;
-        Some((&candidate.route, candidate.index.into()))
+        let candidate = find(exact_key)
+            .or_else(|| self.wildcard_keys(head.host).find_map(find))
+            .or_else(|| find(ANY_HOST_KEY))?;
+        Some((&candidate.route, candidate.match_index.into()))
     }
 
-    /// True if a route from `gwctl` names this host exactly, or by a wildcard with at least
-    /// `suffix_min` bytes after `*.`.
-    pub(crate) fn has_own_route(&self, host: &str, suffix_min: usize) -> bool {
+    /// True if a route that is not from Kubernetes names this host exactly, or by a wildcard with
+    /// at least `suffix_bytes_min` bytes after `*.`.
+    pub(crate) fn has_user_route(&self, host: &str, suffix_bytes_min: usize) -> bool {
+        // A key includes the leading dot, so it is one byte longer than its suffix.
         let keys = self
-            .suffixes(host)
-            .filter(|key| key.len() > suffix_min)
+            .wildcard_keys(host)
+            .filter(|key| key.len() > suffix_bytes_min)
             .chain([host]);
         keys.filter_map(|key| self.host(key))
-            .any(|host| host.own_routes > 0)
+            .any(|entry| entry.user_route_count > 0)
     }
 
-    /// Returns the suffixes of a host, longest first. Skips label counts that no wildcard has.
-    fn suffixes<'h>(&self, host: &'h str) -> impl Iterator<Item = &'h str> {
+    /// Returns the keys of the wildcards that would match a host, longest first: `.b.c` and `.c`
+    /// for `a.b.c`. Skips label counts that no wildcard has.
+    fn wildcard_keys<'h>(&self, host: &'h str) -> impl Iterator<Item = &'h str> {
         // Without wildcards, the host need not be scanned at all.
         let host = if self.wildcard_count > 0 { host } else { "" };
         let dots = (0..host.len()).filter(move |position| host.as_bytes()[*position] == b'.');
@@ -265,28 +288,29 @@ impl Router {
 
     fn host(&self, key: &str) -> Option<&Host> {
         self.hosts
-            .get(host_hash(&self.hasher, key))
-            .find(|host| host.name == *key)
+            .get(host_hash(&self.hash_builder, key))
+            .find(|host| host.key == *key)
     }
 
     /// Returns the best candidate of one host pattern. The shapes are in the order of precedence,
     /// so the first hit wins, except that regular expressions also compete with prefixes.
-    fn find<'t>(
+    fn best_candidate<'t>(
         &'t self,
         host: &'t Host,
         head: &Head<'_>,
         reading: &Reading,
         segments: &Segments<'_>,
     ) -> Option<&'t Candidate> {
+        // Hashes can collide, so the host and the path are checked again.
         let is_match = |candidate: &&Candidate| {
             let matcher = candidate.matcher();
-            candidate.host == host.id
+            candidate.host_id == host.id
                 && matcher.path.matches(head.path)
                 && candidate.route.is_attached(head)
                 && matcher.matches_other_conditions(head, reading)
         };
-        let look_up = |(shape, _): &(Shape, u32)| {
-            let hash = self.probe(host.id, *shape, segments)?;
+        let look_up = |entry: &ShapeCount| {
+            let hash = self.path_hash(host.id, entry.shape, segments)?;
             self.buckets
                 .get(hash)
                 .find_map(|bucket| bucket.candidates().iter().find(is_match))
@@ -294,9 +318,9 @@ impl Router {
 
         let first_regex = host
             .shapes
-            .partition_point(|(shape, _)| !matches!(shape, Shape::Regex(_)));
-        let (others, regexes) = host.shapes.split_at(first_regex);
-        let Some(best) = others.iter().find_map(look_up) else {
+            .partition_point(|entry| !matches!(entry.shape, Shape::Regex(_)));
+        let (non_regexes, regexes) = host.shapes.split_at(first_regex);
+        let Some(best) = non_regexes.iter().find_map(look_up) else {
             return regexes.iter().find_map(look_up);
         };
 
@@ -304,76 +328,80 @@ impl Router {
         let Some(prefix) = best.matcher().path.prefix() else {
             return Some(best);
         };
-        let tie = Shape::regex(prefix);
+        // Longer beginnings sort first.
+        let last_winning_shape = Shape::regex(prefix);
         regexes
             .iter()
-            .take_while(|(shape, _)| *shape <= tie)
+            .take_while(|entry| entry.shape <= last_winning_shape)
             .find_map(look_up)
             .or(Some(best))
     }
 
     /// Returns the hash that a matching pattern of this shape would have, or `None` if no pattern
     /// of this shape can match the path.
-    fn probe(&self, host: u32, shape: Shape, segments: &Segments<'_>) -> Option<u64> {
-        let mut hash = shape_hash(&self.hasher, host, shape);
+    fn path_hash(&self, host_id: u32, shape: Shape, segments: &Segments<'_>) -> Option<u64> {
+        let mut hasher = shape_hasher(&self.hash_builder, host_id, shape);
         match shape {
-            Shape::Exact => hash_piece(&mut hash, segments.path),
-            Shape::Prefix(inverse) => {
-                hash_piece(
-                    &mut hash,
-                    segments.first(SEGMENTS_MAX - usize::from(inverse))?,
-                );
+            Shape::Exact => hash_literal(&mut hasher, segments.path),
+            Shape::Prefix(inverted_depth) => {
+                // The depth is stored inverted, so that longer prefixes sort first.
+                let depth = SEGMENTS_MAX - usize::from(inverted_depth);
+                hash_literal(&mut hasher, segments.prefix(depth)?);
             }
             Shape::Regex(Reverse(len)) => {
-                hash_lowercase(&mut hash, segments.path.get(..usize::from(len))?)
+                hash_lowercase(&mut hasher, segments.path.get(..usize::from(len))?)
             }
             Shape::Template(code) => {
                 let mut position = 0;
                 for kind in Shape::kinds(code) {
                     let segment = segments.get(position)?;
                     match kind {
-                        Shape::LITERAL => hash_piece(&mut hash, segment),
+                        Shape::LITERAL => hash_literal(&mut hasher, segment),
                         Shape::WILDCARD if segment.is_empty() => return None,
                         Shape::WILDCARD => {}
                         // `Shape::REST` matches all remaining segments.
-                        _ => return Some(hash.finish()),
+                        _ => return Some(hasher.finish()),
                     }
                     position += 1;
                 }
+                // The path must not have more segments than the template.
                 if segments.get(position).is_some() {
                     return None;
                 }
             }
         }
-        Some(hash.finish())
+        Some(hasher.finish())
     }
 
+    /// Adds a candidate for each combination of the route's hosts and matches.
     pub(crate) fn insert(&mut self, route: &Arc<CompiledRoute>) {
         self.overlaps = Arc::default();
         for pattern in distinct_hosts(route) {
             let key = host_key(&pattern);
-            let hash = host_hash(&self.hasher, key);
+            let key_hash = host_hash(&self.hash_builder, key);
             if self.host(key).is_none() {
-                self.hosts.insert(hash, Host::new(key, self.next_host));
-                self.next_host = self.next_host.wrapping_add(1);
-                self.count_wildcard(key, 1);
+                self.hosts
+                    .insert(key_hash, Host::new(key, self.next_host_id));
+                self.next_host_id = self.next_host_id.wrapping_add(1);
+                self.update_wildcard_counts(key, 1);
             }
 
-            let Some(host) = self.hosts.get_mut(hash, |host| host.name == key) else {
+            let Some(host) = self.hosts.get_mut(key_hash, |host| host.key == key) else {
                 continue;
             };
             if route.kubernetes().is_none() {
-                host.own_routes += 1;
+                host.user_route_count += 1;
             }
 
-            for (index, matcher) in (0u16..).zip(&route.matches) {
+            for (match_index, matcher) in (0u16..).zip(&route.matches) {
                 let candidate = Candidate {
                     route: route.clone(),
-                    host: host.id,
-                    index,
+                    host_id: host.id,
+                    match_index,
                 };
-                let (shape, hash) = pattern_hash(&self.hasher, host.id, matcher);
+                let (shape, hash) = pattern_hash(&self.hash_builder, host.id, matcher);
                 host.add_pattern(shape);
+                // Candidates with the same hash share one bucket, so there is no key to compare.
                 match self.buckets.get_mut(hash, |_| true) {
                     Some(bucket) => bucket.insert(candidate),
                     None => self.buckets.insert(hash, Bucket::One(candidate)),
@@ -382,40 +410,43 @@ impl Router {
         }
     }
 
+    /// Removes the candidates of a route, and the hosts that have none left. `route` must be the
+    /// `Arc` that was inserted.
     pub(crate) fn remove(&mut self, route: &Arc<CompiledRoute>) {
         self.overlaps = Arc::default();
         for pattern in distinct_hosts(route) {
             let key = host_key(&pattern);
-            let hash = host_hash(&self.hasher, key);
-            let Some(host) = self.hosts.get_mut(hash, |host| host.name == key) else {
+            let key_hash = host_hash(&self.hash_builder, key);
+            let Some(host) = self.hosts.get_mut(key_hash, |host| host.key == key) else {
                 continue;
             };
             if route.kubernetes().is_none() {
-                host.own_routes = host.own_routes.saturating_sub(1);
+                host.user_route_count = host.user_route_count.saturating_sub(1);
             }
 
             for matcher in &route.matches {
-                let (shape, hash) = pattern_hash(&self.hasher, host.id, matcher);
+                let (shape, hash) = pattern_hash(&self.hash_builder, host.id, matcher);
                 host.remove_pattern(shape);
                 let Some(bucket) = self.buckets.get_mut(hash, |_| true) else {
                     continue;
                 };
-                let left = bucket.remove(route);
-                if left == 0 {
+                let remaining = bucket.remove(route);
+                if remaining == 0 {
                     self.buckets.remove(hash, |_| true);
                 }
             }
 
             if host.shapes.is_empty() {
-                self.hosts.remove(hash, |host| host.name == key);
-                self.count_wildcard(key, -1);
+                self.hosts.remove(key_hash, |host| host.key == key);
+                self.update_wildcard_counts(key, -1);
             }
         }
     }
 
-    fn count_wildcard(&mut self, host: &str, change: i32) {
-        let labels = host.bytes().filter(|byte| *byte == b'.').count();
-        if host.starts_with('.') && labels <= LABELS_MAX {
+    /// Counts an added (1) or removed (-1) host, if its key is that of a wildcard.
+    fn update_wildcard_counts(&mut self, key: &str, change: i32) {
+        let labels = key.bytes().filter(|byte| *byte == b'.').count();
+        if key.starts_with('.') && labels <= LABELS_MAX {
             let count = &mut Arc::make_mut(&mut self.wildcards)[labels];
             *count = count.saturating_add_signed(change);
             self.wildcard_count = self.wildcard_count.saturating_add_signed(change);
@@ -428,49 +459,51 @@ fn insert_sorted(candidates: &mut Vec<Candidate>, candidate: Candidate) {
     candidates.insert(index, candidate);
 }
 
-fn host_hash(hasher: &RandomState, key: &str) -> u64 {
-    let mut hash = hasher.build_hasher();
-    hash.write(key.as_bytes());
-    hash.finish()
+fn host_hash(builder: &RandomState, key: &str) -> u64 {
+    let mut hasher = builder.build_hasher();
+    hasher.write(key.as_bytes());
+    hasher.finish()
 }
 
-/// Returns a hasher for patterns of this shape.
-fn shape_hash(hasher: &RandomState, host: u32, shape: Shape) -> ahash::AHasher {
-    let mut hash = hasher.build_hasher();
-    hash.write_u32(host);
+/// Returns a hasher that has consumed the host and the shape. The caller adds the literals.
+fn shape_hasher(builder: &RandomState, host_id: u32, shape: Shape) -> ahash::AHasher {
+    let mut hasher = builder.build_hasher();
+    hasher.write_u32(host_id);
+    // The tags only keep different shapes from sharing a bucket.
     match shape {
-        Shape::Exact => hash.write_u8(0),
-        Shape::Prefix(inverse) => hash.write_u8(1 + inverse),
-        Shape::Template(code) => hash.write(&code),
-        Shape::Regex(_) => hash.write_u8(u8::MAX),
+        Shape::Exact => hasher.write_u8(0),
+        Shape::Prefix(inverted_depth) => hasher.write_u8(1 + inverted_depth),
+        Shape::Template(code) => hasher.write(&code),
+        Shape::Regex(_) => hasher.write_u8(u8::MAX),
     }
-    hash
+    hasher
 }
 
-/// Returns the shape and the hash of this match.
-fn pattern_hash(hasher: &RandomState, host: u32, matcher: &CompiledMatch) -> (Shape, u64) {
+/// Returns the shape and the hash of a path pattern. [`Router::path_hash`] must compute the same
+/// hash for every path that the pattern matches.
+fn pattern_hash(builder: &RandomState, host_id: u32, matcher: &CompiledMatch) -> (Shape, u64) {
     let shape = matcher.path.shape();
-    let mut hash = shape_hash(hasher, host, shape);
+    let mut hasher = shape_hasher(builder, host_id, shape);
     for literal in matcher.path.literals() {
         match shape {
-            Shape::Regex(_) => hash_lowercase(&mut hash, literal),
-            _ => hash_piece(&mut hash, literal),
+            Shape::Regex(_) => hash_lowercase(&mut hasher, literal),
+            _ => hash_literal(&mut hasher, literal),
         }
     }
-    (shape, hash.finish())
+    (shape, hasher.finish())
 }
 
 /// Hashes a string in lower case, because a regular expression may ignore case.
-fn hash_lowercase(hash: &mut ahash::AHasher, text: &str) {
+fn hash_lowercase(hasher: &mut ahash::AHasher, text: &str) {
     for byte in text.bytes() {
-        hash.write_u8(byte.to_ascii_lowercase());
+        hasher.write_u8(byte.to_ascii_lowercase());
     }
 }
 
 /// Hashes a string and a terminator, so that `a`, `bc` and `ab`, `c` hash differently.
-fn hash_piece(hash: &mut ahash::AHasher, text: &str) {
-    hash.write(text.as_bytes());
-    hash.write_u8(b'/');
+fn hash_literal(hasher: &mut ahash::AHasher, text: &str) {
+    hasher.write(text.as_bytes());
+    hasher.write_u8(b'/');
 }
 
 /// Returns the normalised hosts of a route without duplicates.
@@ -489,48 +522,55 @@ fn host_key(pattern: &str) -> &str {
 /// The end offsets of a path's segments, up to the maximum number of segments in a pattern.
 struct Segments<'a> {
     path: &'a str,
-    ends: [u32; SEGMENTS_MAX + 1],
+    /// Has one more entry than the longest pattern, to detect that a path is longer.
+    end_offsets: [u32; SEGMENTS_MAX + 1],
+    /// The number of valid entries in `end_offsets`.
     count: usize,
 }
 
 impl<'a> Segments<'a> {
     fn new(path: &'a str) -> Self {
-        let mut this = Self {
+        let mut segments = Self {
             path,
-            ends: [0; SEGMENTS_MAX + 1],
+            end_offsets: [0; SEGMENTS_MAX + 1],
             count: 0,
         };
+        // Each slash but the leading one ends a segment, and so does the end of the path.
         let slashes = path
             .bytes()
             .enumerate()
             .skip(1)
             .filter(|(_, byte)| *byte == b'/')
             .map(|(position, _)| position);
-        for (end, position) in this.ends.iter_mut().zip(slashes.chain([path.len()])) {
+        for (end, position) in segments
+            .end_offsets
+            .iter_mut()
+            .zip(slashes.chain([path.len()]))
+        {
             *end = u32::try_from(position).unwrap_or(u32::MAX);
-            this.count += 1;
+            segments.count += 1;
         }
-        this
+        segments
     }
 
-    /// Returns the first `depth` segments with their slashes.
-    fn first(&self, depth: usize) -> Option<&'a str> {
+    /// Returns the first `depth` segments with their leading slashes: `/a/b` for 2 of `/a/b/c`.
+    fn prefix(&self, depth: usize) -> Option<&'a str> {
         match depth.checked_sub(1) {
             None => Some(""),
-            Some(last) if last < self.count => self.path.get(..self.ends[last] as usize),
+            Some(last) if last < self.count => self.path.get(..self.end_offsets[last] as usize),
             Some(_) => None,
         }
     }
 
     /// Returns the segment at this index without its slash.
     fn get(&self, position: usize) -> Option<&'a str> {
-        let end = *self.ends[..self.count].get(position)?;
-        let start = if position == 0 {
+        let end = *self.end_offsets[..self.count].get(position)?;
+        let slash = if position == 0 {
             0
         } else {
-            self.ends[position - 1]
+            self.end_offsets[position - 1]
         };
-        self.path.get(start as usize + 1..end as usize)
+        self.path.get(slash as usize + 1..end as usize)
     }
 }
 

@@ -21,7 +21,7 @@ pub(super) fn warnings(
         return Vec::new();
     }
 
-    let accepting: Vec<(&Name, CredentialUse)> = after
+    let key_policies: Vec<(&Name, CredentialUse)> = after
         .policies
         .keys()
         .filter_map(|name| Some((name, key_use(catalog, after, name)?)))
@@ -29,9 +29,9 @@ pub(super) fn warnings(
     let is_guarded = guarded_policies(catalog, after);
 
     let mut warnings = Vec::new();
-    for (name, declared) in &accepting {
+    for (name, declared) in &key_policies {
         let is_open = declared.accepts_all_consumers && is_guarded.get(*name) != Some(&true);
-        if is_open && let Some((other, _)) = accepting.iter().find(|(other, _)| other != name) {
+        if is_open && let Some((other, _)) = key_policies.iter().find(|(other, _)| other != name) {
             warnings.push(format!(
                 "policy {name} accepts the API keys of all consumers, also the keys meant for \
                  policy {other}: name its callers in `allow`"
@@ -49,13 +49,13 @@ fn key_use(catalog: &Catalog, config: &Config, policy: &Name) -> Option<Credenti
         return None;
     }
 
-    // A policy with members leaves the check of a key to them.
+    // A policy that combines other policies, such as `any-of`, leaves the check of a key to them.
     let mut references = catalog.references(spec).into_iter().flatten();
     let has_members = references.any(|reference| reference.kind == Kind::Policy);
     (!has_members).then_some(declared)
 }
 
-/// Maps each policy in use to `true` if all its routes also decide which callers may pass.
+/// Maps each policy in use to `true` if all its routes also have an authorization policy.
 fn guarded_policies(catalog: &Catalog, config: &Config) -> BTreeMap<Name, bool> {
     let kinds = PolicyKinds::new(catalog, config);
     let authorizes = |name: &Name| kinds.enforcing_stage(name) == Some(Stage::Authorize);
@@ -64,13 +64,13 @@ fn guarded_policies(catalog: &Catalog, config: &Config) -> BTreeMap<Name, bool> 
     let mut dependencies = Dependencies::new(config, catalog);
     for (route, entry) in &config.routes {
         let policies = config.policies_of(&entry.spec);
-        let has_rules = policies
+        let has_authorization = policies
             .names()
             .into_iter()
             .any(|name| authorizes(name) && policies.always_runs(name));
         for (kind, name) in dependencies.objects_of(route.as_str()) {
             if kind == Kind::Policy {
-                *is_guarded.entry(name).or_insert(true) &= has_rules;
+                *is_guarded.entry(name).or_insert(true) &= has_authorization;
             }
         }
     }

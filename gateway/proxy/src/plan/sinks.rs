@@ -41,6 +41,8 @@ const CREDENTIALS: [&str; 4] = [
 const SPOOL_BYTES_MIN: u64 = 1 << 20;
 /// The maximum number of bytes in flight to a sink.
 const IN_FLIGHT_BYTES_MAX: usize = 2 << 20;
+/// Requests in flight may use one in this many bytes of a sink's buffer.
+const IN_FLIGHT_DIVISOR: usize = 8;
 
 /// All sinks of a Plan.
 #[derive(Debug, Clone, Default)]
@@ -68,12 +70,13 @@ pub(crate) struct CompiledSink {
     pub(crate) logs_uri: Uri,
     pub(crate) headers: HeaderMap,
     pub(crate) queue: Arc<Queue>,
+    /// The configured size of the buffer: `memory` plus `in_flight_bytes_max`.
     buffer_bytes: usize,
     /// The memory budget for queued data. The rest of the buffer is for request bodies to the sink.
     pub(crate) memory: Arc<Memory>,
     /// The maximum number of bytes in flight.
     pub(crate) in_flight_bytes_max: usize,
-    /// The size of the spool, or 0.
+    /// The size of the spool, which is the sink's buffer on disk. 0 turns it off.
     pub(crate) spool_bytes: u64,
 }
 
@@ -99,7 +102,7 @@ impl fmt::Debug for Webhook {
 }
 
 impl Sinks {
-    /// Compiles the sinks of a config.
+    /// Compiles the sinks of a config. They inherit the queues of the sinks in `self`.
     pub(crate) fn install(
         &self,
         config: &Config,
@@ -114,29 +117,29 @@ impl Sinks {
             }
         }
 
-        let mut all: Vec<Arc<CompiledSink>> = Vec::new();
+        let mut queued: Vec<Arc<CompiledSink>> = Vec::new();
         for (name, entry) in &config.sinks {
             if entry.spec.kind != SinkType::Webhook {
                 let old = self.get(name);
                 let sink = compile(name, &entry.spec, config, policy_fields, old, violations);
-                all.extend(sink.map(Arc::new));
+                queued.extend(sink.map(Arc::new));
             }
         }
 
-        let percents = all
+        let percents = queued
             .iter()
             .filter_map(|sink| Some(sink.rules.traces.as_ref()?.percent));
         let trace_percent = percents.reduce(f64::max);
-        let lines = || all.iter().filter_map(|sink| sink.rules.logs.as_ref());
-        let mut headers: Vec<HeaderName> = lines()
+        let log_rules = || queued.iter().filter_map(|sink| sink.rules.logs.as_ref());
+        let mut headers: Vec<HeaderName> = log_rules()
             .flat_map(|rule| rule.headers.iter().cloned())
             .collect();
         headers.sort_by(|a, b| a.as_str().cmp(b.as_str()));
         headers.dedup();
 
-        let wants_requests = trace_percent.is_some() || lines().next().is_some();
+        let wants_requests = trace_percent.is_some() || log_rules().next().is_some();
         Self {
-            all: all.into(),
+            all: queued.into(),
             webhooks: webhooks.into(),
             wants_requests,
             trace_percent,
@@ -150,13 +153,12 @@ impl Sinks {
         Some(sink)
     }
 
-    /// Finds the wanted headers that hold credentials. Policies read credentials from
-    /// `of_policies`.
-    pub(crate) fn hide_credentials(&mut self, of_policies: &[HeaderName]) {
+    /// Fills `hidden_headers`. Policies read credentials from `credential_headers`.
+    pub(crate) fn hide_credentials(&mut self, credential_headers: &[HeaderName]) {
         let hidden = self
             .headers
             .iter()
-            .filter(|name| redact::is_credential(name, of_policies));
+            .filter(|name| redact::is_credential(name, credential_headers));
         self.hidden_headers = hidden.cloned().collect();
     }
 }
@@ -171,7 +173,7 @@ fn compile(
     violations: &mut Violations,
 ) -> Option<CompiledSink> {
     let path = format!("sinks.{name}");
-    let before = violations.len();
+    let earlier_violations = violations.len();
     check_fields(spec, &path, violations);
 
     let traces = spec.traces.as_ref().and_then(|traces| {
@@ -189,11 +191,11 @@ fn compile(
     let logs = spec
         .logs
         .as_ref()
-        .map(|logs| compile_lines(logs, policy_fields, &format!("{path}.logs"), violations));
+        .map(|logs| compile_log_rule(logs, policy_fields, &format!("{path}.logs"), violations));
     let headers = compile_headers(spec, config, &path, violations);
 
     let prefix = resolve_path(spec, config, &path, violations)?;
-    let uri = |end: &str| parse_path(&format!("{}{end}", prefix.trim_end_matches('/')));
+    let uri = |suffix: &str| parse_path(&format!("{}{suffix}", prefix.trim_end_matches('/')));
     let Some((traces_uri, logs_uri)) = uri("/v1/traces").zip(uri("/v1/logs")) else {
         violations.add(
             format!("{path}.path"),
@@ -203,11 +205,12 @@ fn compile(
     };
 
     let buffer_bytes = usize::try_from(spec.buffer).unwrap_or(usize::MAX);
-    let in_flight_bytes_max = (buffer_bytes / 8).min(IN_FLIGHT_BYTES_MAX);
+    let in_flight_bytes_max = (buffer_bytes / IN_FLIGHT_DIVISOR).min(IN_FLIGHT_BYTES_MAX);
+    // Inherited data is charged to the old budget, so that budget is kept unless its size changes.
     let old_memory = old
         .filter(|old| old.buffer_bytes == buffer_bytes)
         .map(|old| old.memory.clone());
-    (violations.len() == before).then(|| CompiledSink {
+    (violations.len() == earlier_violations).then(|| CompiledSink {
         name: name.clone(),
         upstream: spec.upstream.clone(),
         rules: SinkRules {
@@ -269,18 +272,22 @@ fn compile_webhook(
     })
 }
 
-/// Returns the text of the field `path`, or `None` if its secret is missing or too long.
+/// Returns the URL path of a sink, or `None` if its secret is missing or too long. `location` is
+/// the position of the sink in the config.
 fn resolve_path(
     spec: &Sink,
     config: &Config,
-    path: &str,
+    location: &str,
     violations: &mut Violations,
 ) -> Option<String> {
     match &spec.path {
         TextOrSecret::Text(text) => Some(text.clone()),
-        TextOrSecret::Secret(secret) => {
-            secrets::text(secret, &config.secrets, &format!("{path}.path"), violations)
-        }
+        TextOrSecret::Secret(secret) => secrets::text(
+            secret,
+            &config.secrets,
+            &format!("{location}.path"),
+            violations,
+        ),
     }
 }
 
@@ -341,7 +348,7 @@ fn check_fields(spec: &Sink, path: &str, violations: &mut Violations) {
     }
 }
 
-fn compile_lines(
+fn compile_log_rule(
     spec: &SinkLogs,
     policy_fields: &[LogField],
     path: &str,
@@ -353,17 +360,17 @@ fn compile_lines(
 
     let mut fields = Fields::ALL;
     let mut omitted = Vec::new();
-    let added = || policy_fields.iter().map(|field| field.name());
+    let policy_field_names = || policy_fields.iter().map(|field| field.name());
     for (index, name) in spec.omit.iter().enumerate() {
         if let Some(field) = Field::from_name(name) {
             fields = fields.without(field);
-        } else if let Some(name) = added().find(|added| *added == name.as_str()) {
+        } else if let Some(name) = policy_field_names().find(|field| *field == name.as_str()) {
             omitted.push(name);
         } else {
             let valid_names: Vec<&str> = Field::ALL
                 .iter()
                 .map(|field| field.name())
-                .chain(added())
+                .chain(policy_field_names())
                 .collect();
             let message = format!(
                 "a log line has no field {name:?}. Its fields are {}",

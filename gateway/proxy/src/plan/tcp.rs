@@ -74,7 +74,7 @@ pub(crate) struct TcpState {
     pub(crate) stats: ByWorker<TcpRouteCounts>,
 }
 
-/// The counters of one worker for a TCP route.
+/// The counters of one worker for a TCP route. The alignment avoids false sharing.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub(crate) struct TcpRouteCounts {
@@ -95,8 +95,8 @@ pub(crate) struct ConnectionSlot(Arc<TcpState>);
 impl ConnectionSlot {
     /// Counts a connection. Returns `None` if the limit is reached.
     pub(crate) fn acquire(state: &Arc<TcpState>, max: u32) -> Option<Self> {
-        let more = |open| (open < max).then_some(open + 1);
-        state.open.fetch_update(Relaxed, Relaxed, more).ok()?;
+        let increment = |open| (open < max).then_some(open + 1);
+        state.open.fetch_update(Relaxed, Relaxed, increment).ok()?;
         Some(Self(state.clone()))
     }
 }
@@ -124,6 +124,8 @@ pub(crate) struct Listener {
 
 /// The key of the routes for all hosts.
 const ANY: &str = "";
+/// The specificity of the routes for all hosts, which is the lowest.
+const CATCH_ALL: Specificity = 0;
 
 /// Returns the key of a host pattern. `*.example` becomes `.example`, and `*` becomes [`ANY`].
 fn host_key(pattern: &str) -> &str {
@@ -205,10 +207,10 @@ impl TcpRoutes {
     ) -> Option<&Arc<CompiledTcpRoute>> {
         let (route, specificity) = self.on(PROXY_TLS)?.best_match(host)?;
         let is_generated = route.spec.kubernetes.is_some();
-        let is_own =
-            |host: &str| certificates.has_own_for(host) && router.has_own_route(host, specificity);
+        let is_served_by_user =
+            |host: &str| certificates.has_own_for(host) && router.has_user_route(host, specificity);
         let wins = match certificates.best_match(host) {
-            _ if is_generated && host.is_some_and(is_own) => false,
+            _ if is_generated && host.is_some_and(is_served_by_user) => false,
             None => true,
             Some(certificate) if certificate.specificity != specificity => {
                 certificate.specificity < specificity
@@ -216,7 +218,8 @@ impl TcpRoutes {
             Some(certificate) if certificate.is_generated != is_generated => {
                 certificate.is_generated
             }
-            Some(_) => specificity > 0,
+            // The route wins any remaining tie, except against a default certificate.
+            Some(_) => specificity > CATCH_ALL,
         };
         wins.then_some(route)
     }
@@ -225,6 +228,7 @@ impl TcpRoutes {
 impl Listener {
     /// True if the gateway must read the ClientHello to select a route.
     pub(crate) fn reads_hello(&self) -> bool {
+        // The server name matters if there is any entry besides the catch-all.
         match self.any() {
             Some(_) => self.by_host.len() > 1,
             None => !self.by_host.is_empty(),
@@ -242,14 +246,16 @@ impl Listener {
     }
 
     /// Returns the route with the most specific pattern for this host, and how specific the pattern
-    /// is. A catch-all route has 0.
+    /// is.
     fn best_match(&self, host: Option<&str>) -> Option<(&Arc<CompiledTcpRoute>, Specificity)> {
+        // A host with a leading dot must not be taken for the key of a wildcard.
         let host = host.filter(|host| !host.starts_with('.')).unwrap_or(ANY);
         let exact = (!host.is_empty()).then_some((host, EXACT));
+        // The specificity of a wildcard is the length of its suffix after the dot.
         let wildcards = host
             .match_indices('.')
             .map(|(dot, _)| (&host[dot..], host.len() - dot - 1));
-        for (key, specificity) in exact.into_iter().chain(wildcards).chain([(ANY, 0)]) {
+        for (key, specificity) in exact.into_iter().chain(wildcards).chain([(ANY, CATCH_ALL)]) {
             if let Some(routes) = self.by_host.get(key)
                 && let Some(route) = routes.iter().find(|route| route.is_attached(host))
             {

@@ -27,7 +27,7 @@ impl Plan {
             return Vec::new();
         }
 
-        let read: Vec<HeaderName> = self
+        let read_by_policies: Vec<HeaderName> = self
             .declarations(matched)
             .flat_map(Declaration::read_headers)
             .collect();
@@ -35,6 +35,7 @@ impl Plan {
             .declarations(matched)
             .flat_map(|policy| &policy.variables)
             .chain(route.variables());
+        // The headers that expressions look up by name, or by which upstreams balance.
         let mut keys: Vec<&str> = variables
             .filter(|name| name.as_str() == "request.headers")
             .filter_map(|name| name.key())
@@ -45,7 +46,7 @@ impl Plan {
 
         let is_named = |name: &HeaderName| {
             let is_key = |key: &&str| key.eq_ignore_ascii_case(name.as_str());
-            read.contains(name) || route.names_header(name) || keys.iter().any(is_key)
+            read_by_policies.contains(name) || route.names_header(name) || keys.iter().any(is_key)
         };
         let dropped: Vec<HeaderName> = headers
             .keys()

@@ -36,22 +36,23 @@ impl Plan {
     pub fn warnings(&self, after: &Config, ops: &[Op]) -> Vec<String> {
         let changed: Changed<'_> = ops.iter().map(Op::target).collect();
         let affected = Affected::new(PolicyKinds::new(&self.catalog, after), ops, Some(self));
-        let routed = LazyCell::new(|| self.with_routes_of(after));
+        let new_plan = LazyCell::new(|| self.with_routes_of(after));
         let mut warnings = Vec::new();
 
         if has_avoidable_requirement(after) {
-            // A deleted route or requirement may have closed any way.
+            // Deleting a route or requirement can open a bypass anywhere, so everything is
+            // examined.
             let is_all_new = ops.iter().any(deletes_route_or_requirement);
             let is_new = |kind: Kind, name: &Name| is_all_new || changed.contains(&(kind, name));
-            warnings.extend(bypasses::warnings(&routed, &is_new));
+            warnings.extend(bypasses::warnings(&new_plan, &is_new));
         }
         if !affected.routes.is_empty() {
             let selected = affected.routes.iter().map(|(name, _)| *name).collect();
-            let lost = outranked::find(&routed, &affected, &selected);
+            let lost = outranked::find(&new_plan, &affected, &selected);
             warnings.extend(capped(&lost).map(LostRequests::warning));
         }
 
-        warnings.extend(self.policy_warnings(&affected, ops, &changed, || &*routed));
+        warnings.extend(self.policy_warnings(&affected, ops, &changed, || &*new_plan));
         if changed.iter().any(|(kind, _)| *kind == Kind::Certificate) {
             warnings.extend(self.lost_host_warnings(after));
         }
@@ -63,14 +64,14 @@ impl Plan {
         warnings
     }
 
-    /// Returns the warnings about policies and their routes. `routed` returns the Plan with the new
-    /// routes, which is built only if it is needed.
+    /// Returns the warnings about policies and their routes. `new_plan` returns the Plan with the
+    /// new routes, which is built only if it is needed.
     fn policy_warnings<'p>(
         &self,
         affected: &Affected<'_>,
         ops: &[Op],
         changed: &Changed<'_>,
-        routed: impl Fn() -> &'p Plan,
+        new_plan: impl Fn() -> &'p Plan,
     ) -> BTreeSet<String> {
         let after = affected.kinds.config;
         let mut warnings = BTreeSet::new();
@@ -84,8 +85,8 @@ impl Plan {
         warnings.extend(capped(needs::missing_http2(affected, ops)));
         warnings.extend(capped(shared_limits::warnings(affected, changed)));
         warnings.extend(capped(certificates::wider_routes(affected)));
-        warnings.extend(capped(idle_policies::warnings(affected, &routed)));
-        warnings.extend(operations::warnings(affected, &routed));
+        warnings.extend(capped(idle_policies::warnings(affected, &new_plan)));
+        warnings.extend(operations::warnings(affected, &new_plan));
         warnings
     }
 
@@ -93,6 +94,7 @@ impl Plan {
     fn lost_host_warnings(&self, after: &Config) -> Vec<String> {
         let mut next = self.clone();
         next.install_certificates(after, &mut Violations::default());
+        // With the epoch, hosts are reported even if no client has asked for them.
         next.lost_hosts(Timestamp::EPOCH)
             .take(HOSTS_MAX)
             .map(|host| host.message)

@@ -40,6 +40,7 @@ impl<'a> Flow<'a> {
         };
         let hop = headers::clean_request_into(&mut head.headers, trust, removed);
         if hop.expects_more {
+            // `Expect` has a value other than `100-continue`.
             return Err(ErrorResponse::expectation().into());
         }
         if head.method == Method::TRACE && self.upload.is_some() {
@@ -90,6 +91,7 @@ impl<'a> Flow<'a> {
             .plan
             .find(&request, raw_path, &mut reading)
             .map_err(|why| self.unrouted_error(&request, why))?;
+        // A trailer must not supply a header that routing has examined.
         if let Some(upload) = &self.upload {
             upload.withhold_trailers(&reading.take_headers());
         }
@@ -127,6 +129,7 @@ impl<'a> Flow<'a> {
         let services = self.services;
         let record = &mut self.ending.record;
         match route.access_log {
+            // Sinks and taps need the details even if the access log does not.
             LogRule::Off if !self.plan.sinks.wants_requests && !services.taps.is_active() => {
                 record.details = None;
             }
@@ -154,7 +157,8 @@ impl<'a> Flow<'a> {
             self.services.sampler.count(head, None);
         }
 
-        // The empty config of a new cluster also has revision 0, but a majority confirms it.
+        // Revision 0 alone does not show that the node has no config: a new cluster's empty config
+        // has it too. But that config has an age, because a majority has confirmed it.
         let lacks_config =
             self.plan.revision().0 == 0 && self.services.settings.freshness.age().is_none();
         match why {

@@ -16,7 +16,9 @@ use model::{
 use crate::plan::{
     Action, CompiledRoute, Matched,
     explain::host_matches,
-    reroutes::invented::{example_host, meet_conditions, varied_paths, with_rare_values},
+    reroutes::invented::{
+        ConditionValues, example_host, meet_conditions, varied_paths, with_rare_values,
+    },
     router,
 };
 
@@ -32,21 +34,29 @@ static METHODS: [Method; 5] = [
 /// One match of a route, combined with one host of the route.
 pub(super) struct Claim<'p> {
     pub(super) route: &'p Arc<CompiledRoute>,
+    /// The index of the match in its route.
     pub(super) index: usize,
     pub(super) spec: &'p Match,
     /// An exact name, a wildcard, or empty for all hosts.
     pub(super) host: &'p str,
-    /// True if the caller wants the findings that involve this route.
+    /// True if problems that involve this route are to be reported.
     pub(super) is_selected: bool,
+    /// The cached result of [`Self::paths`].
     paths: OnceCell<Vec<String>>,
 }
 
 impl<'p> Claim<'p> {
-    /// Returns all claims of a route.
-    pub(super) fn list(
-        route: &'p Arc<CompiledRoute>,
-        is_selected: bool,
-    ) -> impl Iterator<Item = Self> {
+    /// Returns all claims of a route whose problems are to be reported.
+    pub(super) fn selected(route: &'p Arc<CompiledRoute>) -> impl Iterator<Item = Self> {
+        Self::list(route, true)
+    }
+
+    /// Returns all claims of a route that only matters as a competitor of selected routes.
+    pub(super) fn unselected(route: &'p Arc<CompiledRoute>) -> impl Iterator<Item = Self> {
+        Self::list(route, false)
+    }
+
+    fn list(route: &'p Arc<CompiledRoute>, is_selected: bool) -> impl Iterator<Item = Self> {
         let matches = route.spec().matches_or_any().enumerate();
         matches.flat_map(move |(index, spec)| {
             route.hosts().map(move |host| Self {
@@ -83,7 +93,8 @@ impl<'p> Claim<'p> {
             && !self.path().matches("/")
     }
 
-    /// Required policies don't count, because they follow a request to any route.
+    /// True if the route may refuse requests. Required policies don't count, because they follow a
+    /// request to any route.
     pub(super) fn may_protect(&self) -> bool {
         !self.route.spec().policies.is_empty() || self.denies()
     }
@@ -103,6 +114,7 @@ impl<'p> Claim<'p> {
         if !host_matches(other.host, self.host) || !self.path().may_overlap(other.path()) {
             return false;
         }
+        // If the hosts differ, this claim has the more specific one, which always wins.
         self.host != other.host
             || router::precedence((self.route, self.index), (other.route, other.index)).is_lt()
     }
@@ -111,14 +123,14 @@ impl<'p> Claim<'p> {
     /// `/admin`. Then its author knew which requests it takes.
     pub(super) fn is_exception_to(&self, wider: &Claim<'_>) -> bool {
         let is_inside = |path: &String| wider.path().matches(path);
-        let has_inner_path = match self.path() {
+        let is_path_inside = match self.path() {
             // Until 0.2.0 such a regex got no requests, so it may be a forgotten one.
             PathPattern::Regex(_) if wider.path().prefix().is_some() && !wider.denies() => false,
             PathPattern::Regex(_) => self.paths().iter().all(is_inside),
             PathPattern::Exact(_) if !matches!(wider.path(), PathPattern::Exact(_)) => return true,
             _ => self.paths().first().is_some_and(is_inside),
         };
-        if !has_inner_path || !self.repeats_conditions_of(wider) {
+        if !is_path_inside || !self.repeats_conditions_of(wider) {
             return false;
         }
 
@@ -148,7 +160,7 @@ impl<'p> Claim<'p> {
             self.spec
                 .headers
                 .keys()
-                .any(|own| own.eq_ignore_ascii_case(name))
+                .any(|header| header.eq_ignore_ascii_case(name))
         };
         let has_parameter = |name: &String| self.spec.query.contains_key(name);
         let ignores_method = !wider.allows(&Method::GET) && self.spec.methods.is_empty();
@@ -202,10 +214,10 @@ impl<'p> Claim<'p> {
     /// Returns examples of the paths that both claims match, the shortest first.
     pub(super) fn shared_paths(&self, other: &Claim<'_>) -> Vec<String> {
         let mut paths = [self.paths(), other.paths()].concat();
-        for own in self.paths() {
+        for ours in self.paths() {
             for theirs in other.paths() {
-                paths.extend([overlay(own, theirs), overlay(theirs, own)]);
-                paths.extend([join(own, theirs), join(theirs, own)]);
+                paths.extend([overlay(ours, theirs), overlay(theirs, ours)]);
+                paths.extend([join(ours, theirs), join(theirs, ours)]);
             }
         }
 
@@ -221,23 +233,27 @@ impl<'p> Claim<'p> {
     /// value.
     pub(super) fn find_request<T>(
         &self,
-        rival: &Claim<'_>,
+        competitor: &Claim<'_>,
         paths: &[String],
         mut visit: impl FnMut(&Head<'_>) -> Option<T>,
     ) -> Option<T> {
         let conditions = Match {
-            scheme: self.spec.scheme.or(rival.spec.scheme),
-            port: self.spec.port.or(rival.spec.port),
-            headers: merge(&self.spec.headers, &rival.spec.headers),
-            query: merge(&self.spec.query, &rival.spec.query),
+            scheme: self.spec.scheme.or(competitor.spec.scheme),
+            port: self.spec.port.or(competitor.spec.port),
+            headers: merge(&self.spec.headers, &competitor.spec.headers),
+            query: merge(&self.spec.query, &competitor.spec.query),
             ..Match::default()
         };
-        let (headers, query, arrival) = meet_conditions(&conditions)?;
-        let host = example_host(rival.host);
-        let methods = if rival.spec.methods.is_empty() {
+        let ConditionValues {
+            headers,
+            query,
+            arrival,
+        } = meet_conditions(&conditions)?;
+        let host = example_host(competitor.host);
+        let methods = if competitor.spec.methods.is_empty() {
             self.methods()
         } else {
-            rival.methods()
+            competitor.methods()
         };
 
         for listener in [Listener::ProxyTls, Listener::Proxy] {
@@ -256,7 +272,7 @@ impl<'p> Claim<'p> {
                         arrival,
                     };
                     if self.matches(&head)
-                        && rival.matches(&head)
+                        && competitor.matches(&head)
                         && let Some(found) = visit(&head)
                     {
                         return Some(found);
@@ -282,23 +298,26 @@ impl fmt::Display for Claim<'_> {
 /// The conditions for headers or query parameters, by name.
 type Conditions = BTreeMap<String, ValueMatch>;
 
-/// True if all values that meet `own` also meet `others`, given that an example does.
-fn implies(own: &Conditions, others: &Conditions) -> bool {
-    others
-        .iter()
-        .all(|(name, other)| match (own.get(name), other) {
+/// True if all values that meet `premises` also meet `conclusions`, given that one example does.
+fn implies(premises: &Conditions, conclusions: &Conditions) -> bool {
+    conclusions.iter().all(
+        |(name, conclusion)| match (premises.get(name), conclusion) {
+            // An exact premise allows only the example's value.
             (Some(ValueMatch::Exact(_)), _) | (Some(_), ValueMatch::Present(true)) => true,
-            (own, other) => own == Some(other),
-        })
+            (premise, conclusion) => premise == Some(conclusion),
+        },
+    )
 }
 
 /// Returns the conditions of both maps. For the same name, it prefers an exact value.
-fn merge(own: &Conditions, others: &Conditions) -> Conditions {
-    let exact = own
+fn merge(first: &Conditions, second: &Conditions) -> Conditions {
+    let exact = first
         .iter()
         .filter(|(_, value)| matches!(value, ValueMatch::Exact(_)));
-    own.iter()
-        .chain(others)
+    // Later entries replace earlier ones, so the exact values are added again at the end.
+    first
+        .iter()
+        .chain(second)
         .chain(exact)
         .map(|(name, value)| (name.clone(), value.clone()))
         .collect()
@@ -309,7 +328,8 @@ fn join(path: &str, rest: &str) -> String {
 }
 
 /// Replaces the placeholders in `path` with the segments of `other`, and appends the rest of
-/// `other`. A placeholder is a segment with at most one character.
+/// `other`. A placeholder is a segment with at most one character. For example, `/1/users` and
+/// `/v2/1/admin` give `/v2/users/admin`.
 fn overlay(path: &str, other: &str) -> String {
     let mut others = other.split('/');
     let mut segments = Vec::new();

@@ -17,7 +17,7 @@ const COMPARED_MAX: usize = 64;
 /// of a route are adjacent.
 pub(super) fn related_claims<'p>(plan: &'p Plan, selected: &BTreeSet<&Name>) -> Vec<Claim<'p>> {
     let routes = selected.iter().filter_map(|name| plan.routes.get(*name));
-    let mut claims: Vec<Claim<'p>> = routes.flat_map(|route| Claim::list(route, true)).collect();
+    let mut claims: Vec<Claim<'p>> = routes.flat_map(Claim::selected).collect();
     if claims.is_empty() {
         return claims;
     }
@@ -27,7 +27,7 @@ pub(super) fn related_claims<'p>(plan: &'p Plan, selected: &BTreeSet<&Name>) -> 
         let is_related =
             claims.len() > COMPARED_MAX || claims.iter().any(|claim| competes(claim, route));
         if is_related && !selected.contains(&route.name) {
-            related.extend(Claim::list(route, false));
+            related.extend(Claim::unselected(route));
         }
     }
     claims.append(&mut related);
@@ -41,9 +41,9 @@ fn competes(claim: &Claim<'_>, route: &Arc<CompiledRoute>) -> bool {
     if !paths.any(|path| path.may_overlap(claim.path())) {
         return false;
     }
-    Claim::list(route, false).any(|rival| {
-        claim.may_take_from(&rival)
-            || (claim.may_protect() && rival.may_expose(claim) && rival.may_take_from(claim))
+    Claim::unselected(route).any(|other| {
+        claim.may_take_from(&other)
+            || (claim.may_protect() && other.may_expose(claim) && other.may_take_from(claim))
     })
 }
 
@@ -64,22 +64,23 @@ impl<'c, 'p> ClaimIndex<'c, 'p> {
     /// Returns the claims with the same or a more specific host, whose paths can begin alike.
     pub(super) fn overlapping(&self, claim: &Claim<'_>) -> Vec<&'c Claim<'p>> {
         let start = claim.path().start().to_ascii_lowercase();
+        // Two patterns can only overlap if one literal beginning is a prefix of the other.
         let shorter = (0..start.len()).filter_map(|len| self.0.get(start.get(..len)?));
         let longer = self
             .0
             .range(start.clone()..)
             .take_while(|(other, _)| other.starts_with(&start));
-        let is_exact = !claim.host.is_empty() && !claim.host.starts_with('*');
+        let is_exact_host = !claim.host.is_empty() && !claim.host.starts_with('*');
 
         let mut overlapping = Vec::new();
         for hosts in shorter.chain(longer.map(|(_, hosts)| hosts)) {
-            if is_exact {
+            if is_exact_host {
                 overlapping.extend(hosts.get(claim.host).into_iter().flatten().copied());
             } else {
-                let inner = hosts
+                let covered_hosts = hosts
                     .iter()
                     .filter(|(host, _)| host_matches(claim.host, host));
-                overlapping.extend(inner.flat_map(|(_, claims)| claims).copied());
+                overlapping.extend(covered_hosts.flat_map(|(_, claims)| claims).copied());
             }
         }
         overlapping

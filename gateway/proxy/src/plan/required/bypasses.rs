@@ -1,5 +1,10 @@
-//! Finds the ways around requirements: two requests that reach the same path of the same target, of
+//! Finds bypasses of requirements: two requests that reach the same path of the same target, of
 //! which only one gets a required policy.
+//!
+//! A [`Way`] is one match of a route, combined with one of its upstreams. For each target, the
+//! search picks the paths at which policies can change, invents a request (a [`Probe`]) for each
+//! way to such a path, and compares the policies of these requests. A *guarded* probe gets the
+//! policy, and an *open* one does not.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +20,7 @@ use super::ways::{Way, target_paths};
 use crate::plan::{
     Matched, Plan,
     explain::host_matches,
-    reroutes::invented::{example_host, meet_conditions},
+    reroutes::invented::{ConditionValues, example_host, meet_conditions},
     route::PolicyKinds,
     warnings::{hosts_to_examine, runs},
 };
@@ -52,6 +57,7 @@ pub(in crate::plan) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> boo
     let config = &plan.config;
     let all_ways = Way::by_upstream(plan, is_new);
     let tcp_routes = tcp_routes_by_upstream(config);
+    // The path prefixes that requirements name. The empty prefix stands for the root.
     let shares = config
         .requirements
         .values()
@@ -69,10 +75,10 @@ pub(in crate::plan) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> boo
     };
     let mut steps = 0;
     for upstreams in upstreams_by_target(config) {
-        let tcp = upstreams
+        let tcp_route = upstreams
             .iter()
             .find_map(|name| tcp_routes.get(name).copied());
-        let is_tcp_new = tcp.is_some_and(|name| is_new(Kind::TcpRoute, name));
+        let is_tcp_new = tcp_route.is_some_and(|name| is_new(Kind::TcpRoute, name));
         let is_touched = |way: &Way<'_>| has_new_requirement || is_tcp_new || way.is_new;
         let ways = upstreams
             .iter()
@@ -87,20 +93,17 @@ pub(in crate::plan) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> boo
             by_start.entry(way.start()).or_default().push(way);
         }
         for path in target_paths(ways, &prefixes) {
-            let starts = path
-                .match_indices('/')
-                .map(|(end, _)| &path[..end])
-                .chain([path.as_str()]);
-            let ways = starts
+            let ways = segment_prefixes(&path)
                 .filter_map(|start| by_start.get(start))
                 .flatten()
                 .copied();
             let mut probes = Vec::new();
             if ways.clone().any(is_touched) {
-                probes.extend(ways.clone().flat_map(|way| probe(plan, way, &path)));
+                probes.extend(ways.clone().flat_map(|way| invent_probes(plan, way, &path)));
             }
+            // Changed ways come first, because `compare` looks only at the first guarded probes.
             probes.sort_by_key(|probe| !probe.way.is_new);
-            report.compare(&probes, &path, tcp);
+            report.compare(&probes, &path, tcp_route);
 
             steps += ways.count() + probes.len();
             if steps > STEPS_MAX {
@@ -110,6 +113,14 @@ pub(in crate::plan) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> boo
         }
     }
     report.warnings.into_values().collect()
+}
+
+/// Returns the prefixes of a path that end with a whole segment: `""`, `/a` and `/a/b` for
+/// `/a/b`.
+fn segment_prefixes(path: &str) -> impl Iterator<Item = &str> + Clone {
+    path.match_indices('/')
+        .map(move |(end, _)| &path[..end])
+        .chain([path])
 }
 
 /// Returns one TCP route for each upstream that has any.
@@ -149,18 +160,18 @@ struct Report<'r> {
 }
 
 impl Report<'_> {
-    /// Compares the requests that reach one path of a target. `tcp` is a TCP route to that target.
-    fn compare(&mut self, probes: &[Probe<'_>], path: &str, tcp: Option<&Name>) {
+    /// Compares the requests that reach one path of a target. `tcp_route` leads to the same target.
+    fn compare(&mut self, probes: &[Probe<'_>], path: &str, tcp_route: Option<&Name>) {
         let is_new = self.is_new;
         for ((requirement, policy), guarded) in by_required_policy(self.plan, probes) {
             let is_requirement_new = is_new(Kind::Requirement, &requirement);
             let is_reported = |probe: &Probe<'_>| is_requirement_new || probe.way.is_new;
-            if let Some(tcp) = tcp
-                && (is_new(Kind::TcpRoute, tcp) || is_reported(guarded[0]))
+            if let Some(tcp_route) = tcp_route
+                && (is_new(Kind::TcpRoute, tcp_route) || is_reported(guarded[0]))
             {
                 let loss = describe_loss(guarded[0], path, policy);
-                let text = format!("TCP route {tcp} {loss}. Use an HTTP route instead");
-                self.warn(&requirement, tcp, &text);
+                let text = format!("TCP route {tcp_route} {loss}. Use an HTTP route instead");
+                self.warn(&requirement, tcp_route, &text);
             }
 
             for open in probes.iter().filter(|probe| !runs(probe.matched, policy)) {
@@ -207,20 +218,29 @@ fn describe_loss(guarded: &Probe<'_>, path: &str, policy: &Name) -> String {
 }
 
 /// Invents a request for each host on which this way leads to a path of the target.
-fn probe<'p>(plan: &'p Plan, way: &'p Way<'p>, target_path: &str) -> Vec<Probe<'p>> {
+fn invent_probes<'p>(plan: &'p Plan, way: &'p Way<'p>, target_path: &str) -> Vec<Probe<'p>> {
     let Some(path) = way.client_path(target_path) else {
         return Vec::new();
     };
     let Matched { route, index, .. } = way.matched;
-    let own = route.matches[index].methods();
-    let methods = if own.is_empty() { &METHODS[..] } else { own };
+    let listed = route.matches[index].methods();
+    let methods = if listed.is_empty() {
+        &METHODS[..]
+    } else {
+        listed
+    };
     let conditions = meet_conditions(way.matcher);
     let mut hosts = hosts_to_examine(&plan.config, way.spec);
-    hosts.retain(|host| route.hosts().any(|own| host_matches(own, host)));
+    hosts.retain(|host| route.hosts().any(|pattern| host_matches(pattern, host)));
 
     let takes_way = |method: &Method, host: &str| {
         // If no value was found for a condition, the match is assumed to get the request.
-        let Some((headers, query, arrival)) = &conditions else {
+        let Some(ConditionValues {
+            headers,
+            query,
+            arrival,
+        }) = &conditions
+        else {
             return true;
         };
         let head = Head {
@@ -279,11 +299,14 @@ fn by_required_policy<'p>(
 /// True if the config shows that `open` is meant to pass without a policy that `guarded` needs.
 fn is_deliberate(open: &Way<'_>, guarded: &Way<'_>) -> bool {
     let is_other_site = open.host.is_some() && guarded.host.is_some() && open.host != guarded.host;
-    let own = &open.matcher.methods;
-    let others = &guarded.matcher.methods;
-    let has_other_methods =
-        !own.is_empty() && !others.is_empty() && !own.iter().any(|method| others.contains(method));
-    is_other_site || (has_other_methods && open.is_forwarded)
+    let open_methods = &open.matcher.methods;
+    let guarded_methods = &guarded.matcher.methods;
+    let has_disjoint_methods = !open_methods.is_empty()
+        && !guarded_methods.is_empty()
+        && !open_methods
+            .iter()
+            .any(|method| guarded_methods.contains(method));
+    is_other_site || (has_disjoint_methods && open.is_forwarded)
 }
 
 #[cfg(test)]

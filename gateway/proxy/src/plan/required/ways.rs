@@ -1,6 +1,7 @@
 //! The ways by which the requests of a route reach upstreams, and how paths change on them.
 //!
-//! Paths are described by patterns of segments. A segment in braces is a variable.
+//! Paths are described by patterns of segments. A segment in braces is a variable. For example, a
+//! route that rewrites the prefix `/api` to `/v1` has a way from `/api/{}` to `/v1/{}`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +31,8 @@ pub(super) struct Way<'p> {
     pub(super) to: String,
     /// The `Host` that the upstream gets instead of the client's.
     pub(super) host: Option<&'p str>,
-    /// False for mirrors and steps. A requirement for their route does not mean their targets.
+    /// False for mirrors and steps. A requirement for their route is not meant to protect their
+    /// targets.
     pub(super) is_forwarded: bool,
     /// True if the change touches the route or the upstream.
     pub(super) is_new: bool,
@@ -60,10 +62,10 @@ impl<'p> Way<'p> {
 
     /// Returns the ways of one match.
     fn list(matched: Matched<'p>, spec: &'p Route, matcher: &'p Match) -> Vec<Self> {
-        let way = |upstream: &'p Name, rewrite: Option<&PathRewrite>| {
+        let new_way = |upstream: &'p Name, rewrite: Option<&PathRewrite>| {
             let from = client_pattern(matcher, rewrite);
             let to = match rewrite {
-                Some(PathRewrite::Prefix(prefix)) => below(prefix),
+                Some(PathRewrite::Prefix(prefix)) => prefix_pattern(prefix),
                 Some(PathRewrite::Full(text)) => template::split_query(text).path.to_owned(),
                 None => from.clone(),
             };
@@ -82,16 +84,16 @@ impl<'p> Way<'p> {
         };
 
         let rewrite = spec.request.path.as_ref();
-        let plain = spec
+        let unsplit = spec
             .upstream
             .iter()
             .chain(spec.canary.iter().map(|canary| &canary.upstream));
-        let mut ways: Vec<Self> = plain.map(|upstream| way(upstream, rewrite)).collect();
+        let mut ways: Vec<Self> = unsplit.map(|upstream| new_way(upstream, rewrite)).collect();
         for split in &spec.upstreams {
             let Some(upstream) = &split.upstream else {
                 continue;
             };
-            let way = way(upstream, split.request.path.as_ref().or(rewrite));
+            let way = new_way(upstream, split.request.path.as_ref().or(rewrite));
             ways.push(Self {
                 host: split.request.host.as_deref().or(way.host),
                 ..way
@@ -101,7 +103,7 @@ impl<'p> Way<'p> {
         for mirror in &spec.mirror {
             ways.push(Self {
                 is_forwarded: false,
-                ..way(&mirror.upstream, rewrite)
+                ..new_way(&mirror.upstream, rewrite)
             });
         }
         if let Some(compose) = &spec.compose {
@@ -109,7 +111,7 @@ impl<'p> Way<'p> {
                 let rewrite = PathRewrite::Full(step.path.clone());
                 ways.push(Self {
                     is_forwarded: false,
-                    ..way(&step.upstream, Some(&rewrite))
+                    ..new_way(&step.upstream, Some(&rewrite))
                 });
             }
         }
@@ -123,9 +125,10 @@ impl<'p> Way<'p> {
 
     /// Returns the path that a client must send so that the upstream gets `path`.
     pub(super) fn client_path(&self, path: &str) -> Option<String> {
-        let is_whole = translate(path, &self.to, &self.to)? == path;
+        // `translate` completes a path that ends early, so only a complete path stays the same.
+        let is_complete = translate(path, &self.to, &self.to)? == path;
         let pattern = &self.matched.route.matches[self.matched.index].path;
-        translate(path, &self.to, &self.from).filter(|sent| is_whole && pattern.matches(sent))
+        translate(path, &self.to, &self.from).filter(|sent| is_complete && pattern.matches(sent))
     }
 }
 
@@ -133,18 +136,18 @@ impl<'p> Way<'p> {
 fn client_pattern(matcher: &Match, rewrite: Option<&PathRewrite>) -> String {
     match &matcher.path {
         Some(PathMatch::Exact(path) | PathMatch::Template(path)) => path.clone(),
-        Some(PathMatch::Prefix(prefix)) => below(prefix),
+        Some(PathMatch::Prefix(prefix)) => prefix_pattern(prefix),
         // This guesses that a rewrite keeps the text after the literal start.
         Some(PathMatch::Regex(regex)) if rewrite.is_some() => {
             let literal_start = regex.trim_start_matches('^').split(['(', '[']).next();
-            below(literal_start.unwrap_or_default())
+            prefix_pattern(literal_start.unwrap_or_default())
         }
-        _ => below(""),
+        _ => prefix_pattern(""),
     }
 }
 
 /// Returns the pattern of all paths below a prefix.
-fn below(prefix: &str) -> String {
+fn prefix_pattern(prefix: &str) -> String {
     format!("{}/{REST}", prefix.trim_end_matches('/'))
 }
 
@@ -154,6 +157,7 @@ pub(super) fn target_paths<'p>(
     ways: impl Iterator<Item = &'p Way<'p>>,
     prefixes: &BTreeSet<&str>,
 ) -> BTreeSet<String> {
+    // A prefix is tried both as the client's path and as the target's path.
     let patterns: BTreeSet<_> = ways
         .flat_map(|way| [(&way.from, &way.to), (&way.to, &way.to)])
         .collect();
@@ -172,8 +176,11 @@ pub(super) fn target_paths<'p>(
 
 /// Reads the variables of the pattern `from` in a path, and puts them into the pattern `to`. The
 /// path may end early. Returns `None` if it contradicts `from`.
+///
+/// For example, `/users/7` from `/users/{id}` to `/v1/{id}` is `/v1/7`.
 pub(in crate::plan) fn translate(path: &str, from: &str, to: &str) -> Option<String> {
     let mut values = Vec::new();
+    // The last variable gets the whole rest of the path.
     let segments = path.splitn(from.split('/').count(), '/');
     for (part, segment) in from.split('/').zip(segments) {
         if part.starts_with('{') {
@@ -187,18 +194,20 @@ pub(in crate::plan) fn translate(path: &str, from: &str, to: &str) -> Option<Str
         if !part.starts_with('{') {
             return Some(part);
         }
-        let is_same = |name: &str| name == REST || part == REST || variable(name) == variable(part);
+        let is_same =
+            |name: &str| name == REST || part == REST || variable_name(name) == variable_name(part);
         match values.iter().rfind(|(name, _)| is_same(name)) {
             Some((_, value)) => Some(*value),
             None if part == REST => None,
             None => Some(ANY_VALUE),
         }
     });
+    // The first part is the empty text before the leading slash.
     Some(format!("/{}", filled.skip(1).collect::<Vec<_>>().join("/")))
 }
 
 /// Returns `id` for `{id}`, `{id...}` and `{request.params.id}`.
-fn variable(part: &str) -> Option<&str> {
+fn variable_name(part: &str) -> Option<&str> {
     part.split(|char: char| !char.is_alphanumeric() && char != '_')
         .rfind(|word| !word.is_empty())
 }

@@ -1,5 +1,7 @@
 //! Invents requests for the routes that a change touches. With them, a plan finds lost protection
 //! on paths that nobody has called.
+//!
+//! A [`Share`] is a host and a path prefix that a requirement lists.
 
 use std::collections::BTreeSet;
 
@@ -52,6 +54,8 @@ pub(super) fn for_each(before: &Config, after: &Config, mut visit: impl FnMut(&R
     });
     for (route, Share { host, prefix }) in shares.take(SHARES_MAX) {
         let host = (!host.is_empty()).then_some(host);
+        // Try the share itself, its host with the route's paths, and its prefix on the route's
+        // hosts.
         for (host, prefix) in [(host, Some(prefix)), (host, None), (None, Some(prefix))] {
             visit_route(route, host, prefix, &mut visit);
         }
@@ -121,7 +125,12 @@ fn visit_route(
         _ => vec![example_host(host.unwrap_or_default())],
     };
     for matcher in route.matches_or_any() {
-        let Some((headers, query, arrival)) = meet_conditions(matcher) else {
+        let Some(ConditionValues {
+            headers,
+            query,
+            arrival,
+        }) = meet_conditions(matcher)
+        else {
             continue;
         };
         let paths = match prefix {
@@ -132,7 +141,8 @@ fn visit_route(
             .methods
             .iter()
             .filter_map(|method| Method::from_bytes(method.as_bytes()).ok());
-        for method in methods.chain(matcher.methods.is_empty().then_some(Method::GET)) {
+        let default_method = matcher.methods.is_empty().then_some(Method::GET);
+        for method in methods.chain(default_method) {
             for host in &hosts {
                 for path in &paths {
                     let head = Head {
@@ -165,6 +175,7 @@ fn matching_paths(condition: Option<&PathMatch>) -> Vec<String> {
         None => paths_with_prefix(""),
         Some(PathMatch::Prefix(prefix)) => paths_with_prefix(prefix),
         Some(PathMatch::Exact(path)) => vec![path.clone()],
+        // Translating an empty path fills every variable with `ANY_VALUE`.
         Some(PathMatch::Template(template)) => Vec::from_iter(translate("", template, template)),
         Some(PathMatch::Regex(regex)) => regex_paths(regex, 1),
     }
@@ -227,9 +238,15 @@ pub(in crate::plan) fn paths_with_prefix(prefix: &str) -> Vec<String> {
     vec![itself.to_owned(), format!("{prefix}/{ANY_VALUE}")]
 }
 
-/// Returns headers, a query and a connection that meet the conditions of a match, or `None` if no
-/// value is found.
-pub(in crate::plan) fn meet_conditions(matcher: &Match) -> Option<(HeaderMap, String, Arrival)> {
+/// The parts of a request, besides its method, host and path, that a match can have conditions for.
+pub(in crate::plan) struct ConditionValues {
+    pub(in crate::plan) headers: HeaderMap,
+    pub(in crate::plan) query: String,
+    pub(in crate::plan) arrival: Arrival,
+}
+
+/// Returns values that meet the conditions of a match, or `None` if no value is found for one.
+pub(in crate::plan) fn meet_conditions(matcher: &Match) -> Option<ConditionValues> {
     let mut headers = HeaderMap::new();
     for (name, condition) in &matcher.headers {
         if let Some(value) = matching_value(condition)? {
@@ -265,7 +282,11 @@ pub(in crate::plan) fn meet_conditions(matcher: &Match) -> Option<(HeaderMap, St
         port: matcher.port.unwrap_or_default(),
         is_trusted: true,
     };
-    Some((headers, pairs.join("&"), arrival))
+    Some(ConditionValues {
+        headers,
+        query: pairs.join("&"),
+        arrival,
+    })
 }
 
 /// Returns `Some(None)` if the value must be absent, and `None` if no value is found.
@@ -282,13 +303,16 @@ fn matching_text(regex: &str) -> Option<String> {
     example(&regex_syntax::parse(regex).ok()?, 0)
 }
 
-/// Each `variant` chooses other characters, alternatives and numbers of repetitions.
+/// Returns a text that a parsed regular expression matches. Each `variant` chooses other
+/// characters, alternatives and numbers of repetitions.
 fn example(hir: &Hir, variant: usize) -> Option<String> {
     match hir.kind() {
         HirKind::Empty | HirKind::Look(_) => Some(String::new()),
         HirKind::Literal(literal) => String::from_utf8(literal.0.to_vec()).ok(),
         HirKind::Class(class) => {
             let contains = |byte: &u8| class_contains(class, *byte);
+            // The first variants get characters of different kinds. Any printable one is the
+            // fallback.
             let bytes = b"a0Z-"
                 .iter()
                 .copied()

@@ -73,7 +73,8 @@ impl CompiledCanary {
         client: IpAddr,
     ) -> Variant {
         let percent = self.percent(plan);
-        if (1..100).contains(&percent) {
+        let is_split = (1..100).contains(&percent);
+        if is_split {
             if plan.has_session(self.upstream(), headers) {
                 return Variant::Canary;
             }
@@ -101,10 +102,10 @@ impl CompiledCanary {
 
     /// Describes the destination of a request for this version. `stable` describes the route's own
     /// action.
-    pub(crate) fn describe(&self, plan: &Plan, side: Variant, stable: &str) -> String {
+    pub(crate) fn describe(&self, plan: &Plan, variant: Variant, stable: &str) -> String {
         let upstream = self.upstream();
         let percent = self.percent(plan);
-        match side {
+        match variant {
             Variant::Canary => {
                 format!("forward to {upstream} (the canary, for {percent} % of the clients)")
             }
@@ -130,6 +131,7 @@ impl CompiledCanary {
             ..secret
         };
         let hash = |key: &Key| key.hash(secret, headers, query, || client);
+        // A request without the configured key is assigned by its address.
         let client_hash = hash(&self.key).or_else(|| hash(&Key::Address));
         client_hash.unwrap_or_default() % 100
     }

@@ -39,18 +39,18 @@ pub(in crate::plan) fn check_headers(name: &Name, route: &Route, violations: &mu
         .iter()
         .filter_map(|split| split.upstream.as_ref());
     let mirrors = route.mirror.iter().map(|mirror| &mirror.upstream);
-    let mut used = route
+    let mut referenced = route
         .upstream
         .iter()
         .chain(splits)
         .chain(mirrors)
         .chain(&route.policies);
-    if route.kubernetes.is_none() || used.all(Name::belongs_to_controller) {
+    if route.kubernetes.is_none() || referenced.all(Name::belongs_to_controller) {
         return;
     }
 
-    let of_splits = route.upstreams.iter().map(|split| &split.request.headers);
-    for changes in of_splits.chain([&route.request.headers]) {
+    let split_changes = route.upstreams.iter().map(|split| &split.request.headers);
+    for changes in split_changes.chain([&route.request.headers]) {
         let headers = changes
             .set
             .keys()

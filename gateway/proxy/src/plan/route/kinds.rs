@@ -50,8 +50,8 @@ impl<'k> PolicyKinds<'k> {
         }
     }
 
-    /// Reports the policies whose type needs no route. `path` is the path of the list in the
-    /// config.
+    /// Reports endpoint policies in a list. They serve their own paths, so a route can't use them.
+    /// `path` is the path of the list in the config.
     pub(crate) fn check_need_routes(
         &self,
         names: &[Name],

@@ -1,4 +1,4 @@
-//! The rarely used parts of a compiled route.
+//! The rarely used parts of a compiled route. A *split* is one entry of the route's `upstreams`.
 
 use std::sync::{Arc, LazyLock};
 
@@ -94,7 +94,8 @@ pub(crate) struct SplitChanges {
 }
 
 impl RareParts {
-    /// Compiles the rare parts. Returns `None` if the route has none.
+    /// Compiles the rare parts. Returns `None` if the route has none. `headers` are the route's
+    /// changes to request headers and to response headers.
     pub(super) fn compile(
         spec: &Route,
         path: &str,
@@ -129,6 +130,7 @@ impl RareParts {
 
         parts.facts = parts.facts_read(headers);
         parts.dependence = Dependence::from_names(parts.variables(headers));
+        // The route's own header changes select nothing, so they are left out here.
         let no_changes = CompiledHeaders::default();
         parts.selects_by_request =
             Dependence::from_names(parts.variables([&no_changes; 2])) == Dependence::Request;
@@ -157,20 +159,20 @@ impl RareParts {
     /// Returns the request facts that the expressions read, or `None` if there are no expressions.
     /// `headers` are the route's own changes.
     fn facts_read(&self, headers: [&CompiledHeaders; 2]) -> Option<FactSet> {
-        let of_splits = self
+        let split_headers = self
             .splits
             .iter()
             .flat_map(|split| [&split.request, &split.response]);
         let headers: Vec<&CompiledHeaders> = headers
             .into_iter()
-            .chain(of_splits)
+            .chain(split_headers)
             .chain(self.mirrors.iter())
             .collect();
-        let has_expressions = self.texts().next().is_some()
-            || self.url_names().next().is_some()
+        let has_expressions = self.path_templates().next().is_some()
+            || self.url_variables().next().is_some()
             || headers.iter().any(|changes| changes.has_expressions());
-        let of_headers = headers.iter().flat_map(|changes| changes.names());
-        has_expressions.then(|| FactSet::of(self.url_names().chain(of_headers)))
+        let header_variables = headers.iter().flat_map(|changes| changes.names());
+        has_expressions.then(|| FactSet::of(self.url_variables().chain(header_variables)))
     }
 
     /// Returns the variables that the expressions read, except in mirrors. `headers` are the
@@ -179,16 +181,18 @@ impl RareParts {
         &'r self,
         headers: [&'r CompiledHeaders; 2],
     ) -> impl Iterator<Item = &'r Name> {
-        let of_splits = self
+        let split_headers = self
             .splits
             .iter()
             .flat_map(|split| [&split.request, &split.response]);
-        let of_headers = headers
+        let header_variables = headers
             .into_iter()
-            .chain(of_splits)
+            .chain(split_headers)
             .flat_map(CompiledHeaders::names);
-        let of_conditions = self.conditions.iter().flat_map(UpstreamConditions::names);
-        self.url_names().chain(of_headers).chain(of_conditions)
+        let condition_variables = self.conditions.iter().flat_map(UpstreamConditions::names);
+        self.url_variables()
+            .chain(header_variables)
+            .chain(condition_variables)
     }
 
     fn targets(&self) -> impl Iterator<Item = &NewTarget> {
@@ -199,18 +203,18 @@ impl RareParts {
     }
 
     /// Returns all new paths that have expressions or a query.
-    fn texts(&self) -> impl Iterator<Item = &NewPathTemplate> {
+    fn path_templates(&self) -> impl Iterator<Item = &NewPathTemplate> {
         self.targets()
-            .filter_map(NewTarget::text)
+            .filter_map(NewTarget::template)
             .chain(&self.redirect_path)
     }
 
     /// Returns the variables that the expressions in paths and queries read.
-    fn url_names(&self) -> impl Iterator<Item = &Name> {
-        let of_queries = self.targets().flat_map(|target| target.query.names());
-        self.texts()
+    fn url_variables(&self) -> impl Iterator<Item = &Name> {
+        let query_variables = self.targets().flat_map(|target| target.query.names());
+        self.path_templates()
             .flat_map(NewPathTemplate::names)
-            .chain(of_queries)
+            .chain(query_variables)
     }
 }
 
@@ -303,6 +307,7 @@ pub(super) fn compile_headers(
     let response = CompiledHeaders::compile(
         &response.headers,
         &RESPONSE_SCOPE,
+        // Secrets must not reach clients.
         None,
         &format!("{location}.response.headers"),
         violations,
@@ -318,13 +323,20 @@ impl NewTarget {
         location: &str,
         violations: &mut Violations,
     ) -> Self {
-        let path = spec.path.as_ref().and_then(|to| {
+        let path = spec.path.as_ref().and_then(|rewrite| {
             let location = format!("{location}.path");
-            if CompiledRedirect::is_fixed(to) {
-                CompiledRewrite::compile(to, is_raw, &location, violations).map(NewPath::Rewrite)
+            if CompiledRedirect::is_fixed(rewrite) {
+                CompiledRewrite::compile(rewrite, is_raw, &location, violations)
+                    .map(NewPath::Rewrite)
             } else {
-                NewPathTemplate::compile(to, is_raw, facts::head_scope(), &location, violations)
-                    .map(NewPath::Text)
+                NewPathTemplate::compile(
+                    rewrite,
+                    is_raw,
+                    facts::head_scope(),
+                    &location,
+                    violations,
+                )
+                .map(NewPath::Text)
             }
         });
         let host = spec
@@ -342,9 +354,9 @@ impl NewTarget {
         Self { path, query, host }
     }
 
-    fn text(&self) -> Option<&NewPathTemplate> {
-        if let Some(NewPath::Text(text)) = &self.path {
-            Some(text)
+    fn template(&self) -> Option<&NewPathTemplate> {
+        if let Some(NewPath::Text(template)) = &self.path {
+            Some(template)
         } else {
             None
         }

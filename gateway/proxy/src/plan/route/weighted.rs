@@ -43,21 +43,25 @@ impl Candidates {
     }
 
     fn bit(index: usize) -> u64 {
-        if index < 64 { 1 << index } else { 0 }
+        if index < u64::BITS as usize {
+            1 << index
+        } else {
+            0
+        }
     }
 }
 
 impl Weighted {
     pub(super) fn compile(spec: &Route) -> Self {
-        let alone = spec.upstream.iter().map(|name| (Some(name), 1));
-        let several = spec
+        let single = spec.upstream.iter().map(|name| (Some(name), 1));
+        let splits = spec
             .upstreams
             .iter()
             .map(|choice| (choice.upstream.as_ref(), u32::from(choice.weight)));
-        Self::new(alone.chain(several))
+        Self::new(single.chain(splits))
     }
 
-    /// Creates the list from names and weights.
+    /// Creates the list from names and weights. An entry without a name has a fixed response.
     pub(crate) fn new<'n>(shares: impl Iterator<Item = (Option<&'n Name>, u32)>) -> Self {
         let mut choices = SmallVec::<[Choice; 1]>::new();
         let mut total = 0_u32;
@@ -75,16 +79,16 @@ impl Weighted {
 
     /// Describes the destination.
     pub(crate) fn describe(&self) -> String {
-        let mut words = Vec::with_capacity(self.choices.len());
+        let mut entries = Vec::with_capacity(self.choices.len());
         for (index, weight) in self.shares(None) {
             let name = self.upstream(index).map_or(FIXED_RESPONSE, Name::as_str);
-            words.push(if self.choices.len() == 1 {
+            entries.push(if self.choices.len() == 1 {
                 name.to_owned()
             } else {
                 format!("{name} (weight {weight})")
             });
         }
-        format!("forward to {}", words.join(", "))
+        format!("forward to {}", entries.join(", "))
     }
 
     /// Returns all upstreams.
@@ -155,14 +159,14 @@ impl Weighted {
         }
 
         // An entry that sets no cookie keeps its share. Otherwise it would lose all its clients.
-        let picked = self.upstream(picked)?;
-        plan.upstream(picked)?.spec.sticky.as_ref()?;
+        let picked_upstream = self.upstream(picked)?;
+        plan.upstream(picked_upstream)?.spec.sticky.as_ref()?;
 
         for index in self.entries_among(candidates) {
             if let Some(name) = self.upstream(index)
                 && plan.has_session(name, headers)
             {
-                return (name != picked).then_some(index);
+                return (name != picked_upstream).then_some(index);
             }
         }
         None
@@ -194,5 +198,7 @@ impl Weighted {
 
 /// Maps successive turns evenly to the numbers below `total`.
 fn spread(turn: u64, total: u32) -> u64 {
-    ((turn.wrapping_mul(GOLDEN_RATIO) >> 32) * u64::from(total)) >> 32
+    // The upper half of the product is a fraction of 2³², which is then scaled to `total`.
+    let fraction = turn.wrapping_mul(GOLDEN_RATIO) >> 32;
+    (fraction * u64::from(total)) >> 32
 }

@@ -8,7 +8,7 @@ use gateway_core::message::{
 };
 use parking_lot::RwLock;
 
-use super::{Bucket, Candidate, Host, Router};
+use super::{ANY_HOST_KEY, Bucket, Candidate, Host, Router};
 use crate::plan::CompiledRoute;
 
 /// The candidates that match some of the paths, each with its coverage, in order of precedence.
@@ -28,12 +28,14 @@ impl Router {
         head: &Head<'_>,
     ) -> bool {
         let keys = iter::once(head.host)
-            .chain(self.suffixes(head.host))
-            .chain([""]);
+            .chain(self.wildcard_keys(head.host))
+            .chain([ANY_HOST_KEY]);
+        // In order of precedence, `route` must cover all requests before another route takes any.
         for host in keys.filter_map(|key| self.host(key)) {
-            for (candidate, of_path) in self.overlapping(host, &address.paths).iter() {
-                let of_conditions = candidate.matcher().coverage(address.method.as_ref(), head);
-                match of_conditions.min(*of_path) {
+            for (candidate, path_coverage) in self.overlapping(host, &address.paths).iter() {
+                let condition_coverage =
+                    candidate.matcher().coverage(address.method.as_ref(), head);
+                match condition_coverage.min(*path_coverage) {
                     Coverage::None => {}
                     _ if !candidate.route.is_attached(head) => {}
                     _ if !candidate.belongs_to(route) => return false,
@@ -45,6 +47,7 @@ impl Router {
         false
     }
 
+    /// Returns the candidates of a host that match some of these paths, and caches the result.
     fn overlapping(&self, host: &Host, paths: &str) -> Overlapping {
         let cache = self.overlaps.read();
         if let Some(overlapping) = cache.get(&host.id).and_then(|by_paths| by_paths.get(paths)) {
@@ -54,7 +57,7 @@ impl Router {
 
         let candidates = self.buckets.iter().flat_map(Bucket::candidates);
         let mut overlapping: Vec<(Candidate, Coverage)> = candidates
-            .filter(|candidate| candidate.host == host.id)
+            .filter(|candidate| candidate.host_id == host.id)
             .map(|candidate| (candidate, candidate.matcher().path.coverage(paths)))
             .filter(|(_, coverage)| *coverage != Coverage::None)
             .map(|(candidate, coverage)| (candidate.clone(), coverage))

@@ -39,7 +39,7 @@ struct Slot<T> {
 
 /// Splits the hash space into equal ranges. Returns the index of this hash's range, and its
 /// position within that range, rescaled to a full hash.
-fn part(hash: u64, ranges: usize) -> (usize, u64) {
+fn split_hash(hash: u64, ranges: usize) -> (usize, u64) {
     let product = u128::from(hash) * ranges as u128;
     #[expect(
         clippy::cast_possible_truncation,
@@ -84,16 +84,17 @@ impl<T: Clone> Table<T> {
     /// Returns the leaf of a hash, and the position of the first value with this hash or a higher
     /// one.
     fn find(&self, hash: u64) -> (&[Slot<T>], usize) {
-        let (branch, rest) = part(hash, self.root.len());
-        let (leaf, rest) = part(rest, LEAVES);
+        let (branch, rest) = split_hash(hash, self.root.len());
+        let (leaf_index, rest) = split_hash(rest, LEAVES);
         let Some(leaf) = self.root[branch]
             .as_ref()
-            .and_then(|branch| branch[leaf].as_ref())
+            .and_then(|leaves| leaves[leaf_index].as_ref())
         else {
             return (&[], 0);
         };
 
-        let (mut index, _) = part(rest, leaf.len());
+        // Start at the estimated position, and walk to the exact one.
+        let (mut index, _) = split_hash(rest, leaf.len());
         while index > 0 && leaf[index - 1].hash >= hash {
             index -= 1;
         }
@@ -107,8 +108,8 @@ impl<T: Clone> Table<T> {
     /// with clones.
     pub(super) fn get_mut(&mut self, hash: u64, condition: impl Fn(&T) -> bool) -> Option<&mut T> {
         let (leaf, begin) = self.find(hash);
-        let mut same = leaf[begin..].iter().take_while(|slot| slot.hash == hash);
-        let index = begin + same.position(|slot| condition(&slot.value))?;
+        let mut same_hash = leaf[begin..].iter().take_while(|slot| slot.hash == hash);
+        let index = begin + same_hash.position(|slot| condition(&slot.value))?;
         self.leaf_mut(hash)
             .as_mut()
             .map(|leaf| &mut Arc::make_mut(leaf)[index].value)
@@ -120,12 +121,12 @@ impl<T: Clone> Table<T> {
             self.grow();
         }
         let (old, index) = self.find(hash);
-        let (before, behind) = old.split_at(index);
+        let (before, after) = old.split_at(index);
         let new = before
             .iter()
             .cloned()
             .chain([Slot { hash, value }])
-            .chain(behind.iter().cloned())
+            .chain(after.iter().cloned())
             .collect();
         *self.leaf_mut(hash) = Some(new);
         self.len += 1;
@@ -145,10 +146,10 @@ impl<T: Clone> Table<T> {
     }
 
     fn leaf_mut(&mut self, hash: u64) -> &mut Option<Leaf<T>> {
-        let (branch, rest) = part(hash, self.root.len());
+        let (branch, rest) = split_hash(hash, self.root.len());
         let branch = &mut Arc::make_mut(&mut self.root)[branch];
         let leaves = branch.get_or_insert_with(|| Arc::new(array::from_fn(|_| None)));
-        let (leaf, _) = part(rest, LEAVES);
+        let (leaf, _) = split_hash(rest, LEAVES);
         &mut Arc::make_mut(leaves)[leaf]
     }
 
@@ -168,10 +169,11 @@ impl<T: Clone> Table<T> {
 /// Returns the lower (0) or upper (1) half of a branch, for a table with this many branches.
 fn split_branch<T: Clone>(old: &Branch<T>, half: usize, branches: usize) -> Branch<T> {
     Arc::new(array::from_fn(|index| {
+        // Each old leaf becomes two adjacent leaves: an even one and an odd one.
         let old_leaf = old[(half * LEAVES + index) / 2].as_ref()?;
         let slots = old_leaf.iter().filter(|slot| {
-            let (_, rest) = part(slot.hash, branches);
-            let (leaf, _) = part(rest, LEAVES);
+            let (_, rest) = split_hash(slot.hash, branches);
+            let (leaf, _) = split_hash(rest, LEAVES);
             leaf % 2 == index % 2
         });
         into_leaf(slots.cloned().collect())

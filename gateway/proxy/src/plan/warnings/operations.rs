@@ -1,5 +1,8 @@
 //! Warns about policies that offer an operation at a second, less protected address: at another
 //! path, or both as a gRPC call and as a JSON request.
+//!
+//! An operation is a gRPC method that a policy exposes, and an [`Address`] is an HTTP method and a
+//! path pattern at which clients can call it.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -11,9 +14,12 @@ use policy::{Operations, Stage};
 use super::{HOSTS_MAX, ROUTES_MAX, hosts_to_examine, runs};
 use crate::plan::{Matched, Plan, affected::Affected};
 
-/// Returns the warnings for all policies with operations. `routed` returns the Plan with the new
+/// Returns the warnings for all policies with operations. `new_plan` returns the Plan with the new
 /// routes, which is built only if it is needed.
-pub(super) fn warnings<'p>(affected: &Affected<'_>, routed: impl Fn() -> &'p Plan) -> Vec<String> {
+pub(super) fn warnings<'p>(
+    affected: &Affected<'_>,
+    new_plan: impl Fn() -> &'p Plan,
+) -> Vec<String> {
     if affected.routes.is_empty() {
         return Vec::new();
     }
@@ -27,7 +33,7 @@ pub(super) fn warnings<'p>(affected: &Affected<'_>, routed: impl Fn() -> &'p Pla
             && let Some(operations) = policy.for_groups(&[]).inner().operations()
         {
             let search = Search {
-                plan: routed(),
+                plan: new_plan(),
                 affected,
                 changed: affected.routes.iter().map(|(route, _)| *route).collect(),
                 policy: name,
@@ -114,31 +120,35 @@ impl Search<'_, '_> {
             return None;
         }
 
+        // One address for each distinct route and set of exemptions.
         let mut routes: Vec<(&Address, Matched<'_>)> = Vec::new();
         for address in addresses {
-            let Some(new) = self.route_address(host, address) else {
+            let Some(matched) = self.route_address(host, address) else {
                 continue;
             };
-            let is_listed = routes
-                .iter()
-                .any(|(_, old)| Arc::ptr_eq(old.route, new.route) && old.exempt == new.exempt);
+            let is_listed = routes.iter().any(|(_, listed)| {
+                Arc::ptr_eq(listed.route, matched.route) && listed.exempt == matched.exempt
+            });
             if !is_listed {
-                routes.push((address, new));
+                routes.push((address, matched));
             }
         }
 
-        for &(weak_at, weak) in &routes {
-            if !runs(weak, self.policy) {
+        for &(open_address, open) in &routes {
+            if !runs(open, self.policy) {
                 continue;
             }
-            for &(strong_at, strong) in &routes {
-                if self.is_either_changed(&weak.route.name, &strong.route.name)
-                    && let Some(missing) = strong.policies().find(|name| !runs(weak, name))
+            for &(guarded_address, guarded) in &routes {
+                if self.is_either_changed(&open.route.name, &guarded.route.name)
+                    && let Some(missing) = guarded.policies().find(|name| !runs(open, name))
                 {
                     return Some(format!(
                         "has policy {missing} at {} (route {}), but not at {} (route {}): clients \
                          can choose the path. Give both paths the policy",
-                        strong_at.paths, strong.route.name, weak_at.paths, weak.route.name
+                        guarded_address.paths,
+                        guarded.route.name,
+                        open_address.paths,
+                        open.route.name
                     ));
                 }
             }
@@ -208,6 +218,7 @@ impl Search<'_, '_> {
         let is_catch_all = runs(grpc.matched, self.policy);
         for missing in self.extra_guards(grpc, json) {
             let requirement = self.required_by(grpc, missing, grpc.path);
+            // A requirement that also covers `/` is not aimed at this method.
             let is_for_method =
                 requirement.is_some() && self.required_by(grpc, missing, "/").is_none();
             if !is_catch_all || is_for_method {
@@ -242,6 +253,7 @@ impl Search<'_, '_> {
     }
 
     fn route_address(&self, host: &str, address: &Address) -> Option<Matched<'_>> {
+        // An address without a method accepts any, so POST serves as the example.
         let method = address.method.as_ref().unwrap_or(&Method::POST);
         self.plan
             .route_for(host, method, &address.paths, &HeaderMap::new())
