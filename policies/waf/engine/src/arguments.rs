@@ -19,21 +19,22 @@ const NAME_BYTES_MAX: usize = 1 << 20;
 pub(crate) struct Arguments {
     fields: Fields,
     /// The number of arguments that may still be added.
-    left: usize,
+    remaining: usize,
     /// The error for an argument beyond that limit.
-    too_many: Unclear,
+    limit_error: Unclear,
     /// The total size of the stored names.
     name_bytes: usize,
+    /// True if the limits are lifted. See [`Self::tolerant`].
     is_tolerant: bool,
 }
 
 impl Arguments {
     /// Returns a collector for a request that already has `count` arguments.
     pub(crate) fn new(count: usize) -> Self {
-        let too_many = Unclear::Malformed("it has more than 1,000 arguments");
+        let limit_error = Unclear::Malformed("it has more than 1,000 arguments");
         Self {
-            left: ARGUMENTS_MAX.saturating_sub(count),
-            too_many,
+            remaining: ARGUMENTS_MAX.saturating_sub(count),
+            limit_error,
             ..Self::for_json()
         }
     }
@@ -42,8 +43,8 @@ impl Arguments {
     pub(crate) fn for_json() -> Self {
         Self {
             fields: Fields::default(),
-            left: VALUES_MAX,
-            too_many: TOO_MANY,
+            remaining: VALUES_MAX,
+            limit_error: TOO_MANY,
             name_bytes: 0,
             is_tolerant: false,
         }
@@ -53,7 +54,11 @@ impl Arguments {
     /// name.
     pub(crate) fn tolerant(self, is_tolerant: bool) -> Self {
         Self {
-            left: if is_tolerant { usize::MAX } else { self.left },
+            remaining: if is_tolerant {
+                usize::MAX
+            } else {
+                self.remaining
+            },
             is_tolerant,
             ..self
         }
@@ -75,6 +80,7 @@ impl Arguments {
             return self.add_text(name, value).await;
         };
         if values.is_empty() {
+            // Rules still have to see the name of the argument.
             return self.push(name, b"");
         }
 
@@ -119,7 +125,7 @@ impl Arguments {
 
     /// Counts another item, such as a file, against the argument limit.
     pub(crate) fn count(&mut self) -> Result<(), Unclear> {
-        self.left = self.left.checked_sub(1).ok_or(self.too_many)?;
+        self.remaining = self.remaining.checked_sub(1).ok_or(self.limit_error)?;
         Ok(())
     }
 

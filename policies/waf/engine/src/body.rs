@@ -26,7 +26,7 @@ impl Request {
     /// # Errors
     /// If applications may understand `Content-Type` in different ways.
     pub fn body_syntax(&self) -> Result<Syntax, Unclear> {
-        Ok(syntax(self.media_type()?.as_ref()))
+        Ok(declared_syntax(self.media_type()?.as_ref()))
     }
 
     /// Reads the body, which is not compressed. The future does no I/O, but yields often.
@@ -35,7 +35,7 @@ impl Request {
     /// If applications may read the body in different ways.
     pub async fn read_body(&mut self, raw: Vec<u8>) -> Result<(), Unclear> {
         let media_type = self.media_type()?;
-        let syntax = syntax(media_type.as_ref());
+        let syntax = declared_syntax(media_type.as_ref());
         if raw.is_empty() || syntax == Syntax::None {
             return Ok(());
         }
@@ -56,10 +56,11 @@ impl Request {
             self.json_arguments()
         };
 
-        let read = self
+        let result = self
             .read_declared(&raw, charset, &mut arguments, &mut body)
             .await;
 
+        // A tolerant reading may already have stored values in `body`.
         if body.arguments.is_empty() {
             body.arguments = arguments.into_fields();
         } else {
@@ -67,7 +68,7 @@ impl Request {
                 body.arguments.push(name, value);
             }
         }
-        self.keep(Body { raw, ..body }, read)
+        self.store_body(Body { raw, ..body }, result)
     }
 
     /// Reads a multipart body without copying its files. Returns `false` if the rest of the body
@@ -92,13 +93,13 @@ impl Request {
             bytes_left: bytes_max,
         };
 
-        let read = parts
+        let result = parts
             .read(raw, boundary.unwrap_or_default(), self.is_truncated)
             .await;
-        let read = read.and_then(|is_whole| form::check_charset(&arguments).map(|()| is_whole));
+        let result = result.and_then(|is_whole| form::check_charset(&arguments).map(|()| is_whole));
 
         body.arguments = arguments.into_fields();
-        self.keep(body, read)
+        self.store_body(body, result)
     }
 
     /// Parses a body by its content, because `Content-Type` names a type that is not inspected.
@@ -117,8 +118,8 @@ impl Request {
             syntax,
             ..Body::default()
         };
-        let read = self.read_as(syntax, &raw, &mut body).await;
-        self.keep(Body { raw, ..body }, read)
+        let result = self.read_as(syntax, &raw, &mut body).await;
+        self.store_body(Body { raw, ..body }, result)
     }
 
     /// Parses a body in the syntax that its `Content-Type` declares. Values from a tolerant reading
@@ -156,25 +157,25 @@ impl Request {
 
     /// Parses a body that looks like a form, JSON or XML, and tolerates syntax errors.
     async fn read_as(&self, syntax: Syntax, raw: &[u8], body: &mut Body) -> Result<(), Unclear> {
-        let wide = guess::decode_wide(raw).await;
-        let text = wide.as_ref().map_or(raw, String::as_bytes);
+        let decoded = guess::decode_wide(raw).await;
+        let text = decoded.as_ref().map_or(raw, String::as_bytes);
         let mut arguments = self.json_arguments();
-        let read = match syntax {
+        let result = match syntax {
             Syntax::Form => form::read(raw, &mut arguments).await,
             Syntax::Json => json::read_tolerantly(text, &mut arguments).await,
             Syntax::Xml => xml::read_tolerantly(text, self, body).await,
             Syntax::None | Syntax::Multipart | Syntax::GraphQl => Ok(()),
         };
         body.arguments = arguments.into_fields();
-        read
+        result
     }
 
     /// Stores a body for the rules, unless its error ends the inspection.
-    fn keep<T>(&mut self, body: Body, read: Result<T, Unclear>) -> Result<T, Unclear> {
-        if read.is_ok() || self.is_tolerant {
+    fn store_body<T>(&mut self, body: Body, result: Result<T, Unclear>) -> Result<T, Unclear> {
+        if result.is_ok() || self.is_tolerant {
             self.body = body;
         }
-        read
+        result
     }
 
     fn form_arguments(&self) -> Arguments {
@@ -200,7 +201,8 @@ impl Request {
     }
 }
 
-fn syntax(media_type: Option<&MediaType>) -> Syntax {
+/// Returns the syntax that the media type of `Content-Type` stands for.
+fn declared_syntax(media_type: Option<&MediaType>) -> Syntax {
     // Some frameworks read a body without a type as a form.
     let Some(media_type) = media_type else {
         return Syntax::Form;

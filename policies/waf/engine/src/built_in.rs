@@ -1,7 +1,7 @@
 //! The built-in rules, which need no rule set.
 
-/// A rule that works without a rule set. It has the same id and tag as in CRS or ModSecurity, so
-/// that exceptions remain valid when a rule set is added.
+/// A rule that works without a rule set. It has the same id and tag as in the OWASP Core Rule Set
+/// (CRS) or ModSecurity, so that exceptions remain valid when a rule set is added.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rule {
     /// The rule id, for exceptions.

@@ -6,6 +6,7 @@ macro_rules! byte_table {
     (|$byte:ident| $element:expr) => {{
         let mut $byte = 0_u8;
         let mut table = [$element; 256];
+        // `for` loops are not allowed in constants.
         let mut rest: &mut [_] = &mut table;
         while let [slot, after @ ..] = rest {
             *slot = $element;

@@ -14,35 +14,35 @@ pub(crate) type Convert = fn(value: &[u8], chunk: Range<usize>, output: &mut Vec
 /// The progress of converting one value.
 #[derive(Debug, Default)]
 pub(crate) struct Conversion {
-    read: usize,
+    bytes_read: usize,
     pub output: Vec<u8>,
 }
 
 impl Conversion {
     /// Resets the state for the next value.
     pub(crate) fn clear(&mut self) {
-        self.read = 0;
+        self.bytes_read = 0;
         self.output.clear();
     }
 
-    /// Converts the next chunk, and returns its bytes.
+    /// Converts the next chunk, and returns the input bytes that it consumed.
     #[inline]
     pub(crate) fn step<'v>(&mut self, convert: Convert, value: &'v [u8]) -> &'v [u8] {
-        let start = self.read;
+        let start = self.bytes_read;
         if !self.has_begun() {
             self.output.reserve(value.len());
         }
         let chunk = start..value.len().min(start + CHUNK_BYTES);
-        self.read = convert(value, chunk, &mut self.output).min(value.len());
-        slice(value, start..self.read)
+        self.bytes_read = convert(value, chunk, &mut self.output).min(value.len());
+        slice(value, start..self.bytes_read)
     }
 
     pub(crate) fn has_begun(&self) -> bool {
-        self.read > 0
+        self.bytes_read > 0
     }
 
     pub(crate) fn is_complete(&self, value: &[u8]) -> bool {
-        self.read >= value.len()
+        self.bytes_read >= value.len()
     }
 }
 
@@ -93,10 +93,14 @@ pub(crate) fn for_each_token<'v>(
 #[cfg(test)]
 pub(crate) fn run_in_chunks(len: usize, convert: Convert, value: &[u8]) -> Vec<u8> {
     let mut output = Vec::new();
-    let mut read = 0;
+    let mut bytes_read = 0;
     loop {
-        read = convert(value, read..value.len().min(read + len), &mut output);
-        if read >= value.len() {
+        bytes_read = convert(
+            value,
+            bytes_read..value.len().min(bytes_read + len),
+            &mut output,
+        );
+        if bytes_read >= value.len() {
             return output;
         }
     }

@@ -20,23 +20,25 @@ use crate::{
 /// The score of a finding. Critical rules in CRS have the same score.
 pub const CRITICAL: u32 = 5;
 /// The maximum size of a value excerpt in a finding, in bytes.
-const VALUE_MAX: usize = 100;
+const EXCERPT_BYTES_MAX: usize = 100;
+/// The length from which a cookie may be a random session id.
+const SESSION_ID_BYTES_MIN: usize = 16;
 /// The cost per inspected value, and per byte, in nanoseconds.
 const VALUE_COST: usize = 20;
 const BYTE_COST: usize = 1;
 
 /// Returns the finding for an ambiguous body, unless an exception for `REQUEST_BODY` suppresses it.
 pub fn unclear_body(reason: Unclear, exceptions: &[Exception]) -> Option<Finding> {
-    unclear(List::Body, reason, exceptions)
+    unclear_finding(List::Body, reason, exceptions)
 }
 
 /// Returns the finding for a head with too many values, unless an exception for `REQUEST_LINE`
 /// ignores it.
 pub fn unclear_head(reason: Unclear, exceptions: &[Exception]) -> Option<Finding> {
-    unclear(List::RequestLine, reason, exceptions)
+    unclear_finding(List::RequestLine, reason, exceptions)
 }
 
-fn unclear(list: List, reason: Unclear, exceptions: &[Exception]) -> Option<Finding> {
+fn unclear_finding(list: List, reason: Unclear, exceptions: &[Exception]) -> Option<Finding> {
     let is_ignored = exceptions
         .iter()
         .any(|exception| exception.covers(UNCLEAR, list, b""));
@@ -47,8 +49,8 @@ fn unclear(list: List, reason: Unclear, exceptions: &[Exception]) -> Option<Find
     Some(finding(UNCLEAR, list, b"", explanation.as_bytes(), 0..0))
 }
 
-/// The inspection of one request. Begin a part, and then call [`advance`](Self::advance) until the
-/// part is done.
+/// The inspection of one request. Begin a part (the head or the body), and then call
+/// [`advance`](Self::advance) until the part is done.
 #[derive(Debug, Default)]
 pub struct Detection {
     /// The remaining sections of the current part (head or body).
@@ -121,17 +123,18 @@ struct ValueSearch {
     decoded: Conversion,
     /// True once the current rule has moved on from the raw value to its decoded form.
     reads_decoded: bool,
-    search: FormSearch,
+    search: RuleSearch,
 }
 
-/// The search of one rule in one form of a value. It begins with the tokenizer of the rule.
+/// The search of one rule in a raw or decoded value. The rule's tokenizer runs first. If it finds
+/// nothing, the rule's signatures are tried.
 #[derive(Debug)]
-enum FormSearch {
+enum RuleSearch {
     Tokens(SqlSearch, ScriptSearch),
     Signatures(SignatureSearch),
 }
 
-impl Default for FormSearch {
+impl Default for RuleSearch {
     fn default() -> Self {
         Self::Tokens(SqlSearch::tolerant(), ScriptSearch::default())
     }
@@ -184,6 +187,7 @@ impl Detection {
         work: usize,
     ) -> Progress {
         self.work.begin_time_slice(work);
+        // Values borrow from the path while `inspect` changes `self`.
         let path = take(&mut self.path);
         let inspected = self.inspect(request, &path, exceptions);
         self.path = path;
@@ -271,7 +275,7 @@ impl Detection {
             rules,
             decoded: Conversion::default(),
             reads_decoded: false,
-            search: FormSearch::default(),
+            search: RuleSearch::default(),
         })
     }
 
@@ -344,7 +348,8 @@ impl Section {
             Self::Segments => &[SQL],
             // A random session id such as `9--rrsH8…` looks like an SQL comment, and would lock out
             // its user.
-            _ if (list == List::Cookies && is_token(bytes)) || is_password(bytes) => &[SCRIPT],
+            _ if list == List::Cookies && looks_like_session_id(bytes) => &[SCRIPT],
+            _ if looks_like_password(bytes) => &[SCRIPT],
             _ => &[SQL, SCRIPT],
         }
     }
@@ -368,7 +373,7 @@ impl ValueSearch {
             }
 
             let finding = self.search.advance(rule, Value { bytes, ..value }, work)?;
-            self.search = FormSearch::default();
+            self.search = RuleSearch::default();
             if finding.is_some() || self.reads_decoded {
                 return Ok(finding);
             }
@@ -377,7 +382,7 @@ impl ValueSearch {
     }
 }
 
-impl FormSearch {
+impl RuleSearch {
     /// Continues the search. If it yields, call it again with the same rule and value.
     fn advance(
         &mut self,
@@ -414,8 +419,8 @@ impl FormSearch {
 }
 
 /// True for long values with only base64 characters.
-fn is_token(value: &[u8]) -> bool {
-    value.len() >= 16
+fn looks_like_session_id(value: &[u8]) -> bool {
+    value.len() >= SESSION_ID_BYTES_MIN
         && value
             .iter()
             .all(|byte| byte.is_ascii_alphanumeric() || b"-_=.".contains(byte))
@@ -423,7 +428,7 @@ fn is_token(value: &[u8]) -> bool {
 
 /// True for values such as `Secret!@#`, a common password ending. No database accepts `!@#` after a
 /// name or number, unless an earlier quote opens a string.
-fn is_password(value: &[u8]) -> bool {
+fn looks_like_password(value: &[u8]) -> bool {
     let ending = memchr::memchr_iter(b'!', value)
         .filter_map(|offset| value.split_at_checked(offset))
         .find(|(_, rest)| rest.starts_with(b"!@#"));
@@ -437,10 +442,10 @@ fn is_password(value: &[u8]) -> bool {
 
 /// Returns the finding for a match at `range` of the value.
 fn finding(rule: Rule, list: List, name: &[u8], value: &[u8], range: Range<usize>) -> Finding {
-    let end = range.start.saturating_add(VALUE_MAX).min(range.end);
+    let end = range.start.saturating_add(EXCERPT_BYTES_MAX).min(range.end);
     // Show some text before the match if there is room.
-    let room = VALUE_MAX.saturating_sub(end - range.start.min(end));
-    let start = range.start.saturating_sub(room / 2);
+    let context_len = EXCERPT_BYTES_MAX.saturating_sub(end - range.start.min(end));
+    let start = range.start.saturating_sub(context_len / 2);
     let excerpt = |start: usize, end: usize| {
         value
             .get(start..end.min(value.len()))
@@ -450,7 +455,7 @@ fn finding(rule: Rule, list: List, name: &[u8], value: &[u8], range: Range<usize
     Finding {
         rule: rule.id,
         target: format_target(list.variable(), name),
-        value: excerpt(start, start + VALUE_MAX),
+        value: excerpt(start, start + EXCERPT_BYTES_MAX),
         matched: excerpt(range.start, end),
         score: CRITICAL.into(),
         message: rule.message.to_owned(),
@@ -674,7 +679,7 @@ mod tests {
         );
         assert_eq!(
             (finding.value.len(), &*finding.matched),
-            (VALUE_MAX, &b"<script"[..])
+            (EXCERPT_BYTES_MAX, &b"<script"[..])
         );
     }
 

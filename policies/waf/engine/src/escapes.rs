@@ -11,6 +11,8 @@ use crate::{
 
 /// The cost per byte of a second decoding, in nanoseconds.
 const BYTE_COST: usize = 2;
+/// The first byte of the fullwidth forms, such as `＜`, in UTF-8.
+const FULLWIDTH_LEAD: u8 = 0xef;
 
 /// Decodes a name or value of a form: `+` is a space, and `%27` a quote. A percent sign without two
 /// digits remains, as in browsers.
@@ -21,7 +23,7 @@ pub(crate) async fn decode_form(text: &[u8]) -> Vec<u8> {
     conversion::run_yielding(convert_form, text).await
 }
 
-/// Decodes a path.
+/// Decodes the percent escapes in a path. Unlike in a form, `+` remains.
 pub(crate) fn decode_path(text: &[u8]) -> Vec<u8> {
     if !text.contains(&b'%') {
         return text.to_vec();
@@ -40,7 +42,7 @@ pub(crate) fn decode_again<'c>(
     conversion: &'c mut Conversion,
     work: &mut WorkMeter,
 ) -> Result<Option<&'c [u8]>, Yielded> {
-    if !conversion.has_begun() && memchr3(b'%', 0, 0xef, value).is_none() {
+    if !conversion.has_begun() && memchr3(b'%', b'\0', FULLWIDTH_LEAD, value).is_none() {
         return Ok(None);
     }
     while !conversion.is_complete(value) {
@@ -48,6 +50,7 @@ pub(crate) fn decode_again<'c>(
         let chunk = conversion.step(convert_tolerantly, value);
         work.add(chunk.len() * BYTE_COST);
     }
+    // Every escape is longer than its result, so the same length means that nothing changed.
     Ok((conversion.output.len() < value.len()).then_some(&conversion.output))
 }
 
@@ -88,9 +91,9 @@ fn convert_tolerantly(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) ->
                 read_hex(digits, 4).map(|(code, after)| (narrow(code), after))
             }
             (b'%', digits) => escaped_byte(digits),
-            // The UTF-8 encoding of the fullwidth forms U+FF01 to U+FF5E.
-            (0xef, [0xbc, low @ 0x81..=0xbf, after @ ..]) => Some((low - 0x60, after)),
-            (0xef, [0xbd, low @ 0x80..=0x9e, after @ ..]) => Some((low - 0x20, after)),
+            // Maps the fullwidth forms U+FF01 to U+FF5E to the ASCII characters `!` to `~`.
+            (FULLWIDTH_LEAD, [0xbc, low @ 0x81..=0xbf, after @ ..]) => Some((low - 0x60, after)),
+            (FULLWIDTH_LEAD, [0xbd, low @ 0x80..=0x9e, after @ ..]) => Some((low - 0x20, after)),
             _ => None,
         };
         let (byte, after) = escape.unwrap_or((first, after));
@@ -162,7 +165,8 @@ pub(crate) fn read_hex(text: &[u8], len: usize) -> Option<(u16, &[u8])> {
 /// to ASCII.
 fn narrow(code: u16) -> u8 {
     let [high, low] = code.to_be_bytes();
-    if high == 0xff && low <= 0x5e {
+    let is_fullwidth = high == 0xff && low <= 0x5e;
+    if is_fullwidth {
         low.wrapping_add(0x20)
     } else {
         low

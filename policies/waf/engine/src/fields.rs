@@ -44,10 +44,10 @@ impl Fields {
     /// Adds a field.
     pub fn push(&mut self, name: &[u8], value: &[u8]) {
         let bytes = Arc::make_mut(&mut self.bytes);
-        let more = name.len() + value.len();
-        let is_large = bytes.len() + more > bytes.capacity().max(COPIED_BYTES_MAX);
+        let field_len = name.len() + value.len();
+        let is_large = bytes.len() + field_len > bytes.capacity().max(COPIED_BYTES_MAX);
         let spare = if is_large { RESERVED_BYTES } else { 0 };
-        bytes.reserve(more + spare);
+        bytes.reserve(field_len + spare);
 
         bytes.extend_from_slice(name);
         let name_end = bytes.len();
@@ -98,10 +98,10 @@ impl Fields {
 
 impl FromIterator<Field> for Fields {
     fn from_iter<I: IntoIterator<Item = Field>>(fields: I) -> Self {
-        let mut all = Self::default();
+        let mut collected = Self::default();
         for field in fields {
-            all.push(&field.name, &field.value);
+            collected.push(&field.name, &field.value);
         }
-        all
+        collected
     }
 }

@@ -13,6 +13,8 @@ use crate::{
 const DEPTH_MAX: usize = 128;
 /// The work of a search between two yields, in nanoseconds.
 const STEP_WORK: usize = 50_000;
+/// The maximum number of digits of the index in `json.0.query`.
+const BATCH_INDEX_DIGITS_MAX: usize = 9;
 
 /// True if GraphQL servers take a query from this argument: in a URL, a form, JSON, or a JSON
 /// batch.
@@ -22,7 +24,9 @@ pub(crate) fn is_query_name(name: &[u8]) -> bool {
         Some(before) => before
             .strip_prefix(b"json.")
             .and_then(|rest| rest.strip_suffix(b"."))
-            .is_some_and(|index| index.len() < 10 && index.iter().all(u8::is_ascii_digit)),
+            .is_some_and(|index| {
+                index.len() <= BATCH_INDEX_DIGITS_MAX && index.iter().all(u8::is_ascii_digit)
+            }),
         None => false,
     }
 }
@@ -50,23 +54,24 @@ pub(crate) async fn values(text: &[u8]) -> Option<Vec<Vec<u8>>> {
             }
             b'"' => {
                 grammar.accept(Token::Literal)?;
-                lexer.string().await?
+                lexer.read_string().await?
             }
             b' ' | b'\t' | b'\n' | b'\r' | b',' => {
                 lexer.position += 1;
                 continue;
             }
             _ => {
-                grammar.accept(lexer.token()?)?;
+                grammar.accept(lexer.read_token()?)?;
                 continue;
             }
         };
 
         // The application may not know GraphQL. An attack on it could begin in one value, and
-        // continue in later ones.
+        // continue in later ones. So the raw text from the first value that opens foreign syntax
+        // to the last value becomes an additional value.
         match first_opening {
-            Some(first) => span = text.get(first..lexer.position),
-            None => first_opening = has_opening(&value).then_some(start),
+            Some(opening_start) => span = text.get(opening_start..lexer.position),
+            None => first_opening = opens_foreign_syntax(&value).then_some(start),
         }
         if !value.is_empty() {
             values.push(value);
@@ -83,8 +88,10 @@ pub(crate) async fn values(text: &[u8]) -> Option<Vec<Vec<u8>>> {
     if memchr::memchr2(b'"', b'#', text).is_some() {
         let mut sql = SqlSearch::tolerant();
         let mut script = ScriptSearch::default();
-        let is_code = search(|work| sql.advance(text, work)).await.is_some()
-            || search(|work| script.advance(text, work)).await.is_some();
+        let is_code = run_search(|work| sql.advance(text, work)).await.is_some()
+            || run_search(|work| script.advance(text, work))
+                .await
+                .is_some();
         if is_code {
             return None;
         }
@@ -93,7 +100,7 @@ pub(crate) async fn values(text: &[u8]) -> Option<Vec<Vec<u8>>> {
 }
 
 /// Runs a search to its end, and yields at regular intervals.
-async fn search<T>(mut advance: impl FnMut(&mut WorkMeter) -> Result<T, Yielded>) -> T {
+async fn run_search<T>(mut advance: impl FnMut(&mut WorkMeter) -> Result<T, Yielded>) -> T {
     let mut work = WorkMeter::unlimited();
     loop {
         work.begin_time_slice(STEP_WORK);
@@ -105,7 +112,7 @@ async fn search<T>(mut advance: impl FnMut(&mut WorkMeter) -> Result<T, Yielded>
 }
 
 /// True if the value can begin a string, a comment or a tag in another language.
-fn has_opening(value: &[u8]) -> bool {
+fn opens_foreign_syntax(value: &[u8]) -> bool {
     memchr::memchr3(b'\'', b'`', b'<', value).is_some()
         || memchr::memmem::find(value, b"/*").is_some()
 }
@@ -120,7 +127,7 @@ enum Token<'a> {
     /// A string or a number.
     Literal,
     /// A punctuator. `.` stands for `...`.
-    Sign(u8),
+    Punctuator(u8),
 }
 
 #[derive(Debug)]
@@ -132,7 +139,7 @@ struct Lexer<'a> {
 
 impl<'a> Lexer<'a> {
     /// Reads a token that is not a string.
-    fn token(&mut self) -> Option<Token<'a>> {
+    fn read_token(&mut self) -> Option<Token<'a>> {
         let is_in_name = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
         let first = *self.rest().first()?;
         Some(match first {
@@ -159,16 +166,16 @@ impl<'a> Lexer<'a> {
             }
             b'!' | b'(' | b')' | b':' | b'=' | b'[' | b']' | b'{' | b'}' => {
                 self.position += 1;
-                Token::Sign(first)
+                Token::Punctuator(first)
             }
-            _ if self.skip(b"...") => Token::Sign(b'.'),
+            _ if self.skip(b"...") => Token::Punctuator(b'.'),
             _ if is_in_name(first) => Token::Name(self.take_while(is_in_name)),
             _ => return None,
         })
     }
 
     /// Reads a string or a block string, and decodes its escapes.
-    async fn string(&mut self) -> Option<Vec<u8>> {
+    async fn read_string(&mut self) -> Option<Vec<u8>> {
         let is_block = self.rest().starts_with(b"\"\"\"");
         let quotes: &[u8] = if is_block { b"\"\"\"" } else { b"\"" };
         self.position += quotes.len();
@@ -178,7 +185,8 @@ impl<'a> Lexer<'a> {
             match self.next_byte()? {
                 b'\\' if is_block && self.skip(quotes) => value.extend_from_slice(quotes),
                 b'\\' if !is_block => {
-                    value.extend_from_slice(self.escape()?.encode_utf8(&mut [0; 4]).as_bytes());
+                    value
+                        .extend_from_slice(self.read_escape()?.encode_utf8(&mut [0; 4]).as_bytes());
                 }
                 b'\n' | b'\r' if !is_block => return None,
                 byte => value.push(byte),
@@ -188,7 +196,7 @@ impl<'a> Lexer<'a> {
     }
 
     /// Reads an escape after its backslash.
-    fn escape(&mut self) -> Option<char> {
+    fn read_escape(&mut self) -> Option<char> {
         let code = match self.next_byte()? {
             letter @ (b'"' | b'\\' | b'/') => u32::from(letter),
             b'b' => 0x08,
@@ -248,17 +256,17 @@ impl<'a> Lexer<'a> {
 #[derive(Debug, Default)]
 struct Grammar {
     /// The expected closing brackets.
-    open: Vec<u8>,
+    closing_brackets: Vec<u8>,
     /// The number of names that may still come before the selection of a definition. `None` between
     /// definitions.
     names_left: Option<u8>,
-    next: Next,
+    next: Expected,
     has_definition: bool,
 }
 
 /// The token that must come next. Arguments begin with a name and a colon, unlike `sleep(5)`.
 #[derive(Debug, Clone, Copy, Default)]
-enum Next {
+enum Expected {
     #[default]
     Any,
     Argument,
@@ -269,50 +277,53 @@ impl Grammar {
     /// Returns `None` if the token can't come next.
     fn accept(&mut self, token: Token<'_>) -> Option<()> {
         self.next = match (self.next, token) {
-            (Next::Any, Token::Sign(b'(')) => Next::Argument,
-            (Next::Argument, Token::Name(_) | Token::Variable) => Next::Colon,
-            (Next::Any, _) | (Next::Colon, Token::Sign(b':')) => Next::Any,
+            (Expected::Any, Token::Punctuator(b'(')) => Expected::Argument,
+            (Expected::Argument, Token::Name(_) | Token::Variable) => Expected::Colon,
+            (Expected::Any, _) | (Expected::Colon, Token::Punctuator(b':')) => Expected::Any,
             _ => return None,
         };
 
-        let is_outside = self.open.is_empty();
-        let is_in_arguments = self.open.contains(&b')');
+        let is_top_level = self.closing_brackets.is_empty();
+        let is_in_arguments = self.closing_brackets.contains(&b')');
         match token {
-            Token::Name(name) if is_outside => {
+            Token::Name(name) if is_top_level => {
                 self.names_left = Some(match (self.names_left, name) {
                     (Some(left), _) => left.checked_sub(1)?,
+                    // `query Name`
                     (None, b"query" | b"mutation" | b"subscription") => 1,
+                    // `fragment Name on Type`
                     (None, b"fragment") => 3,
                     (None, _) => return None,
                 });
             }
-            Token::Sign(b'{') => self.open.push(b'}'),
-            _ if is_outside && self.names_left.is_none() => return None,
-            Token::Sign(b'(') => self.open.push(b')'),
-            Token::Sign(b'[') if is_in_arguments => self.open.push(b']'),
-            Token::Sign(sign @ (b')' | b']' | b'}')) => {
-                let expected = self.open.pop()?;
-                if sign != expected {
+            Token::Punctuator(b'{') => self.closing_brackets.push(b'}'),
+            _ if is_top_level && self.names_left.is_none() => return None,
+            Token::Punctuator(b'(') => self.closing_brackets.push(b')'),
+            Token::Punctuator(b'[') if is_in_arguments => self.closing_brackets.push(b']'),
+            Token::Punctuator(bracket @ (b')' | b']' | b'}')) => {
+                let expected = self.closing_brackets.pop()?;
+                if bracket != expected {
                     return None;
                 }
-                if sign == b'}' && self.open.is_empty() {
+                if bracket == b'}' && self.closing_brackets.is_empty() {
                     self.names_left = None;
                     self.has_definition = true;
                 }
             }
             Token::Name(_) | Token::Directive => {}
-            Token::Sign(b':' | b'.') if !is_outside => {}
-            Token::Variable | Token::Literal | Token::Sign(b'!' | b'=') if is_in_arguments => {}
+            Token::Punctuator(b':' | b'.') if !is_top_level => {}
+            Token::Variable | Token::Literal | Token::Punctuator(b'!' | b'=')
+                if is_in_arguments => {}
             _ => return None,
         }
-        if self.open.len() > DEPTH_MAX {
+        if self.closing_brackets.len() > DEPTH_MAX {
             return None;
         }
         Some(())
     }
 
     fn is_complete(&self) -> bool {
-        self.has_definition && self.open.is_empty() && self.names_left.is_none()
+        self.has_definition && self.closing_brackets.is_empty() && self.names_left.is_none()
     }
 }
 

@@ -65,11 +65,11 @@ impl Request {
     /// Reads the arguments and cookies. The future does no I/O, but yields in long heads.
     pub async fn read_head(&mut self) {
         let mut query = Arguments::new(0).tolerant(self.is_tolerant);
-        let read = async {
+        let parse_arguments = async {
             form::read(self.raw_query(), &mut query).await?;
             read_path_parameters(self.path(), &mut query).await
         };
-        self.excess = read.await.err();
+        self.excess = parse_arguments.await.err();
         self.query = query
             .fields()
             .iter()
@@ -96,6 +96,7 @@ impl Request {
         } else {
             ARGUMENTS_MAX
         };
+        // One cookie beyond the limit shows that the limit is exceeded.
         self.cookies = cookies.take(cookies_max.saturating_add(1)).collect();
         if self.cookies.len() > cookies_max {
             self.excess
@@ -145,7 +146,8 @@ fn parse_quoted_cookies(header: &[u8]) -> impl Iterator<Item = Field> {
             let raw = text.get(..text.len() - after.len())?;
             rest = after;
             // Without an escape or separator, the default reading gives the same result.
-            if raw.strip_suffix(b"\"").unwrap_or(raw) != value || value.contains(&b';') {
+            let has_escape = raw.strip_suffix(b"\"").unwrap_or(raw) != value;
+            if has_escape || value.contains(&b';') {
                 let name = before.rsplit(|byte| matches!(byte, b';' | b',')).next()?;
                 return Some(Field {
                     name: name.trim_ascii().into(),
@@ -164,6 +166,7 @@ fn unquote(text: &[u8]) -> (Vec<u8>, &[u8]) {
         rest = match rest {
             [] => return (value, rest),
             [b'"', after @ ..] => return (value, after),
+            // An octal escape, such as `\074` for `<`.
             [
                 b'\\',
                 a @ b'0'..=b'3',

@@ -14,7 +14,7 @@ use memchr::{memchr, memchr2};
 pub(crate) use self::names::character_reference;
 use self::{
     names::AttributeRisk,
-    parts::{Context, Part, Parts, Position},
+    parts::{Context, Part, Parts, Position, UNQUOTED},
 };
 use crate::work::{WorkMeter, Yielded};
 
@@ -24,7 +24,7 @@ const BYTE_COST: usize = 2;
 /// The HTML contexts in which each value is parsed.
 const CONTEXTS: [Context; 5] = [
     Context::Text,
-    Context::Attribute(0),
+    Context::Attribute(UNQUOTED),
     Context::Attribute(b'\''),
     Context::Attribute(b'"'),
     Context::Attribute(b'`'),
@@ -42,6 +42,7 @@ pub fn find_script(value: &[u8]) -> Option<Range<usize>> {
 pub(crate) struct ScriptSearch {
     /// The index in [`CONTEXTS`].
     context: usize,
+    /// The position at which the search resumes after a yield.
     suspended: Option<Position>,
     /// The risk and the offset of the attribute whose value comes next.
     attribute: Option<(AttributeRisk, usize)>,
@@ -51,7 +52,7 @@ pub(crate) struct ScriptSearch {
 fn can_break_out(context: Context, value: &[u8]) -> bool {
     match context {
         Context::Text => memchr(b'<', value).is_some(),
-        Context::Attribute(quote) => quote == 0 || memchr(quote, value).is_some(),
+        Context::Attribute(quote) => quote == UNQUOTED || memchr(quote, value).is_some(),
     }
 }
 
@@ -98,7 +99,8 @@ impl ScriptSearch {
             }
 
             let range = parts.step().and_then(|part| self.find_in(part, value));
-            work.add(STEP_COST + parts.position().offset.saturating_sub(before.offset) * BYTE_COST);
+            let bytes_read = parts.position().offset.saturating_sub(before.offset);
+            work.add(STEP_COST + bytes_read * BYTE_COST);
             if range.is_some() {
                 return Ok(range);
             }
@@ -106,9 +108,11 @@ impl ScriptSearch {
         Ok(None)
     }
 
+    /// Returns the range of the attack if this token is dangerous.
     fn find_in(&mut self, part: Part, value: &[u8]) -> Option<Range<usize>> {
         let text = |range: &Range<usize>| value.get(range.clone()).unwrap_or_default();
         match part {
+            // The match includes the `<`.
             Part::Element(name) => names::is_dangerous_element(text(&name))
                 .then(|| name.start.saturating_sub(1)..name.end),
             Part::Comment(comment) => {
@@ -119,17 +123,17 @@ impl ScriptSearch {
                 self.attribute = Some((names::classify_attribute(text(&name)), name.start));
                 None
             }
-            Part::Value(value) => {
+            Part::Value(attribute_value) => {
                 let (risk, start) = self.attribute.take()?;
                 let is_dangerous = match risk {
                     AttributeRisk::None => false,
                     AttributeRisk::Script => true,
-                    AttributeRisk::Url => names::is_dangerous_url(text(&value)),
+                    AttributeRisk::Url => names::is_dangerous_url(text(&attribute_value)),
                     AttributeRisk::Name => {
-                        names::classify_attribute(text(&value)) != AttributeRisk::None
+                        names::classify_attribute(text(&attribute_value)) != AttributeRisk::None
                     }
                 };
-                is_dangerous.then_some(start..value.end)
+                is_dangerous.then_some(start..attribute_value.end)
             }
         }
     }

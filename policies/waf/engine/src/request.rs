@@ -24,8 +24,8 @@ pub struct Request {
     pub query: Vec<Field>,
     /// Set if the head has more arguments or cookies than are inspected.
     pub excess: Option<Unclear>,
-    /// Set this to read a head or body beyond the limits for the number and depth of values, and
-    /// JSON beyond its errors. The values before any other error are kept.
+    /// Set this to lift the limits on the number and depth of values, and to keep reading JSON
+    /// after a syntax error. After any other error, the values read so far are kept.
     pub is_tolerant: bool,
     /// Set this to read only the beginning of a body, which may end anywhere.
     pub is_truncated: bool,

@@ -66,7 +66,7 @@ mod transform;
 mod values;
 mod variables;
 
-pub use archive::{Files, UNPACKED_MAX};
+pub use archive::{Files, UNPACKED_BYTES_MAX};
 pub use exception::{BuiltInExceptionError, Exception};
 pub(crate) use finding::format_target;
 pub use finding::{FINDINGS_MAX, Finding, VALUE_MAX};

@@ -9,14 +9,15 @@ use crate::{arguments::Arguments, escapes::decode_form, unclear::Unclear, yieldi
 /// some treat a field without `=` as a value, not a name.
 pub(crate) async fn read(text: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
     let mut yielding = YieldPoints::default();
-    let mut read = 0;
+    let mut bytes_read = 0;
     for pair in text.split(|byte| *byte == b'&') {
+        // `a=1;b=2` is read as it is, and then as `a=1` and `b=2`.
         let has_semicolon = pair.contains(&b';');
         let parts = has_semicolon.then(|| pair.split(|byte| *byte == b';'));
         let readings = std::iter::once(pair).chain(parts.into_iter().flatten());
         for reading in readings {
-            read += reading.len() + 1;
-            yielding.reach(read).await;
+            bytes_read += reading.len() + 1;
+            yielding.reach(bytes_read).await;
             if !reading.is_empty() {
                 read_pair(reading, arguments).await?;
             }
@@ -53,6 +54,6 @@ pub(super) fn check_charset(arguments: &Arguments) -> Result<(), Unclear> {
 
 /// Splits at the first `separator`.
 pub(crate) fn split_once(text: &[u8], separator: u8) -> Option<(&[u8], &[u8])> {
-    let at = memchr::memchr(separator, text)?;
-    Some((text.get(..at)?, text.get(at + 1..)?))
+    let offset = memchr::memchr(separator, text)?;
+    Some((text.get(..offset)?, text.get(offset + 1..)?))
 }

@@ -3,14 +3,17 @@
 use crate::{request::Syntax, yielding::YieldPoints};
 
 /// The maximum length of the first field name in a form.
-const NAME_MAX: usize = 64;
+const NAME_BYTES_MAX: usize = 64;
+/// The number of leading bytes that identify UTF-16 and UTF-32.
+const ENCODING_PREFIX_BYTES: usize = 4;
+const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 
 impl Syntax {
     /// Guesses the syntax from the start of a body: form, JSON, XML, or else `None`. Many
     /// applications parse such a body regardless of its type. White space alone counts as JSON,
     /// since anything can follow.
     pub fn guess(beginning: &[u8]) -> Self {
-        let wide = wide_characters(beginning).map(without_wide_padding);
+        let wide = wide_characters(beginning).map(decode_wide_prefix);
         let text = skip_padding(wide.as_ref().map_or(beginning, String::as_bytes));
         match text.first() {
             None if beginning.is_empty() => Self::None,
@@ -25,7 +28,11 @@ impl Syntax {
     /// a body byte by byte.
     pub fn needs_more(beginning: &[u8]) -> bool {
         let text = skip_padding(beginning);
-        beginning.len() < 4 || (text.len() <= NAME_MAX && text.iter().all(|byte| is_in_name(*byte)))
+        if beginning.len() < ENCODING_PREFIX_BYTES {
+            return true;
+        }
+        // The text may be the first field name of a form, whose `=` is still to come.
+        text.len() <= NAME_BYTES_MAX && text.iter().all(|byte| is_name_byte(*byte))
     }
 }
 
@@ -33,25 +40,25 @@ impl Syntax {
 fn starts_with_form_field(text: &[u8]) -> bool {
     let name_len = text
         .iter()
-        .take(NAME_MAX)
-        .take_while(|byte| is_in_name(**byte))
+        .take(NAME_BYTES_MAX)
+        .take_while(|byte| is_name_byte(**byte))
         .count();
     name_len > 0 && text.get(name_len) == Some(&b'=')
 }
 
 /// Skips the bytes that parsers ignore at the beginning.
 fn skip_padding(text: &[u8]) -> &[u8] {
-    let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
+    let text = text.strip_prefix(UTF8_BOM).unwrap_or(text);
     let padding = text.iter().take_while(|byte| is_padding(**byte)).count();
     text.get(padding..).unwrap_or_default()
 }
 
 /// Decodes enough of a UTF-16 or UTF-32 body, after its padding, to guess its syntax.
-fn without_wide_padding(characters: impl Iterator<Item = char>) -> String {
+fn decode_wide_prefix(characters: impl Iterator<Item = char>) -> String {
     let mut characters = characters.peekable();
     characters.next_if_eq(&'\u{feff}');
     let text = characters.skip_while(|character| u8::try_from(*character).is_ok_and(is_padding));
-    text.take(NAME_MAX + 1).collect()
+    text.take(NAME_BYTES_MAX + 1).collect()
 }
 
 /// Decodes a text in UTF-16 or UTF-32. Returns `None` for other bytes.
@@ -69,6 +76,7 @@ pub(super) async fn decode_wide(bytes: &[u8]) -> Option<String> {
 /// Returns the characters of a text in UTF-16 or UTF-32, which parsers for JSON and XML recognise
 /// by its first four bytes (RFC 4627, section 3). Returns `None` for other bytes.
 fn wide_characters(bytes: &[u8]) -> Option<impl Iterator<Item = char>> {
+    // Each arm accepts an ASCII character, or the byte order mark of its encoding.
     let (width, is_big_endian) = match bytes {
         [0, 0, 0, 1..=127, ..] | [0, 0, 0xfe, 0xff, ..] => (4, true),
         [1..=127, 0, 0, 0, ..] | [0xff, 0xfe, 0, 0, ..] => (4, false),
@@ -98,7 +106,7 @@ fn is_padding(byte: u8) -> bool {
     byte.is_ascii_whitespace() || byte == b'&'
 }
 
-fn is_in_name(byte: u8) -> bool {
+fn is_name_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"_-.%+[]$:".contains(&byte)
 }
 

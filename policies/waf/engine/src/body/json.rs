@@ -9,7 +9,9 @@ use crate::{
 };
 
 /// The maximum number of bytes that are checked for UTF-8 without yielding.
-const CHECKED_BYTES: usize = 8 << 10;
+const UTF8_CHUNK_BYTES: usize = 8 << 10;
+/// The number of hex digits in an escape such as `\u0027`.
+const ESCAPE_DIGITS: usize = 4;
 const INVALID: Unclear = Unclear::Malformed("its body is not valid JSON");
 
 /// Reads the values of a document, each named by its path, such as `json.items.0.name`. All
@@ -18,7 +20,7 @@ pub(super) async fn read(text: &[u8], arguments: &mut Arguments) -> Result<(), U
     check_utf8(text).await?;
     let mut reader = Reader::new(text);
     reader.read(arguments).await?;
-    if reader.next_byte().is_none() {
+    if reader.skip_spaces_and_peek().is_none() {
         Ok(())
     } else {
         Err(INVALID)
@@ -27,7 +29,7 @@ pub(super) async fn read(text: &[u8], arguments: &mut Arguments) -> Result<(), U
 
 async fn check_utf8(text: &[u8]) -> Result<(), Unclear> {
     let mut rest = text;
-    while let Some(chunk) = rest.get(..CHECKED_BYTES) {
+    while let Some(chunk) = rest.get(..UTF8_CHUNK_BYTES) {
         let len = match std::str::from_utf8(chunk) {
             Ok(_) => chunk.len(),
             // The chunk ends within a character.
@@ -45,10 +47,10 @@ async fn check_utf8(text: &[u8]) -> Result<(), Unclear> {
 /// as a value. Bytes that are not UTF-8 are kept, as in forms. The text may end anywhere.
 pub(super) async fn read_tolerantly(text: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
     let mut reader = Reader {
-        allows_open_string: true,
+        allows_unclosed_string: true,
         ..Reader::new(text)
     };
-    while reader.next_byte().is_some() {
+    while reader.skip_spaces_and_peek().is_some() {
         match reader.read(arguments).await {
             // The text may end within a name.
             Err(INVALID) if reader.rest().is_empty() => {
@@ -131,9 +133,10 @@ struct Reader<'a> {
     value_end: usize,
     /// The name of the current value.
     name: Vec<u8>,
-    open: Vec<Container>,
+    /// The open objects and arrays, outermost first.
+    containers: Vec<Container>,
     /// True if the end of the text also ends a string.
-    allows_open_string: bool,
+    allows_unclosed_string: bool,
 }
 
 impl<'a> Reader<'a> {
@@ -145,8 +148,8 @@ impl<'a> Reader<'a> {
             yielding: YieldPoints::default(),
             value_end: 0,
             name: b"json".to_vec(),
-            open: Vec::new(),
-            allows_open_string: false,
+            containers: Vec::new(),
+            allows_unclosed_string: false,
         }
     }
 
@@ -154,13 +157,13 @@ impl<'a> Reader<'a> {
     async fn read(&mut self, arguments: &mut Arguments) -> Result<(), Unclear> {
         loop {
             self.yielding.reach(self.position).await;
-            let has_opened_container = self.value(arguments).await?;
+            let has_opened_container = self.read_value(arguments).await?;
             if has_opened_container {
                 continue;
             }
 
             match self.close_containers()? {
-                AfterValue::Member => self.member().await?,
+                AfterValue::Member => self.read_member_name().await?,
                 AfterValue::Element(index) => self.push_index(index),
                 AfterValue::End => return Ok(()),
             }
@@ -170,9 +173,9 @@ impl<'a> Reader<'a> {
     /// Reads the closing brackets after a value, and the comma before the next value.
     #[inline]
     fn close_containers(&mut self) -> Result<AfterValue, Unclear> {
-        while !self.open.is_empty() {
-            let next = self.next_byte();
-            let Some(container) = self.open.last_mut() else {
+        while !self.containers.is_empty() {
+            let next = self.skip_spaces_and_peek();
+            let Some(container) = self.containers.last_mut() else {
                 break;
             };
             self.name.truncate(container.name_len);
@@ -185,7 +188,7 @@ impl<'a> Reader<'a> {
                     return Ok(AfterValue::Element(*index));
                 }
                 (Some(b'}'), None) | (Some(b']'), Some(_)) => {
-                    self.open.pop();
+                    self.containers.pop();
                 }
                 _ => return Err(INVALID),
             }
@@ -194,39 +197,39 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a value. Returns `true` if it opened an object or array, whose first value is next.
-    async fn value(&mut self, arguments: &mut Arguments) -> Result<bool, Unclear> {
-        let first = self.next_byte().ok_or(INVALID)?;
+    async fn read_value(&mut self, arguments: &mut Arguments) -> Result<bool, Unclear> {
+        let first = self.skip_spaces_and_peek().ok_or(INVALID)?;
         let text = match first {
             b'{' | b'[' => {
                 let is_array = first == b'[';
                 let closing = if is_array { b']' } else { b'}' };
                 self.position += 1;
-                if self.next_byte() == Some(closing) {
+                if self.skip_spaces_and_peek() == Some(closing) {
                     self.position += 1;
                     // The name itself may carry an attack.
                     arguments.add(&self.name, b"").await?;
                     return Ok(false);
                 }
-                if self.open.len() >= DEPTH_MAX {
+                if self.containers.len() >= DEPTH_MAX {
                     return Err(TOO_DEEP);
                 }
 
-                self.open.push(Container {
+                self.containers.push(Container {
                     name_len: self.name.len(),
                     index: is_array.then_some(0),
                 });
                 if is_array {
                     self.push_index(0);
                 } else {
-                    self.member().await?;
+                    self.read_member_name().await?;
                 }
                 return Ok(true);
             }
-            b'"' => Some(self.string().await?),
+            b'"' => Some(self.read_string().await?),
             _ => {
                 let text = match first {
-                    b'-' | b'0'..=b'9' => self.number()?,
-                    _ => self.literal()?,
+                    b'-' | b'0'..=b'9' => self.read_number()?,
+                    _ => self.read_literal()?,
                 };
                 (!self.is_later_element()).then(|| text.to_vec())
             }
@@ -242,7 +245,7 @@ impl<'a> Reader<'a> {
     /// True for an array element after the first whose name differs only in the index. Numbers
     /// there are harmless, and can be numerous, such as coordinates.
     fn is_later_element(&self) -> bool {
-        self.open
+        self.containers
             .iter()
             .rev()
             .map_while(|container| container.index)
@@ -268,22 +271,22 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the name of a member, up to its value.
-    async fn member(&mut self) -> Result<(), Unclear> {
-        if self.next_byte() != Some(b'"') {
+    async fn read_member_name(&mut self) -> Result<(), Unclear> {
+        if self.skip_spaces_and_peek() != Some(b'"') {
             return Err(INVALID);
         }
 
-        let name = self.string().await?;
+        let name = self.read_string().await?;
         self.name.push(b'.');
         self.name.extend_from_slice(&name);
-        if self.next_byte() != Some(b':') {
+        if self.skip_spaces_and_peek() != Some(b':') {
             return Err(INVALID);
         }
         self.position += 1;
         Ok(())
     }
 
-    async fn string(&mut self) -> Result<Vec<u8>, Unclear> {
+    async fn read_string(&mut self) -> Result<Vec<u8>, Unclear> {
         self.position += 1;
         let mut value = Vec::new();
         loop {
@@ -299,11 +302,14 @@ impl<'a> Reader<'a> {
 
             match after {
                 [b'"', ..] => return Ok(value),
-                [] if self.allows_open_string => return Ok(value),
+                [] if self.allows_unclosed_string => return Ok(value),
                 [b'\\', ..] => {
-                    let character = match self.escape() {
+                    let character = match self.read_escape() {
                         Ok(character) => character,
-                        Err(_) if self.allows_open_string && self.rest().len() < 4 => {
+                        // The text ends within the escape.
+                        Err(_)
+                            if self.allows_unclosed_string && self.rest().len() < ESCAPE_DIGITS =>
+                        {
                             self.position = self.text.len();
                             return Ok(value);
                         }
@@ -317,7 +323,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads an escape after its backslash.
-    fn escape(&mut self) -> Result<char, Unclear> {
+    fn read_escape(&mut self) -> Result<char, Unclear> {
         let letter = self.rest().first().ok_or(INVALID)?;
         self.position += 1;
         Ok(match letter {
@@ -327,22 +333,23 @@ impl<'a> Reader<'a> {
             b'n' => '\n',
             b'r' => '\r',
             b't' => '\t',
-            b'u' => self.unicode_escape()?,
+            b'u' => self.read_unicode_escape()?,
             _ => return Err(INVALID),
         })
     }
 
     /// Reads the digits after `\u`, and also the second escape of a surrogate pair.
-    fn unicode_escape(&mut self) -> Result<char, Unclear> {
-        let high = self.code_unit()?;
-        let is_pair = (0xd800..0xdc00).contains(&high) && self.rest().starts_with(b"\\u");
-        if is_pair {
+    fn read_unicode_escape(&mut self) -> Result<char, Unclear> {
+        let high = self.read_code_unit()?;
+        let is_high_surrogate = (0xd800..0xdc00).contains(&high);
+        if is_high_surrogate && self.rest().starts_with(b"\\u") {
             let high_end = self.position;
             self.position += 2;
-            let low = self.code_unit()?;
+            let low = self.read_code_unit()?;
             if let Some(Ok(character)) = char::decode_utf16([high, low]).next() {
                 return Ok(character);
             }
+            // The second escape is no low surrogate, so it is read again on its own.
             self.position = high_end;
         }
 
@@ -350,15 +357,16 @@ impl<'a> Reader<'a> {
         Ok(char::from_u32(high.into()).unwrap_or(char::REPLACEMENT_CHARACTER))
     }
 
-    fn code_unit(&mut self) -> Result<u16, Unclear> {
-        let (unit, _) = read_hex(self.rest(), 4).ok_or(INVALID)?;
-        self.position += 4;
+    fn read_code_unit(&mut self) -> Result<u16, Unclear> {
+        let (unit, _) = read_hex(self.rest(), ESCAPE_DIGITS).ok_or(INVALID)?;
+        self.position += ESCAPE_DIGITS;
         Ok(unit)
     }
 
-    fn number(&mut self) -> Result<&'a [u8], Unclear> {
+    fn read_number(&mut self) -> Result<&'a [u8], Unclear> {
         let start = self.position;
         self.skip(|byte| byte == b'-', 1);
+        // No digit may follow a leading zero.
         let is_zero = self.rest().starts_with(b"0");
         self.require_digits(if is_zero { 1 } else { usize::MAX })?;
 
@@ -384,7 +392,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn literal(&mut self) -> Result<&'a [u8], Unclear> {
+    fn read_literal(&mut self) -> Result<&'a [u8], Unclear> {
         let rest = self.rest();
         let literal = ["true", "false", "null"]
             .map(str::as_bytes)
@@ -407,8 +415,8 @@ impl<'a> Reader<'a> {
         count
     }
 
-    /// Returns the next byte that is not a space.
-    fn next_byte(&mut self) -> Option<u8> {
+    /// Skips white space, and returns the next byte without consuming it.
+    fn skip_spaces_and_peek(&mut self) -> Option<u8> {
         self.skip(
             |byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r'),
             usize::MAX,

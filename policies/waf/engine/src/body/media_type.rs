@@ -2,7 +2,8 @@
 
 use crate::unclear::Unclear;
 
-/// The charsets that CRS allows. All are ASCII-compatible, so attacks can't hide in them.
+/// The charsets that the OWASP Core Rule Set allows. All are ASCII-compatible, so attacks can't
+/// hide in them.
 const CHARSETS: [&str; 6] = [
     "utf-8",
     "utf8",
@@ -19,7 +20,7 @@ const MALFORMED: Unclear = Unclear::Malformed("its Content-Type is malformed");
 /// A media type with its parameters.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct MediaType {
-    /// In lower case.
+    /// The type and subtype in lower case, such as `text/xml`.
     essence: String,
     /// The names are in lower case.
     parameters: Vec<(String, String)>,
@@ -73,14 +74,16 @@ fn parse_parameters(text: &str) -> Result<Vec<(String, String)>, Unclear> {
     let mut parameters: Vec<(String, String)> = Vec::new();
     let mut rest = text;
     loop {
-        rest = rest.trim_start_matches(|sign: char| sign == ';' || sign.is_ascii_whitespace());
+        rest = rest.trim_start_matches(|character: char| {
+            character == ';' || character.is_ascii_whitespace()
+        });
         if rest.is_empty() {
             return Ok(parameters);
         }
 
         let (name, after) = rest.split_once('=').ok_or(MALFORMED)?;
         let name = name.trim_ascii().to_ascii_lowercase();
-        let (value, after) = parameter_value(after).ok_or(MALFORMED)?;
+        let (value, after) = split_parameter_value(after).ok_or(MALFORMED)?;
         // Some parsers join `boundary*0` and `boundary*1`, or decode `charset*` (RFC 2231).
         if !is_token(&name) || name.contains('*') {
             return Err(MALFORMED);
@@ -103,16 +106,17 @@ fn parse_parameters(text: &str) -> Result<Vec<(String, String)>, Unclear> {
 /// takes the first occurrence and Rack the last, up to `;` or `,`.
 fn is_only_boundary(content_type: &str, boundary: &str) -> bool {
     let lower = content_type.to_ascii_lowercase();
-    let first = content_type
+    let first_offset = content_type
         .find("boundary")
         .or_else(|| lower.find("boundary"))
         .unwrap_or_default();
-    let after = content_type
-        .get(first..)
+    let first_parameter = content_type
+        .get(first_offset..)
         .and_then(|rest| rest.split_once('='));
-    let is_first = after.is_none_or(|(name, _)| name.eq_ignore_ascii_case("boundary"));
+    let is_first_occurrence =
+        first_parameter.is_none_or(|(name, _)| name.eq_ignore_ascii_case("boundary"));
     let has_clear_end = !boundary.contains([';', ',']) && !boundary.ends_with(' ');
-    lower.matches("boundary=").count() == 1 && has_clear_end && is_first
+    lower.matches("boundary=").count() == 1 && has_clear_end && is_first_occurrence
 }
 
 /// Returns an error for charsets in which attacks can hide, such as UTF-7.
@@ -129,13 +133,13 @@ pub(super) fn check_charset(charset: &[u8]) -> Result<(), Unclear> {
 }
 
 /// Returns the value of a parameter, and the text after its `;`.
-fn parameter_value(text: &str) -> Option<(&str, &str)> {
+fn split_parameter_value(text: &str) -> Option<(&str, &str)> {
     if let Some(quoted) = text.strip_prefix('"') {
         let (value, after) = quoted.split_once('"')?;
         let after = after.trim_ascii_start();
         // Only some parsers support escapes in quoted strings.
-        let is_clear = !value.contains('\\') && (after.is_empty() || after.starts_with(';'));
-        return is_clear.then_some((value, after));
+        let is_unambiguous = !value.contains('\\') && (after.is_empty() || after.starts_with(';'));
+        return is_unambiguous.then_some((value, after));
     }
 
     let (value, after) = text.split_once(';').unwrap_or((text, ""));

@@ -25,9 +25,13 @@ const SEARCH_BYTES: usize = 32 << 10;
 const HEADERS_MAX: usize = 16;
 /// The maximum number of parameters of `Content-Disposition`.
 const PARAMETERS_MAX: usize = 8;
+/// The length of `\r\n\r\n`, which ends the headers of a part.
+const HEAD_END_BYTES: usize = 4;
+/// The length of the two line breaks around a delimiter.
+const DELIMITER_LINE_BREAK_BYTES: usize = 4;
 
-const BOUNDARY: Unclear = Unclear::Malformed("its body has a misplaced boundary");
-const HEADER: Unclear = Unclear::Malformed("a part of its body has a malformed header");
+const MISPLACED_BOUNDARY: Unclear = Unclear::Malformed("its body has a misplaced boundary");
+const MALFORMED_HEADER: Unclear = Unclear::Malformed("a part of its body has a malformed header");
 const TWO_NAMES: Unclear = Unclear::Malformed("a part of its body has two names");
 
 /// Collects the parts of a body: fields become arguments, and files are listed.
@@ -53,11 +57,12 @@ impl Parts<'_> {
 
         let delimiter = [b"--", boundary.as_bytes()].concat();
         let finder = memmem::Finder::new(&delimiter);
-        let mut rest = raw.strip_prefix(&*delimiter).ok_or(BOUNDARY)?;
+        let mut rest = raw.strip_prefix(&*delimiter).ok_or(MISPLACED_BOUNDARY)?;
         let mut yielding = YieldPoints::default();
         loop {
             yielding.reach(raw.len() - rest.len()).await;
-            if is_truncated && rest.len() < 4 {
+            // The body was cut too soon after a delimiter to tell whether another part follows.
+            if is_truncated && rest.len() < b"--\r\n".len() {
                 return Ok(true);
             }
             if let Some(epilogue) = rest.strip_prefix(b"--") {
@@ -69,15 +74,15 @@ impl Parts<'_> {
                 };
             }
 
-            let after = rest.strip_prefix(b"\r\n").ok_or(BOUNDARY)?;
+            let after = rest.strip_prefix(b"\r\n").ok_or(MISPLACED_BOUNDARY)?;
             // Each occurrence counts, because some parsers accept a boundary anywhere.
-            let Some(end) = find(&finder, after).await else {
+            let Some(end) = find_delimiter(&finder, after).await else {
                 if !is_truncated {
                     return Err(Unclear::Malformed("its multipart body has no end"));
                 }
                 return match split_part(after) {
                     // The body was cut within the headers of this part.
-                    Err(HEADER) => Ok(true),
+                    Err(MALFORMED_HEADER) => Ok(true),
                     _ => self.read_part(after, 0).await,
                 };
             };
@@ -85,9 +90,10 @@ impl Parts<'_> {
             let part = after
                 .get(..end)
                 .and_then(|part| part.strip_suffix(b"\r\n"))
-                .ok_or(BOUNDARY)?;
-            let is_whole = self.read_part(part, delimiter.len() + 4).await?;
-            if !is_whole {
+                .ok_or(MISPLACED_BOUNDARY)?;
+            let boundary_len = delimiter.len() + DELIMITER_LINE_BREAK_BYTES;
+            let is_within_limit = self.read_part(part, boundary_len).await?;
+            if !is_within_limit {
                 return Ok(false);
             }
             rest = after.get(end + delimiter.len()..).unwrap_or_default();
@@ -98,10 +104,10 @@ impl Parts<'_> {
     async fn read_part(&mut self, raw: &[u8], boundary_len: usize) -> Result<bool, Unclear> {
         let (head, content) = split_part(raw)?;
         let overhead = boundary_len + raw.len() - content.len();
-        let Some(left) = self.bytes_left.checked_sub(overhead) else {
+        let Some(bytes_left) = self.bytes_left.checked_sub(overhead) else {
             return Ok(false);
         };
-        self.bytes_left = left;
+        self.bytes_left = bytes_left;
 
         let lines = read_head(head)?;
         let PartHead {
@@ -118,12 +124,12 @@ impl Parts<'_> {
 
         // Some frameworks also read unnamed parts, and multipart types other than `form-data`.
         let is_file = disposition.file.is_some() || (name.is_empty() && !is_text);
-        let mut is_whole = true;
+        let mut is_within_limit = true;
         if !is_file || disposition.may_be_field {
-            let kept = content.get(..left).unwrap_or(content);
-            self.bytes_left -= kept.len();
-            is_whole = kept.len() == content.len();
-            self.arguments.add(&name, kept).await?;
+            let inspected = content.get(..bytes_left).unwrap_or(content);
+            self.bytes_left -= inspected.len();
+            is_within_limit = inspected.len() == content.len();
+            self.arguments.add(&name, inspected).await?;
         }
         if is_file {
             self.arguments.count()?;
@@ -133,18 +139,19 @@ impl Parts<'_> {
                 len: content.len(),
             });
         }
-        Ok(is_whole)
+        Ok(is_within_limit)
     }
 }
 
 /// Returns the position of the next delimiter. Yields within large files.
-async fn find(delimiter: &memmem::Finder<'_>, text: &[u8]) -> Option<usize> {
+async fn find_delimiter(delimiter: &memmem::Finder<'_>, text: &[u8]) -> Option<usize> {
     for start in (0..text.len()).step_by(SEARCH_BYTES) {
+        // The windows overlap, so that a delimiter on their border is found.
         let end = text
             .len()
             .min(start + SEARCH_BYTES + delimiter.needle().len());
-        if let Some(at) = delimiter.find(text.get(start..end)?) {
-            return Some(start + at);
+        if let Some(offset) = delimiter.find(text.get(start..end)?) {
+            return Some(start + offset);
         }
         yield_now().await;
     }
@@ -162,7 +169,9 @@ struct PartHead {
 /// The parsed `Content-Disposition` of a part.
 #[derive(Debug, Default)]
 struct Disposition {
+    /// The name of the form field.
     name: Option<String>,
+    /// The file name, from `filename` or `filename*`.
     file: Option<String>,
     /// True if only some parsers treat the part as a file.
     may_be_field: bool,
@@ -174,16 +183,16 @@ fn split_part(part: &[u8]) -> Result<(&[u8], &[u8]), Unclear> {
     if let Some(content) = part.strip_prefix(b"\r\n") {
         return Ok((&[], content));
     }
-    let longest = part.get(..HEAD_BYTES_MAX + 4);
-    match memmem::find(longest.unwrap_or(part), b"\r\n\r\n") {
+    let search_window = part.get(..HEAD_BYTES_MAX + HEAD_END_BYTES);
+    match memmem::find(search_window.unwrap_or(part), b"\r\n\r\n") {
         Some(end) => Ok((
             part.get(..end).unwrap_or_default(),
-            part.get(end + 4..).unwrap_or_default(),
+            part.get(end + HEAD_END_BYTES..).unwrap_or_default(),
         )),
-        None if longest.is_some() => Err(Unclear::Malformed(
+        None if search_window.is_some() => Err(Unclear::Malformed(
             "a part of its body has more than 8 KiB of headers",
         )),
-        None => Err(HEADER),
+        None => Err(MALFORMED_HEADER),
     }
 }
 
@@ -217,21 +226,21 @@ fn interpret_headers(lines: &[(String, String)]) -> Result<PartHead, Unclear> {
 
 /// Reads the headers of a part. Returns their names in lower case.
 fn read_head(head: &[u8]) -> Result<Vec<(String, String)>, Unclear> {
-    let head = std::str::from_utf8(head).map_err(|_| HEADER)?;
+    let head = std::str::from_utf8(head).map_err(|_| MALFORMED_HEADER)?;
     let mut lines: Vec<(String, String)> = Vec::new();
     for line in head.split("\r\n").filter(|line| !line.is_empty()) {
         let has_control = line
             .bytes()
             .any(|byte| byte.is_ascii_control() && byte != b'\t');
         if has_control {
-            return Err(HEADER);
+            return Err(MALFORMED_HEADER);
         }
 
         // A folded line begins with a space, so it has no valid name.
         let (name, value) = line
             .split_once(':')
             .filter(|(name, _)| is_token(name))
-            .ok_or(HEADER)?;
+            .ok_or(MALFORMED_HEADER)?;
         let name = name.to_ascii_lowercase();
         if lines.len() >= HEADERS_MAX {
             return Err(Unclear::Malformed(
@@ -250,54 +259,58 @@ fn read_head(head: &[u8]) -> Result<Vec<(String, String)>, Unclear> {
 fn parse_disposition(value: &str) -> Result<Disposition, Unclear> {
     let (kind, mut rest) = value.split_once(';').unwrap_or((value, ""));
     if !is_token(kind.trim_ascii()) {
-        return Err(HEADER);
+        return Err(MALFORMED_HEADER);
     }
 
-    let mut part = Disposition {
+    let mut disposition = Disposition {
         may_be_field: kind != "form-data",
         ..Disposition::default()
     };
     let mut encoded_file = None;
-    let mut seen: Vec<String> = Vec::new();
+    let mut seen_names: Vec<String> = Vec::new();
     while !rest.trim_ascii().is_empty() {
-        let (written, after) = rest.trim_ascii_start().split_once('=').ok_or(HEADER)?;
-        let name = written.trim_ascii().to_ascii_lowercase();
-        let (value, after) = parameter_value(after, name.ends_with('*')).ok_or(HEADER)?;
-        if !is_token(&name) || seen.contains(&name) || seen.len() >= PARAMETERS_MAX {
-            return Err(HEADER);
+        let (raw_name, after) = rest
+            .trim_ascii_start()
+            .split_once('=')
+            .ok_or(MALFORMED_HEADER)?;
+        let name = raw_name.trim_ascii().to_ascii_lowercase();
+        let (value, after) =
+            split_parameter_value(after, name.ends_with('*')).ok_or(MALFORMED_HEADER)?;
+        if !is_token(&name) || seen_names.contains(&name) || seen_names.len() >= PARAMETERS_MAX {
+            return Err(MALFORMED_HEADER);
         }
 
         // PHP misses `filename` if a space follows it, or if another parameter has a quote.
-        part.may_be_field |= !matches!(written, "name" | "filename" | "filename*");
+        disposition.may_be_field |= !matches!(raw_name, "name" | "filename" | "filename*");
         match name.as_str() {
-            "name" => part.name = Some(value.to_owned()),
-            "filename" => part.file = Some(value.to_owned()),
+            "name" => disposition.name = Some(value.to_owned()),
+            "filename" => disposition.file = Some(value.to_owned()),
             "filename*" => {
                 // If it precedes `filename`, its quotes could hide that parameter.
-                part.may_be_field |= part.file.is_none();
+                disposition.may_be_field |= disposition.file.is_none();
                 encoded_file = Some(value);
             }
             // Some parsers join `name*0` and `name*1` (RFC 2231).
             _ if name.contains('*') => return Err(TWO_NAMES),
             _ => {}
         }
-        seen.push(name);
+        seen_names.push(name);
         rest = after;
     }
 
-    match (&part.file, encoded_file) {
-        (None, Some(encoded)) => part.file = Some(encoded.to_owned()),
+    match (&disposition.file, encoded_file) {
+        (None, Some(encoded)) => disposition.file = Some(encoded.to_owned()),
         // .NET sends the same name in both `filename` and `filename*`.
         (Some(file), Some(encoded)) => {
-            part.file = Some(agreed_file_name(file, encoded).ok_or(TWO_NAMES)?)
+            disposition.file = Some(agreed_file_name(file, encoded).ok_or(TWO_NAMES)?)
         }
         (_, None) => {}
     }
 
     // Go and Node.js take a part with an empty `filename` for a field.
-    part.may_be_field |= part.file.as_deref() == Some("");
-    part.may_be_field &= part.name.is_some();
-    Ok(part)
+    disposition.may_be_field |= disposition.file.as_deref() == Some("");
+    disposition.may_be_field &= disposition.name.is_some();
+    Ok(disposition)
 }
 
 /// Returns the name of a file if `filename` and `filename*` agree. In `filename`, .NET writes names
@@ -313,13 +326,13 @@ fn agreed_file_name(file: &str, encoded: &str) -> Option<String> {
 
 /// Returns the value of a parameter, and the text after its `;`. Encoded values look like
 /// `utf-8''a%20b`.
-fn parameter_value(text: &str, is_encoded: bool) -> Option<(&str, &str)> {
+fn split_parameter_value(text: &str, is_encoded: bool) -> Option<(&str, &str)> {
     let Some(quoted) = text.strip_prefix('"') else {
         let (value, after) = text.split_once(';').unwrap_or((text, ""));
         let value = value.trim_ascii();
         // Some parsers treat single quotes as quoting.
-        let is_clear = is_token(value) && (is_encoded || !value.contains('\''));
-        return is_clear.then_some((value, after));
+        let is_unambiguous = is_token(value) && (is_encoded || !value.contains('\''));
+        return is_unambiguous.then_some((value, after));
     };
 
     let (value, after) = quoted.split_once('"')?;

@@ -30,9 +30,10 @@ const CHUNK_BYTES: usize = 2 << 10;
 /// yield, and a charset must not triple their time.
 const GROWTH_BYTES_MAX: usize = 64 << 10;
 const INVALID: Unclear = Unclear::Malformed("its body is not valid XML");
-const DEFINITION: Unclear = Unclear::Malformed("its body has a document type definition");
-const DECLARATION: Unclear = Unclear::Malformed("its body has a malformed XML declaration");
-const CHARSETS: Unclear =
+const HAS_DTD: Unclear = Unclear::Malformed("its body has a document type definition");
+const MALFORMED_DECLARATION: Unclear =
+    Unclear::Malformed("its body has a malformed XML declaration");
+const CHARSET_CONFLICT: Unclear =
     Unclear::Malformed("its body names another charset than its Content-Type");
 
 /// The markup languages that a body may use.
@@ -88,27 +89,30 @@ async fn read_document(
     };
     let text = decode(closed.as_deref().unwrap_or(raw), charset).await?;
 
-    let mut document = Document {
+    let mut collector = ValueCollector {
         body,
         text: String::new(),
         is_tolerant: request.is_tolerant,
     };
-    let read = read_events(&text, dialect, request.is_truncated, &mut document).await;
-    read.and(document.end_text())
+    let result = read_events(&text, dialect, request.is_truncated, &mut collector).await;
+    // The text before an error is stored too, because tolerant callers inspect it.
+    result.and(collector.flush_text())
 }
 
 /// Returns the document in UTF-8.
 async fn decode<'r>(raw: &'r [u8], charset: Option<&str>) -> Result<Cow<'r, str>, Unclear> {
-    let (raw, marked) = match raw.strip_prefix(b"\xef\xbb\xbf") {
+    let (raw, from_bom) = match raw.strip_prefix(b"\xef\xbb\xbf") {
         Some(raw) => (raw, Some(UTF_8)),
         None => (raw, None),
     };
-    let declared = declared_charset(raw)?;
-    let named = charset.and_then(|name| Encoding::for_label(name.as_bytes()));
-    let mut encodings = [marked, named, declared].into_iter().flatten();
+    let from_declaration = declared_charset(raw)?;
+    let from_header = charset.and_then(|name| Encoding::for_label(name.as_bytes()));
+    let mut encodings = [from_bom, from_header, from_declaration]
+        .into_iter()
+        .flatten();
     let encoding = encodings.next().unwrap_or(UTF_8);
     if encodings.any(|other| other != encoding) {
-        return Err(CHARSETS);
+        return Err(CHARSET_CONFLICT);
     }
 
     // Parsers would read a document with null bytes as UTF-16.
@@ -143,7 +147,7 @@ async fn read_events(
     text: &str,
     dialect: Dialect,
     is_truncated: bool,
-    document: &mut Document<'_>,
+    collector: &mut ValueCollector<'_>,
 ) -> Result<(), Unclear> {
     let mut reader = Reader::from_reader(YieldingInput::new(text.as_bytes()));
     let mut buffer = Vec::new();
@@ -153,7 +157,7 @@ async fn read_events(
         let event = match reader.read_event_into_async(&mut buffer).await {
             Ok(event) => event,
             // The library can miss the end of a valid DTD that spans several reads.
-            Err(Error::Syntax(SyntaxError::UnclosedDoctype)) => return Err(DEFINITION),
+            Err(Error::Syntax(SyntaxError::UnclosedDoctype)) => return Err(HAS_DTD),
             Err(_) => return Err(INVALID),
         };
         if event.len() > CHUNK_BYTES {
@@ -163,15 +167,15 @@ async fn read_events(
         match event {
             Event::Start(element) => {
                 depth += 1;
-                if depth > DEPTH_MAX && !document.is_tolerant {
+                if depth > DEPTH_MAX && !collector.is_tolerant {
                     return Err(TOO_DEEP);
                 }
-                document.element(&element).await?;
+                collector.add_element(&element).await?;
             }
-            Event::Empty(element) => document.element(&element).await?,
+            Event::Empty(element) => collector.add_element(&element).await?,
             Event::End(_) => {
                 depth = depth.saturating_sub(1);
-                document.end_text()?;
+                collector.flush_text()?;
             }
             // A comment does not split a text node.
             Event::Comment(_) | Event::PI(_) | Event::Decl(_) => {}
@@ -180,14 +184,14 @@ async fn read_events(
                 return Err(INVALID);
             }
             Event::Text(text) => {
-                append_normalized(&text, TextKind::Content, &mut document.text).await?;
+                append_normalized(&text, TextKind::Content, &mut collector.text).await?;
             }
             Event::CData(text) => {
-                append_normalized(&text, TextKind::Content, &mut document.text).await?;
+                append_normalized(&text, TextKind::Content, &mut collector.text).await?;
             }
-            Event::GeneralRef(reference) => document.text.push(resolve_reference(&reference)?),
-            Event::DocType(kind) if dialect == Dialect::XmlOrHtml && is_html(&kind) => {}
-            Event::DocType(_) => return Err(DEFINITION),
+            Event::GeneralRef(reference) => collector.text.push(resolve_reference(&reference)?),
+            Event::DocType(doctype) if dialect == Dialect::XmlOrHtml && is_html(&doctype) => {}
+            Event::DocType(_) => return Err(HAS_DTD),
             Event::Eof if depth == 0 || is_truncated => return Ok(()),
             Event::Eof => return Err(INVALID),
         }
@@ -207,9 +211,9 @@ fn resolve_reference(reference: &BytesRef<'_>) -> Result<char, Unclear> {
 }
 
 /// True for a web page's `DOCTYPE`, which defines no entities.
-fn is_html(kind: &str) -> bool {
-    let name = kind.split_ascii_whitespace().next();
-    name.is_some_and(|name| name.eq_ignore_ascii_case("html")) && !kind.contains('[')
+fn is_html(doctype: &str) -> bool {
+    let name = doctype.split_ascii_whitespace().next();
+    name.is_some_and(|name| name.eq_ignore_ascii_case("html")) && !doctype.contains('[')
 }
 
 /// Returns the charset in `<?xml version="1.0" encoding="utf-8"?>`.
@@ -221,11 +225,11 @@ fn declared_charset(raw: &[u8]) -> Result<Option<&'static Encoding>, Unclear> {
         return Ok(None);
     };
 
-    let end = memchr::memchr(b'>', declaration).ok_or(DECLARATION)?;
+    let end = memchr::memchr(b'>', declaration).ok_or(MALFORMED_DECLARATION)?;
     let declaration = declaration
         .get(..end)
         .and_then(|text| std::str::from_utf8(text).ok())
-        .ok_or(DECLARATION)?;
+        .ok_or(MALFORMED_DECLARATION)?;
     let Some((_, after)) = declaration.split_once("encoding") else {
         return Ok(None);
     };
@@ -233,14 +237,14 @@ fn declared_charset(raw: &[u8]) -> Result<Option<&'static Encoding>, Unclear> {
     let value = after
         .trim_ascii_start()
         .strip_prefix('=')
-        .ok_or(DECLARATION)?
+        .ok_or(MALFORMED_DECLARATION)?
         .trim_ascii_start();
     let quote = value
         .chars()
         .next()
         .filter(|quote| matches!(quote, '"' | '\''))
-        .ok_or(DECLARATION)?;
-    let name = value.split(quote).nth(1).ok_or(DECLARATION)?;
+        .ok_or(MALFORMED_DECLARATION)?;
+    let name = value.split(quote).nth(1).ok_or(MALFORMED_DECLARATION)?;
     media_type::check_charset(name.as_bytes())?;
     Ok(Encoding::for_label(name.as_bytes()))
 }
@@ -256,13 +260,13 @@ fn split_chunk(text: &str, kind: TextKind) -> (&str, &str) {
         && chunk
             .rsplit_once('&')
             .is_some_and(|(_, reference)| !reference.contains(';'));
-    let more = if is_in_reference {
-        rest.find(';').map_or(rest.len(), |at| at + 1)
+    let reference_tail_len = if is_in_reference {
+        rest.find(';').map_or(rest.len(), |offset| offset + 1)
     } else {
         0
     };
 
-    let (chunk, rest) = text.split_at(chunk.len() + more);
+    let (chunk, rest) = text.split_at(chunk.len() + reference_tail_len);
     if chunk.ends_with('\r') && rest.starts_with('\n') {
         return text.split_at(chunk.len() + 1);
     }
@@ -296,8 +300,9 @@ async fn append_normalized(text: &str, kind: TextKind, output: &mut String) -> R
     }
 }
 
+/// Stores the texts and attribute values of a document in the body.
 #[derive(Debug)]
-struct Document<'a> {
+struct ValueCollector<'a> {
     body: &'a mut Body,
     /// The text since the last tag.
     text: String,
@@ -305,12 +310,12 @@ struct Document<'a> {
     is_tolerant: bool,
 }
 
-impl Document<'_> {
-    async fn element(&mut self, element: &BytesStart<'_>) -> Result<(), Unclear> {
-        self.end_text()?;
+impl ValueCollector<'_> {
+    async fn add_element(&mut self, element: &BytesStart<'_>) -> Result<(), Unclear> {
+        self.flush_text()?;
 
         let mut yielding = YieldPoints::default();
-        let mut read = 0;
+        let mut bytes_read = 0;
         // The library's own duplicate check uses a hash that attackers can make collide.
         let mut names = AHashSet::new();
         for attribute in element.attributes().with_checks(false) {
@@ -322,14 +327,14 @@ impl Document<'_> {
             append_normalized(&value, TextKind::Attribute, &mut text).await?;
             self.check_value_limit()?;
             self.body.xml_attributes.push(text.into_bytes());
-            read += key.as_ref().len() + value.len();
-            yielding.reach(read).await;
+            bytes_read += key.as_ref().len() + value.len();
+            yielding.reach(bytes_read).await;
         }
         Ok(())
     }
 
     /// Adds the text before a tag, unless it is only indentation.
-    fn end_text(&mut self) -> Result<(), Unclear> {
+    fn flush_text(&mut self) -> Result<(), Unclear> {
         if !self.text.trim_ascii().is_empty() {
             self.check_value_limit()?;
             self.body.xml_texts.push(self.text.as_bytes().to_vec());

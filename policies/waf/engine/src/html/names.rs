@@ -93,6 +93,9 @@ const NAMED_CHARACTERS: [(&str, char); 13] = [
     ("newline;", '\n'),
 ];
 
+/// The length of the shortest event handler attributes, such as `oncut`.
+const EVENT_HANDLER_BYTES_MIN: usize = 5;
+
 /// The maximum number of null-separated parts of a name that are looked up. The lookup can't yield,
 /// so a name with more parts counts as an attack.
 const NAME_PARTS_MAX: usize = 1_000;
@@ -181,7 +184,7 @@ pub(super) fn classify_attribute(name: &[u8]) -> AttributeRisk {
 
 fn classify_name(name: &[u8]) -> AttributeRisk {
     let letters = NamePrefix::new(name);
-    if name.len() >= 5
+    if name.len() >= EVENT_HANDLER_BYTES_MIN
         && let Some(event) = letters.get().strip_prefix(b"on")
         && begins_event(event)
     {
@@ -203,14 +206,14 @@ fn classify_name(name: &[u8]) -> AttributeRisk {
 }
 
 /// True if a URL can run a script.
-pub(super) fn is_dangerous_url(address: &[u8]) -> bool {
-    let start = address
+pub(super) fn is_dangerous_url(url: &[u8]) -> bool {
+    let start = url
         .iter()
         .position(u8::is_ascii_graphic)
-        .unwrap_or(address.len());
-    let mut rest = address.get(start..).unwrap_or_default();
+        .unwrap_or(url.len());
+    let mut rest = url.get(start..).unwrap_or_default();
     let characters = std::iter::from_fn(|| {
-        let (character, after) = character(rest)?;
+        let (character, after) = decode_first_character(rest)?;
         rest = after;
         Some(character)
     });
@@ -234,7 +237,7 @@ pub(super) fn is_dangerous_comment(comment: &[u8]) -> bool {
 }
 
 /// Returns the first character in lower case, and the text after it.
-fn character(text: &[u8]) -> Option<(u32, &[u8])> {
+fn decode_first_character(text: &[u8]) -> Option<(u32, &[u8])> {
     let (first, after) = text.split_first()?;
     let reference = if *first == b'&' {
         character_reference(after)

@@ -4,12 +4,15 @@ use std::ops::Range;
 
 use memchr::{memchr, memmem};
 
+/// Stands in for the quote character of an attribute value that has no quotes.
+pub(super) const UNQUOTED: u8 = 0;
+
 /// The HTML context into which an application inserts a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Context {
     /// Between tags.
     Text,
-    /// In an attribute value with this quote character, or 0 if it is unquoted.
+    /// In an attribute value with this quote character, or [`UNQUOTED`].
     Attribute(u8),
 }
 
@@ -34,7 +37,7 @@ enum State {
     Text,
     Attribute,
     AfterAttributeName,
-    /// In an attribute value, after this opening quote.
+    /// In an attribute value with this quote character, or [`UNQUOTED`].
     Value(u8),
 }
 
@@ -57,7 +60,7 @@ impl Position {
         let state = match context {
             Context::Text => State::Text,
             // The value itself, or the text after it, may begin another attribute.
-            Context::Attribute(0) => State::Attribute,
+            Context::Attribute(UNQUOTED) => State::Attribute,
             Context::Attribute(quote) => State::Value(quote),
         };
         Self { offset: 0, state }
@@ -89,7 +92,7 @@ impl<'a> Parts<'a> {
     }
 
     pub(super) fn is_at_end(&self) -> bool {
-        // An attribute can end with the value, or continue after it.
+        // An attribute value is a token even if it is empty, as in `onload=`.
         self.offset >= self.value.len() && !matches!(self.state, State::Value(_))
     }
 
@@ -97,19 +100,19 @@ impl<'a> Parts<'a> {
     pub(super) fn step(&mut self) -> Option<Part> {
         match self.state {
             State::Text => {
-                self.until(b"<");
-                self.markup()
+                self.read_through(b"<");
+                self.read_markup()
             }
-            State::Attribute => self.attribute(),
+            State::Attribute => self.read_attribute_name(),
             State::AfterAttributeName => {
-                self.after_attribute_name();
+                self.read_equals_sign();
                 None
             }
-            State::Value(quote) => Some(self.value(quote)),
+            State::Value(quote) => Some(self.read_attribute_value(quote)),
         }
     }
 
-    fn byte(&self) -> Option<u8> {
+    fn peek(&self) -> Option<u8> {
         self.value.get(self.offset).copied()
     }
 
@@ -118,7 +121,7 @@ impl<'a> Parts<'a> {
     }
 
     /// Returns the range up to the delimiter `end`, and skips the delimiter.
-    fn until(&mut self, end: &[u8]) -> Range<usize> {
+    fn read_through(&mut self, end: &[u8]) -> Range<usize> {
         let start = self.offset.min(self.value.len());
         let delimiter = if let [byte] = end {
             memchr(*byte, self.rest())
@@ -134,7 +137,7 @@ impl<'a> Parts<'a> {
     }
 
     /// Returns the range up to the first byte for which `is_end` is true.
-    fn take(&mut self, is_end: impl Fn(u8) -> bool) -> Range<usize> {
+    fn take_until(&mut self, is_end: impl Fn(u8) -> bool) -> Range<usize> {
         let start = self.offset.min(self.value.len());
         let len = self
             .rest()
@@ -147,40 +150,40 @@ impl<'a> Parts<'a> {
 
     /// Skips white space, and null bytes, which old browsers ignore.
     fn skip_spaces(&mut self) {
-        self.take(|byte| !is_space(byte) && byte != 0);
+        self.take_until(|byte| !is_space(byte) && byte != 0);
     }
 
     /// Reads the markup after `<`.
-    fn markup(&mut self) -> Option<Part> {
-        match self.byte()? {
+    fn read_markup(&mut self) -> Option<Part> {
+        match self.peek()? {
             b'!' => {
                 self.offset += 1;
-                self.declaration()
+                self.read_declaration()
             }
             b'/' => {
                 self.offset += 1;
-                match self.byte()? {
+                match self.peek()? {
                     b'>' => None,
-                    byte if byte.is_ascii_alphabetic() => self.element(Tag::End),
-                    _ => Some(Part::Comment(self.until(b">"))),
+                    byte if byte.is_ascii_alphabetic() => self.read_element(Tag::End),
+                    _ => Some(Part::Comment(self.read_through(b">"))),
                 }
             }
             b'?' => {
                 self.offset += 1;
-                Some(Part::Comment(self.until(b">")))
+                Some(Part::Comment(self.read_through(b">")))
             }
             b'%' => {
                 self.offset += 1;
-                Some(Part::Comment(self.until(b"%>")))
+                Some(Part::Comment(self.read_through(b"%>")))
             }
-            byte if byte.is_ascii_alphabetic() || byte == 0 => self.element(Tag::Start),
+            byte if byte.is_ascii_alphabetic() || byte == 0 => self.read_element(Tag::Start),
             _ => None,
         }
     }
 
-    fn element(&mut self, tag: Tag) -> Option<Part> {
-        let name = self.take(|byte| is_space(byte) || matches!(byte, b'/' | b'>'));
-        if tag == Tag::End && self.byte() == Some(b'>') {
+    fn read_element(&mut self, tag: Tag) -> Option<Part> {
+        let name = self.take_until(|byte| is_space(byte) || matches!(byte, b'/' | b'>'));
+        if tag == Tag::End && self.peek() == Some(b'>') {
             return None;
         }
         self.state = State::Attribute;
@@ -188,20 +191,20 @@ impl<'a> Parts<'a> {
     }
 
     /// Reads the declaration after `<!`.
-    fn declaration(&mut self) -> Option<Part> {
+    fn read_declaration(&mut self) -> Option<Part> {
         let rest = self.rest();
         if let Some(name) = rest.get(.."doctype".len())
             && name.eq_ignore_ascii_case(b"doctype")
         {
-            return Some(Part::Doctype(self.until(b">")));
+            return Some(Part::Doctype(self.read_through(b">")));
         }
         if rest.starts_with(b"[CDATA[") {
-            self.until(b"]]>");
+            self.read_through(b"]]>");
             return None;
         }
 
         let Some(comment) = rest.strip_prefix(b"--") else {
-            return Some(Part::Comment(self.until(b">")));
+            return Some(Part::Comment(self.read_through(b">")));
         };
         self.offset += 2;
 
@@ -213,16 +216,16 @@ impl<'a> Parts<'a> {
                 return Some(Part::Comment(start..start));
             }
         }
-        Some(Part::Comment(self.comment()))
+        Some(Part::Comment(self.read_comment()))
     }
 
     /// Reads a comment up to `-->` or `-!>`. Old browsers ignore null bytes between the dashes.
-    fn comment(&mut self) -> Range<usize> {
+    fn read_comment(&mut self) -> Range<usize> {
         let start = self.offset;
         while let Some(distance) = self.rest().iter().position(|byte| *byte == b'-') {
             let dash = self.offset + distance;
             self.offset = dash + 1;
-            self.take(|byte| byte != 0);
+            self.take_until(|byte| byte != 0);
             if matches!(self.rest(), [b'-' | b'!', b'>', ..]) {
                 self.offset += 2;
                 return start..dash;
@@ -232,26 +235,27 @@ impl<'a> Parts<'a> {
         start..self.offset
     }
 
-    fn attribute(&mut self) -> Option<Part> {
+    fn read_attribute_name(&mut self) -> Option<Part> {
         // A slash between attributes has no meaning.
-        self.take(|byte| !is_space(byte) && !matches!(byte, 0 | b'/'));
-        if self.byte()? == b'>' {
+        self.take_until(|byte| !is_space(byte) && !matches!(byte, 0 | b'/'));
+        if self.peek()? == b'>' {
             self.state = State::Text;
             return None;
         }
 
         let start = self.offset;
+        // The first byte belongs to the name, even if it is `=`.
         self.offset += 1;
         let end = self
-            .take(|byte| is_space(byte) || matches!(byte, b'/' | b'=' | b'>'))
+            .take_until(|byte| is_space(byte) || matches!(byte, b'/' | b'=' | b'>'))
             .end;
         self.state = State::AfterAttributeName;
         Some(Part::Attribute(start..end))
     }
 
-    fn after_attribute_name(&mut self) {
+    fn read_equals_sign(&mut self) {
         self.skip_spaces();
-        if self.byte() != Some(b'=') {
+        if self.peek() != Some(b'=') {
             self.state = State::Attribute;
             return;
         }
@@ -259,19 +263,19 @@ impl<'a> Parts<'a> {
         self.skip_spaces();
 
         // Old browsers also accept backticks as quotes.
-        if let Some(quote @ (b'"' | b'\'' | b'`')) = self.byte() {
+        if let Some(quote @ (b'"' | b'\'' | b'`')) = self.peek() {
             self.offset += 1;
             self.state = State::Value(quote);
         } else {
-            self.state = State::Value(0);
+            self.state = State::Value(UNQUOTED);
         }
     }
 
-    fn value(&mut self, quote: u8) -> Part {
+    fn read_attribute_value(&mut self, quote: u8) -> Part {
         self.state = State::Attribute;
         Part::Value(match quote {
-            0 => self.take(|byte| is_space(byte) || byte == b'>'),
-            quote => self.until(&[quote]),
+            UNQUOTED => self.take_until(|byte| is_space(byte) || byte == b'>'),
+            quote => self.read_through(&[quote]),
         })
     }
 }

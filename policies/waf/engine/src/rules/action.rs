@@ -12,12 +12,15 @@ use super::{
 /// The maximum number of transformations in a list of actions.
 const TRANSFORMS_MAX: usize = 32;
 
+/// The parsed actions of a `SecRule`, `SecAction` or `SecDefaultAction`.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Actions {
+    /// 0 if there is no `id` action.
     pub id: u32,
     pub phase: Option<Phase>,
     pub message: Template,
     pub tags: Vec<String>,
+    /// `None` if there is neither `log` nor `nolog`.
     pub is_logged: Option<bool>,
     /// `None` for `block`, which follows `SecDefaultAction`.
     pub decision: Option<Decision>,
@@ -31,6 +34,7 @@ pub(super) struct Actions {
     pub is_reset: bool,
     pub transforms: Vec<Transform>,
     pub effects: Vec<Effect>,
+    /// The problem with the first action that is not supported.
     pub unsupported: Option<Problem>,
 }
 
@@ -38,7 +42,7 @@ impl Actions {
     /// Parses a list of actions. An action that is not supported is recorded in `unsupported`.
     pub(super) fn parse(text: &str, names: &mut Names) -> Result<Self, Problem> {
         let mut actions = Self::default();
-        for (name, value) in split(text)? {
+        for (name, value) in split_actions(text)? {
             match actions.add(&name, &value, names) {
                 Err(problem) if problem.is_unsupported => {
                     actions.unsupported.get_or_insert(problem);
@@ -117,7 +121,7 @@ fn parse_phase(text: &str) -> Result<Phase, Problem> {
 }
 
 /// Returns the name and the value of each action. Splits at commas, except within single quotes.
-fn split(text: &str) -> Result<Vec<(String, String)>, Problem> {
+fn split_actions(text: &str) -> Result<Vec<(String, String)>, Problem> {
     let mut actions = Vec::new();
     let mut rest = text.trim();
     while !rest.is_empty() {

@@ -32,6 +32,7 @@ impl Run<'_> {
         (initial, Origin::default())
     }
 
+    /// Runs a `setvar` or `ctl` action of a rule that has matched.
     pub(super) fn apply(&mut self, effect: &Effect) {
         match effect {
             Effect::Variable { name, change } => match name {
@@ -55,19 +56,21 @@ impl Run<'_> {
         }
 
         let before = self.state.variables.get_other(&name);
-        let (content, origin) = self.changed(before, change);
+        let (content, origin) = self.evaluate_change(before, change);
         self.state.variables.set_other(&name, content, origin);
     }
 
     fn change(&mut self, id: TxId, change: &Change) {
+        // Only arithmetic needs the previous content.
         let before = if matches!(change, Change::Add(_) | Change::Subtract(_)) {
             let (content, _) = self.variable(id);
             content
         } else {
             Content::Absent
         };
-        let (content, origin) = self.changed(before, change);
+        let (content, origin) = self.evaluate_change(before, change);
 
+        // An increase of an anomaly score variable counts toward the score of this finding.
         if self.program.scores.contains(&id)
             && let Content::Number(after) = content
         {
@@ -78,7 +81,7 @@ impl Run<'_> {
     }
 
     /// Returns a variable's content after a change, and the request value that caused it.
-    fn changed(&mut self, before: Content, change: &Change) -> (Content, Origin) {
+    fn evaluate_change(&mut self, before: Content, change: &Change) -> (Content, Origin) {
         let origin = self.last_origin();
         let content = match change {
             Change::Set(template) => {
@@ -162,7 +165,8 @@ impl Run<'_> {
     /// Expands the macros in a template.
     pub(super) fn render<'t>(&mut self, template: &'t Template) -> Cow<'t, [u8]> {
         template.render(|target, output| {
-            // Actions can't yield, and each can double a variable.
+            // Actions can't yield, and each can double the size of a variable. So expansion stops
+            // once the work limit is reached.
             if !self.state.texts.work.is_exhausted() {
                 let before = output.len();
                 self.append(target, output);

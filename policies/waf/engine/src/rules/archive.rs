@@ -8,7 +8,7 @@ use std::{
 use super::problem::Problem;
 
 /// The maximum size of an archive, unpacked.
-pub const UNPACKED_MAX: u64 = 16 * 1024 * 1024;
+pub const UNPACKED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// The files of a rule set, by their path relative to its root: `rules/sql.conf`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -21,17 +21,17 @@ impl Files {
     ///
     /// # Errors
     ///
-    /// If the archive is malformed, or is larger than [`UNPACKED_MAX`].
+    /// If the archive is malformed, or is larger than [`UNPACKED_BYTES_MAX`].
     pub fn from_archive(archive: &[u8]) -> Result<Self, Problem> {
-        let damaged = |error: io::Error| {
+        let corrupt_archive = |error: io::Error| {
             Problem::new(format!(
                 "the file is no complete .tar.gz archive ({error}); download it again"
             ))
         };
         let mut unpacked = Vec::new();
-        let mut reader = flate2::read::MultiGzDecoder::new(archive).take(UNPACKED_MAX + 1);
-        reader.read_to_end(&mut unpacked).map_err(damaged)?;
-        if unpacked.len() as u64 > UNPACKED_MAX {
+        let mut reader = flate2::read::MultiGzDecoder::new(archive).take(UNPACKED_BYTES_MAX + 1);
+        reader.read_to_end(&mut unpacked).map_err(corrupt_archive)?;
+        if unpacked.len() as u64 > UNPACKED_BYTES_MAX {
             return Err(Problem::new(
                 "the archive has more than 16 MiB when unpacked; leave out files that are no rules",
             ));
@@ -39,19 +39,21 @@ impl Files {
 
         let mut files = Self::default();
         let mut tar = tar::Archive::new(unpacked.as_slice());
-        for entry in tar.entries().map_err(damaged)? {
-            let mut entry = entry.map_err(damaged)?;
+        for entry in tar.entries().map_err(corrupt_archive)? {
+            let mut entry = entry.map_err(corrupt_archive)?;
             let path = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
             if entry.header().entry_type().is_file()
                 && let Some(name) = Self::name_of(&path)
             {
                 let mut content = Vec::new();
-                entry.read_to_end(&mut content).map_err(damaged)?;
+                entry.read_to_end(&mut content).map_err(corrupt_archive)?;
                 files.0.insert(name, content);
             }
         }
 
-        if !files.0.keys().any(|name| name.contains('/')) {
+        // Only the files in `rules` and `plugins` have a directory in their names.
+        let has_rules = files.0.keys().any(|name| name.contains('/'));
+        if !has_rules {
             return Err(Problem::new(
                 "the archive has no rules/*.conf and no plugins/*.conf; use a release of CRS or \
                  of a plugin",
@@ -103,6 +105,7 @@ impl Files {
             }
         }
 
+        // The sort is stable, so the files of each stage stay in alphabetical order.
         files.sort_by_key(|(name, _)| IncludeStage::from_name(name));
         files.into_iter()
     }

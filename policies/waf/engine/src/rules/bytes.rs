@@ -2,6 +2,11 @@
 
 use std::fmt;
 
+/// The text length from which `occurrence_flags` is used instead of setting bits directly.
+const LONG_TEXT_BYTES: usize = 256;
+/// The byte that the lowest bit of each word of a set stands for.
+const WORD_STARTS: [u8; 4] = [0, 64, 128, 192];
+
 /// A set of bytes, with a bit for each.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(super) struct ByteSet([u64; 4]);
@@ -53,7 +58,7 @@ impl ByteSet {
             }
         };
 
-        if text.len() < 256 {
+        if text.len() < LONG_TEXT_BYTES {
             for byte in text {
                 insert(*byte);
             }
@@ -101,7 +106,7 @@ impl ByteSet {
     /// Calls a function for each byte. It is faster than [`iter`](Self::iter).
     #[inline]
     pub(super) fn for_each_byte(self, mut callback: impl FnMut(u8)) {
-        for (word, first) in self.0.into_iter().zip([0, 64, 128, 192]) {
+        for (word, first) in self.0.into_iter().zip(WORD_STARTS) {
             for bit in bits(word) {
                 callback(first + bit);
             }
@@ -109,7 +114,7 @@ impl ByteSet {
     }
 
     pub(super) fn iter(self) -> impl Iterator<Item = u8> {
-        let words = self.0.into_iter().zip([0, 64, 128, 192]);
+        let words = self.0.into_iter().zip(WORD_STARTS);
         words.flat_map(|(word, first)| bits(word).map(move |bit| first + bit))
     }
 }
@@ -143,6 +148,7 @@ fn occurrence_flags(text: &[u8]) -> [bool; 256] {
 pub(super) fn bits(mut word: u64) -> impl Iterator<Item = u8> {
     std::iter::from_fn(move || {
         let bit = word.trailing_zeros();
+        // Clears the lowest set bit. Once no bit is left, `trailing_zeros` returns 64.
         word &= word.wrapping_sub(1);
         u8::try_from(bit).ok().filter(|bit| *bit < 64)
     })

@@ -1,4 +1,8 @@
 //! Selects the values that a rule compares.
+//!
+//! A *link* is one `SecRule` of a chain, and a *target* is one of its variables, such as `ARGS:id`.
+//! Request values are compared where they are stored. *Derived* values (counts, `TX` variables and
+//! earlier matches) are collected first.
 
 use smallvec::SmallVec;
 
@@ -69,6 +73,7 @@ impl Run<'_> {
         let variable = target.variable;
         let name = value.name;
         let State { texts, mark, .. } = &mut *self.state;
+        // A short value is opened as a temporary text. The mark lets the run release it afterwards.
         *mark = matches!(value.content, ValueContent::Short { .. }).then(|| texts.mark());
 
         let text = texts.open(value.content);
@@ -150,16 +155,17 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Adds the last match, or every match if `all` is true. With `names`, adds their names.
+    /// Adds the last match, or all matches. With `uses_names`, adds their names instead of their
+    /// values.
     fn add_matches(
         &mut self,
         target: &Target,
-        all: bool,
-        names: bool,
+        includes_all: bool,
+        uses_names: bool,
         derived: &mut Derived,
     ) -> Result<(), Yielded> {
         let State { texts, matches, .. } = &mut *self.state;
-        let first = if all {
+        let first = if includes_all {
             derived.next
         } else {
             matches.len().saturating_sub(1)
@@ -173,7 +179,7 @@ impl Run<'_> {
             }
 
             derived.add(target, || {
-                let value = if names {
+                let value = if uses_names {
                     texts.store_label(matched.variable, matched.name)
                 } else {
                     matched.value
@@ -276,11 +282,11 @@ impl Run<'_> {
         };
 
         let (name, work) = self.state.texts.bytes_and_work(candidate.name);
-        let by_changes = self.state.changes.iter().flat_map(|effect| match effect {
+        let excluded_by_ctl = self.state.changes.iter().flat_map(|effect| match effect {
             Effect::Exclude(filter, targets) if filter.is_match(rule) => targets.as_ref(),
             _ => &[][..],
         });
-        let mut exclusions = link.excluded.iter().chain(by_changes);
+        let mut exclusions = link.excluded.iter().chain(excluded_by_ctl);
         exclusions.any(|target| target.excludes(list, name, work))
             || exceptions.any(|exception| exception.excludes(list, name, work))
     }

@@ -65,27 +65,28 @@ fn markup_len(markup: &[u8]) -> Result<usize, Repair> {
     }
 }
 
-/// Returns the length of a tag. A tag without an end is to be closed after its last attribute.
+/// Returns the length of a tag. A tag without an end is to be closed after its last attribute
+/// value: `<a b="1" c` and `<a b="1` both become `<a b="1"/>`. Without a value, it is removed.
 fn tag_len(tag: &[u8]) -> Result<usize, Repair> {
     let mut len = 0;
     loop {
         let rest = tag.get(len..).unwrap_or_default();
-        let from_sign = memchr3(b'>', b'"', b'\'', rest).and_then(|offset| rest.get(offset..));
-        let Some([sign, after @ ..]) = from_sign else {
+        let from_delimiter = memchr3(b'>', b'"', b'\'', rest).and_then(|offset| rest.get(offset..));
+        let Some([delimiter, after @ ..]) = from_delimiter else {
             return Err(Repair {
                 kept_len: len,
                 closing: if len == 0 { "" } else { "/>" },
             });
         };
         len = tag.len() - after.len();
-        if *sign == b'>' {
+        if *delimiter == b'>' {
             return Ok(len);
         }
 
-        let Some(value_len) = memchr(*sign, after) else {
+        let Some(value_len) = memchr(*delimiter, after) else {
             return Err(Repair {
                 kept_len: tag.len(),
-                closing: if *sign == b'"' { "\"/>" } else { "'/>" },
+                closing: if *delimiter == b'"' { "\"/>" } else { "'/>" },
             });
         };
         len += value_len + 1;
@@ -94,6 +95,7 @@ fn tag_len(tag: &[u8]) -> Result<usize, Repair> {
 
 /// Removes the last character if it is not ASCII, and a reference without its end.
 fn without_partial_character(text: &[u8]) -> &[u8] {
+    // In UTF-8, a lead byte (from 0xc0) is followed by up to three continuation bytes.
     let continuations = text
         .iter()
         .rev()
