@@ -50,8 +50,9 @@ impl From<IpAddr> for ClientAddress {
 }
 
 impl ClientAddress {
-    /// Returns the address of the client behind this peer. If the peer is trusted, this is the last
-    /// address in `X-Forwarded-For` that does not belong to a trusted proxy.
+    /// Returns the address of the client behind `peer`, which must be a trusted proxy. This is the
+    /// last address in `X-Forwarded-For` that does not belong to a trusted proxy: the client may
+    /// have forged the addresses before it.
     pub fn behind(peer: IpAddr, headers: &HeaderMap, trusted_proxies: &[Cidr]) -> Self {
         let mut client = Self {
             is_proxy: true,
@@ -75,6 +76,8 @@ impl ClientAddress {
             }
         }
 
+        // All addresses belong to trusted proxies. So a proxy has sent the request itself, unless
+        // it names the client in a header that the gateway ignores.
         let is_reported_elsewhere = !headers.contains_key(X_FORWARDED_FOR)
             && IGNORED_HEADERS
                 .iter()
@@ -124,6 +127,7 @@ fn strip_port(node: &str) -> Option<&str> {
     }
     match node.split_once(':') {
         Some((address, port)) if !port.contains(':') => is_port(port).then_some(address),
+        // No colon, or an IPv6 address without brackets, which can't have a port.
         _ => Some(node),
     }
 }

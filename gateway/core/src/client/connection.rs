@@ -1,4 +1,8 @@
 //! The state of a client connection: timeouts, and how the connection ends.
+//!
+//! An *exchange* is one request with its response. A connection has no timers for its timeouts:
+//! reads and writes record their times in a [`Watch`], and the worker calls [`Connection::sweep`]
+//! periodically to compare them with the limits.
 
 use std::{
     cell::{Cell, OnceCell, RefCell},
@@ -33,25 +37,27 @@ use crate::{
 /// may be on the way.
 const NEW_CONNECTION_GRACE_MS: u64 = 500;
 
-/// How long it may take until the reset of a client that has left is noticed.
+/// How long to wait after a half-close for the TCP reset that shows that the client has left.
 const RESET_WAIT: Duration = Duration::from_millis(250);
 
-/// Tracks a connection's activity to detect timeouts. Times come from
-/// [`timer::now`]; 0 means that the gateway is not waiting.
+/// The value of a start time (`…_since_ms`) while the gateway is not waiting.
+const NOT_WAITING: u64 = 0;
+
+/// Tracks a connection's activity to detect timeouts. Times come from [`timer::now`].
 #[derive(Debug, Default)]
 pub struct Watch {
-    tunnel: Cell<bool>,
+    is_tunnel: Cell<bool>,
     /// The lingering close of the connection.
     pub linger: Linger,
     parse_error: OnceCell<h1::ParseError>,
     /// When the client closed its sending side while it waited for a response.
     half_closed_at: OnceCell<Instant>,
-    /// When the gateway began to wait for the rest of a request head.
+    /// When the gateway began to wait for the rest of a request head, or [`NOT_WAITING`].
     head_since_ms: Cell<u64>,
     /// How far the client is behind with sending request bodies.
-    sending: ClientLag,
+    upload_lag: ClientLag,
     /// How far the client is behind with reading responses.
-    reading: ClientLag,
+    download_lag: ClientLag,
     /// The lowest allowed rate in bytes per second.
     rate_min: u64,
 }
@@ -59,11 +65,11 @@ pub struct Watch {
 impl Watch {
     /// Marks the connection as upgraded: it no longer carries HTTP messages.
     pub fn become_tunnel(&self) {
-        self.tunnel.set(true);
+        self.is_tunnel.set(true);
     }
 
     pub(crate) fn is_tunnel(&self) -> bool {
-        self.tunnel.get()
+        self.is_tunnel.get()
     }
 
     /// Records a framing error in the data from the client.
@@ -84,15 +90,15 @@ impl Watch {
 
     /// Records that the gateway is waiting for more of a request body.
     pub(crate) fn wait_for_body(&self) {
-        self.sending.start_waiting(timer::now_ms());
+        self.upload_lag.start_waiting(timer::now_ms());
     }
 
     /// Records that the gateway is waiting for a request head. The header timeout runs only while
     /// `has_begun` is true, that is, once a part of the head has arrived.
     pub fn wait_for_head(&self, has_begun: bool) {
         if !has_begun {
-            self.head_since_ms.set(0);
-        } else if self.head_since_ms.get() == 0 {
+            self.head_since_ms.set(NOT_WAITING);
+        } else if self.head_since_ms.get() == NOT_WAITING {
             self.head_since_ms.set(timer::now_ms());
         }
     }
@@ -100,30 +106,31 @@ impl Watch {
     /// Records bytes read from the client. This does not extend the timeout for the request head,
     /// so a client gains nothing by sending the head byte by byte.
     pub(crate) fn record_read(&self, bytes: usize) {
-        self.sending
+        self.upload_lag
             .record_bytes(timer::now_ms(), bytes, self.rate_min);
     }
 
     /// Records the result of a write to the client.
     pub(crate) fn record_write(&self, written: &Poll<io::Result<usize>>) {
         match written {
-            Poll::Pending => self.reading.start_waiting(timer::now_ms()),
+            Poll::Pending => self.download_lag.start_waiting(timer::now_ms()),
             Poll::Ready(Ok(bytes)) => {
-                self.reading
+                self.download_lag
                     .record_bytes(timer::now_ms(), *bytes, self.rate_min)
             }
             Poll::Ready(Err(_)) => {}
         }
     }
 
+    /// Records the total of several writes. `is_waiting` is true if unsent data is left.
     fn record_written(&self, bytes: u64, is_waiting: bool) {
         if bytes > 0 {
             let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-            self.reading
+            self.download_lag
                 .record_bytes(timer::now_ms(), bytes, self.rate_min);
         }
         if is_waiting {
-            self.reading.start_waiting(timer::now_ms());
+            self.download_lag.start_waiting(timer::now_ms());
         }
     }
 }
@@ -134,7 +141,7 @@ enum Ending {
     None,
     /// Close after the next response, which announces the close. Until then, the connection stays
     /// open.
-    Soon,
+    AfterNextResponse,
     /// End after the exchanges in progress.
     AfterExchanges,
     /// End now.
@@ -173,9 +180,9 @@ pub struct Connection {
     /// The number of exchanges in progress.
     exchanges: Cell<u32>,
     /// True once the connection has carried a request.
-    used: Cell<bool>,
+    is_used: Cell<bool>,
     idle_since_ms: Cell<u64>,
-    /// When the end of the connection was requested, or 0.
+    /// When the end of the connection was requested, or [`NOT_WAITING`].
     finish_since_ms: Cell<u64>,
     ending: Cell<Ending>,
     /// The task that serves the connection.
@@ -206,9 +213,9 @@ impl Connection {
             logins: Logins::default(),
             interims: Interims::default(),
             exchanges: Cell::new(0),
-            used: Cell::new(false),
+            is_used: Cell::new(false),
             idle_since_ms: Cell::new(timer::now_ms()),
-            finish_since_ms: Cell::new(0),
+            finish_since_ms: Cell::new(NOT_WAITING),
             ending: Cell::new(Ending::None),
             waker: RefCell::new(None),
         }
@@ -225,8 +232,8 @@ impl Connection {
         self.handshake.get()?.client.as_deref()
     }
 
-    /// Returns the client's certificate, if it counts for this host. It does not count if only the
-    /// CA of another host has verified it.
+    /// Returns the client's certificate, if it is trusted for this host. A certificate that was
+    /// verified only against the CA of another host is not.
     pub fn certificate_for(
         &self,
         host: &str,
@@ -250,7 +257,8 @@ impl Connection {
         let Some(handshake) = self.handshake.get() else {
             return true;
         };
-        // A resumed session is not verified again, and gets a new ticket each time.
+        // Check the expiry for each request. A resumed session is not verified again and gets a new
+        // ticket each time, so it could outlive the certificate.
         if let Some(client) = &handshake.client
             && client.info.not_after_s < Timestamp::now().as_secs()
         {
@@ -282,20 +290,21 @@ impl Connection {
     /// If the client has left, the server drops the request during this wait.
     pub async fn wait_if_half_closed(&self) {
         if let Some(closed_at) = self.watch.half_closed_at.get() {
+            // Boxed, so that this rare timer does not enlarge the future of every request.
             Box::pin(tokio::time::sleep_until(*closed_at + RESET_WAIT)).await;
         }
     }
 
     /// Counts a new exchange.
     pub fn begin_exchange(&self) {
-        self.watch.head_since_ms.set(0);
+        self.watch.head_since_ms.set(NOT_WAITING);
         self.exchanges.update(|count| count + 1);
-        self.used.set(true);
+        self.is_used.set(true);
     }
 
     /// True if the connection is new and has not carried a request.
     pub fn is_fresh(&self) -> bool {
-        !self.used.get()
+        !self.is_used.get()
             && timer::now_ms().saturating_sub(self.idle_since_ms.get()) < NEW_CONNECTION_GRACE_MS
     }
 
@@ -303,7 +312,7 @@ impl Connection {
     pub fn is_idle_for(&self, time: Duration) -> bool {
         let idle_ms = timer::now_ms().saturating_sub(self.idle_since_ms.get());
         self.exchanges.get() == 0
-            && self.watch.head_since_ms.get() == 0
+            && self.watch.head_since_ms.get() == NOT_WAITING
             && idle_ms >= timer::millis(time)
     }
 
@@ -322,7 +331,7 @@ impl Connection {
     /// Ends the connection after its next response.
     pub fn end_soon(&self) {
         if self.ending.get() == Ending::None {
-            self.ending.set(Ending::Soon);
+            self.ending.set(Ending::AfterNextResponse);
             // Wake the task, because HTTP/2 announces the close immediately.
             self.wake();
         }
@@ -357,13 +366,13 @@ impl Connection {
     /// Closes the connection, or resets its streams, if the client has exceeded a timeout. Returns
     /// the limit that was newly exceeded, if any.
     pub fn sweep(&self, limits: &Limits) -> Option<Limit> {
-        let now = timer::now_ms();
+        let now_ms = timer::now_ms();
         let watch = &self.watch;
         if watch.is_tunnel() {
             return None;
         }
         if let Some(end_ms) = watch.linger.end_ms(self.is_finishing()) {
-            if now > end_ms {
+            if now_ms > end_ms {
                 self.request_end(Ending::Now);
             }
             return None;
@@ -371,23 +380,23 @@ impl Connection {
 
         let stall_ms = timer::millis(limits.stall_timeout);
         let lag_limit = watch
-            .sending
-            .exceeded_limit(now, stall_ms)
-            .or_else(|| watch.reading.exceeded_limit(now, stall_ms));
+            .upload_lag
+            .exceeded_limit(now_ms, stall_ms)
+            .or_else(|| watch.download_lag.exceeded_limit(now_ms, stall_ms));
         if let Some(limit) = lag_limit {
             return self.enforce(limit, Ending::Now);
         }
 
-        let stream_limit = self.streams.sweep(now, stall_ms);
+        let stream_limit = self.streams.sweep(now_ms, stall_ms);
         if self.exchanges.get() > 0 {
             return stream_limit;
         }
 
         // The remaining timeouts apply only between exchanges.
-        if has_timed_out(self.finish_since_ms.get(), now, limits.stall_timeout) {
+        if has_timed_out(self.finish_since_ms.get(), now_ms, limits.stall_timeout) {
             return self.enforce(Limit::StallTimeout, Ending::Now);
         }
-        if has_timed_out(watch.head_since_ms.get(), now, limits.header_timeout) {
+        if has_timed_out(watch.head_since_ms.get(), now_ms, limits.header_timeout) {
             return self.enforce(Limit::HeaderTimeout, Ending::Now);
         }
         if self.is_idle_for(limits.idle_timeout) {
@@ -407,8 +416,9 @@ impl Connection {
     /// read more. Over TLS, the socket below TLS records this instead.
     pub fn record_written(&self, bytes: u64, is_waiting: bool) {
         if bytes > 0 {
-            // A client may pause its upload for as long as it receives the response.
-            self.watch.sending.record_bytes(timer::now_ms(), 0, 0);
+            // A client may pause its upload for as long as it receives the response. Recording zero
+            // bytes without a minimum rate clears the lag of the upload.
+            self.watch.upload_lag.record_bytes(timer::now_ms(), 0, 0);
         }
         if !self.secure {
             self.watch.record_written(bytes, is_waiting);
@@ -437,14 +447,14 @@ impl Connection {
 
     /// True if the connection has carried a request.
     pub fn is_used(&self) -> bool {
-        self.used.get()
+        self.is_used.get()
     }
 
     /// Wakes this task when the end of the connection is requested.
-    pub fn wake_on_end(&self, new: &Waker) {
+    pub fn wake_on_end(&self, waker: &Waker) {
         match &mut *self.waker.borrow_mut() {
-            Some(waker) => waker.clone_from(new),
-            none => *none = Some(new.clone()),
+            Some(stored) => stored.clone_from(waker),
+            slot @ None => *slot = Some(waker.clone()),
         }
     }
 
@@ -469,9 +479,9 @@ impl Connection {
     }
 }
 
-/// True if a wait has lasted longer than `timeout`. A `since_ms` of 0 means that there is no wait.
+/// True if a wait has begun, and has lasted longer than `timeout`.
 fn has_timed_out(since_ms: u64, now_ms: u64, timeout: Duration) -> bool {
-    since_ms != 0 && now_ms.saturating_sub(since_ms) > timer::millis(timeout)
+    since_ms != NOT_WAITING && now_ms.saturating_sub(since_ms) > timer::millis(timeout)
 }
 
 /// Keeps a connection open for work other than requests.

@@ -60,7 +60,7 @@ fn starts_with_connection_scheme(element: &[u8]) -> bool {
 /// The client to which an authenticated upstream connection is pinned.
 #[derive(Debug, Clone, Default)]
 pub struct LoginOwner {
-    /// The client connection.
+    /// Identifies the client connection by pointer, and shows whether it is still open.
     connection: Weak<()>,
     /// The client's address, as reported by trusted proxies: a proxy may send the requests of
     /// several clients on one connection.
@@ -88,7 +88,7 @@ impl PartialEq for LoginOwner {
 pub struct Logins {
     /// The ids of the targets. The latest target is last.
     targets: RefCell<SmallVec<[u64; 2]>>,
-    /// Lives as long as the client connection.
+    /// A token that lives as long as the client connection. Each [`LoginOwner`] points to it.
     alive: OnceCell<Rc<()>>,
 }
 

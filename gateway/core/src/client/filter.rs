@@ -77,13 +77,15 @@ pub enum BodyEnd {
 pub(super) struct FilteredBody<B, F: BodyFilter> {
     source: B,
     filter: F,
+    /// How the source has ended, once the filter was notified.
     end: Option<BodyEnd>,
     /// Held until the filter has returned all its output.
     trailers: Option<Frame<Bytes>>,
 }
 
 impl<B, F: BodyFilter> FilteredBody<B, F> {
-    fn end(&mut self, end: BodyEnd) {
+    /// Notifies the filter of the end of its input. Only the first call has an effect.
+    fn end_input(&mut self, end: BodyEnd) {
         if self.end.is_none() {
             self.end = Some(end);
             self.filter.end(end);
@@ -101,11 +103,12 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin, F: BodyFilter> FilteredBo
         };
         // An empty body may never be polled.
         if body.source.is_end_stream() {
-            body.end(BodyEnd::Complete);
+            body.end_input(BodyEnd::Complete);
         }
         body
     }
 
+    /// Returns the filter's next output, and feeds the filter from the source while it has none.
     fn poll_filtered(&mut self, cx: &mut Context<'_>) -> FramePoll {
         loop {
             let is_complete = self.end == Some(BodyEnd::Complete);
@@ -131,21 +134,21 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin, F: BodyFilter> FilteredBo
             Some(Ok(data)) => {
                 let output = self.filter.data(data)?;
                 if self.source.is_end_stream() {
-                    self.end(BodyEnd::Complete);
+                    self.end_input(BodyEnd::Complete);
                 }
                 return Poll::Ready(Ok(output));
             }
             Some(Err(trailers)) => self.trailers = Some(trailers),
             None => self.trailers = None,
         }
-        self.end(BodyEnd::Complete);
+        self.end_input(BodyEnd::Complete);
         Poll::Ready(Ok(Bytes::new()))
     }
 }
 
 impl<B, F: BodyFilter> Drop for FilteredBody<B, F> {
     fn drop(&mut self) {
-        self.end(BodyEnd::Abandoned);
+        self.end_input(BodyEnd::Abandoned);
     }
 }
 
@@ -176,7 +179,7 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin, F: BodyFilter> Body for F
         let this = self.get_mut();
         let frame = ready!(this.poll_filtered(cx));
         if matches!(frame, Some(Err(_))) {
-            this.end(BodyEnd::Broken);
+            this.end_input(BodyEnd::Broken);
         }
         Poll::Ready(frame)
     }

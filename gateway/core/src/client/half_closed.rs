@@ -36,7 +36,8 @@ impl HalfClosed {
         }
     }
 
-    /// Waits for a TCP reset from the client.
+    /// Waits for a TCP reset from the client. A read only reports the end of the stream again, so
+    /// the socket is checked for an error on a timer.
     pub(super) fn poll_reset(&mut self, io: &RefCell<Io>, cx: &mut Context<'_>) -> Poll<()> {
         loop {
             if socket(&io.borrow()).is_none_or(Socket::has_failed) {
@@ -55,7 +56,7 @@ pub(super) fn socket(io: &Io) -> Option<&Socket> {
         Io::Layered(layer) => {
             let layer: &dyn Any = &**layer;
             let (watched, _session) = layer.downcast_ref::<TlsStream<Watched>>()?.get_ref();
-            Some(watched.inner())
+            Some(watched.socket())
         }
     }
 }

@@ -42,12 +42,21 @@ impl Linger {
         self.limit_ms.set(timer::millis(limit));
     }
 
+    fn is_enabled(&self) -> bool {
+        self.limit_ms.get() != 0
+    }
+
+    fn has_begun(&self) -> bool {
+        self.since_ms.get() != 0
+    }
+
     /// Shuts down writing. If lingering is enabled, then discards data until the client closes its
-    /// side. The sweep of the connection enforces the time limits.
+    /// side. The time limits are enforced by
+    /// [`Connection::sweep`](super::connection::Connection::sweep).
     pub fn poll_close(&self, socket: &mut Socket, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.since_ms.get() == 0 {
+        if !self.has_begun() {
             ready!(Pin::new(&mut *socket).poll_shutdown(cx))?;
-            if self.limit_ms.get() == 0 {
+            if !self.is_enabled() {
                 return Poll::Ready(Ok(()));
             }
             self.since_ms.set(timer::now_ms());
@@ -68,11 +77,11 @@ impl Linger {
     /// Returns when lingering must end, or `None` if it has not begun. `is_urgent` selects the
     /// short time limit.
     pub(super) fn end_ms(&self, is_urgent: bool) -> Option<u64> {
-        let since_ms = self.since_ms.get();
-        if since_ms == 0 {
+        if !self.has_begun() {
             return None;
         }
 
+        let since_ms = self.since_ms.get();
         let limit_ms = if is_urgent {
             timer::millis(Self::SHORT)
         } else {

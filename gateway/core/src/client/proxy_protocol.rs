@@ -63,30 +63,33 @@ pub struct Malformed;
 /// Fails if the bytes can't be the beginning of a header of an accepted version.
 pub fn parse(bytes: &[u8], accepted: ProxyProtocol) -> Result<Parsed, Malformed> {
     // The bytes may still be shorter than the prefix.
-    let begins = |prefix: &[u8]| bytes.starts_with(prefix) || prefix.starts_with(bytes);
+    let may_start_with = |prefix: &[u8]| bytes.starts_with(prefix) || prefix.starts_with(bytes);
     match accepted {
-        ProxyProtocol::V1 | ProxyProtocol::Any if begins(V1_PREFIX) => parse_v1(bytes),
-        ProxyProtocol::V2 | ProxyProtocol::Any if begins(V2_SIGNATURE) => parse_v2(bytes),
+        ProxyProtocol::V1 | ProxyProtocol::Any if may_start_with(V1_PREFIX) => parse_v1(bytes),
+        ProxyProtocol::V2 | ProxyProtocol::Any if may_start_with(V2_SIGNATURE) => parse_v2(bytes),
         _ => Err(Malformed),
     }
 }
 
+/// Parses a line such as `PROXY TCP4 192.0.2.1 192.0.2.2 56324 443\r\n`.
 fn parse_v1(bytes: &[u8]) -> Result<Parsed, Malformed> {
-    let within = &bytes[..bytes.len().min(V1_BYTES_MAX)];
-    let Some(end) = memchr::memchr(b'\n', within) else {
-        return if within.len() < V1_BYTES_MAX {
+    let candidate = &bytes[..bytes.len().min(V1_BYTES_MAX)];
+    let Some(line_feed) = memchr::memchr(b'\n', candidate) else {
+        return if candidate.len() < V1_BYTES_MAX {
             Ok(Parsed::Incomplete)
         } else {
             Err(Malformed)
         };
     };
 
-    let line = within[..end].strip_suffix(b"\r").ok_or(Malformed)?;
+    let line = candidate[..line_feed]
+        .strip_suffix(b"\r")
+        .ok_or(Malformed)?;
     let line = std::str::from_utf8(line).map_err(|_| Malformed)?;
     let mut words = line.split(' ').skip(1);
     let source = match words.next() {
         // The receiver must ignore the rest of the line.
-        Some("UNKNOWN") => return Ok(Parsed::Header(end + 1, None)),
+        Some("UNKNOWN") => return Ok(Parsed::Header(line_feed + 1, None)),
         Some("TCP4") => parse_v1_source::<Ipv4Addr>(&mut words)?,
         Some("TCP6") => parse_v1_source::<Ipv6Addr>(&mut words)?,
         _ => return Err(Malformed),
@@ -94,7 +97,7 @@ fn parse_v1(bytes: &[u8]) -> Result<Parsed, Malformed> {
     if words.next().is_some() {
         return Err(Malformed);
     }
-    Ok(Parsed::Header(end + 1, Some(source)))
+    Ok(Parsed::Header(line_feed + 1, Some(source)))
 }
 
 /// Parses source address, destination address, source port and destination port. Returns the
@@ -130,13 +133,14 @@ fn parse_v2(bytes: &[u8]) -> Result<Parsed, Malformed> {
     let Some((head, rest)) = bytes.split_first_chunk::<V2_HEAD_BYTES>() else {
         return Ok(Parsed::Incomplete);
     };
-    let [.., command, family, high, low] = *head;
-    let length = usize::from(u16::from_be_bytes([high, low]));
+    let [.., command, family, length_high, length_low] = *head;
+    let length = usize::from(u16::from_be_bytes([length_high, length_low]));
     if V2_HEAD_BYTES + length > V2_BYTES_MAX {
         return Err(Malformed);
     }
 
-    let Some(rest) = rest.get(..length) else {
+    let Some(addresses) = rest.get(..length) else {
+        // Don't wait for the rest of a header that is already known to be invalid.
         return match command {
             COMMAND_LOCAL | COMMAND_PROXY => Ok(Parsed::Incomplete),
             _ => Err(Malformed),
@@ -147,8 +151,8 @@ fn parse_v2(bytes: &[u8]) -> Result<Parsed, Malformed> {
         // The proxy itself is the client, for example for a health check.
         (COMMAND_LOCAL, _) => None,
         (COMMAND_PROXY, FAMILY_UNSPECIFIED) => None,
-        (COMMAND_PROXY, FAMILY_TCP4) => Some(parse_v2_source::<4>(rest)?),
-        (COMMAND_PROXY, FAMILY_TCP6) => Some(parse_v2_source::<16>(rest)?),
+        (COMMAND_PROXY, FAMILY_TCP4) => Some(parse_v2_source::<4>(addresses)?),
+        (COMMAND_PROXY, FAMILY_TCP6) => Some(parse_v2_source::<16>(addresses)?),
         _ => return Err(Malformed),
     };
     Ok(Parsed::Header(V2_HEAD_BYTES + length, source))
@@ -181,6 +185,7 @@ pub async fn read(
     let malformed = |error| io::Error::new(io::ErrorKind::InvalidData, error);
     let mut header = Vec::with_capacity(V1_BYTES_MAX);
     loop {
+        // Peek first: only the parser can tell how many of the bytes belong to the header.
         let consumed = header.len();
         header.resize(consumed + V1_BYTES_MAX, 0);
         let peeked = stream.peek(&mut header[consumed..]).await?;
@@ -191,6 +196,7 @@ pub async fn read(
 
         match parse(&header, accepted).map_err(malformed)? {
             Parsed::Incomplete => {
+                // Consume the peeked bytes, so that the next peek waits for new data.
                 stream.read_exact(&mut header[consumed..]).await?;
             }
             Parsed::Header(end, source) => {

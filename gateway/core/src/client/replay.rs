@@ -30,14 +30,15 @@ pub struct Replay {
     source: RefCell<Source>,
     bytes_max: usize,
     memory: ReplayMemory,
-    /// The number of the latest reader. Earlier readers get no more data.
-    latest_reader: Cell<u32>,
+    /// Counts the restarts. Readers of an earlier generation get no more data.
+    current_generation: Cell<u32>,
 }
 
+/// The original body, and the frames that were read from it.
 #[derive(Debug)]
 struct Source {
     body: RequestBody,
-    frames: Vec<Part>,
+    frames: Vec<BufferedFrame>,
     /// The length of the data in `frames`.
     bytes: usize,
     /// True if `frames` has everything that was read from `body`.
@@ -45,14 +46,15 @@ struct Source {
     is_at_end: bool,
 }
 
+/// A copy of a [`Frame`], which itself can't be cloned.
 #[derive(Debug, Clone)]
-enum Part {
+enum BufferedFrame {
     Data(Bytes),
     /// Boxed because trailers are large and rare.
     Trailers(Box<HeaderMap>),
 }
 
-impl Part {
+impl BufferedFrame {
     fn from_frame(frame: &Frame<Bytes>) -> Option<Self> {
         if let Some(data) = frame.data_ref() {
             return Some(Self::Data(data.clone()));
@@ -80,7 +82,8 @@ impl Part {
 #[derive(Debug)]
 pub struct ReplayReader {
     replay: Rc<Replay>,
-    number: u32,
+    /// The generation in which the reader was created.
+    generation: u32,
     /// The index of the next buffered frame.
     next: usize,
 }
@@ -99,7 +102,7 @@ impl Replay {
             source: source.into(),
             bytes_max,
             memory: memory.clone(),
-            latest_reader: Cell::new(0),
+            current_generation: Cell::new(0),
         })
     }
 
@@ -109,14 +112,14 @@ impl Replay {
         if !self.is_kept() {
             return None;
         }
-        let number = self.latest_reader.get().wrapping_add(1);
-        self.latest_reader.set(number);
+        let generation = self.current_generation.get().wrapping_add(1);
+        self.current_generation.set(generation);
         if let Some(progress) = self.source.borrow().body.progress() {
             progress.begin_again();
         }
         Some(RequestBody::Replayable(ReplayReader {
             replay: self,
-            number,
+            generation,
             next: 0,
         }))
     }
@@ -127,10 +130,10 @@ impl Replay {
         if !self.is_complete() {
             return None;
         }
-        let number = self.latest_reader.get();
+        let generation = self.current_generation.get();
         Some(RequestBody::Replayable(ReplayReader {
             replay: self,
-            number,
+            generation,
             next: 0,
         }))
     }
@@ -147,9 +150,14 @@ impl Replay {
             return None;
         }
         let source = self.source.borrow();
-        let mut chunks = source.frames.iter().filter_map(Part::data).peekable();
+        let mut chunks = source
+            .frames
+            .iter()
+            .filter_map(BufferedFrame::data)
+            .peekable();
         let first = chunks.next().cloned().unwrap_or_default();
         if chunks.peek().is_none() {
+            // A single chunk is shared without copying its bytes.
             return Some(first);
         }
         let rest = chunks.flat_map(|data| data.iter());
@@ -168,27 +176,28 @@ impl Source {
     }
 
     /// Buffers a frame, or drops the buffer if it would become too large.
-    fn keep(&mut self, part: Part, bytes_max: usize, memory: &Cell<usize>) {
-        let part_bytes = match &part {
-            Part::Data(data) => data.len(),
-            Part::Trailers(trailers) => trailers
+    fn buffer_frame(&mut self, buffered: BufferedFrame, bytes_max: usize, memory: &Cell<usize>) {
+        let frame_bytes = match &buffered {
+            BufferedFrame::Data(data) => data.len(),
+            BufferedFrame::Trailers(trailers) => trailers
                 .iter()
                 .map(|(name, value)| name.as_str().len() + value.len())
                 .sum(),
         };
-        let bytes = self.bytes + part_bytes;
-        let used_bytes = part_bytes + size_of::<Part>();
-        if bytes > bytes_max || memory.get() + used_bytes > MEMORY_BYTES_MAX {
-            self.drop_copy(memory);
+        let bytes = self.bytes + frame_bytes;
+        let charged_bytes = frame_bytes + size_of::<BufferedFrame>();
+        if bytes > bytes_max || memory.get() + charged_bytes > MEMORY_BYTES_MAX {
+            self.drop_buffer(memory);
         } else if self.is_kept {
             self.bytes = bytes;
-            memory.set(memory.get() + used_bytes);
-            self.frames.push(part);
+            memory.set(memory.get() + charged_bytes);
+            self.frames.push(buffered);
         }
     }
 
-    fn drop_copy(&mut self, memory: &Cell<usize>) {
-        memory.set(memory.get() - self.bytes - self.frames.len() * size_of::<Part>());
+    /// Frees the buffered frames. From now on, the body can't be replayed.
+    fn drop_buffer(&mut self, memory: &Cell<usize>) {
+        memory.set(memory.get() - self.bytes - self.frames.len() * size_of::<BufferedFrame>());
         self.bytes = 0;
         self.is_kept = false;
         self.frames = Vec::new();
@@ -197,7 +206,7 @@ impl Source {
 
 impl Drop for Replay {
     fn drop(&mut self) {
-        self.source.get_mut().drop_copy(&self.memory.0);
+        self.source.get_mut().drop_buffer(&self.memory.0);
     }
 }
 
@@ -225,13 +234,13 @@ impl Body for ReplayReader {
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
         let this = self.get_mut();
         let replay = &*this.replay;
-        if this.number != replay.latest_reader.get() {
+        if this.generation != replay.current_generation.get() {
             // A later attempt has taken over the body, so this attempt must stop sending.
             return Poll::Pending;
         }
 
         let source = &mut *replay.source.borrow_mut();
-        if let Some(part) = source.frames.get(this.next) {
+        if let Some(buffered) = source.frames.get(this.next) {
             this.next += 1;
             let is_last = this.next == source.frames.len() && source.has_ended();
             // Another reader may have reached the end before.
@@ -241,7 +250,7 @@ impl Body for ReplayReader {
             {
                 progress.end();
             }
-            return Poll::Ready(Some(Ok(part.to_frame())));
+            return Poll::Ready(Some(Ok(buffered.to_frame())));
         }
 
         if source.is_at_end {
@@ -251,13 +260,13 @@ impl Body for ReplayReader {
         match &frame {
             None => source.is_at_end = true,
             Some(Ok(frame)) => {
-                if let Some(part) = Part::from_frame(frame) {
-                    source.keep(part, replay.bytes_max, &replay.memory.0);
+                if let Some(buffered) = BufferedFrame::from_frame(frame) {
+                    source.buffer_frame(buffered, replay.bytes_max, &replay.memory.0);
                     this.next = source.frames.len();
                 }
             }
             // A body that the client did not send completely can't be sent again.
-            Some(Err(_)) => source.drop_copy(&replay.memory.0),
+            Some(Err(_)) => source.drop_buffer(&replay.memory.0),
         }
         Poll::Ready(frame)
     }
@@ -270,7 +279,11 @@ impl Body for ReplayReader {
     fn size_hint(&self) -> SizeHint {
         let source = self.replay.source.borrow();
         let rest = source.body.size_hint();
-        let chunks = source.frames.iter().skip(self.next).filter_map(Part::data);
+        let chunks = source
+            .frames
+            .iter()
+            .skip(self.next)
+            .filter_map(BufferedFrame::data);
         let buffered: u64 = chunks.map(|data| data.len() as u64).sum();
 
         let mut hint = SizeHint::new();
@@ -291,19 +304,19 @@ mod tests {
         let memory = ReplayMemory::default();
         let replay = Replay::new(RequestBody::Empty, 1_000, &memory);
         for _ in 0..1_000 {
-            let part = Part::Data(Bytes::from_static(b"x"));
+            let buffered = BufferedFrame::Data(Bytes::from_static(b"x"));
             replay
                 .source
                 .borrow_mut()
-                .keep(part, replay.bytes_max, &memory.0);
+                .buffer_frame(buffered, replay.bytes_max, &memory.0);
         }
         assert!(
-            replay.is_kept() && memory.0.get() >= 1_000 * size_of::<Part>(),
+            replay.is_kept() && memory.0.get() >= 1_000 * size_of::<BufferedFrame>(),
             "{memory:?}"
         );
 
-        replay.source.borrow_mut().keep(
-            Part::Data(Bytes::from_static(b"x")),
+        replay.source.borrow_mut().buffer_frame(
+            BufferedFrame::Data(Bytes::from_static(b"x")),
             replay.bytes_max,
             &memory.0,
         );

@@ -13,10 +13,10 @@ use crate::{
     support::{cancellations::Allowance, client_lag::ClientLag, limits::Limit, timer},
 };
 
-/// A connection ends gracefully after this many responses with unwritten data. If a stream is reset
-/// while it waits for the window of the connection, h2 0.4.21 keeps about 700 bytes of it until the
-/// connection ends.
-const CUT_RESPONSES_MAX: u32 = 1_000;
+/// A connection ends gracefully after this many truncated responses, to bound a memory leak: if a
+/// stream is reset while it waits for the flow-control window of the connection, h2 0.4.21 keeps
+/// about 700 bytes of it until the connection ends.
+const TRUNCATED_RESPONSES_MAX: u32 = 1_000;
 
 /// The requests in progress on an HTTP/2 connection.
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ pub struct Streams {
     /// The number of requests that the client may still cancel.
     pub allowance: Allowance,
     /// The number of responses that have ended with unwritten data.
-    cut: Cell<u32>,
+    truncated_responses: Cell<u32>,
     is_refusing: Cell<bool>,
 }
 
@@ -36,7 +36,7 @@ pub struct Stream {
     index: Cell<usize>,
     task: RefCell<Option<AbortHandle>>,
     /// How far the client is behind with sending the request body.
-    sending: ClientLag,
+    upload_lag: ClientLag,
     /// The part of the response that the client has not read. Set when the body of the response
     /// begins.
     backlog: OnceCell<Rc<Backlog>>,
@@ -55,7 +55,7 @@ impl Stream {
     /// Records that the gateway is waiting for more of the request body.
     pub(crate) fn wait_for_body(&self) {
         self.is_body_wanted.set(true);
-        self.sending.start_waiting(timer::now_ms());
+        self.upload_lag.start_waiting(timer::now_ms());
     }
 
     /// True if the gateway has waited for the request body.
@@ -65,7 +65,7 @@ impl Stream {
 
     /// Records bytes of the request body received from the client.
     pub(crate) fn record_received(&self, bytes: usize) {
-        self.sending
+        self.upload_lag
             .record_bytes(timer::now_ms(), bytes, self.rate_min);
     }
 
@@ -88,7 +88,7 @@ impl Stream {
     /// Returns the limit that the client has exceeded with this stream, if there is one.
     fn exceeded_limit(&self, now_ms: u64, stall_ms: u64) -> Option<Limit> {
         match self.backlog.get() {
-            None => self.sending.exceeded_limit(now_ms, stall_ms),
+            None => self.upload_lag.exceeded_limit(now_ms, stall_ms),
             Some(backlog) => backlog.exceeded_limit(now_ms, stall_ms),
         }
     }
@@ -107,7 +107,7 @@ impl Streams {
 
     /// True if the connection takes no more requests, and should end after the open ones.
     pub fn is_refusing(&self) -> bool {
-        self.is_refusing.get() || self.cut.get() >= CUT_RESPONSES_MAX
+        self.is_refusing.get() || self.truncated_responses.get() >= TRUNCATED_RESPONSES_MAX
     }
 
     /// Resets each stream whose client has exceeded a timeout. Returns the limit that was newly
@@ -142,12 +142,13 @@ impl Streams {
         if let Some(backlog) = stream.backlog.get()
             && backlog.is_discarded()
         {
-            self.cut.update(|cut| cut + 1);
+            self.truncated_responses.update(|count| count + 1);
         }
 
         let mut open = self.open.borrow_mut();
         let index = stream.index.get();
         open.swap_remove(index);
+        // The last stream has taken the free position.
         if let Some(moved) = open.get(index) {
             moved.index.set(index);
         }

@@ -64,10 +64,10 @@ pub struct Progress {
     unread: OnceCell<UnreadBody>,
     /// The maximum size.
     bytes_max: Cell<Option<u64>>,
-    /// The copy for taps.
+    /// The copy for taps, which show live requests to an operator.
     copy: OnceCell<Rc<BodyCopy>>,
     /// The names of trailers that must not be forwarded.
-    withheld: RefCell<Vec<HeaderName>>,
+    withheld_trailers: RefCell<Vec<HeaderName>>,
 }
 
 impl Progress {
@@ -104,8 +104,8 @@ impl Progress {
         self.unread_since.get()
     }
 
-    /// Returns the part of `elapsed`, a time that ends now, that follows the last wait for the
-    /// client.
+    /// Shortens `elapsed`, a duration that ends now, to the time since the gateway last waited for
+    /// the client. This keeps a slow upload from counting as latency of the target.
     pub fn exclude_upload_time(&self, elapsed: Duration) -> Duration {
         // Rounded up, so that a body without waits leaves `elapsed` unchanged.
         let since_wait = timer::after(Duration::from_millis(1)).since(self.waited_until.get());
@@ -153,14 +153,14 @@ impl Progress {
     }
 
     /// Removes the trailers that must not be forwarded.
-    fn clean(&self, trailers: &mut HeaderMap) {
+    fn clean_trailers(&self, trailers: &mut HeaderMap) {
         headers::clean_trailers(trailers);
-        headers::remove_spellings(trailers, &self.withheld.borrow());
+        headers::remove_spellings(trailers, &self.withheld_trailers.borrow());
     }
 
     /// Prevents trailers with these names from being forwarded.
     pub fn withhold_trailers(&self, names: &[HeaderName]) {
-        self.withheld.borrow_mut().extend_from_slice(names);
+        self.withheld_trailers.borrow_mut().extend_from_slice(names);
     }
 
     /// Returns the maximum size if the body has exceeded it.
@@ -181,6 +181,7 @@ pub struct Upload {
     progress: Rc<Progress>,
     /// True if the client may wait for a 100 response before it sends the body.
     expects_continue: bool,
+    /// The result of reading the body into memory for a policy.
     content: Content,
     /// The part that was read into memory, until the body is sent.
     beginning: Bytes,
@@ -224,7 +225,7 @@ impl Body for InMemory {
             && let Some(trailers) = frame.trailers_mut()
             && let Some(progress) = self.0.source().progress()
         {
-            progress.clean(trailers);
+            progress.clean_trailers(trailers);
         }
         if self.0.is_end_stream()
             && let Some(progress) = self.0.source().progress()
@@ -353,7 +354,7 @@ impl Upload {
         self.content = match content {
             Ok(bytes) => Content::Whole(bytes),
             Err(Missing::Larger) => Content::TooLarge(bytes_max),
-            Err(missing) => return Err(missing),
+            Err(error) => return Err(error),
         };
 
         // From now on, progress counts the bytes that the target has received.

@@ -30,7 +30,7 @@ impl Watched {
         }
     }
 
-    pub(super) fn inner(&self) -> &Socket {
+    pub(super) fn socket(&self) -> &Socket {
         &self.io
     }
 }

@@ -1,4 +1,4 @@
-//! An HTTP/1.1 client connection, shared by its exchanges and their request bodies.
+//! An HTTP/1.1 client connection, shared by the task that serves it and the current request body.
 
 mod body;
 mod disconnect;
@@ -30,7 +30,7 @@ use crate::{
 pub struct Wire {
     /// The socket. It must not stay borrowed while a request body is polled.
     pub io: RefCell<Io>,
-    incoming: RefCell<ReadState>,
+    read_state: RefCell<ReadState>,
     watch: Rc<Watch>,
 }
 
@@ -50,9 +50,9 @@ struct ReadState {
     decoder: Decoder,
     /// The sequence number of the current request. A body uses it to detect that the connection has
     /// moved on to a later request.
-    number: u64,
+    request_number: u64,
     /// The unsent bytes of a `100 Continue` response. An empty slice may still need a flush.
-    unsent_100: Option<&'static [u8]>,
+    unsent_continue: Option<&'static [u8]>,
     /// The unsent interim responses of targets. Empty data may still need a flush.
     interims: Option<BytesMut>,
     /// True if the rest of the request body must be read and discarded.
@@ -61,8 +61,9 @@ struct ReadState {
     is_closed: bool,
     /// Set if the client may still read after it has closed its side.
     half_closed: Option<HalfClosed>,
-    /// True if the status line prefix of the next response was sent early.
-    has_begun_response: bool,
+    /// True if the status line prefix of the next response was sent early, to find out whether a
+    /// half-closed client is still connected.
+    is_status_prefix_sent: bool,
     /// True after an invalid request, when the start of the next request is unknown.
     is_invalid: bool,
     /// True if the owner of the request body has dropped it.
@@ -70,7 +71,7 @@ struct ReadState {
     /// True if the owner of the request body waits for data from the client.
     is_body_awaited: bool,
     /// The task that waits until the request body was read.
-    waiting: Option<Waker>,
+    body_waker: Option<Waker>,
 }
 
 /// The next item on a connection.
@@ -88,35 +89,37 @@ impl Wire {
     pub fn new(io: Io, watch: Rc<Watch>) -> Self {
         Self {
             io: RefCell::new(io),
-            incoming: RefCell::default(),
+            read_state: RefCell::default(),
             watch,
         }
     }
 
     /// Reads the head of the next request.
     pub fn poll_next(&self, limits: &Limits, cx: &mut Context<'_>) -> Poll<NextRequest> {
-        let incoming = &mut *self.incoming.borrow_mut();
+        let read_state = &mut *self.read_state.borrow_mut();
         loop {
-            if !incoming.buf.is_empty() {
-                match incoming.reader.read(&mut incoming.buf, limits) {
+            if !read_state.buf.is_empty() {
+                match read_state.reader.read(&mut read_state.buf, limits) {
                     Ok(None) => {}
                     Ok(Some(head)) => return Poll::Ready(NextRequest::Valid(head)),
                     Err(error) => {
-                        incoming.is_invalid = true;
+                        read_state.is_invalid = true;
                         return Poll::Ready(NextRequest::Invalid(error));
                     }
                 }
             }
 
-            if incoming.is_closed {
+            if read_state.is_closed {
                 return Poll::Ready(NextRequest::End);
             }
-            match self.poll_fill(incoming, buffers::BYTES, cx) {
+            match self.poll_fill(read_state, buffers::BYTES, cx) {
                 Poll::Ready(Ok(1..)) => {}
-                Poll::Ready(_) => incoming.is_closed = true,
+                Poll::Ready(Ok(0) | Err(_)) => read_state.is_closed = true,
                 Poll::Pending => {
-                    self.watch.wait_for_head(!incoming.buf.is_empty());
-                    incoming.release_buffer();
+                    let has_partial_head = !read_state.buf.is_empty();
+                    self.watch.wait_for_head(has_partial_head);
+                    // An idle connection holds no buffer.
+                    read_state.release_buffer();
                     return Poll::Pending;
                 }
             }
@@ -125,36 +128,38 @@ impl Wire {
 
     /// True if no part of a next request has arrived.
     pub fn is_between_requests(&self) -> bool {
-        self.incoming.borrow().buf.is_empty()
+        self.read_state.borrow().buf.is_empty()
     }
 
     /// True if the client has closed its side.
     pub fn is_closed(&self) -> bool {
-        self.incoming.borrow().is_closed
+        self.read_state.borrow().is_closed
     }
 
     /// True if the client may still be sending.
     pub fn is_sending(&self) -> bool {
-        let incoming = self.incoming.borrow();
-        !incoming.is_closed
-            && (incoming.is_invalid || !incoming.decoder.is_done() || !incoming.buf.is_empty())
+        let read_state = self.read_state.borrow();
+        !read_state.is_closed
+            && (read_state.is_invalid
+                || !read_state.decoder.is_done()
+                || !read_state.buf.is_empty())
     }
 
     /// Returns the socket and the data that was read but not parsed.
     pub fn into_parts(self) -> (Io, BytesMut) {
-        let incoming = &mut *self.incoming.borrow_mut();
-        (self.io.into_inner(), std::mem::take(&mut incoming.buf))
+        let read_state = &mut *self.read_state.borrow_mut();
+        (self.io.into_inner(), std::mem::take(&mut read_state.buf))
     }
 
-    /// Reads available data into a buffer with room for this many bytes.
+    /// Makes room for `room` bytes in the read buffer, and reads the available data into it.
     fn poll_fill(
         &self,
-        incoming: &mut ReadState,
+        read_state: &mut ReadState,
         room: usize,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
-        buffers::make_room(&mut incoming.buf, room);
-        let read = self.io.borrow_mut().poll_read_into(cx, &mut incoming.buf);
+        buffers::make_room(&mut read_state.buf, room);
+        let read = self.io.borrow_mut().poll_read_into(cx, &mut read_state.buf);
         if let Poll::Ready(Ok(bytes)) = read {
             self.watch.record_read(bytes);
         }
@@ -164,17 +169,17 @@ impl Wire {
 
 impl ReadState {
     /// Wakes this task when the request body was read.
-    fn wait(&mut self, cx: &Context<'_>) {
-        match &mut self.waiting {
+    fn register_body_waker(&mut self, cx: &Context<'_>) {
+        match &mut self.body_waker {
             Some(waker) => waker.clone_from(cx.waker()),
-            None => self.waiting = Some(cx.waker().clone()),
+            None => self.body_waker = Some(cx.waker().clone()),
         }
     }
 
     /// Wakes the task that waits for the request body.
     fn wake(&mut self) {
-        if let Some(waiting) = self.waiting.take() {
-            waiting.wake();
+        if let Some(body_waker) = self.body_waker.take() {
+            body_waker.wake();
         }
     }
 

@@ -63,7 +63,7 @@ impl LastHost {
 pub fn read(
     head: &Parts,
     target_bytes_max: usize,
-    last: &LastHost,
+    cache: &LastHost,
 ) -> Result<RequestHost, ErrorResponse> {
     if head.method == Method::CONNECT {
         return Err(ErrorResponse::bad_request(
@@ -88,6 +88,7 @@ pub fn read(
     }
 
     let Some(host) = host else {
+        // Only an HTTP/1.0 request whose target has no host may omit the header.
         if head.version >= Version::HTTP_11 || head.uri.authority().is_some() {
             return Err(ErrorResponse::bad_request("The request has no Host header"));
         }
@@ -97,7 +98,7 @@ pub fn read(
         });
     };
 
-    let name = last
+    let name = cache
         .normalise(host)
         .ok_or_else(|| ErrorResponse::bad_request("The Host header is not valid"))?;
     if let Some(authority) = head.uri.authority() {
@@ -128,7 +129,7 @@ fn is_host(host: &[u8]) -> bool {
     };
 
     let is_valid_name = match name {
-        [b'[', inner @ .., b']'] => inner
+        [b'[', ipv6 @ .., b']'] => ipv6
             .iter()
             .all(|byte| byte.is_ascii_hexdigit() || b":.".contains(byte)),
         name => name

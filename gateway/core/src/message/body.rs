@@ -105,6 +105,7 @@ pub trait BodyStream: Body<Data = Bytes, Error = BodyError> + Unpin {
     ///
     /// Returns the reason why the body is not in memory.
     fn content(&self) -> Result<&Bytes, Missing> {
+        // A stream that was never buffered is treated like one that exceeds the buffer.
         Err(Missing::Larger)
     }
 

@@ -55,7 +55,7 @@ impl RequestBody {
                 progress.bytes.get() == 0 && progress.ended_at().is_none() && !progress.is_broken()
             }
             Self::Full(bytes) => bytes.is_some(),
-            // The owner of the copy can restart the body.
+            // These bodies don't track it. A replayable body is restarted through its `Replay`.
             Self::Replayable(_) | Self::Changed(_) => false,
         }
     }
@@ -152,7 +152,7 @@ fn poll_incoming(body: &mut Incoming, progress: &Progress, cx: &mut Context<'_>)
                 return Poll::Ready(Some(Err(BodyError::TooLarge)));
             }
             if let Some(trailers) = frame.trailers_mut() {
-                progress.clean(trailers);
+                progress.clean_trailers(trailers);
             }
         }
         Some(Err(BodyError::Gateway(error))) => progress.reject(ErrorResponse::clone(error)),
@@ -179,6 +179,7 @@ impl Progress {
     fn end_wait(&self) {
         self.record_movement();
         self.unread_since.set(timer::now());
+        // Replaces `NEVER` if a wait was in progress, and keeps the end of an earlier wait.
         self.waited_until.update(|until| until.min(timer::now()));
     }
 

@@ -23,49 +23,49 @@ impl Wire {
         decoder: Decoder,
         expects_continue: bool,
     ) -> Option<RequestBytes> {
-        let incoming = &mut *self.incoming.borrow_mut();
-        incoming.unsent_100 = expects_continue.then_some(CONTINUE);
-        incoming.is_unwanted = false;
-        incoming.is_body_dropped = false;
-        incoming.decoder = decoder;
-        incoming.number += 1;
+        let read_state = &mut *self.read_state.borrow_mut();
+        read_state.unsent_continue = expects_continue.then_some(CONTINUE);
+        read_state.is_unwanted = false;
+        read_state.is_body_dropped = false;
+        read_state.decoder = decoder;
+        read_state.request_number += 1;
 
-        if incoming.decoder.is_done() {
+        if read_state.decoder.is_done() {
             return None;
         }
         Some(RequestBytes {
             wire: self.clone(),
-            number: incoming.number,
+            request_number: read_state.request_number,
         })
     }
 
     /// True if the request body was read completely.
     pub fn is_body_read(&self) -> bool {
-        self.incoming.borrow().decoder.is_done()
+        self.read_state.borrow().decoder.is_done()
     }
 
     /// True if the rest of the request body must be read and discarded.
     pub fn is_body_unwanted(&self) -> bool {
-        self.incoming.borrow().is_unwanted
+        self.read_state.borrow().is_unwanted
     }
 
     /// True if the request has a body that nobody reads at the moment.
     pub fn is_body_stalled(&self) -> bool {
-        !self.is_body_read() && !self.incoming.borrow().is_body_awaited
+        !self.is_body_read() && !self.read_state.borrow().is_body_awaited
     }
 
-    /// Reads and discards up to `left` bytes of the request body. Returns `true` at its end, and
-    /// `false` if there is more or an error.
-    pub fn poll_discard_body(&self, left: &mut u64, cx: &mut Context<'_>) -> Poll<bool> {
-        let number = self.incoming.borrow().number;
+    /// Reads and discards the request body, and subtracts its size from `allowed_bytes`. Returns
+    /// `true` at the end of the body, and `false` if the body is longer than allowed or broken.
+    pub fn poll_discard_body(&self, allowed_bytes: &mut u64, cx: &mut Context<'_>) -> Poll<bool> {
+        let request_number = self.read_state.borrow().request_number;
         loop {
-            match ready!(self.poll_body(number, cx)) {
+            match ready!(self.poll_body(request_number, cx)) {
                 None => return Poll::Ready(true),
                 Some(Err(_)) => return Poll::Ready(false),
                 Some(Ok(frame)) => {
                     let bytes = frame.data_ref().map_or(0, Bytes::len) as u64;
-                    match left.checked_sub(bytes) {
-                        Some(remaining) => *left = remaining,
+                    match allowed_bytes.checked_sub(bytes) {
+                        Some(remaining) => *allowed_bytes = remaining,
                         None => return Poll::Ready(false),
                     }
                 }
@@ -76,56 +76,58 @@ impl Wire {
     /// Waits until the owner of the request body has read it. Returns `false` if the owner drops it
     /// before its end.
     pub fn poll_body_read(&self, cx: &mut Context<'_>) -> Poll<bool> {
-        let incoming = &mut *self.incoming.borrow_mut();
-        if incoming.decoder.is_done() || incoming.is_body_dropped {
-            return Poll::Ready(incoming.decoder.is_done());
+        let read_state = &mut *self.read_state.borrow_mut();
+        if read_state.decoder.is_done() || read_state.is_body_dropped {
+            return Poll::Ready(read_state.decoder.is_done());
         }
-        incoming.wait(cx);
+        read_state.register_body_waker(cx);
         Poll::Pending
     }
 
     /// Reads the body of the request with this number.
-    fn poll_body(&self, number: u64, cx: &mut Context<'_>) -> FramePoll {
-        let incoming = &mut *self.incoming.borrow_mut();
-        if incoming.number != number {
+    fn poll_body(&self, request_number: u64, cx: &mut Context<'_>) -> FramePoll {
+        let read_state = &mut *self.read_state.borrow_mut();
+        if read_state.request_number != request_number {
+            // The connection has moved on to a later request, whose bytes this body must not get.
             return Poll::Ready(Some(Err(BodyError::Short)));
         }
 
         loop {
-            match incoming.decoder.decode(&mut incoming.buf) {
+            match read_state.decoder.decode(&mut read_state.buf) {
                 Ok(Decoded::Data(data)) => {
-                    if incoming.decoder.is_done() {
-                        incoming.wake();
+                    if read_state.decoder.is_done() {
+                        read_state.wake();
                     }
                     return Poll::Ready(Some(Ok(Frame::data(data))));
                 }
                 Ok(Decoded::Trailers(trailers)) => {
-                    incoming.wake();
+                    read_state.wake();
                     return Poll::Ready(Some(Ok(Frame::trailers(trailers))));
                 }
                 Ok(Decoded::End) => {
-                    incoming.wake();
+                    read_state.wake();
                     return Poll::Ready(None);
                 }
                 Err(error) => {
-                    incoming.is_body_dropped = true;
-                    incoming.wake();
+                    read_state.is_body_dropped = true;
+                    read_state.wake();
                     self.watch.set_parse_error(error);
                     return Poll::Ready(Some(Err(BodyError::Framing(error))));
                 }
                 Ok(Decoded::More) => {}
             }
 
-            if incoming.is_closed {
+            if read_state.is_closed {
                 return Poll::Ready(Some(Err(BodyError::Short)));
             }
-            ready!(self.poll_write_continue(incoming, cx))?;
+            // `100 Continue` is sent only now that the body is needed.
+            ready!(self.poll_write_continue(read_state, cx))?;
 
-            let room = incoming.decoder.read_room();
-            let read = self.poll_fill(incoming, room, cx);
-            incoming.is_body_awaited = read.is_pending();
+            let room = read_state.decoder.read_room();
+            let read = self.poll_fill(read_state, room, cx);
+            read_state.is_body_awaited = read.is_pending();
             match read {
-                Poll::Ready(Ok(0)) => incoming.is_closed = true,
+                Poll::Ready(Ok(0)) => read_state.is_closed = true,
                 Poll::Ready(Ok(_)) => {}
                 Poll::Ready(Err(error)) => return Poll::Ready(Some(Err(error.into()))),
                 Poll::Pending => {
@@ -141,7 +143,8 @@ impl Wire {
 #[derive(Debug)]
 pub struct RequestBytes {
     wire: Rc<Wire>,
-    number: u64,
+    /// The sequence number of the request on its connection.
+    request_number: u64,
 }
 
 impl RequestBytes {
@@ -153,10 +156,10 @@ impl RequestBytes {
 
 impl Drop for RequestBytes {
     fn drop(&mut self) {
-        let incoming = &mut *self.wire.incoming.borrow_mut();
-        if incoming.number == self.number {
-            incoming.is_body_dropped = true;
-            incoming.wake();
+        let read_state = &mut *self.wire.read_state.borrow_mut();
+        if read_state.request_number == self.request_number {
+            read_state.is_body_dropped = true;
+            read_state.wake();
         }
     }
 }
@@ -166,16 +169,16 @@ impl Body for RequestBytes {
     type Error = BodyError;
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
-        self.wire.poll_body(self.number, cx)
+        self.wire.poll_body(self.request_number, cx)
     }
 
     fn is_end_stream(&self) -> bool {
-        let incoming = self.wire.incoming.borrow();
-        incoming.number != self.number || incoming.decoder.is_done()
+        let read_state = self.wire.read_state.borrow();
+        read_state.request_number != self.request_number || read_state.decoder.is_done()
     }
 
     fn size_hint(&self) -> SizeHint {
-        let remaining = self.wire.incoming.borrow().decoder.left();
+        let remaining = self.wire.read_state.borrow().decoder.left();
         remaining.map(SizeHint::with_exact).unwrap_or_default()
     }
 }
@@ -187,11 +190,11 @@ pub(crate) struct UnreadBody(Rc<Wire>);
 impl UnreadBody {
     /// Returns a lower bound for the number of remaining bytes.
     pub(crate) fn bytes_min(&self) -> u64 {
-        self.0.incoming.borrow().decoder.left().unwrap_or(0)
+        self.0.read_state.borrow().decoder.left().unwrap_or(0)
     }
 
     /// Makes the connection drain the remaining bytes after the response.
     pub(crate) fn discard(&self) {
-        self.0.incoming.borrow_mut().is_unwanted = true;
+        self.0.read_state.borrow_mut().is_unwanted = true;
     }
 }

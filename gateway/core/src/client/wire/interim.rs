@@ -1,5 +1,8 @@
 //! The interim responses before the final response: the gateway's own `100 Continue`, and the
 //! interim responses of targets (RFC 9110, section 15.2).
+//!
+//! To probe a half-closed client, the gateway may have sent `HTTP/1.1 ` before it knew the status
+//! (see [`half_closed`]). The next head, interim or final, then omits this prefix.
 
 use std::{
     io,
@@ -23,13 +26,13 @@ impl Wire {
     /// Starts the final response, and cancels an unsent `100 Continue`. Appends the remainder of
     /// partly sent interim responses, and queued interim responses of targets, to `out`.
     pub fn begin_response(&self, out: &mut Vec<u8>) {
-        let incoming = &mut *self.incoming.borrow_mut();
-        if let Some(unsent) = incoming.unsent_100.take()
+        let read_state = &mut *self.read_state.borrow_mut();
+        if let Some(unsent) = read_state.unsent_continue.take()
             && is_partly_sent(unsent)
         {
             out.extend_from_slice(unsent);
         }
-        if let Some(interims) = incoming.interims.take() {
+        if let Some(interims) = read_state.interims.take() {
             out.extend_from_slice(&interims);
         }
     }
@@ -37,8 +40,9 @@ impl Wire {
     /// Removes the status line prefix from `out` if it was sent early. The head begins at the
     /// offset `start`.
     pub fn continue_response(&self, out: &mut Vec<u8>, start: usize) {
-        let has_begun = std::mem::take(&mut self.incoming.borrow_mut().has_begun_response);
-        if has_begun {
+        let is_prefix_sent =
+            std::mem::take(&mut self.read_state.borrow_mut().is_status_prefix_sent);
+        if is_prefix_sent {
             half_closed::remove_status_line_prefix(out, start);
         }
     }
@@ -48,18 +52,22 @@ impl Wire {
         if heads.is_empty() {
             return;
         }
-        let incoming = &mut *self.incoming.borrow_mut();
-        let has_begun = std::mem::take(&mut incoming.has_begun_response);
+        let read_state = &mut *self.read_state.borrow_mut();
+        let is_prefix_sent = std::mem::take(&mut read_state.is_status_prefix_sent);
         let heads = match heads.strip_prefix(STATUS_LINE_PREFIX) {
-            Some(rest) if has_begun => rest,
+            Some(rest) if is_prefix_sent => rest,
             _ => heads,
         };
 
-        let interims = incoming.interims.get_or_insert_default();
+        let interims = read_state.interims.get_or_insert_default();
         if !interims.is_empty() && interims.len() + heads.len() > INTERIM_BYTES_MAX {
             return;
         }
-        if let Some(unsent) = incoming.unsent_100.take_if(|unsent| is_partly_sent(unsent)) {
+        // A `100 Continue` that has begun must be completed before the next head.
+        if let Some(unsent) = read_state
+            .unsent_continue
+            .take_if(|unsent| is_partly_sent(unsent))
+        {
             interims.extend_from_slice(unsent);
         }
         interims.extend_from_slice(heads);
@@ -67,17 +75,18 @@ impl Wire {
 
     /// Writes the queued interim responses of targets.
     pub fn poll_write_interims(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_write_interims_of(&mut self.incoming.borrow_mut(), cx)
+        self.poll_drain_interims(&mut self.read_state.borrow_mut(), cx)
     }
 
-    fn poll_write_interims_of(
+    /// Like [`Self::poll_write_interims`], for a caller that has already borrowed the state.
+    fn poll_drain_interims(
         &self,
-        incoming: &mut ReadState,
+        read_state: &mut ReadState,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
-        if let Some(interims) = &mut incoming.interims {
+        if let Some(interims) = &mut read_state.interims {
             ready!(self.poll_write(interims, cx))?;
-            incoming.interims = None;
+            read_state.interims = None;
         }
         Poll::Ready(Ok(()))
     }
@@ -86,15 +95,15 @@ impl Wire {
     /// responses of targets.
     pub(super) fn poll_write_continue(
         &self,
-        incoming: &mut ReadState,
+        read_state: &mut ReadState,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
-        if incoming.unsent_100.is_some() {
-            ready!(self.poll_write_interims_of(incoming, cx))?;
+        if read_state.unsent_continue.is_some() {
+            ready!(self.poll_drain_interims(read_state, cx))?;
         }
-        if let Some(unsent) = &mut incoming.unsent_100 {
+        if let Some(unsent) = &mut read_state.unsent_continue {
             ready!(self.poll_write(unsent, cx))?;
-            incoming.unsent_100 = None;
+            read_state.unsent_continue = None;
         }
         Poll::Ready(Ok(()))
     }
@@ -114,6 +123,6 @@ impl Wire {
 }
 
 /// True if a `100 Continue` response with this unsent rest has begun, so it must be completed.
-pub(super) fn is_partly_sent(unsent_100: &[u8]) -> bool {
-    unsent_100.len() < CONTINUE.len()
+pub(super) fn is_partly_sent(unsent_continue: &[u8]) -> bool {
+    unsent_continue.len() < CONTINUE.len()
 }

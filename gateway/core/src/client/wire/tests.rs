@@ -92,11 +92,11 @@ async fn requests_are_read_one_after_another() {
 async fn an_idle_connection_has_no_buffer() {
     let (wire, mut far) = wire();
     assert!(wire.poll_next(&LIMITS(), &mut cx()).is_pending());
-    assert_eq!(wire.incoming.borrow().buf.capacity(), 0);
+    assert_eq!(wire.read_state.borrow().buf.capacity(), 0);
     far.write_all(b"GET /").await.unwrap();
     assert!(wire.poll_next(&LIMITS(), &mut cx()).is_pending());
     assert!(
-        wire.incoming.borrow().buf.capacity() > 0,
+        wire.read_state.borrow().buf.capacity() > 0,
         "a part of a request is kept"
     );
 }
@@ -161,7 +161,7 @@ async fn no_100_response_is_sent_if_it_is_not_needed() {
 async fn a_partly_sent_100_response_is_completed_before_the_final_response() {
     let (near, mut far) = tokio::io::duplex(10);
     let wire = Rc::new(Wire::new(Io::Layered(Box::new(near)), Rc::default()));
-    wire.incoming
+    wire.read_state
         .borrow_mut()
         .buf
         .extend_from_slice(POST.as_bytes());
@@ -181,7 +181,7 @@ async fn a_partly_sent_100_response_is_completed_before_the_final_response() {
 async fn interim_responses_of_targets_do_not_interrupt_a_100_response() {
     let (near, mut far) = tokio::io::duplex(10);
     let wire = Rc::new(Wire::new(Io::Layered(Box::new(near)), Rc::default()));
-    wire.incoming
+    wire.read_state
         .borrow_mut()
         .buf
         .extend_from_slice(POST.as_bytes());
@@ -251,7 +251,7 @@ async fn a_body_ends_with_its_request() {
     assert!(matches!(first.frame().await, Some(Err(BodyError::Short))));
     drop(first);
     assert!(
-        !wire.incoming.borrow().is_body_dropped,
+        !wire.read_state.borrow().is_body_dropped,
         "the first body does not affect the second"
     );
     assert_eq!(second.collect().await.unwrap().to_bytes(), "b");
@@ -290,7 +290,7 @@ async fn a_waiting_client_can_send_limited_data_and_can_disconnect() {
         .unwrap();
     assert!(wire.poll_closed(&mut cx()).is_pending());
 
-    let ahead = wire.incoming.borrow().buf.len();
+    let ahead = wire.read_state.borrow().buf.len();
     assert!(
         (READ_AHEAD_BYTES_MAX..2 * READ_AHEAD_BYTES_MAX).contains(&ahead),
         "{ahead}"
@@ -397,7 +397,7 @@ async fn a_100_response_is_flushed_only_once() {
     let flushes = Rc::default();
     let io = Io::Layered(Box::new(SlowFlush(near, Rc::clone(&flushes))));
     let wire = Rc::new(Wire::new(io, Rc::default()));
-    wire.incoming
+    wire.read_state
         .borrow_mut()
         .buf
         .extend_from_slice(POST.as_bytes());
