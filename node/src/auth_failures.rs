@@ -67,7 +67,7 @@ impl AuthFailures {
     ) {
         self.total.with_label_values(&[port]).inc();
         let mut logged = self.logged.lock();
-        if let Some(omitted) = logged.may_log(address, Instant::now()) {
+        if let Some(omitted) = logged.admit(address, Instant::now()) {
             drop(logged);
             tracing::warn!(port, %address, who, reason, omitted, "a login was refused");
         }
@@ -85,7 +85,7 @@ impl LogWindow {
 
     /// Returns `None` if this failure must not be logged. Otherwise returns the number of failures
     /// that were suppressed since the last log record.
-    fn may_log(&mut self, address: IpAddr, now: Instant) -> Option<u64> {
+    fn admit(&mut self, address: IpAddr, now: Instant) -> Option<u64> {
         self.addresses
             .retain(|_, logged_at| now < *logged_at + INTERVAL);
         if self.addresses.contains_key(&address) || !self.limit.admit_at(now) {
@@ -106,13 +106,13 @@ mod tests {
         let begun = Instant::now();
         let mut logged = LogWindow::new();
         let address = |last: usize| -> IpAddr { format!("192.0.2.{last}").parse().unwrap() };
-        assert_eq!(logged.may_log(address(0), begun), Some(0));
-        assert_eq!(logged.may_log(address(0), begun), None);
-        assert_eq!(logged.may_log(address(1), begun), Some(1));
+        assert_eq!(logged.admit(address(0), begun), Some(0));
+        assert_eq!(logged.admit(address(0), begun), None);
+        assert_eq!(logged.admit(address(1), begun), Some(1));
         let lines = (0..100)
-            .filter(|last| logged.may_log(address(*last), begun).is_some())
+            .filter(|last| logged.admit(address(*last), begun).is_some())
             .count();
         assert_eq!(lines, ADDRESSES_MAX as usize - 2);
-        assert_eq!(logged.may_log(address(0), begun + INTERVAL), Some(80));
+        assert_eq!(logged.admit(address(0), begun + INTERVAL), Some(80));
     }
 }

@@ -65,8 +65,8 @@ where
     }
 }
 
-/// Like [`every`], but only while `leading_term` returns a term. The state begins again with each
-/// term, and after each break.
+/// Like [`every`], but only while `leading_term` returns a term. The state is reset whenever the
+/// term changes or this node stops being the leader.
 pub(crate) async fn while_leader<S, F>(
     leading_term: impl Fn() -> Option<u64>,
     interval: impl Fn() -> Duration,

@@ -12,9 +12,9 @@ pub(crate) const PART_BYTES: usize = 64 << 10;
 
 /// A backup that is not encrypted, in two temporary files of the data directory.
 pub(crate) struct Content {
-    /// The first part.
+    /// The traffic statistics, which come first in the backup.
     pub(crate) traffic: Export,
-    /// The second part.
+    /// The replicated state, which follows them.
     pub(crate) state: raft::Backup,
 }
 

@@ -1,8 +1,9 @@
 //! Decides whether a revision can be the cause of harm, for guards, `doctor` and
 //! `traffic --compare`.
 //!
-//! Closeness in time is not enough. The revision must have changed something that leads to this
-//! failure.
+//! A [`Harm`] is a rise in the errors, redirects or latency of a route. Closeness in time is not
+//! enough to blame a revision for it: the revision must have changed something that can lead to
+//! this kind of failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,8 +70,8 @@ impl Change {
         let mut affects_callers = false;
         for difference in past.changes_of(revision).unwrap_or_default() {
             let kind = difference.kind;
-            let old = behaviour(kind, difference.before.as_ref());
-            let new = behaviour(kind, difference.after.as_ref());
+            let old = behavioural_fields(kind, difference.before.as_ref());
+            let new = behavioural_fields(kind, difference.after.as_ref());
             if old != new {
                 let is_caller = matches!(kind, Kind::Consumer | Kind::Group);
                 affects_callers |= is_caller && difference.before.is_some();
@@ -85,8 +86,9 @@ impl Change {
                 .filter(|subject| subject.kind == kind.singular());
             for name in subjects.filter_map(|subject| Name::new(&subject.name).ok()) {
                 let exists = past.config.get(kind, &name).is_some();
-                affects_callers |=
-                    (kind == Kind::Key && !exists) || (kind == Kind::Revocation && exists);
+                let deletes_key = kind == Kind::Key && !exists;
+                let adds_revocation = kind == Kind::Revocation && exists;
+                affects_callers |= deletes_key || adds_revocation;
                 objects.entry((kind, name)).or_default();
             }
         }
@@ -109,20 +111,22 @@ impl Change {
         route: &str,
         harm: &Harm,
     ) -> bool {
-        let mut used = Dependencies::new(config, catalog).objects_of(route);
+        let mut dependencies = Dependencies::new(config, catalog).objects_of(route);
         // The route may have lost a requirement.
-        used.extend(self.preexisting(Kind::Requirement).cloned());
+        dependencies.extend(self.preexisting(Kind::Requirement).cloned());
 
-        let changes_connections = self.any_differs(&used, Kind::Route, DESTINATION_FIELDS)
-            || self.any_differs(&used, Kind::Upstream, TARGET_FIELDS);
+        let changes_connections = self.any_differs(&dependencies, Kind::Route, DESTINATION_FIELDS)
+            || self.any_differs(&dependencies, Kind::Upstream, TARGET_FIELDS);
         let failure = &harm.failure;
+
+        // A policy has refused or delayed the requests.
         if let Some(policy) = &failure.policy
             && (failure.upstream.is_none() || harm.symptom == Symptom::Slow)
         {
-            let changes_decision = used
+            let changes_decision = dependencies
                 .iter()
                 .any(|object| self.affects_policy(config, catalog, route, policy, harm, object));
-            let changes_requests = self.any_differs(&used, Kind::Route, MATCH_FIELDS)
+            let changes_requests = self.any_differs(&dependencies, Kind::Route, MATCH_FIELDS)
                 || (changes_connections && harm.consumer.is_none());
             let refuses_callers = self.affects_callers && harm.symptom == Symptom::ClientErrors;
             return changes_decision || changes_requests || refuses_callers;
@@ -131,7 +135,7 @@ impl Change {
         if failure.is_unreachable {
             return changes_connections;
         }
-        if self.is_among(&used) {
+        if self.has_changed_any(&dependencies) {
             return true;
         }
 
@@ -175,9 +179,9 @@ impl Change {
         }
     }
 
-    /// True if the harm may come from targets that have changed by themselves after this change.
-    /// That is no excuse if the harm was already there between the two. `sides` are the baseline
-    /// and the harmed responses.
+    /// True if the harm is better explained by targets that have changed after this revision, for
+    /// example through service discovery. False if the harm began with the revision itself. `sides`
+    /// are the responses of the baseline and those with the harm.
     pub(crate) fn is_excused_by_targets(
         &self,
         node: &Node,
@@ -254,7 +258,7 @@ impl Change {
     }
 
     /// True if any of these objects has changed.
-    pub(crate) fn is_among(&self, used: &[(Kind, Name)]) -> bool {
+    pub(crate) fn has_changed_any(&self, used: &[(Kind, Name)]) -> bool {
         used.iter().any(|object| self.objects.contains_key(object))
     }
 
@@ -319,7 +323,8 @@ impl Change {
     }
 }
 
-/// True if a source, a lease or a drain has changed the targets of an upstream after a revision.
+/// True if service discovery, a lease or a drain has changed the targets of an upstream after a
+/// revision.
 pub(crate) fn have_targets_changed(
     node: &Node,
     past: &Past,
@@ -347,7 +352,7 @@ fn upstreams_of(route: &Route) -> impl Iterator<Item = &str> {
 }
 
 /// Returns an object without the fields that can't change the status or the latency of a response.
-fn behaviour(kind: Kind, object: Option<&StoredObject>) -> Option<Value> {
+fn behavioural_fields(kind: Kind, object: Option<&StoredObject>) -> Option<Value> {
     let mut fields: serde_json::Map<String, Value> = serde_json::from_slice(&object?.doc).ok()?;
     fields.retain(|name, _| !["labels", "access_log"].contains(&name.as_str()));
     if kind == Kind::Route {

@@ -181,22 +181,22 @@ fn dispatch(command: Command, catalog: Catalog) -> ExitCode {
             config,
             given,
         } => with_settings(given, config, serve::settings, |settings| {
-            finish(run_node(settings, catalog, Some(files)))
+            run_to_exit(run_node(settings, catalog, Some(files)))
         }),
         Command::Check { files, output } => check::run(&files, output, &catalog),
         Command::Run { config, given } => {
             with_settings(given, config, RawSettings::check, |settings| {
-                finish(run_node(settings, catalog, None))
+                run_to_exit(run_node(settings, catalog, None))
             })
         }
-        Command::Announcer { socket, allow } => finish(run_announcer(socket, allow)),
-        // Only a data directory needs a setting for its check: the data key.
+        Command::Announcer { socket, allow } => run_to_exit(run_announcer(socket, allow)),
+        // Checking a backup file needs no settings. Checking a data directory needs the data key.
         Command::Restore {
             source,
             check: true,
             key,
             ..
-        } if !source.is_dir() => finish(restore::run(source, key, None, None, catalog)),
+        } if !source.is_dir() => run_to_exit(restore::run(source, key, None, None, catalog)),
         Command::Restore {
             source,
             check,
@@ -206,20 +206,21 @@ fn dispatch(command: Command, catalog: Catalog) -> ExitCode {
         } => with_settings(given, config, RawSettings::check, |settings| {
             let data_key = settings.data_key.clone();
             let target = if check { None } else { Some(settings) };
-            finish(restore::run(source, key, data_key, target, catalog))
+            run_to_exit(restore::run(source, key, data_key, target, catalog))
         }),
         Command::Manual { folder } => {
-            finish(async move { Ok(clap_mangen::generate_to(command_line(), folder)?) })
+            run_to_exit(async move { Ok(clap_mangen::generate_to(command_line(), folder)?) })
         }
-        Command::Describe { data } => finish(describe::run(data, catalog)),
-        Command::Demo { dir } => finish(demo::run(dir)),
-        Command::Health { data } => finish(check_health(data)),
-        Command::Origin { name, listen } => finish(run_origin(name, listen)),
+        Command::Describe { data } => run_to_exit(describe::run(data, catalog)),
+        Command::Demo { dir } => run_to_exit(demo::run(dir)),
+        Command::Health { data } => run_to_exit(check_health(data)),
+        Command::Origin { name, listen } => run_to_exit(run_origin(name, listen)),
     }
 }
 
 async fn run_announcer(socket: PathBuf, allow: Vec<Cidr>) -> anyhow::Result<()> {
-    start_log("info", false)?;
+    let is_json = false;
+    start_log("info", is_json)?;
     tokio::select! {
         Err(error) = Box::pin(announcer::run(&socket, &allow)) => Err(error.into()),
         () = os::shutdown_signal() => Ok(()),
@@ -279,7 +280,7 @@ fn with_settings(
 
 /// Runs a future to completion on the threads of the control plane. The data plane has its own
 /// threads.
-fn finish(running: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
+fn run_to_exit(running: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(CONTROL_THREADS)
         .thread_name("control")
@@ -294,9 +295,9 @@ fn finish(running: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
         }
     };
 
-    let ended = runtime.block_on(running);
+    let result = runtime.block_on(running);
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
-    match ended {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => report_failure(&error),
     }
@@ -308,9 +309,8 @@ fn report_failure(error: &anyhow::Error) -> ExitCode {
 
     let is_damaged = matches!(error.downcast_ref(), Some(raft::Error::Storage { .. }))
         || matches!(error.downcast_ref(), Some(identity::Error::Corrupt { .. }));
-    if matches!(error.downcast_ref(), Some(raft::Error::TooOld(_)))
-        || error.is::<data_key::Locked>()
-    {
+    let is_binary_too_old = matches!(error.downcast_ref(), Some(raft::Error::TooOld(_)));
+    if is_binary_too_old || error.is::<data_key::Locked>() {
         return ExitCode::from(EXIT_STORAGE);
     }
     if !is_damaged {

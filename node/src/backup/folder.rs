@@ -30,9 +30,9 @@ pub(super) struct Folder {
     path: PathBuf,
     /// The name of the node, which is the start of the names of its backups.
     node_name: String,
-    /// `CLUSTER-ID-JOINED`, which is the end of these names. A new cluster reuses names and node
-    /// ids. Two restores of one backup also have the same cluster id and epoch, but not the same
-    /// time.
+    /// `CLUSTER-ID-JOINED`, the end of the names of this node's backups: the start of the cluster
+    /// id, the node id, and the time of joining. All three are needed, because a new cluster reuses
+    /// node ids, and two restores of one backup differ only in the time.
     owner: String,
 }
 
@@ -63,6 +63,7 @@ impl Draft {
     fn publish(self, target: &Path) -> io::Result<()> {
         let source = self.path();
         match self {
+            // `source` is only valid while the file is open.
             Self::Unnamed(_open) => {
                 rustix::fs::linkat(CWD, &source, CWD, target, AtFlags::SYMLINK_FOLLOW)?
             }
@@ -145,13 +146,13 @@ impl Folder {
     /// of each of the newest `keep` days (UTC). So a busy day does not displace the days before it.
     pub(super) fn prune(&self, now: Timestamp, keep: usize) -> anyhow::Result<()> {
         let mut days = BTreeSet::new();
-        for (newer, (time, name)) in self.scan(now)?.into_iter().rev().enumerate() {
+        for (newer_count, (time, name)) in self.scan(now)?.into_iter().rev().enumerate() {
             let day = time.as_second() / DAY_S;
             let is_daily = days.len() < keep && !days.contains(&day);
             if is_daily {
                 days.insert(day);
             }
-            if newer >= keep && !is_daily {
+            if newer_count >= keep && !is_daily {
                 self.delete(&name)?;
             }
         }
@@ -190,13 +191,14 @@ impl Folder {
         keys: &[PublicKey],
         time: Timestamp,
     ) -> anyhow::Result<()> {
-        let (encryptor, throwaway) = backup_keys::encryptor_with_throwaway_key(keys)?;
+        // The node has no private key for `keys`, so it adds a temporary one to verify the file.
+        let (encryptor, throwaway_key) = backup_keys::encryptor_with_throwaway_key(keys)?;
         let draft = self.create_draft().context("create a file")?;
         encrypt(content, encryptor, draft.file()).context("write the file")?;
 
         let name = self.file_name(time);
         let written = File::open(draft.path()).context("open the written file")?;
-        check(Path::new(&name), written, &*throwaway).context("check the written file")?;
+        check(Path::new(&name), written, &*throwaway_key).context("check the written file")?;
 
         draft
             .publish(&self.path.join(&name))

@@ -110,9 +110,9 @@ impl Scheduler<'_> {
         };
         self.catch_up().await;
 
-        let mut written = None;
+        let mut last_backup = None;
         loop {
-            let delay = match self.back_up_if_due(path, &mut written).await {
+            let delay = match self.back_up_if_due(path, &mut last_backup).await {
                 Ok(delay) => {
                     self.status.set_failure(None);
                     delay
@@ -137,12 +137,12 @@ impl Scheduler<'_> {
         let _ = Box::pin(self.member.consensus.read_barrier(CATCH_UP_TIMEOUT)).await;
     }
 
-    /// Returns the time until the next backup may be due. `written` is the last backup of this
+    /// Returns the time until the next backup may be due. `last_backup` is the last backup of this
     /// process.
     async fn back_up_if_due(
         &self,
         path: &Path,
-        written: &mut Option<Written>,
+        last_backup: &mut Option<Written>,
     ) -> anyhow::Result<Duration> {
         let every = self.settings.backup_every;
         let keep = self.settings.backup_keep;
@@ -164,12 +164,12 @@ impl Scheduler<'_> {
             config: self.member.consensus.config().borrow().clone(),
             cluster: self.member.consensus.cluster().borrow().clone(),
         };
-        // After a disaster, the newest file must not be from a new cluster that has formed by
-        // itself.
+        // An empty config is never backed up. After a disaster, a new cluster may form by itself,
+        // and its backup must not become the newest file.
         let is_empty = Kind::ALL
             .into_iter()
             .all(|kind| current.config.count(kind) == 0);
-        let is_unchanged = written.as_ref() == Some(&current);
+        let is_unchanged = last_backup.as_ref() == Some(&current);
         let interval = if is_unchanged {
             every.max(UNCHANGED_INTERVAL)
         } else {
@@ -188,7 +188,7 @@ impl Scheduler<'_> {
                 .run_blocking(WRITE_TIMEOUT, move || folder.write(&content, &keys, now))
                 .await?;
             newest_s = now.as_second();
-            *written = Some(Written {
+            *last_backup = Some(Written {
                 at_s: newest_s,
                 ..current
             });
@@ -202,12 +202,10 @@ impl Scheduler<'_> {
                 .await?;
         }
 
-        let left = time_left(newest_s, every, clock::unix_time());
-        Ok(if left.is_zero() && !is_due {
-            every
-        } else {
-            left
-        })
+        let remaining = time_left(newest_s, every, clock::unix_time());
+        // After skipping an empty or unchanged state, wait a whole interval instead of spinning.
+        let was_skipped = remaining.is_zero() && !is_due;
+        Ok(if was_skipped { every } else { remaining })
     }
 
     /// Returns `None` if the node must write no backups.

@@ -37,15 +37,15 @@ use crate::{
 
 const NODES: u16 = 3;
 /// Node n serves clients on this port plus n.
-const PROXY: u16 = 8080;
+const PROXY_PORT_BASE: u16 = 8080;
 /// The admin API of node n has this port plus n.
-const ADMIN: u16 = 9080;
+const ADMIN_PORT_BASE: u16 = 9080;
 /// The peer port of node n is this port plus n.
-const PEER: u16 = 7080;
+const PEER_PORT_BASE: u16 = 7080;
 /// The two origins use this port and the next one.
-const ORIGIN: u16 = 7091;
+const ORIGIN_PORT: u16 = 7091;
 /// The port of the gRPC service.
-const GREETER: u16 = 7093;
+const GREETER_PORT: u16 = 7093;
 /// Lines of a node's log that are shown if the demo fails.
 const LOG_LINES: usize = 10;
 /// The time limit for each step of the demo.
@@ -80,9 +80,9 @@ impl Drop for Node {
 /// Fails early if a port of the demo is in use.
 fn check_ports() -> anyhow::Result<()> {
     let mut ports: Vec<u16> = (1..=NODES)
-        .flat_map(|n| [PROXY + n, ADMIN + n, PEER + n])
+        .flat_map(|n| [PROXY_PORT_BASE + n, ADMIN_PORT_BASE + n, PEER_PORT_BASE + n])
         .collect();
-    ports.extend([ORIGIN, ORIGIN + 1, GREETER]);
+    ports.extend([ORIGIN_PORT, ORIGIN_PORT + 1, GREETER_PORT]);
     for port in ports {
         // The listener is closed at once.
         TcpListener::bind(localhost(port)).with_context(|| {
@@ -106,11 +106,11 @@ pub(crate) async fn run(dir: Option<PathBuf>) -> anyhow::Result<()> {
     };
 
     let mut origins = tokio::task::JoinSet::new();
-    for (port, name) in [(ORIGIN, "origin-1"), (ORIGIN + 1, "origin-2")] {
+    for (port, name) in [(ORIGIN_PORT, "origin-1"), (ORIGIN_PORT + 1, "origin-2")] {
         let listener = origin::bind(localhost(port)).await?;
         origins.spawn(origin::serve(name.to_owned(), listener));
     }
-    origins.spawn(greeter::serve(origin::bind(localhost(GREETER)).await?));
+    origins.spawn(greeter::serve(origin::bind(localhost(GREETER_PORT)).await?));
 
     terminal::print(format_args!(
         "Starting three nodes; their data and logs are in {}",
@@ -119,11 +119,11 @@ pub(crate) async fn run(dir: Option<PathBuf>) -> anyhow::Result<()> {
     let nodes: Vec<Node> = (1..=NODES)
         .map(|number| start(number, &dir))
         .collect::<anyhow::Result<_>>()?;
-    let ended = tokio::select! {
-        ended = run_steps(&nodes, &dir) => ended,
+    let result = tokio::select! {
+        result = run_steps(&nodes, &dir) => result,
         () = crate::os::shutdown_signal() => Ok(()),
     };
-    if ended.is_err() && temporary.is_some() {
+    if result.is_err() && temporary.is_some() {
         for node in &nodes {
             print_end_of_log(node);
         }
@@ -131,7 +131,7 @@ pub(crate) async fn run(dir: Option<PathBuf>) -> anyhow::Result<()> {
 
     terminal::print("\nStopping.");
     let stopped = stop(nodes).await;
-    ended.and(stopped)
+    result.and(stopped)
 }
 
 /// Creates a private directory with a random name, so that other users can't guess the name or
@@ -165,9 +165,9 @@ fn start(number: u16, dir: &Path) -> anyhow::Result<Node> {
         .args(["--name", &format!("node{number}")])
         .args(["--promote-after", "1s"])
         .args(["--workers", "1"])
-        .args(["--proxy", &localhost(PROXY + number).to_string()])
-        .args(["--admin", &localhost(ADMIN + number).to_string()])
-        .args(["--peer", &localhost(PEER + number).to_string()])
+        .args(["--proxy", &localhost(PROXY_PORT_BASE + number).to_string()])
+        .args(["--admin", &localhost(ADMIN_PORT_BASE + number).to_string()])
+        .args(["--peer", &localhost(PEER_PORT_BASE + number).to_string()])
         // The default needs more open files than many systems allow, which `gwctl doctor` would
         // report.
         .args(["--connections-max", "1000"])
@@ -255,6 +255,7 @@ async fn run_steps(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
     }
 
     let mut stored = Stored::read(&file)?;
+    // Named, so that the context stays installed for as long as the demo runs.
     let installed =
         contexts::path().and_then(|path| Installed::new(&path, "demo", stored.context.clone()));
     if let Err(error) = &installed {
@@ -275,16 +276,16 @@ async fn run_steps(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
             key
         }
     };
-    let leader = status
+    let leader_index = status
         .members
         .iter()
         .position(|member| Some(member.id) == status.leader)
         .unwrap_or(0);
-    explain(nodes, leader, &key)?;
+    print_instructions(nodes, leader_index, &key)?;
 
     let proxies: Vec<SocketAddr> = nodes
         .iter()
-        .map(|node| localhost(PROXY + node.number))
+        .map(|node| localhost(PROXY_PORT_BASE + node.number))
         .collect();
     visitors::visit(&proxies, &key).await;
     Ok(())
@@ -297,7 +298,7 @@ async fn form_cluster(first: &Node, others: &[Node], file: &Path) -> anyhow::Res
     let formed = request_until_success(first, &InitCluster {}, &request, &defaults).await?;
 
     let addresses = (1..=NODES)
-        .map(|number| localhost(ADMIN + number).to_string())
+        .map(|number| localhost(ADMIN_PORT_BASE + number).to_string())
         .collect();
     let context = contexts::Context {
         addresses,
@@ -373,7 +374,7 @@ async fn create_routes_and_key(node: &Node) -> anyhow::Result<String> {
     Ok(issued.key)
 }
 
-fn explain(nodes: &[Node], leader: usize, key: &str) -> anyhow::Result<()> {
+fn print_instructions(nodes: &[Node], leader: usize, key: &str) -> anyhow::Result<()> {
     let gwctl = std::env::current_exe()
         .context("find this binary")?
         .with_file_name("gwctl");
@@ -388,8 +389,8 @@ fn explain(nodes: &[Node], leader: usize, key: &str) -> anyhow::Result<()> {
         terminal::print(format_args!(
             "  node{n}   http://127.0.0.1:{proxy}   admin 127.0.0.1:{admin}   process {pid}{leads}",
             n = node.number,
-            proxy = PROXY + node.number,
-            admin = ADMIN + node.number,
+            proxy = PROXY_PORT_BASE + node.number,
+            admin = ADMIN_PORT_BASE + node.number,
             pid = node.child.id(),
             leads = if index == leader { "   leader" } else { "" },
         ));
@@ -426,7 +427,12 @@ fn explain(nodes: &[Node], leader: usize, key: &str) -> anyhow::Result<()> {
          token'\n\n\
          Ctrl-C ends it.",
         pid = nodes.get(leader).map_or(0, |node| node.child.id()),
-        left = if leader == 1 { PROXY + 3 } else { PROXY + 2 },
+        // The port of a node that survives the leader. `leader` counts from 0, and nodes from 1.
+        left = if leader == 1 {
+            PROXY_PORT_BASE + 3
+        } else {
+            PROXY_PORT_BASE + 2
+        },
     ));
     Ok(())
 }
@@ -440,9 +446,10 @@ async fn stop(mut nodes: Vec<Node>) -> anyhow::Result<()> {
         }
     }
 
-    let until = Instant::now() + STOP_TIMEOUT;
+    let deadline = Instant::now() + STOP_TIMEOUT;
     for node in &mut nodes {
-        while node.child.try_wait().context("wait for a node")?.is_none() && Instant::now() < until
+        while node.child.try_wait().context("wait for a node")?.is_none()
+            && Instant::now() < deadline
         {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

@@ -59,7 +59,9 @@ fn answer(name: &str, request: &Request<Incoming>) -> Response<Full<bytes::Bytes
     });
 
     let mut response = Response::new(Full::from(format!("{body:#}\n")));
-    let kind = header::HeaderValue::from_static("application/json");
-    response.headers_mut().insert(header::CONTENT_TYPE, kind);
+    let content_type = header::HeaderValue::from_static("application/json");
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, content_type);
     response
 }

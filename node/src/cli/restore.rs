@@ -61,7 +61,7 @@ pub(crate) async fn run(
     } else {
         Source::read_backup(&from, &key)?
     };
-    describe(&from, &source.state, &source.statistics, &catalog)?;
+    print_contents(&from, &source.state, &source.statistics, &catalog)?;
 
     match settings {
         Some(settings) => restore(source, settings, data_key).await,
@@ -127,7 +127,7 @@ async fn restore(
 
     let unlocked = data_key::unlock(&settings.data, data_key.as_ref())?;
     let _lock = lock(&settings.data)?;
-    must_be_unused(&unlocked.data)?;
+    prepare_empty_directory(&unlocked.data)?;
     let data = data_key::encrypt(&settings.data, data_key.as_ref())?;
     // Stores this address, which is used until the address in the settings changes.
     address::choose(&data, None, Some(&advertise), None);
@@ -141,10 +141,14 @@ async fn restore(
     let (identity, node) = identity::found_restored(&data, &info, cluster, state.node_id())?;
 
     // Members of the old cluster know its gossip keys, so the new cluster needs a new one.
-    let newest = cluster.gossip_keys.first().map_or(0, |key| key.id);
+    let newest_key_id = cluster.gossip_keys.first().map_or(0, |key| key.id);
     let members = cluster.nodes.clone();
     let revision = state
-        .found(&data, node, tokens::gossip_key(newest.wrapping_add(1)))
+        .found(
+            &data,
+            node,
+            tokens::gossip_key(newest_key_id.wrapping_add(1)),
+        )
         .await?;
 
     let since = match statistics {
@@ -204,7 +208,7 @@ fn print_next_steps(data: &DataDir, identity: &NodeIdentity, revision: Revision,
 }
 
 /// Prints the contents of the source `from`.
-fn describe(
+fn print_contents(
     from: &Path,
     state: &RestoreSource,
     statistics: &Statistics,
@@ -266,7 +270,7 @@ fn lock_member(folder: &Path) -> anyhow::Result<File> {
 
 /// Accepts an empty directory, or the directory of a node that has run without a cluster, as after
 /// the installation of a package. Deletes the empty storage of such a node.
-fn must_be_unused(data: &DataDir) -> anyhow::Result<()> {
+fn prepare_empty_directory(data: &DataDir) -> anyhow::Result<()> {
     let has_cluster = ["identity.json", "forming.json"]
         .iter()
         .any(|name| data.path().join(name).exists());

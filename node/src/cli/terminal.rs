@@ -20,6 +20,7 @@ pub(crate) fn without_links(command: Command) -> Command {
         .mut_subcommands(without_links)
 }
 
+/// Turns `see [the guide](url).` into `see the guide.`
 fn strip_links(mut markdown: &str) -> String {
     let mut plain = String::new();
     while let Some((start, end)) = markdown.split_once("](")

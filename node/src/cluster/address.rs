@@ -17,29 +17,29 @@ struct StoredAddress {
     settings: Option<String>,
 }
 
-/// Chooses the address and remembers the choice in the data directory. `given` is the address from
-/// gwctl, `settings` the one in the settings, and `listed` the one in the cluster's list of
+/// Chooses the address and remembers the choice in the data directory. `requested` is the address
+/// from gwctl, `settings` the one in the settings, and `listed` the one in the cluster's list of
 /// members.
 pub(crate) fn choose(
     data: &DataDir,
-    given: Option<String>,
+    requested: Option<String>,
     settings: Option<&String>,
     listed: Option<String>,
 ) -> Option<String> {
     // If the file is damaged, the cluster still knows the address.
-    let before = identity::read_file::<StoredAddress>(data, FILE)
+    let stored = identity::read_file::<StoredAddress>(data, FILE)
         .ok()
         .flatten();
-    let is_unchanged = before
+    let are_settings_unchanged = stored
         .as_ref()
-        .is_some_and(|before| before.settings.as_ref() == settings);
-    let previous = before
+        .is_some_and(|stored| stored.settings.as_ref() == settings);
+    let previous = stored
         .as_ref()
-        .map(|before| before.address.clone())
+        .map(|stored| stored.address.clone())
         .or(listed);
-    let address = match given {
-        Some(given) => Some(given),
-        None if is_unchanged => previous.or_else(|| settings.cloned()),
+    let address = match requested {
+        Some(requested) => Some(requested),
+        None if are_settings_unchanged => previous.or_else(|| settings.cloned()),
         None => settings.cloned().or(previous),
     }?;
 
@@ -47,7 +47,7 @@ pub(crate) fn choose(
         address: address.clone(),
         settings: settings.cloned(),
     };
-    if before.as_ref() != Some(&chosen)
+    if stored.as_ref() != Some(&chosen)
         && let Err(error) = identity::write_file(data, FILE, &chosen)
     {
         // A full disk must not keep the node from serving. It chooses again at the next start.

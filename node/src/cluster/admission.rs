@@ -20,7 +20,8 @@ type CheckResult = Result<Config, Vec<Violation>>;
 /// Checks changes on the leader by the rules of the model and the data plane.
 pub(crate) struct Checks {
     catalog: Catalog,
-    /// Generated for the first change, so that they don't delay the start.
+    /// The feature level of each config field. Generated for the first change, so that it doesn't
+    /// delay the start.
     marks: OnceLock<Marks>,
     member: Membership,
     /// The setting of this node.
@@ -75,7 +76,8 @@ impl Admission for Checks {
             }
 
             let mut violations = gateway_proxy::check_applied(&self.catalog, config, after, change);
-            // A full list may lack the errors that would prevent the installation.
+            // An undo may restore objects that a review would refuse as new. But a truncated list
+            // is kept as it is, because it may lack the errors that would prevent the installation.
             if violations.len() < VIOLATIONS_MAX {
                 let tolerated = self.catalog.review(after, &change.ops).refusals;
                 violations.retain(|violation| !tolerated.contains(violation));

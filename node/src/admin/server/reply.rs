@@ -43,8 +43,9 @@ impl Refusal {
         }
     }
 
-    /// Replaces `no_quorum` if `fault` returns a fault of this node's disk. Such a node may not
-    /// notice the leader of the others.
+    /// Turns a `no_quorum` error into a `disk` error if `fault` reports that this node's disk has
+    /// failed or stalled. Such a node can lose sight of the leader although the cluster has a
+    /// quorum.
     pub(crate) fn blame_disk(self, fault: impl FnOnce() -> Option<raft::Fault>) -> Self {
         if self.code != "no_quorum" {
             return self;
@@ -147,8 +148,10 @@ impl Refusal {
             Response::new(full_body(serde_json::to_vec(&problem).unwrap_or_default()));
         *response.status_mut() = self.status;
 
-        let kind = HeaderValue::from_static("application/problem+json");
-        response.headers_mut().insert(header::CONTENT_TYPE, kind);
+        let content_type = HeaderValue::from_static("application/problem+json");
+        response
+            .headers_mut()
+            .insert(header::CONTENT_TYPE, content_type);
         if self.status == StatusCode::UNAUTHORIZED {
             let challenge = HeaderValue::from_static("Bearer realm=\"phalanx\"");
             response
@@ -252,6 +255,7 @@ impl<T> Reply<T> {
         self.with_header("x-phalanx-revision", config.0)
     }
 
+    /// Erases the type of the body, so that all handlers fit into one list.
     pub(super) fn untyped(self) -> Reply<()> {
         Reply {
             status: self.status,

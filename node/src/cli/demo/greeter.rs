@@ -45,17 +45,17 @@ async fn greet(
         .map(|body| body.to_bytes())
         .unwrap_or_default();
     let name = match body.get(MESSAGE_PREFIX_BYTES..) {
-        Some([STRING_FIELD_1_TAG, _, name @ ..]) => {
+        Some([STRING_FIELD_1_TAG, _length, name @ ..]) => {
             String::from_utf8_lossy(&name[..name.len().min(NAME_BYTES_MAX)])
         }
         _ => "stranger".into(),
     };
 
     let message = encode_message(&format!("Hello, {name}!"));
-    let mut status = HeaderMap::new();
-    status.insert("grpc-status", HeaderValue::from_static("0"));
+    let mut trailers = HeaderMap::new();
+    trailers.insert("grpc-status", HeaderValue::from_static("0"));
 
-    let frames = [Frame::data(Bytes::from(message)), Frame::trailers(status)];
+    let frames = [Frame::data(Bytes::from(message)), Frame::trailers(trailers)];
     let mut response =
         Response::new(StreamBody::new(futures::stream::iter(frames.map(Ok))).boxed());
     response.headers_mut().insert(

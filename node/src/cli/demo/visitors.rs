@@ -9,8 +9,8 @@ use tokio::{
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The paths that are requested in turn. Some need the API key, one is an attack, and
-/// the last matches no route. The count is not a multiple of the node count.
+/// The paths that are requested in turn. Some need the API key, one is an attack, and the last
+/// matches no route. The count is not a multiple of the node count, so each node gets each path.
 const REQUESTS: [&str; 13] = [
     "GET /orders/7",
     "GET /private",

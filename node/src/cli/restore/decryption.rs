@@ -54,6 +54,7 @@ impl Key {
             .with_context(|| format!("can't read {}", file.display()))?;
 
         let is_encrypted = start == MAGIC;
+        // Put the bytes back in front, because the standard input can't be rewound.
         let input = Cursor::new(start).chain(input);
         if is_encrypted {
             return self.decrypt(file, input);
@@ -77,6 +78,7 @@ impl Key {
         let decryptor = Decryptor::new_buffered(input).map_err(|error| {
             anyhow::anyhow!("{}: the header can't be read: {error}", file.display())
         })?;
+        // The limit is only for the header, which has now been read.
         left.set(u64::MAX);
 
         let identities = if decryptor.is_scrypt() {
@@ -146,6 +148,7 @@ impl Key {
 /// A reader that fails after `left` bytes, so that a malicious header can't fill the memory.
 struct Limited<R> {
     input: R,
+    /// Shared, so that the limit can be lifted after the decryptor has taken this reader.
     left: Rc<Cell<u64>>,
 }
 

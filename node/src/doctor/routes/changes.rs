@@ -62,7 +62,7 @@ pub(super) fn recent_changes(node: &Node, past: &Past, now_s: u64) -> Vec<Recent
         };
         let routes: Vec<String> = active
             .iter()
-            .filter(|route| change.is_among(&route.objects))
+            .filter(|route| change.has_changed_any(&route.objects))
             .map(|route| route.name.clone())
             .collect();
         if !routes.is_empty() {
