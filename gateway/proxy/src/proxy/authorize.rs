@@ -27,8 +27,8 @@ use super::{
 };
 use crate::plan::{Action, Matched, Plan};
 
-/// How long one policy may wait.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+/// The timeout for each wait of a policy.
+const POLICY_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How many times one policy may wait or request the body, per request.
 const WAITS_MAX: usize = 16;
 
@@ -132,6 +132,7 @@ impl Flow<'_> {
         if let Some(conditions) = route.conditions()
             && matches!(outcome, Ok(None))
         {
+            // Boxing keeps this rare step out of the future of every request.
             match Box::pin(self.services.find_candidates(conditions, &mut exchange)).await {
                 Ok(candidates) => {
                     head.extensions.insert(candidates);
@@ -156,7 +157,7 @@ impl Flow<'_> {
         let Some(matched) = self.matched else { return };
         for name in matched.policies() {
             if let Some(policy) = self.plan.policies.get(name)
-                && id(policy) == self.hooks.running
+                && policy_id(policy) == self.hooks.running
             {
                 self.ending.record.trail.set_policy(name);
                 return;
@@ -171,9 +172,9 @@ pub(super) fn replace_method(head: &mut Parts, method: Method) {
     head.extensions.insert(ClientMethod(client_method));
 }
 
-/// Returns the id of a policy in its Plan. A clone of the name would contend on its reference
-/// count.
-fn id(policy: &GroupedPolicy) -> usize {
+/// Identifies a policy within its Plan by its address, which is stable while the request holds the
+/// Plan. A clone of the name would contend on its reference count.
+fn policy_id(policy: &GroupedPolicy) -> usize {
     ptr::from_ref(policy).addr()
 }
 
@@ -270,11 +271,11 @@ fn policies_to_run<'p>(
         Some(after) => matched.policies().take_while(|name| *name != after).count() + 1,
         None => 0,
     };
-    let own_policies = matched
+    let route_policies = matched
         .policies()
         .skip(skipped)
         .map(move |name| plan.policies.get(name).map(|policy| &**policy));
-    inherited_limits.chain(own_policies)
+    inherited_limits.chain(route_policies)
 }
 
 /// Returns the query if policies have changed it. The inner value is `None` if they have removed
@@ -283,6 +284,7 @@ pub(super) fn changed_query(
     query: Option<Cow<'_, str>>,
     before: Option<&str>,
 ) -> Option<Option<String>> {
+    // Only a changed query is owned.
     match query {
         Some(Cow::Owned(query)) => Some(Some(query)),
         None if before.is_some() => Some(None),
@@ -318,7 +320,7 @@ pub(crate) async fn run_policies<'p, 'e>(
     for policy in policies {
         // Fail closed: a route is never served without all its policies.
         let policy = policy.ok_or_else(Refused::missing_policy)?;
-        exchange.hooks.running = id(policy);
+        exchange.hooks.running = policy_id(policy);
 
         let policy = policy.for_groups(exchange.groups());
         let name = || policy.name().as_str();
@@ -337,7 +339,8 @@ pub(crate) async fn run_policies<'p, 'e>(
             Ok(Verdict::Pass) => Ok(None),
             Ok(Verdict::Respond(response) | Verdict::Deny(_, response)) => Ok(Some(response)),
             Ok(wait) => {
-                // A limit that asks other nodes does no work for the request.
+                // Earlier limits get no refund once a policy does work for the request. A limit
+                // that only waits for other nodes does no such work.
                 let is_waiting_limit =
                     policy.declaration().refunds_earlier_limits && matches!(wait, Verdict::Wait(_));
                 if !is_waiting_limit {
@@ -377,7 +380,7 @@ pub(super) async fn decide<'e>(
         let resume = match verdict {
             Verdict::Pass => return Ok(None),
             Verdict::Respond(response) | Verdict::Deny(_, response) => return Ok(Some(response)),
-            Verdict::Wait(waiting) => match deadlines.within(WAIT_MAX, waiting).await {
+            Verdict::Wait(waiting) => match deadlines.within(POLICY_WAIT_TIMEOUT, waiting).await {
                 Some(resume) => Some(resume),
                 None => break,
             },
@@ -404,7 +407,8 @@ async fn read_body(exchange: &mut Exchange<'_>, bytes_max: usize) -> Result<(), 
         return Ok(());
     };
     if !matches!(body.content(bytes_max), Content::Whole(_)) {
-        // Unauthenticated clients may send their bodies slowly.
+        // Unauthenticated clients may send their bodies slowly, so the memory is charged to the
+        // client.
         let memory = exchange
             .memory
             .reserve_for(exchange.client.single(), exchange.caller.is_some());

@@ -33,13 +33,15 @@ pub(super) struct RouteChain<'f> {
     /// The version of HTTP that the client speaks.
     pub(super) version: Version,
     pub(super) received: Option<Rc<ReceivedRequest>>,
-    /// The version of a route with a canary. It is fixed when a policy first asks for the chain's
-    /// effect, so that the response comes from the version that this policy expects.
+    /// Whether the request goes to the stable upstream or to the canary. It is fixed when a policy
+    /// first asks for the chain's effect, so that the response comes from the variant that this
+    /// policy expects.
     pub(super) side: Cell<Variant>,
 }
 
 impl RouteChain<'_> {
-    /// Returns the effect of the route's action. The responses of a canary have their own version.
+    /// Returns the effect of the route's action. The canary changes `Effect::version`, so that
+    /// caches keep its responses apart.
     fn action_effect(&self, exchange: &Exchange<'_>) -> Effect {
         let route = self.matched.route;
         let stable = Effect {
@@ -118,6 +120,7 @@ impl RemainingChain for RouteChain<'_> {
                 authority: self.target.authority.clone(),
                 host: self.target.host.clone(),
                 path: Cow::Owned(self.target.path.clone().into_owned()),
+                // The query comes from the `BackgroundRequest`.
                 query: None,
             },
             version: self.version,
@@ -204,7 +207,7 @@ impl Detached {
         };
         let response = flow.run_hooks(outcome, &form).await;
         let mut body = flow.finish(response, &form).into_body();
-        // The exchange counts as a request in flight until its end.
+        // Drain the body, because the exchange counts as a request in flight until the body ends.
         while let Some(Ok(_)) = body.frame().await {}
     }
 }

@@ -21,12 +21,12 @@ impl Services {
         conditions: &UpstreamConditions,
         exchange: &mut Exchange<'_>,
     ) -> Result<Candidates, Rejection> {
-        let form = BodyUse::of(conditions.names());
-        if let Some(wait) = exchange.load_body(form).map_err(Rejection::Refusal)? {
+        let body_use = BodyUse::of(conditions.names());
+        if let Some(wait) = exchange.load_body(body_use).map_err(Rejection::Refusal)? {
             // The body is read with the same limits as for a policy.
             let step = |exchange: &mut Exchange<'_>, resume: Option<Resume>| match resume {
                 Some(resume) => resume(exchange),
-                None => Ok(exchange.load_body(form)?.unwrap_or(Verdict::Pass)),
+                None => Ok(exchange.load_body(body_use)?.unwrap_or(Verdict::Pass)),
             };
             decide(&self.deadlines, exchange, wait, step)
                 .await
@@ -35,7 +35,8 @@ impl Services {
 
         let selected = conditions.select(|program| {
             match exchange.condition(program, exchange.method.as_str())? {
-                // Otherwise a client could choose the fallback by padding its body.
+                // A condition that is too expensive must not count as false. Otherwise a client
+                // could choose the fallback by padding its body.
                 Err(failure)
                     if failure.reason() == Reason::Cost
                         && BodyUse::of(program.names()) != BodyUse::None =>

@@ -71,15 +71,16 @@ pub(crate) struct Ending {
 }
 
 impl Ending {
-    /// Begins an exchange. Until there is a response, its status says that the client has gone
-    /// away.
+    /// Begins an exchange. Its status starts as 408 with the reason `ClientGone`, which is what
+    /// gets recorded if the exchange is dropped before there is a response.
     pub(crate) fn begin(
         services: Rc<Services>,
         connection: Rc<Connection>,
         stream: Option<Rc<Stream>>,
     ) -> Self {
         connection.begin_exchange();
-        Self::new(services, connection, stream, true)
+        let has_client = true;
+        Self::new(services, connection, stream, has_client)
     }
 
     /// Begins a background exchange that a request on this connection has triggered.
@@ -87,7 +88,13 @@ impl Ending {
         services: &Rc<Services>,
         connection: &Rc<Connection>,
     ) -> Box<Self> {
-        Box::new(Self::new(services.clone(), connection.clone(), None, false))
+        let has_client = false;
+        Box::new(Self::new(
+            services.clone(),
+            connection.clone(),
+            None,
+            has_client,
+        ))
     }
 
     #[inline]
@@ -156,6 +163,7 @@ impl Ending {
         } else if let Some(data) = frame.data_ref() {
             self.bytes_out += data.len() as u64;
             self.record.send(data);
+            // gRPC-Web sends its trailers as a part of the body.
             if self.call.is_some()
                 && let Some(trailers) = body.embedded_trailers()
             {
@@ -268,7 +276,7 @@ impl ClientBody {
         }
     }
 
-    /// Returns when the request's body last moved, or zero.
+    /// Returns when the request body last made progress, or zero if there is no body.
     pub(crate) fn upload_moved_at(&self) -> CoarseInstant {
         self.exchange
             .upload

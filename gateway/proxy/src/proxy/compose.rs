@@ -68,6 +68,8 @@ use crate::plan::{
 
 /// The pseudo step name that refers to the response.
 const RESPOND: &str = "respond";
+/// The initial capacity for the headers that every target gets.
+const COMMON_HEADERS_CAPACITY: usize = 16;
 
 /// The parts of a client's request that a composition needs in addition to its head.
 pub(super) struct ComposedRequest<'a> {
@@ -96,14 +98,16 @@ impl Flow<'_> {
         } = request;
         let Matched { route, index, .. } = matched;
 
-        let memory = || {
+        let new_permit = || {
             self.services
                 .body_memory
                 .reserve_for(client.single(), caller.is_some())
         };
-        let budget = Budget::reserve(memory(), composition.bytes_max)
+        let budget = Budget::reserve(new_permit(), composition.bytes_max)
             .ok_or_else(|| Rejection::Refusal(no_memory()))?;
-        let client_body = self.client_body(composition, &budget, memory()).await?;
+        let client_body = self
+            .read_client_body(composition, &budget, new_permit())
+            .await?;
         let body = match &client_body {
             Some(body) if composition.client_body.is_json => {
                 if let Some(upload) = &self.upload {
@@ -155,6 +159,7 @@ impl Flow<'_> {
             delivery: self.hooks.delivery().cloned(),
         };
 
+        // A timeout of zero means no limit.
         let timeout = route.timeout().request.filter(|limit| !limit.is_zero());
         let ends_at = timeout.map(|limit| deadline_after(self.ending.began, limit));
         let composed = run(composition, &request, &upstreams, ends_at).await;
@@ -181,7 +186,7 @@ impl Flow<'_> {
         matched: Matched<'_>,
         target: &RequestTarget<'_>,
     ) -> Result<HeaderMap, ErrorResponse> {
-        let mut headers = header_map::with_capacity(16);
+        let mut headers = header_map::with_capacity(COMMON_HEADERS_CAPACITY);
         // A step gets a credential only if its `send` names it.
         let describes_caller = |name: &HeaderName| {
             self.plan
@@ -252,7 +257,7 @@ impl Flow<'_> {
 
     /// Reads the client's body, if a step needs it. If a step writes, an unused body is read too:
     /// behind an unread body, the gateway would not notice that the client has left.
-    async fn client_body(
+    async fn read_client_body(
         &mut self,
         composition: &Composition,
         budget: &Budget,
@@ -310,14 +315,14 @@ async fn read_json(
         encoding,
         ..Document::default()
     };
-    let (value, decoded) = document
+    let (value, decoded_bytes) = document
         .read(bytes_max)
         .await
         .map_err(|why| Rejection::Refusal(invalid_body(why, bytes_max)))?;
 
     // The body itself is counted already.
     budget
-        .count(decoded.saturating_sub(body.len()))
+        .count(decoded_bytes.saturating_sub(body.len()))
         .map_err(|_| Rejection::Refusal(Refusal::body_too_large(bytes_max as u64)))?;
     budget
         .reserve_more(value.memory().saturating_sub(body.len()))

@@ -67,15 +67,16 @@ impl Flow<'_> {
                 is_failure,
                 ..self.services.facts(self.id, reported.problem)
             };
-            let name = hook.type_name();
+            let hook_name = hook.type_name();
             let client = (self.client, self.caller.is_some());
             let caught = {
                 let services = self.services;
                 let changing = pin!(services.change_response(hook, &mut response, &facts, client));
                 panics::catch_future(changing).await
             };
-            let changed = caught
-                .unwrap_or_else(|panic| Err(self.ending.fail(panic.label("hook", name), self.id)));
+            let changed = caught.unwrap_or_else(|panic| {
+                Err(self.ending.fail(panic.label("hook", hook_name), self.id))
+            });
 
             if let Err(error) = changed {
                 // The error replaces the response, and the remaining hooks see the error.
@@ -99,7 +100,7 @@ impl Flow<'_> {
         if let Some(matched) = self.matched {
             outer_caches::describe(self.plan, matched, self.hooks.notes.get(), &mut response);
         }
-        // Only now, so that hooks see the same handshake for all versions of HTTP.
+        // This comes after the hooks, so that they see the same handshake for all versions of HTTP.
         if form.is_websocket && response.status() == StatusCode::SWITCHING_PROTOCOLS {
             websocket::to_http2(&mut response);
         }
@@ -123,17 +124,20 @@ impl Flow<'_> {
         self.ending
             .record
             .respond(response.headers(), &mut self.hooks.log_fields);
+        // An error may carry the target's own request id, which the client is likely to report.
         if response.status().as_u16() >= 400
             && let Some(id) = response.headers().get(X_REQUEST_ID)
         {
             self.ending.record.trail.add_id(id);
         }
 
+        // A shared response is watched only after the hooks, so that one caller's loss of access
+        // does not end it for the others.
         if self.hooks.is_response_shared() {
             self.watch_access(response.body_mut());
         }
         if form.is_http2_head && !response.body().is_end_stream() {
-            // Clients treat a body as a protocol error.
+            // Clients treat a body in the response to HEAD as a protocol error.
             if let Some(length) = response.body().full_length() {
                 response
                     .headers_mut()
@@ -156,8 +160,8 @@ impl Flow<'_> {
             ending.record.trail.read_grpc_status(response.headers());
         }
 
-        // In HTTP/2, the client is asked to stop sending when the stream ends (RFC 9113, section
-        // 8.1).
+        // Only HTTP/1 needs to discard the rest of the request body. In HTTP/2, the client is asked
+        // to stop sending when the stream ends (RFC 9113, section 8.1).
         if let Some(upload) = upload.filter(|_| ending.stream.is_none()) {
             upload.discard(response.headers_mut());
         }

@@ -1,4 +1,7 @@
 //! The phases in which a request is prepared for its upstream, and forwarded.
+//!
+//! In comments, a *target* is a server of an upstream. A [`RequestTarget`] is the host, path and
+//! query of the request, as in RFC 9110. A *split* is one entry of a route's `upstreams`.
 
 use std::{borrow::Cow, net::IpAddr, pin::pin, time::Duration};
 
@@ -84,7 +87,7 @@ pub(super) struct Forwarding<'f> {
 struct SentRequest {
     /// The client's HTTP version.
     version: Version,
-    times: Timeouts,
+    timeouts: Timeouts,
     /// True if the gateway has added secrets, which the target may repeat in URLs.
     has_secrets: bool,
     /// The `public_urls` setting of the split or route.
@@ -105,16 +108,20 @@ impl Flow<'_> {
     fn prepare(
         &self,
         head: &mut Parts,
-        target: &RequestTarget<'_>,
+        request_target: &RequestTarget<'_>,
         query: Option<&str>,
-        to: &Forwarding<'_>,
+        forwarding: &Forwarding<'_>,
     ) -> Result<Version, Rejection> {
-        self.rewrite_uri(&mut head.uri, target, query, to)?;
+        self.rewrite_uri(&mut head.uri, request_target, query, forwarding)?;
         let version = std::mem::replace(&mut head.version, Version::HTTP_11);
 
         let mut overrides = self.hooks.overrides;
-        self.change_headers(&to.matched.route.request, &mut head.headers, &mut overrides);
-        if let Some(split) = to.split {
+        self.change_headers(
+            &forwarding.matched.route.request,
+            &mut head.headers,
+            &mut overrides,
+        );
+        if let Some(split) = forwarding.split {
             self.change_headers(&split.request, &mut head.headers, &mut overrides);
         }
         if self.hooks.delivery().is_some() {
@@ -123,13 +130,13 @@ impl Flow<'_> {
             changed_body::remove_byte_range(&mut head.headers);
         }
 
-        self.describe_client(&mut head.headers, overrides, target, version)?;
-        if let Some(host) = to.new_host() {
+        self.describe_client(&mut head.headers, overrides, request_target, version)?;
+        if let Some(host) = forwarding.new_host() {
             head.headers.insert(header::HOST, host.clone());
         }
 
         // The client's own `TE` was removed. If there is one, it is from a policy.
-        if to.hop.trailers || head.headers.contains_key(header::TE) {
+        if forwarding.hop.trailers || head.headers.contains_key(header::TE) {
             head.headers.insert(header::TE, TRAILERS);
             head.headers.insert(header::CONNECTION, TE);
         }
@@ -141,29 +148,32 @@ impl Flow<'_> {
     fn rewrite_uri(
         &self,
         uri: &mut Uri,
-        target: &RequestTarget<'_>,
+        request_target: &RequestTarget<'_>,
         query: Option<&str>,
-        to: &Forwarding<'_>,
+        forwarding: &Forwarding<'_>,
     ) -> Result<(), Rejection> {
-        let matched = to.matched;
+        let matched = forwarding.matched;
         let mut new_query = query.map(Cow::Borrowed);
-        let path: Cow<'_, str> = match (&to.new_path, to.changed_path()) {
+        let path: Cow<'_, str> = match (&forwarding.new_path, forwarding.changed_path()) {
             (Some(from_policy), _) => Cow::Owned(from_policy.clone()),
-            (None, None) => Cow::Borrowed(&*target.path),
+            (None, None) => Cow::Borrowed(&*request_target.path),
             (None, Some(NewPath::Rewrite(rewrite))) => {
-                rewrite.apply(&target.path, matched.route.prefix(matched.index))
+                rewrite.apply(&request_target.path, matched.route.prefix(matched.index))
             }
             (None, Some(NewPath::Text(template))) => {
-                let (path, rendered_query) = self.render_path(template, matched, target)?;
+                let (path, rendered_query) = self.render_path(template, matched, request_target)?;
                 new_query = join_queries(rendered_query, query);
                 Cow::Owned(path)
             }
         };
-        let new_query = self.change_query(to, new_query);
+        let new_query = self.change_query(forwarding, new_query);
         let query = new_query.as_deref();
 
         // An owned path was normalised or rewritten.
-        let is_borrowed = matches!((&target.path, &path), (Cow::Borrowed(_), Cow::Borrowed(_)));
+        let is_borrowed = matches!(
+            (&request_target.path, &path),
+            (Cow::Borrowed(_), Cow::Borrowed(_))
+        );
         let is_same_path = is_borrowed && path == uri.path();
         let is_unchanged = is_same_path && query == uri.query() && uri.authority().is_none();
         if !is_unchanged {
@@ -175,11 +185,15 @@ impl Flow<'_> {
     /// Applies the changes of the route and of its split to the query.
     fn change_query<'q>(
         &self,
-        to: &Forwarding<'_>,
+        forwarding: &Forwarding<'_>,
         mut query: Option<Cow<'q, str>>,
     ) -> Option<Cow<'q, str>> {
-        let route_changes = to.matched.route.new_target().map(|target| &target.query);
-        let split_changes = to.split.map(|split| &split.target.query);
+        let route_changes = forwarding
+            .matched
+            .route
+            .new_target()
+            .map(|target| &target.query);
+        let split_changes = forwarding.split.map(|split| &split.target.query);
         for changes in route_changes.into_iter().chain(split_changes) {
             if changes.is_empty() {
                 continue;
@@ -216,7 +230,7 @@ impl Flow<'_> {
         &self,
         headers: &mut HeaderMap,
         overrides: Overrides,
-        target: &RequestTarget<'_>,
+        request_target: &RequestTarget<'_>,
         version: Version,
     ) -> Result<(), ErrorResponse> {
         let connection = self.connection;
@@ -224,7 +238,7 @@ impl Flow<'_> {
             headers,
             &connection.peer_value,
             overrides,
-            target.authority.as_ref(),
+            request_target.authority.as_ref(),
             version,
             connection.secure,
         );
@@ -232,7 +246,8 @@ impl Flow<'_> {
             return Err(ErrorResponse::LOOP);
         }
 
-        if let Some(certificate) = connection.certificate_for(&target.host, &self.plan.certificates)
+        if let Some(certificate) =
+            connection.certificate_for(&request_target.host, &self.plan.certificates)
         {
             certificate.add_headers(headers, |name| !overrides.contains(name));
         }
@@ -249,40 +264,45 @@ impl Flow<'_> {
     pub(super) async fn forward_range(
         &mut self,
         head: Box<Parts>,
-        target: &RequestTarget<'_>,
+        request_target: &RequestTarget<'_>,
         query: Option<&str>,
-        mut to: Forwarding<'_>,
+        mut forwarding: Forwarding<'_>,
     ) -> Result<Response<ResponseBody>, Rejection> {
-        let mut whole = head.clone();
-        changed_body::remove_byte_range(&mut whole.headers);
+        let mut without_range = head.clone();
+        changed_body::remove_byte_range(&mut without_range.headers);
+        // Only a GET without a body can be repeated.
         if head.method == Method::GET && self.upload.is_none() {
+            // `forward` may take the caller, which the repeated request needs again.
             let caller = self.caller.clone();
-            let response = self.forward(head, target, query, to.clone()).await?;
+            let response = self
+                .forward(head, request_target, query, forwarding.clone())
+                .await?;
             // Several ranges have the type `multipart/byteranges`, and no `Content-Range`.
-            let partial = Some(response.headers())
+            let range_headers = Some(response.headers())
                 .filter(|headers| headers.contains_key(header::CONTENT_RANGE));
-            let is_part = response.status() == StatusCode::PARTIAL_CONTENT
-                || (response.status().is_success() && partial.is_some());
-            if !is_part || !self.hooks.needs_whole_body(partial) {
+            let is_partial = response.status() == StatusCode::PARTIAL_CONTENT
+                || (response.status().is_success() && range_headers.is_some());
+            if !is_partial || !self.hooks.needs_whole_body(range_headers) {
                 return Ok(response);
             }
             self.caller = caller;
-            to.is_repeat = true;
+            forwarding.is_repeat = true;
         }
-        self.forward(whole, target, query, to).await
+        self.forward(without_range, request_target, query, forwarding)
+            .await
     }
 
     /// Forwards the request with this query, and returns the response of the target.
     pub(super) async fn forward(
         &mut self,
         mut head: Box<Parts>,
-        target: &RequestTarget<'_>,
+        request_target: &RequestTarget<'_>,
         query: Option<&str>,
-        to: Forwarding<'_>,
+        forwarding: Forwarding<'_>,
     ) -> Result<Response<ResponseBody>, Rejection> {
         // Read this before `prepare` changes the header.
         let reported_host = self.reported_host(&head.headers);
-        let version = self.prepare(&mut head, target, query, &to)?;
+        let version = self.prepare(&mut head, request_target, query, &forwarding)?;
         let Forwarding {
             matched: Matched { route, .. },
             upstream,
@@ -290,7 +310,7 @@ impl Flow<'_> {
             client: address,
             hop,
             ..
-        } = to;
+        } = forwarding;
         let client = &self.services.client;
         if let Some(in_flight) = upstream::admit(client, upstream)? {
             self.hooks.hold(in_flight);
@@ -302,8 +322,9 @@ impl Flow<'_> {
             .as_mut()
             .map_or(RequestBody::Empty, Upload::take);
 
-        // A target may answer only at the end of an upload, which can take hours.
-        let uploader = if is_long(&body) {
+        // A target may answer only at the end of an upload, which can take hours. So a long upload
+        // is aborted if its caller loses access.
+        let watched_upload = if is_long(&body) {
             self.services
                 .open_stream(self.caller.clone(), self.connection)
         } else {
@@ -316,10 +337,11 @@ impl Flow<'_> {
             None
         };
 
-        let timeout = self.call.as_ref().and_then(|call| call.timeout);
-        let times = Timeouts::new(&upstream.spec.timeout, route.timeout()).capped_at(timeout);
+        let grpc_timeout = self.call.as_ref().and_then(|call| call.timeout);
+        let timeouts =
+            Timeouts::new(&upstream.spec.timeout, route.timeout()).capped_at(grpc_timeout);
         let has_secrets = self.protect_secrets(route, &request)?;
-        let copies = if to.is_repeat {
+        let mirror_requests = if forwarding.is_repeat {
             None
         } else {
             self.mirror(route, upstream, &mut request)
@@ -334,17 +356,17 @@ impl Flow<'_> {
             .with_delivery(self.hooks.delivery());
         let forwarded = {
             let record = &mut self.ending.record;
-            let forwarding = pin!(upstream::forward(
-                client, upstream, times, &caller, request, record
+            let sending = pin!(upstream::forward(
+                client, upstream, timeouts, &caller, request, record
             ));
-            unless_revoked(uploader, forwarding).await
+            unless_revoked(watched_upload, sending).await
         };
         let Some(forwarded) = forwarded else {
             return Err(access_ended());
         };
 
-        if let Some(copies) = copies {
-            copies.send(client, self.connection);
+        if let Some(mirror_requests) = mirror_requests {
+            mirror_requests.send(client, self.connection);
         }
         if is_latency_sample(&forwarded, self.is_upload(began_at)) {
             self.hooks.responded(Timestamp::now);
@@ -356,18 +378,19 @@ impl Flow<'_> {
             self.hooks.add_personal_header(header::SET_COOKIE, cookie);
         }
         if answer.response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            let response = Box::pin(self.switch_protocols(answer, upgrade, times.ends_at)).await?;
+            let response =
+                Box::pin(self.switch_protocols(answer, upgrade, timeouts.ends_at)).await?;
             return Ok(self.finish_target_response(route, split, response));
         }
 
         let sent = SentRequest {
             version,
-            times,
+            timeouts,
             has_secrets,
             public_urls,
             reported_host,
         };
-        let response = self.pass_response(*answer, &sent, target, &to);
+        let response = self.pass_response(*answer, &sent, request_target, &forwarding);
         Ok(self.finish_target_response(route, split, response))
     }
 
@@ -385,30 +408,37 @@ impl Flow<'_> {
         &mut self,
         answer: TargetResponse,
         sent: &SentRequest,
-        target: &RequestTarget<'_>,
-        to: &Forwarding<'_>,
+        request_target: &RequestTarget<'_>,
+        forwarding: &Forwarding<'_>,
     ) -> Response<ResponseBody> {
         let TargetResponse {
             response,
             open_request,
-            target: answered_by,
+            target: target_id,
             ..
         } = answer;
         let (mut head, body) = response.into_parts();
         clean_head(&mut head, sent.version);
         if sent.has_secrets {
-            for added in self.added_secrets(to.matched.route) {
+            for added in self.added_secrets(forwarding.matched.route) {
                 added.remove_from_urls(&mut head.headers);
             }
         }
         if public_urls::may_need_rewrite(head.status, sent.public_urls) {
-            rewrite_public_urls(&mut head.headers, sent, target, to, answered_by);
+            rewrite_public_urls(
+                &mut head.headers,
+                sent,
+                request_target,
+                forwarding,
+                target_id,
+            );
         }
 
-        let idle = sent.times.idle(&to.upstream.spec.timeout);
+        let idle = sent.timeouts.idle(&forwarding.upstream.spec.timeout);
         let deadlines = self.services.client.deadlines.clone();
-        let timeout = BodyTimeout::new(deadlines, idle, sent.times.ends_at);
+        let timeout = BodyTimeout::new(deadlines, idle, sent.timeouts.ends_at);
         let mut body = ResponseBody::stream(TargetBody::new(body, timeout, open_request, None));
+        // `finish` does this for a shared response, after the hooks.
         if !self.hooks.is_response_shared() {
             self.watch_access(&mut body);
         }
@@ -471,11 +501,11 @@ impl Flow<'_> {
 
         let accepted = upgrade.filter(|upgrade| upgrade.is_accepted_by(&response));
         let resources = self.hooks.take_resources();
-        let owned = self
+        let watched_stream = self
             .services
             .open_stream(self.caller.take(), self.connection);
         let opened = accepted.and_then(|accepted| {
-            upgrade::open(*accepted, response, open_request, resources, owned)
+            upgrade::open(*accepted, response, open_request, resources, watched_stream)
         });
         let (response, tunnel) =
             opened.ok_or(ErrorResponse::from_target(Reason::InvalidResponse))?;
@@ -495,45 +525,50 @@ impl Flow<'_> {
     }
 }
 
-/// Replaces the URLs of a target in the headers of its response. `answered_by` is the target's id.
+/// Replaces the URLs of a target in the headers of its response.
 fn rewrite_public_urls(
     headers: &mut HeaderMap,
     sent: &SentRequest,
-    target: &RequestTarget<'_>,
-    to: &Forwarding<'_>,
-    answered_by: u64,
+    request_target: &RequestTarget<'_>,
+    forwarding: &Forwarding<'_>,
+    target_id: u64,
 ) {
-    let public_hosts = header_text(sent.reported_host.as_ref().or(target.authority.as_ref()));
+    let public_hosts = header_text(
+        sent.reported_host
+            .as_ref()
+            .or(request_target.authority.as_ref()),
+    );
+    // Each proxy may append to `X-Forwarded-Host`, so the first entry is the client's.
     let authority = public_hosts.split(',').next().unwrap_or_default().trim();
     if authority.is_empty() {
         return;
     }
 
-    let endpoints = &to.upstream.endpoints;
+    let endpoints = &forwarding.upstream.endpoints;
     let endpoint = endpoints
-        .index_of_target(answered_by)
+        .index_of_target(target_id)
         .and_then(|index| endpoints.all().get(index));
     let Some(endpoint) = endpoint else {
         return;
     };
 
-    let new_prefix = match to.changed_path() {
+    let new_prefix = match forwarding.changed_path() {
         Some(NewPath::Rewrite(new)) => new.prefix(),
         _ => None,
     };
-    let upstream_host = to
+    let upstream_host = forwarding
         .upstream
         .headers
         .as_ref()
         .and_then(|headers| headers.host());
     let sent_host = upstream_host
-        .or(to.new_host())
-        .or(target.authority.as_ref());
+        .or(forwarding.new_host())
+        .or(request_target.authority.as_ref());
     let urls = PublicUrls {
-        scheme: to.scheme.as_str(),
+        scheme: forwarding.scheme.as_str(),
         authority,
         sent_host: header_text(sent_host),
-        prefixes: new_prefix.zip(to.matched.route.prefix(to.matched.index)),
+        prefixes: new_prefix.zip(forwarding.matched.route.prefix(forwarding.matched.index)),
         is_complete: sent.public_urls == Some(true),
     };
     urls.apply(headers, endpoint);
@@ -555,14 +590,14 @@ fn access_ended() -> Rejection {
 impl Forwarding<'_> {
     /// The new path that the target gets.
     fn changed_path(&self) -> Option<&NewPath> {
-        let of_split = self.split.and_then(|split| split.target.path.as_ref());
-        of_split.or_else(|| self.matched.route.new_target()?.path.as_ref())
+        let from_split = self.split.and_then(|split| split.target.path.as_ref());
+        from_split.or_else(|| self.matched.route.new_target()?.path.as_ref())
     }
 
     /// The `Host` header that the target gets instead of the client's.
     fn new_host(&self) -> Option<&HeaderValue> {
-        let of_split = self.split.and_then(|split| split.target.host.as_ref());
-        of_split.or_else(|| self.matched.route.new_target()?.host.as_ref())
+        let from_split = self.split.and_then(|split| split.target.host.as_ref());
+        from_split.or_else(|| self.matched.route.new_target()?.host.as_ref())
     }
 }
 
@@ -571,6 +606,7 @@ fn requested_upgrade(
     request: &mut Request<RequestBody>,
     version: Version,
 ) -> Option<Box<upgrade::RequestedUpgrade>> {
+    // Whether an upgrade is possible depends on the client's version, which `prepare` has replaced.
     *request.version_mut() = version;
     let requested = upgrade::requested(request);
     *request.version_mut() = Version::HTTP_11;

@@ -77,9 +77,9 @@ pub(super) fn describe<B>(
     let audience = Audience::from_headers(headers);
     let is_public = audience == Audience::Public;
 
-    // Also without a lifetime, because many caches have a default.
-    if route.selects_by_request() || changes.is_some_and(|changes| changes.is_private || !is_public)
-    {
+    // These responses become private even without a lifetime, because many caches have a default.
+    let has_private_changes = changes.is_some_and(|changes| changes.is_private || !is_public);
+    if route.selects_by_request() || has_private_changes {
         return make_private(response);
     }
     if audience == Audience::Nobody || vary::is_wildcard(headers) {
@@ -93,6 +93,7 @@ pub(super) fn describe<B>(
     }
 
     let dependence = policy_dependence(plan, matched);
+    // Only an explicit `public` says that all callers get the same response.
     let is_per_caller = !is_public || dependence.max(route.dependence()) != Dependence::None;
     let is_per_request = dependence == Dependence::Request
         || (route.dependence() == Dependence::Request && !is_public);
@@ -110,7 +111,7 @@ pub(super) fn describe<B>(
 
 /// Returns the strongest dependence among the policies of a route and of its steps.
 fn policy_dependence(plan: &Plan, matched: Matched<'_>) -> Dependence {
-    let of_steps = matched
+    let step_dependences = matched
         .route
         .steps()
         .iter()
@@ -118,7 +119,7 @@ fn policy_dependence(plan: &Plan, matched: Matched<'_>) -> Dependence {
         .filter_map(|name| plan.policies.get(name)?.declaration().assumed_dependence());
     plan.declarations(matched)
         .map(|policy| policy.dependence)
-        .chain(of_steps)
+        .chain(step_dependences)
         .max()
         .unwrap_or_default()
 }
@@ -134,7 +135,7 @@ fn varies_by_computed(
     let route_changes = &matched.route.request;
     let mut identity_headers = plan
         .declarations(matched)
-        .flat_map(|policy| &policy.identity_headers);
+        .flat_map(|declaration| &declaration.identity_headers);
 
     changes.is_some_and(|changes| changes.headers.iter().any(varies_by))
         || varies_by(&HeaderName::from_static(CONSUMER_HEADER))

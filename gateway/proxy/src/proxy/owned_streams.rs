@@ -76,6 +76,7 @@ impl CallerId {
 #[derive(Debug)]
 pub(super) struct Owner {
     pub(super) caller: Option<CallerId>,
+    /// The client's certificate chain, with mTLS.
     pub(super) chain: Option<Rc<ClientChain>>,
 }
 
@@ -96,8 +97,8 @@ impl Owner {
 #[derive(Default)]
 pub(crate) struct OwnedStreams {
     open: RefCell<Vec<Weak<OwnedStream>>>,
-    /// The access version at which the streams were last checked.
-    checked: Cell<u64>,
+    /// The `Plan::access_version` at which the streams were last checked.
+    checked_version: Cell<u64>,
 }
 
 /// An open stream of a known caller.
@@ -131,10 +132,10 @@ impl OwnedStreams {
 
     /// Ends the streams of callers who have lost their access.
     pub(crate) fn end_revoked(&self, plan: &Plan, now: Timestamp) {
-        if self.checked.get() == plan.access_version {
+        if self.checked_version.get() == plan.access_version {
             return;
         }
-        self.checked.set(plan.access_version);
+        self.checked_version.set(plan.access_version);
 
         self.open.borrow_mut().retain(|stream| {
             let Some(stream) = stream.upgrade() else {

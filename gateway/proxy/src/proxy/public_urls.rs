@@ -34,30 +34,34 @@ impl PublicUrls<'_> {
     /// Replaces the URLs in the headers of a response.
     pub(super) fn apply(&self, headers: &mut HeaderMap, target: &Endpoint) {
         for name in [header::LOCATION, header::CONTENT_LOCATION] {
-            self.replace(headers, &name, |url| self.url(url, target));
+            self.replace(headers, &name, |url| self.rewrite_url(url, target));
         }
+        // For example, `Refresh: 5; url=/next`.
         self.replace(headers, &REFRESH, |value| {
             let url_start = value.to_ascii_lowercase().find("url=")? + "url=".len();
             let (before, url) = value.split_at(url_start);
-            let public_url = self.url(url.trim_matches(['"', '\'', ' ']), target)?;
+            let public_url = self.rewrite_url(url.trim_matches(['"', '\'', ' ']), target)?;
             Some(format!("{before}{public_url}"))
         });
         if self.is_complete {
-            self.replace(headers, &header::LINK, |value| self.links(value, target));
+            self.replace(headers, &header::LINK, |value| {
+                self.rewrite_links(value, target)
+            });
             self.replace(headers, &header::SET_COOKIE, |cookie| {
-                self.cookie(cookie, target)
+                self.rewrite_cookie(cookie, target)
             });
         }
     }
 
-    /// Replaces each value of a header for which `new` returns `Some`.
+    /// Replaces each value of a header for which `rewrite` returns `Some`.
     fn replace(
         &self,
         headers: &mut HeaderMap,
         name: &HeaderName,
-        new: impl Fn(&str) -> Option<String>,
+        rewrite: impl Fn(&str) -> Option<String>,
     ) {
-        let changed = |value: &HeaderValue| HeaderValue::try_from(new(value.to_str().ok()?)?).ok();
+        let changed =
+            |value: &HeaderValue| HeaderValue::try_from(rewrite(value.to_str().ok()?)?).ok();
         let values: Vec<_> = headers
             .get_all(name)
             .iter()
@@ -76,46 +80,47 @@ impl PublicUrls<'_> {
     }
 
     /// Returns the public form of a URL of the target, or `None` if it stays unchanged.
-    fn url(&self, url: &str, target: &Endpoint) -> Option<String> {
+    fn rewrite_url(&self, url: &str, target: &Endpoint) -> Option<String> {
         let (scheme, rest) = match url.split_once("//") {
+            // `//host/path` has the scheme of the request.
             Some(("", rest)) => (self.scheme, rest),
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http:") => ("http", rest),
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https:") => ("https", rest),
-            _ if self.is_complete && url.starts_with('/') => return self.relative_url(url),
+            _ if self.is_complete && url.starts_with('/') => return self.rewrite_relative_url(url),
             _ => return None,
         };
         let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
-        let is_own = self.is_own(scheme, authority, target);
-        is_own.then(|| self.absolute(&self.path(path)))
+        let is_internal = self.points_to_target(scheme, authority, target);
+        is_internal.then(|| self.absolute_url(&self.rewrite_path(path)))
     }
 
-    /// Like [`Self::url`], for a URL that begins with its path.
-    fn relative_url(&self, url: &str) -> Option<String> {
-        let path = self.path(url);
+    /// Like [`Self::rewrite_url`], for a URL that begins with its path.
+    fn rewrite_relative_url(&self, url: &str) -> Option<String> {
+        let path = self.rewrite_path(url);
         if path == url {
             return None;
         }
         match path.as_bytes() {
             // Browsers treat `//other.example` as another host, also with a backslash or tab.
-            [_, b'/' | b'\\' | b'\t', ..] => Some(self.absolute(&path)),
+            [_, b'/' | b'\\' | b'\t', ..] => Some(self.absolute_url(&path)),
             _ => Some(path),
         }
     }
 
     /// Returns the URL of a public path.
-    fn absolute(&self, path: &str) -> String {
+    fn absolute_url(&self, path: &str) -> String {
         format!("{}://{}{path}", self.scheme, self.authority)
     }
 
     /// True if this host and port refer to the target.
-    fn is_own(&self, scheme: &str, authority: &str, target: &Endpoint) -> bool {
+    fn points_to_target(&self, scheme: &str, authority: &str, target: &Endpoint) -> bool {
         let (host, port) = split_port(authority, scheme);
         let points_to = |name: &str, number: u16| host.eq_ignore_ascii_case(name) && port == number;
 
         let (target_host, target_port) = split_port(&target.authority, scheme);
-        let own_port = target.address.port();
+        let listening_port = target.address.port();
         if points_to(target_host, target_port)
-            || points_to(&target.address.ip().to_string(), own_port)
+            || points_to(&target.address.ip().to_string(), listening_port)
         {
             return true;
         }
@@ -123,10 +128,12 @@ impl PublicUrls<'_> {
         // Some servers combine the requested host with their own port.
         let (public_host, public_port) = split_port(self.authority, self.scheme);
         let (sent_host, sent_port) = split_port(self.sent_host, scheme);
-        if points_to(sent_host, own_port) && own_port != public_port {
+        if points_to(sent_host, listening_port) && listening_port != public_port {
             return true;
         }
 
+        // A URL with the public host already leads to the gateway, so it is only rewritten on
+        // request.
         if host.eq_ignore_ascii_case(public_host) {
             self.is_complete && (port == public_port || points_to(sent_host, sent_port))
         } else {
@@ -135,34 +142,38 @@ impl PublicUrls<'_> {
     }
 
     /// Returns the path that a client must request for this path of the target.
-    fn path(&self, path: &str) -> String {
-        let (path, rest) = path.split_at(path.find(['?', '#']).unwrap_or(path.len()));
-        let below = |prefix: &str| {
+    fn rewrite_path(&self, path: &str) -> String {
+        let (path, suffix) = path.split_at(path.find(['?', '#']).unwrap_or(path.len()));
+        let strip = |prefix: &str| {
             path.strip_prefix(prefix)
                 .filter(|rest| rest.is_empty() || rest.starts_with('/'))
         };
-        match self.prefixes {
-            // Some applications know their public path, for example from `X-Forwarded-Prefix`.
-            Some((own, public)) if below(public).is_none() || own.len() >= public.len() => {
-                match below(own) {
-                    Some("") if public.is_empty() => format!("/{rest}"),
-                    Some(below) => format!("{public}{below}{rest}"),
-                    None => format!("{path}{rest}"),
-                }
-            }
-            _ => format!("{path}{rest}"),
+        let Some((internal, public)) = self.prefixes else {
+            return format!("{path}{suffix}");
+        };
+
+        // Some applications know their public path, for example from `X-Forwarded-Prefix`. If both
+        // prefixes match, the longer one decides.
+        let is_already_public = strip(public).is_some() && public.len() > internal.len();
+        if is_already_public {
+            return format!("{path}{suffix}");
+        }
+        match strip(internal) {
+            Some("") if public.is_empty() => format!("/{suffix}"),
+            Some(rest) => format!("{public}{rest}{suffix}"),
+            None => format!("{path}{suffix}"),
         }
     }
 
     /// Replaces the URLs in a `Link` header (RFC 8288, section 3).
-    fn links(&self, value: &str, target: &Endpoint) -> Option<String> {
+    fn rewrite_links(&self, value: &str, target: &Endpoint) -> Option<String> {
         let mut links = String::with_capacity(value.len());
         let mut rest = value;
         let mut is_changed = false;
         while let Some((before, link)) = rest.split_once('<')
             && let Some((url, after)) = link.split_once('>')
         {
-            let new = self.url(url, target);
+            let new = self.rewrite_url(url, target);
             is_changed |= new.is_some();
             links.extend([before, "<", new.as_deref().unwrap_or(url), ">"]);
             rest = after;
@@ -173,12 +184,14 @@ impl PublicUrls<'_> {
 
     /// Replaces the path of a cookie, and removes its domain if that is the target's (RFC 6265,
     /// section 4.1.2).
-    fn cookie(&self, cookie: &str, target: &Endpoint) -> Option<String> {
+    fn rewrite_cookie(&self, cookie: &str, target: &Endpoint) -> Option<String> {
         let mut parts: Vec<String> = Vec::new();
         for (index, part) in cookie.split(';').enumerate() {
             let (name, value) = part.trim().split_once('=').unwrap_or((part.trim(), ""));
-            if index > 0 && name.eq_ignore_ascii_case("path") && value.starts_with('/') {
-                let path = self.path(value);
+            // The first part is the cookie's own name and value.
+            let is_attribute = index > 0;
+            if is_attribute && name.eq_ignore_ascii_case("path") && value.starts_with('/') {
+                let path = self.rewrite_path(value);
                 // The cookie path `/a/` would not match a request for `/a`.
                 let path = if value == "/" && path.len() > 1 {
                     path.trim_end_matches('/')
@@ -186,7 +199,7 @@ impl PublicUrls<'_> {
                     &path
                 };
                 parts.push(format!(" {name}={path}"));
-            } else if index > 0 && name.eq_ignore_ascii_case("domain") {
+            } else if is_attribute && name.eq_ignore_ascii_case("domain") {
                 let domain = value.trim_start_matches('.');
                 let has_domain = |authority: &str| {
                     let (host, _) = split_port(authority, "http");
@@ -208,6 +221,7 @@ impl PublicUrls<'_> {
 fn split_port<'t>(authority: &'t str, scheme: &str) -> (&'t str, u16) {
     let default = if scheme == "https" { 443 } else { 80 };
     let (host, port) = match authority.rsplit_once(':') {
+        // The colons of an IPv6 address, as in `[::1]`, are followed by a bracket.
         Some((host, port)) if !port.contains(']') => (host, port.parse().unwrap_or(default)),
         _ => (authority, default),
     };
@@ -291,9 +305,13 @@ mod tests {
             ("http://127.0.0.1:7004/", None, None),
             ("", None, None),
         ] {
-            assert_eq!(urls(false).url(url, target).as_deref(), by_default, "{url}");
             assert_eq!(
-                urls(true).url(url, target).as_deref(),
+                urls(false).rewrite_url(url, target).as_deref(),
+                by_default,
+                "{url}"
+            );
+            assert_eq!(
+                urls(true).rewrite_url(url, target).as_deref(),
                 complete.or(by_default),
                 "{url}"
             );
@@ -308,7 +326,7 @@ mod tests {
             ..urls(true)
         };
         for path in ["//evil.example/", "/\\evil.example/", "/\t/evil.example/"] {
-            let public = urls.url(&format!("/app{path}"), &upstream.endpoints.all()[0]);
+            let public = urls.rewrite_url(&format!("/app{path}"), &upstream.endpoints.all()[0]);
             assert_eq!(public, Some(format!("https://shop.example{path}")));
         }
     }
@@ -320,7 +338,7 @@ mod tests {
                 prefixes: Some((own, public)),
                 ..urls(true)
             }
-            .path(path)
+            .rewrite_path(path)
         };
         assert_eq!(path("/v2", "/api", "/v2/a"), "/api/a");
         assert_eq!(path("/v2", "/api", "/v2"), "/api");

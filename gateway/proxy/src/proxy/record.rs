@@ -53,10 +53,10 @@ impl Services {
     ) {
         let details = self.add_details(record, plan, connection, &head.headers);
         if self.taps.is_active() {
-            // Requests to the gateway's own routes carry passwords and tokens.
-            let is_own =
+            // The bodies of requests to the routes of policies carry passwords and tokens.
+            let is_policy_route =
                 path::normalise(head.uri.path()).is_ok_and(|path| plan.catalog.has_path(&path));
-            details.capture = self.taps.capture(&head.headers, !is_own);
+            details.capture = self.taps.capture(&head.headers, !is_policy_route);
             if let Some(capture) = &details.capture
                 && let Some(copy) = capture.request_body()
                 && let Some(upload) = upload

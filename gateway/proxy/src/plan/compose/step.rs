@@ -100,7 +100,7 @@ impl Each {
 
 impl PlannedStep {
     /// Returns the number of string templates in a request: its path, parameters and headers.
-    pub(crate) fn texts(&self) -> usize {
+    pub(crate) fn template_count(&self) -> usize {
         let parameters = if let Target::Expressions { query, .. } = &self.target {
             query.len()
         } else {

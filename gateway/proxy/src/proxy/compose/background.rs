@@ -127,6 +127,7 @@ impl Detached {
         };
 
         let id = services.ids.create();
+        // The request gets a new id, unless the step sets this header itself.
         let step_headers = &composition.steps[step].headers;
         if !step_headers.iter().any(|(name, _)| *name == X_REQUEST_ID) {
             headers.insert(X_REQUEST_ID, id.clone());

@@ -12,13 +12,14 @@ use http_body_util::BodyExt;
 use super::failure::{Cause, StepFailure};
 
 /// The increment in which a composition reserves memory, starting before its first request.
-const MEMORY_BYTES: usize = 64 << 10;
+const RESERVATION_STEP_BYTES: usize = 64 << 10;
 
-/// The memory for all bodies of one composition.
-pub(super) struct Budget(RefCell<Spent>);
+/// The memory for all bodies of one composition. Two limits apply: bytes are *counted* against the
+/// composition's own `max`, and *reserved* from the memory for bodies that all requests share.
+pub(super) struct Budget(RefCell<State>);
 
-struct Spent {
-    /// The number of bytes left in the budget.
+struct State {
+    /// The number of bytes that may still be counted.
     left: usize,
     /// The reserved bytes that are not in use.
     reserved: usize,
@@ -29,25 +30,25 @@ impl Budget {
     /// Reserves memory for a composition whose bodies may have up to `bytes_max` bytes. Returns
     /// `None` if there is no room.
     pub(super) fn reserve(mut reservation: Permit, bytes_max: usize) -> Option<Self> {
-        let reserved = MEMORY_BYTES.min(bytes_max);
+        let reserved = RESERVATION_STEP_BYTES.min(bytes_max);
         if !reservation.grow(reserved) {
             return None;
         }
-        Some(Self(RefCell::new(Spent {
+        Some(Self(RefCell::new(State {
             left: bytes_max,
             reserved,
             reservation,
         })))
     }
 
-    /// Counts bytes that are already in memory.
+    /// Counts bytes whose memory is already reserved.
     pub(super) fn count(&self, bytes: usize) -> Result<(), Cause> {
-        let spent = &mut *self.0.borrow_mut();
-        spent.left = spent.left.checked_sub(bytes).ok_or(Cause::TooLarge)?;
+        let state = &mut *self.0.borrow_mut();
+        state.left = state.left.checked_sub(bytes).ok_or(Cause::TooLarge)?;
         Ok(())
     }
 
-    /// Counts bytes that have arrived.
+    /// Counts newly received bytes, and reserves memory for them.
     pub(super) fn spend(&self, bytes: usize) -> Result<(), Cause> {
         self.count(bytes)?;
         self.reserve_more(bytes)
@@ -55,22 +56,22 @@ impl Budget {
 
     /// Returns spent bytes to the budget, because they are being replaced.
     pub(super) fn release(&self, bytes: usize) {
-        let spent = &mut *self.0.borrow_mut();
-        spent.left += bytes;
-        spent.reserved += bytes;
+        let state = &mut *self.0.borrow_mut();
+        state.left += bytes;
+        state.reserved += bytes;
     }
 
-    /// Reserves memory for something other than a response.
+    /// Reserves memory without counting it against `max`.
     pub(super) fn reserve_more(&self, bytes: usize) -> Result<(), Cause> {
-        let spent = &mut *self.0.borrow_mut();
-        if spent.reserved < bytes {
-            let more = (bytes - spent.reserved).next_multiple_of(MEMORY_BYTES);
-            if !spent.reservation.grow(more) {
+        let state = &mut *self.0.borrow_mut();
+        if state.reserved < bytes {
+            let more = (bytes - state.reserved).next_multiple_of(RESERVATION_STEP_BYTES);
+            if !state.reservation.grow(more) {
                 return Err(Cause::Gateway(Reason::Overloaded));
             }
-            spent.reserved += more;
+            state.reserved += more;
         }
-        spent.reserved -= bytes;
+        state.reserved -= bytes;
         Ok(())
     }
 
@@ -102,7 +103,7 @@ impl Budget {
         }
 
         // Copy the data, so that the connection's buffer can be reused.
-        let mut bytes = Vec::with_capacity(expected.min(MEMORY_BYTES));
+        let mut bytes = Vec::with_capacity(expected.min(RESERVATION_STEP_BYTES));
         let mut trailers = HeaderMap::new();
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|error| {
@@ -130,19 +131,22 @@ mod tests {
 
     #[test]
     fn memory_is_reserved_as_bodies_arrive() {
-        let memory = Memory::new(3 * MEMORY_BYTES);
-        let budget = Budget::reserve(memory.reserve(None), 10 * MEMORY_BYTES).unwrap();
-        assert_eq!(budget.spend(MEMORY_BYTES), Ok(()));
-        assert!(memory.reserve(None).grow(2 * MEMORY_BYTES));
+        let memory = Memory::new(3 * RESERVATION_STEP_BYTES);
+        let budget = Budget::reserve(memory.reserve(None), 10 * RESERVATION_STEP_BYTES).unwrap();
+        assert_eq!(budget.spend(RESERVATION_STEP_BYTES), Ok(()));
+        assert!(memory.reserve(None).grow(2 * RESERVATION_STEP_BYTES));
         assert_eq!(budget.spend(1), Ok(()));
-        assert!(!memory.reserve(None).grow(2 * MEMORY_BYTES));
+        assert!(!memory.reserve(None).grow(2 * RESERVATION_STEP_BYTES));
         assert_eq!(
-            budget.spend(3 * MEMORY_BYTES),
+            budget.spend(3 * RESERVATION_STEP_BYTES),
             Err(Cause::Gateway(Reason::Overloaded))
         );
-        assert_eq!(budget.spend(10 * MEMORY_BYTES), Err(Cause::TooLarge));
+        assert_eq!(
+            budget.spend(10 * RESERVATION_STEP_BYTES),
+            Err(Cause::TooLarge)
+        );
         drop(budget);
-        assert!(memory.reserve(None).grow(3 * MEMORY_BYTES));
+        assert!(memory.reserve(None).grow(3 * RESERVATION_STEP_BYTES));
         assert!(Budget::reserve(Memory::new(9).reserve(None), 10).is_none());
     }
 }

@@ -4,7 +4,11 @@ use gateway_core::message::vary;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use policy::CONSUMER_HEADER;
 
-/// The strictest directives of all parts of a response (RFC 9111, section 5.2.2).
+/// The value of `max_age_s` until a part limits it.
+const UNLIMITED_AGE_S: u64 = u64::MAX;
+
+/// The strictest directives of all parts of a response (RFC 9111, section 5.2.2). A part is the
+/// response to one request of a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct MergedCacheControl {
     /// A part is private.
@@ -30,7 +34,7 @@ impl MergedCacheControl {
             is_per_consumer: false,
             no_cache: false,
             no_store: false,
-            max_age_s: Some(u64::MAX),
+            max_age_s: Some(UNLIMITED_AGE_S),
         }
     }
 
@@ -73,10 +77,11 @@ impl MergedCacheControl {
         let age = headers
             .get(header::AGE)
             .and_then(|age| age.to_str().ok()?.trim().parse().ok());
+        // The result has no `s-maxage`, so its `max-age` must also hold for shared caches.
         let max_age_s = max_age_s.map(|seconds| seconds.min(shared_max_age_s.unwrap_or(seconds)));
-        let left_s = max_age_s.map(|seconds| seconds.saturating_sub(age.unwrap_or(0)));
-        self.max_age_s = match (self.max_age_s, left_s) {
-            (Some(strictest_s), Some(left_s)) => Some(strictest_s.min(left_s)),
+        let remaining_s = max_age_s.map(|seconds| seconds.saturating_sub(age.unwrap_or(0)));
+        self.max_age_s = match (self.max_age_s, remaining_s) {
+            (Some(strictest_s), Some(remaining_s)) => Some(strictest_s.min(remaining_s)),
             _ => None,
         };
     }
@@ -95,7 +100,7 @@ impl MergedCacheControl {
             directives.push("no-cache".to_owned());
         }
         if let Some(seconds) = self.max_age_s
-            && seconds != u64::MAX
+            && seconds != UNLIMITED_AGE_S
         {
             directives.push(format!("max-age={seconds}"));
         }

@@ -116,6 +116,7 @@ fn is_valid_in_path(program: &Program, facts: &StepFacts<'_>, cost_max: u64) -> 
     let Some(text) = value.as_ref().and_then(Value::to_text) else {
         return false;
     };
+    // The `x` tests the value as a part of a segment, where an empty text or a dot is harmless.
     let sample = format!("/x{}", path::encode(&text));
     path::normalise(&sample).is_ok_and(|normal| normal == sample)
 }
@@ -125,16 +126,16 @@ pub(super) async fn write_headers(
     planned: &[(HeaderName, HeaderText)],
     facts: &StepFacts<'_>,
     effort: &CpuBudget,
-    to: &mut Vec<(HeaderName, HeaderValue)>,
+    headers: &mut Vec<(HeaderName, HeaderValue)>,
 ) -> Result<(), StepFailure> {
     for (name, text) in planned {
         if let HeaderText::Fixed(value) = text {
-            to.push((name.clone(), value.clone()));
+            headers.push((name.clone(), value.clone()));
             continue;
         }
         let values = text.values(name, facts, effort.next_string_cost_max().await);
         let values = values.map_err(|failure| facts.explain(&failure))?;
-        to.extend(values.into_iter().map(|value| (name.clone(), value)));
+        headers.extend(values.into_iter().map(|value| (name.clone(), value)));
     }
     Ok(())
 }

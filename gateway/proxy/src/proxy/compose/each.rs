@@ -40,7 +40,7 @@ pub(super) async fn run<T: Targets>(
     ends_at: Option<CoarseInstant>,
 ) -> Result<Option<Finished>, StepFailure> {
     let step = &run.composition.steps[step_index];
-    let list = large::run(&each.list, &run.facts(None), &CpuBudget::new(1, 0)).await?;
+    let list = large::run(&each.list, &run.facts(None), &CpuBudget::for_one_value()).await?;
     if list.is_null() && step.optional {
         // The list comes from an optional step that has no value.
         return Ok(None);
@@ -56,7 +56,7 @@ pub(super) async fn run<T: Targets>(
 
     // All requests are built before the first is sent: nothing is sent if a required value is
     // missing.
-    let calls = build(run, step_index, each, &elements).await?;
+    let calls = build_calls(run, step_index, each, &elements).await?;
     let replies = send_all(run, step_index, each, calls.unique, ends_at).await?;
 
     // A deduplicated response occurs several times in the value.
@@ -77,6 +77,7 @@ pub(super) async fn run<T: Targets>(
             Ok(value) => values.push(value),
             Err(failed) => {
                 values.push(Value::null());
+                // A 404 or 410 leaves the element null, but the response still counts as complete.
                 if !failed.is_not_found() {
                     failure = Some(failed);
                 }
@@ -147,7 +148,7 @@ async fn send_all<T: Targets>(
 
 /// Builds the requests for all elements. In an optional step, an expression may fail for some of
 /// them.
-async fn build<T: Targets>(
+async fn build_calls<T: Targets>(
     run: &Run<'_, T>,
     step_index: usize,
     each: &Each,
@@ -180,13 +181,13 @@ async fn build<T: Targets>(
         }
         run.targets.reserve(call.body.len())?;
 
-        let next = calls.unique.len();
+        let new_index = calls.unique.len();
         let index = if call.is_shareable(&step.method) {
-            *index_by_call.entry(call.clone()).or_insert(next)
+            *index_by_call.entry(call.clone()).or_insert(new_index)
         } else {
-            next
+            new_index
         };
-        if index == next {
+        if index == new_index {
             calls.unique.push(call);
         }
         calls.by_element.push(Ok(index));

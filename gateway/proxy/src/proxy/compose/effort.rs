@@ -19,39 +19,46 @@ const COST_MIN: u64 = 50;
 /// The CPU budget for all expressions of a step.
 pub(super) struct CpuBudget {
     /// The cost limit for each string expression, such as a header value.
-    text_max: u64,
+    string_cost_max: u64,
     /// The cost limit for each body expression.
-    pub(super) body_max: u64,
-    turn_began: Cell<Instant>,
+    pub(super) body_cost_max: u64,
+    slice_started_at: Cell<Instant>,
 }
 
 impl CpuBudget {
-    /// Divides the budget among `messages` messages, each with `texts` strings and a body.
-    pub(super) fn new(messages: usize, texts: usize) -> Self {
+    /// Divides the budget among `messages` messages, each with `strings` strings and a body.
+    pub(super) fn new(messages: usize, strings: usize) -> Self {
         let share = |count: usize| COST_ON_HELPER / u64::try_from(count.max(1)).unwrap_or(u64::MAX);
         Self {
-            text_max: share(messages.saturating_mul(texts)).clamp(COST_MIN, COST_ON_WORKER),
-            body_max: share(messages).max(COST_MIN),
-            turn_began: Cell::new(timer::refresh()),
+            // Strings are always rendered on the worker, so its lower limit applies too.
+            string_cost_max: share(messages.saturating_mul(strings))
+                .clamp(COST_MIN, COST_ON_WORKER),
+            body_cost_max: share(messages).max(COST_MIN),
+            slice_started_at: Cell::new(timer::refresh()),
         }
+    }
+
+    /// Gives the whole budget to a single expression, such as the list of `each`.
+    pub(super) fn for_one_value() -> Self {
+        Self::new(1, 0)
     }
 
     /// Divides the budget among `requests` requests of a step.
     pub(super) fn for_step(step: &PlannedStep, requests: usize) -> Self {
-        Self::new(requests, step.texts())
+        Self::new(requests, step.template_count())
     }
 
     /// Yields if the time slice is used up, then returns the `cost_max` for the next string.
     pub(super) async fn next_string_cost_max(&self) -> u64 {
         self.yield_if_due().await;
-        self.text_max
+        self.string_cost_max
     }
 
     /// Yields to other requests if the time slice is used up.
     pub(super) async fn yield_if_due(&self) {
-        if timer::refresh().saturating_duration_since(self.turn_began.get()) >= TIME_SLICE {
+        if timer::refresh().saturating_duration_since(self.slice_started_at.get()) >= TIME_SLICE {
             tokio::task::yield_now().await;
-            self.turn_began.set(timer::refresh());
+            self.slice_started_at.set(timer::refresh());
         }
     }
 }
@@ -64,7 +71,7 @@ mod tests {
     fn more_expressions_get_smaller_shares() {
         let shares = |messages, texts| {
             let effort = CpuBudget::new(messages, texts);
-            (effort.text_max, effort.body_max)
+            (effort.string_cost_max, effort.body_cost_max)
         };
         assert_eq!(shares(1, 1), (COST_ON_WORKER, COST_ON_HELPER));
         assert_eq!(

@@ -53,7 +53,8 @@ impl StepFacts<'_> {
 
     /// Returns the step failure for an invalid result of an expression that reads these variables.
     pub(super) fn invalid_value(&self, names: &[Name], why: impl Into<String>) -> StepFailure {
-        self.failure(names, why.into(), false)
+        let is_missing = false;
+        self.failure(names, why.into(), is_missing)
     }
 
     /// If the expression reads only values from the client, its failure is a client error.
@@ -85,6 +86,7 @@ impl Facts for StepFacts<'_> {
                 Some(i64::from(self.values[step].get()?.status?.as_u16()).into())
             }
             Source::Item => self.item.map(|item| item.value.clone()),
+            // Headers are only read one at a time, through `entry`.
             Source::StepHeaders(_) => None,
         }
     }

@@ -91,6 +91,8 @@ impl StepFailure {
     pub(super) fn client_status(&self) -> StatusCode {
         match self.cause {
             Cause::Status(status) => match status.as_u16() {
+                // The client can act on these statuses. Any other one is a problem between the
+                // gateway and the target.
                 401 | 403 | 404 | 409 | 410 | 412 | 422 | 428 | 429 | 451 | 503 | 508 => status,
                 _ => StatusCode::BAD_GATEWAY,
             },

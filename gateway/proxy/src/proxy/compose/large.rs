@@ -3,6 +3,9 @@
 //!
 //! Large values stay serialised as JSON. Parsed lists and objects would need much more memory, and
 //! the worker thread would have to free them.
+//!
+//! In this module, `max` is the field `compose.max` of the config: the size limit for all bodies of
+//! a composition together.
 
 use std::sync::Arc;
 
@@ -30,10 +33,11 @@ use crate::plan::compose::names::{Source, source};
 
 /// A worker thread copies at most this many bytes itself.
 const COPIED_BYTES_MAX: usize = 1 << 20;
-/// An expression's memory limit, per byte of `max`. Its inputs need up to 5 more bytes per byte.
+/// An expression's memory limit, as a multiple of `max`. Its inputs need up to 5 times `max` in
+/// addition.
 const MEMORY_PER_BYTE: usize = 10;
-/// The maximum memory for the index of a document, for each byte of `max`. It is enough for
-/// `[0,0,…]`.
+/// The maximum memory for the index of a parsed document, as a multiple of `max`. It is enough for
+/// a document as dense as `[0,0,…]`.
 const INDEX_PER_BYTE: usize = 4;
 /// The lower bound on `max` when memory budgets are computed.
 const BUDGET_BYTES_MIN: usize = 1 << 20;
@@ -64,12 +68,12 @@ impl Document {
     /// Returns the value and the decompressed body size, which may be at most `bytes_max`.
     pub(super) async fn read(self, bytes_max: usize) -> Result<(Value, usize), Unreadable> {
         let is_short = !self.encoding.is_long(self.body.len());
-        compute(is_short, move || self.value(bytes_max))
+        compute(is_short, move || self.into_value(bytes_max))
             .await
             .unwrap_or(Err(Unreadable::Stopped))
     }
 
-    fn value(self, bytes_max: usize) -> Result<(Value, usize), Unreadable> {
+    fn into_value(self, bytes_max: usize) -> Result<(Value, usize), Unreadable> {
         let decoded = self
             .encoding
             .decode(self.body, bytes_max)
@@ -86,6 +90,7 @@ impl Document {
         }
 
         let picked = value.pick_json(&self.pick);
+        // Free the full document before the picked members are parsed.
         drop(value);
         Value::from_json(picked)
             .map(|picked| (picked, size))
@@ -115,7 +120,7 @@ async fn compute<T: Send + 'static>(
     }
 }
 
-fn stopped() -> StepFailure {
+fn shutdown_failure() -> StepFailure {
     StepFailure::expression("the gateway is shutting down")
 }
 
@@ -127,7 +132,8 @@ pub(super) async fn run(
 ) -> Result<Value, StepFailure> {
     run_with(program, facts, effort, |program, facts, cost_max| {
         let value = program.run(facts, cost_max)?;
-        if cost_max <= COST_ON_WORKER {
+        let is_on_worker = cost_max <= COST_ON_WORKER;
+        if is_on_worker {
             return Ok(value);
         }
 
@@ -161,9 +167,9 @@ async fn run_with<T: Send + 'static>(
     run: fn(&Program, &dyn Facts, u64) -> Result<T, Failure>,
 ) -> Result<T, StepFailure> {
     effort.yield_if_due().await;
-    let cost_max = effort.body_max;
-    if let Some(ended) = helper::try_here(cost_max, |cost_max| run(program, facts, cost_max)) {
-        return ended.map_err(|failure| facts.explain(&failure));
+    let cost_max = effort.body_cost_max;
+    if let Some(result) = helper::try_here(cost_max, |cost_max| run(program, facts, cost_max)) {
+        return result.map_err(|failure| facts.explain(&failure));
     }
 
     let snapshot = Snapshot::new(program, facts);
@@ -176,21 +182,21 @@ async fn run_with<T: Send + 'static>(
             facts: &snapshot,
             budget: &budget,
         };
-        let ended = run(&program, &facts, cost_max);
+        let result = run(&program, &facts, cost_max);
         match budget.shortage() {
             Some(Shortage::Memory) => Err(Cause::Gateway(Reason::Overloaded)),
-            _ => Ok(ended),
+            _ => Ok(result),
         }
     });
-    let ended = running.await.ok_or_else(stopped)??;
-    ended.map_err(|failure| facts.explain(&failure))
+    let result = running.await.ok_or_else(shutdown_failure)??;
+    result.map_err(|failure| facts.explain(&failure))
 }
 
 /// Serialises a value as JSON. `bytes` is its estimated size.
 pub(super) async fn write_json(value: Value, bytes: usize) -> Result<Vec<u8>, StepFailure> {
     compute(bytes <= COPIED_BYTES_MAX, move || value.to_json())
         .await
-        .ok_or_else(stopped)
+        .ok_or_else(shutdown_failure)
 }
 
 /// Adds a member with this name to each element of a list. `bytes` is the estimated size of the
@@ -205,8 +211,8 @@ pub(super) async fn add_members(
     let member = member.to_owned();
     let add = move || {
         let mut json = vec![b'['];
-        for (element, value) in elements.iter().zip(&values) {
-            if json.len() > 1 {
+        for (index, (element, value)) in elements.iter().zip(&values).enumerate() {
+            if index > 0 {
                 json.push(b',');
             }
             if !element.write_with_member(&member, value, &mut json) {
@@ -218,7 +224,7 @@ pub(super) async fn add_members(
     };
     compute(bytes <= helper::DOCUMENT_BYTES_MAX, add)
         .await
-        .ok_or_else(stopped)?
+        .ok_or_else(shutdown_failure)?
 }
 
 /// A copy of an expression's inputs that can be sent to another thread.
@@ -270,12 +276,12 @@ impl Facts for HelperFacts<'_> {
     }
 
     fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, Failure> {
-        let of_step = self
+        let step_headers = self
             .facts
             .headers
             .iter()
             .find(|(index, _)| *index == name.index());
-        match of_step {
+        match step_headers {
             Some((_, headers)) => Ok(header(headers, key)),
             None => MessageFacts::head(self.facts.request.view()).entry(name, key),
         }
@@ -321,7 +327,7 @@ mod tests {
                 body,
                 ..Document::default()
             }
-            .value(BUDGET_BYTES_MIN)
+            .into_value(BUDGET_BYTES_MIN)
             .map(drop)
         };
         assert_eq!(
@@ -338,7 +344,7 @@ mod tests {
             pick,
             ..Document::default()
         };
-        let (value, size) = document.value(100).unwrap();
+        let (value, size) = document.into_value(100).unwrap();
         assert_eq!((value.to_json(), size), (b"[{},{},{}]".to_vec(), 15));
         assert!(value.memory() > 0);
     }

@@ -69,9 +69,9 @@ impl Upstreams<'_> {
 
         // A cache can wait for another request's response, which has a different deadline.
         let running = self.run_policies(sending.step, request, &mut start);
-        let passed = self.with_deadline(ends_at, running).await;
-        let is_from_policy = matches!(passed, Ok(PolicyOutcome::Response(_)));
-        let (outcome, received_bytes) = match passed {
+        let policy_outcome = self.with_deadline(ends_at, running).await;
+        let is_from_policy = matches!(policy_outcome, Ok(PolicyOutcome::Response(_)));
+        let (outcome, received_bytes) = match policy_outcome {
             Ok(PolicyOutcome::Response(response)) => (Ok(*response), 0),
             Ok(PolicyOutcome::Request(request)) => {
                 match self.receive(upstream, request, sending).await {
@@ -88,6 +88,8 @@ impl Upstreams<'_> {
 
         let changing = self.change_response(outcome, start.hooks, is_from_policy);
         let response = self.with_deadline(ends_at, changing).await;
+        // Hooks may have replaced the body, so the final body is counted instead of the received
+        // one.
         self.budget.release(received_bytes);
 
         let (head, body) = response?.into_parts();
@@ -159,7 +161,7 @@ impl Upstreams<'_> {
             method: &head.method,
             host: host.as_deref().unwrap_or_default(),
             path: head.uri.path(),
-            // The variables belong to the path that the client has requested.
+            // Path variables belong to the client's path, so the step's path has none.
             pattern: &PathPattern::ANY,
             query: head.uri.query(),
             headers: &mut head.headers,
@@ -223,6 +225,7 @@ impl Upstreams<'_> {
     ) -> Outcome {
         let mut response;
         let mut failure = None;
+        // The error code that hooks see. It can be set without `failure`, for a target's own error.
         let mut problem = None;
         match outcome {
             Ok(received) => response = received,

@@ -26,6 +26,7 @@ impl<T: Targets> Run<'_, T> {
     pub(super) async fn respond(&self) -> Result<Response<Bytes>, StepFailure> {
         let respond = &self.composition.respond;
         let facts = self.facts(None);
+        // The strings are the headers and the status.
         let effort = CpuBudget::new(1, respond.headers.len() + 1);
         let status = match &respond.status {
             RespondStatus::Fixed(status) => *status,
@@ -47,7 +48,7 @@ impl<T: Targets> Run<'_, T> {
         let body = match &respond.body {
             _ if !has_body => Vec::new(),
             Some(program) => large::run_json(program, &facts, &effort).await?,
-            None => large::write_json(self.all_values(), self.memory()).await?,
+            None => large::write_json(self.all_values(), self.values_memory()).await?,
         };
         self.targets.reserve(body.len())?;
 
@@ -79,18 +80,18 @@ impl<T: Targets> Run<'_, T> {
         }
 
         // The config may choose another value, but an incomplete response is never stored.
-        let is_merged = missing.is_some() || !headers.contains_key(header::CACHE_CONTROL);
-        if is_merged && let Some(value) = cache_control.header() {
+        let uses_merged_value = missing.is_some() || !headers.contains_key(header::CACHE_CONTROL);
+        if uses_merged_value && let Some(value) = cache_control.header() {
             headers.extend([(header::CACHE_CONTROL, value)]);
         }
         headers.extend(missing.map(|missing| (INCOMPLETE_PARTS, missing)));
-        if is_merged && cache_control.adds_private() {
+        if uses_merged_value && cache_control.adds_private() {
             response.extensions_mut().insert(AddedPrivate);
         }
     }
 
     /// Returns the memory used by all step values, in bytes.
-    fn memory(&self) -> usize {
+    fn values_memory(&self) -> usize {
         self.values
             .iter()
             .filter_map(|value| value.get())
@@ -107,7 +108,8 @@ impl<T: Targets> Run<'_, T> {
         }))
     }
 
-    /// Returns the `Incomplete-Parts` value, which lists the failed optional steps.
+    /// Returns the `Incomplete-Parts` value, which lists the failed optional steps:
+    /// `reviews;reason=timeout, stock;reason=status`.
     fn missing_parts(&self) -> Option<HeaderValue> {
         let mut list = String::new();
         let reports = self.reports.borrow();

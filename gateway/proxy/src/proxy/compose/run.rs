@@ -165,11 +165,11 @@ impl<T: Targets> Run<'_, T> {
             while let Some(step) = schedule.start_next() {
                 running.push(self.run_step(step));
             }
-            let Some((step, ended)) = running.next().await else {
+            let Some((step, result)) = running.next().await else {
                 return Ok(());
             };
             // Each step ends once, so the cell is empty.
-            let _ = self.values[step].set(ended?);
+            let _ = self.values[step].set(result?);
             schedule.finish(step);
         }
     }
@@ -190,15 +190,15 @@ impl<T: Targets> Run<'_, T> {
         let began = timer::last();
         self.reports.borrow_mut()[index].began = Some(began);
 
-        let mut passed = None;
-        let ended = self.value(index, step, &mut passed).await;
+        let mut error_response = None;
+        let result = self.evaluate_step(index, step, &mut error_response).await;
 
         let mut reports = self.reports.borrow_mut();
         let report = &mut reports[index];
         report.duration = timer::refresh().saturating_duration_since(began);
 
         let default = || StepValue::from(step.default.clone());
-        let ended = match ended {
+        let result = match result {
             Ok(None) => {
                 report.outcome = Some(StepOutcome::Skipped);
                 Ok(default())
@@ -225,27 +225,30 @@ impl<T: Targets> Run<'_, T> {
                     Err(FailedStep {
                         step: Some(index),
                         failure,
-                        response: passed,
+                        response: error_response,
                     })
                 }
             }
         };
-        (index, ended)
+        (index, result)
     }
 
-    /// Returns the value of a step, or `None` if its condition is false. If the step fails with a
-    /// response that the client must get, it is stored in `passed`.
-    async fn value(
+    /// Sends the requests of a step and returns its value, or `None` if the step is skipped. If the
+    /// step fails with a response that the client must get, that is stored in `error_response`.
+    async fn evaluate_step(
         &self,
         index: usize,
         step: &PlannedStep,
-        passed: &mut Option<Response<Bytes>>,
+        error_response: &mut Option<Response<Bytes>>,
     ) -> Result<Option<Finished>, StepFailure> {
         let ends_at = match step.timeout {
             None => self.ends_at,
             Some(timeout) => {
-                let ends_at = timer::after(timeout);
-                Some(self.ends_at.map_or(ends_at, |whole| whole.min(ends_at)))
+                let step_deadline = timer::after(timeout);
+                Some(
+                    self.ends_at
+                        .map_or(step_deadline, |overall| overall.min(step_deadline)),
+                )
             }
         };
         let facts = self.facts(None);
@@ -260,12 +263,8 @@ impl<T: Targets> Run<'_, T> {
         self.targets.reserve(call.body.len())?;
 
         let response = self.send(index, call, ends_at).await?;
-        // A 407 response is addressed to the gateway, not to the client.
-        let is_for_client = (response.status().is_client_error()
-            || response.status().is_server_error())
-            && response.status() != StatusCode::PROXY_AUTHENTICATION_REQUIRED;
-        if step.pass_errors && is_for_client {
-            *passed = Some(response.clone());
+        if step.pass_errors && is_error_for_client(response.status()) {
+            *error_response = Some(response.clone());
         }
 
         let (value, _) = self.read(step, response).await?;
@@ -312,13 +311,14 @@ impl<T: Targets> Run<'_, T> {
         step: &PlannedStep,
         response: Response<Bytes>,
     ) -> Result<(StepValue, usize), StepFailure> {
-        let received = response.body().len();
-        let (value, decoded) = StepValue::read(step, response, self.composition.bytes_max).await?;
+        let received_bytes = response.body().len();
+        let (value, decoded_bytes) =
+            StepValue::read(step, response, self.composition.bytes_max).await?;
         self.targets
-            .count_decoded(decoded.saturating_sub(received))?;
+            .count_decoded(decoded_bytes.saturating_sub(received_bytes))?;
         self.targets
-            .reserve(value.value.memory().saturating_sub(received))?;
-        Ok((value, decoded))
+            .reserve(value.value.memory().saturating_sub(received_bytes))?;
+        Ok((value, decoded_bytes))
     }
 
     /// Sends a request of a step, and records it.
@@ -341,6 +341,8 @@ impl<T: Targets> Run<'_, T> {
         let response = response?;
         report.status = Some(response.status());
         report.bytes += response.body().len() as u64;
+        // An optional step that gets 404 or 410 is a part of a complete response, which may be
+        // cached.
         if response.status().is_success() || matches!(response.status().as_u16(), 404 | 410) {
             let mut strictest = self.cache_control.get();
             strictest.add(response.headers());
@@ -350,8 +352,14 @@ impl<T: Targets> Run<'_, T> {
     }
 }
 
+/// True for 4xx and 5xx, except for 407, which is addressed to the gateway.
+fn is_error_for_client(status: StatusCode) -> bool {
+    let is_error = status.is_client_error() || status.is_server_error();
+    is_error && status != StatusCode::PROXY_AUTHENTICATION_REQUIRED
+}
+
 /// Returns the deadline `began + limit`.
 pub(super) fn deadline_after(began: Instant, limit: Duration) -> CoarseInstant {
-    let passed = timer::last().saturating_duration_since(began);
-    timer::after(limit.saturating_sub(passed))
+    let elapsed = timer::last().saturating_duration_since(began);
+    timer::after(limit.saturating_sub(elapsed))
 }

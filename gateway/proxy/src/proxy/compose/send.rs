@@ -138,12 +138,13 @@ impl Upstreams<'_> {
     ) -> Result<Response<Bytes>, StepFailure> {
         let step = &self.composition.steps[sending.step];
         let upstream = self.upstream(sending.step).await?;
+        // No target is chosen yet, so the default `Host` is that of the first one.
         let host = upstream
             .endpoints
             .all()
             .first()
             .map(|endpoint| &*endpoint.authority);
-        let request = self.request(sending.step, call, host);
+        let request = self.build_request(sending.step, call, host);
         if !step.policies.is_empty() {
             return Box::pin(self.pass_policies(&upstream, request, Start::default(), sending))
                 .await;
@@ -203,13 +204,13 @@ impl Upstreams<'_> {
             .record
             .begin_step_request(sending.step, &method, request.headers_mut());
 
-        let times = self.timeouts(upstream, sending.ends_at);
+        let timeouts = self.timeouts(upstream, sending.ends_at);
         let client = &self.services.client;
         let caller = Caller::gateway(self.connection)
             .for_route(self.route_label)
             .with_delivery(self.delivery.as_ref());
         let mut response = client
-            .request(upstream, times, &caller, request, &mut sending.record)
+            .request(upstream, timeouts, &caller, request, &mut sending.record)
             .await?;
         headers::clean_response(response.headers_mut(), false);
         Ok(response)
@@ -219,6 +220,7 @@ impl Upstreams<'_> {
     fn timeouts(&self, upstream: &CompiledUpstream, ends_at: Option<CoarseInstant>) -> Timeouts {
         let route_timeout = self.route.timeout();
         let request = match ends_at {
+            // A timeout of zero would mean no limit.
             Some(ends_at) => Some(ends_at.since(timer::now()).max(Duration::from_millis(1))),
             None => route_timeout.request,
         };
@@ -230,7 +232,7 @@ impl Upstreams<'_> {
     }
 
     /// Builds the request. `host` is the default `Host`, which the step can override.
-    fn request(
+    fn build_request(
         &self,
         index: usize,
         call: Call,

@@ -45,8 +45,8 @@ struct RandomStep {
 }
 
 impl RandomStep {
-    fn name(&self, at: usize) -> String {
-        format!("s{}_{at}", self.name)
+    fn name(&self, index: usize) -> String {
+        format!("s{}_{index}", self.name)
     }
 
     /// Returns the status of the response, or 0 if there is none in time.
@@ -84,28 +84,28 @@ fn random_steps() -> impl Strategy<Value = Vec<RandomStep>> {
 }
 
 /// The steps that the step at this index names, and the last writing step before it if it writes.
-fn needs(steps: &[RandomStep], at: usize) -> BTreeSet<usize> {
-    let named = (0..at).filter(|other| steps[at].needs & 1 << other != 0);
-    let write_before = (0..at)
+fn needs(steps: &[RandomStep], index: usize) -> BTreeSet<usize> {
+    let named = (0..index).filter(|other| steps[index].needs & 1 << other != 0);
+    let write_before = (0..index)
         .rev()
-        .find(|other| steps[at].writes && steps[*other].writes);
+        .find(|other| steps[index].writes && steps[*other].writes);
     named.chain(write_before).collect()
 }
 
 fn config(steps: &[RandomStep]) -> Route {
-    let spec = |(at, step): (usize, &RandomStep)| {
-        let named = (0..at)
+    let spec = |(index, step): (usize, &RandomStep)| {
+        let named = (0..index)
             .filter(|other| step.needs & 1 << other != 0)
             .map(|other| steps[other].name(other));
         let query: BTreeMap<_, _> = named
             .map(|name| (name.clone(), format!("{{{name}}}")))
             .collect();
-        let after: Vec<_> = needs(steps, at)
+        let after: Vec<_> = needs(steps, index)
             .into_iter()
             .map(|other| steps[other].name(other))
             .collect();
         let method = if step.writes { "POST" } else { "GET" };
-        let path = format!("/{at}");
+        let path = format!("/{index}");
         let optional = step.optional;
         let spec = json!({
             "upstream": "u",
@@ -115,7 +115,7 @@ fn config(steps: &[RandomStep]) -> Route {
             "after": after,
             "optional": optional,
         });
-        (step.name(at), spec)
+        (step.name(index), spec)
     };
     let steps: serde_json::Map<_, _> = steps.iter().enumerate().map(spec).collect();
     serde_json::from_value(json!({"compose": {"steps": steps}})).unwrap()
@@ -123,11 +123,11 @@ fn config(steps: &[RandomStep]) -> Route {
 
 /// The response to a request: its value depends on everything that was sent.
 fn answer(steps: &[RandomStep], target: &str) -> (u16, Value) {
-    let at: usize = target[1..].split('?').next().unwrap().parse().unwrap();
+    let index: usize = target[1..].split('?').next().unwrap().parse().unwrap();
     let sum = target.bytes().fold(7_u32, |sum, byte| {
         sum.wrapping_mul(31).wrapping_add(byte.into())
     });
-    (steps[at].status(), sum.into())
+    (steps[index].status(), sum.into())
 }
 
 /// Answers requests after a random delay, and records them.
@@ -157,20 +157,20 @@ impl Future for Delay {
 impl Targets for Simulated<'_> {
     async fn send(&self, _: usize, call: Call, _: Option<CoarseInstant>) -> Received {
         let target = call.target.to_string();
-        let at: usize = call.target.path()[1..].parse().unwrap();
+        let index: usize = call.target.path()[1..].parse().unwrap();
         assert!(
             self.requests.borrow_mut().insert(target.clone()),
             "{target} was sent twice"
         );
 
-        let writes = usize::from(self.steps[at].writes);
+        let writes = usize::from(self.steps[index].writes);
         *self.writing.borrow_mut() += writes;
         assert!(
             *self.writing.borrow() <= 1,
             "two steps write at the same time"
         );
 
-        Delay(self.steps[at].delay).await;
+        Delay(self.steps[index].delay).await;
         *self.writing.borrow_mut() -= writes;
         let (status, value) = answer(self.steps, &target);
         let response = match status {
@@ -214,29 +214,29 @@ fn oracle(steps: &[RandomStep]) -> Expected {
     let mut failures = BTreeSet::new();
     let mut values: BTreeMap<usize, Value> = BTreeMap::new();
     loop {
-        let can_run = |at: &usize| {
-            !values.contains_key(at)
-                && !failures.contains(&steps[*at].name(*at))
-                && needs(steps, *at)
+        let can_run = |index: &usize| {
+            !values.contains_key(index)
+                && !failures.contains(&steps[*index].name(*index))
+                && needs(steps, *index)
                     .iter()
                     .all(|needed| values.contains_key(needed))
         };
         let ready: Vec<usize> = (0..steps.len()).filter(can_run).collect();
 
         // Reading steps go first, so a writing step only runs if none of them is left.
-        let Some(at) = ready
+        let Some(index) = ready
             .iter()
             .copied()
-            .min_by_key(|at| (steps[*at].writes, *at))
+            .min_by_key(|index| (steps[*index].writes, *index))
         else {
             break;
         };
-        if steps[at].writes && !failures.is_empty() {
+        if steps[index].writes && !failures.is_empty() {
             break;
         }
 
         // The expressions are sorted by the names of the steps, as in the config.
-        let named = (0..at).filter(|other| steps[at].needs & 1 << other != 0);
+        let named = (0..index).filter(|other| steps[index].needs & 1 << other != 0);
         let query: BTreeMap<_, _> = named
             .map(|other| (steps[other].name(other), &values[&other]))
             .collect();
@@ -246,24 +246,24 @@ fn oracle(steps: &[RandomStep]) -> Expected {
             .map(|(name, value)| format!("{name}={value}"));
         let query = pairs.collect::<Vec<_>>().join("&");
         let target = if query.is_empty() {
-            format!("/{at}")
+            format!("/{index}")
         } else {
-            format!("/{at}?{query}")
+            format!("/{index}?{query}")
         };
         let (status, value) = answer(steps, &target);
         requests.insert(target);
         if status == 200 {
-            values.insert(at, value);
-        } else if steps[at].optional {
-            values.insert(at, Value::Null);
+            values.insert(index, value);
+        } else if steps[index].optional {
+            values.insert(index, Value::Null);
         } else {
-            failures.insert(steps[at].name(at));
+            failures.insert(steps[index].name(index));
         }
     }
 
     let values = values
         .into_iter()
-        .map(|(at, value)| (steps[at].name(at), value))
+        .map(|(index, value)| (steps[index].name(index), value))
         .collect();
     Expected {
         requests,

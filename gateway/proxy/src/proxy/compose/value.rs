@@ -50,7 +50,7 @@ impl StepValue {
             });
         }
 
-        let (value, decoded) = if body.is_empty() || step.method == Method::HEAD {
+        let (value, decoded_bytes) = if body.is_empty() || step.method == Method::HEAD {
             (Value::null(), 0)
         } else {
             let kind = ContentKind::from_headers(&head.headers);
@@ -76,7 +76,7 @@ impl StepValue {
             status: Some(head.status),
             headers: head.headers,
         };
-        Ok((value, decoded))
+        Ok((value, decoded_bytes))
     }
 }
 
