@@ -26,7 +26,7 @@ use crate::{
     message::{
         body::{BodyError, FramePoll},
         body_copy::BodyCopy,
-        buffered::{self, Buffered, Missing},
+        buffered::{self, Buffered, Missing, ReadOutcome},
         error::ErrorResponse,
         headers,
     },
@@ -349,7 +349,7 @@ impl Upload {
             return Ok(());
         };
 
-        let (body, content) = buffered::read(body, bytes_max, memory).await;
+        let ReadOutcome { body, content } = buffered::read(body, bytes_max, memory).await;
         self.beginning = body.bytes().clone();
         self.content = match content {
             Ok(bytes) => Content::Whole(bytes),

@@ -13,7 +13,7 @@ use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 
 use crate::message::{
-    buffered::{self, Buffered, Missing},
+    buffered::{self, Buffered, Missing, ReadOutcome},
     encoded::EncodedBodies,
     error::ErrorResponse,
     h1,
@@ -193,7 +193,7 @@ impl ResponseBody {
         if self.is_full() {
             return self;
         }
-        let (body, content) = buffered::read(self, bytes_max, memory).await;
+        let ReadOutcome { body, content } = buffered::read(self, bytes_max, memory).await;
         Self::stream(InMemory { body, content })
     }
 

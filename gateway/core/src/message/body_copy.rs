@@ -12,7 +12,8 @@ pub struct BodyCopy(RefCell<CopyState>);
 struct CopyState {
     bytes: Vec<u8>,
     bytes_max: usize,
-    is_cut: bool,
+    /// True if bytes were left out. Later chunks are then ignored, so that the copy has no gap.
+    is_truncated: bool,
     memory: Permit,
 }
 
@@ -22,32 +23,36 @@ impl BodyCopy {
         Self(RefCell::new(CopyState {
             bytes: Vec::new(),
             bytes_max,
-            is_cut: false,
+            is_truncated: false,
             memory,
         }))
     }
 
     /// Appends as much of the next chunk as fits.
     #[cold]
-    pub(crate) fn add(&self, part: &[u8]) {
+    pub(crate) fn add(&self, chunk: &[u8]) {
         let state = &mut *self.0.borrow_mut();
-        if state.is_cut {
+        if state.is_truncated {
             return;
         }
 
-        let fitting = part.len().min(state.bytes_max - state.bytes.len());
+        let fitting = chunk.len().min(state.bytes_max - state.bytes.len());
         let has_memory = state.memory.grow(fitting);
         let copied = if has_memory { fitting } else { 0 };
         state.bytes.reserve_exact(copied);
-        state.bytes.extend_from_slice(&part[..copied]);
-        state.is_cut = copied < part.len();
+        state.bytes.extend_from_slice(&chunk[..copied]);
+        state.is_truncated = copied < chunk.len();
     }
 
     /// Returns up to `bytes_max` bytes, and whether the body is longer.
     pub(crate) fn beginning(&self, bytes_max: usize) -> (Vec<u8>, bool) {
-        let CopyState { bytes, is_cut, .. } = &*self.0.borrow();
+        let CopyState {
+            bytes,
+            is_truncated,
+            ..
+        } = &*self.0.borrow();
         let length = bytes.len().min(bytes_max);
-        let is_longer = *is_cut || bytes.len() > bytes_max;
+        let is_longer = *is_truncated || bytes.len() > bytes_max;
         (bytes[..length].to_vec(), is_longer)
     }
 }
@@ -69,8 +74,8 @@ mod tests {
         );
         first.add(b"f");
         assert_eq!(first.beginning(9), (b"abcde".to_vec(), true));
-        for part in ["a", "bcd", "e"] {
-            second.add(part.as_bytes());
+        for chunk in ["a", "bcd", "e"] {
+            second.add(chunk.as_bytes());
         }
         assert_eq!(second.beginning(9), (b"a".to_vec(), true));
     }

@@ -14,24 +14,28 @@ use http_body::{Body, Frame, SizeHint};
 
 use super::body::{BodyError, FramePoll};
 
-/// Limits preallocation for an announced length to this multiple of the bytes received so far.
+/// A buffer grows to at most this multiple of the bytes received so far, so that a sender can't
+/// claim much memory just by announcing a large `Content-Length`.
 const PREALLOCATION_FACTOR_MAX: usize = 16;
 
-/// A body whose first part is in memory.
+/// A body whose first part is in memory. It replays what [`read`] has consumed (data, trailers or
+/// an error), and then continues with the original body.
 #[derive(Debug)]
 pub(crate) struct Buffered<B> {
     /// Data that was read but not forwarded.
     bytes: Bytes,
     trailers: Option<HeaderMap>,
+    /// The original body, which still has the unread data.
     rest: B,
     /// The error that ended the body.
     error: Option<BodyError>,
-    /// The memory reservation. It is held until the next poll or the end of the body, because until
-    /// then the bytes may be waiting for a slow client.
+    /// The memory reservation for `bytes`. It outlives them, because forwarded bytes may still sit
+    /// in the write buffer of a slow receiver. It is released when the receiver asks for more data
+    /// from `rest`, or when the body is dropped.
     memory: Option<Permit>,
 }
 
-/// The reason why a body was not read completely.
+/// The reason why the complete content of a body is not in memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Missing {
     /// The body has more bytes than the limit.
@@ -42,39 +46,44 @@ pub enum Missing {
     Broken,
 }
 
-/// Buffers a body of up to `bytes_max` bytes, charged to `memory`. The returned [`Buffered`] has
-/// the same content as the original body.
-pub(crate) async fn read<B>(
-    mut body: B,
-    bytes_max: usize,
-    mut memory: Permit,
-) -> (Buffered<B>, Result<Bytes, Missing>)
+/// The result of [`read`].
+pub(crate) struct ReadOutcome<B> {
+    /// The body to forward. It yields the same frames as the original, even if buffering failed.
+    pub(crate) body: Buffered<B>,
+    /// The complete content, or the reason why buffering stopped early.
+    pub(crate) content: Result<Bytes, Missing>,
+}
+
+/// Buffers a body of up to `bytes_max` bytes, charged to `memory`.
+pub(crate) async fn read<B>(mut body: B, bytes_max: usize, mut memory: Permit) -> ReadOutcome<B>
 where
     B: Body<Data = Bytes, Error = BodyError> + Unpin,
 {
     let mut chunks = Chunks::default();
     let mut trailers = None;
     let mut error = None;
-    let mut missing = None;
-    while missing.is_none() {
+    let mut stop_reason = None;
+    while stop_reason.is_none() {
         let next = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await;
         let frame = match next {
             Some(Ok(frame)) => frame,
             None => break,
-            Some(Err(broken)) => {
-                error = Some(broken);
-                missing = Some(Missing::Broken);
+            Some(Err(body_error)) => {
+                error = Some(body_error);
+                stop_reason = Some(Missing::Broken);
                 break;
             }
         };
         match frame.into_data() {
             Ok(data) => {
                 let has_memory = memory.grow(data.len());
+                // Keep even a chunk that exceeds a limit: it was taken from the body, and must
+                // still be forwarded.
                 chunks.push(data, &body, bytes_max);
                 if !has_memory {
-                    missing = Some(Missing::NoMemory);
+                    stop_reason = Some(Missing::NoMemory);
                 } else if chunks.len() > bytes_max {
-                    missing = Some(Missing::Larger);
+                    stop_reason = Some(Missing::Larger);
                 }
             }
             Err(frame) => trailers = frame.into_trailers().ok(),
@@ -82,9 +91,9 @@ where
     }
 
     let bytes = chunks.into_bytes();
-    let content = match missing {
+    let content = match stop_reason {
         None => Ok(bytes.clone()),
-        Some(missing) => Err(missing),
+        Some(reason) => Err(reason),
     };
     let buffered = Buffered {
         bytes,
@@ -93,7 +102,10 @@ where
         error,
         memory: Some(memory),
     };
-    (buffered, content)
+    ReadOutcome {
+        body: buffered,
+        content,
+    }
 }
 
 /// The chunks of a body that were read. Most bodies arrive in one chunk, which needs no copy.
@@ -112,9 +124,11 @@ impl Chunks {
             self.first = data;
             return;
         }
-        let announced = rest.size_hint().exact();
+
+        // `first` is empty from the third chunk on.
         let first = std::mem::take(&mut self.first);
-        append(&mut self.joined, [first, data], announced, bytes_max);
+        let remaining_bytes = rest.size_hint().exact();
+        append(&mut self.joined, [first, data], remaining_bytes, bytes_max);
     }
 
     fn len(&self) -> usize {
@@ -130,22 +144,37 @@ impl Chunks {
     }
 }
 
-/// Appends chunks to `buffer`; `announced` more bytes are expected. Preallocating for them avoids
-/// reallocations, but is limited in proportion to the bytes received so far.
-fn append(buffer: &mut Vec<u8>, parts: [Bytes; 2], announced: Option<u64>, bytes_max: usize) {
-    let needed = buffer.len() + parts[0].len() + parts[1].len();
+/// Appends chunks to `buffer`. `remaining_bytes` is the length of the rest of the body, if known.
+fn append(
+    buffer: &mut Vec<u8>,
+    chunks: [Bytes; 2],
+    remaining_bytes: Option<u64>,
+    bytes_max: usize,
+) {
+    let needed = buffer.len() + chunks.iter().map(Bytes::len).sum::<usize>();
     if needed > buffer.capacity() {
-        let wanted = match announced.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX)) {
-            None => needed.saturating_mul(2),
-            Some(announced) => needed
-                .saturating_add(announced)
-                .min(needed.saturating_mul(PREALLOCATION_FACTOR_MAX)),
-        };
-        buffer.reserve_exact(wanted.min(bytes_max).max(needed) - buffer.len());
+        let capacity = next_capacity(needed, remaining_bytes, bytes_max);
+        buffer.reserve_exact(capacity - buffer.len());
     }
-    for part in &parts {
-        buffer.extend_from_slice(part);
+    for chunk in &chunks {
+        buffer.extend_from_slice(chunk);
     }
+}
+
+/// Returns the capacity for a buffer that must hold `needed` bytes now. It leaves room for the rest
+/// of the body, to avoid reallocations.
+fn next_capacity(needed: usize, remaining_bytes: Option<u64>, bytes_max: usize) -> usize {
+    let preferred = match remaining_bytes {
+        // The length is unknown, so double the buffer, as `Vec` does.
+        None => needed.saturating_mul(2),
+        Some(remaining) => {
+            let remaining = usize::try_from(remaining).unwrap_or(usize::MAX);
+            let total = needed.saturating_add(remaining);
+            total.min(needed.saturating_mul(PREALLOCATION_FACTOR_MAX))
+        }
+    };
+    // Preallocate nothing beyond the limit, but fit the chunk that exceeds it.
+    preferred.min(bytes_max).max(needed)
 }
 
 impl<B> Buffered<B> {
@@ -159,6 +188,11 @@ impl<B> Buffered<B> {
         &self.rest
     }
 
+    /// Returns the original body.
+    pub(crate) fn source_mut(&mut self) -> &mut B {
+        &mut self.rest
+    }
+
     /// Returns the trailers if they were read.
     pub(crate) fn trailers(&self) -> Option<&HeaderMap> {
         self.trailers.as_ref()
@@ -167,11 +201,6 @@ impl<B> Buffered<B> {
     /// Takes over the memory reservation, for data that replaces the bytes.
     pub(crate) fn take_memory(&mut self) -> Option<Permit> {
         self.memory.take()
-    }
-
-    /// Returns the original body.
-    pub(crate) fn source_mut(&mut self) -> &mut B {
-        &mut self.rest
     }
 }
 
@@ -198,6 +227,7 @@ where
             return Poll::Ready(None);
         }
 
+        // The receiver asks for more, so it has taken the buffered bytes.
         this.memory = None;
         Pin::new(&mut this.rest).poll_frame(cx)
     }
@@ -268,7 +298,8 @@ mod tests {
             (5, 4, Err(Missing::NoMemory)),
         ] {
             let memory = Memory::new(budget);
-            let (body, content) = read(parts(), bytes_max, memory.reserve(None)).await;
+            let ReadOutcome { body, content } =
+                read(parts(), bytes_max, memory.reserve(None)).await;
             assert_eq!(content, want, "{bytes_max} {budget}");
             assert_eq!(body.collect().await.unwrap().to_bytes(), "abcde");
             assert!(memory.reserve(None).grow(budget), "the memory is released");
@@ -301,7 +332,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_incomplete_body_stays_incomplete() {
-        let (mut body, content) = read(
+        let ReadOutcome { mut body, content } = read(
             Parts([Some(&b"ab"[..]), None].into()),
             9,
             Memory::new(9).reserve(None),

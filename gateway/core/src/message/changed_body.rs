@@ -56,13 +56,14 @@ impl ContentKind {
     }
 
     fn from_content_type(value: &HeaderValue) -> Self {
-        let kind = media_type::essence(value.as_bytes());
-        let ends_with = |end: &[u8]| {
-            kind.len() > end.len() && kind[kind.len() - end.len()..].eq_ignore_ascii_case(end)
+        let essence = media_type::essence(value.as_bytes());
+        let ends_with = |suffix: &[u8]| {
+            essence.len() > suffix.len()
+                && essence[essence.len() - suffix.len()..].eq_ignore_ascii_case(suffix)
         };
         if ends_with(b"/json") || ends_with(b"+json") {
             Self::Json
-        } else if starts_with_ignore_case(kind, b"text/") {
+        } else if starts_with_ignore_case(essence, b"text/") {
             Self::Text
         } else {
             Self::Other
@@ -70,8 +71,8 @@ impl ContentKind {
     }
 }
 
-/// True if a value of `Range` or `Content-Range` counts bytes. APIs page lists with other units, or
-/// with none. Each page is a whole document.
+/// True if the unit of a `Range` or `Content-Range` value is `bytes`. Some APIs use these headers
+/// for pagination, as in `items=0-24`. Such a page is a complete document, unlike a range of bytes.
 pub fn counts_bytes(range: &HeaderValue) -> bool {
     starts_with_ignore_case(range.as_bytes(), b"bytes")
 }
@@ -96,16 +97,20 @@ pub fn is_byte_range(status: StatusCode, headers: &HeaderMap) -> bool {
     if ranges.iter().any(counts_bytes) {
         return true;
     }
-    headers.get(header::CONTENT_TYPE).is_some_and(|kind| {
-        media_type::essence(kind.as_bytes()).eq_ignore_ascii_case(b"multipart/byteranges")
-    })
+    headers
+        .get(header::CONTENT_TYPE)
+        .is_some_and(|content_type| {
+            media_type::essence(content_type.as_bytes())
+                .eq_ignore_ascii_case(b"multipart/byteranges")
+        })
 }
 
 /// True if the response has a complete body that may be changed. False for HEAD, ranges of bytes,
 /// and statuses without a body.
 pub fn has_whole_body<B>(method: &Method, response: &Response<B>) -> bool {
+    let status_forbids_body = matches!(response.status().as_u16(), 100..=199 | 204 | 205 | 304);
     *method != Method::HEAD
-        && !matches!(response.status().as_u16(), 100..=199 | 204 | 205 | 304)
+        && !status_forbids_body
         && !is_byte_range(response.status(), response.headers())
 }
 
@@ -177,12 +182,12 @@ pub fn remove_charset(headers: &mut HeaderMap) {
     }
 }
 
-/// Derives a version from a description of a change, identically on all nodes. Its bytes are
-/// hexadecimal digits, so that ETags can contain them.
+/// Hashes the description of a change to a version, identically on all nodes. The little-endian
+/// bytes of the result are eight hexadecimal digits in ASCII, so that an ETag can contain them.
 pub fn version(description: &[u8]) -> u64 {
     let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, description);
-    let digit = |index: usize| b"0123456789abcdef"[usize::from(digest.as_ref()[index] & 15)];
-    u64::from_le_bytes(std::array::from_fn(digit))
+    let hex_digit = |index: usize| b"0123456789abcdef"[usize::from(digest.as_ref()[index] & 0x0f)];
+    u64::from_le_bytes(std::array::from_fn(hex_digit))
 }
 
 /// Replaces each ETag in a conditional header, or removes it if `map` returns `None`.
@@ -195,7 +200,7 @@ pub fn map_tags(
         .get_all(name)
         .iter()
         .filter_map(|line| line.to_str().ok());
-    let tags: Vec<&str> = lines.flat_map(tags).collect();
+    let tags: Vec<&str> = lines.flat_map(split_tags).collect();
     if tags.is_empty() || tags.contains(&"*") {
         return;
     }
@@ -224,12 +229,19 @@ pub fn restore_if_match(request: &mut HeaderMap) {
     }
 }
 
-/// Removes all of the gateway's marks from an ETag. `;compressed` marks a tag that was strong. `;s`
-/// or `;w` before a [`version`] marks a tag that was strong or weak.
+/// Removes the marks that policies append to an ETag when they change a body, and restores its
+/// strength. Returns `None` if the tag has no marks.
+///
+/// | Marked tag | Original |
+/// |---|---|
+/// | `W/"abc;compressed"` | `"abc"` |
+/// | `W/"abc;s0123abcd"`: `s` (strong) and a [`version`] | `"abc"` |
+/// | `W/"abc;w0123abcd"`: `w` (weak) and a [`version`] | `W/"abc"` |
 fn original_tag(tag: &str) -> Option<String> {
     let is_version = |digits: &[u8]| digits.len() == 8 && digits.iter().all(u8::is_ascii_hexdigit);
     let mut rest = tag.strip_prefix("W/").unwrap_or(tag).strip_suffix('"')?;
     let mut prefix = None;
+    // Marks are removed from the right. The leftmost mark has the strength of the original.
     while let Some((start, mark)) = rest.rsplit_once(';') {
         prefix = Some(match mark.as_bytes() {
             b"compressed" => "",
@@ -242,8 +254,8 @@ fn original_tag(tag: &str) -> Option<String> {
     prefix.map(|prefix| format!("{prefix}{rest}\""))
 }
 
-/// The members of a list of ETags (RFC 9110, section 13.1.2). A tag may contain commas.
-fn tags(line: &str) -> impl Iterator<Item = &str> {
+/// Splits a list of ETags (RFC 9110, section 13.1.2). A tag may contain commas.
+fn split_tags(line: &str) -> impl Iterator<Item = &str> {
     let mut is_quoted = false;
     let members = line.split(move |character| {
         is_quoted ^= character == '"';

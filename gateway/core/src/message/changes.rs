@@ -29,6 +29,7 @@ struct HeaderLists {
     set: Box<[(HeaderName, HeaderText)]>,
     add: Box<[(HeaderName, HeaderText)]>,
     has_expressions: bool,
+    /// True if a value may depend on the caller or on the request's headers.
     is_personal: bool,
 }
 
@@ -59,12 +60,12 @@ pub struct RenderedHeaders {
 }
 
 impl CompiledHeaders {
-    /// Compiles changes whose values are templates with expressions in braces, or secrets. Changes
-    /// to a response get no `stored` secrets, and must not name any.
+    /// Compiles changes whose values are templates with expressions in braces, or secrets.
+    /// `stored_secrets` is `None` for changes to a response, which must not reveal secrets.
     pub fn compile(
         spec: &HeaderChanges,
         scope: &Scope,
-        stored: Option<&Secrets>,
+        stored_secrets: Option<&Secrets>,
         path: &str,
         violations: &mut Violations,
     ) -> Self {
@@ -73,8 +74,9 @@ impl CompiledHeaders {
         }
         ineffective::check(spec, scope, path, violations);
 
-        let with_secrets = stored.map(|stored| secrets::extend_scope(scope, stored));
-        let scope = with_secrets.as_ref().unwrap_or(scope);
+        let scope_with_secrets =
+            stored_secrets.map(|stored_secrets| secrets::extend_scope(scope, stored_secrets));
+        let scope = scope_with_secrets.as_ref().unwrap_or(scope);
         let count = spec.set.len() + spec.add.len();
         if count > header_map::CONFIGURED_MAX {
             violations.add(
@@ -90,16 +92,28 @@ impl CompiledHeaders {
                 removed.push(name);
             }
         }
-        let set = compile_list(&spec.set, scope, stored, &format!("{path}.set"), violations);
-        let add = compile_list(&spec.add, scope, stored, &format!("{path}.add"), violations);
+        let set = compile_list(
+            &spec.set,
+            scope,
+            stored_secrets,
+            &format!("{path}.set"),
+            violations,
+        );
+        let add = compile_list(
+            &spec.add,
+            scope,
+            stored_secrets,
+            &format!("{path}.add"),
+            violations,
+        );
         removed.extend(set.iter().map(|(name, _)| name.clone()));
 
         let has_expressions = set
             .iter()
             .chain(&add)
             .any(|(_, text)| text.fixed().is_none());
-        let is_personal =
-            Dependence::from_names(names(&set).chain(names(&add))) != Dependence::None;
+        let variables = variable_names(&set).chain(variable_names(&add));
+        let is_personal = Dependence::from_names(variables) != Dependence::None;
         Self(Some(Box::new(HeaderLists {
             removed: removed.into(),
             set,
@@ -137,7 +151,7 @@ impl CompiledHeaders {
     pub fn names(&self) -> impl Iterator<Item = &Name> {
         self.0
             .iter()
-            .flat_map(|lists| names(&lists.set).chain(names(&lists.add)))
+            .flat_map(|lists| variable_names(&lists.set).chain(variable_names(&lists.add)))
     }
 
     /// Returns the headers that the changes set or add.
@@ -154,8 +168,8 @@ impl CompiledHeaders {
         self.0.as_ref().map_or(&[], |lists| &*lists.removed)
     }
 
-    /// Applies the changes to the headers of a message. If they have expressions, `render` must
-    /// call [`render`](Self::render).
+    /// Applies the changes to the headers of a message. The closure runs only if there are
+    /// expressions, so that other messages need no facts. It must call [`Self::render`].
     pub fn apply(
         &self,
         headers: &mut HeaderMap,
@@ -194,9 +208,9 @@ impl CompiledHeaders {
         let mut failures = Vec::new();
 
         // The expressions share the cost limit equally.
-        let cost_max = cost_max / u64::try_from(count.max(1)).unwrap_or(u64::MAX);
+        let cost_per_header = cost_max / u64::try_from(count.max(1)).unwrap_or(u64::MAX);
         for (name, text) in lists.written() {
-            match text.values(name, facts, cost_max) {
+            match text.values(name, facts, cost_per_header) {
                 Ok(values) => added.extend(values.into_iter().map(|value| (name.clone(), value))),
                 Err(failure) => {
                     tracing::debug!(
@@ -222,17 +236,18 @@ impl CompiledHeaders {
 fn compile_list(
     spec: &BTreeMap<String, TextOrSecret>,
     scope: &Scope,
-    stored: Option<&Secrets>,
+    stored_secrets: Option<&Secrets>,
     path: &str,
     violations: &mut Violations,
 ) -> Box<[(HeaderName, HeaderText)]> {
     let mut headers = Vec::with_capacity(spec.len());
     for (name, value) in spec {
         let path = format!("{path}.{name}");
-        let text = match (value, stored) {
+        let text = match (value, stored_secrets) {
             (TextOrSecret::Text(text), _) => HeaderText::compile(text, scope, &path, violations),
-            (TextOrSecret::Secret(secret), Some(stored)) => {
-                secrets::header_value(secret, stored, &path, violations).map(HeaderText::Fixed)
+            (TextOrSecret::Secret(secret), Some(stored_secrets)) => {
+                secrets::header_value(secret, stored_secrets, &path, violations)
+                    .map(HeaderText::Fixed)
             }
             (TextOrSecret::Secret(_), None) => {
                 let message = "can't be a secret, because clients would get it: write a text";
@@ -251,7 +266,7 @@ fn compile_list(
 }
 
 /// Returns the variables that the expressions of these headers read.
-fn names(texts: &[(HeaderName, HeaderText)]) -> impl Iterator<Item = &Name> {
+fn variable_names(texts: &[(HeaderName, HeaderText)]) -> impl Iterator<Item = &Name> {
     texts.iter().flat_map(|(_, text)| match text {
         HeaderText::Fixed(_) => &[][..],
         HeaderText::Expressions(template) => template.names(),

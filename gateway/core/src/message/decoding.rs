@@ -21,7 +21,7 @@ pub struct BodyEncoding {
 #[derive(Debug, Clone, Copy, Default)]
 enum Charset {
     #[default]
-    Unnamed,
+    Unspecified,
     Known(&'static encoding_rs::Encoding),
     Unknown,
 }
@@ -35,7 +35,7 @@ impl Charset {
     fn from_xml(xml: &[u8]) -> Self {
         match formats::declared_encoding(xml) {
             Ok(Some(encoding)) => Self::Known(encoding),
-            Ok(None) => Self::Unnamed,
+            Ok(None) => Self::Unspecified,
             Err(_) => Self::Unknown,
         }
     }
@@ -66,15 +66,16 @@ impl BodyEncoding {
             .iter()
             .filter_map(|value| value.to_str().ok())
             .flat_map(|value| value.split(';'))
-            .find_map(charset)
-            .map_or(Charset::Unnamed, Charset::from_label);
+            .find_map(charset_value)
+            .map_or(Charset::Unspecified, Charset::from_label);
         Self {
             compression: headers.get(header::CONTENT_ENCODING).cloned(),
             charset,
         }
     }
 
-    /// True if a worker thread would need too long to decode and read a body of this size.
+    /// True if decoding and parsing a body of this size may block a worker thread for too long. A
+    /// compressed body of any size may, because it can expand.
     pub fn is_long(&self, bytes: usize) -> bool {
         let is_compressed = self
             .compression
@@ -95,7 +96,7 @@ impl BodyEncoding {
     ///
     /// Fails if the encoding is unknown or wrong, or if decoding exceeds `bytes_max`.
     pub fn decode(&self, body: Bytes, bytes_max: usize) -> Result<Bytes, DecodeError> {
-        self.decode_with(body, bytes_max, |_| Charset::Unnamed)
+        self.decode_with(body, bytes_max, |_| Charset::Unspecified)
     }
 
     /// Like [`decode`](Self::decode), for an XML document, which can declare its own charset (RFC
@@ -117,12 +118,13 @@ impl BodyEncoding {
     ) -> Result<Bytes, DecodeError> {
         let bytes = decompress(self.compression.as_ref(), body, bytes_max)?;
         let charset = match self.charset {
-            Charset::Unnamed => declared(&bytes),
+            Charset::Unspecified => declared(&bytes),
             named => named,
         };
-        let (encoding, bom_bytes) = match (detect(&bytes), charset) {
+        // A byte order mark, or the zero bytes of UTF-16 and UTF-32, override the declared charset.
+        let (encoding, bom_bytes) = match (detect_encoding(&bytes), charset) {
             (Some(detected), _) => detected,
-            (None, Charset::Unnamed) => return Ok(bytes),
+            (None, Charset::Unspecified) => return Ok(bytes),
             (None, Charset::Known(encoding)) => (TextEncoding::Other(encoding), 0),
             (None, Charset::Unknown) => return Err(DecodeError::Invalid),
         };
@@ -132,7 +134,9 @@ impl BodyEncoding {
             TextEncoding::Other(encoding) if encoding.is_ascii_compatible() && bytes.is_ascii() => {
                 Ok(bytes)
             }
-            TextEncoding::Other(encoding) => convert(encoding, &bytes[bom_bytes..], bytes_max),
+            TextEncoding::Other(encoding) => {
+                convert_to_utf8(encoding, &bytes[bom_bytes..], bytes_max)
+            }
             TextEncoding::Utf32(read_code_point) => {
                 convert_utf32(read_code_point, &bytes[bom_bytes..], bytes_max)
             }
@@ -141,7 +145,7 @@ impl BodyEncoding {
 }
 
 /// Returns the value of a parameter of `Content-Type` if it is the charset.
-fn charset(parameter: &str) -> Option<&str> {
+fn charset_value(parameter: &str) -> Option<&str> {
     let (name, value) = parameter.split_once('=')?;
     name.trim()
         .eq_ignore_ascii_case("charset")
@@ -152,27 +156,29 @@ fn charset(parameter: &str) -> Option<&str> {
 pub(super) fn without_charset(content_type: &str) -> Option<String> {
     let parts: Vec<&str> = content_type
         .split(';')
-        .filter(|part| charset(part).is_none())
+        .filter(|part| charset_value(part).is_none())
         .collect();
-    let without = parts.join(";");
-    (without.len() < content_type.len()).then_some(without)
+    let stripped = parts.join(";");
+    (stripped.len() < content_type.len()).then_some(stripped)
 }
 
 /// Detects the encoding, and returns it with the length of the byte order mark. Without a mark, the
 /// zero bytes reveal the encoding, because JSON and most other text begin with ASCII (RFC 4627,
 /// section 3).
-fn detect(bytes: &[u8]) -> Option<(TextEncoding, usize)> {
-    let little = TextEncoding::Utf32(u32::from_le_bytes);
-    let big = TextEncoding::Utf32(u32::from_be_bytes);
+fn detect_encoding(bytes: &[u8]) -> Option<(TextEncoding, usize)> {
+    let utf32_le = TextEncoding::Utf32(u32::from_le_bytes);
+    let utf32_be = TextEncoding::Utf32(u32::from_be_bytes);
     Some(match bytes {
+        // With a byte order mark. The mark of UTF-32LE begins like that of UTF-16LE.
         [0xef, 0xbb, 0xbf, ..] => (TextEncoding::Other(UTF_8), 3),
-        [0xff, 0xfe, 0, 0, ..] => (little, 4),
-        [0, 0, 0xfe, 0xff, ..] => (big, 4),
+        [0xff, 0xfe, 0, 0, ..] => (utf32_le, 4),
+        [0, 0, 0xfe, 0xff, ..] => (utf32_be, 4),
         [0xff, 0xfe, ..] => (TextEncoding::Other(UTF_16LE), 2),
         [0xfe, 0xff, ..] => (TextEncoding::Other(UTF_16BE), 2),
-        [0, 0, 0, _, ..] => (big, 0),
+        // Without a mark.
+        [0, 0, 0, _, ..] => (utf32_be, 0),
         [0, _, ..] => (TextEncoding::Other(UTF_16BE), 0),
-        [_, 0, 0, 0, ..] => (little, 0),
+        [_, 0, 0, 0, ..] => (utf32_le, 0),
         [_, 0, ..] => (TextEncoding::Other(UTF_16LE), 0),
         _ => return None,
     })
@@ -201,19 +207,24 @@ fn convert_utf32(
 }
 
 /// Converts text to UTF-8.
-fn convert(
+fn convert_to_utf8(
     from: &'static encoding_rs::Encoding,
     bytes: &[u8],
     bytes_max: usize,
 ) -> Result<Bytes, DecodeError> {
+    /// Spare capacity: the decoder stops unless there is room for the longest character.
+    const SPARE_BYTES: usize = 8;
+
     let mut decoder = from.new_decoder_without_bom_handling();
-    let longest = decoder
+    let worst_case_bytes = decoder
         .max_utf8_buffer_length_without_replacement(bytes.len())
         .unwrap_or(usize::MAX);
-    // The decoder stops unless there is room for the longest character.
-    let mut text = String::with_capacity(longest.min(bytes_max.saturating_add(8)));
+    let mut text =
+        String::with_capacity(worst_case_bytes.min(bytes_max.saturating_add(SPARE_BYTES)));
 
-    let (result, _read) = decoder.decode_to_string_without_replacement(bytes, &mut text, true);
+    let is_last_input = true;
+    let (result, _read) =
+        decoder.decode_to_string_without_replacement(bytes, &mut text, is_last_input);
     match result {
         DecoderResult::InputEmpty if text.len() <= bytes_max => Ok(text.into()),
         DecoderResult::InputEmpty | DecoderResult::OutputFull => Err(DecodeError::Larger),

@@ -50,7 +50,7 @@ pub enum Error {
 pub const X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const PROBLEM_JSON: HeaderValue = HeaderValue::from_static("application/problem+json");
 /// The `Allow` header of [`ErrorResponse::NO_TRACE`] (RFC 9110, section 15.5.6).
-const WITHOUT_TRACE: HeaderValue =
+const METHODS_WITHOUT_TRACE: HeaderValue =
     HeaderValue::from_static("GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS");
 const CLOSE: HeaderValue = HeaderValue::from_static("close");
 
@@ -67,7 +67,8 @@ pub struct ErrorResponse {
     title: &'static str,
     detail: Cow<'static, str>,
     /// True if the connection is closed after the response.
-    close: bool,
+    closes_connection: bool,
+    /// A policy's overrides for the status, the title or the body.
     form: Option<Box<Form>>,
 }
 
@@ -79,7 +80,7 @@ impl ErrorResponse {
             reason,
             title,
             detail: Cow::Borrowed(""),
-            close: false,
+            closes_connection: false,
             form: None,
         }
     }
@@ -87,7 +88,7 @@ impl ErrorResponse {
     /// An invalid request, after which the connection is closed.
     fn invalid(status: StatusCode, reason: Reason, title: &'static str) -> Self {
         Self {
-            close: true,
+            closes_connection: true,
             ..Self::new(status, Code::Invalid, reason, title)
         }
     }
@@ -112,7 +113,7 @@ impl ErrorResponse {
     }
 
     /// The gateway does not support the request's version of HTTP (RFC 9110, section 15.6.6).
-    fn version() -> Self {
+    fn unsupported_version() -> Self {
         let title = "The gateway does not support this version of HTTP";
         Self::invalid(
             StatusCode::HTTP_VERSION_NOT_SUPPORTED,
@@ -144,7 +145,7 @@ impl ErrorResponse {
                 Self::headers_too_many()
             }
             h1::ParseError::TargetTooLong => Self::target_too_long(),
-            h1::ParseError::Version => Self::version(),
+            h1::ParseError::Version => Self::unsupported_version(),
             error => Self::bad_request(error.detail()),
         }
     }
@@ -252,7 +253,7 @@ impl ErrorResponse {
     /// state may be inconsistent.
     pub fn panic() -> Self {
         Self {
-            close: true,
+            closes_connection: true,
             ..Self::refusal(Code::Internal, Reason::Panic, "", None)
         }
     }
@@ -302,7 +303,7 @@ impl ErrorResponse {
     }
 
     /// Returns the problem document (RFC 9457).
-    fn document(&self, request_id: &HeaderValue) -> String {
+    fn problem_document(&self, request_id: &HeaderValue) -> String {
         let mut document = serde_json::json!({
             "type": format!("urn:phalanx:problem:{}", self.reason.code()),
             "title": self.title,
@@ -328,7 +329,7 @@ impl ErrorResponse {
     /// Returns the complete response as bytes, for an invalid request head. The connection is
     /// closed after it.
     pub fn message(&self, request_id: &HeaderValue) -> Bytes {
-        let document = self.document(request_id);
+        let document = self.problem_document(request_id);
         let id = request_id.to_str().unwrap_or_default();
         let date = httpdate::fmt_http_date(SystemTime::now());
         let head = format!(
@@ -353,24 +354,24 @@ impl ErrorResponse {
     /// Returns the response to the client.
     pub fn response(&self, request_id: &HeaderValue) -> Response<ResponseBody> {
         let custom_body = self.form.as_ref().and_then(|form| form.body.clone());
-        let (content_type, body) =
-            custom_body.unwrap_or_else(|| (PROBLEM_JSON, Bytes::from(self.document(request_id))));
+        let (content_type, body) = custom_body
+            .unwrap_or_else(|| (PROBLEM_JSON, Bytes::from(self.problem_document(request_id))));
         let mut response = Response::new(ResponseBody::full(body));
         *response.status_mut() = self.status;
 
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, content_type);
         if *self == Self::NO_TRACE {
-            headers.insert(header::ALLOW, WITHOUT_TRACE);
+            headers.insert(header::ALLOW, METHODS_WITHOUT_TRACE);
         }
-        self.mark(headers, request_id);
+        self.add_common_headers(headers, request_id);
         response
     }
 
     /// Adds the headers that all responses of the gateway itself have.
-    pub(crate) fn mark(&self, headers: &mut HeaderMap, request_id: &HeaderValue) {
+    pub(crate) fn add_common_headers(&self, headers: &mut HeaderMap, request_id: &HeaderValue) {
         headers.insert(X_REQUEST_ID, request_id.clone());
-        if self.close {
+        if self.closes_connection {
             headers.insert(header::CONNECTION, CLOSE);
         }
     }

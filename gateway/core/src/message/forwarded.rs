@@ -30,6 +30,7 @@ const HTTPS: HeaderValue = HeaderValue::from_static("https");
 const VIA_11: HeaderValue = HeaderValue::from_static("1.1 phalanx");
 const VIA_10: HeaderValue = HeaderValue::from_static("1.0 phalanx");
 const VIA_20: HeaderValue = HeaderValue::from_static("2.0 phalanx");
+/// The name of the gateway in `Via`.
 const PSEUDONYM: &str = "phalanx";
 /// The maximum number of Phalanx gateways in `Via`. More indicate a loop.
 const HOPS_MAX: usize = 8;
@@ -57,6 +58,8 @@ pub(crate) const REPLACED: [&str; 4] = [
 ];
 
 /// The forwarding headers that a route or a policy sets or removes. The gateway does not add them.
+///
+/// This is a bit set, with one bit for each of the eight forwarding headers.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Overrides(u8);
 
@@ -72,7 +75,8 @@ impl Overrides {
     /// True if the gateway must not add this header.
     #[inline]
     pub fn contains(self, name: &HeaderName) -> bool {
-        self.0 != 0 && self.0 & Self::bit(name) != 0
+        // The set is usually empty, which saves the search for the name.
+        self.0 != 0 && (self.0 & Self::bit(name)) != 0
     }
 
     /// Returns the bit of a forwarding header, or 0 for any other header.
@@ -146,7 +150,7 @@ pub fn add_via(headers: &mut HeaderMap, version: http::Version) -> bool {
         _ => VIA_11,
     };
     let has_earlier_hops = headers.append_line(header::VIA, via);
-    !has_earlier_hops || hops(headers) <= HOPS_MAX
+    !has_earlier_hops || count_hops(headers) <= HOPS_MAX
 }
 
 /// True if the gateway adds a per-client or per-request value to this header just before it
@@ -173,12 +177,13 @@ pub(crate) fn scheme(headers: &HeaderMap) -> Option<Scheme> {
 }
 
 /// Counts the Phalanx gateways in `Via`.
-fn hops(headers: &HeaderMap) -> usize {
+fn count_hops(headers: &HeaderMap) -> usize {
     headers
         .get_all(header::VIA)
         .iter()
         .filter_map(|value| value.to_str().ok())
         .flat_map(|value| value.split(','))
+        // An entry is a protocol version and a name, such as `1.1 phalanx`.
         .filter(|entry| entry.split_whitespace().nth(1) == Some(PSEUDONYM))
         .count()
 }
@@ -195,7 +200,7 @@ pub struct RequestIds {
     prefix: [u8; ID_PREFIX_DIGITS],
     next: Cell<u64>,
     /// The memory for the next ids. Many ids share one allocation.
-    texts: RefCell<BytesMut>,
+    buffer: RefCell<BytesMut>,
 }
 
 impl Default for RequestIds {
@@ -207,7 +212,7 @@ impl Default for RequestIds {
         Self {
             prefix,
             next: Cell::new(0),
-            texts: RefCell::default(),
+            buffer: RefCell::default(),
         }
     }
 }
@@ -233,12 +238,12 @@ impl RequestIds {
         text[..ID_PREFIX_DIGITS].copy_from_slice(&self.prefix);
         write_hex(&mut text[ID_PREFIX_DIGITS + 1..], number);
 
-        let texts = &mut *self.texts.borrow_mut();
-        if texts.capacity() < ID_BYTES {
-            *texts = BytesMut::with_capacity(IDS_PER_ALLOCATION * ID_BYTES);
+        let buffer = &mut *self.buffer.borrow_mut();
+        if buffer.capacity() < ID_BYTES {
+            *buffer = BytesMut::with_capacity(IDS_PER_ALLOCATION * ID_BYTES);
         }
-        texts.extend_from_slice(&text);
-        HeaderValue::from_maybe_shared(texts.split().freeze())
+        buffer.extend_from_slice(&text);
+        HeaderValue::from_maybe_shared(buffer.split().freeze())
             .unwrap_or(HeaderValue::from_static("-"))
     }
 }

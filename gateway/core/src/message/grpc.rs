@@ -41,7 +41,8 @@ pub struct Call {
     content_type: HeaderValue,
     /// The client's timeout, from the arrival of the request.
     pub timeout: Option<Duration>,
-    /// True if the client has sent a timeout. A target may accept an invalid timeout.
+    /// True if the request has `grpc-timeout`, even an invalid one, which a target may still
+    /// accept.
     has_deadline: bool,
 }
 
@@ -57,7 +58,7 @@ impl Call {
         }
         Some(Self {
             content_type: content_type.clone(),
-            timeout: timeout(headers),
+            timeout: parse_timeout(headers),
             has_deadline: headers.contains_key(GRPC_TIMEOUT),
         })
     }
@@ -66,19 +67,20 @@ impl Call {
     /// (google/rpc/code.proto), or `None` if they have none.
     pub fn http_status(&self, headers: &HeaderMap) -> Option<StatusCode> {
         let status = match headers.get(GRPC_STATUS)?.as_bytes() {
-            b"0" => 200,
-            b"1" => 499,
-            b"3" | b"9" | b"11" => 400,
+            b"0" => 200,                // OK
+            b"1" => 499,                // CANCELLED
+            b"3" | b"9" | b"11" => 400, // INVALID_ARGUMENT, FAILED_PRECONDITION, OUT_OF_RANGE
+
             // The client has chosen the deadline, so the target may not be at fault.
             b"4" if self.has_deadline => 408,
-            b"4" => 504,
-            b"5" => 404,
-            b"6" | b"10" => 409,
-            b"7" => 403,
-            b"8" => 429,
-            b"12" => 501,
-            b"14" => 503,
-            b"16" => 401,
+            b"4" => 504,         // DEADLINE_EXCEEDED
+            b"5" => 404,         // NOT_FOUND
+            b"6" | b"10" => 409, // ALREADY_EXISTS, ABORTED
+            b"7" => 403,         // PERMISSION_DENIED
+            b"8" => 429,         // RESOURCE_EXHAUSTED
+            b"12" => 501,        // UNIMPLEMENTED
+            b"14" => 503,        // UNAVAILABLE
+            b"16" => 401,        // UNAUTHENTICATED
             _ => 500,
         };
         StatusCode::from_u16(status).ok()
@@ -121,7 +123,7 @@ impl Call {
             .or_insert(HeaderValue::from(u16::from(code.grpc_status())));
         headers
             .entry(GRPC_MESSAGE)
-            .or_insert_with(|| message(&format!("The call was refused with {status}.")));
+            .or_insert_with(|| encode_message(&format!("The call was refused with {status}.")));
     }
 
     /// Returns an error response, which has only headers ("Trailers-Only").
@@ -132,7 +134,7 @@ impl Call {
     ) -> Response<ResponseBody> {
         let status = status_for_refusal(error).into();
         let mut response = self.status_response(HeaderMap::new(), status, error.text());
-        error.mark(response.headers_mut(), request_id);
+        error.add_common_headers(response.headers_mut(), request_id);
         response
     }
 
@@ -149,7 +151,7 @@ impl Call {
             .entry(GRPC_STATUS)
             .or_insert(HeaderValue::from(status));
         if !text.is_empty() {
-            headers.insert(GRPC_MESSAGE, message(text));
+            headers.insert(GRPC_MESSAGE, encode_message(text));
         }
 
         let mut response = Response::new(ResponseBody::empty());
@@ -176,8 +178,8 @@ fn is_grpc(content_type: &HeaderValue) -> bool {
         && matches!(rest.first(), None | Some(b'+' | b';' | b' ' | b'-'))
 }
 
-/// Reads the client's timeout: at most eight digits, and a unit.
-fn timeout(headers: &HeaderMap) -> Option<Duration> {
+/// Parses `grpc-timeout`: at most eight digits and a unit, such as `250m` for 250 milliseconds.
+fn parse_timeout(headers: &HeaderMap) -> Option<Duration> {
     let (unit, digits) = headers.get(GRPC_TIMEOUT)?.as_bytes().split_last()?;
     if !(1..=8).contains(&digits.len()) || !digits.iter().all(u8::is_ascii_digit) {
         return None;
@@ -230,7 +232,7 @@ where
         let (status, text) = status_for_error(&error);
         let mut trailers = header_map::with_capacity(2);
         trailers.insert(GRPC_STATUS, HeaderValue::from(u16::from(status)));
-        trailers.insert(GRPC_MESSAGE, message(text));
+        trailers.insert(GRPC_MESSAGE, encode_message(text));
         Poll::Ready(Some(Ok(Frame::trailers(trailers))))
     }
 
@@ -255,14 +257,14 @@ impl BodyStream for WithStatus<ResponseBody> {
 /// Returns the gRPC status for an incomplete response (grpc/doc/PROTOCOL-HTTP2.md, "HTTP2 Transport
 /// Mapping").
 fn status_for_error(error: &BodyError) -> (u8, &str) {
-    let reason = match error {
+    let reset_reason = match error {
         BodyError::Timeout => return (Code::Timeout.grpc_status(), TIMED_OUT),
         BodyError::Gateway(error) => return (status_for_refusal(error), error.text()),
         // The error of a connection says nothing about this call.
         BodyError::Http2(error) if error.is_reset() => error.reason(),
         _ => None,
     };
-    let status = match reason {
+    let status = match reset_reason {
         None | Some(h2::Reason::REFUSED_STREAM) => Code::Unavailable.grpc_status(),
         Some(h2::Reason::CANCEL) => CANCELLED,
         Some(h2::Reason::ENHANCE_YOUR_CALM) => Code::Exhausted.grpc_status(),
@@ -273,7 +275,7 @@ fn status_for_error(error: &BodyError) -> (u8, &str) {
 }
 
 /// Encodes a status message: everything except printable ASCII, and `%` itself, is percent-encoded.
-fn message(text: &str) -> HeaderValue {
+fn encode_message(text: &str) -> HeaderValue {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
     let encoded = utf8_percent_encode(text, ESCAPED).to_string();
     // The string is printable ASCII now, so this can't fail.
@@ -333,7 +335,7 @@ mod tests {
             ("", None),
         ] {
             let headers = HeaderMap::from_iter([(GRPC_TIMEOUT, HeaderValue::from_static(text))]);
-            assert_eq!(timeout(&headers), want, "{text:?}");
+            assert_eq!(parse_timeout(&headers), want, "{text:?}");
         }
     }
 
@@ -370,8 +372,8 @@ mod tests {
 
     #[test]
     fn a_message_is_percent_encoded() {
-        assert_eq!(message("a b%c\n~"), "a b%25c%0A~");
-        assert_eq!(message("ü"), "%C3%BC");
+        assert_eq!(encode_message("a b%c\n~"), "a b%25c%0A~");
+        assert_eq!(encode_message("ü"), "%C3%BC");
     }
 
     #[test]

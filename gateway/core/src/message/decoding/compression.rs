@@ -1,5 +1,9 @@
 //! Decompresses bodies incrementally. A small body can expand to gigabytes, so memory is only
 //! allocated for a result that is known to fit.
+//!
+//! A *pass* decompresses the body from its beginning. The first pass keeps a small result, and only
+//! measures a larger one, which a second pass then writes to a buffer of the exact size. A pass
+//! consists of short *steps*, between which the caller can yield or check a time limit.
 
 use std::{
     io::{self, BufRead, Chain, Cursor, ErrorKind, Read},
@@ -53,10 +57,10 @@ pub struct Decompression {
     /// `None` before the first step of a pass.
     decoder: Option<Box<dyn Decoder>>,
     /// The number of bytes that this pass has decompressed.
-    len: usize,
-    /// The output of this pass, truncated to `kept_max`.
-    kept: Vec<u8>,
-    kept_max: usize,
+    decoded_bytes: usize,
+    /// The output of this pass, truncated to `output_bytes_max`.
+    output: Vec<u8>,
+    output_bytes_max: usize,
 }
 
 trait Decoder: Read + Send {
@@ -64,11 +68,12 @@ trait Decoder: Read + Send {
     fn has_read_all(&mut self) -> bool;
 }
 
-/// The input of a decoder. It fails with `WouldBlock` to end a step.
+/// The input of a decoder. After [`STEP_INPUT_BYTES`] it fails once with `WouldBlock`, which makes
+/// the decoder return, and so ends the step.
 struct Input {
     rest: Bytes,
     /// The bytes that are left for this step.
-    left: usize,
+    step_bytes_left: usize,
 }
 
 /// Returns the body without compression. `encoding` is the value of `Content-Encoding`.
@@ -105,9 +110,9 @@ impl Decompression {
             is_partial: false,
             is_truncated: false,
             decoder: None,
-            len: 0,
-            kept: Vec::new(),
-            kept_max: SINGLE_PASS_BYTES_MAX,
+            decoded_bytes: 0,
+            output: Vec::new(),
+            output_bytes_max: SINGLE_PASS_BYTES_MAX,
         }
     }
 
@@ -127,7 +132,7 @@ impl Decompression {
         Self {
             is_partial: true,
             is_truncated,
-            kept_max: usize::MAX,
+            output_bytes_max: usize::MAX,
             ..self
         }
     }
@@ -148,7 +153,7 @@ impl Decompression {
         };
         let decoder = match &mut self.decoder {
             Some(decoder) => decoder,
-            None => self.decoder.insert(self.open(format)?),
+            None => self.decoder.insert(self.create_decoder(format)?),
         };
 
         let mut buffer = [0; STEP_OUTPUT_BYTES];
@@ -163,23 +168,23 @@ impl Decompression {
     /// Returns the result if this pass has kept all of it. Otherwise starts the second pass, now
     /// that the size is known.
     fn end_pass(&mut self, format: Format) -> Option<Bytes> {
-        if self.len == self.kept.len() {
+        if self.decoded_bytes == self.output.len() {
             return Some(self.take_output());
         }
-        self.kept = Vec::with_capacity(self.len);
-        self.kept_max = self.len;
-        self.begin_again(format);
+        self.output = Vec::with_capacity(self.decoded_bytes);
+        self.output_bytes_max = self.decoded_bytes;
+        self.restart_pass(format);
         None
     }
 
     /// Counts the output of a step, and keeps it if it fits.
-    fn add_output(&mut self, output: &[u8]) -> Result<Option<Bytes>, DecodeError> {
-        self.len += output.len();
-        if self.len <= self.kept_max {
-            self.kept.extend_from_slice(output);
+    fn add_output(&mut self, chunk: &[u8]) -> Result<Option<Bytes>, DecodeError> {
+        self.decoded_bytes += chunk.len();
+        if self.decoded_bytes <= self.output_bytes_max {
+            self.output.extend_from_slice(chunk);
         }
 
-        if self.len <= self.bytes_max {
+        if self.decoded_bytes <= self.bytes_max {
             Ok(None)
         } else if self.is_partial {
             Ok(Some(self.take_output()))
@@ -191,50 +196,52 @@ impl Decompression {
     /// Handles an error of the decoder, which does not always mean that the body is invalid.
     fn recover(&mut self, error: ErrorKind, format: Format) -> Result<Option<Bytes>, DecodeError> {
         if error == ErrorKind::WouldBlock {
+            // The step has used up its input: see `Input`.
             return Ok(None);
         }
-        if self.is_truncated && (self.len > 0 || error == ErrorKind::UnexpectedEof) {
+        // Truncated data ends with an error. But corrupt data before any output is still invalid.
+        if self.is_truncated && (self.decoded_bytes > 0 || error == ErrorKind::UnexpectedEof) {
             return Ok(Some(self.take_output()));
         }
         // Many servers leave out the zlib header, which RFC 9110, section 8.4.1.2, demands.
         if format == Format::Zlib {
-            self.begin_again(Format::Deflate);
+            self.restart_pass(Format::Deflate);
             return Ok(None);
         }
         Err(DecodeError::Invalid)
     }
 
     fn take_output(&mut self) -> Bytes {
-        take(&mut self.kept).into()
+        take(&mut self.output).into()
     }
 
     /// Runs to completion, within a CPU time limit.
     fn finish(mut self, time_max: Duration) -> Result<Bytes, DecodeError> {
         // The clock starts after the first step, so an uncompressed body never reads it.
-        let mut began = None;
+        let mut started_at = None;
         loop {
             if let Some(body) = self.step()? {
                 return Ok(body);
             }
             let now = cpu_time();
-            let start = *began.get_or_insert(now);
+            let start = *started_at.get_or_insert(now);
             if now.saturating_sub(start) >= time_max {
                 return Err(DecodeError::Larger);
             }
         }
     }
 
-    fn begin_again(&mut self, format: Format) {
+    fn restart_pass(&mut self, format: Format) {
         self.format = Ok(Some(format));
         self.decoder = None;
-        self.len = 0;
-        self.kept.clear();
+        self.decoded_bytes = 0;
+        self.output.clear();
     }
 
-    fn open(&self, format: Format) -> Result<Box<dyn Decoder>, DecodeError> {
+    fn create_decoder(&self, format: Format) -> Result<Box<dyn Decoder>, DecodeError> {
         let mut input = Input {
             rest: self.body.clone(),
-            left: STEP_INPUT_BYTES,
+            step_bytes_left: STEP_INPUT_BYTES,
         };
         Ok(match format {
             Format::Gzip => Box::new(MultiGzDecoder::new(input)),
@@ -292,16 +299,16 @@ impl Decoder for brotli::Decompressor<Chain<Cursor<[u8; 1]>, Input>> {
 
 impl BufRead for Input {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
-        if self.left == 0 {
-            self.left = STEP_INPUT_BYTES;
+        if self.step_bytes_left == 0 {
+            self.step_bytes_left = STEP_INPUT_BYTES;
             return Err(ErrorKind::WouldBlock.into());
         }
-        Ok(&self.rest[..self.left.min(self.rest.len())])
+        Ok(&self.rest[..self.step_bytes_left.min(self.rest.len())])
     }
 
     fn consume(&mut self, len: usize) {
         self.rest.advance(len);
-        self.left -= len;
+        self.step_bytes_left -= len;
     }
 }
 
@@ -316,15 +323,26 @@ impl Read for Input {
 /// Rewrites the first byte of a Brotli stream to shrink its window to about `bytes_max` (RFC 7932,
 /// section 9.1), because the decoder fills its whole window before it returns anything. The output
 /// is the same for every window that holds all of the content.
-fn shrink_brotli_window(first: u8, bytes_max: usize) -> Result<u8, DecodeError> {
-    // Reject the large-window extension (up to 1 GiB), which is not valid in HTTP.
-    if first & 0x7f == 0x11 {
+fn shrink_brotli_window(first_byte: u8, bytes_max: usize) -> Result<u8, DecodeError> {
+    /// The lowest seven bits in the large-window extension (up to 1 GiB), which HTTP forbids.
+    const LARGE_WINDOW: u8 = 0x11;
+    /// If bit 0 is set, these bits have a code for the window: 1 to 7 mean 256 KiB to 16 MiB.
+    const CODE_MASK: u8 = 0b1110;
+
+    if first_byte & 0x7f == LARGE_WINDOW {
         return Err(DecodeError::Invalid);
     }
-    // If bit 0 is set, bits 1 to 3 encode the window: 1 to 7 mean 256 KiB to 16 MiB, less 16 bytes.
-    let announced = if first & 1 == 1 { (first >> 1) & 7 } else { 0 };
-    let enough = (1..announced).find(|number| (1_usize << (17 + number)) - 16 > bytes_max);
-    Ok(enough.map_or(first, |number| (first & 0xf1) | (number << 1)))
+    if first_byte & 1 == 0 {
+        // The window has only 64 KiB.
+        return Ok(first_byte);
+    }
+
+    let window_bytes = |code: u8| (1_usize << (17 + code)) - 16;
+    let announced_code = (first_byte & CODE_MASK) >> 1;
+    match (1..announced_code).find(|code| window_bytes(*code) > bytes_max) {
+        Some(code) => Ok((first_byte & !CODE_MASK) | (code << 1)),
+        None => Ok(first_byte),
+    }
 }
 
 #[cfg(test)]

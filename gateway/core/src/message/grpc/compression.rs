@@ -49,34 +49,34 @@ pub fn decompress(response: &mut Response<ResponseBody>, bytes_max: usize, memor
         return;
     }
     response.headers_mut().remove(header::CONTENT_LENGTH);
-    response.body_mut().wrap(|inner| Decompressed {
+    response.body_mut().wrap(|inner| DecompressedBody {
         inner,
         encoding,
         bytes_max,
         input: Bytes::new(),
-        passing: 0,
+        passthrough_bytes: 0,
         partial: Vec::new(),
-        running: None,
+        helper_job: None,
         reserved: memory.reserve(None),
         memory: memory.clone(),
     });
 }
 
 /// A decompression on a helper thread. Its output is `None` if the worker stops.
-type Running = Pin<Box<dyn Future<Output = Option<Result<Bytes, DecodeError>>>>>;
+type HelperJob = Pin<Box<dyn Future<Output = Option<Result<Bytes, DecodeError>>>>>;
 
 /// A body whose compressed messages are decompressed, one at a time.
-struct Decompressed {
+struct DecompressedBody {
     inner: ResponseBody,
     encoding: HeaderValue,
     bytes_max: usize,
     /// The unread rest of the last chunk.
     input: Bytes,
     /// The number of bytes that are left of an uncompressed message.
-    passing: usize,
+    passthrough_bytes: usize,
     /// An incomplete prefix, or an incomplete compressed message with its prefix.
     partial: Vec<u8>,
-    running: Option<Running>,
+    helper_job: Option<HelperJob>,
     /// The memory for the current message, until the next poll after it.
     reserved: Permit,
     memory: Arc<Memory>,
@@ -98,31 +98,33 @@ fn read_prefix(bytes: &[u8]) -> Option<Prefix> {
     })
 }
 
-fn error(code: Code, reason: Reason, text: String) -> BodyError {
+fn gateway_error(code: Code, reason: Reason, text: String) -> BodyError {
     BodyError::Gateway(Box::new(ErrorResponse::refusal(code, reason, text, None)))
 }
 
-impl Decompressed {
+impl DecompressedBody {
     /// Takes at most `length` bytes of the input.
     fn take_input(&mut self, length: usize) -> Bytes {
         self.input.split_to(length.min(self.input.len()))
     }
 
-    /// Reads some of the input. Returns the next part of the output, if there is one.
+    /// Consumes some of the input. Returns the next part of the output, if there is one.
     fn advance(&mut self) -> Result<Option<Bytes>, BodyError> {
-        let is_between_messages = self.passing == 0 && self.partial.is_empty();
+        // An uncompressed message passes through with its prefix.
+        let is_between_messages = self.passthrough_bytes == 0 && self.partial.is_empty();
         if is_between_messages
             && let Some(prefix) = read_prefix(&self.input)
             && !prefix.is_compressed
         {
-            self.passing = prefix.length.saturating_add(PREFIX_BYTES);
+            self.passthrough_bytes = prefix.length.saturating_add(PREFIX_BYTES);
         }
-        if self.passing > 0 {
-            let part = self.take_input(self.passing);
-            self.passing -= part.len();
+        if self.passthrough_bytes > 0 {
+            let part = self.take_input(self.passthrough_bytes);
+            self.passthrough_bytes -= part.len();
             return Ok(Some(part));
         }
 
+        // Otherwise collect first the prefix, and then the message whose length it announces.
         let wanted = PREFIX_BYTES + read_prefix(&self.partial).map_or(0, |prefix| prefix.length);
         let part = self.take_input(wanted - self.partial.len());
         self.reserve(part.len())?;
@@ -132,44 +134,46 @@ impl Decompressed {
             return Ok(None);
         };
         if !prefix.is_compressed {
-            self.passing = prefix.length;
+            // The prefix was only collected because it was split between chunks.
+            self.passthrough_bytes = prefix.length;
             return Ok(Some(take(&mut self.partial).into()));
         }
         if prefix.length > self.bytes_max {
-            return Err(self.undecodable(DecodeError::Larger));
+            return Err(self.decode_error(DecodeError::Larger));
         }
         if self.partial.len() == PREFIX_BYTES + prefix.length {
-            return self.start();
+            return self.decompress_message();
         }
         Ok(None)
     }
 
     /// Decompresses the complete message in `partial`, or passes it to a helper thread.
-    fn start(&mut self) -> Result<Option<Bytes>, BodyError> {
+    fn decompress_message(&mut self) -> Result<Option<Bytes>, BodyError> {
         let message = Bytes::from(take(&mut self.partial)).slice(PREFIX_BYTES..);
-        // In other formats, a few bytes can cause much work.
+        // Try a small message on this thread first. Not in other formats than gzip and deflate,
+        // where a few bytes can cause much work.
         let is_cheap_format = self.encoding == "gzip" || self.encoding == "deflate";
         if is_cheap_format && message.len() <= WORKER_BYTES_MAX {
             let bytes_max = self.bytes_max.min(helper::DOCUMENT_BYTES_MAX);
             let decoded = decoding::decompress(Some(&self.encoding), message.clone(), bytes_max);
             if decoded != Err(DecodeError::Larger) {
-                return self.finish(decoded).map(Some);
+                return self.add_prefix(decoded).map(Some);
             }
         }
 
         let encoding = self.encoding.clone();
         let bytes_max = self.bytes_max;
-        self.running = Some(Box::pin(helper::run(move || {
+        self.helper_job = Some(Box::pin(helper::run(move || {
             decoding::decompress(Some(&encoding), message, bytes_max)
         })));
         Ok(None)
     }
 
     /// Returns a decompressed message with its prefix.
-    fn finish(&mut self, decoded: Result<Bytes, DecodeError>) -> Result<Bytes, BodyError> {
-        let message = decoded.map_err(|cause| self.undecodable(cause))?;
+    fn add_prefix(&mut self, decoded: Result<Bytes, DecodeError>) -> Result<Bytes, BodyError> {
+        let message = decoded.map_err(|cause| self.decode_error(cause))?;
         let length =
-            u32::try_from(message.len()).map_err(|_| self.undecodable(DecodeError::Larger))?;
+            u32::try_from(message.len()).map_err(|_| self.decode_error(DecodeError::Larger))?;
         self.reserve(message.len())?;
         let parts: [&[u8]; 3] = [&[UNCOMPRESSED], &length.to_be_bytes(), &message];
         Ok(parts.concat().into())
@@ -180,23 +184,23 @@ impl Decompressed {
             return Ok(());
         }
         let text = "The gateway has no memory left to decompress the response. Try again later.";
-        Err(error(
+        Err(gateway_error(
             Code::Unavailable,
             Reason::Overloaded,
             text.to_owned(),
         ))
     }
 
-    fn undecodable(&self, cause: DecodeError) -> BodyError {
+    fn decode_error(&self, cause: DecodeError) -> BodyError {
         match cause {
             DecodeError::Larger => {
                 let size = model::size::format(self.bytes_max as u64);
                 let text = format!("A compressed message of the response may have at most {size}.");
-                error(Code::Exhausted, Reason::InvalidResponse, text)
+                gateway_error(Code::Exhausted, Reason::InvalidResponse, text)
             }
             DecodeError::Invalid => {
                 let text = "A message of the response can't be decompressed.";
-                error(Code::Internal, Reason::InvalidResponse, text.to_owned())
+                gateway_error(Code::Internal, Reason::InvalidResponse, text.to_owned())
             }
         }
     }
@@ -204,33 +208,33 @@ impl Decompressed {
     /// Ends the body with these trailers. A call that has lost a message must not look successful,
     /// so it ends with an error instead.
     fn end(&mut self, trailers: Option<Frame<Bytes>>) -> Option<Result<Frame<Bytes>, BodyError>> {
-        let lost = take(&mut self.partial);
+        let incomplete_message = take(&mut self.partial);
         let status = trailers
             .as_ref()
             .and_then(|frame| frame.trailers_ref()?.get(GRPC_STATUS));
         let looks_successful = status.is_none_or(|status| status == "0");
-        if looks_successful && !lost.is_empty() {
+        if looks_successful && !incomplete_message.is_empty() {
             return Some(Err(BodyError::Short));
         }
         trailers.map(Ok)
     }
 }
 
-impl Body for Decompressed {
+impl Body for DecompressedBody {
     type Data = Bytes;
     type Error = BodyError;
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
         let this = self.get_mut();
-        if this.partial.is_empty() && this.running.is_none() {
-            // The client has taken the last message.
+        if this.partial.is_empty() && this.helper_job.is_none() {
+            // The client has taken the previous message. An empty reservation releases its memory.
             this.reserved = this.memory.reserve(None);
         }
         loop {
-            if let Some(running) = &mut this.running {
-                let decoded = ready!(running.as_mut().poll(cx));
-                this.running = None;
-                let message = this.finish(decoded.ok_or(BodyError::Short)?);
+            if let Some(helper_job) = &mut this.helper_job {
+                let decoded = ready!(helper_job.as_mut().poll(cx));
+                this.helper_job = None;
+                let message = this.add_prefix(decoded.ok_or(BodyError::Short)?);
                 return Poll::Ready(Some(message.map(Frame::data)));
             }
 
@@ -253,12 +257,12 @@ impl Body for Decompressed {
     fn is_end_stream(&self) -> bool {
         self.input.is_empty()
             && self.partial.is_empty()
-            && self.running.is_none()
+            && self.helper_job.is_none()
             && self.inner.is_end_stream()
     }
 }
 
-impl BodyStream for Decompressed {
+impl BodyStream for DecompressedBody {
     fn inner(&mut self) -> Option<&mut ResponseBody> {
         Some(&mut self.inner)
     }

@@ -17,14 +17,15 @@ const POOLED_NAMES_MAX: usize = 48;
 const POOL_LEN_MAX: usize = 64;
 
 thread_local! {
-    static READ: RefCell<Vec<BytesMut>> = const { RefCell::new(Vec::new()) };
-    static HEADERS: RefCell<Vec<HeaderMap>> = const { RefCell::new(Vec::new()) };
-    static WRITE: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
+    static READ_BUFFERS: RefCell<Vec<BytesMut>> = const { RefCell::new(Vec::new()) };
+    static HEADER_MAPS: RefCell<Vec<HeaderMap>> = const { RefCell::new(Vec::new()) };
+    static WRITE_BUFFERS: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Returns an empty buffer for reading.
 fn take_read() -> BytesMut {
-    READ.with_borrow_mut(Vec::pop)
+    READ_BUFFERS
+        .with_borrow_mut(Vec::pop)
         .unwrap_or_else(|| BytesMut::with_capacity(BYTES))
 }
 
@@ -45,7 +46,7 @@ pub fn recycle_read(mut buf: BytesMut) {
     }
     let is_reclaimed = buf.try_reclaim(BYTES);
     if is_reclaimed && buf.capacity() <= POOLED_BYTES_MAX {
-        READ.with_borrow_mut(|pool| {
+        READ_BUFFERS.with_borrow_mut(|pool| {
             if pool.len() < POOL_LEN_MAX {
                 pool.push(buf);
             }
@@ -55,7 +56,7 @@ pub fn recycle_read(mut buf: BytesMut) {
 
 /// Returns an empty write buffer.
 pub(crate) fn take_write() -> Vec<u8> {
-    WRITE
+    WRITE_BUFFERS
         .with_borrow_mut(Vec::pop)
         .unwrap_or_else(|| Vec::with_capacity(BYTES / 2))
 }
@@ -64,7 +65,7 @@ pub(crate) fn take_write() -> Vec<u8> {
 pub(crate) fn recycle_write(mut out: Vec<u8>) {
     if (1..=POOLED_BYTES_MAX).contains(&out.capacity()) {
         out.clear();
-        WRITE.with_borrow_mut(|pool| {
+        WRITE_BUFFERS.with_borrow_mut(|pool| {
             if pool.len() < POOL_LEN_MAX {
                 pool.push(out);
             }
@@ -74,7 +75,7 @@ pub(crate) fn recycle_write(mut out: Vec<u8>) {
 
 /// Returns an empty header map with capacity for this many names.
 pub(crate) fn take_headers(names: usize) -> HeaderMap {
-    let pooled = HEADERS
+    let pooled = HEADER_MAPS
         .with_borrow_mut(Vec::pop)
         .filter(|headers| headers.capacity() >= names);
     pooled.unwrap_or_else(|| header_map::with_capacity(names))
@@ -84,7 +85,7 @@ pub(crate) fn take_headers(names: usize) -> HeaderMap {
 pub fn recycle_headers(headers: &mut HeaderMap) {
     headers.clear();
     if (1..=POOLED_NAMES_MAX).contains(&headers.capacity()) {
-        HEADERS.with_borrow_mut(|pool| {
+        HEADER_MAPS.with_borrow_mut(|pool| {
             if pool.len() < POOL_LEN_MAX {
                 pool.push(std::mem::take(headers));
             }

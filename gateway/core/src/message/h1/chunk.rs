@@ -61,7 +61,7 @@ pub(crate) enum Step {
 
 /// A parser for the framing of one message.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Chunks {
+pub(crate) struct ChunkParser {
     /// True for responses, which may have white space after a chunk size. This is safe, because the
     /// gateway re-frames the body for its client.
     is_lenient: bool,
@@ -70,7 +70,7 @@ pub(crate) struct Chunks {
     extension_bytes: usize,
 }
 
-impl Chunks {
+impl ChunkParser {
     /// Creates a parser for the beginning of a body.
     pub(crate) fn new(is_lenient: bool) -> Self {
         Self {
@@ -102,7 +102,7 @@ impl Chunks {
 
         self.state = match (self.state, byte) {
             (Size { digits }, _) if byte.is_ascii_hexdigit() && digits < SIZE_DIGITS_MAX => {
-                self.size = self.size << 4 | u64::from(char::from(byte).to_digit(16)?);
+                self.size = (self.size << 4) | u64::from(char::from(byte).to_digit(16)?);
                 Size { digits: digits + 1 }
             }
 
@@ -156,7 +156,7 @@ mod tests {
 
     /// Parses the line of a chunk of 5 bytes.
     fn line(extension: &str) -> Option<Step> {
-        let mut chunks = Chunks::new(false);
+        let mut chunks = ChunkParser::new(false);
         format!("5{extension}\r\n")
             .bytes()
             .try_fold(Step::Line, |_, byte| chunks.parse_byte(byte))
@@ -207,7 +207,7 @@ mod tests {
     #[test]
     fn responses_may_have_white_space_after_a_size() {
         let steps = |text: &str| {
-            let mut chunks = Chunks::new(true);
+            let mut chunks = ChunkParser::new(true);
             text.bytes()
                 .try_fold(Step::Line, |_, byte| chunks.parse_byte(byte))
         };
@@ -222,7 +222,7 @@ mod tests {
     #[test]
     fn chunk_sizes_have_a_limited_number_of_hexadecimal_digits() {
         let size = |text: &str| {
-            let mut chunks = Chunks::new(false);
+            let mut chunks = ChunkParser::new(false);
             text.bytes()
                 .try_fold(Step::Line, |_, byte| chunks.parse_byte(byte))
         };

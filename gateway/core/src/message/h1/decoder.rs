@@ -5,7 +5,7 @@ use http::HeaderMap;
 
 use super::{
     ParseError, buffers,
-    chunk::{Chunks, Step},
+    chunk::{ChunkParser, Step},
     fields,
     lines::Lines,
 };
@@ -45,11 +45,12 @@ pub enum Decoded {
 #[derive(Debug)]
 pub struct Chunked {
     part: Part,
-    chunks: Chunks,
+    parser: ChunkParser,
     trailers: Lines,
     trailer_bytes_max: usize,
 }
 
+/// The part of a chunked body that the next byte belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Part {
     /// In a chunk-size line, or at the CRLF after the chunk data.
@@ -72,18 +73,18 @@ impl Decoder {
     /// Creates a decoder for a chunked request body. `trailer_bytes_max` limits the size of the
     /// trailers.
     pub(crate) fn chunked(trailer_bytes_max: usize) -> Self {
-        Self::new_chunked(trailer_bytes_max, false)
+        Self::new_chunked(trailer_bytes_max, /* is_lenient */ false)
     }
 
     /// Creates a decoder for a chunked response body, which may have white space after chunk sizes.
     pub(crate) fn lenient_chunked(trailer_bytes_max: usize) -> Self {
-        Self::new_chunked(trailer_bytes_max, true)
+        Self::new_chunked(trailer_bytes_max, /* is_lenient */ true)
     }
 
     fn new_chunked(trailer_bytes_max: usize, is_lenient: bool) -> Self {
         Self::Chunked(Box::new(Chunked {
             part: Part::Line,
-            chunks: Chunks::new(is_lenient),
+            parser: ChunkParser::new(is_lenient),
             trailers: Lines::default(),
             trailer_bytes_max,
         }))
@@ -126,17 +127,19 @@ impl Decoder {
         match self {
             Self::Length(0) => Ok(Decoded::End),
             Self::Length(_) | Self::Close if buf.is_empty() => Ok(Decoded::More),
-            Self::Length(left) => Ok(Decoded::Data(take(buf, left))),
+            Self::Length(remaining) => Ok(Decoded::Data(take_data(buf, remaining))),
             Self::Close => Ok(Decoded::Data(buf.split().freeze())),
             Self::Chunked(chunked) => chunked.decode(buf),
         }
     }
 }
 
-/// Removes up to `left` bytes from `buf`, and subtracts their number from `left`.
-fn take(buf: &mut BytesMut, left: &mut u64) -> Bytes {
-    let taken = usize::try_from(*left).unwrap_or(usize::MAX).min(buf.len());
-    *left -= taken as u64;
+/// Removes up to `remaining` bytes from `buf`, and subtracts their number from `remaining`.
+fn take_data(buf: &mut BytesMut, remaining: &mut u64) -> Bytes {
+    let taken = usize::try_from(*remaining)
+        .unwrap_or(usize::MAX)
+        .min(buf.len());
+    *remaining -= taken as u64;
     buf.split_to(taken).freeze()
 }
 
@@ -147,16 +150,16 @@ impl Chunked {
                 Part::End => return Ok(Decoded::End),
                 Part::Trailers => return self.decode_trailers(buf),
                 _ if buf.is_empty() => return Ok(Decoded::More),
-                Part::Data(left) => {
-                    let data = take(buf, left);
-                    if *left == 0 {
+                Part::Data(remaining) => {
+                    let data = take_data(buf, remaining);
+                    if *remaining == 0 {
                         self.part = Part::Line;
-                        self.chunks.end_data();
+                        self.parser.end_data();
                     }
                     return Ok(Decoded::Data(data));
                 }
                 Part::Line => {
-                    self.part = match self.chunks.parse_byte(buf[0]) {
+                    self.part = match self.parser.parse_byte(buf[0]) {
                         Some(Step::Line) => Part::Line,
                         Some(Step::Data(size)) => Part::Data(size),
                         Some(Step::Last) => Part::Trailers,

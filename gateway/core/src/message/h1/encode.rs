@@ -39,17 +39,18 @@ fn write_status_line(out: &mut Vec<u8>, status: StatusCode) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Writes the head of a response. `length` is the length of a body that is not sent, for responses
-/// without `Content-Length`.
+/// Writes the head of a response. `omitted_length` is the length of a body that is not sent, as in
+/// a response to HEAD. A `Content-Length` in `headers` takes precedence over it.
 pub fn response(
     out: &mut Vec<u8>,
     status: StatusCode,
     headers: &HeaderMap,
     framing: Framing,
     persistence: Persistence,
-    mut length: Option<u64>,
+    mut omitted_length: Option<u64>,
 ) {
     if status == StatusCode::OK {
+        // The most common status line needs only one copy.
         out.extend_from_slice(b"HTTP/1.1 200 OK\r\n");
     } else {
         write_status_line(out, status);
@@ -62,7 +63,7 @@ pub fn response(
     let mut offers_upgrade = false;
     for (name, value) in headers {
         match *name {
-            header::CONTENT_LENGTH if keeps_length => length = None,
+            header::CONTENT_LENGTH if keeps_length => omitted_length = None,
             // The actual framing is written below.
             header::CONTENT_LENGTH | header::TRANSFER_ENCODING => continue,
             header::CONNECTION if persistence == Persistence::Close => {
@@ -78,7 +79,7 @@ pub fn response(
     if !has_date {
         date::write(out);
     }
-    write_framing(out, length.map_or(framing, Framing::Length));
+    write_framing(out, omitted_length.map_or(framing, Framing::Length));
     match persistence {
         Persistence::Implied => {}
         Persistence::KeepAlive => out.extend_from_slice(b"connection: keep-alive\r\n"),
@@ -141,6 +142,7 @@ pub fn request(
 /// software that compares them case-sensitively. A body after the head stays unchanged.
 pub fn to_title_case(head: &mut [u8]) {
     let header_lines = head
+        // The lines between the start line and the empty line.
         .split_mut(|byte| *byte == b'\n')
         .skip(1)
         .take_while(|line| **line != *b"\r");
@@ -182,7 +184,7 @@ fn name_to_title_case(name: &mut [u8]) {
 
 fn write_field(out: &mut Vec<u8>, name: &HeaderName, value: &[u8]) {
     let name = name.as_str().as_bytes();
-    out.reserve(name.len() + value.len() + 4);
+    out.reserve(name.len() + value.len() + ": \r\n".len());
     out.extend_from_slice(name);
     out.extend_from_slice(b": ");
     out.extend_from_slice(value);
@@ -201,16 +203,17 @@ fn write_framing(out: &mut Vec<u8>, framing: Framing) {
     }
 }
 
-/// Writes a chunk-size line.
+/// Writes a chunk-size line: the length in hexadecimal digits, and CR LF.
 pub(crate) fn chunk(out: &mut Vec<u8>, length: usize) {
+    // The digits are filled in from the right. 16 are enough for 64 bits.
     let mut digits = [0; 16];
     let mut start = digits.len();
-    let mut left = length;
+    let mut remaining = length;
     loop {
         start -= 1;
-        digits[start] = b"0123456789abcdef"[left & 15];
-        left >>= 4;
-        if left == 0 {
+        digits[start] = b"0123456789abcdef"[remaining & 15];
+        remaining >>= 4;
+        if remaining == 0 {
             break;
         }
     }

@@ -15,6 +15,8 @@ use crate::message::{
 /// The maximum number of digits of `Content-Length`. Real lengths have far fewer, and this many
 /// can't overflow.
 const LENGTH_DIGITS_MAX: usize = 18;
+/// The number of lines before the headers: the request line or the status line.
+pub(super) const START_LINES: usize = 1;
 
 /// The headers that control the message itself: its framing and its connection.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -40,17 +42,18 @@ impl Framing {
     }
 }
 
-/// Parses the lines of `head` after the first `skip`. The map has room for `more` additional
-/// headers.
+/// Parses the lines of `head` after the first `skipped_lines`, such as the request line. The map
+/// has room for `spare_capacity` additional headers.
 pub(crate) fn read(
     head: &Bytes,
     lines: &Lines,
-    skip: usize,
-    more: usize,
+    skipped_lines: usize,
+    spare_capacity: usize,
 ) -> Result<(HeaderMap, Framing), ParseError> {
-    let mut headers = buffers::take_headers(lines.count().saturating_sub(skip) + more);
+    let mut headers =
+        buffers::take_headers(lines.count().saturating_sub(skipped_lines) + spare_capacity);
     let mut framing = Framing::default();
-    for bounds in lines.bounds().skip(skip) {
+    for bounds in lines.bounds().skip(skipped_lines) {
         let (name, value) = parse_line(head, bounds)?;
         update_framing(&name, &value, &mut framing)?;
         headers.append_line(name, value);
@@ -79,6 +82,7 @@ fn parse_line(head: &Bytes, bounds: Range<usize>) -> Result<(HeaderName, HeaderV
     let name = parse_name(&line[..colon])?;
 
     let trimmed = trim_value(line, colon + 1);
+    // The value shares the memory of the head.
     let bytes = head.slice(start + trimmed.start..start + trimmed.end);
     let value = HeaderValue::from_maybe_shared(bytes).map_err(|_| ParseError::Syntax)?;
     Ok((name, value))

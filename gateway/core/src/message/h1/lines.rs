@@ -17,7 +17,7 @@ pub struct Lines {
     /// The position of each line's CR.
     ends: SmallVec<[u32; 16]>,
     /// The beginning of the current line.
-    begin: usize,
+    line_start: usize,
     /// The position at which the search continues.
     cursor: usize,
 }
@@ -62,7 +62,7 @@ impl Lines {
             }
 
             self.cursor = cr + 2;
-            let is_empty_line = cr == self.begin;
+            let is_empty_line = cr == self.line_start;
             if is_empty_line {
                 return Ok(Some(self.cursor));
             }
@@ -71,7 +71,7 @@ impl Lines {
             }
             let end = u32::try_from(cr).map_err(|_| ParseError::HeadTooLarge)?;
             self.ends.push(end);
-            self.begin = self.cursor;
+            self.line_start = self.cursor;
         }
 
         self.cursor = head.len();
@@ -85,11 +85,11 @@ impl Lines {
 
     /// Returns the bounds of each line, without CR LF.
     pub(crate) fn bounds(&self) -> impl Iterator<Item = Range<usize>> {
-        let mut begin = 0;
+        let mut line_start = 0;
         self.ends.iter().map(move |end| {
             let end = *end as usize;
-            let line = begin..end;
-            begin = end + 2;
+            let line = line_start..end;
+            line_start = end + 2;
             line
         })
     }
@@ -97,7 +97,7 @@ impl Lines {
     /// Starts again with a new head.
     pub(crate) fn clear(&mut self) {
         self.ends.clear();
-        self.begin = 0;
+        self.line_start = 0;
         self.cursor = 0;
     }
 }

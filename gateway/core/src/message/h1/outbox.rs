@@ -48,7 +48,7 @@ pub struct Outbox {
     /// The data to write next: a chunk that was not copied.
     data: Bytes,
     /// The data to write last: the framing that follows `data`.
-    after: &'static [u8],
+    data_suffix: &'static [u8],
     framing: Framing,
     /// True if the body has ended.
     is_complete: bool,
@@ -72,7 +72,7 @@ impl Outbox {
             out,
             cursor: 0,
             data: Bytes::new(),
-            after: b"",
+            data_suffix: b"",
             framing,
             is_complete,
             error: None,
@@ -118,17 +118,18 @@ impl Outbox {
             Framing::Close => {}
         }
 
-        let after: &[u8] = if self.framing == Framing::Chunked {
+        let data_suffix: &[u8] = if self.framing == Framing::Chunked {
             b"\r\n"
         } else {
             b""
         };
+        // A small chunk is copied only if it can join other buffered data.
         if !self.out.is_empty() && data.len() <= COPIED_BYTES_MAX {
             self.out.extend_from_slice(&data);
-            self.out.extend_from_slice(after);
+            self.out.extend_from_slice(data_suffix);
         } else {
             self.data = data;
-            self.after = after;
+            self.data_suffix = data_suffix;
         }
         Ok(())
     }
@@ -138,7 +139,7 @@ impl Outbox {
         match self.framing {
             Framing::Length(1..) => return Err(SendError::Length),
             // The end of the queued chunk, followed by the last chunk.
-            Framing::Chunked if !self.data.is_empty() => self.after = b"\r\n0\r\n\r\n",
+            Framing::Chunked if !self.data.is_empty() => self.data_suffix = b"\r\n0\r\n\r\n",
             Framing::Chunked => match trailers {
                 Some(trailers) => encode::trailers(&mut self.out, trailers),
                 None => self.out.extend_from_slice(LAST_CHUNK),
@@ -154,7 +155,7 @@ impl Outbox {
     }
 
     fn has_uncopied_chunk(&self) -> bool {
-        !self.data.is_empty() || !self.after.is_empty()
+        !self.data.is_empty() || !self.data_suffix.is_empty()
     }
 
     /// True if the queued data must be written before the body is polled again.
@@ -197,10 +198,10 @@ impl Outbox {
             let slices = [
                 IoSlice::new(buffered),
                 IoSlice::new(&self.data),
-                IoSlice::new(self.after),
+                IoSlice::new(self.data_suffix),
             ];
-            let begin = slices.iter().take_while(|slice| slice.is_empty()).count();
-            Pin::new(io).poll_write_vectored(cx, &slices[begin..])
+            let first_nonempty = slices.iter().take_while(|slice| slice.is_empty()).count();
+            Pin::new(io).poll_write_vectored(cx, &slices[first_nonempty..])
         } else if self.closes_connection && self.is_complete {
             io.poll_write_last(cx, buffered)
         } else {
@@ -218,16 +219,16 @@ impl Outbox {
 
         let from_data = count.min(self.data.len());
         self.data.advance(from_data);
-        self.after = &self.after[count - from_data..];
+        self.data_suffix = &self.data_suffix[count - from_data..];
     }
 
     /// Sends the message to its end. When the body has no more data for the moment, the available
-    /// data is written at once. Trailers are dropped unless `takes_trailers` is true.
+    /// data is written at once. Trailers are dropped unless `accepts_trailers` is true.
     pub fn poll_send<B>(
         &mut self,
         io: &RefCell<Io>,
         mut body: Pin<&mut B>,
-        takes_trailers: bool,
+        accepts_trailers: bool,
         cx: &mut Context<'_>,
     ) -> Poll<Result<(), SendError>>
     where
@@ -252,7 +253,7 @@ impl Outbox {
                 None => self.end(None)?,
                 Some(Err(error)) => self.error = Some(SendError::Body(error)),
                 Some(Ok(frame)) => {
-                    self.push_frame(frame, takes_trailers)?;
+                    self.push_frame(frame, accepts_trailers)?;
                     if !self.is_complete && body.is_end_stream() {
                         self.end(None)?;
                     }
@@ -263,10 +264,10 @@ impl Outbox {
 
     /// Queues a chunk, or ends the body with its trailers.
     #[inline]
-    fn push_frame(&mut self, frame: Frame<Bytes>, takes_trailers: bool) -> Result<(), SendError> {
+    fn push_frame(&mut self, frame: Frame<Bytes>, accepts_trailers: bool) -> Result<(), SendError> {
         match frame.into_data() {
             Ok(data) => self.push(data),
-            Err(frame) if takes_trailers => self.end(frame.trailers_ref()),
+            Err(frame) if accepts_trailers => self.end(frame.trailers_ref()),
             Err(_) => self.end(None),
         }
     }

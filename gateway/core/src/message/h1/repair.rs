@@ -15,6 +15,7 @@ use super::ParseError;
 /// output of a script. Any other mixture of line ends is refused, because an attacker may have
 /// added lines to a header value.
 pub(super) fn end(head: &[u8]) -> Result<Option<usize>, ParseError> {
+    // Skip the CR of the status line. Its LF may be the first half of the final `\n\n`.
     let begin = match memchr2(b'\r', b'\n', head) {
         Some(status_end) if head[status_end..].starts_with(b"\r\n") => status_end + 1,
         _ => 0,
@@ -48,15 +49,15 @@ pub(super) fn repair(head: &[u8]) -> Vec<u8> {
             repaired.extend_from_slice(line.trim_ascii());
         } else if is_header && let Some(colon) = memchr(b':', line) {
             let name = line[..colon].trim_ascii_end();
-            let value = &line[colon..];
+            let colon_and_value = &line[colon..];
             if name.eq_ignore_ascii_case(b"content-length") {
-                if last_length == Some(value) {
+                if last_length == Some(colon_and_value) {
                     continue;
                 }
-                last_length = Some(value);
+                last_length = Some(colon_and_value);
             }
             repaired.extend_from_slice(name);
-            repaired.extend_from_slice(value);
+            repaired.extend_from_slice(colon_and_value);
         } else {
             repaired.extend_from_slice(line);
         }

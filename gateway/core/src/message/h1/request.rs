@@ -5,7 +5,12 @@ use http::{Method, Request, Uri, Version, request::Parts};
 use memchr::{memchr, memrchr};
 use percent_encoding::percent_encode_byte;
 
-use super::{ParseError, decoder::Decoder, fields, lines::Lines};
+use super::{
+    ParseError,
+    decoder::Decoder,
+    fields::{self, START_LINES},
+    lines::Lines,
+};
 use crate::support::limits::Limits;
 
 /// The maximum number of empty lines before a request line. Some buggy clients send them (RFC 9112,
@@ -55,8 +60,7 @@ impl Reader {
             return Ok(None);
         }
 
-        // The request line counts too.
-        let lines_max = limits.headers_max + 1;
+        let lines_max = limits.headers_max + START_LINES;
         let end = match self.lines.scan(buf, limits.head_bytes_max, lines_max) {
             Ok(Some(end)) => end,
             Ok(None) => return Ok(None),
@@ -91,7 +95,9 @@ impl Reader {
             // The request line alone exceeds the limit.
             None => limits.head_bytes_max + 1,
         };
-        if line_bytes > METHOD_BYTES_MAX && memchr(b' ', &head[..=METHOD_BYTES_MAX]).is_none() {
+        let is_method_too_long =
+            line_bytes > METHOD_BYTES_MAX && memchr(b' ', &head[..=METHOD_BYTES_MAX]).is_none();
+        if is_method_too_long {
             ParseError::MethodTooLong
         } else if line_bytes > limits.head_bytes_max {
             ParseError::TargetTooLong
@@ -108,7 +114,7 @@ fn parse(head: &Bytes, lines: &Lines, limits: &Limits) -> Result<Head, ParseErro
         uri,
         version,
     } = parse_request_line(head, lines, limits)?;
-    let (headers, framing) = fields::read(head, lines, 1, ADDED_LINES)?;
+    let (headers, framing) = fields::read(head, lines, START_LINES, ADDED_LINES)?;
     if framing.chunked && version == Version::HTTP_10 {
         return Err(ParseError::TransferEncoding);
     }
@@ -158,6 +164,7 @@ fn parse_request_line(
     // target.
     let method_end = memchr(b' ', line).ok_or(ParseError::Syntax)?;
     let target_end = memrchr(b' ', line).ok_or(ParseError::Syntax)?;
+    // The line has only one space, or an empty target.
     if target_end <= method_end + 1 {
         return Err(ParseError::Syntax);
     }

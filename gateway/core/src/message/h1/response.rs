@@ -3,12 +3,18 @@
 use bytes::{Bytes, BytesMut};
 use http::{Method, Response, StatusCode, Version, response::Parts};
 
-use super::{ParseError, decoder::Decoder, fields, lines::Lines, repair};
+use super::{
+    ParseError,
+    decoder::Decoder,
+    fields::{self, START_LINES},
+    lines::Lines,
+    repair,
+};
 
 /// The maximum number of header lines of a response.
 pub const HEADERS_MAX: usize = 200;
 /// The maximum number of lines of a head, including the status line.
-const LINES_MAX: usize = HEADERS_MAX + 1;
+const LINES_MAX: usize = HEADERS_MAX + START_LINES;
 /// The number of header lines that the gateway may add before it forwards a response.
 const ADDED_LINES: usize = 4;
 
@@ -43,6 +49,7 @@ pub fn read(
     method: &Method,
     bytes_max: usize,
 ) -> Result<Option<Head>, ParseError> {
+    // Every HTTP/1 response begins with `HTTP/`.
     if buf.first().is_some_and(|first| *first != b'H') {
         reject_other_protocols(buf)?;
     }
@@ -52,6 +59,7 @@ pub fn read(
     let end = if has_valid_line_ends {
         scanned?
     } else {
+        // The lines may end with LF alone, which can be repaired.
         let searched = buf.len().min(bytes_max.saturating_add(1));
         repair::end(&buf[..searched])?
     };
@@ -92,10 +100,12 @@ fn repair_and_parse(head: &[u8], method: &Method, bytes_max: usize) -> Result<He
 /// 8446, section 5.1).
 fn reject_other_protocols(bytes: &[u8]) -> Result<(), ParseError> {
     const ALERT: u8 = 21;
+    const TLS_MAJOR_VERSION: u8 = 3;
     const SETTINGS: u8 = 4;
     const GOAWAY: u8 = 7;
     match *bytes {
-        [ALERT, 3, ..] => Err(ParseError::Tls),
+        [ALERT, TLS_MAJOR_VERSION, ..] => Err(ParseError::Tls),
+        // The type of a frame follows three bytes with its length, which is small here.
         [0, 0, _, SETTINGS | GOAWAY, ..] => Err(ParseError::Http2),
         _ => Ok(()),
     }
@@ -109,7 +119,7 @@ fn parse(
 ) -> Result<Head, ParseError> {
     let status_line = lines.bounds().next().ok_or(ParseError::Syntax)?;
     let (version, status) = parse_status_line(&head[status_line])?;
-    let (headers, framing) = fields::read(head, lines, 1, ADDED_LINES)?;
+    let (headers, framing) = fields::read(head, lines, START_LINES, ADDED_LINES)?;
     if framing.chunked && version == Version::HTTP_10 {
         return Err(ParseError::TransferEncoding);
     }
@@ -129,8 +139,9 @@ fn parse(
         framing.length.map_or(Decoder::Close, Decoder::Length)
     };
 
-    // If the target does send a body, it must not be taken for the next response (RFC 9110, section
-    // 8.6; RFC 9112, section 6.1).
+    // A 204 response that announces a body may really have one. The connection is not reused, so
+    // that this body can't be taken for the next response (RFC 9110, section 8.6; RFC 9112,
+    // section 6.1).
     let announces_body =
         status == StatusCode::NO_CONTENT && (framing.chunked || framing.length.unwrap_or(0) > 0);
     let keep_alive =
@@ -164,8 +175,9 @@ fn parse_status_line(line: &[u8]) -> Result<(Version, StatusCode), ParseError> {
     let (status, reason) = rest
         .split_at_checked(STATUS_DIGITS)
         .ok_or(ParseError::Syntax)?;
-    let is_valid = |byte: &u8| matches!(byte, b'\t' | b' '..=b'~' | 0x80..);
-    if !matches!(reason.first(), None | Some(b' ')) || !reason.iter().all(is_valid) {
+    let is_reason_byte = |byte: &u8| matches!(byte, b'\t' | b' '..=b'~' | 0x80..);
+    let is_separated = matches!(reason.first(), None | Some(b' '));
+    if !is_separated || !reason.iter().all(is_reason_byte) {
         return Err(ParseError::Syntax);
     }
     let status = StatusCode::from_bytes(status).map_err(|_| ParseError::Syntax)?;
