@@ -1,4 +1,8 @@
 //! Decides which time this node uses, from the clocks of the voters (docs/adr/0096, 0140).
+//!
+//! The *running time* is the time that this process currently uses. It follows the system clock
+//! while most voters agree with that clock, and the median of their clocks otherwise. All readings
+//! are offsets from the running time. A *step* is a jump of more than [`TOLERANCE_MS`].
 
 use std::{
     collections::BTreeMap,
@@ -18,9 +22,11 @@ pub(crate) const TOLERANCE_MS: u64 = 3_000;
 /// Smaller differences to the clocks of other members may be errors of the measurement.
 const NOISE_MS: u64 = 500;
 /// How long a node keeps a time that no clock supports, before it uses its system clock.
-const HOLD: Duration = Duration::from_secs(60);
+const HOLDOVER: Duration = Duration::from_secs(60);
 /// How long the time must run without a step before data is deleted by it.
-const SETTLE: Duration = Duration::from_secs(3_600);
+const SETTLE_TIME: Duration = Duration::from_secs(3_600);
+/// The running time as a reading: its offset from itself.
+const RUNNING_TIME_MS: i64 = 0;
 
 /// How far the clocks of other members are ahead, in milliseconds.
 pub(crate) type ClockOffsets = BTreeMap<NodeId, i64>;
@@ -111,9 +117,10 @@ impl Timekeeper {
             has_one_voter,
         } = *readings;
 
-        // The clock of a follower may confirm the clock of a single voter. It outvotes nobody.
-        let own = (is_voter || others.len() < 2).then_some(own_ms);
-        let majority_ms = majority(others.values().copied().chain(own).collect());
+        // A non-voter's own clock only counts to confirm a single voter, so it can't outvote
+        // anyone.
+        let own_vote_ms = (is_voter || others.len() < 2).then_some(own_ms);
+        let majority_ms = majority(others.values().copied().chain(own_vote_ms).collect());
         let only_voter_ms = if !has_one_voter {
             None
         } else if is_voter {
@@ -122,13 +129,14 @@ impl Timekeeper {
             others.values().next().copied()
         };
 
-        let is_supported = others.values().any(|ms| agree(*ms, 0));
+        let is_supported = others.values().any(|ms| agree(*ms, RUNNING_TIME_MS));
         let source = match only_voter_ms.or(majority_ms) {
             Some(ms) if agree(ms, own_ms) => Source::System,
             Some(ms) if ms.unsigned_abs() > NOISE_MS => Source::Running(ms),
             Some(_) => Source::Running(0),
-            None if agree(own_ms, 0) => Source::System,
-            None if is_supported || now < self.supported_at + HOLD => Source::Running(0),
+            None if agree(own_ms, RUNNING_TIME_MS) => Source::System,
+            // The system clock has jumped, and no majority can say whether it is right.
+            None if is_supported || now < self.supported_at + HOLDOVER => Source::Running(0),
             None => Source::System,
         };
         if majority_ms.is_some() || is_supported || source == Source::System {
@@ -139,7 +147,7 @@ impl Timekeeper {
             Source::System => own_ms,
             Source::Running(ms) => ms,
         };
-        if !agree(step_ms, 0) {
+        if !agree(step_ms, RUNNING_TIME_MS) {
             self.steps = self.steps.wrapping_add(1);
             self.stepped_at = now;
         }
@@ -154,7 +162,7 @@ impl Timekeeper {
             is_compared: true,
             steps: self.steps,
             is_confirmed,
-            is_settled: (is_confirmed || is_undisputed) && now >= self.stepped_at + SETTLE,
+            is_settled: (is_confirmed || is_undisputed) && now >= self.stepped_at + SETTLE_TIME,
         };
         (source, clocks)
     }
@@ -251,8 +259,11 @@ mod tests {
         let now = Instant::now();
         let mut keeper = Timekeeper::new(now);
         let jumped = readings(HOUR_MS, &[]);
-        assert_eq!(keeper.decide(&jumped, now + HOLD / 2).0, Source::Running(0));
-        assert_eq!(keeper.decide(&jumped, now + HOLD).0, Source::System);
+        assert_eq!(
+            keeper.decide(&jumped, now + HOLDOVER / 2).0,
+            Source::Running(0)
+        );
+        assert_eq!(keeper.decide(&jumped, now + HOLDOVER).0, Source::System);
         let alone = Readings {
             has_one_voter: true,
             ..jumped
@@ -266,7 +277,7 @@ mod tests {
         let mut keeper = Timekeeper::new(now);
         let mut is_settled = |own_ms, others: &[i64], hours: u32| {
             keeper
-                .decide(&readings(own_ms, others), now + SETTLE * hours)
+                .decide(&readings(own_ms, others), now + SETTLE_TIME * hours)
                 .1
                 .is_settled
         };

@@ -40,6 +40,7 @@ const UPDATE_INTERVAL: Duration = Duration::from_millis(50);
 /// Exchanges rate limit counters with other nodes. Owned by the task that reads the gossip socket.
 pub(crate) struct Counters {
     rates: Arc<RateLimits>,
+    /// Decides which counters to send, and merges the received ones.
     pusher: Pusher,
     view: Arc<View>,
     metrics: Metrics,
@@ -50,7 +51,7 @@ pub(crate) struct Counters {
     /// When this node began to listen.
     began_at: Instant,
     /// Until then, all members count as reachable, because their datagrams may not be readable yet.
-    early_until: Instant,
+    grace_until: Instant,
     /// When the pusher must be polled next.
     poll_at: Option<Instant>,
     /// When the reachable members may be updated again.
@@ -61,6 +62,7 @@ pub(crate) struct Counters {
 
 /// Another member that has sent a datagram.
 struct Peer {
+    /// The start time of its process, in milliseconds since the Unix epoch.
     boot_ms: u64,
     /// When it becomes unreachable, unless it is heard again.
     expires_at: Instant,
@@ -97,7 +99,7 @@ impl Counters {
             peers: BTreeMap::new(),
             receivers: Vec::new(),
             began_at: now,
-            early_until: now + PEER_TIMEOUT,
+            grace_until: now + PEER_TIMEOUT,
             poll_at: None,
             update_at: now,
             wake_at: now,
@@ -118,7 +120,7 @@ impl Counters {
     pub(crate) fn begin(&mut self, roles: impl Fn() -> Roles + Send + Sync + 'static) {
         self.roles = Box::new(roles);
         self.began_at = Instant::now();
-        self.early_until = self.began_at + PEER_TIMEOUT;
+        self.grace_until = self.began_at + PEER_TIMEOUT;
         self.make_due();
     }
 
@@ -161,9 +163,9 @@ impl Counters {
     /// Records a datagram that can't be read until its sender has confirmed its boot, which takes
     /// several round trips. A node that has just started waits for that before it counts as
     /// isolated.
-    pub(crate) fn await_members(&mut self, now: Instant) {
-        if now < self.early_until {
-            self.early_until = (now + PEER_TIMEOUT).min(self.began_at + PEER_TIMEOUT_MAX);
+    pub(crate) fn extend_grace_period(&mut self, now: Instant) {
+        if now < self.grace_until {
+            self.grace_until = (now + PEER_TIMEOUT).min(self.began_at + PEER_TIMEOUT_MAX);
         }
     }
 
@@ -180,7 +182,7 @@ impl Counters {
             self.update_reachable(members, now);
             self.poll_at = Some(now);
         }
-        if self.poll_at.is_some_and(|at| at <= now) {
+        if self.poll_at.is_some_and(|poll_at| poll_at <= now) {
             self.poll(now, send);
         }
 
@@ -217,6 +219,8 @@ impl Counters {
         for node in ids.iter().copied().filter(|node| *node != me) {
             let is_reachable = self.is_reachable(node, now);
             if is_reachable {
+                // During the grace period after the start, a member's boot time may still be
+                // unknown.
                 let at_ms = self.peers.get(&node).map_or(0, |peer| peer.boot_ms);
                 let process = to_process(NodeProcess { node, at_ms });
                 others.reachable.push(process);
@@ -244,7 +248,7 @@ impl Counters {
     /// True if the member was heard within its timeout, or this node has only just started.
     fn is_reachable(&self, node: NodeId, now: Instant) -> bool {
         let peer = self.peers.get(&node);
-        now < self.early_until || peer.is_some_and(|peer| now < peer.expires_at)
+        now < self.grace_until || peer.is_some_and(|peer| now < peer.expires_at)
     }
 
     /// Returns the next time at which a member may become unreachable.
@@ -252,7 +256,7 @@ impl Counters {
         self.peers
             .values()
             .map(|peer| peer.expires_at)
-            .chain([self.early_until])
+            .chain([self.grace_until])
             .filter(|deadline| *deadline > now)
             .min()
     }

@@ -1,7 +1,10 @@
 //! Gossip: tracks which members are alive, and some slowly changing facts about each.
 //!
-//! Heartbeats show which members are alive, and chitchat carries the facts. All
-//! datagrams are encrypted. Members don't trust each other here: see ADR 0141.
+//! Heartbeats show which members are alive, and the gossip library `chitchat` carries the facts.
+//! All datagrams are encrypted. Members don't trust each other here: see ADR 0141.
+//!
+//! A *boot* is one run of a node's process. A *hub* is a member that sends heartbeats to all
+//! others, and vouches in them for the members that it hears.
 
 #[doc(hidden)]
 pub mod address;
@@ -35,7 +38,7 @@ use parking_lot::Mutex;
 use tokio::{net::UdpSocket, sync::watch};
 
 pub(crate) use self::{
-    confirm::Ask,
+    confirm::SessionQuery,
     contact::Health,
     facts::Facts,
     removed::RemovedSenderLog,
@@ -76,7 +79,7 @@ pub(crate) struct GossipParts<'a> {
     pub(crate) cluster_id: &'a str,
     pub(crate) boot: LocalBoot,
     /// Asks other members for their [`Session`].
-    pub(crate) ask: Ask,
+    pub(crate) ask: SessionQuery,
     pub(crate) removed_senders: RemovedSenderLog,
     pub(crate) socket: UdpSocket,
     /// The source of the members and the gossip keys.
@@ -193,7 +196,7 @@ impl Gossip {
             peers.push(PeerFacts {
                 node_id: *node,
                 health: contact.map_or(Health::Down, |contact| contact.health(now)),
-                last_contact: contact.map(|contact| contact.at),
+                last_contact: contact.map(|contact| contact.heard_at),
                 facts: known.get(node).cloned(),
             });
         }
@@ -226,12 +229,12 @@ impl Gossip {
 /// # Errors
 /// Fails if the boot time can't be stored.
 pub(crate) fn record_start(data: &DataDir) -> anyhow::Result<LocalBoot> {
-    Ok(LocalBoot::new(started_ms(data)?))
+    Ok(LocalBoot::new(store_boot_time_ms(data)?))
 }
 
-/// Returns the boot timestamp. It is always later than the previous one, even if the clock was set
-/// back, because members treat the latest boot as the current one.
-fn started_ms(data: &DataDir) -> anyhow::Result<u64> {
+/// Stores and returns the time of this boot. It is always later than the previous one, even if the
+/// clock was set back, because members treat the latest boot as the current one.
+fn store_boot_time_ms(data: &DataDir) -> anyhow::Result<u64> {
     const FILE: &str = "boot.json";
 
     // The file holds only a number that must grow, so a corrupt file is treated like a missing one.

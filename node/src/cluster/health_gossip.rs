@@ -26,8 +26,8 @@ use super::counters::Malformed;
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often results that are not urgent are sent.
 const SEND_INTERVAL: Duration = Duration::from_millis(100);
-/// After this long without results, they wait for the next heartbeat, so that an idle node needs no
-/// timer for them.
+/// After this long without results, the send timer stops, so that an idle node does not wake up for
+/// it. New results then go out with the next heartbeat.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// The maximum number of datagrams per [`SEND_INTERVAL`]. Further results wait.
 const DATAGRAMS_MAX: usize = 32;
@@ -36,11 +36,14 @@ const DATAGRAMS_MAX: usize = 32;
 /// socket.
 pub(crate) struct HealthGossip {
     checks: Arc<gateway_proxy::Checks>,
+    /// When each member that runs checks was last heard.
     heard: BTreeMap<NodeId, Instant>,
     /// The nodes that share checks, as last set in the data plane: this node first.
     shared: Vec<u64>,
     metrics: Metrics,
+    /// When results may be sent next.
     send_at: Instant,
+    /// When the send timer stops, unless there are new results.
     idle_at: Instant,
 }
 
@@ -107,9 +110,9 @@ impl HealthGossip {
         now: Instant,
         mut send: impl FnMut(&[u8], &[NodeId]),
     ) -> Option<Instant> {
-        let is_heard = |at: &Instant| now.saturating_duration_since(*at) < PEER_TIMEOUT;
+        let is_heard = |heard_at: &Instant| now.saturating_duration_since(*heard_at) < PEER_TIMEOUT;
         self.heard
-            .retain(|node, at| members.contains_key(node) && is_heard(at));
+            .retain(|node, heard_at| members.contains_key(node) && is_heard(heard_at));
         let others: Vec<NodeId> = self
             .heard
             .keys()

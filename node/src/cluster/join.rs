@@ -69,7 +69,8 @@ const JOINING_FILE: &str = "joining.json";
 pub(crate) enum Invitation<'a> {
     /// The text of a join token.
     Token(&'a str),
-    /// The secret that all nodes of the installation have, with the calls that it verifies.
+    /// The secret that all nodes of the installation have. [`Calls`] holds the secret, and receives
+    /// the calls with which members announce that the cluster exists.
     Secret(&'a Calls),
 }
 
@@ -116,7 +117,7 @@ pub(crate) async fn join(
 
     // The leader connects back to this node before it replies.
     let request = request_without_token(info, key.csr()?);
-    let answering = answer(listener, &key, invitation.calls())?;
+    let answering = serve_handshakes(listener, &key, invitation.calls())?;
     let (reply, token) = tokio::select! {
         admitted = request_admission(address, credential, request) => admitted?,
         never = answering => never,
@@ -336,9 +337,11 @@ fn no_peer_port(address: &str) -> Error {
 
 /// Returns a channel that uses only this connection.
 async fn channel_over(stream: TlsStream<TcpStream>) -> Result<Channel, tonic::transport::Error> {
-    let once = Arc::new(Mutex::new(Some(stream)));
+    // tonic calls the connector again to reconnect. That must fail, because only this connection
+    // has been verified.
+    let unused_stream = Arc::new(Mutex::new(Some(stream)));
     let connector = tower::service_fn(move |_| {
-        let stream = once.lock().take();
+        let stream = unused_stream.lock().take();
         let stream = stream
             .map(TokioIo::new)
             .ok_or_else(|| io::Error::other("the connection was closed"));
@@ -354,11 +357,11 @@ pub(crate) fn answer_without_cluster<'a>(
     listener: &'a TcpListener,
     calls: &'a Calls,
 ) -> Result<impl Future<Output = ()>, Error> {
-    answer(listener, &Key::generate()?, Some(calls))
+    serve_handshakes(listener, &Key::generate()?, Some(calls))
 }
 
 /// Answers TLS handshakes with a self-signed certificate for this key, for as long as it is polled.
-fn answer<'a, R>(
+fn serve_handshakes<'a, R>(
     listener: &'a TcpListener,
     key: &Key,
     calls: Option<&'a Calls>,

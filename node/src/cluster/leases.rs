@@ -24,8 +24,9 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time limit for committing a change.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Tells the leader that a host is alive. The answer is false if the lease is missing, is held or
-/// has another `ttl`. The asking node must then propose it.
+/// Tells the leader that a host is alive. The answer is false if the lease is missing, has another
+/// `ttl`, or is held (kept past its expiry during an outage). The asking node must then propose a
+/// new registration.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct RenewLease {
     pub(crate) upstream: Name,
@@ -79,7 +80,7 @@ impl Renewals {
             let mut timers = self.0.lock().await;
             if let Err(error) = Box::pin(expire_due(member, &mut timers)).await {
                 tracing::debug!(%error, "leases can't expire now");
-                // The hosts could not renew either.
+                // Without a quorum, the hosts could not renew either, so their timers start again.
                 *timers = Timers::default();
             }
             drop(timers);
@@ -88,6 +89,7 @@ impl Renewals {
     }
 }
 
+/// Commits the expiry of the leases that are due. Does nothing unless this node is the leader.
 async fn expire_due(member: &Member, timers: &mut Timers) -> Result<(), raft::Error> {
     let config = member.consensus.config().borrow().clone();
     // An upstream that this version can't read would look as if it was deleted.

@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     counters::View,
-    gossip::{Ask, Gossip, LocalBoot},
+    gossip::{Gossip, LocalBoot, SessionQuery},
     peer_service,
     questions::{self, Answers, BoxError, Question, Responders},
 };
@@ -110,9 +110,9 @@ impl Member {
     /// Returns the newest revision that this node or the leader has applied. The revisions of other
     /// members don't count, because they could claim any.
     pub(crate) fn newest_revision(&self) -> Revision {
-        let leader = self.consensus.status().leader;
+        let leader_id = self.consensus.status().leader;
         let peers = self.gossip.peers();
-        let leader = peers.iter().find(|peer| Some(peer.node_id) == leader);
+        let leader = peers.iter().find(|peer| Some(peer.node_id) == leader_id);
         let announced = leader
             .and_then(|leader| leader.facts.as_ref())
             .map(|facts| facts.applied);
@@ -145,18 +145,18 @@ impl Member {
         }
     }
 
-    /// Asks one member, which may be this node. `limit` applies only to other nodes.
+    /// Asks one member, which may be this node. `timeout` applies only to other nodes.
     pub(crate) async fn ask_one<Q: Question>(
         &self,
         id: NodeId,
         question: &Q,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Q::Answer, BoxError> {
         if id == self.identity.node_id {
             return self.responders.ask(question).await;
         }
         let answer =
-            peer_service::send(&self.consensus, id, questions::encode(question)?, limit).await?;
+            peer_service::send(&self.consensus, id, questions::encode(question)?, timeout).await?;
         Ok(serde_json::from_slice(&answer)?)
     }
 
@@ -169,9 +169,9 @@ impl Member {
     pub(crate) async fn ask_within<Q: Question>(
         &self,
         question: &Q,
-        limit: Duration,
+        timeout: Duration,
     ) -> Answers<Q::Answer> {
-        self.ask_except(question, limit, &[]).await
+        self.ask_except(question, timeout, &[]).await
     }
 
     /// Like [`Self::ask_within`], but skips the members in `silent`, which have just timed out.
@@ -179,7 +179,7 @@ impl Member {
     pub(crate) async fn ask_except<Q: Question>(
         &self,
         question: &Q,
-        limit: Duration,
+        timeout: Duration,
         silent: &[NodeId],
     ) -> Answers<Q::Answer> {
         let me = self.identity.node_id;
@@ -191,7 +191,7 @@ impl Member {
         let asking = asked
             .into_iter()
             .chain([me])
-            .map(|id| async move { (id, self.ask_one(id, question, limit).await) });
+            .map(|id| async move { (id, self.ask_one(id, question, timeout).await) });
         let results = join_all(asking).await;
         let mut answers: Answers<_> = results.into_iter().collect();
         answers.silent.extend(silent);
@@ -215,8 +215,9 @@ impl Member {
         self.consensus.cluster().borrow().name_of(id)
     }
 
-    /// Returns the members that nobody should miss: they have shut down gracefully, have no vote,
-    /// and the cluster has `cluster_size` members without them. The leader removes them soon.
+    /// Returns the members whose absence is expected after a scale-in: they have shut down
+    /// gracefully, have no vote, and the cluster has `cluster_size` members without them. The
+    /// leader removes them soon.
     pub(crate) fn scaled_in(&self, cluster_size: Option<usize>) -> Vec<NodeId> {
         let cluster = self.consensus.cluster().borrow().clone();
         let voters = self.consensus.status().voters;
@@ -261,7 +262,7 @@ impl Member {
 }
 
 /// Returns the function that asks other members for their current session.
-pub(crate) fn ask(consensus: &Consensus, boot: &LocalBoot) -> Ask {
+pub(crate) fn ask(consensus: &Consensus, boot: &LocalBoot) -> SessionQuery {
     let consensus = consensus.clone();
     let boot = boot.clone();
     Arc::new(move |node| {

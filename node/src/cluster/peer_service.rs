@@ -115,14 +115,15 @@ impl Peer for PeerService {
     }
 }
 
-/// Sends an encoded question to another member. `limit` is the time that the member may take to
-/// find the answer. The time for the distance and for the transfer of large data is added.
+/// Sends an encoded question to another member. `timeout` is the time that the member may take to
+/// find the answer. The round trip and the transfer time of large data are added.
 pub(crate) async fn send(
     consensus: &Consensus,
     node: NodeId,
     question: Vec<u8>,
-    limit: Duration,
+    timeout: Duration,
 ) -> Result<Vec<u8>, Error> {
+    // Identifies this call if its question or answer is large, and is transferred separately.
     let key = Bytes::copy_from_slice(&tokens::random::<8>());
     let mut client =
         PeerClient::new(consensus.channel(node)?).max_decoding_message_size(REPLY_BYTES_MAX);
@@ -141,11 +142,11 @@ pub(crate) async fn send(
     };
 
     let answer = consensus
-        .ask(node, &key, question.into(), limit, call)
+        .ask(node, &key, question.into(), timeout, call)
         .await;
     let Some(answer) = answer else {
         let name = consensus.cluster().borrow().name_of(node);
-        return Err(timed_out(&name, limit));
+        return Err(timed_out(&name, timeout));
     };
     Ok(answer?.into())
 }
@@ -173,9 +174,9 @@ pub(crate) async fn confirm_start(
     })
 }
 
-fn timed_out(node: &str, limit: Duration) -> Error {
+fn timed_out(node: &str, timeout: Duration) -> Error {
     Error::unreachable(
         &format!("node {node}"),
-        format!("no answer within {limit:?}"),
+        format!("no answer within {timeout:?}"),
     )
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{member::Member, questions::Question};
 
-/// The states of a target. If nodes differ, the first one counts for the cluster.
+/// The states of a target, the worst first. If nodes differ, the worst state is reported.
 const STATES: [&str; 7] = [
     "unhealthy",
     "ejected",
@@ -49,7 +49,7 @@ impl FindTargets {
     pub(crate) async fn ask_all(&self, member: &Member) -> TargetHealthReport {
         let asked = member.ask(self).await;
         let cluster = member.consensus.cluster().borrow().clone();
-        let name = |id: NodeId| cluster.name_of(id);
+        let name_of = |id: NodeId| cluster.name_of(id);
         let silent = asked
             .silent
             .into_iter()
@@ -57,14 +57,15 @@ impl FindTargets {
             .collect();
         TargetHealthReport {
             silent,
-            ..merge(asked.answers, &name)
+            ..merge(asked.answers, &name_of)
         }
     }
 }
 
+/// Merges the reports of the nodes into one row for each target.
 fn merge(
     reports: BTreeMap<NodeId, TargetHealthReport>,
-    name: &dyn Fn(NodeId) -> String,
+    name_of: &dyn Fn(NodeId) -> String,
 ) -> TargetHealthReport {
     let answered = reports.len();
     let mut targets = 0;
@@ -87,12 +88,13 @@ fn merge(
         .values()
         .filter_map(|views| merge_target(views))
         .collect();
+    // Targets with problems come first, so that they survive the truncation. The sort is stable.
     items.sort_by_key(|item| item.state == "in_use");
     targets = targets.max(items.len());
     out = out.max(items.iter().filter(|item| item.state != "in_use").count());
     items.truncate(LISTED_TARGETS_MAX);
     for item in &mut items {
-        item.summary = summarize(&item.nodes, answered, name);
+        item.summary = summarize(&item.nodes, answered, name_of);
     }
 
     let empty = empty.into_iter().take(LISTED_TARGETS_MAX).collect();
@@ -107,10 +109,10 @@ fn merge(
 
 /// Combines what the nodes report about one target.
 fn merge_target(views: &[(NodeId, TargetHealth)]) -> Option<TargetHealth> {
-    let all = || views.iter().map(|(_, view)| view);
-    // A target that is in use may have failed on only some nodes.
+    let reports = || views.iter().map(|(_, view)| view);
+    // Prefer a report with a reason: a target that is in use may have failed on only some nodes.
     let with_state = |state: &str| {
-        all()
+        reports()
             .filter(|view| view.state == state)
             .min_by_key(|view| view.why.is_none())
     };
@@ -123,8 +125,8 @@ fn merge_target(views: &[(NodeId, TargetHealth)]) -> Option<TargetHealth> {
         open_requests: view.open_requests,
     });
     Some(TargetHealth {
-        drain: all().find_map(|view| view.drain.clone()),
-        open_requests: all()
+        drain: reports().find_map(|view| view.drain.clone()),
+        open_requests: reports()
             .map(|view| view.open_requests)
             .fold(0, usize::saturating_add),
         found: merge_check_results(views),
@@ -153,12 +155,16 @@ fn merge_check_results(views: &[(NodeId, TargetHealth)]) -> Vec<TargetCheckResul
 }
 
 /// Describes the states of a target. Nodes are only named if they differ.
-fn summarize(nodes: &[TargetOnNode], answered: usize, name: &dyn Fn(NodeId) -> String) -> String {
+fn summarize(
+    nodes: &[TargetOnNode],
+    answered: usize,
+    name_of: &dyn Fn(NodeId) -> String,
+) -> String {
     let parts = STATES.into_iter().filter_map(|state| {
         let names: Vec<String> = nodes
             .iter()
             .filter(|node| node.state == state)
-            .map(|node| name(node.node_id))
+            .map(|node| name_of(node.node_id))
             .collect();
         let words = state.replace('_', " ");
         let names_max = if state == "in_use" { 1 } else { NAMES_MAX };

@@ -4,8 +4,12 @@ use gateway_proxy::Registry;
 use limits::{Datagram, Limiter, Totals};
 use prometheus::{IntCounter, IntGauge};
 
-/// The size of the UDP and IPv4 headers and the encryption of a datagram, in bytes.
-const DATAGRAM_OVERHEAD_BYTES: usize = 28 + 56;
+use crate::cluster::gossip::seal::ADDED_BYTES;
+
+/// The size of the IPv4 and UDP headers.
+const IP_HEADER_BYTES: usize = 20 + 8;
+/// The bytes that a datagram has on the wire in addition to its body.
+const DATAGRAM_OVERHEAD_BYTES: usize = IP_HEADER_BYTES + ADDED_BYTES;
 
 pub(super) struct Metrics {
     sent: IntCounter,
@@ -86,6 +90,7 @@ impl Metrics {
             (&self.evicted, limiter.evictions().keys),
         ];
         for (counter, total) in counters {
+            // A Prometheus counter can't be set, so add the difference.
             counter.inc_by(total.saturating_sub(counter.get()));
         }
     }

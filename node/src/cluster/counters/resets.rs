@@ -20,7 +20,7 @@ const COUNTED_S_MAX: u64 = 2 * Rule::WINDOW_MAX.as_secs();
 #[derive(Serialize, Deserialize)]
 pub(crate) struct FindKeys {
     pub(crate) selection: KeySelection,
-    /// False for rate limits with long windows.
+    /// True selects quotas, and false selects rate limits with long windows.
     pub(crate) of_quotas: bool,
 }
 
@@ -63,6 +63,7 @@ impl View {
             }
         });
 
+        // A rate limit has no period, so this sets how long its reset must be remembered.
         if !question.of_quotas {
             let ends_at_s = Timestamp::now().as_secs() + COUNTED_S_MAX;
             for key in &mut keys {

@@ -55,6 +55,7 @@ impl Roles {
         let mut voters = 0_u32;
         let mut reached_voters = 0_u32;
         let mut is_any_missing = false;
+        // This node counts exactly once, whether or not `members` lists it.
         for id in members.iter().copied().filter(|id| *id != me).chain([me]) {
             let is_reached = id == me || is_reached(id);
             if !is_reached && self.is_stopped(id) {

@@ -113,7 +113,7 @@ fn a_starting_node_is_not_isolated_while_distant_members_confirm_their_boots() {
     for step in 0..12_u32 {
         let waited = PEER_TIMEOUT / 2 * step;
         let now = counters.began_at + waited;
-        counters.await_members(now);
+        counters.extend_grace_period(now);
         counters.send_due(&members(3), now, |_, _| ());
         assert_eq!(
             counters.view.limiter.is_isolated(),

@@ -18,7 +18,9 @@ use tokio::sync::{Semaphore, watch};
 /// The limiter, and what this node knows about the cluster that shares it.
 pub(crate) struct View {
     pub(crate) limiter: Arc<Limiter>,
+    /// The id of this node, or 0 until [`View::set_start`].
     me: AtomicU64,
+    /// The start time of this process, or 0 until [`View::set_start`].
     started_ms: AtomicU64,
     pub(super) members: Mutex<Members>,
     /// The committed usage that the limiter has.
@@ -120,6 +122,7 @@ impl View {
         });
 
         let keys = selected.len();
+        // Partition first, so that only the returned keys are sorted.
         if count < keys {
             selected.select_nth_unstable_by(count, most_used_first);
             selected.truncate(count);

@@ -5,10 +5,14 @@ use std::net::{Ipv6Addr, SocketAddr};
 
 use model::NodeId;
 
+/// `fd00::/8`: unique local addresses (RFC 4193). The node id fills the low 64 bits.
+const PREFIX: u128 = 0xfd << 120;
+/// An arbitrary port. Nothing is ever sent to it.
+const PORT: u16 = 1;
+
 /// The virtual address that chitchat uses for this node.
 pub fn virtual_address(node: NodeId) -> SocketAddr {
-    // fd00::/8: unique local addresses (RFC 4193).
-    SocketAddr::from((Ipv6Addr::from(0xfd << 120 | u128::from(node.0)), 1))
+    SocketAddr::from((Ipv6Addr::from(PREFIX | u128::from(node.0)), PORT))
 }
 
 /// The node with this virtual address.

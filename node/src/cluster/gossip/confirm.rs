@@ -23,19 +23,19 @@ const ASK_INTERVAL: Duration = Duration::from_millis(250);
 const ASK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Asks one member over TLS.
-pub(crate) type Ask =
+pub(crate) type SessionQuery =
     Arc<dyn Fn(NodeId) -> BoxFuture<'static, anyhow::Result<Session>> + Send + Sync>;
 
 /// The pending session queries.
 pub(super) struct Confirmations {
-    ask: Ask,
-    /// When each member was last asked.
+    ask: SessionQuery,
+    /// When the last query to each member ended, or the deadline of its pending query.
     asked: HashMap<NodeId, Instant>,
     answers: JoinSet<(NodeId, anyhow::Result<Session>)>,
 }
 
 impl Confirmations {
-    pub(super) fn new(ask: Ask) -> Self {
+    pub(super) fn new(ask: SessionQuery) -> Self {
         Self {
             ask,
             asked: HashMap::new(),
@@ -52,7 +52,7 @@ impl Confirmations {
             return;
         }
 
-        // While the query is pending, store its deadline instead.
+        // The deadline is in the future, so it blocks further queries until this one has ended.
         self.asked.insert(node, now + ASK_TIMEOUT);
         let asking = (self.ask)(node);
         self.answers.spawn(async move {
@@ -80,6 +80,8 @@ impl Confirmations {
                 Some(Err(error)) => {
                     tracing::error!(%error, "asking a member for its start has failed")
                 }
+                // No query is pending. The caller cancels this future before it requests another
+                // one.
                 None => std::future::pending().await,
             }
         }

@@ -16,7 +16,7 @@ use crate::cluster::counters::{PEER_TIMEOUT, PEER_TIMEOUT_MAX};
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout is this many times the longest recent gap.
 const GAP_FACTOR: u32 = 4;
-/// A gap counts for between one and two of these periods.
+/// A gap is remembered during the period in which it was measured, and during the next one.
 const PERIOD: Duration = Duration::from_secs(30);
 /// A member that was silent for this long is down.
 const DOWN_AFTER: Duration = Duration::from_secs(10);
@@ -43,7 +43,7 @@ impl Health {
 pub(super) struct Contact {
     pub(super) boot: Boot,
     /// When the last datagram arrived, or a hub last vouched for the member.
-    pub(super) at: Instant,
+    pub(super) heard_at: Instant,
     /// When the last datagram arrived.
     pub(super) direct_at: Instant,
     /// True if the last heartbeat said that the member runs health checks.
@@ -61,7 +61,7 @@ impl Contact {
     pub(super) fn new(boot: Boot, from: SocketAddr, now: Instant) -> Self {
         Self {
             boot,
-            at: now,
+            heard_at: now,
             direct_at: now,
             runs_checks: false,
             from,
@@ -90,11 +90,11 @@ impl Contact {
         }
 
         // A longer gap was an outage, which says nothing about the link while it works.
-        let gap = now.saturating_duration_since(self.at);
+        let gap = now.saturating_duration_since(self.heard_at);
         if gap < PEER_TIMEOUT_MAX {
             self.longest_gap = self.longest_gap.max(gap);
         }
-        self.at = now;
+        self.heard_at = now;
     }
 
     /// Returns how long the member may be silent before it counts as unreachable.
@@ -104,7 +104,7 @@ impl Contact {
     }
 
     pub(super) fn health(&self, now: Instant) -> Health {
-        match now.saturating_duration_since(self.at) {
+        match now.saturating_duration_since(self.heard_at) {
             silence if silence < self.timeout() => Health::Healthy,
             silence if silence < DOWN_AFTER => Health::Suspect,
             _ => Health::Down,
@@ -126,7 +126,7 @@ mod tests {
     }
 
     fn hear_after(contact: &mut Contact, gap: Duration) {
-        contact.record(BOOT, contact.from, contact.at + gap);
+        contact.record(BOOT, contact.from, contact.heard_at + gap);
     }
 
     #[test]
@@ -135,7 +135,7 @@ mod tests {
         for _ in 0..100 {
             hear_after(&mut contact, INTERVAL);
         }
-        let health = |ms| contact.health(contact.at + Duration::from_millis(ms));
+        let health = |ms| contact.health(contact.heard_at + Duration::from_millis(ms));
         let expected = [
             Health::Healthy,
             Health::Suspect,
@@ -149,7 +149,7 @@ mod tests {
     fn a_link_that_loses_a_quarter_of_the_heartbeats_for_an_hour_causes_no_suspicion() {
         let mut contact = contact();
         let mut random = 1_u64;
-        let start = contact.at;
+        let start = contact.heard_at;
         for beat in 1..=14_400_u32 {
             // The linear congruential generator of Knuth's MMIX.
             random = random
@@ -185,7 +185,7 @@ mod tests {
                 nonce: 2,
             },
             contact.from,
-            contact.at + Duration::from_secs(3),
+            contact.heard_at + Duration::from_secs(3),
         );
         assert_eq!(contact.timeout(), PEER_TIMEOUT);
     }

@@ -1,5 +1,9 @@
 //! Checks the messages of other members before chitchat reads them.
 //!
+//! A gossip round has three messages: SYN with a *digest* (the versions that the sender has of each
+//! node), SYN-ACK with a digest and a *delta* (the facts that the receiver lacks), and ACK with a
+//! delta.
+//!
 //! chitchat trusts every sender: a message can make it store any number of nodes and facts, replace
 //! the facts of a third node, or end the process by a failed assertion. So this module writes a new
 //! message for chitchat, with only two things from the original:
@@ -108,6 +112,7 @@ pub struct Content {
     me: Start,
     /// When each boot last sent a message.
     starts: HashMap<Start, Instant>,
+    /// A reused buffer for decompressed deltas.
     unpacked: Vec<u8>,
 }
 
@@ -150,7 +155,8 @@ impl Content {
                 .keys()
                 .filter(|start| start.node == sender.node)
                 .count();
-            if member_starts >= STARTS_MAX / members.max(1) || self.starts.len() >= STARTS_MAX {
+            let member_starts_max = STARTS_MAX / members.max(1);
+            if member_starts >= member_starts_max || self.starts.len() >= STARTS_MAX {
                 return Err(DropReason::Busy);
             }
         }
@@ -158,13 +164,14 @@ impl Content {
         Ok(())
     }
 
+    /// Returns the sanitized copy of a message, or `None` if the message is malformed.
     fn rewrite(&mut self, message: &[u8], sender: Start) -> Option<Vec<u8>> {
         let mut input = Input(message);
-        if input.take(2)? != MAGIC || input.byte()? != VERSION {
+        if input.take(2)? != MAGIC || input.read_byte()? != VERSION {
             return None;
         }
 
-        let kind = input.byte()?;
+        let kind = input.read_byte()?;
         let mut output = Vec::from(MAGIC);
         output.extend([VERSION, kind]);
         match kind {
@@ -172,7 +179,7 @@ impl Content {
                 self.rewrite_digest(&mut input, sender, &mut output)?;
                 // chitchat would log a warning for each message of another cluster.
                 let cluster_id = input
-                    .text()
+                    .read_text()
                     .filter(|cluster_id| *cluster_id == self.cluster_id)?;
                 cluster_id.serialize(&mut output);
             }
@@ -194,7 +201,8 @@ impl Content {
         sender: Start,
         output: &mut Vec<u8>,
     ) -> Option<()> {
-        // The highest version keeps chitchat from sending the facts of third nodes.
+        // Pretend that the sender has the highest version of all third nodes, so that chitchat does
+        // not send it their facts.
         let mut entries: Vec<_> = self
             .starts
             .keys()
@@ -207,7 +215,7 @@ impl Content {
             .collect();
 
         for _ in 0..input.read_u16()? {
-            let start = input.start()?;
+            let start = input.read_start()?;
             let heartbeat = input.read_u64()?;
             let _last_gc_version = input.read_u64()?;
             let version = input.read_u64()?;
@@ -274,9 +282,9 @@ impl<'m> SenderDelta<'m> {
         let mut delta = Self::default();
         let mut is_about_sender = false;
         while !input.0.is_empty() {
-            match input.byte()? {
+            match input.read_byte()? {
                 NODE => {
-                    is_about_sender = input.start()? == Some(sender);
+                    is_about_sender = input.read_start()? == Some(sender);
                     let _last_gc_version = input.read_u64()?;
                     let after_version = input.read_u64()?;
                     if !is_about_sender {
@@ -289,11 +297,11 @@ impl<'m> SenderDelta<'m> {
                 }
                 FACT => {
                     let fact = Fact {
-                        name: input.text()?,
-                        value: input.text()?,
+                        name: input.read_text()?,
+                        value: input.read_text()?,
                         version: input.read_u64()?,
                     };
-                    let state = input.byte()?;
+                    let state = input.read_byte()?;
                     if !is_about_sender {
                         continue;
                     }
@@ -340,9 +348,9 @@ impl<'m> SenderDelta<'m> {
     }
 }
 
-/// Removes all nodes but `kept` from the digest of an outgoing message. Returns `None` if the
-/// message has no digest.
-pub(super) fn trim_digest(message: &[u8], kept: [NodeId; 2]) -> Option<Vec<u8>> {
+/// Removes all nodes but the sender and the receiver, its `endpoints`, from the digest of an
+/// outgoing message. Returns `None` if the message has no digest.
+pub(super) fn trim_digest(message: &[u8], endpoints: [NodeId; 2]) -> Option<Vec<u8>> {
     let mut input = Input(message);
     // The magic number, the version and the type.
     let head = input.take(4)?;
@@ -352,12 +360,13 @@ pub(super) fn trim_digest(message: &[u8], kept: [NodeId; 2]) -> Option<Vec<u8>> 
 
     let mut entries = Vec::new();
     for _ in 0..input.read_u16()? {
-        let rest = input.0;
-        let start = input.start()?;
+        let entry_start = input.0;
+        let start = input.read_start()?;
         // The heartbeat and two versions.
         input.take(3 * size_of::<u64>())?;
-        if start.is_some_and(|start| kept.contains(&start.node)) {
-            entries.push(&rest[..rest.len() - input.0.len()]);
+        if start.is_some_and(|start| endpoints.contains(&start.node)) {
+            let entry_length = entry_start.len() - input.0.len();
+            entries.push(&entry_start[..entry_length]);
         }
     }
 
@@ -385,14 +394,14 @@ fn unpack(input: &mut Input<'_>, buffer: &mut [u8]) -> Option<usize> {
     let mut length = 0;
     loop {
         let rest = &mut buffer[length..];
-        match input.byte()? {
+        match input.read_byte()? {
             END => return Some(length),
             COMPRESSED => {
-                let block = input.part()?;
+                let block = input.read_prefixed()?;
                 length += zstd::bulk::decompress_to_buffer(block, rest).ok()?;
             }
             PLAIN => {
-                let block = input.part()?;
+                let block = input.read_prefixed()?;
                 rest.get_mut(..block.len())?.copy_from_slice(block);
                 length += block.len();
             }
@@ -409,7 +418,7 @@ impl<'m> Input<'m> {
         self.0.split_off(..count)
     }
 
-    fn byte(&mut self) -> Option<u8> {
+    fn read_byte(&mut self) -> Option<u8> {
         self.take(1).map(|bytes| bytes[0])
     }
 
@@ -422,20 +431,20 @@ impl<'m> Input<'m> {
     }
 
     /// Reads length-prefixed bytes.
-    fn part(&mut self) -> Option<&'m [u8]> {
+    fn read_prefixed(&mut self) -> Option<&'m [u8]> {
         let length = self.read_u16()?;
         self.take(length.into())
     }
 
-    fn text(&mut self) -> Option<&'m str> {
-        std::str::from_utf8(self.part()?).ok()
+    fn read_text(&mut self) -> Option<&'m str> {
+        std::str::from_utf8(self.read_prefixed()?).ok()
     }
 
     /// Reads a chitchat id. The inner `None` means that the id is well-formed but has no node id.
-    fn start(&mut self) -> Option<Option<Start>> {
-        let name = self.text()?;
+    fn read_start(&mut self) -> Option<Option<Start>> {
+        let name = self.read_text()?;
         let started_ms = self.read_u64()?;
-        let ip_version = self.byte()?;
+        let ip_version = self.read_byte()?;
         let ip_bytes = match ip_version {
             4 => 4,
             6 => 16,

@@ -74,6 +74,7 @@ impl Directory {
         for (id, node) in &cluster.nodes {
             let literal = node.address.parse::<SocketAddr>().ok();
             let previous = before.addresses.get(id).copied().flatten();
+            // A member with a DNS name keeps its last address until the name is resolved again.
             addresses.insert(*id, literal.or(previous));
         }
         self.publish(cluster, addresses);

@@ -91,7 +91,7 @@ impl Exchange {
             port: port.clone(),
             messages: Mutex::new(Some(messages)),
         };
-        let facts = write(&announcements.borrow_and_update());
+        let facts = encode_facts(&announcements.borrow_and_update());
         let handle = spawn_chitchat(config, facts, &transport).await?;
         Ok(Self {
             port,
@@ -131,7 +131,7 @@ impl Exchange {
             let mut chitchat = shared.lock().await;
             let has_news = self.announcements.has_changed().unwrap_or(false);
             if has_news {
-                for (key, value) in write(&self.announcements.borrow_and_update()) {
+                for (key, value) in encode_facts(&self.announcements.borrow_and_update()) {
                     chitchat.self_node_state().set(key, value);
                 }
             }
@@ -139,9 +139,9 @@ impl Exchange {
             // States are ordered by node id and then by start time, so the last state of a node is
             // the newest.
             let states = chitchat.node_states();
-            let known = states
-                .iter()
-                .filter_map(|(id, state)| Some((NodeId(id.node_id.parse().ok()?), read(state)?)));
+            let known = states.iter().filter_map(|(id, state)| {
+                Some((NodeId(id.node_id.parse().ok()?), decode_facts(state)?))
+            });
             self.known.store(Arc::new(known.collect()));
 
             let now = Instant::now();
@@ -162,7 +162,7 @@ impl Exchange {
 }
 
 /// Encodes the facts as key-value pairs, with the keys in [`FACTS`].
-fn write(facts: &Facts) -> Vec<(String, String)> {
+fn encode_facts(facts: &Facts) -> Vec<(String, String)> {
     let values = [
         facts.phase.clone(),
         facts.version.clone(),
@@ -175,6 +175,7 @@ fn write(facts: &Facts) -> Vec<(String, String)> {
             .as_ref()
             .map(ToString::to_string)
             .unwrap_or_default(),
+        // Receivers would ignore a longer value. Empty means that the types are unknown.
         if facts.policy_types.len() <= FACT_BYTES_MAX {
             facts.policy_types.clone()
         } else {
@@ -185,7 +186,7 @@ fn write(facts: &Facts) -> Vec<(String, String)> {
 }
 
 /// Decodes the facts of a node. Returns `None` if it has not announced any.
-fn read(state: &NodeState) -> Option<Facts> {
+fn decode_facts(state: &NodeState) -> Option<Facts> {
     let phase = state.get("phase")?;
     let text = |name: &str| state.get(name).unwrap_or_default().to_owned();
     let number = |name: &str| text(name).parse::<u64>().unwrap_or(0);

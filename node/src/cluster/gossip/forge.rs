@@ -60,7 +60,7 @@ impl Delta {
 /// Encodes the first message of a round: the sender's digest.
 pub fn syn(cluster_id: &str, known: &[DigestEntry]) -> Vec<u8> {
     let mut message = begin(SYN);
-    digest(known, &mut message);
+    write_digest(known, &mut message);
     cluster_id.serialize(&mut message);
     message
 }
@@ -68,7 +68,7 @@ pub fn syn(cluster_id: &str, known: &[DigestEntry]) -> Vec<u8> {
 /// Encodes the second message: the sender's digest, and the facts that the receiver lacks.
 pub fn syn_ack(known: &[DigestEntry], delta: &Delta) -> Vec<u8> {
     let mut message = begin(SYN_ACK);
-    digest(known, &mut message);
+    write_digest(known, &mut message);
     delta.write(&mut message);
     message
 }
@@ -86,7 +86,7 @@ fn begin(kind: u8) -> Vec<u8> {
     message
 }
 
-fn digest(known: &[DigestEntry], output: &mut Vec<u8>) {
+fn write_digest(known: &[DigestEntry], output: &mut Vec<u8>) {
     u16::try_from(known.len())
         .expect("few nodes")
         .serialize(output);

@@ -1,7 +1,8 @@
 //! Decides who gets this node's heartbeats, and which members count as heard (ADR 0141).
 //!
 //! A *hub* sends heartbeats to all members, and vouches in them for the members that it hears.
-//! Voters are hubs. Any other node sends heartbeats to the hubs, and to one follower in rotation.
+//! Voters are hubs. The other members are *followers*. A follower sends heartbeats to the hubs,
+//! and to one other follower in rotation.
 //!
 //! | bytes | content of a heartbeat |
 //! |---|---|
@@ -84,8 +85,8 @@ pub(super) struct Heartbeats {
     followers: Vec<NodeId>,
     /// Counts the heartbeats, to choose the next follower.
     turn: usize,
-    /// When each member last needed heartbeats: it is a hub, or a hub hears it and this node does
-    /// not.
+    /// The members that get every heartbeat, with the time at which that was last found necessary:
+    /// the hubs, and the members that a hub hears but this node does not.
     needed_at: BTreeMap<NodeId, Instant>,
     /// When a voter, or a hub with a lower id, last vouched for this node.
     vouched_at: Option<Instant>,
@@ -130,12 +131,12 @@ impl Heartbeats {
         let me = self.me;
         let roles = &self.roles;
         // After a restart without a quorum, running members are still listed as stopped.
-        let is_new = now < self.changed_at + PEER_TIMEOUT_MAX || roles.is_stopped(me);
+        let must_reach_all = now < self.changed_at + PEER_TIMEOUT_MAX || roles.is_stopped(me);
 
         let mut receivers = Vec::new();
         for node in members.filter(|node| *node != me) {
             let health = contacts.get(&node).map(|contact| contact.health(now));
-            if is_new || !roles.is_stopped(node) || health == Some(Health::Healthy) {
+            if must_reach_all || !roles.is_stopped(node) || health == Some(Health::Healthy) {
                 receivers.push(node);
             }
         }
@@ -149,15 +150,15 @@ impl Heartbeats {
         let flags = if self.runs_checks { RUNS_CHECKS } else { 0 };
         let is_vouched_for = self.vouched_at.is_some_and(|at| now < at + UNVOUCHED_MAX);
         let is_permanent_hub = roles.votes(me) || may_hold_ips;
-        let is_temporary_hub = is_new || !is_vouched_for;
+        let is_temporary_hub = must_reach_all || !is_vouched_for;
         if is_permanent_hub || is_temporary_hub {
             return (encode_as_hub(flags, &receivers, contacts, now), receivers);
         }
 
         self.turn = self.turn.wrapping_add(1);
-        let next = self.followers.get(self.turn % self.followers.len().max(1));
+        let next_follower = self.followers.get(self.turn % self.followers.len().max(1));
         receivers.retain(|node| {
-            roles.votes(*node) || self.needed_at.contains_key(node) || Some(node) == next
+            roles.votes(*node) || self.needed_at.contains_key(node) || Some(node) == next_follower
         });
         (vec![flags], receivers)
     }
@@ -177,7 +178,10 @@ impl Heartbeats {
         }
 
         self.needed_at.insert(from, now);
-        if heartbeat.vouches_for(self.me) && (self.roles.votes(from) || from < self.me) {
+        // Among temporary hubs, only the lower id may vouch. Otherwise two of them would relieve
+        // each other, and both stop being hubs.
+        let may_vouch = self.roles.votes(from) || from < self.me;
+        if may_vouch && heartbeat.vouches_for(self.me) {
             self.vouched_at = Some(now);
         }
 

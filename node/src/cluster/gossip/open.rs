@@ -127,6 +127,7 @@ impl Sender {
         let inbox = &mut self.inboxes[index];
         inbox.window.check(head.counter)?;
 
+        // Derives the key on first use.
         if !inbox.keys.iter().any(|(id, _)| *id == head.key_id) {
             let key = keyring
                 .derive(head.kind, head.key_id, head.node, &self.session)

@@ -15,7 +15,7 @@ use tokio::{sync::mpsc, time::sleep_until};
 
 use super::{
     Protocols,
-    confirm::{Ask, Confirmations},
+    confirm::{Confirmations, SessionQuery},
     contact::{Contact, HEARTBEAT_INTERVAL},
     content::{Content, Start},
     heartbeats::{Heartbeat, Heartbeats},
@@ -79,7 +79,7 @@ impl Reader {
     pub(super) fn new(
         port: &Arc<GossipSocket>,
         cluster_id: &str,
-        ask: Ask,
+        ask: SessionQuery,
         removed_senders: RemovedSenderLog,
         protocols: Protocols,
     ) -> (Box<Self>, Messages) {
@@ -111,9 +111,9 @@ impl Reader {
         let checks = self.health.checks().clone();
         loop {
             let due_at = self.send_due();
-            let mut first = None;
+            let mut first_datagram = None;
             tokio::select! {
-                received = self.port.socket.recv_from(&mut self.buffer) => first = Some(received),
+                received = self.port.socket.recv_from(&mut self.buffer) => first_datagram = Some(received),
                 (node, session) = self.confirmations.next() => self.opener.confirm(node, session),
                 () = rates.due() => self.counters.make_due(),
                 () = checks.is_urgent() => self.health.make_due(),
@@ -123,9 +123,10 @@ impl Reader {
                 () = sleep_until(due_at.into()) => {}
             }
 
-            // Always read first. If this process was paused, the other members only seem silent.
+            // Read before the next `send_due`. After a pause of this process, the members would
+            // otherwise count as silent although their datagrams are waiting in the socket.
             for _ in 0..READ_BATCH_MAX {
-                let received = match first.take() {
+                let received = match first_datagram.take() {
                     Some(received) => received,
                     None => self.port.socket.try_recv_from(&mut self.buffer),
                 };
@@ -173,7 +174,7 @@ impl Reader {
             Err(DropReason::Boot) => {
                 let head = Head::read(datagram, &members.keyring)?;
                 self.confirmations.request(head.node);
-                self.counters.await_members(now);
+                self.counters.extend_grace_period(now);
                 return Err(DropReason::Boot);
             }
             Err(DropReason::NotMember) => {

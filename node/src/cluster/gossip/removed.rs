@@ -29,13 +29,13 @@ impl RemovedSenderLog {
 
     /// Reports a datagram in the name of a node that is not a member.
     pub(super) fn report(&mut self, node: NodeId, from: SocketAddr, now: Instant) {
-        if self.may_log(node, now) {
+        if self.admit(node, now) {
             let address = from.ip();
             tracing::warn!(%node, %address, "gossip of a removed node was dropped: stop that node");
         }
     }
 
-    fn may_log(&mut self, node: NodeId, now: Instant) -> bool {
+    fn admit(&mut self, node: NodeId, now: Instant) -> bool {
         (self.is_gone)(node) && self.limit.admit_at(now)
     }
 }
@@ -48,9 +48,9 @@ mod tests {
     fn removed_nodes_share_one_line_per_interval_and_new_members_get_none() {
         let mut log = RemovedSenderLog::new(|node| node < NodeId(10));
         let now = Instant::now();
-        assert!(!log.may_log(NodeId(10), now));
-        assert!(log.may_log(NodeId(2), now));
-        assert!(!log.may_log(NodeId(3), now + INTERVAL / 2));
-        assert!(log.may_log(NodeId(3), now + INTERVAL));
+        assert!(!log.admit(NodeId(10), now));
+        assert!(log.admit(NodeId(2), now));
+        assert!(!log.admit(NodeId(3), now + INTERVAL / 2));
+        assert!(log.admit(NodeId(3), now + INTERVAL));
     }
 }

@@ -38,6 +38,15 @@ const TAG_BYTES: usize = 16;
 const KEY_BYTES: usize = 32;
 const MAGIC: [u8; 2] = *b"PG";
 
+// The offsets of the header's fields.
+const KIND_OFFSET: usize = 2;
+const KEY_ID_OFFSET: usize = 3;
+const CLUSTER_OFFSET: usize = 4;
+const NODE_OFFSET: usize = 8;
+const BOOT_TIME_OFFSET: usize = 16;
+const BOOT_NONCE_OFFSET: usize = 24;
+const COUNTER_OFFSET: usize = 32;
+
 /// The type of a datagram's body. The discriminant is sent in the header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Kind {
@@ -195,7 +204,7 @@ impl Keyring {
         }
     }
 
-    fn newest(&self) -> Option<u8> {
+    fn newest_key_id(&self) -> Option<u8> {
         self.keys.first().map(|(id, _)| *id)
     }
 
@@ -263,7 +272,7 @@ impl Sealer {
         let boot = self.boot.boot;
         let receiver = self.receivers.entry(to).or_default();
         if receiver.key.is_none() {
-            let id = keyring.newest()?;
+            let id = keyring.newest_key_id()?;
             let session = self.boot.session(to);
             receiver.key = Some((id, keyring.derive(self.kind, id, self.node, &session)?));
         }
@@ -300,31 +309,31 @@ pub(super) struct Head {
 impl Head {
     /// Parses the header. The module's documentation has its layout.
     pub(super) fn read(datagram: &[u8], keyring: &Keyring) -> Result<Self, DropReason> {
-        if datagram.len() < ADDED_BYTES || datagram[..2] != MAGIC {
+        if datagram.len() < ADDED_BYTES || !datagram.starts_with(&MAGIC) {
             return Err(DropReason::Unsealed);
         }
         let kind = Kind::ALL
             .into_iter()
-            .find(|kind| *kind as u8 == datagram[2])
+            .find(|kind| *kind as u8 == datagram[KIND_OFFSET])
             .ok_or(DropReason::Version)?;
-        if datagram[4..8] != keyring.cluster {
+        if datagram[CLUSTER_OFFSET..NODE_OFFSET] != keyring.cluster {
             return Err(DropReason::Cluster);
         }
 
-        let number = |offset: usize| {
+        let read_u64 = |offset: usize| {
             let mut bytes = [0; 8];
             bytes.copy_from_slice(&datagram[offset..offset + 8]);
             u64::from_be_bytes(bytes)
         };
         Ok(Self {
             kind,
-            key_id: datagram[3],
-            node: NodeId(number(8)),
+            key_id: datagram[KEY_ID_OFFSET],
+            node: NodeId(read_u64(NODE_OFFSET)),
             boot: Boot {
-                started_ms: number(16),
-                nonce: number(24),
+                started_ms: read_u64(BOOT_TIME_OFFSET),
+                nonce: read_u64(BOOT_NONCE_OFFSET),
             },
-            counter: number(32),
+            counter: read_u64(COUNTER_OFFSET),
         })
     }
 
@@ -338,6 +347,7 @@ impl Head {
     }
 }
 
+/// Returns the counter as a 96-bit nonce, padded with leading zeros.
 fn nonce(counter: u64) -> Nonce {
     let mut bytes = [0; 12];
     bytes[4..].copy_from_slice(&counter.to_be_bytes());

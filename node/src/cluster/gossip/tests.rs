@@ -112,7 +112,7 @@ impl Ring {
         let boot = record_start(&DataDir::plain(self.data[data].path())).unwrap();
         self.boots.lock().insert(id, boot.clone());
         let boots = self.boots.clone();
-        let ask: Ask = Arc::new(move |node| {
+        let ask: SessionQuery = Arc::new(move |node| {
             let session = boots.lock().get(&node).map(|boot| boot.session(id));
             Box::pin(async move { session.context("it is not there") })
         });
@@ -432,7 +432,7 @@ async fn a_member_can_not_change_facts_of_others() {
 
 #[tokio::test(start_paused = true)]
 async fn a_member_may_need_many_slow_round_trips_to_confirm_its_boot() {
-    let ask: Ask = Arc::new(|node| {
+    let ask: SessionQuery = Arc::new(|node| {
         Box::pin(async move {
             tokio::time::sleep(Duration::from_secs(8)).await;
             Ok::<_, anyhow::Error>(LocalBoot::new(1).session(node))
@@ -452,7 +452,10 @@ fn start_times_increase_even_if_the_clock_goes_back() {
     let data = tempfile::tempdir().unwrap();
     let ahead = Timestamp::now().as_millis() + 3_600_000;
     identity::write_file(&DataDir::plain(data.path()), "boot.json", &ahead).unwrap();
-    assert_eq!(started_ms(&DataDir::plain(data.path())).unwrap(), ahead + 1);
+    assert_eq!(
+        store_boot_time_ms(&DataDir::plain(data.path())).unwrap(),
+        ahead + 1
+    );
     std::fs::write(data.path().join("boot.json"), "?").unwrap();
-    assert!(started_ms(&DataDir::plain(data.path())).unwrap() < ahead);
+    assert!(store_boot_time_ms(&DataDir::plain(data.path())).unwrap() < ahead);
 }

@@ -41,6 +41,7 @@ pub(super) struct Members {
     pub(super) keyring: Keyring,
     /// Increases with each new [`Keyring`].
     pub(super) version: u64,
+    /// `None` for a member whose DNS name has not been resolved yet.
     pub(super) addresses: BTreeMap<NodeId, Option<SocketAddr>>,
 }
 
@@ -108,6 +109,7 @@ impl Metrics {
         registry.register(Box::new(metrics.sent.clone()))?;
         registry.register(Box::new(metrics.received.clone()))?;
         registry.register(Box::new(metrics.dropped.clone()))?;
+        // Start each series at 0, so that the first drop shows as an increase.
         for reason in DropReason::VARIANTS {
             metrics.dropped.with_label_values(&[reason]);
         }

@@ -29,8 +29,8 @@ pub fn decode(bytes: &[u8]) -> Option<Vec<CheckResult>> {
     let (&RESULTS_TYPE, rest) = bytes.split_first()? else {
         return None;
     };
-    let (results, left) = rest.as_chunks::<RESULT_BYTES>();
-    if !left.is_empty() || results.len() > RESULTS_MAX {
+    let (results, remainder) = rest.as_chunks::<RESULT_BYTES>();
+    if !remainder.is_empty() || results.len() > RESULTS_MAX {
         return None;
     }
     results.iter().map(decode_result).collect()

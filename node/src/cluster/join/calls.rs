@@ -111,11 +111,12 @@ pub(crate) async fn keep_calling(member: Arc<Member>, addresses: Vec<String>, se
         let status = consensus.status();
         let followers = match status.role {
             Role::Leader => consensus.followers(INTERVAL).await.unwrap_or_default(),
+            // Without a leader, nobody knows which members answer, so all addresses are called.
             Role::Voter if !status.quorum && !consensus.was_removed_itself() => Followers::new(),
             Role::Voter | Role::Learner => continue,
         };
         let cluster = consensus.cluster().borrow().clone();
-        let Some(own) = cluster.nodes.get(&me) else {
+        let Some(this_node) = cluster.nodes.get(&me) else {
             continue;
         };
 
@@ -123,7 +124,7 @@ pub(crate) async fn keep_calling(member: Arc<Member>, addresses: Vec<String>, se
             .iter()
             .filter(|(_, silence)| silence.is_some_and(|time| time < TIMEOUT))
             .filter_map(|(id, _)| cluster.nodes.get(id))
-            .chain([own])
+            .chain([this_node])
             .map(|node| &node.address)
             .collect();
         let mut calls = Vec::new();
@@ -131,14 +132,14 @@ pub(crate) async fn keep_calling(member: Arc<Member>, addresses: Vec<String>, se
             if answering.contains(&address) {
                 continue;
             }
-            calls.push(timeout(TIMEOUT, call(address, &own.address, &secret)));
+            calls.push(timeout(TIMEOUT, call(address, &this_node.address, &secret)));
         }
         join_all(calls).await;
     }
 }
 
-/// Sends `own`, the address of this member, to the node at `address` if that is in no cluster.
-async fn call(address: &str, own: &str, secret: &JoinSecret) -> Option<()> {
+/// Sends the address of this member to the node at `address`, if that node is in no cluster.
+async fn call(address: &str, own_address: &str, secret: &JoinSecret) -> Option<()> {
     let mut stream = connect(address, None).await.ok()?;
     let is_in_cluster = server_ca_sha256(&stream).is_some();
     if is_in_cluster {
@@ -146,7 +147,7 @@ async fn call(address: &str, own: &str, secret: &JoinSecret) -> Option<()> {
     }
 
     let (_, connection) = stream.get_ref();
-    let text = format!("{own} {}", prove(secret, connection, own)?);
+    let text = format!("{own_address} {}", prove(secret, connection, own_address)?);
     stream.write_all(text.as_bytes()).await.ok()?;
     stream.shutdown().await.ok()?;
     // Wait until the node closes the connection. Closing first could reset it, and lose the call.

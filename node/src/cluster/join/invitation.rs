@@ -38,6 +38,7 @@ async fn invite(consensus: &Consensus, secret: &JoinSecret) {
 
     let token = secret.token(ca_sha256);
     let now_ms = Timestamp::now().as_millis();
+    // The token is renewed when half of its lifetime or half of its uses are gone.
     if let Some(stored) = cluster.join_tokens.get(&token.id)
         && stored.expires_at_ms > now_ms + TTL_MS / 2
         && stored.uses_left > USES / 2

@@ -1,4 +1,7 @@
 //! The members' side of the join protocol.
+//!
+//! Any member accepts a request, rate-limits it, and forwards it to the leader. The leader checks
+//! the token, connects back to the new node, commits its admission, and signs its certificate.
 
 use std::{
     net::{IpAddr, Ipv4Addr},
@@ -41,6 +44,8 @@ use crate::{
 const REQUEST_BYTES_MAX: usize = 4 << 10;
 /// The longest name, address or version, in bytes.
 const TEXT_BYTES_MAX: usize = 300;
+/// How much of a caller's version an error message repeats.
+const VERSION_CHARS_SHOWN: usize = 40;
 /// The maximum number of requests of one [`Queue`] that are handled at a time. Others wait.
 const JOINS_MAX: usize = 8;
 /// The limits for the requests of one [`Queue`], by client network.
@@ -98,6 +103,7 @@ impl Queue {
         }
     }
 
+    /// Counts a request against the rate limit of its network, and waits for a free slot.
     async fn enter(&self, address: IpAddr) -> Result<OwnedSemaphorePermit, Status> {
         if !self.rates.admit(network(address), Instant::now()) {
             return Err(status(
@@ -150,6 +156,7 @@ impl<G: Group> JoinService<G> {
         let entering = match find_token(&cluster, &request.token_id, &digest) {
             Ok(token) if is_usable(token) => self.invited.enter(address),
             Ok(_) => self.spent_tokens.enter(ANY_ADDRESS),
+            // Only the leader is sure to know all tokens.
             Err(unknown) if is_leader => return Err(unknown),
             Err(_) => self.unauthenticated.enter(ANY_ADDRESS),
         };
@@ -219,7 +226,7 @@ impl<G: Group> JoinService<G> {
         let authority = identity::authority(&cluster).map_err(refusal)?;
         dial_back(&request.advertise, &public_key).await?;
         if request.dry_run {
-            return Ok(self.describe(&cluster));
+            return Ok(self.base_reply(&cluster));
         }
 
         if let Some(node_id) = replaced {
@@ -258,7 +265,7 @@ impl<G: Group> JoinService<G> {
             ca_pem: authority.certificate_pem.clone(),
             addresses: addresses.collect(),
             members: self.group.members(),
-            ..self.describe(&cluster)
+            ..self.base_reply(&cluster)
         })
     }
 
@@ -319,7 +326,7 @@ impl<G: Group> JoinService<G> {
     }
 
     /// Returns the part of a reply that is the same for all nodes.
-    fn describe(&self, cluster: &Cluster) -> JoinReply {
+    fn base_reply(&self, cluster: &Cluster) -> JoinReply {
         JoinReply {
             cluster_id: self.identity.cluster_id.clone(),
             epoch: self.identity.epoch,
@@ -404,7 +411,11 @@ fn validate_request(request: &JoinRequest) -> Result<(), Status> {
         let reason = format!(
             "version {} speaks protocols {} to {}, and this cluster {PROTOCOL_MIN} to {PROTOCOL}: \
              install a version that is nearer to {}",
-            request.version.chars().take(40).collect::<String>(),
+            request
+                .version
+                .chars()
+                .take(VERSION_CHARS_SHOWN)
+                .collect::<String>(),
             request.protocol_min,
             request.protocol_max,
             env!("CARGO_PKG_VERSION"),

@@ -30,41 +30,42 @@ pub(crate) async fn remove_surplus(member: Arc<Member>, size: usize, remove_afte
     member
         .while_leader(
             || INTERVAL,
-            |seen| remove_one(&member.consensus, seen, size, remove_after),
+            |first_seen_by_id| remove_one(&member.consensus, first_seen_by_id, size, remove_after),
         )
         .await;
 }
 
+/// Removes at most one member. Returns the updated times for the next round.
 async fn remove_one(
     consensus: &Consensus,
-    mut seen: FirstSeen,
+    mut first_seen_by_id: FirstSeen,
     size: usize,
-    after: Duration,
+    remove_after: Duration,
 ) -> FirstSeen {
     let Some(followers) = consensus.followers(INTERVAL).await else {
-        return seen;
+        return first_seen_by_id;
     };
     let cluster = consensus.cluster().borrow().clone();
-    seen.retain(|id, _| followers.contains_key(id));
+    first_seen_by_id.retain(|id, _| followers.contains_key(id));
 
-    let answers = |id: NodeId| {
+    let is_answering = |id: NodeId| {
         followers
             .get(&id)
             .copied()
             .flatten()
             .is_some_and(|silence| silence < 2 * INTERVAL)
     };
-    let voters = needed_voters(&cluster, consensus.status().voters, answers);
+    let voters = needed_voters(&cluster, consensus.status().voters, is_answering);
 
     let mut silences = Vec::new();
     for (id, silence) in followers {
         if is_spare(&cluster, &voters, id) {
-            let first_seen = seen.entry(id).or_insert_with(Instant::now);
+            let first_seen = first_seen_by_id.entry(id).or_insert_with(Instant::now);
             silences.push((id, silence.unwrap_or_else(|| first_seen.elapsed())));
         }
     }
-    let Some(node_id) = choose(silences, cluster.nodes.len(), size, after) else {
-        return seen;
+    let Some(node_id) = choose(silences, cluster.nodes.len(), size, remove_after) else {
+        return first_seen_by_id;
     };
 
     let change = ClusterChange::Evict { node_id };
@@ -77,16 +78,18 @@ async fn remove_one(
             tracing::debug!(node = %node_id, %error, "a silent member is not removed yet")
         }
     }
-    seen
+    first_seen_by_id
 }
 
-/// Returns the voters that have not stopped, if a member that `answers` can take a vote. The last
-/// member of a zone keeps its vote until it is removed. A voter that is only silent is needed,
-/// because it may run behind a failed link.
+/// Returns the voters that must not be removed.
+///
+/// A voter that has shut down is left out if a running member can take its vote. It would otherwise
+/// stay forever as the last member of its zone, which keeps its vote until it is removed. A voter
+/// that is only silent is always needed, because it may still run behind a failed link.
 fn needed_voters(
     cluster: &Cluster,
     mut voters: Vec<NodeId>,
-    answers: impl Fn(NodeId) -> bool,
+    is_answering: impl Fn(NodeId) -> bool,
 ) -> Vec<NodeId> {
     let may_vote = |id: NodeId| {
         cluster
@@ -96,15 +99,15 @@ fn needed_voters(
     };
     let has_successor = cluster
         .serving()
-        .any(|id| !voters.contains(&id) && may_vote(id) && answers(id));
+        .any(|id| !voters.contains(&id) && may_vote(id) && is_answering(id));
     if has_successor {
         voters.retain(|id| !cluster.is_stopped(*id));
     }
     voters
 }
 
-/// True if the cluster tolerates the loss of as many nodes and zones without this member. None of
-/// `voters` is spare: it loses its vote first, if another member can take it.
+/// True if removing this member does not lower the cluster's fault tolerance. A member in `voters`
+/// is never spare: its vote must first move to another member.
 pub(super) fn is_spare(cluster: &Cluster, voters: &[NodeId], id: NodeId) -> bool {
     let has_enough = cluster.possible_voters() > cluster.voters_max();
     !voters.contains(&id)

@@ -1,4 +1,8 @@
 //! Decides from the times of renewals which leases are held, and which end.
+//!
+//! A lease normally ends when its host has not renewed it within its `ttl`. But if no host of the
+//! upstream renews, an outage of the registration path is the likelier cause. The lease is then
+//! *held*: its target stays in use, for at most the target's `hold` time.
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
@@ -8,7 +12,9 @@ use tokio::time::Instant;
 /// What happens to a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Expiry {
+    /// The lease has expired, but its target stays in use.
     Held,
+    /// The lease has expired, and its target is removed.
     Ended,
     /// The upstream was deleted, or its networks have changed.
     NotAdmitted,
@@ -113,6 +119,7 @@ impl Timers {
 }
 
 impl UpstreamTimers {
+    /// Returns the change that is due for this lease, if any. Starts its timer if it has none.
     fn check(
         &mut self,
         address: SocketAddr,
@@ -140,7 +147,8 @@ impl UpstreamTimers {
             return Some(Expiry::Ended);
         }
 
-        // After an outage, the first host that is back must not get all requests.
+        // After an outage, the other hosts get one more `ttl` to renew. Otherwise the first host
+        // that is back would get all requests.
         let resumed = *timer.others_resumed.get_or_insert(now);
         (now - resumed >= lease.ttl).then_some(Expiry::Ended)
     }
