@@ -35,7 +35,7 @@ pub(crate) struct Failure {
     pub(crate) text: String,
     /// Details, one per line: the individual errors or reasons.
     pub(crate) lines: Vec<String>,
-    /// The code of the problem document, if a node refused the request.
+    /// The code of the problem document, if a node refused the request. Otherwise empty.
     pub(crate) code: String,
     /// A next step for the user. Only set if that step solves the problem.
     pub(crate) hint: Option<String>,
@@ -169,7 +169,7 @@ impl Failure {
 
         // The title only repeats the status.
         let mut text = if detail.is_empty() { title } else { detail };
-        // The id of this call would be mistaken for the id that was not found.
+        // `gwctl request ID` looks up request ids, so a second id in its "not found" would confuse.
         if !request_id.is_empty() && exit != NOT_FOUND {
             text = format!("{text} (request {request_id})");
         }

@@ -64,7 +64,7 @@ pub(crate) struct Global {
     pub(crate) wait_for: Option<WaitFor>,
     /// The content of `token_file`. Standard input has it only once, but each client needs it.
     #[arg(skip)]
-    read_token: OnceLock<String>,
+    cached_token: OnceLock<String>,
 }
 
 /// Parses a timeout, which must be longer than zero.
@@ -201,11 +201,11 @@ impl Global {
     }
 
     fn read_token_once(&self, file: &str) -> Result<String, Failure> {
-        if let Some(token) = self.read_token.get() {
+        if let Some(token) = self.cached_token.get() {
             return Ok(token.clone());
         }
         let token = secret(file, Form::Token)?;
-        Ok(self.read_token.get_or_init(|| token).clone())
+        Ok(self.cached_token.get_or_init(|| token).clone())
     }
 }
 

@@ -36,6 +36,7 @@ pub(crate) fn secret(file: &str, form: Form) -> Result<String, Failure> {
 
     let mut line = Vec::new();
     let stdin = io::stdin().lock();
+    // Read one extra byte to detect a secret that is too long.
     stdin
         .take(BYTES_MAX + 1)
         .read_until(b'\n', &mut line)

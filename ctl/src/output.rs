@@ -108,6 +108,8 @@ pub(crate) fn yaml<T: Serialize>(value: &T) -> Result<String, Failure> {
 pub(crate) fn escape(json: &str) -> String {
     let mut escaped = String::with_capacity(json.len());
     for character in json.chars() {
+        // serde_json has escaped the control characters below the space within strings. Any others
+        // are the line breaks between values.
         if character > '~' && affects_terminal(character) {
             escaped.push_str(&format!("\\u{:04x}", u32::from(character)));
         } else {

@@ -46,12 +46,12 @@ pub(crate) fn shorten_cell(text: &str, width: usize) -> String {
     if length <= width || text.contains(' ') {
         return shorten(text, width);
     }
-    let start = width.saturating_sub(1) / 2;
-    let end = length - width / 2;
+    let head_len = width.saturating_sub(1) / 2;
+    let tail_start = length - width / 2;
     text.chars()
-        .take(start)
+        .take(head_len)
         .chain(['…'])
-        .chain(text.chars().skip(end))
+        .chain(text.chars().skip(tail_start))
         .collect()
 }
 
@@ -77,6 +77,8 @@ pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
 /// Sanitizes a text and wraps it into lines of at most `width` characters. The first line begins
 /// with `indent`, and the others with four spaces.
 pub(crate) fn paragraph(indent: &str, text: &str, width: usize) -> String {
-    let lines = wrap(&sanitize(text), width.saturating_sub(4));
-    format!("{indent}{}\n", lines.join("\n    "))
+    const HANGING_INDENT: &str = "    ";
+
+    let lines = wrap(&sanitize(text), width.saturating_sub(HANGING_INDENT.len()));
+    format!("{indent}{}\n", lines.join(&format!("\n{HANGING_INDENT}")))
 }

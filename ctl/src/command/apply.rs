@@ -6,7 +6,7 @@ use model_files::MergedDocument;
 
 use crate::{
     client::{Call, Client},
-    command::write::{Confirm, Wait},
+    command::write::{GuardOptions, WriteOptions},
     failure::Failure,
     global::Global,
     input::{self, Origins, ValueOptions},
@@ -71,9 +71,9 @@ pub(crate) struct Apply {
     #[arg(long, value_name = "REVISION")]
     base: Option<u64>,
     #[command(flatten)]
-    confirm: Confirm,
+    guard_options: GuardOptions,
     #[command(flatten)]
-    wait: Wait,
+    write_options: WriteOptions,
 }
 
 impl Apply {
@@ -81,7 +81,7 @@ impl Apply {
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let (mut request, origins) = self.document.read_request()?;
         request.dry_run = self.dry_run;
-        let parameters = self.confirm.parameters(&self.wait, global);
+        let parameters = self.guard_options.parameters(&self.write_options, global);
         let call = Call::new(&api::Apply {}, &request, &parameters).if_match(self.base);
 
         let applied = announce_cluster(global)?
@@ -91,7 +91,7 @@ impl Apply {
         if self.dry_run {
             report_plan(global.output, &applied)
         } else {
-            self.confirm.report(global, &applied).await
+            self.guard_options.report(global, &applied).await
         }
     }
 }

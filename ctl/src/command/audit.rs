@@ -9,7 +9,7 @@ use model::{
 
 use crate::{
     client::NodeNames,
-    command::history::{Range, objects},
+    command::history::{EventOptions, describe_objects},
     failure::Failure,
     global::Global,
     output::{
@@ -26,27 +26,27 @@ pub(crate) struct Audit {
     #[arg(long)]
     refused: bool,
     #[command(flatten)]
-    range: Range,
+    events: EventOptions,
 }
 
 impl Audit {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
-        let filter = self.range.filter();
+        let filter = self.events.filter();
         if self.refused {
             let report = client.call(&ListRefusals { filter }).await?;
             let names = client.node_names().await;
             return output::print(global.output, &report, |report| {
                 describe_refused(report, &names, Timestamp::now().as_millis())
-                    + &self.range.limit_note(report.items.len())
+                    + &self.events.limit_note(report.items.len())
             });
         }
 
         let report = client.call(&ListAuditEvents { filter }).await?;
         output::print(global.output, &report, |report| {
             describe(report, Timestamp::now().as_millis())
-                + &self.range.limit_note(report.items.len())
+                + &self.events.limit_note(report.items.len())
         })
     }
 }
@@ -65,7 +65,7 @@ fn describe(report: &AuditReport, now_ms: u64) -> String {
         if event.objects_total == 0 {
             event.action.message.clone()
         } else {
-            objects(event)
+            describe_objects(event)
         }
     };
     Columns::new(&report.items)

@@ -11,7 +11,7 @@ use model::{
 
 use crate::{
     client::{Call, Client, NodeNames},
-    command::write::Wait,
+    command::write::WriteOptions,
     failure::{Failure, check_lagging},
     global::Global,
     output::{self, table::Table, time::format_span},
@@ -38,7 +38,7 @@ Examples:
         #[arg(long)]
         soft: bool,
         #[command(flatten)]
-        wait: Wait,
+        write_options: WriteOptions,
     },
     /// Show what each node has stored for a URL, or why nothing is stored.
     Explain {
@@ -75,7 +75,7 @@ impl Command {
             Self::Purge {
                 selection,
                 soft,
-                wait,
+                write_options,
             } => {
                 let request = PurgeRequest {
                     tags: selection.tag,
@@ -84,7 +84,7 @@ impl Command {
                     routes: selection.route,
                     soft,
                 };
-                purge(global, &client, &request, &wait).await
+                purge(global, &client, &request, &write_options).await
             }
             Self::Explain { url } => explain(global, &client, url).await,
             Self::Stats => show_stats(global, &client).await,
@@ -96,9 +96,9 @@ async fn purge(
     global: &Global,
     client: &Client,
     request: &PurgeRequest,
-    wait: &Wait,
+    write_options: &WriteOptions,
 ) -> Result<(), Failure> {
-    let call = Call::new(&PurgeCache {}, request, &wait.parameters(global));
+    let call = Call::new(&PurgeCache {}, request, &write_options.parameters(global));
     let purged = client.send(call).await?;
     output::print(global.output, &purged, |_| "purged\n".to_owned())?;
     check_lagging(&purged.lagging)

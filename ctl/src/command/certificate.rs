@@ -355,12 +355,12 @@ fn format_crls(spec: &Value) -> String {
 impl Spec for CertificateSpec {
     const KIND: Kind = Kind::Certificate;
 
-    const ADD: &'static str = "\
+    const ADD_EXAMPLES: &'static str = "\
 Examples:
   gwctl certificate add shop --acme --host www.example --host shop.example
   gwctl certificate add all --acme --host '*.example.com' --acme-dns-webhook https://dns.example
   gwctl certificate add shop --chain fullchain.pem --key privkey.pem --wait all";
-    const SET: &'static str = "\
+    const SET_EXAMPLES: &'static str = "\
 Examples:
   gwctl certificate set shop --chain fullchain.pem --key privkey.pem --wait all
   gwctl certificate set shop --client-ca partners.pem --set client.mode=optional
@@ -385,7 +385,7 @@ Examples:
         self.change_acme(spec)
     }
 
-    fn is_whole(&self) -> bool {
+    fn is_complete_object(&self) -> bool {
         self.chain.is_some()
     }
 

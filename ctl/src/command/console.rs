@@ -28,7 +28,7 @@ const FORWARDED_HEADERS: [header::HeaderName; 5] = [
     header::HeaderName::from_static("sec-fetch-site"),
 ];
 /// The response to other users of this machine.
-const OTHER_USER: &str =
+const OTHER_USER_MESSAGE: &str =
     "another user has opened this console. To share one: gwctl console --no-browser";
 
 /// The options of the command.
@@ -100,7 +100,8 @@ impl Console {
         }
 
         let handle = async move |request: Request<Incoming>| proxy.handle_request(request).await;
-        browser::serve(listener, has_browser.then_some(OTHER_USER), handle).await;
+        // Other local users can read the secret URL in the browser's command line, so refuse them.
+        browser::serve(listener, has_browser.then_some(OTHER_USER_MESSAGE), handle).await;
         Ok(())
     }
 }
@@ -186,6 +187,7 @@ impl Proxy {
             ));
         }
 
+        // Writes to the session log in or out with a cookie, but this proxy supplies the token.
         if path == GetSession::declaration().path && !is_read {
             return Err(Refusal::forbidden("gwctl console does not use cookies"));
         }

@@ -29,11 +29,11 @@ pub(crate) struct ConsumerSpec {
 
 impl Spec for ConsumerSpec {
     const KIND: Kind = Kind::Consumer;
-    const ADD: &'static str = "\
+    const ADD_EXAMPLES: &'static str = "\
 Examples:
   gwctl consumer add acme --group gold --label customer=4711
   gwctl key create --consumer acme";
-    const SET: &'static str = "\
+    const SET_EXAMPLES: &'static str = "\
 Examples:
   gwctl consumer set acme --disabled
   gwctl consumer set acme --add groups=beta";

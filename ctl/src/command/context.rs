@@ -77,14 +77,14 @@ impl Command {
                 output::print_list(global.output, &names, |_| format_table(&contexts))
             }
             Self::Use { name } => {
-                select(&contexts, Some(&name))?;
+                ensure_exists(&contexts, &name)?;
                 contexts.current = Some(name);
                 Ok(contexts.save(&path)?)
             }
             Self::Show { name } => show(global, &contexts, name.as_deref()),
             Self::Trust { file, name } => trust(contexts, &path, name.as_deref(), &file),
             Self::Delete { name } => {
-                select(&contexts, Some(&name))?;
+                ensure_exists(&contexts, &name)?;
                 contexts.contexts.remove(&name);
                 if contexts.current.as_ref() == Some(&name) {
                     contexts.current = None;
@@ -93,6 +93,11 @@ impl Command {
             }
         }
     }
+}
+
+fn ensure_exists(contexts: &Contexts, name: &str) -> Result<(), Failure> {
+    select(contexts, Some(name))?;
+    Ok(())
 }
 
 fn add(global: &Global, mut contexts: Contexts, path: &Path, name: &str) -> Result<(), Failure> {
@@ -136,6 +141,7 @@ fn trust(
     let (name, _) = select(&contexts, name)?;
     let name = name.to_owned();
     let ca = read(ca_file)?;
+    // Only validates the certificate.
     client::roots(&ca)?;
 
     if let Some(context) = contexts.contexts.get_mut(&name) {

@@ -73,11 +73,11 @@ fn is_open(problem: &FoundProblem) -> bool {
 
 fn describe(
     report: &ProblemReport,
-    name: impl Fn(NodeId) -> String,
+    node_name: impl Fn(NodeId) -> String,
     now_ms: u64,
     width: usize,
 ) -> String {
-    let names = |ids: &[NodeId]| join(ids.iter().copied().map(&name), ", ");
+    let names = |ids: &[NodeId]| join(ids.iter().copied().map(&node_name), ", ");
     let mut text = String::new();
     for problem in &report.problems {
         if !is_open(problem) {
@@ -152,8 +152,8 @@ fn summary(report: &ProblemReport) -> String {
         count => format!("{count} problems"),
     };
     let answered = report.nodes.len();
-    let all = report.nodes.len() + report.silent.len();
-    format!("{problems}, {passed} checks passed on {answered} of {all} nodes\n")
+    let total = report.nodes.len() + report.silent.len();
+    format!("{problems}, {passed} checks passed on {answered} of {total} nodes\n")
 }
 
 #[cfg(test)]

@@ -71,7 +71,7 @@ impl Explain {
 
     /// Reads the request and its files. Also returns the locations of the document's objects.
     pub(super) fn read(self) -> Result<(ExplainRequest, Origins), Failure> {
-        let headers = headers(&self.header)?;
+        let headers = parse_headers(&self.header)?;
         let host = headers
             .iter()
             .find(|(name, _)| name.eq_ignore_ascii_case("host"))
@@ -101,18 +101,18 @@ impl Explain {
 
 /// Parses `NAME: VALUE` headers and `@FILE` header files. A file keeps credentials out of the
 /// command line, which other local users can see.
-fn headers(texts: &[String]) -> Result<Vec<(String, String)>, Failure> {
+fn parse_headers(texts: &[String]) -> Result<Vec<(String, String)>, Failure> {
     let mut headers = Vec::with_capacity(texts.len());
     for text in texts {
         match text.strip_prefix('@') {
-            None => headers.push(header(text)?),
+            None => headers.push(parse_header(text)?),
             Some(path) => {
                 // Don't quote the line in the error: it may contain a credential.
-                let problem =
+                let invalid_line =
                     || Failure::usage(format!("{path}: each line must have the form NAME: VALUE"));
                 let content = input::read(path)?;
                 for line in content.lines().filter(|line| !line.trim().is_empty()) {
-                    headers.push(header(line).map_err(|_| problem())?);
+                    headers.push(parse_header(line).map_err(|_| invalid_line())?);
                 }
             }
         }
@@ -120,7 +120,7 @@ fn headers(texts: &[String]) -> Result<Vec<(String, String)>, Failure> {
     Ok(headers)
 }
 
-fn header(text: &str) -> Result<(String, String), Failure> {
+fn parse_header(text: &str) -> Result<(String, String), Failure> {
     let (name, value) = text
         .split_once(':')
         .ok_or_else(|| Failure::usage(format!("{text:?} must have the form NAME: VALUE")))?;
@@ -158,7 +158,7 @@ fn format_explanation(explanation: &Explanation) -> String {
         sanitize(&explanation.path),
         explanation.revision,
         sanitize(&format_verdict(explanation)),
-        dropped_headers(&explanation.dropped_headers),
+        format_dropped_headers(&explanation.dropped_headers),
         format_policies(&explanation.policies),
         format_steps(&explanation.steps),
         table.text(),
@@ -186,7 +186,7 @@ fn format_verdict(explanation: &Explanation) -> String {
 }
 
 /// Lists the headers that are removed before policies run.
-fn dropped_headers(names: &[String]) -> String {
+fn format_dropped_headers(names: &[String]) -> String {
     if names.is_empty() {
         return String::new();
     }
@@ -202,20 +202,20 @@ fn format_outcome(explanation: &Explanation) -> String {
     let ends_request = |policy: &&ExplainedPolicy| {
         matches!(policy.result, PolicyResult::Refuses | PolicyResult::Answers)
     };
-    let Some(last) = explanation.policies.iter().find(ends_request) else {
+    let Some(deciding_policy) = explanation.policies.iter().find(ends_request) else {
         return explanation.action.clone().unwrap_or_default();
     };
 
-    let verb = if last.result == PolicyResult::Refuses {
+    let verb = if deciding_policy.result == PolicyResult::Refuses {
         "refused"
     } else {
         "answered"
     };
-    let mut text = format!("{verb} by the policy {}", last.name);
-    if let Some(status) = last.status {
+    let mut text = format!("{verb} by the policy {}", deciding_policy.name);
+    if let Some(status) = deciding_policy.status {
         text += &format!(" with {status}");
     }
-    if let Some(reason) = &last.reason {
+    if let Some(reason) = &deciding_policy.reason {
         text += &format!(" ({reason})");
     }
     text
@@ -375,7 +375,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "authorization: Bearer a:b\n\nx-b: c\n").unwrap();
         let from = format!("@{}", file.path().display());
-        let read = headers(&["a: 1".to_owned(), from.clone()]).unwrap();
+        let read = parse_headers(&["a: 1".to_owned(), from.clone()]).unwrap();
         let read: Vec<(&str, &str)> = read
             .iter()
             .map(|(name, value)| (&**name, &**value))
@@ -386,7 +386,7 @@ mod tests {
         );
 
         std::fs::write(file.path(), "s3cret").unwrap();
-        let failure = headers(&[from]).unwrap_err();
+        let failure = parse_headers(&[from]).unwrap_err();
         assert!(!failure.to_string().contains("s3cret"), "{failure}");
     }
 

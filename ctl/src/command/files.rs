@@ -14,7 +14,7 @@ use crate::{
     client::Call,
     command::{
         object::{delete, list},
-        write::{Wait, report},
+        write::{WriteOptions, report},
     },
     failure::Failure,
     global::Global,
@@ -39,7 +39,7 @@ pub(crate) struct Set {
     #[arg(short, long = "file", value_name = "FILE|FOLDER", required = true)]
     pub(crate) files: Vec<String>,
     #[command(flatten)]
-    pub(crate) wait: Wait,
+    pub(crate) write_options: WriteOptions,
 }
 
 /// The options of `delete`.
@@ -48,10 +48,10 @@ pub(crate) struct Delete {
     /// Name of the set.
     name: String,
     #[command(flatten)]
-    wait: Wait,
+    write_options: WriteOptions,
 }
 
-/// Adds a file, or the selected files of a directory.
+/// Reads a file, or the files of a directory whose relative paths pass `is_wanted`, into `files`.
 pub(crate) fn add(
     path: &str,
     is_wanted: fn(&str) -> bool,
@@ -72,7 +72,11 @@ pub(crate) fn add(
 pub(crate) async fn store(
     global: &Global,
     kind: Kind,
-    Set { name, wait, .. }: &Set,
+    Set {
+        name,
+        write_options,
+        ..
+    }: &Set,
     files: BTreeMap<String, String>,
     skip_unsupported: bool,
 ) -> Result<(), Failure> {
@@ -87,7 +91,7 @@ pub(crate) async fn store(
 
     let name = parse_name(name)?;
     let request = FilesRequest { files };
-    let common = wait.parameters(global);
+    let common = write_options.parameters(global);
     let call = if kind == Kind::RuleSet {
         Call::new(&PutRuleSet { name }, &request, &common)
     } else {
@@ -101,7 +105,8 @@ pub(crate) async fn store(
     report(global, &applied).await
 }
 
-/// Adds the files of a directory, keyed by path.
+/// Adds the files of a directory and its subdirectories. Their keys begin with `prefix`, the path
+/// of `folder` within the set.
 fn add_folder(
     folder: &Path,
     prefix: &str,
@@ -145,6 +150,7 @@ pub(crate) async fn show_all(global: &Global, kind: Kind) -> Result<(), Failure>
 fn table(items: &[Object]) -> String {
     let mut table = Table::new(&["NAME", "FILES", "BYTES", "CHANGED AT REVISION"]);
     for item in items {
+        // The API returns the size of each file in place of its content.
         let files = item.spec["files"].as_object();
         let names = join_items(files.into_iter().flat_map(|files| files.keys().cloned()));
         let bytes: u64 = files
@@ -165,7 +171,14 @@ fn table(items: &[Object]) -> String {
 impl Delete {
     /// Deletes a set that no policy refers to.
     pub(crate) async fn run(self, global: &Global, kind: Kind) -> Result<(), Failure> {
-        delete(global, &global.client()?, kind, &self.name, &self.wait).await
+        delete(
+            global,
+            &global.client()?,
+            kind,
+            &self.name,
+            &self.write_options,
+        )
+        .await
     }
 }
 

@@ -16,11 +16,11 @@ pub(crate) struct FloatingIpSpec {
 
 impl Spec for FloatingIpSpec {
     const KIND: Kind = Kind::FloatingIp;
-    const ADD: &'static str = "\
+    const ADD_EXAMPLES: &'static str = "\
 Examples:
   gwctl floating-ip add public --ip 192.0.2.100
   gwctl floating-ip add public-v6 --ip 2001:db8::100";
-    const SET: &'static str = "\
+    const SET_EXAMPLES: &'static str = "\
 Examples:
   gwctl floating-ip set public --ip 192.0.2.101";
     const COLUMNS: &'static [&'static str] = &["IP"];

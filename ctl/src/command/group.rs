@@ -13,12 +13,12 @@ pub(crate) struct GroupSpec {}
 
 impl Spec for GroupSpec {
     const KIND: Kind = Kind::Group;
-    const ADD: &'static str = "\
+    const ADD_EXAMPLES: &'static str = "\
 Examples:
   gwctl group add gold --set per-client:limit.requests=1000 --set per-client:limit.per=1s
 
 A group's `limit` replaces the whole limit of the policy, so set all its fields.";
-    const SET: &'static str = "\
+    const SET_EXAMPLES: &'static str = "\
 Examples:
   gwctl group set gold --set per-client:limit.requests=2000
   gwctl group set gold --remove per-client:limit";
@@ -29,7 +29,7 @@ Examples:
     }
 
     /// `POLICY:FIELD` is an abbreviation for `policies.POLICY.FIELD`.
-    fn path(path: &str) -> String {
+    fn expand_path(path: &str) -> String {
         match path.split_once(':') {
             Some((policy, field)) => format!("policies.{policy}.{field}"),
             None => path.to_owned(),

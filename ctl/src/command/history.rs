@@ -33,14 +33,14 @@ pub(crate) struct History {
     /// Show only this change, with all its fields.
     revision: Option<u64>,
     #[command(flatten)]
-    range: Range,
+    events: EventOptions,
     #[command(flatten)]
-    object: ObjectName,
+    object: ObjectFilter,
 }
 
 /// Filters for a list of events.
 #[derive(Debug, Args)]
-pub(crate) struct Range {
+pub(crate) struct EventOptions {
     /// Only events that are newer than this, such as `1d` or `2h`.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     since: Option<Duration>,
@@ -52,7 +52,7 @@ pub(crate) struct Range {
     limit: usize,
 }
 
-impl Range {
+impl EventOptions {
     /// Returns the options as parameters of a request.
     pub(crate) fn filter(&self) -> EventFilter {
         EventFilter {
@@ -74,7 +74,7 @@ impl Range {
 /// Options that restrict the history to one object.
 #[derive(Debug, Args)]
 #[group(multiple = false)]
-struct ObjectName {
+struct ObjectFilter {
     /// Only changes of this route, and of the upstreams and policies that it uses.
     #[arg(long, value_name = "NAME")]
     route: Option<Name>,
@@ -118,7 +118,7 @@ impl History {
         }
 
         let list = ListChanges {
-            filter: self.range.filter(),
+            filter: self.events.filter(),
             route: self.object.route,
             upstream: self.object.upstream,
             policy: self.object.policy,
@@ -133,7 +133,7 @@ impl History {
         let report = client.call(&list).await?;
         output::print(global.output, &report, |report| {
             describe(report, Timestamp::now().as_millis())
-                + &self.range.limit_note(report.items.len())
+                + &self.events.limit_note(report.items.len())
         })
     }
 }
@@ -160,20 +160,20 @@ impl Diff {
 }
 
 /// Describes the objects of an event, for example `create 3 routes, update upstream orders`.
-pub(crate) fn objects(event: &Event) -> String {
+pub(crate) fn describe_objects(event: &Event) -> String {
     if event.objects_total > OBJECTS_MAX {
         return format!("{} objects", event.objects_total);
     }
 
-    let mut kinds: BTreeMap<(Option<Verb>, &str), Vec<&str>> = BTreeMap::new();
+    let mut names_by_verb_and_kind: BTreeMap<(Option<Verb>, &str), Vec<&str>> = BTreeMap::new();
     for object in &event.objects {
-        kinds
+        names_by_verb_and_kind
             .entry((object.verb, object.kind.as_str()))
             .or_default()
             .push(&object.name);
     }
 
-    let parts: Vec<String> = kinds
+    let parts: Vec<String> = names_by_verb_and_kind
         .into_iter()
         .map(|((verb, kind), names)| match verb {
             Some(verb) => format!("{verb} {}", name_or_count(kind, &names)),
@@ -200,7 +200,7 @@ fn describe(report: &HistoryReport, now_ms: u64) -> String {
         .column("REVISION", |event| event.revision.unwrap_or_default())
         .column("TIME", |event| format_time(event.at_ms, now_ms))
         .column("BY", |event| &event.author)
-        .column("CHANGED", objects);
+        .column("CHANGED", describe_objects);
     let has_verdicts = report
         .items
         .iter()
@@ -232,7 +232,8 @@ fn describe(report: &HistoryReport, now_ms: u64) -> String {
         ));
     }
 
-    if report.since.0 > 0 {
+    let is_truncated = report.since.0 > 0;
+    if is_truncated {
         text.push_str(&format!(
             "The history begins with revision {}\n",
             report.since
@@ -381,12 +382,12 @@ REVISION  TIME    BY   CHANGED  GUARD     MESSAGE
     fn older_events_have_a_date_and_a_full_list_says_that_there_may_be_more() {
         assert_eq!(format_time(0, 300_000), "5m ago");
         assert!(format_time(1_798_120_800_000, u64::MAX).contains(':'));
-        let range = Range {
+        let events = EventOptions {
             since: None,
             by: None,
             limit: 2,
         };
-        assert!(range.limit_note(1).is_empty() && range.limit_note(2).contains("--limit"));
+        assert!(events.limit_note(1).is_empty() && events.limit_note(2).contains("--limit"));
     }
 
     #[test]
@@ -406,7 +407,7 @@ REVISION  TIME    BY   CHANGED  GUARD     MESSAGE
             object.verb = Some(verb);
         }
         assert_eq!(
-            objects(&change),
+            describe_objects(&change),
             "create 2 routes, update route b, delete group trial"
         );
     }
@@ -415,6 +416,6 @@ REVISION  TIME    BY   CHANGED  GUARD     MESSAGE
     fn many_objects_are_only_counted() {
         let mut large = event(1, &[("route", "a")], "");
         large.objects_total = 10_000;
-        assert_eq!(objects(&large), "10000 objects");
+        assert_eq!(describe_objects(&large), "10000 objects");
     }
 }

@@ -37,7 +37,7 @@ Examples:
   gwctl import kong kong.yml --old-gateway http://10.0.0.5:8000")]
     Kong {
         #[command(flatten)]
-        common: Common,
+        common: CommonOptions,
         /// Audience of access tokens, which Kong does not check.
         #[arg(long, value_name = "NAME")]
         audience: Option<String>,
@@ -53,7 +53,7 @@ Examples:
   gwctl import nginx all.conf --old-gateway http://10.0.0.5:8080")]
     Nginx {
         #[command(flatten)]
-        common: Common,
+        common: CommonOptions,
         /// Domain that completes server names such as `git.*`. Repeat it for several domains.
         #[arg(long = "domain", value_name = "NAME")]
         domains: Vec<String>,
@@ -65,7 +65,7 @@ Examples:
   gwctl import traefik compose.yml traefik.toml rules/")]
     Traefik {
         #[command(flatten)]
-        common: Common,
+        common: CommonOptions,
         /// More files or folders. Variables come from the environment and from `.env`.
         #[arg(value_name = "MORE")]
         more: Vec<String>,
@@ -76,7 +76,7 @@ Examples:
   gwctl import openapi orders.yaml --upstream orders")]
     Openapi {
         #[command(flatten)]
-        common: Common,
+        common: CommonOptions,
         /// Upstream of the API.
         #[arg(long, value_name = "NAME")]
         upstream: Name,
@@ -88,13 +88,13 @@ Examples:
   kubectl get gateways,httproutes -A -o yaml | gwctl import gateway-api -")]
     GatewayApi {
         #[command(flatten)]
-        common: Common,
+        common: CommonOptions,
     },
 }
 
 /// Options for all formats.
 #[derive(Debug, Args)]
-pub(crate) struct Common {
+pub(crate) struct CommonOptions {
     /// File to import, or `-` for standard input.
     #[arg(value_name = "FILE|-")]
     file: String,
@@ -132,7 +132,7 @@ impl Command {
     }
 
     /// Reads the old config, and passes it to the importer of its format.
-    fn translate(&self, common: &Common) -> Result<Imported, Failure> {
+    fn translate(&self, common: &CommonOptions) -> Result<Imported, Failure> {
         let file = display_name(&common.file);
         let read = || input::read(&common.file);
         let mut options = Options {
@@ -178,24 +178,25 @@ fn display_name(path: &str) -> &str {
     if path == "-" { "standard input" } else { path }
 }
 
-impl Common {
+impl CommonOptions {
     fn write(&self, global: &Global, imported: &Imported) -> Result<(), Failure> {
         let document = match global.output {
             Format::Json => format!("{:#}\n", imported.value),
             Format::Table | Format::Yaml | Format::Csv => imported.document.clone(),
         };
         if let Some(file) = &self.credentials {
-            create(file, &imported.credentials, SCRIPT_MODE)?;
+            create_new_file(file, &imported.credentials, SCRIPT_MODE)?;
         }
         match &self.save {
-            Some(file) => create(file, &document, DOCUMENT_MODE),
+            Some(file) => create_new_file(file, &document, DOCUMENT_MODE),
             None => output::write(&document),
         }
     }
 }
 
-/// Creates a file, unless it has this text already. It never replaces one, which a node may serve.
-fn create(file: &Path, text: &str, mode: u32) -> Result<(), Failure> {
+/// Creates a file, or does nothing if it already has this text. Never overwrites a file, because a
+/// node may be serving it as its config.
+fn create_new_file(file: &Path, text: &str, mode: u32) -> Result<(), Failure> {
     if file.is_file() && fs::read(file).is_ok_and(|old| old == text.as_bytes()) {
         return Ok(());
     }
@@ -264,10 +265,10 @@ mod tests {
     fn an_existing_file_is_never_replaced() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("imported.yaml");
-        assert_eq!(create(&file, "a", 0o600), Ok(()));
-        assert_eq!(create(&file, "a", 0o600), Ok(()));
+        assert_eq!(create_new_file(&file, "a", 0o600), Ok(()));
+        assert_eq!(create_new_file(&file, "a", 0o600), Ok(()));
         assert!(
-            create(&file, "b", 0o600)
+            create_new_file(&file, "b", 0o600)
                 .is_err_and(|failure| failure.to_string().contains("imported.yaml"))
         );
         assert_eq!(fs::read_to_string(&file).unwrap(), "a");

@@ -10,7 +10,7 @@ use crate::{
     client::Call,
     command::{
         object::list,
-        write::{Wait, report},
+        write::{WriteOptions, report},
     },
     failure::Failure,
     global::Global,
@@ -32,7 +32,7 @@ pub(crate) enum Command {
         #[arg(long)]
         now: bool,
         #[command(flatten)]
-        wait: Wait,
+        write_options: WriteOptions,
     },
 }
 
@@ -45,12 +45,16 @@ impl Command {
                 let items = list(&client, Kind::RotatingKey).await?;
                 output::print_list(global.output, &items, format_table)
             }
-            Self::Rotate { policy, now, wait } => {
+            Self::Rotate {
+                policy,
+                now,
+                write_options,
+            } => {
                 let rotate = RotateIssuer {
                     name: parse_name(&policy)?,
                 };
                 let request = RotateIssuerRequest { now };
-                let call = Call::new(&rotate, &request, &wait.parameters(global));
+                let call = Call::new(&rotate, &request, &write_options.parameters(global));
                 let applied = client.send(call).await?;
                 report(global, &applied).await
             }

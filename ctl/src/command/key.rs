@@ -13,7 +13,7 @@ use crate::{
     client::{Call, Client},
     command::{
         object::{Listing, delete, list, list_with},
-        write::Wait,
+        write::WriteOptions,
     },
     failure::{Failure, check_lagging},
     global::Global,
@@ -33,18 +33,18 @@ pub(crate) enum Command {
     #[command(visible_alias = "issue")]
     Create {
         #[command(flatten)]
-        owner: Owner,
+        options: KeyOptions,
         #[command(flatten)]
-        wait: Wait,
+        write_options: WriteOptions,
     },
     /// Import existing keys of a consumer from another gateway.
     Import {
         /// File with one key per line, or `-` for standard input.
         file: String,
         #[command(flatten)]
-        owner: Owner,
+        options: KeyOptions,
         #[command(flatten)]
-        wait: Wait,
+        write_options: WriteOptions,
     },
     /// Revoke a key, or all keys of a consumer.
     #[command(visible_alias = "revoke")]
@@ -56,7 +56,7 @@ pub(crate) enum Command {
         #[arg(long, value_name = "NAME", conflicts_with = "id")]
         consumer: Option<Name>,
         #[command(flatten)]
-        wait: Wait,
+        write_options: WriteOptions,
     },
     /// Rotate a key: issue a new one. The old key expires after the overlap.
     #[command(before_help = "\
@@ -69,7 +69,7 @@ Examples:
         #[arg(long, value_name = "DURATION", default_value = "7d")]
         overlap: String,
         #[command(flatten)]
-        wait: Wait,
+        write_options: WriteOptions,
     },
     /// List keys with their dates and their last use, but without the credentials.
     List,
@@ -77,7 +77,7 @@ Examples:
 
 /// The owner and lifetime of a new key.
 #[derive(Debug, Args)]
-pub(crate) struct Owner {
+pub(crate) struct KeyOptions {
     /// Consumer that the key belongs to.
     #[arg(long, value_name = "NAME")]
     consumer: Name,
@@ -89,13 +89,13 @@ pub(crate) struct Owner {
     ttl: Option<String>,
 }
 
-impl Owner {
+impl KeyOptions {
     /// Issues a new key, or imports the key `import`.
-    async fn put(
+    async fn issue(
         &self,
         global: &Global,
         client: &Client,
-        wait: &Wait,
+        write_options: &WriteOptions,
         import: Option<String>,
     ) -> Result<NewKey, Failure> {
         let request = KeyRequest {
@@ -104,7 +104,7 @@ impl Owner {
             ttl: self.ttl.clone(),
             import,
         };
-        let call = Call::new(&IssueKey {}, &request, &wait.parameters(global));
+        let call = Call::new(&IssueKey {}, &request, &write_options.parameters(global));
         client.send(call).await
     }
 }
@@ -114,27 +114,40 @@ impl Command {
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
         match self {
-            Self::Create { owner, wait } => {
-                let issued = owner.put(global, &client, &wait, None).await?;
-                show(global, &issued)
+            Self::Create {
+                options,
+                write_options,
+            } => {
+                let issued = options.issue(global, &client, &write_options, None).await?;
+                print_new_key(global, &issued)
             }
-            Self::Rotate { id, overlap, wait } => {
+            Self::Rotate {
+                id,
+                overlap,
+                write_options,
+            } => {
                 let rotate = RotateKey {
                     id: parse_name(&id)?,
                 };
                 let request = RotateKeyRequest {
                     overlap: Some(overlap),
                 };
-                let call = Call::new(&rotate, &request, &wait.parameters(global));
+                let call = Call::new(&rotate, &request, &write_options.parameters(global));
                 let issued = client.send(call).await?;
-                show(global, &issued)
+                print_new_key(global, &issued)
             }
-            Self::Import { file, owner, wait } => {
-                import_keys(global, &client, &file, &owner, &wait).await
-            }
-            Self::Delete { id, consumer, wait } => match id {
-                Some(id) => delete(global, &client, Kind::Key, &id, &wait).await,
-                None => revoke_all(global, &client, consumer.as_ref(), &wait).await,
+            Self::Import {
+                file,
+                options,
+                write_options,
+            } => import_keys(global, &client, &file, &options, &write_options).await,
+            Self::Delete {
+                id,
+                consumer,
+                write_options,
+            } => match id {
+                Some(id) => delete(global, &client, Kind::Key, &id, &write_options).await,
+                None => revoke_all(global, &client, consumer.as_ref(), &write_options).await,
             },
             Self::List => list_keys(global, &client).await,
         }
@@ -146,15 +159,18 @@ async fn import_keys(
     global: &Global,
     client: &Client,
     file: &str,
-    owner: &Owner,
-    wait: &Wait,
+    options: &KeyOptions,
+    write_options: &WriteOptions,
 ) -> Result<(), Failure> {
     let keys = read_keys(file)?;
     let total = keys.len();
 
     let mut last = None;
     for (index, key) in keys.into_iter().enumerate() {
-        match owner.put(global, client, wait, Some(key)).await {
+        match options
+            .issue(global, client, write_options, Some(key))
+            .await
+        {
             Ok(imported) => last = Some(imported),
             Err(mut failure) => {
                 failure.text = format!(
@@ -171,8 +187,12 @@ async fn import_keys(
     };
 
     let noun = if total == 1 { "key" } else { "keys" };
-    output::write(&format!("Imported {total} {noun} of {}.\n", owner.consumer))?;
+    output::write(&format!(
+        "Imported {total} {noun} of {}.\n",
+        options.consumer
+    ))?;
     output::warn(&last.warnings);
+    // Nodes apply changes in order, so a node with the last key has all of them.
     check_lagging(&last.lagging)
 }
 
@@ -193,7 +213,7 @@ async fn revoke_all(
     global: &Global,
     client: &Client,
     consumer: Option<&Name>,
-    wait: &Wait,
+    write_options: &WriteOptions,
 ) -> Result<(), Failure> {
     // Check that the consumer exists. With a mistyped name, a leaked key would stay valid.
     if let Some(name) = consumer {
@@ -207,7 +227,7 @@ async fn revoke_all(
     let mut keys = list(client, Kind::Key).await?;
     keys.retain(|key| key.spec["consumer"].as_str() == consumer.map(Name::as_str));
     for key in &keys {
-        delete(global, client, Kind::Key, key.name.as_str(), wait).await?;
+        delete(global, client, Kind::Key, key.name.as_str(), write_options).await?;
     }
     output::write(&format!("{} keys were revoked.\n", keys.len()))
 }
@@ -232,7 +252,7 @@ async fn list_keys(global: &Global, client: &Client) -> Result<(), Failure> {
 }
 
 /// Prints a new key. It can't be retrieved later.
-fn show(global: &Global, issued: &NewKey) -> Result<(), Failure> {
+fn print_new_key(global: &Global, issued: &NewKey) -> Result<(), Failure> {
     output::print(global.output, issued, |issued| {
         format!(
             "id:  {}\nkey: {}\nThe key is only shown once.\n",

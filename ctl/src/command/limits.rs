@@ -81,6 +81,7 @@ fn format_usage(report: &LimitReport, names: &NodeNames) -> String {
     };
 
     let mut text = String::new();
+    // With nothing to show at all, print the empty rate table.
     if !report.items.is_empty() || report.in_flight.is_empty() {
         text.push_str(&rate_table(&report.items, names));
     }
@@ -105,7 +106,7 @@ fn rate_table(items: &[LimitReportItem], names: &NodeNames) -> String {
             format!(
                 "{amount} in {}{}",
                 duration::format(item.per),
-                scope(item.each_node)
+                per_node_suffix(item.each_node)
             )
         })
         .column("BY", |item| &item.by)
@@ -128,7 +129,7 @@ fn concurrency_table(items: &[ConcurrencyReportItem]) -> String {
             policy_or_key(item.policy.as_ref(), &item.key)
         })
         .column("AT ONCE", |item| {
-            format!("{}{}", item.limit, scope(item.each_node))
+            format!("{}{}", item.limit, per_node_suffix(item.each_node))
         })
         .column("BY", |item| &item.by)
         .column("HERE", |item| item.here)
@@ -141,7 +142,7 @@ fn policy_or_key(policy: Option<&Name>, key: &str) -> String {
     policy.map_or_else(|| format!("key {key}"), Name::to_string)
 }
 
-fn scope(is_per_node: bool) -> &'static str {
+fn per_node_suffix(is_per_node: bool) -> &'static str {
     if is_per_node { " a node" } else { "" }
 }
 

@@ -70,13 +70,13 @@ impl Login {
 
         let label = login.label;
         let role = format!("{:?}", login.role).to_lowercase();
-        let shown = json!({
+        let summary = json!({
             "context": name,
             "label": label,
             "role": role,
             "expires_at_ms": login.expires_at_ms,
         });
-        output::print(global.output, &shown, |_| {
+        output::print(global.output, &summary, |_| {
             format!(
                 "Logged in as {} with the role {role}.\nContext: {}\nExpires: {}\n",
                 sanitize(&label),
@@ -97,7 +97,7 @@ impl Login {
         }
 
         let providers = client.call(&ListLoginProviders {}).await?.providers;
-        let provider = choose(&providers, self.sso.as_deref())?;
+        let provider = choose_provider(&providers, self.sso.as_deref())?;
         code::authorize(provider, !self.no_browser).await
     }
 }
@@ -114,7 +114,7 @@ pub(crate) async fn log_out(global: &Global) -> Result<(), Failure> {
         return output::write(&format!("Context {} is not logged in.\n", sanitize(&name)));
     }
 
-    // A token that has expired or was deleted only remains in the context.
+    // If the token has expired or was deleted, the cluster refuses it. Still clear the context.
     let client = Client::network(&context, global.timeout)?;
     if let Err(failure) = delete_token(&client).await
         && failure.code != "unauthenticated"
@@ -134,7 +134,8 @@ pub(crate) async fn log_out(global: &Global) -> Result<(), Failure> {
 async fn delete_token(client: &Client) -> Result<(), Failure> {
     // The label of a login is `NAME:EMAIL` or `NAME:SUB`.
     let session = client.call(&GetSession {}).await?;
-    if !session.name.contains(':') {
+    let is_from_login = session.name.contains(':');
+    if !is_from_login {
         return Err(Failure::refused("the token of this context is not from a login").hint(
             "`gwctl token delete ID` deletes it in the cluster, and `gwctl context delete NAME` \
              here",
@@ -147,26 +148,27 @@ async fn delete_token(client: &Client) -> Result<(), Failure> {
 /// exist yet. The CA identifies a cluster, so a context with another CA is never returned.
 fn context_name(
     contexts: &Contexts,
-    named: Option<&str>,
+    explicit_name: Option<&str>,
     options: &Context,
 ) -> Result<String, Failure> {
     let stored = &contexts.contexts;
-    let fits = |context: &Context| options.ca.is_empty() || is_same_ca(&context.ca, &options.ca);
-    if let Some(name) = named {
+    let has_matching_ca =
+        |context: &Context| options.ca.is_empty() || is_same_ca(&context.ca, &options.ca);
+    if let Some(name) = explicit_name {
         return match stored.get(name) {
-            Some(context) if !fits(context) => Err(ca_conflict(name)),
+            Some(context) if !has_matching_ca(context) => Err(ca_conflict(name)),
             _ => Ok(name.to_owned()),
         };
     }
 
     // Prefer the current context, and then any context with this CA.
     if let Some(current) = &contexts.current
-        && stored.get(current).is_some_and(fits)
+        && stored.get(current).is_some_and(has_matching_ca)
     {
         return Ok(current.clone());
     }
     if !options.ca.is_empty()
-        && let Some((name, _)) = stored.iter().find(|(_, context)| fits(context))
+        && let Some((name, _)) = stored.iter().find(|(_, context)| has_matching_ca(context))
     {
         return Ok(name.clone());
     }
@@ -192,6 +194,7 @@ fn merge(stored: Option<&Context>, options: &Context) -> Result<Context, Failure
         ca: options.ca.clone(),
         ..Context::default()
     });
+    // The addresses from the options move to the front, so that they are tried first.
     context
         .addresses
         .retain(|address| !options.addresses.contains(address));
@@ -209,7 +212,7 @@ fn merge(stored: Option<&Context>, options: &Context) -> Result<Context, Failure
 }
 
 /// Returns the provider with this name, or the only one.
-fn choose<'p>(
+fn choose_provider<'p>(
     providers: &'p [LoginProvider],
     name: Option<&str>,
 ) -> Result<&'p LoginProvider, Failure> {

@@ -20,7 +20,7 @@ use serde_json::Value;
 use self::put::{Mode, Put};
 use crate::{
     client::{Call, Client},
-    command::write::{Confirm, Wait, report},
+    command::write::{GuardOptions, WriteOptions, report},
     failure::{Failure, NOT_FOUND},
     global::Global,
     input::{field, parse_name},
@@ -32,9 +32,9 @@ pub(crate) trait Spec: Args {
     /// The kind of the objects.
     const KIND: Kind;
     /// Examples for `add`, one per line.
-    const ADD: &'static str;
+    const ADD_EXAMPLES: &'static str;
     /// Examples for `set`, one per line.
-    const SET: &'static str;
+    const SET_EXAMPLES: &'static str;
     /// The headings of the list, without the name of the object.
     const COLUMNS: &'static [&'static str];
     /// The columns that a narrow terminal hides first.
@@ -50,7 +50,7 @@ pub(crate) trait Spec: Args {
     }
 
     /// True if the options describe a whole object, so that `set` may create it.
-    fn is_whole(&self) -> bool {
+    fn is_complete_object(&self) -> bool {
         false
     }
 
@@ -60,7 +60,7 @@ pub(crate) trait Spec: Args {
     }
 
     /// Expands abbreviations in the path of a field.
-    fn path(path: &str) -> String {
+    fn expand_path(path: &str) -> String {
         path.to_owned()
     }
 
@@ -79,20 +79,20 @@ Options of the form NAME=VALUE change only the entry NAME.";
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verbs<S: Spec> {
     /// Create an object. Fails if it already exists.
-    #[command(before_help = S::ADD)]
+    #[command(before_help = S::ADD_EXAMPLES)]
     Add(Put<S>),
     /// Change the fields that the options name, and keep the others. The object must exist,
     /// unless it is given as a whole, as with --file.
-    #[command(before_help = S::SET, after_help = SET_HELP)]
+    #[command(before_help = S::SET_EXAMPLES, after_help = SET_HELP)]
     Set(Put<S>),
     /// Open an object in your editor ($VISUAL or $EDITOR), and apply it when you save and close it.
     Edit {
         /// Name of the object.
         name: String,
         #[command(flatten)]
-        wait: Wait,
+        write_options: WriteOptions,
         #[command(flatten)]
-        confirm: Confirm,
+        guard_options: GuardOptions,
     },
     /// Show an object. `set -f` accepts what `-o yaml` and `-o json` print.
     Get {
@@ -109,9 +109,9 @@ pub(crate) enum Verbs<S: Spec> {
         #[arg(long, value_name = "REVISION")]
         if_match: Option<u64>,
         #[command(flatten)]
-        wait: Wait,
+        write_options: WriteOptions,
         #[command(flatten)]
-        confirm: Confirm,
+        guard_options: GuardOptions,
     },
 }
 
@@ -124,9 +124,19 @@ impl<S: Spec> Verbs<S> {
             Self::Set(put) => put.run(global, &client, Mode::Set).await,
             Self::Edit {
                 name,
-                wait,
-                confirm,
-            } => edit::run(global, &client, S::KIND, &name, &wait, &confirm).await,
+                write_options,
+                guard_options,
+            } => {
+                edit::run(
+                    global,
+                    &client,
+                    S::KIND,
+                    &name,
+                    &write_options,
+                    &guard_options,
+                )
+                .await
+            }
             Self::Get { name } => {
                 let get = GetObject {
                     kind: S::KIND,
@@ -139,12 +149,16 @@ impl<S: Spec> Verbs<S> {
             Self::Delete {
                 name,
                 if_match,
-                wait,
-                confirm,
+                write_options,
+                guard_options,
             } => {
-                let call = delete_request(S::KIND, &name, &confirm.parameters(&wait, global))?;
+                let call = delete_request(
+                    S::KIND,
+                    &name,
+                    &guard_options.parameters(&write_options, global),
+                )?;
                 let applied = client.send(call.if_match(if_match)).await?;
-                confirm.report(global, &applied).await
+                guard_options.report(global, &applied).await
             }
         }
     }
@@ -156,9 +170,9 @@ pub(crate) async fn delete(
     client: &Client,
     kind: Kind,
     name: &str,
-    wait: &Wait,
+    write_options: &WriteOptions,
 ) -> Result<(), Failure> {
-    let call = delete_request(kind, name, &wait.parameters(global))?;
+    let call = delete_request(kind, name, &write_options.parameters(global))?;
     let applied = client.send(call).await?;
     report(global, &applied).await
 }
@@ -200,7 +214,8 @@ pub(crate) fn table<S: Spec>(items: &[api::Object]) -> String {
     table.text()
 }
 
-/// Returns the name and the cells of an object. The required policies of a route follow its own.
+/// Returns the name and the cells of an object. For a route, the policies that requirements add are
+/// listed after its own.
 fn row<S: Spec>(item: &api::Object) -> Vec<String> {
     let mut spec = Cow::Borrowed(&item.spec);
     if !item.required_policies.is_empty() {

@@ -17,13 +17,13 @@ pub(crate) struct PolicySpec {
 
 impl Spec for PolicySpec {
     const KIND: Kind = Kind::Policy;
-    const ADD: &'static str = "\
+    const ADD_EXAMPLES: &'static str = "\
 Examples:
   gwctl policy add keys --type api-key --set in.header=x-api-key
   gwctl policy add plan --type rate-limit --set by=consumer --set \"limit={requests: 100, per: 1s}\"
   gwctl policy add llm --type quota --set by=consumer --set limit.tokens=500000 --set limit.per=day
   gwctl route set orders --add policies=keys";
-    const SET: &'static str = "\
+    const SET_EXAMPLES: &'static str = "\
 Examples:
   gwctl policy set plan --set limit.requests=200
   gwctl policy set plan --set limit.requests=6000 --set limit.per=1m";

@@ -23,12 +23,12 @@ pub(crate) struct RegistrySpec {
 
 impl Spec for RegistrySpec {
     const KIND: Kind = Kind::Registry;
-    const ADD: &'static str = "\
+    const ADD_EXAMPLES: &'static str = "\
 Examples:
   gwctl registry add prod --type kubernetes --set gateway_api.service=gateway/phalanx
   gwctl registry add east --type kubernetes --kubeconfig east --namespace shop
   gwctl registry add dc1 --type consul --set address=http://127.0.0.1:8500 --set token=consul";
-    const SET: &'static str = "\
+    const SET_EXAMPLES: &'static str = "\
 Examples:
   gwctl registry set east --add namespaces=billing
   gwctl registry set prod --add gateway_api.uses.policies=staff";

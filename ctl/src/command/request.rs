@@ -105,8 +105,8 @@ impl Requests {
         };
         let failed = client.call(&filter).await?;
         if failed.items.is_empty() {
-            // A mistyped name is an error, but the requests of a deleted object can still be
-            // listed.
+            // Check for mistyped names only now, so that the requests of a deleted object can still
+            // be listed.
             check_exists(&client, Kind::Route, filter.route.as_deref()).await?;
             check_exists(&client, Kind::Consumer, filter.consumer.as_deref()).await?;
         }
@@ -120,9 +120,9 @@ impl Requests {
         }
 
         let mut legend = client.legend(global.output).await;
-        output::print(global.output, &failed, list)?;
+        output::print(global.output, &failed, format_list)?;
 
-        // Scripts read the table from standard output.
+        // The legend goes to standard error, because scripts read the table from standard output.
         let reasons = failed
             .items
             .iter()
@@ -143,7 +143,7 @@ async fn check_exists(client: &Client, kind: Kind, filter: Option<&str>) -> Resu
     Ok(())
 }
 
-fn list(failed: &FailedRequests) -> String {
+fn format_list(failed: &FailedRequests) -> String {
     if failed.items.is_empty() {
         return "No recent failed or refused request was found.\n".to_owned();
     }
@@ -154,9 +154,9 @@ fn list(failed: &FailedRequests) -> String {
     for request in &failed.items {
         table.row([
             request.request_id.clone(),
-            age(request),
+            format_age(request),
             request.status.to_string(),
-            reason(request),
+            format_reason(request),
             request.route.clone().unwrap_or_default(),
             request.consumer.as_ref().unwrap_or(&request.client).clone(),
             request_line(request),
@@ -165,13 +165,13 @@ fn list(failed: &FailedRequests) -> String {
     table.text()
 }
 
-fn age(request: &FailedRequest) -> String {
+fn format_age(request: &FailedRequest) -> String {
     let now_ms = clock::Timestamp::now().as_millis();
     format_span(now_ms.saturating_sub(request.at_ms) / 1_000)
 }
 
 /// Formats the gRPC status and the reason. The text is empty if the request has neither.
-fn reason(request: &FailedRequest) -> String {
+fn format_reason(request: &FailedRequest) -> String {
     let grpc = request
         .grpc_status
         .map(|status| format!("grpc-status {status}"));
@@ -235,7 +235,7 @@ fn describe(request: &FailedRequest, node: &str) -> String {
 
     if !request.attempts.is_empty() {
         text.push('\n');
-        text += &attempts(&request.attempts);
+        text += &format_attempts(&request.attempts);
     }
     text
 }
@@ -244,7 +244,7 @@ fn format_time(request: &FailedRequest) -> String {
     let time = Timestamp::from_millisecond(request.at_ms.cast_signed())
         .unwrap_or(Timestamp::UNIX_EPOCH)
         .to_zoned(TimeZone::system());
-    format!("{}, {} ago", time.strftime("%F %T %Z"), age(request))
+    format!("{}, {} ago", time.strftime("%F %T %Z"), format_age(request))
 }
 
 /// Formats the status with its reason, or else with the source of the response.
@@ -256,11 +256,11 @@ fn format_status(request: &FailedRequest) -> String {
     } else {
         ", from the target"
     };
-    let status = format!("{} {}", request.status, reason(request));
+    let status = format!("{} {}", request.status, format_reason(request));
     format!("{}{source}", status.trim_end())
 }
 
-fn attempts(attempts: &[RequestAttempt]) -> String {
+fn format_attempts(attempts: &[RequestAttempt]) -> String {
     let mut table = Table::new(&["ATTEMPT", "UPSTREAM", "TARGET", "AFTER", "TOOK", "RESULT"]);
     for (index, attempt) in attempts.iter().enumerate() {
         let label = match &attempt.step {

@@ -26,11 +26,11 @@ pub(crate) struct RequirementSpec {
 
 impl Spec for RequirementSpec {
     const KIND: Kind = Kind::Requirement;
-    const ADD: &'static str = "\
+    const ADD_EXAMPLES: &'static str = "\
 Examples:
   gwctl requirement add baseline --policy shield
   gwctl requirement add internal --policy staff --for '*.corp.example' --for /admin";
-    const SET: &'static str = "\
+    const SET_EXAMPLES: &'static str = "\
 Examples:
   gwctl requirement set internal --add policies=shield
   gwctl requirement set internal --add for=shop.example/admin";

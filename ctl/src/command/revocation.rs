@@ -11,7 +11,7 @@ use crate::{
     client::Call,
     command::{
         object::{delete, list},
-        write::Wait,
+        write::WriteOptions,
     },
     failure::{Failure, check_lagging},
     global::Global,
@@ -36,7 +36,7 @@ Examples:
         #[arg(long, value_name = "DURATION", default_value = "30d")]
         ttl: String,
         #[command(flatten)]
-        wait: Wait,
+        write_options: WriteOptions,
     },
     /// List all revocations.
     List,
@@ -45,7 +45,7 @@ Examples:
         /// Id of the revocation.
         id: String,
         #[command(flatten)]
-        wait: Wait,
+        write_options: WriteOptions,
     },
 }
 
@@ -95,14 +95,18 @@ impl Command {
                 issuer,
                 tokens,
                 ttl,
-                wait,
+                write_options,
             } => {
                 let request = RevocationRequest {
                     issuer,
                     tokens: tokens.into(),
                     ttl: Some(ttl),
                 };
-                let call = Call::new(&RevokeTokens {}, &request, &wait.parameters(global));
+                let call = Call::new(
+                    &RevokeTokens {},
+                    &request,
+                    &write_options.parameters(global),
+                );
                 let created = client.send(call).await?;
                 output::print(global.output, &created, |created| {
                     format!("id: {}\n", created.id)
@@ -113,8 +117,8 @@ impl Command {
                 let items = list(&client, Kind::Revocation).await?;
                 output::print_list(global.output, &items, table)
             }
-            Self::Delete { id, wait } => {
-                delete(global, &client, Kind::Revocation, &id, &wait).await
+            Self::Delete { id, write_options } => {
+                delete(global, &client, Kind::Revocation, &id, &write_options).await
             }
         }
     }
@@ -124,6 +128,7 @@ impl Command {
 fn table(items: &[Object]) -> String {
     let mut table = Table::new(&["ID", "ISSUER", "TOKENS", "ISSUED BEFORE", "EXPIRES"]);
     for item in items {
+        // `tokens` is a map with one claim, or a string if all tokens are revoked.
         let claims = item.spec["tokens"].as_object();
         let tokens = match claims.and_then(|claims| claims.iter().next()) {
             Some((claim, value)) => format!("{claim} {}", value.as_str().unwrap_or_default()),

@@ -1,4 +1,6 @@
 //! `gwctl rollout` and `gwctl cluster guard`: guarded changes and canaries.
+//!
+//! A guard watches the traffic after a change, and reverts the change if errors increase.
 
 pub(super) mod format;
 pub(super) mod verdict;

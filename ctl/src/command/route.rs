@@ -144,14 +144,14 @@ pub(crate) struct RouteSpec {
 impl Spec for RouteSpec {
     const KIND: Kind = Kind::Route;
 
-    const ADD: &'static str = "\
+    const ADD_EXAMPLES: &'static str = "\
 Examples:
   gwctl route add orders --host api.example --path /orders --to http://10.0.1.11:8080
   gwctl route add shop --host shop.example --upstream shop:90 --upstream shop-v2:10
   gwctl route add search --host search.example --upstream shop --set timeout.request=5s
   gwctl route add api --host api.example --path /v1 --rewrite-prefix / --upstream shop
   gwctl route add old --host old.example --redirect https://new.example";
-    const SET: &'static str = "\
+    const SET_EXAMPLES: &'static str = "\
 Examples:
   gwctl route set orders --path /v2/orders
   gwctl route set orders --add policies=keys --set timeout.request=5s
@@ -262,7 +262,7 @@ impl RouteSpec {
             // `change_upstream` writes the targets to the upstream with the name of the route.
             set_action(spec, "upstream", json!(name));
         } else if let [upstream] = &self.upstream[..]
-            && !upstream.contains(':')
+            && !has_weight(upstream)
         {
             set_action(spec, "upstream", json!(upstream));
         } else if !self.upstream.is_empty() {
@@ -312,11 +312,15 @@ fn set_headers(spec: &mut Value, message: &str, options: &[String]) -> Result<()
     Ok(())
 }
 
+fn has_weight(upstream: &str) -> bool {
+    upstream.contains(':')
+}
+
 /// Parses options of the form `NAME[:WEIGHT]`. Either all have a weight, or none.
 pub(crate) fn parse_weighted(upstreams: &[String]) -> Result<Value, Failure> {
     let weights = upstreams
         .iter()
-        .filter(|upstream| upstream.contains(':'))
+        .filter(|upstream| has_weight(upstream))
         .count();
     if weights != 0 && weights != upstreams.len() {
         return Err(

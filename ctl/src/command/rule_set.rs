@@ -9,7 +9,8 @@ use waf_engine::rules::{Files, Phase, Problem, Program, RuleSet, Settings};
 use crate::{command::files, failure::Failure, global::Global, output};
 
 /// The file with the rules that `--skip-unsupported` leaves out.
-const SKIPPED: &str = "skipped.conf";
+const SKIPPED_FILE: &str = "skipped.conf";
+const PARANOIA_LEVEL_MAX: u8 = 4;
 
 /// Commands for rule sets.
 #[derive(Debug, Subcommand)]
@@ -55,6 +56,7 @@ impl Command {
                         output::note(&format!("left out: {rule}"));
                     }
                 }
+                // Unsupported rules were disabled above, so the node has nothing to skip.
                 files::store(global, Kind::RuleSet, &set, files, false).await
             }
             Self::List => files::show_all(global, Kind::RuleSet).await,
@@ -108,8 +110,9 @@ fn add_archive(path: &str, files: &mut BTreeMap<String, String>) -> Result<(), F
 /// True for rule files and the word lists that they refer to. CRS directories also contain
 /// unrelated files.
 fn is_rule_file(name: &str) -> bool {
-    let is_own = !name.contains('/') && (name.ends_with(".conf") || name.ends_with(".data"));
-    is_own || Files::name_of(name).is_some()
+    let is_custom_file =
+        !name.contains('/') && (name.ends_with(".conf") || name.ends_with(".data"));
+    is_custom_file || Files::name_of(name).is_some()
 }
 
 /// Disables all unsupported rules, and returns a problem for each.
@@ -123,7 +126,7 @@ fn disable_unsupported(texts: &mut BTreeMap<String, String>) -> Result<Vec<Probl
     let settings = Settings {
         last_phase: Phase::ResponseBody,
         skips_unsupported: true,
-        ..Settings::new(4)
+        ..Settings::new(PARANOIA_LEVEL_MAX)
     };
     let program = RuleSet::parse(&files)
         .and_then(|rules| Program::compile(&rules, &settings))
@@ -140,7 +143,7 @@ fn disable_unsupported(texts: &mut BTreeMap<String, String>) -> Result<Vec<Probl
         .collect();
     if !ids.is_empty() {
         texts.insert(
-            SKIPPED.to_owned(),
+            SKIPPED_FILE.to_owned(),
             format!("SecRuleRemoveById {}\n", ids.join(" ")),
         );
     }
@@ -199,7 +202,7 @@ mod tests {
             "{}",
             skipped[0]
         );
-        assert_eq!(files[SKIPPED], "SecRuleRemoveById 1\n");
+        assert_eq!(files[SKIPPED_FILE], "SecRuleRemoveById 1\n");
         assert_eq!(disable_unsupported(&mut files).unwrap(), []);
     }
 }

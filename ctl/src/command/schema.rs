@@ -59,7 +59,7 @@ impl Command {
     }
 }
 
-/// Collects the files of a description from directories and single files.
+/// Collects the files of an API schema from directories and single files.
 fn collect_files(paths: &[String]) -> Result<BTreeMap<String, String>, Failure> {
     let mut files = BTreeMap::new();
     for path in paths {

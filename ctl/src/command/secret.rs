@@ -14,7 +14,7 @@ use crate::{
     client::Call,
     command::{
         object::{delete, list},
-        write::{Wait, report},
+        write::{WriteOptions, report},
     },
     failure::Failure,
     global::Global,
@@ -37,7 +37,7 @@ Examples:
         #[arg(default_value = "-")]
         file: String,
         #[command(flatten)]
-        wait: Wait,
+        write_options: WriteOptions,
     },
     /// List the names of all secrets.
     List,
@@ -46,7 +46,7 @@ Examples:
         /// Name of the secret.
         name: String,
         #[command(flatten)]
-        wait: Wait,
+        write_options: WriteOptions,
     },
 }
 
@@ -55,14 +55,18 @@ impl Command {
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
         match self {
-            Self::Set { name, file, wait } => {
+            Self::Set {
+                name,
+                file,
+                write_options,
+            } => {
                 let put = PutObject {
                     kind: Kind::Secret,
                     name: parse_name(&name)?,
                 };
                 let value = read_value(&name, &file)?;
                 let spec = ObjectSpec(json!({"value": value}));
-                let call = Call::new(&put, &spec, &wait.parameters(global));
+                let call = Call::new(&put, &spec, &write_options.parameters(global));
                 let applied = client.send(call).await?;
                 report(global, &applied).await
             }
@@ -75,15 +79,16 @@ impl Command {
                         .text()
                 })
             }
-            Self::Delete { name, wait } => {
-                delete(global, &client, Kind::Secret, &name, &wait).await
-            }
+            Self::Delete {
+                name,
+                write_options,
+            } => delete(global, &client, Kind::Secret, &name, &write_options).await,
         }
     }
 }
 
-/// Reads the value of a secret. A `file` that does not exist may be the value, so no error repeats
-/// it.
+/// Reads the value of a secret. If `file` does not exist, the user may have passed the secret
+/// itself, so the error does not quote it.
 fn read_value(name: &str, file: &str) -> Result<String, Failure> {
     if file != "-" && !Path::new(file).exists() {
         return Err(Failure::usage(

@@ -103,13 +103,13 @@ pub(crate) struct SinkSpec {
 
 impl Spec for SinkSpec {
     const KIND: Kind = Kind::Sink;
-    const ADD: &'static str = "\
+    const ADD_EXAMPLES: &'static str = "\
 Examples:
   gwctl sink add tracing --upstream collector --traces 1
   gwctl sink add errors --upstream collector --logs='status>=500'
   gwctl sink add siem --type syslog --upstream siem --logs --audit --spool 1GiB
   gwctl sink add ops --type webhook --upstream pager --path /alerts";
-    const SET: &'static str = "\
+    const SET_EXAMPLES: &'static str = "\
 Examples:
   gwctl sink set tracing --traces 10
   gwctl sink set siem --add logs.headers=user-agent --add logs.omit=client";

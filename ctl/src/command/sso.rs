@@ -16,12 +16,12 @@ pub(crate) struct SsoSpec {}
 
 impl Spec for SsoSpec {
     const KIND: Kind = Kind::Sso;
-    const ADD: &'static str = "\
+    const ADD_EXAMPLES: &'static str = "\
 Examples:
   gwctl sso add corp -f corp.yaml
 
 `gwctl sso set --help` shows such a file.";
-    const SET: &'static str = "\
+    const SET_EXAMPLES: &'static str = "\
 Examples:
   gwctl sso set corp -f corp.yaml
   gwctl sso set corp --set lifetime=4h

@@ -31,7 +31,7 @@ const CALLER_WIDTH: usize = 15;
 /// The indent of the detail lines below a request.
 const INDENT: &str = "  ";
 /// The fields shown below a request that failed or is printed with its content.
-const DETAILS: &str = "reason policy host client target retries request_id trace_id";
+const DETAIL_FIELDS: &str = "reason policy host client target retries request_id trace_id";
 /// The other fields that the proxy writes. Any further field comes from a policy, and follows the
 /// details.
 const OTHER_FIELDS: &str = "timestamp method path status code bytes_in bytes_out duration_ms \
@@ -257,21 +257,24 @@ fn format_duration(request: &TappedRequest) -> String {
 }
 
 fn is_from_policy(field: &str) -> bool {
-    let mut proxy_fields = DETAILS.split(' ').chain(OTHER_FIELDS.split(' '));
+    let mut proxy_fields = DETAIL_FIELDS.split(' ').chain(OTHER_FIELDS.split(' '));
     proxy_fields.all(|name| name != field)
 }
 
-/// Formats [`DETAILS`] and the fields of policies as `NAME=VALUE`.
+/// Formats [`DETAIL_FIELDS`] and the fields of policies as `NAME=VALUE`.
 fn format_details(request: &TappedRequest, width: usize) -> String {
     let policy_fields = request
         .line
         .keys()
         .map(String::as_str)
         .filter(|name| is_from_policy(name));
-    let details = DETAILS.split(' ').chain(policy_fields).filter_map(|name| {
-        let value = log_field(request, name)?;
-        Some(sanitize(&format!("{name}={value}")))
-    });
+    let details = DETAIL_FIELDS
+        .split(' ')
+        .chain(policy_fields)
+        .filter_map(|name| {
+            let value = log_field(request, name)?;
+            Some(sanitize(&format!("{name}={value}")))
+        });
     wrap(details, width)
 }
 
@@ -294,7 +297,8 @@ fn describe(request: &TappedRequest, zone: TimeZone, layout: &Layout) -> String 
     ]);
 
     let has_failed = request.line.contains_key("reason") || cell("status").starts_with('5');
-    if has_failed || request.request.is_some() {
+    let has_captured_content = request.request.is_some();
+    if has_failed || has_captured_content {
         text.push_str(&format_details(request, layout.width.unwrap_or(LINE_WIDTH)));
     }
 
@@ -321,8 +325,8 @@ fn wrap(words: impl Iterator<Item = String>, width: usize) -> String {
 }
 
 /// Formats an HTTP message. Each line is prefixed with `mark`, which shows the direction.
-fn describe_message(mark: char, first: Option<&str>, message: &TappedMessage) -> String {
-    let mut lines: Vec<String> = first.into_iter().map(str::to_owned).collect();
+fn describe_message(mark: char, start_line: Option<&str>, message: &TappedMessage) -> String {
+    let mut lines: Vec<String> = start_line.into_iter().map(str::to_owned).collect();
     for (name, values) in &message.headers {
         lines.extend(values.iter().map(|value| format!("{name}: {value}")));
     }
@@ -333,6 +337,7 @@ fn describe_message(mark: char, first: Option<&str>, message: &TappedMessage) ->
         (false, true) => Some("(the rest of the body is not shown)"),
         (false, false) => None,
     };
+    // As in HTTP, an empty line separates the head from the body.
     if !lines.is_empty() && (!message.body.is_empty() || remark.is_some()) {
         lines.push(String::new());
     }

@@ -79,6 +79,7 @@ fn format_health(health: &TargetHealthReport, names: &NodeNames) -> String {
         ));
     }
 
+    // `out` counts all targets that get no requests, including those drained on purpose.
     let drained = items.iter().filter(|item| item.state == "drained").count();
     let failing = health.out.saturating_sub(drained);
     text.push_str(&format!(
@@ -94,6 +95,7 @@ fn format_health(health: &TargetHealthReport, names: &NodeNames) -> String {
     text + "\n"
 }
 
+/// Formats the state with its remaining time, unless the summary says more than the state.
 fn format_state(item: &TargetHealth) -> String {
     match item.back_in_ms {
         Some(ms) if item.summary == item.state => {

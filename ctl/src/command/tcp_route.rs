@@ -69,11 +69,11 @@ pub(crate) struct TcpRouteSpec {
 impl Spec for TcpRouteSpec {
     const KIND: Kind = Kind::TcpRoute;
 
-    const ADD: &'static str = "\
+    const ADD_EXAMPLES: &'static str = "\
 Examples:
   gwctl tcp-route add db --listener postgres --to 10.0.1.11:5432
   gwctl tcp-route add mail --host mail.example --to 10.0.1.12:993";
-    const SET: &'static str = "\
+    const SET_EXAMPLES: &'static str = "\
 Examples:
   gwctl tcp-route set db --set idle_timeout=2h
   gwctl tcp-route set db --upstream db:90 --upstream db-new:10";
@@ -84,8 +84,10 @@ Examples:
         field::put_option(spec, &["hosts"], &self.host);
 
         let (action, value) = match &self.upstream[..] {
+            // `change_upstream` writes the targets to the upstream with the name of the route.
             _ if !self.to.is_empty() => ("upstream", json!(name)),
             [] => return Ok(()),
+            // A single upstream without `:WEIGHT`.
             [upstream] if !upstream.contains(':') => ("upstream", json!(upstream)),
             several => ("upstreams", parse_weighted(several)?),
         };

@@ -153,8 +153,8 @@ async fn create(
     client: &Client,
     request: &AdminTokenRequest,
 ) -> Result<(), Failure> {
-    // Fetch this before the token is created: if a later request failed, the new token could not
-    // be shown.
+    // Fetch the addresses and the CA first. The token is shown only once, so nothing may fail
+    // between its creation and its output.
     let status = status::fetch(client).await?;
     let addresses = client.addresses.updated(&client.addresses.order(), &status);
     let ca = members::fetch_ca(client).await?;

@@ -20,7 +20,7 @@ use self::{
 use crate::{client::Client, failure::Failure, global::Global, output};
 
 /// The refresh interval.
-const REFRESH: Duration = Duration::from_secs(2);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The options of the command.
 #[derive(Debug, Args)]
@@ -44,7 +44,7 @@ impl Top {
         let client = global.client()?;
         let scope = Scope::all(self.view);
         // If no node is reachable, fail before switching to the alternate screen.
-        let first = load::snapshot(&client, &scope).await?;
+        let first = load::fetch_snapshot(&client, &scope).await?;
         if self.once {
             return output::print(global.output, &first, |snapshot| {
                 draw::as_text(snapshot, &scope)
@@ -65,19 +65,20 @@ impl Top {
 /// Redraws the screen after each key and each response. Keys also work while a request is pending.
 async fn watch(client: &Client, mut state: State) -> std::io::Result<()> {
     let mut screen = Screen::open()?;
-    let mut due = Instant::now() + REFRESH;
+    let mut next_load = Instant::now() + REFRESH_INTERVAL;
     loop {
         let request: Request = state.request();
         let mut loading = pin!(async move {
-            sleep_until(due).await;
+            sleep_until(next_load).await;
             load::fetch(client, &request).await
         });
+        // Handle input until the load completes, or until a key needs other data and cancels it.
         loop {
             screen.draw(|frame| draw::screen(frame, &mut state))?;
             tokio::select! {
                 loaded = &mut loading, if state.needs_refresh() => {
                     state.show(loaded, Instant::now());
-                    due = Instant::now() + REFRESH;
+                    next_load = Instant::now() + REFRESH_INTERVAL;
                     break;
                 }
                 input = screen.input() => match input {
@@ -87,7 +88,7 @@ async fn watch(client: &Client, mut state: State) -> std::io::Result<()> {
                         Reaction::Quit => return Ok(()),
                         Reaction::Draw => {}
                         Reaction::Load => {
-                            due = Instant::now();
+                            next_load = Instant::now();
                             break;
                         }
                     },

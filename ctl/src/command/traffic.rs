@@ -174,7 +174,9 @@ impl Traffic {
         }
 
         let mut problems = String::new();
-        if global.output != Format::Json && self.to.is_none() {
+        // Current problems say nothing about a period that has ended.
+        let includes_now = self.to.is_none();
+        if global.output != Format::Json && includes_now {
             for problem in related_problems(client, traffic).await? {
                 problems += &doctor::headline(&problem, line_width());
             }
@@ -191,7 +193,7 @@ impl Traffic {
     }
 }
 
-/// Replaces the keys of a report by node with the names of the nodes.
+/// Replaces the node ids in the keys of a `--by node` report with the names of the nodes.
 fn replace_node_ids(report: &mut TrafficReport, names: &NodeNames) {
     for key in report.rows.iter_mut().flat_map(|row| &mut row.keys) {
         if let Ok(id) = key.parse() {
@@ -230,13 +232,13 @@ async fn related_problems(
 /// True if the problem affects any of the routes. But if `upstream` is selected, a problem of an
 /// upstream must have that name, because a route can have several upstreams.
 fn is_related(problem: &FoundProblem, routes: &BTreeSet<String>, upstream: Option<&str>) -> bool {
-    let blamed = if problem.problem == ProblemKind::TargetsOut {
+    let blamed_upstream = if problem.problem == ProblemKind::TargetsOut {
         Some(problem.subject.as_str())
     } else {
         problem.subject.strip_prefix("upstream ")
     };
-    match (upstream, blamed) {
-        (Some(upstream), Some(blamed)) => upstream == blamed,
+    match (upstream, blamed_upstream) {
+        (Some(upstream), Some(blamed_upstream)) => upstream == blamed_upstream,
         _ => problem
             .routes
             .iter()

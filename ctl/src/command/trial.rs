@@ -110,17 +110,18 @@ fn parse(text: &str) -> Result<TrialResponse, String> {
     })
 }
 
-/// False if a request was held back. The client's response is then unknown.
-fn is_sent(trial: &Trial) -> bool {
+/// False if the node withheld a request that may change something, because `--write` was not given.
+/// The client's response is then unknown.
+fn were_all_calls_sent(trial: &Trial) -> bool {
     trial
         .calls
         .iter()
         .all(|call| call.source != TrialSource::NotSent)
 }
 
-/// Returns the reason, unless it only comes from a request that was held back.
+/// Returns why the request was refused or failed, unless a withheld request is the only cause.
 fn reason(trial: &Trial) -> Option<&str> {
-    if trial.policy.is_none() && !is_sent(trial) {
+    if trial.policy.is_none() && !were_all_calls_sent(trial) {
         return None;
     }
     trial.reason.as_deref()
@@ -157,7 +158,7 @@ fn format_trial(trial: &Trial) -> String {
             text.push_str(&format!("  {}\n", sanitize(problem)));
         }
     }
-    if is_sent(trial) {
+    if were_all_calls_sent(trial) {
         text.push_str("\nThe client gets:\n");
         text.push_str(&format_message(&trial.response));
     }

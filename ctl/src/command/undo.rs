@@ -8,7 +8,7 @@ use model::{
 
 use crate::{
     client::Call,
-    command::write::{Confirm, Wait},
+    command::write::{GuardOptions, WriteOptions},
     failure::Failure,
     global::Global,
     output::{
@@ -26,9 +26,9 @@ pub(crate) struct Undo {
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
-    confirm: Confirm,
+    guard_options: GuardOptions,
     #[command(flatten)]
-    wait: Wait,
+    write_options: WriteOptions,
 }
 
 impl Undo {
@@ -42,6 +42,7 @@ impl Undo {
         self.run(global, Rollback {}, "Roll back").await
     }
 
+    /// Shows the plan and prompts with `verb`, unless `--yes` is given. Then makes the change.
     async fn run(
         self,
         global: &Global,
@@ -50,12 +51,16 @@ impl Undo {
     ) -> Result<(), Failure> {
         let client = global.client()?;
         let revision = Revision(self.revision);
-        let common = self.confirm.parameters(&self.wait, global);
-        let call = |dry_run| Call::new(&operation, &UndoRequest { revision, dry_run }, &common);
+        let common = self.guard_options.parameters(&self.write_options, global);
+        let build_call = |request: UndoRequest| Call::new(&operation, &request, &common);
 
-        let mut base = None;
+        let mut base_revision = None;
         if !self.yes {
-            let planned = client.send(call(true)).await?;
+            let plan = build_call(UndoRequest {
+                revision,
+                dry_run: true,
+            });
+            let planned = client.send(plan).await?;
             if planned.counts.total() == 0 {
                 return report_plan(global.output, &planned);
             }
@@ -63,11 +68,15 @@ impl Undo {
                 return output::write("Nothing was changed.\n");
             }
             // Pin the revision, so that only the confirmed changes are applied.
-            base = Some(planned.revision.0);
+            base_revision = Some(planned.revision.0);
         }
 
-        let applied = client.send(call(false).if_match(base)).await?;
-        self.confirm.report(global, &applied).await
+        let call = build_call(UndoRequest {
+            revision,
+            dry_run: false,
+        });
+        let applied = client.send(call.if_match(base_revision)).await?;
+        self.guard_options.report(global, &applied).await
     }
 }
 

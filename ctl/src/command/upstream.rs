@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use self::{
     drain::Drain,
-    register::{Host, Register},
+    register::{LeasedTarget, Register},
 };
 use crate::{
     client,
@@ -43,7 +43,7 @@ pub(crate) enum Command {
     Register(Register),
     /// End the lease of a target, and wait until its open requests have completed on all nodes.
     #[command(before_help = register::DEREGISTER_EXAMPLES)]
-    Deregister(Host),
+    Deregister(LeasedTarget),
 }
 
 impl Command {
@@ -54,7 +54,7 @@ impl Command {
             Self::Drain(drain) => Box::pin(drain.begin(global)).await,
             Self::Undrain(drain) => Box::pin(drain.end(global)).await,
             Self::Register(register) => Box::pin(register.run(global)).await,
-            Self::Deregister(host) => Box::pin(host.deregister(global)).await,
+            Self::Deregister(target) => Box::pin(target.deregister(global)).await,
         }
     }
 }
@@ -103,11 +103,11 @@ impl UpstreamSpec {
 impl Spec for UpstreamSpec {
     const KIND: Kind = Kind::Upstream;
 
-    const ADD: &'static str = "\
+    const ADD_EXAMPLES: &'static str = "\
 Examples:
   gwctl upstream add orders --to 10.0.1.11:8080 --to 10.0.1.12:8080 --health-path /healthz
   gwctl upstream add grpc --to https://grpc.internal --protocol http2";
-    const SET: &'static str = "\
+    const SET_EXAMPLES: &'static str = "\
 Examples:
   gwctl upstream set orders --retries 2 --request-timeout 10s
   gwctl upstream set orders --set hedge.after=50ms --set health.active.interval=5s
@@ -130,7 +130,7 @@ Examples:
         if let Some(path) = &self.health_path {
             field::put(spec, &["health", "active", "http", "path"], json!(path));
             // An upstream can only have one kind of health check.
-            let active = field::object(field::object(spec, "health"), "active");
+            let active = field::object_or_insert(field::object_or_insert(spec, "health"), "active");
             field::drop_field(active, "tcp");
             field::drop_field(active, "grpc");
         }
@@ -154,6 +154,7 @@ Examples:
             " over TLS"
         };
         let balance = match &spec["balance"] {
+            // A strategy with settings is a map with one key, such as `{maglev: {…}}`.
             Value::Object(hashing) => hashing.keys().next().map_or("", String::as_str),
             other => other.as_str().unwrap_or("round_robin"),
         };
@@ -207,7 +208,7 @@ pub(crate) fn set_targets(spec: &mut Value, urls: &[String]) -> Result<(), Failu
     let default_port = if uses_tls || has_https { 443 } else { 80 };
     let addresses = urls
         .iter()
-        .map(|url| address(url, default_port))
+        .map(|url| parse_address(url, default_port))
         .collect::<Result<Vec<_>, _>>()?;
     put_targets(spec, &addresses);
     if has_https && !uses_tls {
@@ -249,7 +250,7 @@ fn put_targets(spec: &mut Value, addresses: &[String]) {
 }
 
 /// Returns the address in a target URL. `default_port` is used if the URL has no port.
-fn address(url: &str, default_port: u16) -> Result<String, Failure> {
+fn parse_address(url: &str, default_port: u16) -> Result<String, Failure> {
     let invalid =
         |reason: &str| Failure::usage(format!("{url:?}: {reason}")).hint("write http://HOST:PORT");
     let rest = url
@@ -322,7 +323,7 @@ mod tests {
             "http://1.2.3.4:99999",
             "a:b:80:",
         ] {
-            assert!(address(bad, 80).is_err(), "{bad}");
+            assert!(parse_address(bad, 80).is_err(), "{bad}");
         }
     }
 

@@ -20,9 +20,9 @@ use crate::{
     text::sanitize,
 };
 
-/// A field that this many rules have matched probably has free text, which further rules will
-/// match.
-const FREE_TEXT_RULES: usize = 4;
+/// If this many rules match one field, the field probably holds free text, and more false positives
+/// will follow.
+const FREE_TEXT_RULES_MIN: usize = 4;
 /// The ids of the rules of the Core Rule Set.
 const CRS_RULES: std::ops::Range<u32> = 900_000..1_000_000;
 
@@ -64,7 +64,7 @@ impl Command {
                 let suggested = client.call(&ListWafExceptions { policy }).await?;
                 let names = client.node_names().await;
                 output::print(global.output, &suggested, |suggested| {
-                    list(suggested, &names)
+                    format_suggestions(suggested, &names)
                 })
             }
         }
@@ -191,7 +191,7 @@ fn quote(text: &str) -> String {
 }
 
 /// Offers an exception of all CRS rules for a field that many of them have matched.
-fn offer_field(exception: &SuggestedException) -> Option<String> {
+fn suggest_field_exception(exception: &SuggestedException) -> Option<String> {
     let SuggestedException {
         policy,
         target,
@@ -199,7 +199,9 @@ fn offer_field(exception: &SuggestedException) -> Option<String> {
         ..
     } = exception;
     let count = rules.range(CRS_RULES).count();
-    if count < FREE_TEXT_RULES || !target.contains(':') {
+    // A single field has a target such as `ARGS:comment`.
+    let is_single_field = target.contains(':');
+    if count < FREE_TEXT_RULES_MIN || !is_single_field {
         return None;
     }
 
@@ -209,7 +211,7 @@ fn offer_field(exception: &SuggestedException) -> Option<String> {
     Some(format!("{}\n", sanitize(&offer)))
 }
 
-fn list(suggested: &SuggestedExceptions, names: &NodeNames) -> String {
+fn format_suggestions(suggested: &SuggestedExceptions, names: &NodeNames) -> String {
     let silent = names.silent_lines(&suggested.silent);
     if suggested.items.is_empty() {
         return format!("no recent firewall findings\n{silent}");
@@ -224,7 +226,11 @@ fn list(suggested: &SuggestedExceptions, names: &NodeNames) -> String {
         ]);
     }
 
-    let offers: String = suggested.items.iter().filter_map(offer_field).collect();
+    let offers: String = suggested
+        .items
+        .iter()
+        .filter_map(suggest_field_exception)
+        .collect();
     format!(
         "{}{offers}Add an exception to `except` only if its requests are harmless.\n{silent}",
         table.text()
@@ -251,7 +257,7 @@ mod tests {
             suggestion("ARGS:q", 2),
             suggestion("", 15),
         ];
-        let text = list(
+        let text = format_suggestions(
             &SuggestedExceptions {
                 items,
                 silent: Vec::new(),

@@ -1,4 +1,8 @@
 //! The options of commands that change the config, and the report of their result.
+//!
+//! Every change has [`WriteOptions`]. Changes that can be undone also have [`GuardOptions`], with
+//! which the cluster reverts them automatically: if the traffic gets worse while a *guard* watches
+//! it, or if the user doesn't confirm them in time.
 
 use std::time::Duration;
 
@@ -18,7 +22,7 @@ use crate::{
 
 /// Options of all commands that change the config.
 #[derive(Debug, Clone, Default, Args)]
-pub(crate) struct Wait {
+pub(crate) struct WriteOptions {
     /// Reason for the change, which is kept in the audit log.
     #[arg(short, long, value_name = "TEXT")]
     pub(crate) message: Option<String>,
@@ -27,15 +31,18 @@ pub(crate) struct Wait {
     wait: Option<String>,
 }
 
-impl Wait {
+impl WriteOptions {
     /// Returns the options as parameters of a request.
     pub(crate) fn parameters(&self, global: &Global) -> CommonParameters {
+        // While the node waits for other nodes, it must time out before gwctl does. Its response
+        // then names the lagging nodes.
         let timeout = self
             .wait
             .is_some()
             .then(|| client::node_timeout(global.timeout));
         CommonParameters {
             message: self.message.clone(),
+            // `self.wait` may name a node. `Cli::run` has resolved that name to an id.
             wait: global.wait_for,
             timeout,
             ..CommonParameters::default()
@@ -45,7 +52,7 @@ impl Wait {
 
 /// The options for changes that the cluster may revert.
 #[derive(Debug, Clone, Default, Args)]
-pub(crate) struct Confirm {
+pub(crate) struct GuardOptions {
     /// Revert the change unless `gwctl confirm` is run within this time, such as `5m`.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     confirm_within: Option<Duration>,
@@ -62,35 +69,42 @@ pub(crate) struct Confirm {
         require_equals = true,
         default_missing_value = "true"
     )]
+    // The API takes the name of a node, or `true` to let the cluster choose one.
     one_node_first: Option<String>,
     /// Do not wait for the verdict of the guard.
     #[arg(long)]
     detach: bool,
 }
 
-impl Confirm {
+impl GuardOptions {
     /// True if the change goes to one node before the others.
     pub(crate) fn is_one_node_first(&self) -> bool {
         self.one_node_first.is_some()
     }
 
-    /// Returns the request parameters for these options and for `wait`.
-    pub(crate) fn parameters(&self, wait: &Wait, global: &Global) -> CommonParameters {
+    /// Returns the request parameters for both sets of options.
+    pub(crate) fn parameters(
+        &self,
+        write_options: &WriteOptions,
+        global: &Global,
+    ) -> CommonParameters {
         CommonParameters {
             confirm_within: self.confirm_within,
             guard: self.guard,
             one_node_first: self.one_node_first.clone(),
-            ..wait.parameters(global)
+            ..write_options.parameters(global)
         }
     }
 
-    /// Prints the changes of a write request. Then waits for the verdict of their guard, or reminds
-    /// the user to confirm them.
+    /// Prints the changes of a write request. Then waits until their guard keeps or reverts them,
+    /// or reminds the user to confirm them. Fails if they were reverted, or if some nodes lag
+    /// behind.
     pub(crate) async fn report(
         &self,
         global: &Global,
         applied: &WriteResult,
     ) -> Result<(), Failure> {
+        // The cluster's default guard can apply even without `--guard`, so go by the response.
         if applied.guarded && !self.detach {
             let needs_confirmation = self.confirm_within.is_some();
             return Box::pin(verdict::report(global, applied, needs_confirmation)).await;
@@ -121,5 +135,5 @@ impl Confirm {
 /// Prints the changes of a write request that can't have a guard. Fails if some nodes did not
 /// install them in time.
 pub(crate) async fn report(global: &Global, applied: &WriteResult) -> Result<(), Failure> {
-    Confirm::default().report(global, applied).await
+    GuardOptions::default().report(global, applied).await
 }

@@ -22,7 +22,7 @@ pub(crate) fn identifier(list: &str) -> Option<&'static str> {
 }
 
 /// Returns the object in this field. Creates it if the field is missing or has another type.
-pub(crate) fn object<'a>(parent: &'a mut Value, name: &str) -> &'a mut Value {
+pub(crate) fn object_or_insert<'a>(parent: &'a mut Value, name: &str) -> &'a mut Value {
     ensure_object(&mut ensure_object(parent)[name])
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn put(spec: &mut Value, path: &[&str], value: Value) {
     };
     let mut parent = spec;
     for key in parents {
-        parent = object(parent, key);
+        parent = object_or_insert(parent, key);
     }
     ensure_object(parent)[*name] = value;
 }
@@ -107,7 +107,7 @@ pub(crate) fn scalar(text: &str) -> Value {
     value
 }
 
-/// True if a text is in braces and begins with a plain key, unlike a text with an expression.
+/// True for a map such as `{secret: NAME}`, but not for an expression such as `{request.path}`.
 fn is_yaml_map(text: &str) -> bool {
     let inside = text
         .strip_prefix('{')
@@ -128,13 +128,13 @@ fn is_yaml_list(field: &str, text: &str) -> bool {
 
 /// Sets the field at `path`.
 pub(crate) fn set(spec: &mut Value, path: &str, value: Value) -> Result<(), Failure> {
-    *find(spec, path, path)? = value;
+    *find_or_create(spec, path, path)? = value;
     Ok(())
 }
 
 /// Adds a value to the list at `path`, unless the list already contains it.
 pub(crate) fn add(spec: &mut Value, path: &str, value: Value) -> Result<(), Failure> {
-    match find(spec, path, path)? {
+    match find_or_create(spec, path, path)? {
         Value::Array(items) if items.iter().any(|item| is_item(path, item, &value)) => {}
         Value::Array(items) => items.push(value),
         empty @ Value::Null => *empty = json!([value]),
@@ -161,7 +161,7 @@ pub(crate) fn remove(spec: &mut Value, path: &str, value: Option<&Value>) -> Res
         return remove_value(list, path, value);
     }
 
-    let position = index(parent, key);
+    let position = item_index(parent, key);
     match (parent, position) {
         (Value::Object(fields), _) => {
             fields.remove(key).ok_or_else(missing)?;
@@ -169,6 +169,7 @@ pub(crate) fn remove(spec: &mut Value, path: &str, value: Option<&Value>) -> Res
         }
         (Value::Array(items), Some(position)) if position < items.len() => {
             items.remove(position);
+            // `targets[0]` and `targets.0` both become `targets`.
             let list_path = path
                 .trim_end_matches(']')
                 .trim_end_matches(key)
@@ -181,7 +182,7 @@ pub(crate) fn remove(spec: &mut Value, path: &str, value: Option<&Value>) -> Res
 
 /// Returns a field of an object, or an item of a list by its name or number.
 fn child<'a>(parent: &'a mut Value, key: &str) -> Option<&'a mut Value> {
-    match index(parent, key) {
+    match item_index(parent, key) {
         Some(index) => parent.get_mut(index),
         None => parent.get_mut(key),
     }
@@ -196,7 +197,7 @@ fn remove_value(list: &mut Value, path: &str, value: &Value) -> Result<(), Failu
     };
 
     let before = items.len();
-    // A list of texts has the number 7 as "7".
+    // `--remove FIELD=7` parses as a number, but must also remove the string "7".
     let text = match value {
         Value::String(text) => text.clone(),
         _ => value.to_string(),
@@ -225,29 +226,32 @@ fn check_not_empty(items: &[Value], list: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the field at `path`, and creates it if it is missing. `whole` is the complete path for
-/// error messages.
-fn find<'a>(parent: &'a mut Value, path: &str, whole: &str) -> Result<&'a mut Value, Failure> {
+/// Returns the field at `path`, and creates it if it is missing. `full_path` is for error messages.
+fn find_or_create<'a>(
+    parent: &'a mut Value,
+    path: &str,
+    full_path: &str,
+) -> Result<&'a mut Value, Failure> {
     let (name, rest) = split_first_key(parent, path);
     if name.is_empty() {
         return Err(
-            Failure::usage(format!("{whole:?} is not the path of a field"))
+            Failure::usage(format!("{full_path:?} is not the path of a field"))
                 .hint("write a path as timeout.request or targets[0].weight"),
         );
     }
 
     let field = if let Some(length) = parent.as_array().map(Vec::len) {
-        let index = index(parent, name)
+        let index = item_index(parent, name)
             .filter(|index| *index < length)
             .ok_or_else(|| {
-                Failure::usage(format!("{whole}: the list has no item {name}")).hint(format!(
+                Failure::usage(format!("{full_path}: the list has no item {name}")).hint(format!(
                     "the list has {length} items, numbered from 0; to add an item, use --add"
                 ))
             })?;
         &mut parent[index]
     } else if path.starts_with('[') {
         return Err(Failure::usage(format!(
-            "{whole}: there is no list with an item {name}"
+            "{full_path}: there is no list with an item {name}"
         )));
     } else {
         &mut ensure_object(parent)[name]
@@ -255,7 +259,7 @@ fn find<'a>(parent: &'a mut Value, path: &str, whole: &str) -> Result<&'a mut Va
     if rest.is_empty() {
         Ok(field)
     } else {
-        find(field, rest, whole)
+        find_or_create(field, rest, full_path)
     }
 }
 
@@ -270,7 +274,7 @@ fn split_first_key<'a>(parent: &Value, path: &'a str) -> (&'a str, &'a str) {
         path.strip_prefix(name)
             .is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
     };
-    let existing = match parent {
+    let existing_key_len = match parent {
         Value::Object(fields) => fields
             .keys()
             .filter(|name| begins_path(name))
@@ -283,14 +287,14 @@ fn split_first_key<'a>(parent: &Value, path: &'a str) -> (&'a str, &'a str) {
         _ => None,
     };
 
-    let end = existing.unwrap_or_else(|| path.find(['.', '[']).unwrap_or(path.len()));
+    let end = existing_key_len.unwrap_or_else(|| path.find(['.', '[']).unwrap_or(path.len()));
     let (name, rest) = path.split_at(end);
     (name, rest.strip_prefix('.').unwrap_or(rest))
 }
 
 /// Returns the index of the list item with this name or number. Returns `None` if `list` is not a
 /// list or has no such item.
-fn index(list: &Value, name: &str) -> Option<usize> {
+fn item_index(list: &Value, name: &str) -> Option<usize> {
     let items = list.as_array()?;
     let named = items
         .iter()

@@ -1,4 +1,4 @@
-//! Looks up fields in the config's schema, and converts typed values to the types of their fields.
+//! Looks up fields in the config's JSON Schema, and converts command line values to their types.
 
 use std::sync::LazyLock;
 
@@ -13,8 +13,8 @@ pub(crate) const CONFIG_SCHEMA: &str = include_str!("../../config.schema.json");
 static SCHEMA: LazyLock<Value> =
     LazyLock::new(|| serde_json::from_str(CONFIG_SCHEMA).unwrap_or_default());
 
-/// The schema of a value, followed by the referenced schemas and the alternatives. Empty for a
-/// value that the config's schema does not describe.
+/// All schemas that can describe a value: its own, and those reached through `$ref`, `anyOf` and
+/// `oneOf`. Empty for a value that the config's schema does not describe.
 pub(crate) struct Shape(Vec<&'static Value>);
 
 impl Shape {
@@ -111,14 +111,18 @@ impl Shape {
         }
     }
 
+    /// Converts a value that the schema doesn't accept. Returns `None` if its meaning is unclear.
     fn convert(&self, name: &str, value: &Value) -> Option<Value> {
         match value {
             Value::Null | Value::Array(_) => None,
+            // `GET,PUT` becomes `["GET", "PUT"]`.
             Value::String(text) if self.allows("array") => split_list(text),
             _ if self.allows("array") => Some(json!([value])),
+            // In `targets`, `a:80` becomes `{"address": "a:80"}`.
             Value::String(text) if self.allows("object") => {
                 field::identifier(name).map(|key| json!({key: text}))
             }
+            // `field::scalar` keeps numbers such as `1.10` as strings.
             Value::String(text) => serde_json::from_str(text)
                 .ok()
                 .filter(|number: &Value| number.is_number() && self.accepts(number)),

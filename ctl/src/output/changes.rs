@@ -126,7 +126,7 @@ fn format_reroutes(reroutes: &[Reroute]) -> String {
         let from = reroute.from.as_ref().map_or("(no route)", Name::as_str);
         let to = reroute.to.as_ref().map_or("(no route)", Name::as_str);
         text += &format!("  {from} -> {to}");
-        // The share is 0 if the requests are older than the time that it covers.
+        // The share is 0 if all examples are older than the period for which it is measured.
         if reroute.share > 0.0 {
             text += &format!(": {}", number::share(reroute.share));
         }
@@ -136,13 +136,17 @@ fn format_reroutes(reroutes: &[Reroute]) -> String {
     text
 }
 
-/// Formats the steps, including the changed fields if `has_fields` returns true. `all` also counts
-/// the steps that the node omitted from `steps`.
-pub(crate) fn steps(steps: &[Step], all: Counts, has_fields: impl Fn(&Step) -> bool) -> String {
+/// Formats the steps, including the changed fields if `shows_fields` returns true. `totals` also
+/// counts the steps that the node omitted from `steps`.
+pub(crate) fn steps(
+    steps: &[Step],
+    totals: Counts,
+    shows_fields: impl Fn(&Step) -> bool,
+) -> String {
     let mut text = String::new();
     for step in steps {
         text += &format!("{} {} {}\n", step.verb, command_name(step.kind), step.name);
-        if has_fields(step) {
+        if shows_fields(step) {
             for change in diff::changes(step.before.as_ref(), step.after.as_ref()) {
                 text += &format!("  {}\n", change.line());
             }
@@ -151,9 +155,9 @@ pub(crate) fn steps(steps: &[Step], all: Counts, has_fields: impl Fn(&Step) -> b
 
     let shown = Counts::from_iter(steps.iter().map(|step| step.verb));
     let missing = Counts {
-        create: all.create - shown.create,
-        update: all.update - shown.update,
-        delete: all.delete - shown.delete,
+        create: totals.create - shown.create,
+        update: totals.update - shown.update,
+        delete: totals.delete - shown.delete,
     };
     if missing.total() > 0 {
         let counts = format_counts(missing, Tense::Future);

@@ -40,16 +40,16 @@ impl Change<'_> {
     pub(crate) fn line(&self) -> String {
         let path = sanitize(&self.path);
         match (self.before, self.after) {
-            (None, Some(after)) => format!("+ {path}: {}", shorten(&text(after), 0)),
-            (Some(before), None) => format!("- {path}: {}", shorten(&text(before), 0)),
+            (None, Some(after)) => format!("+ {path}: {}", shorten(&format_value(after), 0)),
+            (Some(before), None) => format!("- {path}: {}", shorten(&format_value(before), 0)),
             (before, after) => {
-                let before = before.map(text).unwrap_or_default();
-                let after = after.map(text).unwrap_or_default();
-                let common = common_prefix_len(before.chars(), after.chars());
+                let before = before.map(format_value).unwrap_or_default();
+                let after = after.map(format_value).unwrap_or_default();
+                let first_difference = common_prefix_len(before.chars(), after.chars());
                 format!(
                     "~ {path}: {} -> {}",
-                    shorten(&before, common),
-                    shorten(&after, common)
+                    shorten(&before, first_difference),
+                    shorten(&after, first_difference)
                 )
             }
         }
@@ -76,13 +76,15 @@ pub(crate) fn summary(spec: &Value, except: &str) -> String {
 
 /// Formats a value for a table cell. Only the length of a long value is shown.
 fn shorten_value(value: &Value) -> String {
-    let text = text(value);
+    let text = format_value(value);
     match text.chars().count() {
         0..=CELL_CHARS_MAX => text,
         length => format!("({length} characters)"),
     }
 }
 
+/// Adds the differences at `path` to `changes`. Descends into objects and lists of objects, and
+/// compares all other values as a whole.
 fn compare<'a>(
     path: &str,
     before: Option<&'a Value>,
@@ -262,28 +264,28 @@ fn compare_items<'a>(
 }
 
 /// Formats a value in one line of YAML.
-fn text(value: &Value) -> String {
+fn format_value(value: &Value) -> String {
     match value {
         Value::String(text) => yaml::word(text),
-        Value::Array(items) => format!("[{}]", join(items.iter().map(text), ", ")),
+        Value::Array(items) => format!("[{}]", join(items.iter().map(format_value), ", ")),
         Value::Object(fields) => {
             let fields = fields
                 .iter()
-                .map(|(name, value)| format!("{}: {}", yaml::word(name), text(value)));
+                .map(|(name, value)| format!("{}: {}", yaml::word(name), format_value(value)));
             format!("{{{}}}", join(fields, ", "))
         }
         other => other.to_string(),
     }
 }
 
-/// Truncates a long string to the part around its first difference, at character `common`.
-fn shorten(text: &str, common: usize) -> String {
+/// Truncates a long string to the part around the character at index `first_difference`.
+fn shorten(text: &str, first_difference: usize) -> String {
     let length = text.chars().count();
     if length <= VALUE_CHARS_MAX {
         return sanitize(text);
     }
 
-    let start = common.saturating_sub(CONTEXT_CHARS);
+    let start = first_difference.saturating_sub(CONTEXT_CHARS);
     let part: String = text.chars().skip(start).take(VALUE_CHARS_MAX / 2).collect();
     let before = if start > 0 { "…" } else { "" };
     let after = if start + VALUE_CHARS_MAX / 2 < length {

@@ -6,11 +6,11 @@ use crate::text::LINE_WIDTH;
 
 /// The number of spaces between two columns.
 pub(super) const GAP: usize = 2;
-/// An optional column is hidden rather than making a text narrower than this.
+/// Optional columns are hidden before a text is cut to less than this width.
 const COMFORTABLE_WIDTH: usize = 18;
-/// Any column is hidden rather than making a text narrower than this.
+/// Further columns are hidden before a text is cut to less than this width.
 const WIDTH_MIN: usize = 12;
-/// Any column is hidden rather than making a key narrower than this.
+/// Like [`WIDTH_MIN`], for key columns: see [`Column::is_key`].
 const KEY_WIDTH_MIN: usize = 20;
 
 static WIDTH: OnceLock<Option<usize>> = OnceLock::new();
@@ -83,6 +83,7 @@ fn narrowed_width(columns: &[Column], key_width: usize, text_width: usize) -> us
 /// Returns the columns that fit into `width`. `optional` has the indexes of the columns to hide
 /// first. After them, columns are hidden from the right.
 pub(super) fn fit(mut columns: Vec<Column>, optional: &[usize], width: usize) -> Vec<Column> {
+    // Keys count with their full width here: hiding an optional column is better than cutting one.
     for index in optional {
         if narrowed_width(&columns, usize::MAX, COMFORTABLE_WIDTH) > width {
             columns.retain(|column| column.index != *index);
@@ -94,6 +95,7 @@ pub(super) fn fit(mut columns: Vec<Column>, optional: &[usize], width: usize) ->
         columns.remove(last);
     }
 
+    // Remove the remaining excess one character at a time.
     let excess = row_width(columns.iter().map(|column| column.width)).saturating_sub(width);
     for _ in 0..excess {
         // Long texts are cut first, then long keys, then short texts.

@@ -57,7 +57,7 @@ pub(crate) fn describe_type(kind: Kind, name: &str) -> Option<String> {
         text.push_str(&format!(
             "\nExample:\n  {}\n\nThe same in a file for `gwctl apply`:\n  version: 1\n  \
              policies:\n    my-{name}:\n      type: {name}\n{}",
-            command(name, &fields).join(" \\\n    "),
+            example_command(name, &fields).join(" \\\n    "),
             join(yaml.lines().map(|line| format!("      {line}\n")), ""),
         ));
     }
@@ -78,7 +78,7 @@ fn example(policy_type: &str) -> Option<Map<String, Value>> {
 }
 
 /// Returns the command that creates a policy, followed by each of its options.
-fn command(policy_type: &str, fields: &Map<String, Value>) -> Vec<String> {
+fn example_command(policy_type: &str, fields: &Map<String, Value>) -> Vec<String> {
     let start = format!("gwctl policy add my-{policy_type} --type {policy_type}");
     let mut parts = vec![start];
     for (name, value) in fields {
@@ -113,7 +113,8 @@ fn set_options(path: &str, value: &Value) -> Vec<String> {
     vec![format!("--set {path}={text}")]
 }
 
-/// Describes the fields of a map and their own fields. `prefix` is the path of the map with a dot.
+/// Describes the fields of a map, and their nested fields. `prefix` is the path of the map, such as
+/// `limit.`, or empty at the top level.
 fn describe_fields(shape: &Shape, prefix: &str) -> String {
     let names = shape
         .values("properties")
@@ -137,7 +138,7 @@ fn describe_fields(shape: &Shape, prefix: &str) -> String {
         text += &paragraph("  ", &heading, LINE_WIDTH);
         text += &paragraph("    ", abridge(name, &about).trim_end(), LINE_WIDTH);
 
-        // Deeper fields are rare, unless they are required.
+        // Always show the second level. Show deeper levels only if they have required fields.
         if prefix.is_empty() || field.list("required").next().is_some() {
             let is_map = field.values("properties").next().is_some();
             if is_map {
@@ -165,10 +166,10 @@ fn abridge(field: &str, description: &str) -> String {
 /// Returns the words and types that a field accepts, such as `bearer | map`.
 fn type_name(shape: &Shape) -> String {
     let mut names: Vec<String> = shape.list("enum").map(one_line).collect();
-    let has_words = !names.is_empty();
+    let is_enum = !names.is_empty();
     for json_type in shape.list("type").filter_map(Value::as_str) {
         let name = match json_type {
-            "string" if has_words => continue,
+            "string" if is_enum => continue,
             "string" => "text",
             "array" => "list",
             "object" => "map",
@@ -187,7 +188,7 @@ fn one_line(value: &Value) -> String {
     }
 }
 
-/// Adds the example of its type as a hint to the errors of a policy that was made from options.
+/// If the errors concern a policy, adds a hint with an example command for the policy's type.
 pub(crate) fn explain_errors(
     kind: Kind,
     name: &str,
@@ -201,7 +202,7 @@ pub(crate) fn explain_errors(
     {
         failure.hint.get_or_insert(format!(
             "`gwctl policy add --type {policy_type} --help` lists the fields. Example: {}",
-            command(policy_type, &fields).join(" ")
+            example_command(policy_type, &fields).join(" ")
         ));
     }
     failure
@@ -218,7 +219,7 @@ mod tests {
         for (name, _) in types(Kind::Policy) {
             let mut fields = example(name).unwrap();
             let mut spec = json!({"type": name});
-            for option in &command(name, &fields)[1..] {
+            for option in &example_command(name, &fields)[1..] {
                 let option = option.strip_prefix("--set ").unwrap().replace('\'', "");
                 let (path, value) = field::pair(&option).unwrap();
                 field::set(&mut spec, path, value).unwrap();

@@ -18,12 +18,12 @@ pub(crate) fn share(share: f64) -> String {
     format!("{:.1} %", share * 100.0)
 }
 
-/// Formats `part` as a percentage of `all`. Returns nothing if `all` is 0.
-pub(crate) fn part(part: u64, all: u64) -> String {
-    if all == 0 {
+/// Formats `part` as a percentage of `total`. Returns an empty string if `total` is 0.
+pub(crate) fn part(part: u64, total: u64) -> String {
+    if total == 0 {
         String::new()
     } else {
-        share(part as f64 / all as f64)
+        share(part as f64 / total as f64)
     }
 }
 

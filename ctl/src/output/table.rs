@@ -102,9 +102,9 @@ fn format_cell(cell: String) -> String {
 const WRAPPED_WIDTH_MIN: usize = 16;
 
 /// The headings of columns that are never hidden, besides the first column.
-const KEYS: [&str; 5] = ["ID", "NAME", "REASON", "REQUEST ID", "TARGET"];
+const KEY_HEADINGS: [&str; 5] = ["ID", "NAME", "REASON", "REQUEST ID", "TARGET"];
 /// The headings of keys that are useless if cut. Each may take half of the terminal.
-const CODES: [&str; 3] = ["ID", "REASON", "REQUEST ID"];
+const UNCUT_HEADINGS: [&str; 3] = ["ID", "REASON", "REQUEST ID"];
 
 /// A table with headings. Each column is as wide as its widest cell, if the terminal has room.
 #[derive(Debug, Default)]
@@ -157,6 +157,7 @@ impl Table {
             return self.fitted_text(width, columns);
         }
 
+        // Without a terminal, nothing is cut or hidden. Only narrow the wrapping columns.
         let mut widths = self.widths();
         while row_width(widths.iter().copied()) > LINE_WIDTH
             && let Some(widest) = columns.iter().copied().max_by_key(|column| widths[*column])
@@ -191,7 +192,7 @@ impl Table {
         for (index, (heading, &width)) in headings.iter().zip(widths).enumerate() {
             let width_min = if self.numbers.contains(&index) {
                 width
-            } else if CODES.contains(&heading.as_str()) {
+            } else if UNCUT_HEADINGS.contains(&heading.as_str()) {
                 width.min(code_width_max)
             } else {
                 heading.chars().count()
@@ -200,7 +201,7 @@ impl Table {
                 index,
                 width,
                 width_min,
-                is_key: index == 0 || KEYS.contains(&heading.as_str()),
+                is_key: index == 0 || KEY_HEADINGS.contains(&heading.as_str()),
             });
         }
 
@@ -222,7 +223,7 @@ impl Table {
             shown.push(column.index);
         }
 
-        let lines = |column: usize, cell: &str| {
+        let split_cell = |column: usize, cell: &str| {
             let is_wrapped = wrapped.contains(&column) || column + 1 == head.len();
             let lines = if is_wrapped {
                 wrap(cell, widths[column])
@@ -239,14 +240,16 @@ impl Table {
         } else {
             ""
         };
-        self.select(&shown, lines).whole_text() + note
+        self.select(&shown, split_cell).whole_text() + note
     }
 
-    /// Returns a table with only these columns. `lines` splits a cell of a column into lines.
-    fn select(&self, columns: &[usize], lines: impl Fn(usize, &str) -> Vec<String>) -> Self {
+    /// Returns a table with only these columns, whose indexes must ascend. `split_cell` splits a
+    /// cell into lines, and each line becomes a row.
+    fn select(&self, columns: &[usize], split_cell: impl Fn(usize, &str) -> Vec<String>) -> Self {
         let mut rows: Vec<Vec<String>> = Vec::new();
         for row in &self.rows {
-            let cell = |column: &usize| lines(*column, row.get(*column).map_or("", String::as_str));
+            let cell =
+                |column: &usize| split_cell(*column, row.get(*column).map_or("", String::as_str));
             let cells: Vec<Vec<String>> = columns.iter().map(cell).collect();
             let height = cells.iter().map(Vec::len).max().unwrap_or(0);
             for line in 0..height {
@@ -257,10 +260,11 @@ impl Table {
             }
         }
 
-        let position = |old: usize| columns.partition_point(|column| *column < old);
+        // Hidden columns shift the range of the right-aligned ones.
+        let new_index = |old: usize| columns.partition_point(|column| *column < old);
         Self {
             rows,
-            numbers: position(self.numbers.start)..position(self.numbers.end),
+            numbers: new_index(self.numbers.start)..new_index(self.numbers.end),
             optional: &[],
         }
     }
@@ -272,7 +276,7 @@ impl Table {
         for row in &self.rows {
             let mut line = String::new();
             for (column, (cell, width)) in row.iter().zip(&widths).enumerate() {
-                // `format!` panics if a width exceeds 65,535.
+                // Pad by hand, because `format!` panics if a width exceeds 65,535.
                 let space = " ".repeat(width - cell.chars().count());
                 let parts = if self.numbers.contains(&column) {
                     [&space, cell]

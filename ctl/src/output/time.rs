@@ -5,7 +5,7 @@ use jiff::{Timestamp, tz::TimeZone};
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// Formats a duration in seconds in the largest unit that fits twice, for example `5m`.
+/// Formats a duration in the largest unit that gives at least 2: `90s` instead of `1m`, but `5m`.
 pub(crate) fn format_span(seconds: u64) -> String {
     for (unit_s, symbol) in [(86_400, 'd'), (3_600, 'h'), (60, 'm')] {
         if seconds >= 2 * unit_s {

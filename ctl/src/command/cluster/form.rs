@@ -72,9 +72,9 @@ pub(crate) struct Join {
 }
 
 /// Returns the command with which another node can join. The new node probably uses the same path
-/// for its data directory as this node (`data`). `echo` is built into the shell, so the token does
+/// for its data directory as this node. `echo` is built into the shell, so the token does
 /// not appear in the process list. If gwctl runs under sudo, the command uses sudo too.
-pub(super) fn join_command(address: &str, token: &str, data: &str) -> String {
+pub(super) fn join_command(address: &str, token: &str, data_dir: &str) -> String {
     let is_under_sudo = std::env::var_os("SUDO_USER").is_some_and(|user| !user.is_empty());
     let sudo = if is_under_sudo { "sudo " } else { "" };
     let user = if is_under_sudo {
@@ -88,7 +88,7 @@ pub(super) fn join_command(address: &str, token: &str, data: &str) -> String {
          `--data` is the data directory of the new node.\n",
         sanitize(token),
         sanitize(address),
-        shell_quote(&sanitize(data)),
+        shell_quote(&sanitize(data_dir)),
     )
 }
 
@@ -131,13 +131,13 @@ impl Init {
         contexts.contexts.insert(name.clone(), context);
         contexts.current = Some(name.clone());
 
-        // A container may have no home directory. There, gwctl uses the socket.
+        // A failed save is not fatal: a container may have no home directory, and uses the socket.
         let saved_as = match contexts.save(&path) {
             Ok(()) => name,
             Err(error) => format!("not saved: {error}"),
         };
 
-        let data = self.local.absolute_data_dir();
+        let data_dir = self.local.absolute_data_dir();
         let names = client.node_names().await;
         output::print(global.output, &formed, |formed| {
             format!(
@@ -147,7 +147,7 @@ impl Init {
                 names.name(formed.node_id),
                 sanitize(&formed.admin_token),
                 sanitize(&saved_as),
-                join_command(&formed.join_address, &formed.join_token, &data),
+                join_command(&formed.join_address, &formed.join_token, &data_dir),
             )
         })
     }
@@ -169,7 +169,7 @@ impl Join {
             tokio::time::timeout(self.within, wait_until_caught_up(&client, &joined))
                 .await
                 .map_err(|_| not_caught_up(&joined))?;
-        let status = status::settle(&client, status).await;
+        let status = status::wait_for_gossip(&client, status).await;
         members::update_contexts(&client, &status).await;
 
         let name = NodeNames::from(&status).name(id);

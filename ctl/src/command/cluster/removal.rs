@@ -24,6 +24,7 @@ pub(super) async fn remove(global: &Global, node: &str) -> Result<(), Failure> {
     let mut status = status::fetch_and_update_contexts(global).await?;
     let names = NodeNames::from(&status);
     let id = names.id(node)?;
+    // Take the member out of the status, so that the updated contexts omit its address.
     let position = status.members.iter().position(|member| member.id == id);
     let member = position.map(|position| status.members.remove(position));
 
@@ -37,6 +38,7 @@ pub(super) async fn remove(global: &Global, node: &str) -> Result<(), Failure> {
     client.call(&removal).await.map_err(explain_timeout)?;
     members::update_contexts(&client, &status).await;
 
+    // An unlisted node has no known address, and the empty one matches none.
     let address = member.as_ref().map_or("", |member| &member.admin);
     let is_confirmed =
         client.is_local() || confirm_at_second_node(&client, &removal, address).await?;
@@ -57,15 +59,15 @@ pub(super) async fn remove(global: &Global, node: &str) -> Result<(), Failure> {
     output::write(&text)
 }
 
-/// Repeats the removal at other nodes until one succeeds, because the first response may have come
-/// from the stolen node. `removed` is the admin address of the removed node. Returns false if no
-/// other node is available.
+/// Repeats the removal at other nodes until one succeeds. If the removed node is compromised, it
+/// may have forged the first response. Returns false if no other node is available.
 async fn confirm_at_second_node(
     client: &Client,
     removal: &RemoveMember,
-    removed: &str,
+    removed_address: &str,
 ) -> Result<bool, Failure> {
-    while client.addresses.skip_current() && client.addresses.skip(removed) {
+    // Each round drops the last node tried and the removed node, while another address remains.
+    while client.addresses.skip_current() && client.addresses.skip(removed_address) {
         match client.call(removal).await {
             Ok(_) => return Ok(true),
             // A failure without a code did not come from a node.

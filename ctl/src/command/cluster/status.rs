@@ -29,9 +29,9 @@ const WAIT_INTERVAL: Duration = Duration::from_millis(500);
 const FIRST_GOSSIP_MAX: Duration = Duration::from_secs(4);
 
 /// Returns the status of a node that has just joined, once the node has heard all running members.
-pub(super) async fn settle(client: &Client, mut status: ClusterStatus) -> ClusterStatus {
-    let until = Instant::now() + FIRST_GOSSIP_MAX;
-    while Instant::now() < until && !status.expected_members().all(is_healthy) {
+pub(super) async fn wait_for_gossip(client: &Client, mut status: ClusterStatus) -> ClusterStatus {
+    let deadline = Instant::now() + FIRST_GOSSIP_MAX;
+    while Instant::now() < deadline && !status.expected_members().all(is_healthy) {
         tokio::time::sleep(WAIT_INTERVAL).await;
         status = client.call(&GetCluster {}).await.unwrap_or(status);
     }
@@ -53,7 +53,7 @@ pub(super) async fn fetch_and_update_contexts(global: &Global) -> Result<Cluster
 /// Prints all members.
 pub(crate) async fn list_members(global: &Global) -> Result<(), Failure> {
     let status = fetch_and_update_contexts(global).await?;
-    output::print_list(global.output, &status.members, |_| table(&status))
+    output::print_list(global.output, &status.members, |_| format_members(&status))
 }
 
 /// Prints the state of the cluster and its members. Fails if the cluster refuses changes.
@@ -76,7 +76,7 @@ pub(crate) async fn wait(global: &Global, timeout: Duration) -> Result<(), Failu
         ));
     }
 
-    let until = Instant::now() + timeout;
+    let deadline = Instant::now() + timeout;
     let mut healthy_since = None;
     let mut revision = None;
     loop {
@@ -85,7 +85,7 @@ pub(crate) async fn wait(global: &Global, timeout: Duration) -> Result<(), Failu
             Ok(status) => {
                 // Later changes are not awaited, or a busy cluster would never be ready.
                 let first_revision = *revision.get_or_insert(status.revision);
-                if is_complete(status, first_revision) {
+                if is_cluster_ready(status, first_revision) {
                     let since = *healthy_since.get_or_insert_with(Instant::now);
                     if since.elapsed() >= STABLE_FOR {
                         return print(global, status);
@@ -98,7 +98,7 @@ pub(crate) async fn wait(global: &Global, timeout: Duration) -> Result<(), Failu
             Err(_) => healthy_since = None,
         }
 
-        if Instant::now() + WAIT_INTERVAL > until {
+        if Instant::now() + WAIT_INTERVAL > deadline {
             let status = result?;
             print(global, &status)?;
             return Err(Failure::unknown(format!(
@@ -111,7 +111,7 @@ pub(crate) async fn wait(global: &Global, timeout: Duration) -> Result<(), Failu
 
 /// Returns true if every member that should run is healthy, has its final role, and has installed
 /// this revision.
-fn is_complete(status: &ClusterStatus, revision: Revision) -> bool {
+fn is_cluster_ready(status: &ClusterStatus, revision: Revision) -> bool {
     let is_ready = |member: &MemberStatus| {
         is_healthy(member)
             && member.role != "learner"
@@ -204,7 +204,7 @@ fn print(global: &Global, status: &ClusterStatus) -> Result<(), Failure> {
             status.revision,
             status.feature_level,
             format_notes(status),
-            table(status),
+            format_members(status),
             format_problems(status),
         )
     })
@@ -299,6 +299,7 @@ pub(crate) async fn fetch(client: &Client) -> Result<ClusterStatus, Failure> {
         })?;
     }
 
+    // A faulty node's view may be stale, so try one other node, and fall back to the first status.
     if faulty_responder(&status).is_none() || !client.addresses.skip_current() {
         return Ok(status);
     }
@@ -325,8 +326,8 @@ pub(crate) fn summary(status: &ClusterStatus) -> String {
         .iter()
         .filter(|member| is_healthy(member))
         .count();
-    let all = status.expected_members().count();
-    let stopped = match status.members.len() - all {
+    let expected = status.expected_members().count();
+    let stopped = match status.members.len() - expected {
         0 => String::new(),
         count => format!(", {count} stopped"),
     };
@@ -343,12 +344,12 @@ pub(crate) fn summary(status: &ClusterStatus) -> String {
         ", NO QUORUM"
     };
     format!(
-        "Cluster {healthy}/{all} healthy{stopped}, tolerates {} {failures}{quorum}",
+        "Cluster {healthy}/{expected} healthy{stopped}, tolerates {} {failures}{quorum}",
         status.tolerates
     )
 }
 
-fn table(status: &ClusterStatus) -> String {
+fn format_members(status: &ClusterStatus) -> String {
     let mut columns = Columns::new(&status.members)
         .column("ID", |member| member.id)
         .column("NAME", |member| &member.name)
@@ -456,9 +457,9 @@ mod tests {
         }))
         .unwrap();
         assert_eq!(summary(&status), "Cluster 2/3 healthy, tolerates 1 failure");
-        assert_eq!(table(&status).lines().count(), 4);
+        assert_eq!(format_members(&status).lines().count(), 4);
         assert!(change_refusal(&status).is_none());
-        assert!(!is_complete(&status, status.revision));
+        assert!(!is_cluster_ready(&status, status.revision));
     }
 
     #[test]
@@ -492,7 +493,7 @@ mod tests {
             summary(&status),
             "Cluster 2/2 healthy, 1 stopped, tolerates 0 failures"
         );
-        assert!(is_complete(&status, status.revision));
+        assert!(is_cluster_ready(&status, status.revision));
     }
 
     #[test]

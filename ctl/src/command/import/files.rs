@@ -8,7 +8,7 @@ use std::{
 use import::IncludedFile;
 
 /// The usual nginx config directories. For a copied config, they map to its own directory.
-const FOLDERS: [&str; 4] = [
+const NGINX_CONFIG_DIRS: [&str; 4] = [
     "/etc/nginx",
     "/usr/local/nginx/conf",
     "/usr/local/openresty/nginx/conf",
@@ -31,7 +31,7 @@ pub(super) fn read_included(config: &str, pattern: &str) -> Vec<IncludedFile> {
 
 /// Maps a path below a usual config directory to the copy in `base`.
 fn path_in_copy(path: &Path, base: &Path) -> Option<PathBuf> {
-    let relative = FOLDERS
+    let relative = NGINX_CONFIG_DIRS
         .iter()
         .find_map(|folder| path.strip_prefix(folder).ok())?;
     Some(base.join(relative))

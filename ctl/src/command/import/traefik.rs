@@ -14,13 +14,15 @@ pub(super) fn read<'a>(
     for path in arguments.map(Path::new) {
         if path.is_dir() {
             let mut configs = Vec::new();
-            // Traefik ignores names such as `a.yml.bak` too, so they are no problem.
+            // Traefik also ignores names such as `a.yml.bak`, so they are not reported.
+            let mut ignored = Vec::new();
+            let depth = 0;
             input::folder::list(
                 path,
                 &["yml", "yaml", "toml"],
-                0,
+                depth,
                 &mut configs,
-                &mut Vec::new(),
+                &mut ignored,
             )?;
             paths.extend(configs.into_iter().map(PathBuf::from));
         } else {
@@ -28,14 +30,14 @@ pub(super) fn read<'a>(
         }
     }
 
-    let variables: Vec<PathBuf> = paths
+    let env_files: Vec<PathBuf> = paths
         .iter()
         .map(|path| path.with_file_name(".env"))
         .filter(|path| path.is_file())
         .collect();
 
     let mut files: Vec<(String, String)> = Vec::new();
-    for path in paths.iter().chain(&variables) {
+    for path in paths.iter().chain(&env_files) {
         let path = path.display().to_string();
         let name = display_name(&path);
         if files.iter().all(|(earlier, _)| earlier != name) {

@@ -20,9 +20,11 @@ use crate::{
 /// How long a person has to log in at the provider.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(600);
 /// The response to other users of this machine. They could send the code of their own account.
-const OTHER_USER: &str = "another user has started this login. Use gwctl login --no-browser";
+const OTHER_USER_MESSAGE: &str =
+    "another user has started this login. Use gwctl login --no-browser";
 /// The response to a URL that does not end the login.
-const STRAY: &str = "This URL does not belong to the current login, which is still waiting.";
+const UNRELATED_URL_MESSAGE: &str =
+    "This URL does not belong to the current login, which is still waiting.";
 
 /// The parameters of a successful callback.
 #[derive(Debug, PartialEq)]
@@ -52,6 +54,7 @@ pub(super) async fn authorize(
     let redirect_uri = format!("http://127.0.0.1:{port}/callback");
     let state = random_hex()?;
     let nonce = random_hex()?;
+    // A verifier needs at least 43 characters (RFC 7636, section 4.1), and each part has 32.
     let verifier = random_hex()? + &random_hex()?;
     let scope = provider.scopes.join(" ");
     let challenge = challenge(&verifier);
@@ -123,31 +126,31 @@ async fn wait_for_code(
 ) -> Result<Callback, Failure> {
     let (sender, mut results) = mpsc::unbounded_channel::<Result<Callback, Failure>>();
     // Delivers the result in a URL. Returns false if the URL does not end this login.
-    let accept = move |url: &str| match read_callback(url, &state) {
+    let submit_callback = move |url: &str| match read_callback(url, &state) {
         Some(result) => sender.send(result).is_ok(),
         None => false,
     };
-    let accept_pasted = accept.clone();
+    let submit_pasted = submit_callback.clone();
 
     // A read of standard input can't be cancelled. The runtime would wait for a task, but not for a
     // thread.
     std::thread::spawn(move || {
         for line in std::io::stdin().lines().map_while(Result::ok) {
-            if !line.trim().is_empty() && !accept_pasted(line.trim()) {
-                output::note(STRAY);
+            if !line.trim().is_empty() && !submit_pasted(line.trim()) {
+                output::note(UNRELATED_URL_MESSAGE);
             }
         }
     });
 
     let handle = async move |request: Request<Incoming>| {
-        if accept(&request.uri().to_string()) {
+        if submit_callback(&request.uri().to_string()) {
             let text = "You can close this page. gwctl shows the result of the login.";
             text_response(StatusCode::OK, text)
         } else {
-            text_response(StatusCode::BAD_REQUEST, STRAY)
+            text_response(StatusCode::BAD_REQUEST, UNRELATED_URL_MESSAGE)
         }
     };
-    let serving = browser::serve(listener, has_browser.then_some(OTHER_USER), handle);
+    let serving = browser::serve(listener, has_browser.then_some(OTHER_USER_MESSAGE), handle);
     tokio::select! {
         Some(result) = results.recv() => result,
         _ = tokio::time::timeout(LOGIN_TIMEOUT, Box::pin(serving)) => {
@@ -174,7 +177,7 @@ fn read_callback(url: &str, state: &str) -> Option<Result<Callback, Failure>> {
 
     match (parameter("state"), parameter("error")) {
         (Some(received), _) if received != state => None,
-        // Some providers omit the state in errors. Such a URL can only end the login.
+        // Some providers omit the state in errors. That is safe, because an error logs nobody in.
         (_, Some(error)) => {
             let failure = Failure::unauthenticated(format!(
                 "the identity provider refused the login: {error}"

@@ -12,7 +12,7 @@ use tempfile::TempPath;
 use super::fetch_existing;
 use crate::{
     client::{Call, Client},
-    command::write::{Confirm, Wait},
+    command::write::{GuardOptions, WriteOptions},
     failure::{CONFLICT, Failure, TIMEOUT},
     global::Global,
     input::{self, parse_name},
@@ -28,9 +28,9 @@ pub(crate) struct Edit {
     /// Name of the object.
     name: String,
     #[command(flatten)]
-    wait: Wait,
+    write_options: WriteOptions,
     #[command(flatten)]
-    confirm: Confirm,
+    guard_options: GuardOptions,
 }
 
 impl Edit {
@@ -41,8 +41,8 @@ impl Edit {
             &global.client()?,
             self.kind,
             &self.name,
-            &self.wait,
-            &self.confirm,
+            &self.write_options,
+            &self.guard_options,
         )
         .await
     }
@@ -68,8 +68,8 @@ pub(super) async fn run(
     client: &Client,
     kind: Kind,
     name: &str,
-    wait: &Wait,
-    confirm: &Confirm,
+    write_options: &WriteOptions,
+    guard_options: &GuardOptions,
 ) -> Result<(), Failure> {
     let put = PutObject {
         kind,
@@ -98,14 +98,18 @@ pub(super) async fn run(
 
     let write = async {
         let spec = input::parse_text("your text", &after)?;
-        let call = Call::new(&put, &ObjectSpec(spec), &confirm.parameters(wait, global));
+        let call = Call::new(
+            &put,
+            &ObjectSpec(spec),
+            &guard_options.parameters(write_options, global),
+        );
         client.send(call.if_match(Some(revision))).await
     };
     match write.await {
-        Ok(applied) => confirm.report(global, &applied).await,
+        Ok(applied) => guard_options.report(global, &applied).await,
         Err(failure) => {
-            let set = format!("{} set {name}", command_name(kind));
-            Err(save_edits(failure, file, &set, revision))
+            let set_command = format!("{} set {name}", command_name(kind));
+            Err(save_edits(failure, file, &set_command, revision))
         }
     }
 }
@@ -149,9 +153,8 @@ fn run_editor(editor: &str, name: &str, text: &str) -> Result<(String, TempPath)
     Ok((text, path))
 }
 
-/// Keeps the edited text in a file, and explains how to apply it. `set` is the command that applies
-/// a file to the object.
-fn save_edits(mut failure: Failure, file: TempPath, set: &str, revision: u64) -> Failure {
+/// Keeps the edited text in a file, and adds a hint on how to apply it with `set_command`.
+fn save_edits(mut failure: Failure, file: TempPath, set_command: &str, revision: u64) -> Failure {
     let path = match file.keep() {
         Ok(path) => path.display().to_string(),
         Err(error) => {
@@ -162,13 +165,14 @@ fn save_edits(mut failure: Failure, file: TempPath, set: &str, revision: u64) ->
         }
     };
 
-    let apply = format!("gwctl {set} -f {path}");
+    let apply = format!("gwctl {set_command} -f {path}");
     let hint = match failure.exit {
         // The text is based on an old revision.
         CONFLICT if failure.is_collision() => format!(
             "another user has changed the object. Your text is in {path}: add the other user's \
              change to it, then run `{apply}`"
         ),
+        // Something else blocks the change for now, and the error says what.
         CONFLICT => {
             format!("your text is in {path}: afterwards, run `{apply} --if-match {revision}`")
         }

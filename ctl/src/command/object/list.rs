@@ -93,8 +93,9 @@ impl List {
     }
 }
 
-/// Fails if a word of the filter names an unknown field. Call this only if the filter matches no
-/// object, because such a word is searched as text, and `CN=api` can be a part of an alias.
+/// Fails if a word of the filter names an unknown field. The node searches for such a word as plain
+/// text, which can be intended: `CN=api` may be part of an alias. So call this only if nothing
+/// matched.
 fn check_fields(kind: Kind, filter: &str) -> Result<(), Failure> {
     let fields = [
         ListObjects::text_fields(kind),
@@ -151,12 +152,13 @@ fn table_with_traffic<S: Spec>(items: &[Object]) -> String {
     let mut table = Table::new(&[&["NAME"][..], &columns[..], S::COLUMNS].concat())
         .with_optional(S::OPTIONAL_COLUMNS);
 
-    let unused = TrafficRow::default();
+    let no_traffic = TrafficRow::default();
     for item in items {
         let traffic = columns
             .iter()
-            .map(|column| cell(item.traffic.as_ref().unwrap_or(&unused), column));
+            .map(|column| cell(item.traffic.as_ref().unwrap_or(&no_traffic), column));
         let mut cells = super::row::<S>(item);
+        // The traffic columns go between the name and the other cells.
         let rest = cells.split_off(1);
         table.row(cells.into_iter().chain(traffic).chain(rest));
     }

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use super::{Spec, fetch_existing, fetch_latest, linearizable};
 use crate::{
     client::{Call, Client},
-    command::write::{Confirm, Wait},
+    command::write::{GuardOptions, WriteOptions},
     failure::{CONFLICT, Failure, REFUSED},
     global::Global,
     input::{self, Source, field, parse_name, shape::Shape},
@@ -59,9 +59,9 @@ pub(crate) struct Put<S: Spec> {
     #[arg(short, long, help_heading = "Writing")]
     yes: bool,
     #[command(flatten, next_help_heading = "Writing")]
-    wait: Wait,
+    write_options: WriteOptions,
     #[command(flatten, next_help_heading = "Writing")]
-    confirm: Confirm,
+    guard_options: GuardOptions,
 }
 
 /// Generic options that change any field by its path.
@@ -86,8 +86,9 @@ impl Fields {
     fn change<S: Spec>(&self, spec: &mut Value) -> Result<(), Failure> {
         for text in &self.remove {
             match field::pair(text) {
-                Ok((path, value)) => field::remove(spec, &S::path(path), Some(&value))?,
-                Err(_) => field::remove(spec, &S::path(text), None)?,
+                Ok((path, value)) => field::remove(spec, &S::expand_path(path), Some(&value))?,
+                // Without `=VALUE`, the whole field is removed.
+                Err(_) => field::remove(spec, &S::expand_path(text), None)?,
             }
         }
 
@@ -98,13 +99,14 @@ impl Fields {
                 let hint = format!("for a list, use --add {path}=VALUE for each value");
                 return Err(Failure::usage(format!("--set has the field {path} twice")).hint(hint));
             }
-            field::set(spec, &S::path(path), value)?;
+            field::set(spec, &S::expand_path(path), value)?;
+            // Convert the new value to the type that the schema expects.
             Shape::for_object(S::KIND, spec).coerce("", spec);
         }
 
         for text in &self.add {
             let (path, value) = field::pair_or_file(text)?;
-            field::add(spec, &S::path(path), value)?;
+            field::add(spec, &S::expand_path(path), value)?;
             Shape::for_object(S::KIND, spec).coerce("", spec);
         }
         Ok(())
@@ -252,6 +254,7 @@ impl<S: Spec> Put<S> {
             fetch_existing(client, S::KIND, name).await?;
         }
 
+        // Apply the options to a scratch value, only to learn whether any concerns the upstream.
         let changes_upstream = self.spec.change_upstream(&mut json!({}))?;
         if changes_upstream && self.if_match.is_some() {
             return Err(Failure::usage("--if-match can't be combined with --to")
@@ -301,7 +304,13 @@ impl<S: Spec> Writer<'_, S> {
             }
 
             match self.client.send(call).await {
-                Ok(applied) => return self.options.confirm.report(self.global, &applied).await,
+                Ok(applied) => {
+                    return self
+                        .options
+                        .guard_options
+                        .report(self.global, &applied)
+                        .await;
+                }
                 Err(failure) if attempts < ATTEMPTS_MAX && self.may_retry(&failure) => {
                     attempts += 1
                 }
@@ -347,6 +356,7 @@ impl<S: Spec> Writer<'_, S> {
                 let revision = Some(object.changed.0);
                 Ok((Some(object.spec), Precondition::Revision(revision)))
             }
+            // The object is missing, so the node will report the failed precondition.
             None if if_match.is_some() => Ok((None, Precondition::Revision(if_match))),
             None => Ok((None, Precondition::Missing)),
         }
@@ -407,7 +417,7 @@ impl<S: Spec> Writer<'_, S> {
     /// Fetches the object. Options that change only a part need an existing object, so that a
     /// mistyped name creates nothing.
     async fn fetch(&self) -> Result<Option<Object>, Failure> {
-        if self.mode == Mode::Add || self.file.is_some() || self.options.spec.is_whole() {
+        if self.mode == Mode::Add || self.file.is_some() || self.options.spec.is_complete_object() {
             return fetch_latest(self.client, S::KIND, self.name).await;
         }
         let object = fetch_existing(self.client, S::KIND, self.name).await?;
@@ -445,18 +455,24 @@ impl<S: Spec> Writer<'_, S> {
     }
 
     fn parameters(&self) -> CommonParameters {
-        let Put { confirm, wait, .. } = self.options;
-        confirm.parameters(wait, self.global)
+        let Put {
+            guard_options,
+            write_options,
+            ..
+        } = self.options;
+        guard_options.parameters(write_options, self.global)
     }
 
-    /// True if a dry run must show first whether requests lose a protection.
+    /// True if a dry run must first show whether requests lose a protection, such as
+    /// authentication.
     fn checks_protection(&self) -> bool {
         // A new route without a policy, such as for `/health`, is usual in scripts.
         if self.mode == Mode::Add || self.options.yes || self.file.is_some() {
             return false;
         }
-        // No other node may compile the change, as a dry run would.
-        if self.options.confirm.is_one_node_first() {
+        // With `--one-node-first`, only the chosen node may compile the change, but a dry run would
+        // compile it on the responding node.
+        if self.options.guard_options.is_one_node_first() {
             return false;
         }
         matches!(S::KIND, Kind::Route | Kind::Policy | Kind::Requirement)
@@ -470,7 +486,7 @@ impl<S: Spec> Writer<'_, S> {
             prune: false,
             dry_run: true,
         };
-        let parameters = self.options.wait.parameters(self.global);
+        let parameters = self.options.write_options.parameters(self.global);
         let call = Call::new(&Apply {}, &request, &parameters);
         let planned = match self.client.send(call).await {
             Ok(planned) => planned,
@@ -502,8 +518,9 @@ impl<S: Spec> Writer<'_, S> {
         if self.changes_upstream {
             return true;
         }
-        // Standard input, as in `--chain -`, can't be read a second time.
         let is_pinned = self.options.if_match.is_some() || self.file.is_some();
+        // A retry applies the options again, but standard input (`--chain -`) can be read only
+        // once.
         self.mode == Mode::Set && !is_pinned && !input::is_stdin_read()
     }
 

@@ -1,4 +1,7 @@
-//! Describes open changes, verdicts and canaries for people.
+//! Formats rollouts for the terminal.
+//!
+//! A change is *open* while a guard watches its traffic, or while it awaits confirmation. The
+//! guard's *verdict* says whether the change stays.
 
 use model::{
     api::{CanaryStatus, OpenChange, RolloutPhase, RolloutStatus},
@@ -19,7 +22,7 @@ use crate::{
 /// Describes the open change, the canaries and the default guard.
 pub(super) fn status(status: &RolloutStatus) -> String {
     let change = match &status.change {
-        Some(change) => open_change(change),
+        Some(change) => describe_open_change(change),
         None => "No open change\n".to_owned(),
     };
     let canaries = describe_canaries(&status.canaries);
@@ -37,14 +40,14 @@ fn describe_canaries(canaries: &[CanaryStatus]) -> String {
     let mut traffic = comparison_table("ROUTE", "VERSION");
     for status in canaries {
         let route = status.route.as_str();
-        text += &detail(route, status.note.as_deref().unwrap_or_default());
+        text += &format_detail(route, status.note.as_deref().unwrap_or_default());
         traffic.row(comparison_row(route, "stable", status.stable));
         traffic.row(comparison_row(route, "canary", status.canary));
     }
     format!("{text}\n{}", traffic.text())
 }
 
-fn open_change(change: &OpenChange) -> String {
+fn describe_open_change(change: &OpenChange) -> String {
     let OpenChange {
         revision,
         author,
@@ -54,7 +57,7 @@ fn open_change(change: &OpenChange) -> String {
         ..
     } = change;
     let nodes = serving_nodes(change);
-    let left = format_time(change.left_ms);
+    let left = format_duration(change.left_ms);
     let state = match change.guard_ms {
         Some(_) => format!("is guarded on {nodes}: {left} left"),
         None => format!("is reverted in {left}, unless somebody confirms it"),
@@ -62,16 +65,16 @@ fn open_change(change: &OpenChange) -> String {
     let headline = format!("Revision {revision} by {author} {state}");
 
     let mut text = paragraph("", &headline, line_width());
-    text += &detail("Message", message);
-    text += &detail("Objects", &objects.join(", "));
-    text += &detail("Note", note.as_deref().unwrap_or_default());
+    text += &format_detail("Message", message);
+    text += &format_detail("Objects", &objects.join(", "));
+    text += &format_detail("Note", note.as_deref().unwrap_or_default());
     text += &rows(&change.rows);
     text += &format!("To keep it: gwctl confirm. To undo it: gwctl revert {revision}\n");
     text
 }
 
 /// Formats an indented line with a label. Returns nothing if the text is empty.
-fn detail(label: &str, text: &str) -> String {
+fn format_detail(label: &str, text: &str) -> String {
     if text.is_empty() {
         return String::new();
     }
@@ -80,16 +83,17 @@ fn detail(label: &str, text: &str) -> String {
 
 /// Announces a phase of a guard. Has no statistics, because the line is never updated.
 pub(super) fn phase(change: &OpenChange) -> String {
-    let time = format_time(change.guard_ms.unwrap_or(change.left_ms));
+    let time = format_duration(change.guard_ms.unwrap_or(change.left_ms));
     sanitize(&format!("Guard on {} for {time}", serving_nodes(change)))
 }
 
-/// Describes the progress of a guard in one line, with the first row: a worse one, or the busiest.
+/// Describes the progress of a guard in one line. Shows only the first row, which has routes that
+/// got worse, or else the busiest ones.
 pub(super) fn progress(change: &OpenChange) -> String {
     let mut line = format!(
         "Guard on {}: {} left",
         serving_nodes(change),
-        format_time(change.left_ms)
+        format_duration(change.left_ms)
     );
     if let Some(row) = change.rows.first()
         && row.after.requests > 0
@@ -100,7 +104,7 @@ pub(super) fn progress(change: &OpenChange) -> String {
         let client_errors = part(after.client_errors, after.requests);
         line.push_str(&format!(
             "; {}: {errors} errors, {client_errors} 4xx of {requests}",
-            routes(row)
+            format_routes(row)
         ));
     }
     sanitize(&line)
@@ -116,7 +120,7 @@ fn serving_nodes(change: &OpenChange) -> String {
 }
 
 /// Formats milliseconds as `49s` or `4m56s`, rounded up.
-fn format_time(ms: u64) -> String {
+fn format_duration(ms: u64) -> String {
     let seconds = ms.div_ceil(1_000).max(1);
     match (seconds / 60, seconds % 60) {
         (0, seconds) => format!("{seconds}s"),
@@ -124,7 +128,7 @@ fn format_time(ms: u64) -> String {
     }
 }
 
-fn routes(row: &GuardRow) -> String {
+fn format_routes(row: &GuardRow) -> String {
     join_items(row.routes.iter().cloned())
 }
 
@@ -136,16 +140,24 @@ pub(crate) fn rows(rows: &[GuardRow]) -> String {
 
     let mut table = comparison_table("ROUTES", "WHEN");
     for row in rows {
-        let routes = routes(row);
+        let routes = format_routes(row);
         table.row(comparison_row(&routes, "before", row.before));
         table.row(comparison_row(&routes, "after", row.after));
     }
     table.text()
 }
 
-/// Starts a table for [`comparison_row`]. The parameters are the headings of its first columns.
-fn comparison_table(name: &str, side: &str) -> Table {
-    let head = [name, side, "REQUESTS", "ERRORS", "4XX", "REDIRECTS", "SLOW"];
+/// Starts a table for [`comparison_row`].
+fn comparison_table(name_heading: &str, side_heading: &str) -> Table {
+    let head = [
+        name_heading,
+        side_heading,
+        "REQUESTS",
+        "ERRORS",
+        "4XX",
+        "REDIRECTS",
+        "SLOW",
+    ];
     Table::new(&head).with_numbers(2..head.len())
 }
 
@@ -168,7 +180,9 @@ pub(super) fn canary_states(canaries: &[CanaryStatus]) -> String {
         .column("STATE", |canary| canary.state)
         .column("CLIENTS", |canary| format!("{} %", canary.percent))
         .column("CANARY", |canary| &canary.upstream)
-        .column("LEFT", |canary| optional(canary.left_ms.map(format_time)))
+        .column("LEFT", |canary| {
+            optional(canary.left_ms.map(format_duration))
+        })
         .column("REASON", |canary| match canary.reason {
             Some(Reason::Person) => "aborted".to_owned(),
             reason => optional(reason),
@@ -193,7 +207,8 @@ pub(super) fn default_guard(guard: Option<DefaultGuard>) -> String {
 pub(crate) fn verdict(event: &Event) -> Option<&'static str> {
     let report = event.action.guard.as_ref()?;
     match report.verdict {
-        // A revert also has the report of the change that it has undone.
+        // Both the reverted change and the revert itself carry this report. The message names the
+        // reverted revision, and only that one is marked.
         Verdict::Reverted => {
             let own_prefix = format!("revision {} ", event.revision?);
             let is_own_report = report.message.starts_with(&own_prefix);
@@ -298,7 +313,8 @@ Default guard: 5m on one node, then 5m on all nodes
             ..example().change.unwrap()
         };
         assert!(
-            open_change(&change).contains(" left\n  Objects: policy plan, route orders\nROUTES")
+            describe_open_change(&change)
+                .contains(" left\n  Objects: policy plan, route orders\nROUTES")
         );
     }
 
@@ -308,7 +324,10 @@ Default guard: 5m on one node, then 5m on all nodes
             guard_ms: None,
             ..example().change.unwrap()
         };
-        assert!(open_change(&change).starts_with("Revision 42 by ana is reverted in 49s, unless"));
+        assert!(
+            describe_open_change(&change)
+                .starts_with("Revision 42 by ana is reverted in 49s, unless")
+        );
     }
 
     #[test]
@@ -337,7 +356,7 @@ Default guard: 5m on one node, then 5m on all nodes
     #[test]
     fn times_have_minutes_and_seconds() {
         assert_eq!(
-            [0, 295_100, 300_000].map(format_time),
+            [0, 295_100, 300_000].map(format_duration),
             ["1s", "4m56s", "5m00s"]
         );
     }

@@ -31,8 +31,8 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(4);
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 /// While the guard runs, only every n-th poll reads the change, which can be large.
 const POLLS_PER_READ: u64 = 10;
-/// The wait ends after this many polls in a row that were refused, or found no trace of the guard.
-const MISSES_MAX: usize = 60;
+/// The wait ends after this many failed polls in a row. Polls during an outage don't count.
+const FAILED_POLLS_MAX: usize = 60;
 /// The width of the progress line if the width of the terminal is not known.
 const DEFAULT_WIDTH: usize = 80;
 
@@ -116,13 +116,14 @@ async fn wait(global: &Global, revision: Revision) -> Result<GuardReport, Failur
         shown: String::new(),
     };
     let mut polls = 0_u64;
-    let mut misses = 0;
+    let mut failed_polls = 0;
     loop {
         polls += 1;
-        match poll(&client, revision, polls.is_multiple_of(POLLS_PER_READ)).await {
+        let must_read = polls.is_multiple_of(POLLS_PER_READ);
+        match poll(&client, revision, must_read).await {
             Ok(GuardState::Ended(report)) => return Ok(report),
             Ok(GuardState::Running(change)) => {
-                misses = 0;
+                failed_polls = 0;
                 let line = if progress.is_terminal {
                     format::progress(&change)
                 } else {
@@ -134,9 +135,9 @@ async fn wait(global: &Global, revision: Revision) -> Result<GuardReport, Failur
                 if is_outage(&failure) {
                     progress.show("Waiting for a node that has a quorum".to_owned());
                 } else {
-                    misses += 1;
+                    failed_polls += 1;
                 }
-                if misses == MISSES_MAX {
+                if failed_polls == FAILED_POLLS_MAX {
                     return Err(Failure::unknown(format!(
                         "the verdict is unknown: {}",
                         failure.text
@@ -189,6 +190,7 @@ impl ProgressLine {
     fn show(&mut self, line: String) {
         if self.is_terminal {
             let width = fit::terminal_width().unwrap_or(DEFAULT_WIDTH);
+            // Leave the last column free, because a wrapped line can't be redrawn.
             redraw(&shorten(&line, width - 1));
         } else if self.shown != line {
             output::note(&line);

@@ -18,10 +18,10 @@ pub(super) fn cells(spec: &Value) -> Vec<String> {
 
     vec![
         join_strings(&spec["hosts"]),
-        join_items(matches.iter().map(|matcher| path(&matcher["path"]))),
+        join_items(matches.iter().map(|matcher| format_path(&matcher["path"]))),
         join_items(methods),
         join_strings(&spec["policies"]),
-        action(spec) + &origin(&spec["kubernetes"]).unwrap_or_default(),
+        format_action(spec) + &format_origin(&spec["kubernetes"]).unwrap_or_default(),
     ]
 }
 
@@ -31,7 +31,7 @@ fn items(list: &Value) -> &[Value] {
 }
 
 /// Names the object in Kubernetes from which a route was generated.
-fn origin(origin: &Value) -> Option<String> {
+fn format_origin(origin: &Value) -> Option<String> {
     Some(format!(
         " (from {} {})",
         origin["kind"].as_str()?,
@@ -39,7 +39,8 @@ fn origin(origin: &Value) -> Option<String> {
     ))
 }
 
-fn path(path: &Value) -> String {
+/// Formats a path condition such as `{"exact": "/a"}`. A prefix, the usual kind, has no label.
+fn format_path(path: &Value) -> String {
     match path.as_object().and_then(|path| path.iter().next()) {
         None => "/".to_owned(),
         Some((kind, path)) => {
@@ -53,7 +54,7 @@ fn path(path: &Value) -> String {
     }
 }
 
-fn action(spec: &Value) -> String {
+fn format_action(spec: &Value) -> String {
     if let Some(status) = spec["respond"]["status"].as_u64() {
         return format!("response {status}");
     }
@@ -111,7 +112,8 @@ pub(crate) fn upstreams(spec: &Value) -> String {
 fn format_weighted(entry: &Value) -> String {
     let name = match entry["upstream"].as_str() {
         Some(name) => name.to_owned(),
-        None => action(entry),
+        // An entry can respond or redirect instead of forwarding.
+        None => format_action(entry),
     };
     let weight = entry["weight"].as_u64().unwrap_or(1);
     if entry["when"].is_string() {

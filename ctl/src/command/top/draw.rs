@@ -30,8 +30,10 @@ const ERROR_THRESHOLD: f64 = 0.01;
 const PROBLEMS_MAX: usize = 3;
 /// The maximum number of lines for one problem.
 const PROBLEM_LINES_MAX: usize = 2;
-/// The width for the state of a target or node, before long names get more room.
+/// The width reserved for the state of a target or node, even if names must be cut for it.
 const STATE_WIDTH: usize = 20;
+/// The minimum width of a number, such as `12.5 %`.
+const NUMBER_WIDTH_MIN: usize = 6;
 /// The room for the marks and the gaps around the name.
 const MARGIN_WIDTH: usize = 4;
 /// The room for the sparkline and its gap.
@@ -53,7 +55,7 @@ impl Column {
     const REQUESTS: Self = Self {
         heading: "REQUESTS/S",
         sort: Some(Sort::Requests),
-        cell: |row| Some(rate(row.requests_per_s)),
+        cell: |row| Some(format_rate(row.requests_per_s)),
     };
     const CLIENT_ERRORS: Self = Self {
         heading: "4XX",
@@ -83,7 +85,7 @@ impl Column {
 
     /// The width, with room for the mark of the sort order.
     fn width(&self) -> usize {
-        self.heading.len().max(6) + 1
+        self.heading.len().max(NUMBER_WIDTH_MIN) + 1
     }
 }
 
@@ -97,7 +99,7 @@ fn columns(scope: &Scope) -> Vec<Column> {
     columns
 }
 
-/// The heading of the last column.
+/// Returns the heading of the last column, the note. Empty if the view has no such column.
 fn note_heading(scope: &Scope) -> &'static str {
     match scope.view {
         _ if scope.has_averages() => "",
@@ -107,7 +109,7 @@ fn note_heading(scope: &Scope) -> &'static str {
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "a rate is far below 2^64")]
-fn rate(per_s: f64) -> String {
+fn format_rate(per_s: f64) -> String {
     if per_s < 10.0 {
         format!("{per_s:.1}")
     } else {
@@ -126,7 +128,7 @@ fn summary(snapshot: &Snapshot) -> String {
     let mut parts = vec![
         format!("{healthy_nodes} of {nodes} nodes"),
         format!("revision {revision}"),
-        format!("{}/s", rate(snapshot.requests_per_s)),
+        format!("{}/s", format_rate(snapshot.requests_per_s)),
     ];
     if let Some(errors) = snapshot.errors {
         parts.push(format!("{} errors", share(errors)));
@@ -273,7 +275,7 @@ pub(super) fn screen(frame: &mut Frame<'_>, state: &mut State) {
     let [top, middle, bottom] = Layout::vertical(areas).areas(frame.area());
 
     frame.render_widget(Paragraph::new(head), top);
-    frame.render_widget(Line::raw(keys(state)), bottom);
+    frame.render_widget(Line::raw(key_hints(state)), bottom);
     match &state.overlay {
         Some(overlay) => {
             let text = sanitize_lines(overlay.text.as_deref().unwrap_or("Loading …"));
@@ -284,7 +286,7 @@ pub(super) fn screen(frame: &mut Frame<'_>, state: &mut State) {
                 Layout::horizontal([Constraint::Length(1), Constraint::Fill(1)]).areas(middle);
             frame.render_widget(text, indented);
         }
-        None => table(frame, middle, state),
+        None => draw_table(frame, middle, state),
     }
 }
 
@@ -308,7 +310,7 @@ fn tabs(state: &State) -> Line<'static> {
     Line::from(spans)
 }
 
-fn keys(state: &State) -> String {
+fn key_hints(state: &State) -> String {
     let filter = &state.filter;
     if state.overlay.is_some() {
         " up, down scroll  esc back  q quit".to_owned()
@@ -324,10 +326,11 @@ fn keys(state: &State) -> String {
 /// Formats the recent rates of a row as a sparkline, scaled to the highest rate.
 fn format_sparkline(rates: &VecDeque<f64>) -> String {
     const BARS: [char; 7] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇'];
-    let top = rates.iter().copied().fold(0.0, f64::max);
+    let peak = rates.iter().copied().fold(0.0, f64::max);
     let bar = |rate: &f64| {
+        // Each bar stands for a seventh of the peak. Count the thresholds that the rate exceeds.
         let steps = (1..7_u8)
-            .filter(|step| *rate > top * f64::from(*step) / 7.0)
+            .filter(|step| *rate > peak * f64::from(*step) / 7.0)
             .count();
         BARS[steps]
     };
@@ -346,23 +349,23 @@ struct Widths {
 impl Widths {
     /// Hides P50, then the sparkline, then the busiest consumer, until the names fit.
     fn fit(scope: &Scope, rows: &[&Row], width: usize) -> Self {
-        let heading = note_heading(scope).len();
+        let note_heading_width = note_heading(scope).len();
         let mut name = scope.view.singular().len() + 1;
-        let mut note = heading;
+        let mut note = note_heading_width;
         for row in rows {
             name = name.max(row.name.chars().count());
-            if heading > 0 {
+            if note_heading_width > 0 {
                 note = note.max(row.note.chars().count());
             }
         }
 
-        let wanted = name + note + TREND_WIDTH;
+        let full_width = name + note + TREND_WIDTH;
         let mut numbers = columns(scope);
-        if room_beside(&numbers, width) < wanted {
+        if room_beside(&numbers, width) < full_width {
             numbers.retain(|column| column.heading != Column::P50.heading);
         }
         let mut room = room_beside(&numbers, width);
-        let has_trend = room >= wanted;
+        let has_trend = room >= full_width;
         if has_trend {
             room -= TREND_WIDTH;
         }
@@ -375,7 +378,8 @@ impl Widths {
             0
         };
         let name = name.min(room - reserved);
-        let note = if room - name >= heading {
+        // Hide the note if not even its heading fits.
+        let note = if room - name >= note_heading_width {
             note.min(room - name)
         } else {
             0
@@ -465,7 +469,7 @@ fn placeholder(state: &State) -> &'static str {
     }
 }
 
-fn table(frame: &mut Frame<'_>, area: Rect, state: &mut State) {
+fn draw_table(frame: &mut Frame<'_>, area: Rect, state: &mut State) {
     let rows = state.rows();
     if rows.is_empty() {
         frame.render_widget(Line::raw(placeholder(state)), area);

@@ -77,7 +77,7 @@ impl Scope {
         } else {
             self.view.singular()
         };
-        let only = |wanted: View| match &self.only {
+        let filter_for = |wanted: View| match &self.only {
             Some((view, id)) if *view == wanted => Some(id.clone()),
             _ => None,
         };
@@ -88,10 +88,12 @@ impl Scope {
             },
             by: Some(by.to_owned()),
             limit: Some(ROWS_MAX),
-            route: only(View::Routes),
-            consumer: only(View::Consumers),
+            route: filter_for(View::Routes),
+            consumer: filter_for(View::Consumers),
             upstream: None,
-            node: only(View::Nodes).map(|node| names.id(&node)).transpose()?,
+            node: filter_for(View::Nodes)
+                .map(|node| names.id(&node))
+                .transpose()?,
         })
     }
 }
@@ -158,12 +160,12 @@ pub(super) struct Row {
 pub(super) async fn fetch(client: &Client, request: &Request) -> Result<Loaded, Failure> {
     let loading = async {
         match request {
-            Request::Table(scope) => snapshot(client, scope).await.map(Loaded::Snapshot),
-            Request::Upstream(name) => upstream(client, name).await.map(Loaded::Text),
-            Request::LastChange(object) => {
-                last_change(client, object.as_ref()).await.map(Loaded::Text)
-            }
-            Request::Change(revision) => change(client, *revision).await.map(Loaded::Text),
+            Request::Table(scope) => fetch_snapshot(client, scope).await.map(Loaded::Snapshot),
+            Request::Upstream(name) => fetch_upstream(client, name).await.map(Loaded::Text),
+            Request::LastChange(object) => fetch_last_change(client, object.as_ref())
+                .await
+                .map(Loaded::Text),
+            Request::Change(revision) => fetch_change(client, *revision).await.map(Loaded::Text),
         }
     };
     let loaded = tokio::time::timeout(TIMEOUT, Box::pin(loading)).await;
@@ -171,7 +173,7 @@ pub(super) async fn fetch(client: &Client, request: &Request) -> Result<Loaded, 
 }
 
 /// Fetches the data for a table.
-pub(super) async fn snapshot(client: &Client, scope: &Scope) -> Result<Snapshot, Failure> {
+pub(super) async fn fetch_snapshot(client: &Client, scope: &Scope) -> Result<Snapshot, Failure> {
     let status = client.call(&GetCluster {}).await?;
     let traffic = scope.operation(&NodeNames::from(&status))?;
     let report = client.call(&traffic).await?;
@@ -192,7 +194,7 @@ pub(super) async fn snapshot(client: &Client, scope: &Scope) -> Result<Snapshot,
     })
 }
 
-async fn upstream(client: &Client, name: &str) -> Result<String, Failure> {
+async fn fetch_upstream(client: &Client, name: &str) -> Result<String, Failure> {
     let get = GetObject {
         kind: Kind::Upstream,
         name: parse_name(name)?,
@@ -205,8 +207,11 @@ async fn upstream(client: &Client, name: &str) -> Result<String, Failure> {
     ))
 }
 
-async fn last_change(client: &Client, object: Option<&(Kind, String)>) -> Result<String, Failure> {
-    let only = |wanted: Kind| match object {
+async fn fetch_last_change(
+    client: &Client,
+    object: Option<&(Kind, String)>,
+) -> Result<String, Failure> {
+    let filter_for = |wanted: Kind| match object {
         Some((kind, name)) if *kind == wanted => parse_name(name).map(Some),
         _ => Ok(None),
     };
@@ -215,21 +220,22 @@ async fn last_change(client: &Client, object: Option<&(Kind, String)>) -> Result
             limit: Some(1),
             ..EventFilter::default()
         },
-        route: only(Kind::Route)?,
-        consumer: only(Kind::Consumer)?,
-        upstream: only(Kind::Upstream)?,
+        route: filter_for(Kind::Route)?,
+        consumer: filter_for(Kind::Consumer)?,
+        upstream: filter_for(Kind::Upstream)?,
         ..ListChanges::default()
     };
 
     let history = client.call(&list).await?;
     match history.items.first().and_then(|event| event.revision) {
-        Some(revision) => change(client, revision).await,
+        Some(revision) => fetch_change(client, revision).await,
         None => Ok("The history has no such change.".to_owned()),
     }
 }
 
-async fn change(client: &Client, revision: Revision) -> Result<String, Failure> {
+async fn fetch_change(client: &Client, revision: Revision) -> Result<String, Failure> {
     let change = client.call(&GetChange { revision }).await?;
+    // Changes of the Kubernetes controller are undone in Kubernetes, so they get no hint.
     if change.event.is_by_controller() {
         return Ok(describe_change(&change));
     }
@@ -239,11 +245,11 @@ async fn change(client: &Client, revision: Revision) -> Result<String, Failure> 
     ))
 }
 
-fn share(part: Option<u64>, all: u64) -> Option<f64> {
-    if all == 0 {
+fn share(part: Option<u64>, total: u64) -> Option<f64> {
+    if total == 0 {
         return None;
     }
-    Some(part? as f64 / all as f64)
+    Some(part? as f64 / total as f64)
 }
 
 /// Merges the API responses into a snapshot without problems. Targets and nodes get a row even

@@ -17,7 +17,7 @@ const RESORT_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of samples in a row's sparkline.
 pub(super) const TREND_LENGTH: usize = 6;
 /// The number of rows or lines that Page Up and Page Down move.
-const PAGE: isize = 10;
+const PAGE_ROWS: isize = 10;
 /// The maximum length of the filter in bytes.
 const FILTER_BYTES_MAX: usize = 60;
 
@@ -133,6 +133,7 @@ impl State {
         self.failure = None;
         self.record_trends();
 
+        // Sort even if the old order is restored: that sort is stable, so new rows stay sorted.
         self.sort_rows();
         if let Some(sorted_at) = self.sorted_at
             && now.duration_since(sorted_at) < RESORT_INTERVAL
@@ -171,17 +172,18 @@ impl State {
 
     fn sort_rows(&mut self) {
         let sort = self.sort;
-        let size = |row: &Row| match sort {
+        let sort_value = |row: &Row| match sort {
             Sort::Requests => row.requests_per_s,
             Sort::Errors => row.errors.unwrap_or_default(),
             Sort::Duration => row.p99_ms.or(row.average_ms).unwrap_or_default(),
+            // All rows tie, so the name decides.
             Sort::Name => 0.0,
         };
         self.snapshot.rows.sort_by(|left, right| {
             // Unhealthy targets have no requests, but must stay visible at the top.
             let by_state = right.is_unhealthy.cmp(&left.is_unhealthy);
             by_state
-                .then(size(right).total_cmp(&size(left)))
+                .then(sort_value(right).total_cmp(&sort_value(left)))
                 .then_with(|| left.name.cmp(&right.name))
         });
     }
@@ -208,6 +210,7 @@ impl State {
     /// The id of the selected row, or `None` for the row of requests without a route or consumer.
     fn selected_id(&self) -> Option<String> {
         let id = self.rows().get(self.selection()).map(|row| row.id.clone());
+        // Such a row has a placeholder like `(none)`, which is not a valid object name.
         id.filter(|id| self.scope.view == View::Nodes || Name::new(id).is_ok())
     }
 
@@ -223,23 +226,25 @@ impl State {
 
         match key {
             Key::Char('q') => return Reaction::Quit,
-            Key::Up | Key::Char('k') => self.step(-1),
-            Key::Down | Key::Char('j') => self.step(1),
-            Key::PageUp => self.step(-PAGE),
-            Key::PageDown => self.step(PAGE),
+            Key::Up | Key::Char('k') => self.move_cursor(-1),
+            Key::Down | Key::Char('j') => self.move_cursor(1),
+            Key::PageUp => self.move_cursor(-PAGE_ROWS),
+            Key::PageDown => self.move_cursor(PAGE_ROWS),
+            // Any other key closes the overlay.
             _ if self.overlay.is_some() => {
                 self.overlay = None;
                 return Reaction::Load;
             }
             Key::Char(digit @ '1'..='4') => {
-                return self.open(Scope::all(View::ALL[digit as usize - '1' as usize]));
+                let index = digit as usize - '1' as usize;
+                return self.open(Scope::all(View::ALL[index]));
             }
             Key::Char('\t') => {
                 let next = self.tab() as usize + 1;
                 return self.open(Scope::all(View::ALL[next % View::ALL.len()]));
             }
             Key::Char('\n') => return self.open_details(),
-            Key::Char('d') => return self.open_overlay(self.last_change()),
+            Key::Char('d') => return self.open_overlay(self.last_change_request()),
             Key::Char('?') => {
                 self.overlay = Some(Overlay {
                     request: None,
@@ -248,10 +253,11 @@ impl State {
                 });
             }
             Key::Char('/') => self.is_typing = true,
-            Key::Char('s') => self.next_sort(),
+            Key::Char('s') => self.cycle_sort(),
             Key::Char(' ') => self.is_paused = !self.is_paused,
             Key::Esc if !self.filter.is_empty() => self.filter.clear(),
             Key::Esc => {
+                // Leave the details, and select the row from which they were opened.
                 if let Some((view, id)) = self.scope.only.clone() {
                     self.open(Scope::all(view));
                     self.selected = Some(id);
@@ -288,7 +294,7 @@ impl State {
         }
     }
 
-    fn next_sort(&mut self) {
+    fn cycle_sort(&mut self) {
         self.sort = match self.sort {
             Sort::Requests => Sort::Errors,
             Sort::Errors => Sort::Duration,
@@ -300,14 +306,14 @@ impl State {
     }
 
     /// Moves the selection, or scrolls the overlay.
-    fn step(&mut self, by: isize) {
+    fn move_cursor(&mut self, delta: isize) {
         if let Some(overlay) = &mut self.overlay {
             let last = overlay
                 .text
                 .as_ref()
                 .map_or(0, |text| text.lines().count().saturating_sub(1));
             let line = usize::from(overlay.scroll)
-                .saturating_add_signed(by)
+                .saturating_add_signed(delta)
                 .min(last);
             overlay.scroll = u16::try_from(line).unwrap_or(u16::MAX);
             return;
@@ -315,7 +321,7 @@ impl State {
 
         let rows = self.rows();
         let row = rows
-            .get(self.selection().saturating_add_signed(by))
+            .get(self.selection().saturating_add_signed(delta))
             .or(rows.last());
         self.selected = row.map(|row| row.name.clone());
     }
@@ -355,7 +361,7 @@ impl State {
         })
     }
 
-    fn last_change(&self) -> Request {
+    fn last_change_request(&self) -> Request {
         let id = self.selected_id();
         let kind = match self.scope.view {
             View::Routes => Kind::Route,

@@ -49,8 +49,8 @@ impl Screen {
         let terminal = Terminal::new(TermionBackend::new(io::stdout()))?;
         let raw = Arc::new(io::stdout().into_raw_mode()?);
 
-        // Restore in a panic hook: by `drop`, the panic message would be lost with the alternate
-        // screen.
+        // `drop` runs after the panic message is printed, and the message would vanish with the
+        // alternate screen. So restore the terminal in a panic hook.
         let previous_hook = std::panic::take_hook();
         let raw_of_hook = raw.clone();
         std::panic::set_hook(Box::new(move |panic| {
@@ -58,7 +58,8 @@ impl Screen {
             previous_hook(panic);
         }));
 
-        let (pressed, keys) = mpsc::channel(KEYS_MAX);
+        let (sender, keys) = mpsc::channel(KEYS_MAX);
+        // Create the screen now, so that its `drop` restores the terminal if a later step fails.
         let screen = Self {
             terminal,
             raw,
@@ -68,7 +69,7 @@ impl Screen {
         };
         std::thread::Builder::new()
             .name("keys".into())
-            .spawn(move || forward_keys(&pressed))?;
+            .spawn(move || forward_keys(&sender))?;
 
         write!(
             io::stdout(),
@@ -100,9 +101,9 @@ impl Drop for Screen {
 }
 
 /// Reads keys until standard input ends or the screen is closed.
-fn forward_keys(pressed: &mpsc::Sender<Key>) {
+fn forward_keys(sender: &mpsc::Sender<Key>) {
     for key in io::stdin().keys().map_while(Result::ok) {
-        if pressed.blocking_send(key).is_err() {
+        if sender.blocking_send(key).is_err() {
             return;
         }
     }

@@ -18,6 +18,9 @@ use crate::{
     },
 };
 
+/// A period that ended at most this long ago is shown as "last 5m" instead of with its times.
+const RECENT_END_S: u64 = 60;
+
 fn format_silent_nodes(nodes: &[NodeId], names: &NodeNames) -> String {
     let line = |id: &NodeId| {
         format!(
@@ -28,7 +31,7 @@ fn format_silent_nodes(nodes: &[NodeId], names: &NodeNames) -> String {
     nodes.iter().map(line).collect()
 }
 
-/// Returns a line for the rows and for each node that the report lacks.
+/// Returns notes on the rows and the nodes that are missing from the report.
 pub(super) fn omissions(report: &TrafficReport, names: &NodeNames) -> String {
     let mut text = omitted_rows(report.more);
     for node in report.left.iter().map(|id| names.name(*id)) {
@@ -57,7 +60,8 @@ pub(super) fn report(report: &TrafficReport, names: &NodeNames, problems: &str) 
 fn format_rate(requests: u64, seconds: u64) -> String {
     let rate = requests as f64 / seconds as f64;
     if rate >= 10.0 {
-        count((requests + seconds / 2) / seconds)
+        let rounded = (requests + seconds / 2) / seconds;
+        count(rounded)
     } else {
         format!("{rate:.1}")
     }
@@ -92,7 +96,7 @@ fn summary(report: &TrafficReport) -> String {
     }
 
     let period = match Timestamp::now().as_secs().saturating_sub(*to_s) {
-        0..=60 => format!("last {}", format_span(seconds)),
+        0..=RECENT_END_S => format!("last {}", format_span(seconds)),
         _ => format!("{} to {}", local_time(*from_s), local_time(*to_s)),
     };
     let responded = nodes.len();
@@ -156,13 +160,13 @@ fn table(report: &TrafficReport) -> String {
         .map(String::as_str)
         .chain(columns.iter().copied())
         .collect();
-    let mut numbers = keys.len()..head.len();
+    let mut numeric_columns = keys.len()..head.len();
     if columns.contains(&"BUSIEST CONSUMER") {
-        numbers.end -= 1;
+        numeric_columns.end -= 1;
     }
     let optional = &["P95", "BYTES", "P50", "BUSIEST CONSUMER"];
     let mut table = Table::new(&head)
-        .with_numbers(numbers)
+        .with_numbers(numeric_columns)
         .with_optional(optional);
 
     for row in &report.rows {
@@ -192,6 +196,7 @@ pub(crate) fn cell(row: &TrafficRow, column: &str) -> String {
             let age_s = Timestamp::now().as_secs().saturating_sub(last_s);
             format!("{} ago", format_span(age_s))
         }),
+        // The only remaining heading is `BUSIEST CONSUMER`.
         _ => row.busiest.as_ref().map(|busiest| {
             let share = part(busiest.requests, row.requests);
             format!("{} ({share})", busiest.consumer)
@@ -229,7 +234,7 @@ pub(super) fn comparison(compared: &TrafficComparison, names: &NodeNames) -> Str
             "ROUTE", "REQUESTS", "AFTER", "4XX", "AFTER", "ERRORS", "AFTER", "P99", "AFTER",
             "WORSE",
         ];
-        let mut table = Table::new(&head).with_numbers(1..9);
+        let mut table = Table::new(&head).with_numbers(1..head.len() - 1);
         for route in routes {
             table.row(compared_row(route));
         }
@@ -279,6 +284,7 @@ pub(super) fn unused(unused: &UnusedRoutes, period_s: u64, names: &NodeNames) ->
     text.push_str(&format!(" since {}\n", local_time(unused.from_s)));
 
     let covered_s = Timestamp::now().as_secs().saturating_sub(unused.from_s);
+    // Warn if the statistics cover less than 90 % of the requested period.
     if covered_s < period_s - period_s / 10 {
         text.push_str(&format!(
             "Warning: the nodes have statistics for only {}\n",

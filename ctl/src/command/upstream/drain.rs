@@ -52,11 +52,12 @@ impl Drain {
         let name = self.upstream.clone();
         client.send(self.request(&DrainTarget { name })).await?;
 
-        let all = GetTargetHealth {
+        let all_targets = GetTargetHealth {
             upstream: Some(self.upstream.clone()),
             target: None,
         };
-        if let Ok(health) = client.call(&all).await
+        // This is only a warning, so a failed query is ignored.
+        if let Ok(health) = client.call(&all_targets).await
             && health.targets == health.out
         {
             output::note(&format!(
@@ -114,8 +115,8 @@ impl Drain {
         Call::new(operation, &body, &common)
     }
 
-    /// Polls the state of the target for at most `--timeout`. `pending` returns the reasons to wait
-    /// longer.
+    /// Polls the state of the target for at most `--timeout`, until `pending` returns no reason to
+    /// wait. `goal` names the awaited state in the timeout error.
     async fn wait(
         &self,
         global: &Global,
@@ -127,11 +128,11 @@ impl Drain {
             upstream: Some(self.upstream.clone()),
             target: Some(self.target.clone()),
         };
-        let mut lines = Vec::new();
+        let mut last_reasons = Vec::new();
         let polling = Box::pin(async {
             let names = client.node_names().await;
             loop {
-                lines = match client.call(&query).await {
+                last_reasons = match client.call(&query).await {
                     Ok(report) => match pending(&report, &names) {
                         reasons if reasons.is_empty() => return Ok(report),
                         reasons => reasons,
@@ -156,7 +157,7 @@ impl Drain {
         let waited = duration::format(global.timeout);
         let text = format!("{} is not {goal} after {waited}", self.target);
         let hint = "the change stays. To wait longer, repeat the command with a longer --timeout";
-        Err(Failure::unknown(text).with_lines(lines).hint(hint))
+        Err(Failure::unknown(text).with_lines(last_reasons).hint(hint))
     }
 }
 

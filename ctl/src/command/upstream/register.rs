@@ -39,10 +39,14 @@ const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 /// The longest backoff after a failed renewal.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// The lease is renewed this many times per TTL.
+const RENEWALS_PER_TTL: u32 = 3;
+/// After a failure, a renewal is tried this many times per TTL.
+const RETRIES_PER_TTL: u32 = 10;
 
 /// A target that registers itself.
 #[derive(Debug, Args)]
-pub(crate) struct Host {
+pub(crate) struct LeasedTarget {
     /// Name of the upstream.
     upstream: Name,
     /// `IP:PORT` in one of the upstream's `registered` networks.
@@ -56,7 +60,7 @@ pub(crate) struct Host {
 #[derive(Debug, Args)]
 pub(crate) struct Register {
     #[command(flatten)]
-    host: Host,
+    host: LeasedTarget,
     /// The lease expires after this time without a renewal, from 2s to 1h. gwctl renews after a
     /// third of it.
     #[arg(long, default_value = "30s", value_name = "DURATION", value_parser = duration::parse)]
@@ -64,12 +68,12 @@ pub(crate) struct Register {
 }
 
 /// The signals that end `register`.
-struct Stop {
+struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
 }
 
-impl Stop {
+impl StopSignals {
     fn listen() -> Result<Self, Failure> {
         let listen = |kind: SignalKind| {
             signal(kind).map_err(|error| Failure::refused(format!("can't handle signals: {error}")))
@@ -92,9 +96,13 @@ impl Register {
     /// Keeps the target registered until a signal arrives. A second signal ends the wait for
     /// requests.
     pub(super) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let mut stop = Stop::listen()?;
-        let limit = (self.ttl / 3).clamp(ATTEMPT_TIMEOUT_MIN, ATTEMPT_TIMEOUT_MAX);
-        let client = global.client()?.without_status().with_timeout(limit);
+        let mut stop = StopSignals::listen()?;
+        let attempt_timeout =
+            (self.ttl / RENEWALS_PER_TTL).clamp(ATTEMPT_TIMEOUT_MIN, ATTEMPT_TIMEOUT_MAX);
+        let client = global
+            .client()?
+            .without_status()
+            .with_timeout(attempt_timeout);
         Box::pin(self.renew_until(&client, &mut stop)).await?;
 
         let client = client.with_timeout(ATTEMPT_TIMEOUT_MAX);
@@ -108,10 +116,11 @@ impl Register {
 
     /// Renews the lease until a signal arrives.
     ///
-    /// A signal does not cancel a renewal, which could otherwise overtake the deregistration. Fails
-    /// at the signal if no request has reached a node, because there is nothing to deregister then.
-    async fn renew_until(&self, client: &Client, stop: &mut Stop) -> Result<(), Failure> {
-        let Host {
+    /// A renewal in flight is not cancelled, because it could then arrive after the deregistration.
+    /// Fails at the signal if no request has reached a node, because there is nothing to
+    /// deregister.
+    async fn renew_until(&self, client: &Client, stop: &mut StopSignals) -> Result<(), Failure> {
+        let LeasedTarget {
             upstream, target, ..
         } = &self.host;
         let operation = RegisterTarget {
@@ -130,7 +139,7 @@ impl Register {
             let began = Instant::now();
             let result = client.send(call.clone()).await;
             may_have_arrived |= !result.as_ref().is_err_and(is_unreachable);
-            let next = match result {
+            let next_attempt = match result {
                 Ok(_) => {
                     if is_failing || !has_registered {
                         let note = format!("{target} is registered in upstream {upstream}");
@@ -138,10 +147,10 @@ impl Register {
                     }
                     has_registered = true;
                     is_failing = false;
-                    began + self.ttl / 3
+                    began + self.ttl / RENEWALS_PER_TTL
                 }
-                // A wrong change of the upstream may be undone, and must not end all its
-                // registrars.
+                // Once registered, also retry refusals. They may come from a mistaken config
+                // change, and the target must come back when that change is reverted.
                 Err(failure)
                     if is_temporary(&failure) || (has_registered && failure.exit != AUTH) =>
                 {
@@ -150,14 +159,14 @@ impl Register {
                     }
                     is_failing = true;
                     client.addresses.rotate();
-                    began + (self.ttl / 10).clamp(POLL_INTERVAL, BACKOFF_MAX)
+                    began + (self.ttl / RETRIES_PER_TTL).clamp(POLL_INTERVAL, BACKOFF_MAX)
                 }
                 Err(failure) => return Err(failure),
             };
             tokio::select! {
                 biased;
                 () = stop.requested() => break,
-                () = sleep_until(next) => {}
+                () = sleep_until(next_attempt) => {}
             }
         }
 
@@ -169,7 +178,7 @@ impl Register {
     }
 }
 
-impl Host {
+impl LeasedTarget {
     /// Ends the lease, and waits until the target is idle.
     pub(super) async fn deregister(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?.without_status();
@@ -185,14 +194,15 @@ impl Host {
         client: &Client,
         mut result: Option<DeregisterResult>,
     ) -> Result<(), Failure> {
-        let mut lines = result
+        let mut pending_reasons = result
             .as_ref()
             .map(|result| result.pending.clone())
             .unwrap_or_default();
         let polling = Box::pin(async {
-            while result.is_none() || !lines.is_empty() {
-                lines = match client.send(self.deregistration(result.as_ref())).await {
+            while result.is_none() || !pending_reasons.is_empty() {
+                pending_reasons = match client.send(self.deregistration(result.as_ref())).await {
                     Ok(answer) => {
+                        // Only the first response says whether the target was registered.
                         if result.is_none() {
                             result = Some(answer.clone());
                         }
@@ -206,7 +216,7 @@ impl Host {
                     Err(failure) if failure.exit == NOT_FOUND => break,
                     Err(failure) => return Err(failure),
                 };
-                if !lines.is_empty() {
+                if !pending_reasons.is_empty() {
                     sleep(POLL_INTERVAL).await;
                 }
             }
@@ -218,7 +228,7 @@ impl Host {
             Err(_) => {
                 return Err(self
                     .timed_out(global.timeout, result.as_ref())
-                    .with_lines(lines));
+                    .with_lines(pending_reasons));
             }
         }
 
@@ -252,8 +262,8 @@ impl Host {
         Failure::unknown(text).hint(hint)
     }
 
-    /// Returns the request that ends the lease. After an `earlier` success it is a dry run, which
-    /// does not end the lease of a host that has registered again.
+    /// Returns the request that ends the lease. After an `earlier` success, it is a dry run that
+    /// only polls the state, so a target that has registered again keeps its new lease.
     fn deregistration(&self, earlier: Option<&DeregisterResult>) -> Call<DeregisterResult> {
         let operation = DeregisterTarget {
             name: self.upstream.clone(),

@@ -87,7 +87,7 @@ impl Month {
         }
 
         let names = client.node_names().await.with_former(&report.former);
-        let gaps = gaps(&report, &names);
+        let gaps = describe_gaps(&report, &names);
         for gap in &gaps {
             output::note(&format!("Warning: {gap}"));
         }
@@ -155,10 +155,10 @@ fn label_names(report: &AdmittedReport) -> BTreeSet<&str> {
 fn cells(
     item: &ConsumerRequests,
     labels: &BTreeSet<&str>,
-    number: fn(u64) -> String,
+    format_number: fn(u64) -> String,
 ) -> Vec<String> {
     let mut cells = vec![item.consumer.clone()];
-    cells.extend([item.admitted, item.refused, item.failed].map(number));
+    cells.extend([item.admitted, item.refused, item.failed].map(format_number));
     for name in labels {
         cells.push(item.labels.get(*name).cloned().unwrap_or_default());
     }
@@ -166,7 +166,7 @@ fn cells(
 }
 
 /// Returns a sentence for each reason why requests may be missing.
-fn gaps(report: &AdmittedReport, names: &NodeNames) -> Vec<String> {
+fn describe_gaps(report: &AdmittedReport, names: &NodeNames) -> Vec<String> {
     let mut gaps = Vec::new();
     if report.from_s.is_none() {
         gaps.push("no node has statistics for this month".to_owned());
@@ -230,6 +230,8 @@ mod tests {
             csv,
             format!("{head}\n2026-11,acme,3000,6,1,4711\n2026-11,idle,0,0,0,\n")
         );
-        assert!(gaps(&report, &NodeNames::default())[0].starts_with("node 3 did not respond"));
+        assert!(
+            describe_gaps(&report, &NodeNames::default())[0].starts_with("node 3 did not respond")
+        );
     }
 }
