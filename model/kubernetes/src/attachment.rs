@@ -26,6 +26,7 @@ pub(crate) struct Parent {
     pub(crate) listeners: Result<Vec<usize>, Fault>,
 }
 
+/// Attaches a route to each Gateway in its `parentRefs`. Ignores other controllers' parents.
 pub(crate) fn parents(
     context: &mut Context<'_>,
     gateways: &Gateways,
@@ -92,7 +93,7 @@ fn attach(
     Ok(accepting)
 }
 
-/// Returns a reference to a Gateway as the API server stores it, which is with its defaults.
+/// Returns a reference to a Gateway as the API server stores it: with the defaults filled in.
 pub(crate) fn status_reference(reference: &Reference) -> Value {
     let mut value = json!({"group": GATEWAY_GROUP, "kind": "Gateway", "name": reference.name});
     if let Some(namespace) = &reference.namespace {
@@ -118,42 +119,50 @@ pub(crate) struct Placement {
 impl Placement {
     /// Returns `None` if none of the `attached` listeners serves routes.
     pub(crate) fn new(
-        all: &[Listener],
+        all_listeners: &[Listener],
         attached: &BTreeSet<usize>,
         hostnames: &[String],
     ) -> Option<Self> {
         let serving: Vec<&Listener> = attached
             .iter()
-            .map(|index| &all[*index])
-            .filter(|own| own.outage().is_none())
+            .map(|index| &all_listeners[*index])
+            .filter(|listener| listener.outage().is_none())
             .collect();
         let listener_hostnames: Vec<&str> = serving
             .iter()
-            .map(|own| own.spec.hostname.as_str())
+            .map(|listener| listener.spec.hostname.as_str())
             .collect();
         let mut hosts = hostname::route_hosts(hostnames, &listener_hostnames)?;
         if hosts.len() > HOSTS_MAX {
-            // The listeners still restrict the route.
-            hosts = hostname::route_hosts(hostnames, &[""])?;
+            // Fall back to the route's own hostnames. That is safe, because `listeners` below still
+            // restricts the route.
+            hosts = hostname::route_hosts(hostnames, &[hostname::ANY])?;
         }
 
+        // A request belongs to its most specific listener. So a route on `*.example` must also know
+        // about a listener for `a.example`, whose requests it must not take.
         let mut listeners = Vec::new();
-        for candidate in all {
-            let Some(listener) = candidate.owns else {
+        for candidate in all_listeners {
+            let Some(node_listener) = candidate.node_listener else {
                 continue;
             };
             let name = candidate.spec.hostname.as_str();
-            let same_port = || serving.iter().filter(|own| own.owns == candidate.owns);
-            let is_covered = same_port().any(|own| hostname::covers(&own.spec.hostname, name));
+            let same_port = || {
+                serving
+                    .iter()
+                    .filter(|listener| listener.node_listener == candidate.node_listener)
+            };
+            let is_covered =
+                same_port().any(|listener| hostname::covers(&listener.spec.hostname, name));
             let shares_host = hosts.is_empty()
                 || hosts
                     .iter()
                     .any(|host| hostname::intersect(host, name).is_some());
             if is_covered && shares_host {
-                let attached = same_port().any(|own| own.spec.hostname == name);
+                let attached = same_port().any(|listener| listener.spec.hostname == name);
                 let hostname = (!name.is_empty()).then(|| name.to_owned());
                 listeners.push(GatewayListener {
-                    listener,
+                    listener: node_listener,
                     hostname,
                     attached,
                 });

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::{
     context::{Context, Draft},
-    key::{ObjectKey, ResourceKind},
+    key::{CORE_GROUP, ObjectKey, ResourceKind},
     names,
     objects::Body,
     rule::References,
@@ -20,6 +20,7 @@ use crate::{
 const PHALANX_GROUP: &str = "phalanx.internal";
 const NOT_FOUND: &str = "BackendNotFound";
 
+/// Resolves the references of one route, rule by rule, and collects the objects that they need.
 pub(crate) struct Resolver<'r, 'c> {
     pub(crate) context: &'r mut Context<'c>,
     pub(crate) route: &'r ObjectKey,
@@ -35,8 +36,8 @@ pub(crate) struct Resolver<'r, 'c> {
 
 impl References for Resolver<'_, '_> {
     fn upstream(&mut self, backend: &Reference, settings: &Value) -> Option<Name> {
-        let result = if backend.is_to("", "Service") {
-            self.service(backend, settings)
+        let result = if backend.is_to(CORE_GROUP, "Service") {
+            self.add_service_upstream(backend, settings)
         } else {
             self.gwctl_object(backend, Kind::Upstream)
         };
@@ -77,9 +78,13 @@ impl Resolver<'_, '_> {
         let exists = self
             .drafts
             .iter()
-            .any(|(draft_kind, draft_name, _)| *draft_kind == kind && *draft_name == name);
+            .any(|draft| draft.kind == kind && draft.name == name);
         if !exists {
-            self.drafts.push((kind, name.clone(), document));
+            self.drafts.push(Draft {
+                kind,
+                name: name.clone(),
+                document,
+            });
         }
         name
     }
@@ -117,7 +122,11 @@ impl Resolver<'_, '_> {
     }
 
     /// Adds the upstream for a Service. All rules with the same `settings` share it.
-    fn service(&mut self, backend: &Reference, settings: &Value) -> Result<Name, Fault> {
+    fn add_service_upstream(
+        &mut self,
+        backend: &Reference,
+        settings: &Value,
+    ) -> Result<Name, Fault> {
         let key = backend.key(ResourceKind::Service, self.route);
         self.context.check_grant(self.route, &key)?;
         let port = find_port(self.context, &key, backend.port)?;
@@ -138,6 +147,7 @@ impl Resolver<'_, '_> {
         } else {
             self.add_transport(&mut upstream, &key, port)?;
         }
+        // Rules with different settings need different upstreams, so the name gets a short hash.
         if *settings != json!({}) {
             local_name = format!(
                 "{local_name}-{:.16}",
@@ -159,13 +169,14 @@ impl Resolver<'_, '_> {
         self.tls_policies
             .extend(policies.iter().map(|&(key, _)| key.clone()));
 
-        let find = |wanted: Option<&str>| {
+        let policy_for_port = |wanted: Option<&str>| {
             policies
                 .iter()
                 .find(|(_, port)| *port == wanted)
                 .map(|&(key, _)| key)
         };
-        if let Some(policy) = find(Some(&port.name)).or(find(None)) {
+        // A policy for this port takes precedence over one for the whole Service.
+        if let Some(policy) = policy_for_port(Some(&port.name)).or(policy_for_port(None)) {
             let invalid = |fault: Fault| {
                 Fault::new(
                     "InvalidBackendTLSPolicy",

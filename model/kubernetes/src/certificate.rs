@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 use x509_parser::{extensions::GeneralName, pem::parse_x509_pem};
 
 use crate::{
-    context::{Checked, Context},
+    context::{Checked, Context, Draft},
     hostname,
-    key::{ObjectKey, ResourceKind},
+    key::{CORE_GROUP, ObjectKey, ResourceKind},
     listener::Listener,
     objects::Body,
     spec::Reference,
@@ -19,15 +19,17 @@ use crate::{
 /// A Secret with more hosts becomes several certificates, so that none exceeds the size of an
 /// object.
 const HOSTS_MAX: usize = 100;
-/// The host of a default certificate that owns no other. Without `hosts`, a certificate would get
-/// all of its names, also the hostnames of other listeners.
+/// A placeholder host for a default certificate that has no other hosts. Without `hosts`, a
+/// certificate would serve all of its DNS names, including those of other listeners.
 const NO_HOST: &str = "default.invalid";
 const INVALID: &str = "InvalidCertificateRef";
 
 /// The checked certificate of a Secret. Thousands of references can name it, so it is read only
 /// once.
 struct Certificate {
+    /// The config document, before its hosts are set.
     draft: Value,
+    /// The DNS names for which it is valid.
     names: Vec<String>,
     /// The hosts that it serves.
     hosts: BTreeSet<String>,
@@ -35,9 +37,9 @@ struct Certificate {
 
 /// Returns the certificates of all listeners, and sets their `certificate_fault`.
 pub(crate) fn translate(context: &mut Context<'_>, listeners: &mut [Listener]) -> Vec<Checked> {
-    let owned: Vec<String> = listeners
+    let tls_hostnames: Vec<String> = listeners
         .iter()
-        .filter(|listener| listener.owns == Some(NodeListener::ProxyTls))
+        .filter(|listener| listener.node_listener == Some(NodeListener::ProxyTls))
         .map(|listener| listener.spec.hostname.clone())
         .collect();
 
@@ -50,7 +52,12 @@ pub(crate) fn translate(context: &mut Context<'_>, listeners: &mut [Listener]) -
         if listener.refusal.is_none()
             && let Ok(secrets) = &secrets
         {
-            assign_hosts(&listener.spec.hostname, secrets, &owned, &mut certificates);
+            assign_hosts(
+                &listener.spec.hostname,
+                secrets,
+                &tls_hostnames,
+                &mut certificates,
+            );
         }
         listener.certificate_fault = secrets.err();
     }
@@ -83,12 +90,12 @@ fn resolve_all(
     Ok(secrets)
 }
 
-/// Assigns the hosts of the listener with the hostname `own` to the certificates of its Secrets.
-/// `owned` has the hostnames of all TLS listeners.
+/// Assigns the hosts of a listener to the certificates of its Secrets. `tls_hostnames` has the
+/// hostnames of all TLS listeners.
 fn assign_hosts(
-    own: &str,
+    listener_hostname: &str,
     secrets: &[ObjectKey],
-    owned: &[String],
+    tls_hostnames: &[String],
     certificates: &mut BTreeMap<ObjectKey, Certificate>,
 ) {
     for (index, secret) in secrets.iter().enumerate() {
@@ -97,11 +104,11 @@ fn assign_hosts(
         };
         let common = names
             .iter()
-            .filter_map(|name| hostname::intersect(own, name));
+            .filter_map(|name| hostname::intersect(listener_hostname, name));
         // The first certificate also serves the hosts for which no certificate is valid.
-        let fallback = (index == 0).then_some(own);
+        let fallback = (index == 0).then_some(listener_hostname);
         for host in common.chain(fallback) {
-            if !has_closer_owner(host, own, owned) {
+            if !has_closer_owner(host, listener_hostname, tls_hostnames) {
                 hosts.insert(host.to_owned());
             }
         }
@@ -115,7 +122,8 @@ fn generate(
     certificate: Certificate,
 ) -> Vec<Checked> {
     let mut hosts = certificate.hosts;
-    let is_default = hosts.remove("");
+    // The certificate of a listener for all hosts becomes the default.
+    let is_default = hosts.remove(hostname::ANY);
     if is_default && hosts.is_empty() {
         hosts.insert(NO_HOST.to_owned());
     }
@@ -132,17 +140,21 @@ fn generate(
             format!("{}_{index}", secret.name)
         };
         let name = context.name(&secret.namespace, &local_name);
-        let draft = (Kind::Certificate, name, document);
+        let draft = Draft {
+            kind: Kind::Certificate,
+            name,
+            document,
+        };
         checked.extend(context.check(secret, &[draft]).unwrap_or_default());
     }
     checked
 }
 
-/// True if a listener that is more specific than the one with the hostname `own` owns a host.
-fn has_closer_owner(host: &str, own: &str, owned: &[String]) -> bool {
-    owned
+/// True if `host` belongs to a listener that is more specific than `listener_hostname`.
+fn has_closer_owner(host: &str, listener_hostname: &str, tls_hostnames: &[String]) -> bool {
+    tls_hostnames
         .iter()
-        .any(|other| hostname::covers(other, host) && !hostname::covers(other, own))
+        .any(|other| hostname::covers(other, host) && !hostname::covers(other, listener_hostname))
 }
 
 /// Returns the Secret that a Gateway names, and adds the Secret to `certificates`.
@@ -152,7 +164,7 @@ fn resolve(
     reference: &Reference,
     certificates: &mut BTreeMap<ObjectKey, Certificate>,
 ) -> Result<ObjectKey, Fault> {
-    if !reference.is_to("", "Secret") {
+    if !reference.is_to(CORE_GROUP, "Secret") {
         return Err(Fault::new(
             INVALID,
             format!("the certificate {} must be a Secret", reference.name),
@@ -173,11 +185,11 @@ fn resolve(
     };
 
     let certificate = json!({"chain": chain, "key": key, "hosts": [NO_HOST]});
-    let draft = (
-        Kind::Certificate,
-        context.name(&secret.namespace, &secret.name),
-        certificate.clone(),
-    );
+    let draft = Draft {
+        kind: Kind::Certificate,
+        name: context.name(&secret.namespace, &secret.name),
+        document: certificate.clone(),
+    };
     context
         .check(&secret, &[draft])
         .map_err(|message| Fault::new(INVALID, message))?;

@@ -1,5 +1,6 @@
-//! All inputs of a step of the translation. The context records what a step reads and checks, so
-//! that the step only runs again after an input has changed.
+//! The inputs of a *step*: the translation of one route, of one BackendTLSPolicy, or of all
+//! Gateways. The context records what a step reads and checks, so that the step only runs again
+//! after an input has changed.
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
@@ -7,7 +8,7 @@ use model::{Kind, Name, Op, Violation, document, registry::GatewayApi};
 use serde_json::Value;
 
 use crate::{
-    key::{GATEWAY_GROUP, ObjectKey, ResourceKind},
+    key::{CORE_GROUP, GATEWAY_GROUP, ObjectKey, ResourceKind},
     names,
     objects::{Body, Object, Objects},
     spec::{GrantSpec, Reference},
@@ -46,15 +47,22 @@ impl fmt::Debug for Generated {
 }
 
 /// A config object that is not checked yet.
-pub(crate) type Draft = (Kind, Name, Value);
+pub(crate) struct Draft {
+    pub(crate) kind: Kind,
+    pub(crate) name: Name,
+    pub(crate) document: Value,
+}
+
 /// A config object that has passed the checks.
 pub(crate) type Checked = ((Kind, Name), Generated);
 
 /// The inputs that a step has used.
 #[derive(Default)]
 pub(crate) struct Trace {
-    /// Keys of objects, also of missing ones, and scopes of lists.
+    /// The keys that were looked up, even if no object had them. A key without a name records that
+    /// a whole namespace was listed.
     pub(crate) reads: BTreeSet<ObjectKey>,
+    /// The arguments and the result of each call of [`Checker::check`].
     checks: Vec<(Vec<Op>, Result<(), String>)>,
 }
 
@@ -79,6 +87,7 @@ pub(crate) struct Context<'c> {
 }
 
 impl<'c> Context<'c> {
+    /// Returns an object, and records that the step depends on it.
     pub(crate) fn get(&mut self, key: &ObjectKey) -> Option<&'c Object> {
         self.trace.reads.insert(key.clone());
         self.objects.get(key)
@@ -96,6 +105,7 @@ impl<'c> Context<'c> {
         objects
     }
 
+    /// Returns the name for a generated object.
     pub(crate) fn name(&self, namespace: &str, rest: &str) -> Name {
         names::generate(self.registry, namespace, rest)
     }
@@ -128,7 +138,12 @@ impl<'c> Context<'c> {
         let source = Arc::new(source.clone());
         let mut ops = Vec::new();
         let mut checked = Vec::new();
-        for (kind, name, value) in drafts {
+        for Draft {
+            kind,
+            name,
+            document: value,
+        } in drafts
+        {
             let doc = document::read_object(*kind, &format!("{}.{name}", kind.plural()), value);
             let doc = doc.map_err(|invalid| describe(&invalid.violations))?;
             ops.push(Op::Put {
@@ -173,7 +188,7 @@ fn grant_allows(grant: &GrantSpec, from: &ObjectKey, to: &ObjectKey) -> bool {
             && entry.namespace.as_ref() == Some(&from.namespace)
     });
     let has_target = grant.to.iter().any(|entry| {
-        has_kind(entry, "", to.kind) && (entry.name.is_empty() || entry.name == to.name)
+        has_kind(entry, CORE_GROUP, to.kind) && (entry.name.is_empty() || entry.name == to.name)
     });
     has_source && has_target
 }

@@ -70,7 +70,7 @@ pub(crate) struct Gateway {
     version: Version,
     /// Why the whole Gateway is not accepted.
     refusal: Option<Fault>,
-    /// Names the fields without effect that weaken no protection. Empty if there are none.
+    /// Lists ignored fields that are not relevant to security. Empty if there are none.
     warning: String,
     /// Indexes into [`Gateways::listeners`].
     pub(crate) listeners: Range<usize>,
@@ -117,7 +117,7 @@ impl Gateways {
             for listener in &spec.listeners {
                 let mut listener = Listener::new(key, spec, listener, context.settings.ports);
                 if let Some(fault) = &refusal {
-                    listener.owns = None;
+                    listener.node_listener = None;
                     listener.refusal = Some(Fault::new("Invalid", &fault.message));
                 }
                 gateways.listeners.push(listener);
@@ -148,7 +148,7 @@ impl Gateways {
             .iter()
             .filter_map(|address| address["value"].as_str());
         if let Some(address) =
-            requested.find(|address| !self.addresses.iter().any(|own| own == address))
+            requested.find(|address| !self.addresses.iter().any(|served| served == address))
         {
             let message = format!(
                 "all Gateways share the addresses of the nodes, and {address} is not among them"
@@ -176,17 +176,17 @@ impl Gateways {
         parameters_fault(&spec.infrastructure["parametersRef"])
     }
 
-    /// Of the listeners with the same port and hostname, only the first keeps its hostname.
+    /// Refuses listeners that repeat the port and hostname of an earlier, and thus older, listener.
     fn settle_conflicts(&mut self) {
         let mut owners: HashMap<_, ObjectKey> = HashMap::new();
         for listener in &mut self.listeners {
-            let Some(served_by) = listener.owns else {
+            let Some(served_by) = listener.node_listener else {
                 continue;
             };
             let claim = (served_by, listener.spec.hostname.clone());
             if let Some(owner) = owners.get(&claim) {
                 let message = format!("{owner} already has a listener with this port and hostname");
-                listener.owns = None;
+                listener.node_listener = None;
                 listener.refusal = Some(Fault::new("HostnameConflict", message));
             } else {
                 owners.insert(claim, listener.gateway.clone());
@@ -208,9 +208,11 @@ impl Gateways {
                 let is_accepted = listeners.iter().any(|listener| listener.refusal.is_none());
                 Fault::new("ListenersNotValid", &message).condition("Accepted", is_accepted)
             }
+            // Not a failure: `Fault` only carries the reason and the warning here.
             None => Fault::new("Accepted", &gateway.warning).condition("Accepted", true),
             refusal => condition("Accepted", refusal.as_ref()),
         };
+        // The Gateway counts as programmed while any listener serves routes.
         let outage = (outages.len() == listeners.len()).then(|| Fault::new("Invalid", message));
 
         let addresses = self.addresses.iter().take(ADDRESSES_MAX).map(|address| {

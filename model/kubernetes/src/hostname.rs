@@ -5,6 +5,8 @@ use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use model::check::is_dns_name;
 
+/// The hostname that matches all hosts.
+pub(crate) const ANY: &str = "";
 /// The maximum length of a hostname, including a wildcard label.
 const HOSTNAME_BYTES_MAX: usize = 253;
 
@@ -20,7 +22,7 @@ pub(crate) fn covers(outer: &str, inner: &str) -> bool {
             .is_some_and(|suffix| inner.ends_with(suffix))
 }
 
-/// Returns the hostname that matches the hosts that both match, or `None` if there are none.
+/// Returns the more specific of two hostnames, or `None` if no host matches both.
 pub(crate) fn intersect<'h>(left: &'h str, right: &'h str) -> Option<&'h str> {
     if covers(left, right) {
         Some(right)
@@ -32,19 +34,20 @@ pub(crate) fn intersect<'h>(left: &'h str, right: &'h str) -> Option<&'h str> {
 /// Returns the sorted hosts of a route with these `hostnames` on listeners with these hostnames. An
 /// empty list stands for all hosts, and `None` for no host.
 pub fn route_hosts(hostnames: &[String], listeners: &[&str]) -> Option<Vec<String>> {
-    let own = hostnames
+    let route_hostnames = hostnames
         .iter()
         .map(String::as_str)
-        .chain(hostnames.is_empty().then_some(""));
-    let common = own.flat_map(|own| {
+        .chain(hostnames.is_empty().then_some(ANY));
+    let common = route_hostnames.flat_map(|hostname| {
         listeners
             .iter()
-            .filter_map(move |listener| intersect(own, listener))
+            .filter_map(move |listener| intersect(hostname, listener))
     });
     let hosts: BTreeSet<&str> = common.collect();
     match hosts.first() {
         None => None,
-        Some(&"") => Some(Vec::new()),
+        // The empty string sorts first.
+        Some(host) if *host == ANY => Some(Vec::new()),
         Some(_) => Some(hosts.into_iter().map(str::to_owned).collect()),
     }
 }

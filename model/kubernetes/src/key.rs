@@ -6,6 +6,8 @@ use serde_json::Value;
 
 /// The API group of the Gateway API.
 pub const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
+/// The API group of Services, Secrets and ConfigMaps.
+pub(crate) const CORE_GROUP: &str = "";
 
 /// The kinds of Kubernetes objects that the translation reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

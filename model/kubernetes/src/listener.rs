@@ -21,8 +21,9 @@ pub(crate) struct Listener {
     pub(crate) spec: ListenerSpec,
     /// The kinds of routes that may attach.
     kinds: Vec<ResourceKind>,
-    /// The listener of the nodes at which this listener owns its hostname, if it does.
-    pub(crate) owns: Option<NodeListener>,
+    /// The listener of the nodes that receives this listener's requests. `None` if this listener
+    /// has no claim to its hostname, for example after a conflict.
+    pub(crate) node_listener: Option<NodeListener>,
     /// Why the listener is not accepted.
     pub(crate) refusal: Option<Fault>,
     pub(crate) kinds_fault: Option<Fault>,
@@ -42,15 +43,15 @@ impl Listener {
             "TLS" if is_passthrough(spec) => &[ResourceKind::TlsRoute],
             _ => &[],
         };
-        let named = &spec.allowed_routes.kinds;
-        let names =
+        let requested = &spec.allowed_routes.kinds;
+        let is_kind =
             |entry: &Reference, kind: &ResourceKind| entry.is_to(GATEWAY_GROUP, kind.kind());
-        let kinds = supported
+        let kinds = supported.iter().filter(|kind| {
+            requested.is_empty() || requested.iter().any(|entry| is_kind(entry, kind))
+        });
+        let unknown = requested
             .iter()
-            .filter(|kind| named.is_empty() || named.iter().any(|entry| names(entry, kind)));
-        let unknown = named
-            .iter()
-            .find(|entry| !supported.iter().any(|kind| names(entry, kind)));
+            .find(|entry| !supported.iter().any(|kind| is_kind(entry, kind)));
         let kinds_fault = unknown.map(|entry| {
             let kind = entry.kind.as_deref().unwrap_or_default();
             Fault::new(
@@ -65,7 +66,7 @@ impl Listener {
             gateway: key.clone(),
             spec: spec.clone(),
             kinds: kinds.copied().collect(),
-            owns: served_by.as_ref().ok().copied(),
+            node_listener: served_by.as_ref().ok().copied(),
             refusal: served_by.err().or_else(|| unsupported_tls(gateway, spec)),
             kinds_fault,
             certificate_fault: None,
@@ -183,7 +184,8 @@ fn node_listener(spec: &ListenerSpec, ports: GatewayPorts) -> Result<NodeListene
     Ok(listener)
 }
 
-/// True if a label selector selects a namespace. Of an unknown namespace, only the name can fit.
+/// True if a label selector selects a namespace. If the Namespace object is missing, only its name
+/// label is known, and every condition on another label fails, even a negative one.
 fn selects(context: &mut Context<'_>, selector: &Selector, namespace: &str) -> bool {
     let key = ObjectKey::from_parts(ResourceKind::Namespace, "", namespace);
     let object = context.get(&key);

@@ -4,7 +4,7 @@ use model::{Name, controller::NAME_PREFIX};
 use siphasher::sip128::SipHasher13;
 
 /// The maximum length of the part before the hash. It covers the registry and the namespace.
-const KEPT_BYTES_MAX: usize = 200;
+const READABLE_BYTES_MAX: usize = 200;
 
 /// Returns `k8s.REGISTRY.NAMESPACE.REST`. If that is too long or no valid name, its end is replaced
 /// by `_` and a hash. Names in Kubernetes have no `_`, so the two forms never collide.
@@ -12,12 +12,12 @@ pub(crate) fn generate(registry: &Name, namespace: &str, rest: &str) -> Name {
     let full = format!("{NAME_PREFIX}{registry}.{namespace}.{rest}");
     Name::new(&full).unwrap_or_else(|_| {
         let is_allowed = |char: &char| matches!(char, 'a'..='z' | '0'..='9' | '-' | '_' | '.');
-        let kept: String = full
+        let readable: String = full
             .chars()
             .filter(is_allowed)
-            .take(KEPT_BYTES_MAX)
+            .take(READABLE_BYTES_MAX)
             .collect();
-        Name::new(&format!("{kept}_{}", hash(full.as_bytes())))
+        Name::new(&format!("{readable}_{}", hash(full.as_bytes())))
             .expect("has only allowed characters")
     })
 }

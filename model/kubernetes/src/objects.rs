@@ -22,6 +22,7 @@ pub struct Objects(OrdMap<ObjectKey, Arc<Object>>);
 #[derive(PartialEq, Eq)]
 pub(crate) struct Object {
     pub(crate) version: Version,
+    /// The creation time in seconds since the Unix epoch, or 0 if it is missing.
     pub(crate) created_s: u64,
     /// Why the `spec` is unreadable. The body then has only one field, such as `parentRefs`.
     pub(crate) error: Option<String>,
@@ -83,6 +84,7 @@ impl Objects {
             .range(scope.clone()..)
             .take_while(|(key, _)| is_inside(key));
         let mut objects: Vec<_> = inside.map(|(key, object)| (key, &**object)).collect();
+        // The sort is stable, so objects of the same age stay ordered by namespace and name.
         objects.sort_by_key(|(_, object)| object.created_s);
         objects
     }
@@ -183,7 +185,8 @@ fn find_internal_annotation(metadata: &Value) -> Option<String> {
     None
 }
 
-/// Parses a `spec`. If that fails, it sets `error`, and parses only the field `essential`.
+/// Parses a `spec`. If that fails, sets `error`, and parses only the field `essential`. That field,
+/// such as `parentRefs`, is enough to decide whether this controller must report the error.
 fn read_spec<T: DeserializeOwned + Default>(
     spec: &Value,
     essential: &str,

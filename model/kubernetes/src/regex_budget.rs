@@ -11,6 +11,10 @@ use crate::rule::Fragment;
 const COST_MAX: u64 = 128_000;
 /// The cost of an empty regular expression.
 const BASE_COST: u64 = 250;
+/// The cost of a literal, an assertion or the brackets of a group.
+const NODE_COST: u64 = 2;
+/// The minimum cost of a character class. A longer class costs its length in bytes.
+const CLASS_COST_MIN: usize = 12;
 /// The costs of the classes that have many ranges in Unicode.
 const CLASS_COSTS: [(&str, u64); 6] = [
     (r"\w", 1_000),
@@ -58,9 +62,12 @@ fn match_cost(entry: &Match) -> u64 {
     total
 }
 
-/// Uses only the syntax tree, because the next stage of the parser can already take seconds. The
-/// checks refuse an expression that can't be parsed.
+/// Estimates the cost from the syntax tree alone, because the parser's next stage can already take
+/// seconds. An invalid expression has only the base cost, because the config checks refuse it
+/// later.
 fn cost(regex: &str) -> u64 {
+    // Look for `i` among the letters after each `?`, as in `(?i)` or `(?si:`. A false match only
+    // raises the estimate.
     let has_flag = |rest: &str| {
         rest.chars()
             .take_while(char::is_ascii_alphabetic)
@@ -74,7 +81,7 @@ fn cost(regex: &str) -> u64 {
 }
 
 fn tree_cost(ast: &Ast, regex: &str, ignores_case: bool) -> u64 {
-    let inner = |part: &Ast| tree_cost(part, regex, ignores_case);
+    let child_cost = |part: &Ast| tree_cost(part, regex, ignores_case);
     let text = regex
         .get(ast.span().start.offset..ast.span().end.offset)
         .unwrap_or(regex);
@@ -83,22 +90,31 @@ fn tree_cost(ast: &Ast, regex: &str, ignores_case: bool) -> u64 {
         !items.is_ascii() || WIDE_PARTS.iter().any(|part| items.contains(part))
     };
     match ast {
-        Ast::Concat(concat) => concat.asts.iter().map(inner).fold(0, u64::saturating_add),
-        Ast::Alternation(choice) => choice.asts.iter().map(inner).fold(0, u64::saturating_add),
-        Ast::Group(group) => inner(&group.ast).saturating_add(2),
+        Ast::Concat(concat) => concat
+            .asts
+            .iter()
+            .map(child_cost)
+            .fold(0, u64::saturating_add),
+        Ast::Alternation(choice) => choice
+            .asts
+            .iter()
+            .map(child_cost)
+            .fold(0, u64::saturating_add),
+        Ast::Group(group) => child_cost(&group.ast).saturating_add(NODE_COST),
         Ast::Repetition(repetition) => {
             use RepetitionRange::{AtLeast, Bounded, Exactly};
+            // `a{5}` compiles to five copies of `a`, but `a*` to one.
             let copies = match repetition.op.kind {
-                RepetitionKind::Range(Exactly(most) | AtLeast(most) | Bounded(_, most)) => {
-                    most.max(1)
+                RepetitionKind::Range(Exactly(count) | AtLeast(count) | Bounded(_, count)) => {
+                    count.max(1)
                 }
                 _ => 1,
             };
-            inner(&repetition.ast)
+            child_cost(&repetition.ast)
                 .saturating_add(1)
                 .saturating_mul(copies.into())
         }
-        Ast::Empty(_) | Ast::Flags(_) | Ast::Literal(_) | Ast::Assertion(_) => 2,
+        Ast::Empty(_) | Ast::Flags(_) | Ast::Literal(_) | Ast::Assertion(_) => NODE_COST,
         Ast::ClassBracketed(_) | Ast::ClassUnicode(_) if ignores_case && is_wide() => {
             text.len() as u64 * FOLD_COST
         }
@@ -106,7 +122,7 @@ fn tree_cost(ast: &Ast, regex: &str, ignores_case: bool) -> u64 {
             let classes = CLASS_COSTS
                 .iter()
                 .map(|&(class, cost)| text.matches(class).count() as u64 * cost);
-            classes.sum::<u64>() + text.len().max(12) as u64
+            classes.sum::<u64>() + text.len().max(CLASS_COST_MIN) as u64
         }
     }
 }

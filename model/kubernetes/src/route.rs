@@ -1,4 +1,8 @@
 //! Translates an HTTPRoute, GRPCRoute or TLSRoute to one route for each rule, and to its status.
+//!
+//! An invalid rule is not simply dropped, because its requests would reach another route. It
+//! becomes a *refusal*: a route that responds with 500, or that rejects the connections of a
+//! TLSRoute.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -13,7 +17,7 @@ use serde_json::{Value, json};
 use crate::{
     attachment::{self, Parent, Placement},
     backend::Resolver,
-    context::{Checked, Context},
+    context::{Checked, Context, Draft},
     gateway::Gateways,
     key::{ObjectKey, ResourceKind},
     listener::Listener,
@@ -43,6 +47,7 @@ struct Faults {
     refusal: Option<Fault>,
     /// Set if only some rules are valid, or if a part of a rule has no effect.
     partial: Option<Fault>,
+    /// The first reference to a backend or policy that could not be resolved.
     unresolved: Option<Fault>,
 }
 
@@ -122,6 +127,7 @@ impl TranslatedRoute {
         let mut resolver = Resolver {
             context,
             route: key,
+            // A placeholder: the loop sets the name for each rule.
             name: Name::min(),
             drafts: Vec::new(),
             unresolved: None,
@@ -193,8 +199,8 @@ impl TranslatedRoute {
 }
 
 impl RuleScope {
-    /// Adds the matches that are readable and fit the budget. Fails if the rule has other matches,
-    /// or only wildcard paths.
+    /// Adds the matches that are readable and fit the budget. Fails if any match was left out, or
+    /// if all paths look like wildcards, which are compared literally.
     fn add_matches(
         &mut self,
         kind: ResourceKind,
@@ -255,7 +261,7 @@ impl RuleScope {
             verbatim: action.to_json(),
         };
 
-        // The document must not pin the default.
+        // Serializing writes out the default timeout. Remove it, so that a new default would apply.
         let mut document = route.to_json();
         if let Some(fields) = document.as_object_mut() {
             fields.remove("idle_timeout");
@@ -264,7 +270,7 @@ impl RuleScope {
     }
 }
 
-/// Describes a part of a valid rule that lacks its apparent effect.
+/// Returns a warning if a part of a valid rule doesn't do what its author probably expects.
 fn find_ineffective_part(kind: ResourceKind, rule: &Value) -> Option<String> {
     for entry in rule::matches(kind, rule).iter().flatten() {
         if let Some(wildcard) = find_wildcard(&entry.typed) {
@@ -334,15 +340,19 @@ fn check_route(
         ResourceKind::TlsRoute => (Kind::TcpRoute, scope.tcp_route_document(action)),
         _ => (Kind::Route, scope.route_document(action)),
     };
-    // Stored documents have the empty list, and they are compared as bytes.
+    // Serializing omits an empty list, but stored documents have it, and are compared as bytes.
     if scope.hosts.is_empty() {
         document["hosts"] = json!([]);
     }
 
     // A rule that answers by itself has resolved its references only for the status.
     let mut drafts = std::mem::take(&mut resolver.drafts);
-    drafts.retain(|(kind, name, _)| refers_to(&action.typed, *kind, name));
-    drafts.push((kind, resolver.name.clone(), document));
+    drafts.retain(|draft| refers_to(&action.typed, draft.kind, &draft.name));
+    drafts.push(Draft {
+        kind,
+        name: resolver.name.clone(),
+        document,
+    });
     resolver.context.check(resolver.route, &drafts)
 }
 

@@ -115,7 +115,7 @@ pub fn action(
 ) -> Result<Action, ActionError> {
     let rule = Rule::deserialize(rule).map_err(ActionError::UnreadableRule)?;
     let settings = upstream_settings(kind, &rule);
-    let shares = shares(kind, &rule.backend_refs, &settings, references)?;
+    let splits = translate_backends(kind, &rule.backend_refs, &settings, references)?;
 
     let mut action = Action::new(Route::default());
     if kind != ResourceKind::TlsRoute {
@@ -128,20 +128,20 @@ pub fn action(
     if action.typed.redirect.is_some() {
         return Ok(answer_directly(Action::new(Route::default()), action));
     }
-    let forwards = shares
+    let forwards = splits
         .iter()
-        .any(|share| share.typed.upstream.is_some() && share.typed.weight != 0);
+        .any(|split| split.typed.upstream.is_some() && split.typed.weight != 0);
     if !forwards {
         return Ok(answer_directly(refusal(kind, references), action));
     }
 
     // Only an entry of `upstreams` can hold the filters of a backend.
-    if let [only] = &shares[..]
+    if let [only] = &splits[..]
         && !has_changes(only)
     {
         action.typed.upstream.clone_from(&only.typed.upstream);
     } else {
-        let (typed, verbatim) = Fragment::unzip(shares);
+        let (typed, verbatim) = Fragment::unzip(splits);
         action.typed.upstreams = typed;
         action.verbatim["upstreams"] = verbatim.into();
     }
@@ -167,11 +167,11 @@ fn answer_directly(mut answer: Action, filters: Action) -> Action {
     answer
 }
 
-/// True if a share changes requests or responses.
-fn has_changes(share: &Fragment<SplitUpstream>) -> bool {
-    share.typed.request != Default::default()
-        || share.typed.response != Default::default()
-        || has_entries(&share.verbatim)
+/// True if an entry of `upstreams` changes requests or responses.
+fn has_changes(split: &Fragment<SplitUpstream>) -> bool {
+    split.typed.request != Default::default()
+        || split.typed.response != Default::default()
+        || has_entries(&split.verbatim)
 }
 
 /// Returns the action that answers 500, or that rejects all connections of a TCP route.
@@ -193,13 +193,14 @@ pub(crate) fn refusal(kind: ResourceKind, references: &mut dyn References) -> Ac
 }
 
 /// Returns the entries of `upstreams`.
-fn shares(
+fn translate_backends(
     kind: ResourceKind,
     backends: &[Backend],
     settings: &Value,
     references: &mut dyn References,
 ) -> Result<Vec<Fragment<SplitUpstream>>, ActionError> {
-    // Weights of the Gateway API go up to 1,000,000.
+    // Weights of the Gateway API go up to 1,000,000, so scale them to fit a `u16`. Rounding up
+    // keeps a small weight from becoming 0.
     let largest = backends
         .iter()
         .filter_map(|backend| backend.weight)
@@ -207,7 +208,7 @@ fn shares(
         .unwrap_or(1);
     let divisor = largest.div_ceil(u32::from(u16::MAX)).max(1);
 
-    let mut shares = Vec::new();
+    let mut splits = Vec::new();
     for backend in backends {
         let mut action = filter::for_backend(&backend.filters)?;
         match references.upstream(&backend.reference, settings) {
@@ -216,7 +217,7 @@ fn shares(
         }
 
         let weight = backend.weight.unwrap_or(1).div_ceil(divisor);
-        shares.push(Fragment {
+        splits.push(Fragment {
             typed: SplitUpstream {
                 upstream: action.typed.upstream,
                 respond: action.typed.respond,
@@ -228,7 +229,7 @@ fn shares(
             verbatim: action.verbatim,
         });
     }
-    Ok(shares)
+    Ok(splits)
 }
 
 /// Returns the settings of a rule that belong to its upstreams.

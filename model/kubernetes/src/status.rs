@@ -14,7 +14,8 @@ const OWN_TYPES: [&str; 6] = [
     "PartiallyInvalid",
     LOST_REQUESTS,
 ];
-/// The condition of a route that loses requests to another route, or takes protected ones.
+/// The type of the condition that warns about overlapping routes: this route loses requests to
+/// another route, or takes requests that another route protects.
 const LOST_REQUESTS: &str = "phalanx.internal/LostRequests";
 const PENDING_MESSAGE: &str = "not all nodes serve this generation yet. Possible reasons: a \
     freeze, an unconfirmed change, a late node, or a refused change. See gwctl cluster status and \
@@ -196,31 +197,32 @@ impl Status {
         current: &[Value],
         stamp: &Stamp<'_>,
     ) -> Vec<Value> {
-        let mut missing: Vec<&Value> = items(&self.wanted).iter().collect();
+        let mut unmatched: Vec<&Value> = items(&self.wanted).iter().collect();
         let mut entries = Vec::new();
         for old in current {
             if old["controllerName"] != controller {
                 entries.push(old.clone());
                 continue;
             }
-            let position = missing
+            let position = unmatched
                 .iter()
                 .position(|new| new[list.reference] == old[list.reference]);
             if let Some(position) = position {
-                let new = missing.remove(position);
+                let new = unmatched.remove(position);
                 entries.push(stamp.apply(new, old));
             }
         }
 
-        let room = list.entries_max.saturating_sub(entries.len());
-        for new in missing.into_iter().take(room) {
+        let free_slots = list.entries_max.saturating_sub(entries.len());
+        for new in unmatched.into_iter().take(free_slots) {
             entries.push(stamp.apply(new, &Value::Null));
         }
         entries
     }
 }
 
-/// Completes conditions.
+/// Adds `observedGeneration` and `lastTransitionTime` to conditions, and holds back `Programmed`
+/// until all members serve the config.
 struct Stamp<'n> {
     generation: u64,
     is_served: bool,

@@ -4,8 +4,8 @@ use model::Kind;
 use serde_json::{Value, json};
 
 use crate::{
-    context::Context,
-    key::{ObjectKey, ResourceKind},
+    context::{Context, Draft},
+    key::{CORE_GROUP, ObjectKey, ResourceKind},
     objects::{Body, Object, Version},
     spec::{Reference, TlsPolicySpec, has_entries},
     status::{Fault, condition},
@@ -27,7 +27,7 @@ pub(crate) fn for_service<'c>(
         let targets = spec
             .target_refs
             .iter()
-            .filter(|target| target.is_to("", "Service") && target.name == service.name);
+            .filter(|target| target.is_to(CORE_GROUP, "Service") && target.name == service.name);
         policies.extend(targets.map(|target| (key, target.section_name.as_deref())));
     }
     policies
@@ -55,7 +55,8 @@ pub(crate) fn settings(context: &mut Context<'_>, key: &ObjectKey) -> Result<Val
         .map(|reference| read_ca(context, key, reference))
         .collect::<Result<_, _>>()?;
 
-    // A route can have hundreds of backends, and each would copy up to 8 MiB.
+    // Check the size before joining: a route can have hundreds of backends, and each would copy up
+    // to 8 MiB.
     let bytes_max = Kind::Upstream.bytes_max();
     if authorities.iter().map(|pem| pem.len()).sum::<usize>() > bytes_max {
         return Err(Fault::new(
@@ -84,12 +85,16 @@ pub(crate) fn settings(context: &mut Context<'_>, key: &ObjectKey) -> Result<Val
     Ok(tls)
 }
 
+/// Checks TLS settings as part of a dummy upstream, because only whole objects can be checked.
 fn check(context: &mut Context<'_>, key: &ObjectKey, tls: &Value) -> Result<(), String> {
     let upstream = json!({"targets": [{"address": "192.0.2.1:443"}], "tls": tls});
     let name = context.name(&key.namespace, &key.name);
-    context
-        .check(key, &[(Kind::Upstream, name, upstream)])
-        .map(drop)
+    let draft = Draft {
+        kind: Kind::Upstream,
+        name,
+        document: upstream,
+    };
+    context.check(key, &[draft]).map(drop)
 }
 
 fn read_ca<'c>(
@@ -97,7 +102,7 @@ fn read_ca<'c>(
     policy: &ObjectKey,
     reference: &Reference,
 ) -> Result<&'c str, Fault> {
-    if !reference.is_to("", "ConfigMap") {
+    if !reference.is_to(CORE_GROUP, "ConfigMap") {
         return Err(Fault::new(
             "InvalidKind",
             format!("the CA {} must be a ConfigMap", reference.name),
@@ -127,6 +132,7 @@ pub(crate) fn conditions(context: &mut Context<'_>, key: &ObjectKey) -> (Version
     let (refusal, unresolved) = match settings(context, key) {
         Ok(_) => (None, None),
         Err(fault) if fault.reason == "Invalid" => (Some(fault), None),
+        // All other faults concern a reference to a CA, which affects both conditions.
         Err(fault) => (
             Some(Fault::new("NoValidCACertificate", &fault.message)),
             Some(fault),
@@ -143,7 +149,7 @@ pub(crate) fn conditions(context: &mut Context<'_>, key: &ObjectKey) -> (Version
 /// Returns a fault if an older policy shares a target with this policy.
 fn conflict(context: &mut Context<'_>, key: &ObjectKey, spec: &TlsPolicySpec) -> Option<Fault> {
     for target in &spec.target_refs {
-        if !target.is_to("", "Service") {
+        if !target.is_to(CORE_GROUP, "Service") {
             continue;
         }
 

@@ -1,5 +1,7 @@
 //! Runs the steps of the translation whose inputs have changed, and collects the results of all
 //! steps.
+//!
+//! There is one step for all Gateways, one for each route, and one for each BackendTLSPolicy.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -65,6 +67,7 @@ pub struct Translator {
     last: Arc<Translation>,
     gateways: Step<Gateways>,
     routes: BTreeMap<ObjectKey, Step<TranslatedRoute>>,
+    /// The version and the conditions of each policy.
     tls_policies: BTreeMap<ObjectKey, Step<(Version, Vec<Value>)>>,
 }
 
@@ -161,6 +164,7 @@ impl Translator {
         let mut is_changed = round.update_steps(&mut self.routes, &ResourceKind::ROUTES);
         is_changed |= round.update_steps(&mut self.tls_policies, &[ResourceKind::BackendTlsPolicy]);
 
+        // Routes read the translated Gateways directly, so their traces miss this dependency.
         let mut has_new_parents = false;
         if round.is_stale(&self.gateways) {
             let old = round.run(&mut self.gateways, Gateways::translate);
@@ -174,6 +178,7 @@ impl Translator {
                 let old = round.run(step, |context| {
                     route::translate(context, &self.gateways.result, key)
                 });
+                // An unchanged status keeps its `Arc`: see `Translation::statuses`.
                 if old.status == step.result.status {
                     step.result.status = old.status;
                 }
@@ -195,6 +200,7 @@ impl Translator {
         let route_objects = self.routes.values().flat_map(|step| &step.result.objects);
         let mut objects = BTreeMap::new();
         for (key, generated) in route_objects.chain(&gateways.certificates) {
+            // Routes can generate the same upstream. The first counts as its source.
             objects
                 .entry(key.clone())
                 .or_insert_with(|| generated.clone());

@@ -1,5 +1,5 @@
-//! Translates the filters of rules and backends. Values are passed on unchanged where the checks of
-//! the generated objects verify them.
+//! Translates the filters of rules and backends. Invalid values are mostly not refused here. They
+//! are copied into the document (see [`Fragment`]), where the config checks report them.
 
 use std::collections::BTreeMap;
 
@@ -44,15 +44,17 @@ pub(super) fn for_rule(
     for filter in filters {
         match filter["type"].as_str().unwrap_or_default() {
             "RequestRedirect" => {
-                let redirect = redirect(object(filter, "requestRedirect")?)?;
+                let redirect = translate_redirect(required_object(filter, "requestRedirect")?)?;
                 action.typed.redirect = Some(Box::new(redirect.typed));
                 action.verbatim["redirect"] = redirect.verbatim;
             }
             "RequestMirror" => {
-                let filter = object(filter, "requestMirror")?;
-                mirrors.extend(mirror(filter, settings, references)?);
+                let filter = required_object(filter, "requestMirror")?;
+                mirrors.extend(translate_mirror(filter, settings, references)?);
             }
-            "CORS" => policies.push(references.cors(cors(object(filter, "cors")?))),
+            "CORS" => {
+                policies.push(references.cors(translate_cors(required_object(filter, "cors")?)))
+            }
             "ExtensionRef" => {
                 let Some(policy) = references.policy(&parse(filter, "extensionRef")?) else {
                     return Ok(None);
@@ -83,7 +85,8 @@ pub(super) fn for_backend(filters: &[Value]) -> Result<Action, ActionError> {
     Ok(action)
 }
 
-/// Adds a filter that changes requests or responses. An empty header modifier stays visible.
+/// Adds a filter that changes requests or responses. An empty header modifier is written as
+/// `headers: {}`, which serializing the typed route would omit.
 fn add_change(action: &mut Action, filter: &Value) -> Result<(), ActionError> {
     let Fragment {
         typed: route,
@@ -103,12 +106,12 @@ fn add_change(action: &mut Action, filter: &Value) -> Result<(), ActionError> {
             }
         }
         "URLRewrite" => {
-            let rewrite = object(filter, "urlRewrite")?;
+            let rewrite = required_object(filter, "urlRewrite")?;
             let hostname = &rewrite["hostname"];
             if !hostname.is_null() {
                 route.request.host = parse_or_keep(hostname, &mut verbatim["request"], "host");
             }
-            if let Some(path) = path(&rewrite["path"])? {
+            if let Some(path) = translate_path(&rewrite["path"])? {
                 route.request.path = Some(path);
             }
         }
@@ -119,7 +122,7 @@ fn add_change(action: &mut Action, filter: &Value) -> Result<(), ActionError> {
     Ok(())
 }
 
-fn object<'f>(parent: &'f Value, field: &str) -> Result<&'f Value, ActionError> {
+fn required_object<'f>(parent: &'f Value, field: &str) -> Result<&'f Value, ActionError> {
     let value = &parent[field];
     if !value.is_object() {
         return Err(ActionError::MissingField(field.to_owned()));
@@ -128,7 +131,7 @@ fn object<'f>(parent: &'f Value, field: &str) -> Result<&'f Value, ActionError> 
 }
 
 fn parse<T: DeserializeOwned>(parent: &Value, field: &str) -> Result<T, ActionError> {
-    T::deserialize(object(parent, field)?).map_err(|error| ActionError::UnreadableField {
+    T::deserialize(required_object(parent, field)?).map_err(|error| ActionError::UnreadableField {
         field: field.to_owned(),
         error,
     })
@@ -155,7 +158,7 @@ fn header_values(headers: &[Header]) -> BTreeMap<String, TextOrSecret> {
 }
 
 /// Translates an HTTPPathModifier, if there is one.
-fn path(modifier: &Value) -> Result<Option<PathRewrite>, ActionError> {
+fn translate_path(modifier: &Value) -> Result<Option<PathRewrite>, ActionError> {
     if modifier.is_null() {
         Ok(None)
     } else if let Some(prefix) = modifier["replacePrefixMatch"].as_str() {
@@ -177,7 +180,7 @@ fn encode_path(path: &str) -> String {
         .replace('?', "%3F")
 }
 
-fn redirect(filter: &Value) -> Result<Fragment<Redirect>, ActionError> {
+fn translate_redirect(filter: &Value) -> Result<Fragment<Redirect>, ActionError> {
     let mut verbatim = json!({});
     let status = parse_or_keep(&filter["statusCode"], &mut verbatim, "status");
     let typed = Redirect {
@@ -185,13 +188,13 @@ fn redirect(filter: &Value) -> Result<Fragment<Redirect>, ActionError> {
         scheme: parse_or_keep(&filter["scheme"], &mut verbatim, "scheme"),
         host: parse_or_keep(&filter["hostname"], &mut verbatim, "host"),
         port: parse_or_keep(&filter["port"], &mut verbatim, "port"),
-        path: path(&filter["path"])?,
+        path: translate_path(&filter["path"])?,
     };
     Ok(Fragment { typed, verbatim })
 }
 
 /// Returns an entry of `mirror`, or `None` if the backend is invalid or gets no copies.
-fn mirror(
+fn translate_mirror(
     filter: &Value,
     settings: &Value,
     references: &mut dyn References,
@@ -201,6 +204,7 @@ fn mirror(
         return Ok(None);
     };
 
+    // The filter has `percent` or `fraction`. Round up, so that a tiny fraction still gets copies.
     let fraction = &filter["fraction"];
     let numerator = filter["percent"]
         .as_u64()
@@ -215,13 +219,14 @@ fn mirror(
     let mut verbatim = json!({});
     let typed = Mirror {
         upstream,
+        // If the number overflows, `verbatim` replaces this placeholder, and the checks refuse it.
         percent: parse_or_keep(&json!(percent), &mut verbatim, "percent").unwrap_or(u32::MAX),
         request: MirrorChanges::default(),
     };
     Ok(Some(Fragment { typed, verbatim }))
 }
 
-fn cors(filter: &Value) -> Value {
+fn translate_cors(filter: &Value) -> Value {
     // Unlike the policy, the filter allows no further methods or headers by default.
     let mut policy = json!({"type": "cors", "methods": [], "headers": []});
     for (field, from) in [

@@ -60,7 +60,7 @@ pub(super) fn parse_or_keep<T: DeserializeOwned>(
     Some(parsed)
 }
 
-/// Merges objects by field, and lists by index. Null replaces no existing value.
+/// Merges objects by field, and lists by index. A null in the patch keeps the existing value.
 fn merge(target: &mut Value, patch: &Value) {
     match (target, patch) {
         (_, Value::Null) => {}

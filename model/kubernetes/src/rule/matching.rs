@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::Fragment;
 use crate::key::ResourceKind;
 
-/// Fits the content types of gRPC and gRPC-Web.
+/// Matches the content types of gRPC and gRPC-Web.
 const GRPC_CONTENT_TYPE: &str = "(?i)application/grpc.*";
 
 #[derive(Default, Deserialize)]
@@ -89,6 +89,7 @@ pub fn matches(kind: ResourceKind, rule: &Value) -> Vec<Result<Fragment<Match>, 
         Value::Array(list) if !list.is_empty() => {
             list.iter().map(|entry| translate(kind, entry)).collect()
         }
+        // A rule without matches takes all requests.
         Value::Array(_) | Value::Null if rule.is_object() => vec![translate(kind, &json!({}))],
         _ => vec![Err(MatchError::NoList)],
     }
@@ -144,7 +145,7 @@ fn value_matches(
     verbatim: &mut Value,
     field: &str,
 ) -> Result<BTreeMap<String, ValueMatch>, MatchError> {
-    // Of entries with the same name, the first counts.
+    // Of entries with the same name, the first counts. Insert in reverse, so that it overwrites.
     let mut by_name = BTreeMap::new();
     for comparison in comparisons.into_iter().rev() {
         let operator = Operator::parse(comparison.kind.as_deref().unwrap_or("Exact"))?;
@@ -160,6 +161,7 @@ fn value_matches(
             (Operator::Regex, Some(regex)) => {
                 matches.insert(name, ValueMatch::Regex(regex));
             }
+            // Written as `{"prefix": …}` or `{"exact": null}`, which the config checks then report.
             invalid => verbatim[field][name] = json!(BTreeMap::from([invalid])),
         }
     }
@@ -183,6 +185,7 @@ fn grpc_path(operator: Operator, service: Option<&str>, method: Option<&str>) ->
         return PathMatch::Regex(format!("/(?:{service})/(?:{method})"));
     }
 
+    // Protobuf allows a leading dot in a fully qualified name, but the path has none.
     let service = service.map(|service| service.trim_start_matches('.'));
     match (service, method) {
         (Some(service), Some(method)) => PathMatch::Exact(format!("/{service}/{method}")),
