@@ -46,7 +46,7 @@ fn unknown(what: &'static str, value: impl ToString) -> Error {
 ///
 /// # Errors
 /// [`Error::Unknown`] if this version has no such kind.
-pub fn kind(plural: &str) -> Result<Kind, Error> {
+pub fn parse_kind(plural: &str) -> Result<Kind, Error> {
     Kind::ALL
         .into_iter()
         .find(|kind| kind.plural() == plural)
@@ -57,7 +57,7 @@ pub fn kind(plural: &str) -> Result<Kind, Error> {
 ///
 /// # Errors
 /// [`Error::Unknown`] if the name is invalid.
-pub fn name(text: &str) -> Result<Name, Error> {
+pub fn parse_name(text: &str) -> Result<Name, Error> {
     Name::new(text).map_err(|error| unknown("name of an object", error))
 }
 
@@ -82,8 +82,8 @@ impl TryFrom<command::Op> for Op {
     type Error = Error;
 
     fn try_from(op: command::Op) -> Result<Self, Error> {
-        let kind = kind(&op.kind)?;
-        let name = name(&op.name)?;
+        let kind = parse_kind(&op.kind)?;
+        let name = parse_name(&op.name)?;
         Ok(match (op.doc, op.created) {
             (Some(doc), _) => Self::Put {
                 kind,
@@ -142,7 +142,7 @@ pub fn cluster_change_bytes(change: &ClusterChange) -> bytes::Bytes {
 ///
 /// # Errors
 /// [`Error::Unknown`] if this version can't parse the change.
-pub fn cluster_change(json: &[u8]) -> Result<ClusterChange, Error> {
+pub fn parse_cluster_change(json: &[u8]) -> Result<ClusterChange, Error> {
     serde_json::from_slice(json).map_err(|error| unknown("cluster change", error))
 }
 
@@ -161,7 +161,7 @@ pub fn optional_bytes(part: Option<&impl serde::Serialize>) -> bytes::Bytes {
 ///
 /// # Errors
 /// [`Error::Unknown`] if this version can't parse the action.
-pub fn action(json: &[u8]) -> Result<Option<Action>, Error> {
+pub fn parse_action(json: &[u8]) -> Result<Option<Action>, Error> {
     parse_optional("action of an admin", json)
 }
 
@@ -169,7 +169,7 @@ pub fn action(json: &[u8]) -> Result<Option<Action>, Error> {
 ///
 /// # Errors
 /// [`Error::Unknown`] if this version can't parse the guard.
-pub fn guard(json: &[u8]) -> Result<Option<Guard>, Error> {
+pub fn parse_guard(json: &[u8]) -> Result<Option<Guard>, Error> {
     parse_optional("guard", json)
 }
 
@@ -195,7 +195,7 @@ impl From<FeatureLevel> for command::FeatureLevel {
 ///
 /// # Errors
 /// Says which version to install if this build does not support the level.
-pub fn feature_level(needed: Option<command::FeatureLevel>) -> Result<FeatureLevel, Error> {
+pub fn read_feature_level(needed: Option<command::FeatureLevel>) -> Result<FeatureLevel, Error> {
     let command::FeatureLevel { level, version } = needed.unwrap_or_default();
     let needed = FeatureLevel { level, version };
     needed.check()?;

@@ -275,7 +275,7 @@ fn decode_all(bytes: &[u8]) {
                 let _ = Change::try_from(change);
             }
             command::request::Command::Cluster(json) => {
-                let _ = convert::cluster_change(&json);
+                let _ = convert::parse_cluster_change(&json);
             }
             command::request::Command::Usage(report) => {
                 for used in report.used {
@@ -285,7 +285,7 @@ fn decode_all(bytes: &[u8]) {
         }
     }
 
-    let _ = convert::cluster_change(bytes);
+    let _ = convert::parse_cluster_change(bytes);
     decode!(bytes;
         common::Header, forward::ChangeRequest, forward::ClusterChangeRequest,
         forward::ReportUsageRequest, forward::ForwardReply,
@@ -314,7 +314,7 @@ proptest! {
 
     #[test]
     fn cluster_changes_survive_encoding(change in cluster_change()) {
-        prop_assert_eq!(convert::cluster_change(&convert::cluster_change_bytes(&change)), Ok(change));
+        prop_assert_eq!(convert::parse_cluster_change(&convert::cluster_change_bytes(&change)), Ok(change));
     }
 
     #[test]
@@ -327,8 +327,8 @@ proptest! {
 
     #[test]
     fn kinds_and_names_survive_encoding(kind in select(Kind::ALL.to_vec()), name in name()) {
-        prop_assert_eq!(convert::kind(kind.plural()), Ok(kind));
-        prop_assert_eq!(convert::name(name.as_str()), Ok(name));
+        prop_assert_eq!(convert::parse_kind(kind.plural()), Ok(kind));
+        prop_assert_eq!(convert::parse_name(name.as_str()), Ok(name));
     }
 
     #[test]

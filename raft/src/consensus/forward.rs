@@ -274,17 +274,17 @@ pub(crate) fn read_change(request: proto::ChangeRequest) -> Result<Edit, convert
         base: request.base.map(Revision),
         author: request.author,
         idempotency_key: Some(request.idempotency_key).filter(|key| !key.is_empty()),
-        action: convert::action(&request.action)?,
+        action: convert::parse_action(&request.action)?,
         confirm_within,
-        guard: convert::guard(&request.guard)?,
+        guard: convert::parse_guard(&request.guard)?,
         reverts_unconfirmed,
     })
 }
 
 fn read_expect(expect: &proto::Expect) -> Result<Expect, convert::Error> {
     Ok(Expect {
-        kind: convert::kind(&expect.kind)?,
-        name: convert::name(&expect.name)?,
+        kind: convert::parse_kind(&expect.kind)?,
+        name: convert::parse_name(&expect.name)?,
         changed: expect.changed.map(Revision),
     })
 }

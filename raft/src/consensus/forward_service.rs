@@ -96,12 +96,12 @@ impl Forward for Service {
         request: Request<proto::ClusterChangeRequest>,
     ) -> Reply<proto::ForwardReply> {
         let (caller, message) = self.authenticate(request, |message| message.header.take())?;
-        let change = convert::cluster_change(&message.change).map_err(convert_error)?;
+        let change = convert::parse_cluster_change(&message.change).map_err(convert_error)?;
         authorize(&change, caller)?;
 
         let request = types::Request {
             idempotency_key: Some(message.idempotency_key).filter(|key| !key.is_empty()),
-            action: convert::action(&message.action).map_err(convert_error)?,
+            action: convert::parse_action(&message.action).map_err(convert_error)?,
             ..types::Request::new(&message.author, Command::Cluster(change))
         };
         let timeout = capped_timeout(message.timeout_ms);

@@ -201,7 +201,7 @@ impl TryFrom<command::Request> for Request {
     fn try_from(request: command::Request) -> Result<Self, convert::Error> {
         // This check comes first, because this build may decode only a part of a newer version's
         // command.
-        let feature_level = convert::feature_level(request.feature_level)?;
+        let feature_level = convert::read_feature_level(request.feature_level)?;
         Ok(Self {
             idempotency_key: Some(request.idempotency_key).filter(|key| !key.is_empty()),
             author: request.author,
@@ -210,9 +210,9 @@ impl TryFrom<command::Request> for Request {
                 id: request.id,
                 after: request.after,
             },
-            action: convert::action(&request.action)?,
+            action: convert::parse_action(&request.action)?,
             confirm_within_ms: Some(request.confirm_within_ms).filter(|ms| *ms > 0),
-            guard: convert::guard(&request.guard)?,
+            guard: convert::parse_guard(&request.guard)?,
             reverts_unconfirmed: Some(Revision(request.reverts_unconfirmed))
                 .filter(|revision| revision.0 > 0),
             feature_level,
@@ -225,7 +225,7 @@ fn read_command(message: Option<command::request::Command>) -> Result<Command, c
     use command::request::Command as Wire;
     match message {
         Some(Wire::Change(change)) => Ok(Command::Change(change.try_into()?)),
-        Some(Wire::Cluster(json)) => Ok(Command::Cluster(convert::cluster_change(&json)?)),
+        Some(Wire::Cluster(json)) => Ok(Command::Cluster(convert::parse_cluster_change(&json)?)),
         Some(Wire::Usage(report)) => Ok(Command::Usage(read_usage_report(report))),
         None => Err(convert::Error::Missing("a log entry's command")),
     }

@@ -95,9 +95,9 @@ fn request(bytes: &[u8]) {
 }
 
 fn cluster_change(json: &[u8]) {
-    if let Ok(change) = convert::cluster_change(json) {
+    if let Ok(change) = convert::parse_cluster_change(json) {
         assert_eq!(
-            convert::cluster_change(&convert::cluster_change_bytes(&change)),
+            convert::parse_cluster_change(&convert::cluster_change_bytes(&change)),
             Ok(change)
         );
     }
