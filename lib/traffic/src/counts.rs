@@ -11,7 +11,7 @@ use crate::{
     grid::Grid,
     histogram,
     names::{NONE_ID, Names, OTHERS_ID, Table},
-    stats::{Caller, Mergeable},
+    stats::{ConsumerStats, Mergeable, TargetResponse},
 };
 
 /// The traffic in an interval, by route, consumer, upstream and target. [`ROWS_MAX`] bounds its
@@ -22,7 +22,7 @@ pub struct Counts {
     pub(crate) routes: Table<RequestStats>,
     pub(crate) consumers: Names,
     /// Keyed by route id and consumer id.
-    pub(crate) callers: HashMap<(u32, u32), Caller>,
+    pub(crate) callers: HashMap<(u32, u32), ConsumerStats>,
     /// All names in the keys of the following three grids.
     pub(crate) keys: Names,
     /// Requests and their durations, by route and upstream.
@@ -47,24 +47,24 @@ impl Counts {
     pub fn new(codes: &[&str]) -> Self {
         let mut counts = Self::default();
         for code in codes {
-            counts.codes.id(code);
+            counts.codes.intern(code);
         }
         counts
     }
 
     /// Returns the id of a route for [`Record::route`].
     pub fn route_id(&mut self, name: &str) -> u32 {
-        self.routes.id(name)
+        self.routes.intern(name)
     }
 
     /// Returns the id of a consumer for [`Record::consumer`].
     pub fn consumer_id(&mut self, name: &str) -> u32 {
-        self.consumers.id(name)
+        self.consumers.intern(name)
     }
 
     /// Returns the id of a name for [`Record::upstream`] or [`Record::policy`].
     pub fn key_id(&mut self, name: &str) -> u32 {
-        self.keys.id(name)
+        self.keys.intern(name)
     }
 
     /// Returns the id in `keys` for the id of a route.
@@ -84,19 +84,22 @@ impl Counts {
         target: &str,
         response: Option<(u16, Duration)>,
     ) {
-        let response = response.map(|(status, latency)| (status, clock::micros(latency)));
-        let ids = [route, self.keys.id(upstream), self.keys.id(target)];
+        let response = response.map(|(status, latency)| TargetResponse {
+            status,
+            latency_us: clock::micros(latency),
+        });
+        let ids = [route, self.keys.intern(upstream), self.keys.intern(target)];
         self.count_attempt_by_ids(ids, response);
     }
 
     pub(crate) fn count_attempt_by_ids(
         &mut self,
         [route, upstream, target]: [u32; 3],
-        response: Option<(u16, u64)>,
+        response: Option<TargetResponse>,
     ) {
         let key = [self.route_key(route), upstream, target];
         self.targets.row(key).count_attempt(response);
-        if let Some((_, latency_us)) = response {
+        if let Some(TargetResponse { latency_us, .. }) = response {
             self.totals
                 .response_times
                 .add(histogram::bucket(latency_us), 1);
@@ -105,7 +108,7 @@ impl Counts {
 
     /// Counts a request.
     pub fn count(&mut self, record: &Record) {
-        self.count_with_code(record, self.codes.known(record.code_id()));
+        self.count_with_code(record, self.codes.id_or_none(record.code_id()));
     }
 
     /// Counts a request whose code has this id.
@@ -113,20 +116,20 @@ impl Counts {
         let tally = Tally::from(record);
         let bucket = histogram::bucket(tally.duration_us);
         self.totals.stats.count(&tally, bucket, record.status, code);
-        let route = self.routes.names.known(record.route);
+        let route = self.routes.names.id_or_none(record.route);
         self.routes
             .row(route)
             .count(&tally, bucket, record.status, code);
 
-        let caller = Caller {
+        let caller = ConsumerStats {
             tally,
-            last_s: record.ended_at.as_secs(),
+            last_request_s: record.ended_at.as_secs(),
         };
-        let consumer = self.consumers.known(record.consumer);
+        let consumer = self.consumers.id_or_none(record.consumer);
         self.add_caller(route, consumer, &caller);
 
         if record.upstream != NONE_ID {
-            let key = [self.route_key(route), self.keys.known(record.upstream)];
+            let key = [self.route_key(route), self.keys.id_or_none(record.upstream)];
             let row = self.upstreams.row(key);
             row.tally.merge(&tally);
             if tally.client_errors == 0 {
@@ -146,7 +149,7 @@ impl Counts {
             codes, consumers, ..
         } = &mut self.key_ids;
         let code = codes.translate(code, &self.codes.list, &mut self.keys);
-        let policy = self.keys.known(record.policy);
+        let policy = self.keys.id_or_none(record.policy);
         let consumer = consumers.translate(consumer, &self.consumers.list, &mut self.keys);
 
         let row = self.failures.row([route, code, policy, consumer]);
@@ -159,18 +162,18 @@ impl Counts {
 
     /// Adds other counts.
     pub fn merge(&mut self, other: &Self) {
-        let codes = self.codes.ids(other.codes.iter());
+        let codes = self.codes.intern_all(other.codes.iter());
         self.totals.merge(&other.totals, &codes);
         self.sampled.merge(&other.sampled);
 
-        let routes = self.routes.names.ids(other.routes.names.iter());
+        let routes = self.routes.names.intern_all(other.routes.names.iter());
         for (route, (_, stats)) in routes.iter().zip(other.routes.iter()) {
             if stats.tally.requests > 0 {
-                self.routes.row(*route).merge_with(stats, &codes);
+                self.routes.row(*route).merge_translated(stats, &codes);
             }
         }
 
-        let consumers = self.consumers.ids(other.consumers.iter());
+        let consumers = self.consumers.intern_all(other.consumers.iter());
         for ((route, consumer), caller) in &other.callers {
             self.add_caller(
                 routes[*route as usize],
@@ -179,7 +182,7 @@ impl Counts {
             );
         }
 
-        let keys = self.keys.ids(other.keys.iter());
+        let keys = self.keys.intern_all(other.keys.iter());
         self.upstreams.merge(&other.upstreams, &keys);
         self.targets.merge(&other.targets, &keys);
         self.failures.merge(&other.failures, &keys);
@@ -191,7 +194,7 @@ impl Counts {
     }
 
     /// Adds the traffic of a consumer on a route. Beyond [`ROWS_MAX`] rows, it counts as "others".
-    pub(crate) fn add_caller(&mut self, route: u32, consumer: u32, caller: &Caller) {
+    pub(crate) fn add_caller(&mut self, route: u32, consumer: u32, caller: &ConsumerStats) {
         let mut key = (route, consumer);
         if self.callers.len() >= ROWS_MAX && !self.callers.contains_key(&key) {
             key = (route, OTHERS_ID);

@@ -50,7 +50,7 @@ impl IdMap {
         };
         let index = id as usize;
         self.0.resize(self.0.len().max(index + 1), Self::UNUSED);
-        self.0[index] = to.id(name);
+        self.0[index] = to.intern(name);
         self.0[index]
     }
 }

@@ -5,17 +5,17 @@ use ahash::HashMap;
 use crate::{
     ROWS_MAX,
     names::{Names, OTHERS_ID},
-    stats::{Mergeable, Timed},
+    stats::{LatencyStats, Mergeable},
 };
 
 /// Rows that are keyed by the ids of `N` names. Beyond [`ROWS_MAX`] rows, the last name of a new
 /// row counts as "others". Beyond twice as many rows, all names do.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Grid<const N: usize>(HashMap<[u32; N], Timed>);
+pub(crate) struct Grid<const N: usize>(HashMap<[u32; N], LatencyStats>);
 
 impl<const N: usize> Grid<N> {
     /// Returns the row with this key, and adds it if it is new.
-    pub(crate) fn row(&mut self, mut key: [u32; N]) -> &mut Timed {
+    pub(crate) fn row(&mut self, mut key: [u32; N]) -> &mut LatencyStats {
         if self.0.len() >= ROWS_MAX && !self.0.contains_key(&key) {
             key[N - 1] = OTHERS_ID;
             if self.0.len() >= 2 * ROWS_MAX && !self.0.contains_key(&key) {
@@ -29,7 +29,7 @@ impl<const N: usize> Grid<N> {
     pub(crate) fn iter<'a>(
         &'a self,
         names: &'a Names,
-    ) -> impl Iterator<Item = ([&'a str; N], &'a Timed)> {
+    ) -> impl Iterator<Item = ([&'a str; N], &'a LatencyStats)> {
         self.0
             .iter()
             .map(move |(key, row)| (key.map(|id| names.name(id)), row))
@@ -56,7 +56,7 @@ mod tests {
         }
         assert_eq!(grid.0.len(), 2 * ROWS_MAX + 1);
         assert_eq!(
-            grid.0.values().map(Timed::requests).sum::<u64>(),
+            grid.0.values().map(LatencyStats::requests).sum::<u64>(),
             u64::from(requests)
         );
     }

@@ -18,8 +18,9 @@
 //! let mut minute = Counts::new(&["timeout"]);
 //! let route = minute.route_id("orders");
 //! let duration = Duration::from_secs(30);
-//! minute.count(&Record { route, status: 504, code: 1, duration, ..Record::default()
-//! }); let stored = minute.summary(Timestamp::range_from_secs(60..120), Parts::ALL).encode();
+//! let record = Record { route, status: 504, code: 1, duration, ..Record::default() };
+//! minute.count(&record);
+//! let stored = minute.summary(Timestamp::range_from_secs(60..120), Parts::ALL).encode();
 //!
 //! let query = Query::new("reason".parse().unwrap());
 //! let mut sum = Sum::default();

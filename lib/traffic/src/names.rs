@@ -55,8 +55,8 @@ impl Default for Names {
             ids: HashMap::default(),
             list: NameList::default(),
         };
-        names.id(NONE);
-        names.id(OTHERS);
+        names.intern(NONE);
+        names.intern(OTHERS);
         names
     }
 }
@@ -64,7 +64,7 @@ impl Default for Names {
 impl Names {
     /// Returns the id of a name, and adds the name if it is new. Returns the id of [`OTHERS`] if
     /// there are [`ROWS_MAX`] names already.
-    pub(crate) fn id(&mut self, name: &str) -> u32 {
+    pub(crate) fn intern(&mut self, name: &str) -> u32 {
         if let Some(id) = self.ids.get(name) {
             return *id;
         }
@@ -79,13 +79,13 @@ impl Names {
         }
     }
 
-    /// Returns the [id](Self::id) of each name.
-    pub(crate) fn ids<'n>(&mut self, names: impl Iterator<Item = &'n str>) -> Vec<u32> {
-        names.map(|name| self.id(name)).collect()
+    /// Returns the [id](Self::intern) of each name.
+    pub(crate) fn intern_all<'n>(&mut self, names: impl Iterator<Item = &'n str>) -> Vec<u32> {
+        names.map(|name| self.intern(name)).collect()
     }
 
     /// Returns this id, or the id of [`NONE`] if it is unknown.
-    pub(crate) fn known(&self, id: u32) -> u32 {
+    pub(crate) fn id_or_none(&self, id: u32) -> u32 {
         if (id as usize) < self.ids.len() {
             id
         } else {
@@ -124,13 +124,13 @@ pub(crate) struct Table<T> {
 
 impl<T: Default> Table<T> {
     /// Returns the id of the row with this name.
-    pub(crate) fn id(&mut self, name: &str) -> u32 {
-        self.names.id(name)
+    pub(crate) fn intern(&mut self, name: &str) -> u32 {
+        self.names.intern(name)
     }
 
     /// Returns the row with this id, or the row of [`NONE`] if the id is unknown.
     pub(crate) fn row(&mut self, id: u32) -> &mut T {
-        let index = self.names.known(id) as usize;
+        let index = self.names.id_or_none(id) as usize;
         if index >= self.rows.len() {
             self.rows.resize_with(index + 1, T::default);
         }

@@ -74,35 +74,86 @@ pub struct Attributes<'a> {
 const VARINT: u8 = 0;
 const FIXED64: u8 = 1;
 const DELIMITED: u8 = 2;
-/// The field number of the spans in `ScopeSpans`, and of the log records in `ScopeLogs`.
-const ITEM: u8 = 2;
+
+/// The field numbers of the OTLP messages, as `MESSAGE_FIELD`.
+mod field {
+    /// `resource_spans` or `resource_logs` of an export request.
+    pub(super) const REQUEST_RESOURCE_ITEMS: u8 = 1;
+    // `ResourceSpans` or `ResourceLogs`.
+    pub(super) const RESOURCE_ITEMS_RESOURCE: u8 = 1;
+    pub(super) const RESOURCE_ITEMS_SCOPE_ITEMS: u8 = 2;
+    // `ScopeSpans` or `ScopeLogs`.
+    pub(super) const SCOPE_ITEMS_SCOPE: u8 = 1;
+    pub(super) const SCOPE_ITEMS_ITEM: u8 = 2;
+
+    pub(super) const RESOURCE_ATTRIBUTES: u8 = 1;
+    pub(super) const SCOPE_NAME: u8 = 1;
+    pub(super) const SCOPE_VERSION: u8 = 2;
+
+    pub(super) const SPAN_TRACE_ID: u8 = 1;
+    pub(super) const SPAN_ID: u8 = 2;
+    pub(super) const SPAN_TRACE_STATE: u8 = 3;
+    pub(super) const SPAN_PARENT_ID: u8 = 4;
+    pub(super) const SPAN_NAME: u8 = 5;
+    pub(super) const SPAN_KIND: u8 = 6;
+    pub(super) const SPAN_START_TIME: u8 = 7;
+    pub(super) const SPAN_END_TIME: u8 = 8;
+    pub(super) const SPAN_ATTRIBUTES: u8 = 9;
+    pub(super) const SPAN_LINKS: u8 = 13;
+    pub(super) const SPAN_STATUS: u8 = 15;
+    pub(super) const LINK_TRACE_ID: u8 = 1;
+    pub(super) const LINK_SPAN_ID: u8 = 2;
+    pub(super) const STATUS_CODE: u8 = 3;
+
+    pub(super) const LOG_TIME: u8 = 1;
+    pub(super) const LOG_SEVERITY: u8 = 2;
+    pub(super) const LOG_BODY: u8 = 5;
+    pub(super) const LOG_ATTRIBUTES: u8 = 6;
+    pub(super) const LOG_TRACE_ID: u8 = 9;
+    pub(super) const LOG_SPAN_ID: u8 = 10;
+    pub(super) const LOG_EVENT_NAME: u8 = 12;
+
+    pub(super) const ATTRIBUTE_KEY: u8 = 1;
+    pub(super) const ATTRIBUTE_VALUE: u8 = 2;
+    pub(super) const VALUE_STRING: u8 = 1;
+    pub(super) const VALUE_BOOL: u8 = 2;
+    pub(super) const VALUE_INT: u8 = 3;
+    pub(super) const VALUE_DOUBLE: u8 = 4;
+}
+
+/// The size of a tag, because all field numbers are below 16.
+const TAG_BYTES: usize = 1;
 
 impl Span<'_> {
     /// Appends the span to a buffer for [`export`].
     pub fn write(&self, to: &mut Vec<u8>, attributes: impl FnOnce(&mut Attributes<'_>)) {
-        const STATUS_ERROR: [u8; 2] = [tag(3, VARINT), 2];
-        write_message(to, ITEM, |to| {
-            write_bytes(to, 1, &self.trace_id);
-            write_bytes(to, 2, &self.span_id);
+        const CODE_ERROR: u8 = 2;
+        const STATUS_ERROR: [u8; 2] = [tag(field::STATUS_CODE, VARINT), CODE_ERROR];
+        write_message(to, field::SCOPE_ITEMS_ITEM, |to| {
+            write_bytes(to, field::SPAN_TRACE_ID, &self.trace_id);
+            write_bytes(to, field::SPAN_ID, &self.span_id);
             if !self.trace_state.is_empty() {
-                write_bytes(to, 3, self.trace_state.as_bytes());
+                write_bytes(to, field::SPAN_TRACE_STATE, self.trace_state.as_bytes());
             }
             if let Some(parent) = &self.parent {
-                write_bytes(to, 4, parent);
+                write_bytes(to, field::SPAN_PARENT_ID, parent);
             }
-            write_words(to, 5, self.name);
-            to.extend_from_slice(&[tag(6, VARINT), self.kind as u8]);
-            write_fixed64(to, 7, self.start_ns);
-            write_fixed64(to, 8, self.end_ns);
-            attributes(&mut Attributes { to, field: 9 });
+            write_words(to, field::SPAN_NAME, self.name);
+            to.extend_from_slice(&[tag(field::SPAN_KIND, VARINT), self.kind as u8]);
+            write_fixed64(to, field::SPAN_START_TIME, self.start_ns);
+            write_fixed64(to, field::SPAN_END_TIME, self.end_ns);
+            attributes(&mut Attributes {
+                to,
+                field: field::SPAN_ATTRIBUTES,
+            });
             if let Some((trace, span)) = &self.link {
-                write_message(to, 13, |to| {
-                    write_bytes(to, 1, trace);
-                    write_bytes(to, 2, span);
+                write_message(to, field::SPAN_LINKS, |to| {
+                    write_bytes(to, field::LINK_TRACE_ID, trace);
+                    write_bytes(to, field::LINK_SPAN_ID, span);
                 });
             }
             if self.is_error {
-                write_bytes(to, 15, &STATUS_ERROR);
+                write_bytes(to, field::SPAN_STATUS, &STATUS_ERROR);
             }
         });
     }
@@ -113,17 +164,23 @@ impl LogRecord<'_> {
     pub fn write(&self, to: &mut Vec<u8>, attributes: impl FnOnce(&mut Attributes<'_>)) {
         const INFO: u8 = 9;
         const ERROR: u8 = 17;
-        write_message(to, ITEM, |to| {
-            write_fixed64(to, 1, self.time_ns);
-            to.extend_from_slice(&[tag(2, VARINT), if self.is_error { ERROR } else { INFO }]);
-            write_message(to, 5, |to| write_words(to, 1, self.body));
-            attributes(&mut Attributes { to, field: 6 });
+        let severity = if self.is_error { ERROR } else { INFO };
+        write_message(to, field::SCOPE_ITEMS_ITEM, |to| {
+            write_fixed64(to, field::LOG_TIME, self.time_ns);
+            to.extend_from_slice(&[tag(field::LOG_SEVERITY, VARINT), severity]);
+            write_message(to, field::LOG_BODY, |to| {
+                write_words(to, field::VALUE_STRING, self.body)
+            });
+            attributes(&mut Attributes {
+                to,
+                field: field::LOG_ATTRIBUTES,
+            });
             if let Some((trace, span)) = &self.span {
-                write_bytes(to, 9, trace);
-                write_bytes(to, 10, span);
+                write_bytes(to, field::LOG_TRACE_ID, trace);
+                write_bytes(to, field::LOG_SPAN_ID, span);
             }
             if !self.event.is_empty() {
-                write_bytes(to, 12, self.event.as_bytes());
+                write_bytes(to, field::LOG_EVENT_NAME, self.event.as_bytes());
             }
         });
     }
@@ -134,7 +191,7 @@ impl Attributes<'_> {
     #[inline]
     pub fn text(&mut self, key: &str, value: &str) {
         self.begin(key, delimited_size(value.len()));
-        write_bytes(self.to, 1, value.as_bytes());
+        write_bytes(self.to, field::VALUE_STRING, value.as_bytes());
     }
 
     /// Adds a string attribute if `value` is `Some`.
@@ -147,22 +204,23 @@ impl Attributes<'_> {
 
     /// Adds a boolean attribute.
     pub fn boolean(&mut self, key: &str, value: bool) {
-        self.begin(key, 2);
-        self.to.extend_from_slice(&[tag(2, VARINT), value.into()]);
+        self.begin(key, TAG_BYTES + 1);
+        self.to
+            .extend_from_slice(&[tag(field::VALUE_BOOL, VARINT), value.into()]);
     }
 
     /// Adds an integer attribute. Receivers read values of 2^63 and above as negative.
     #[inline]
-    pub fn whole(&mut self, key: &str, value: u64) {
-        self.begin(key, 1 + prost::encoding::encoded_len_varint(value));
-        self.to.push(tag(3, VARINT));
+    pub fn integer(&mut self, key: &str, value: u64) {
+        self.begin(key, TAG_BYTES + prost::encoding::encoded_len_varint(value));
+        self.to.push(tag(field::VALUE_INT, VARINT));
         write_varint(self.to, value);
     }
 
     /// Adds a floating-point attribute.
     pub fn double(&mut self, key: &str, value: f64) {
-        self.begin(key, 9);
-        write_fixed64(self.to, 4, value.to_bits());
+        self.begin(key, TAG_BYTES + size_of::<f64>());
+        write_fixed64(self.to, field::VALUE_DOUBLE, value.to_bits());
     }
 
     /// Writes a `KeyValue` up to the content of its `AnyValue`, which has this size.
@@ -173,8 +231,8 @@ impl Attributes<'_> {
             self.field,
             delimited_size(key.len()) + delimited_size(value_size),
         );
-        write_bytes(self.to, 1, key.as_bytes());
-        write_field_header(self.to, 2, value_size);
+        write_bytes(self.to, field::ATTRIBUTE_KEY, key.as_bytes());
+        write_field_header(self.to, field::ATTRIBUTE_VALUE, value_size);
     }
 }
 
@@ -182,8 +240,11 @@ impl Attributes<'_> {
 /// resource attributes, and `scope` the name and version of the instrumentation scope.
 pub fn export(service: &[(&str, &str)], scope: (&str, &str), buffers: &[&[u8]]) -> Vec<u8> {
     let mut resource = Vec::new();
-    write_message(&mut resource, 1, |to| {
-        let mut attributes = Attributes { to, field: 1 };
+    write_message(&mut resource, field::RESOURCE_ITEMS_RESOURCE, |to| {
+        let mut attributes = Attributes {
+            to,
+            field: field::RESOURCE_ATTRIBUTES,
+        };
         for (key, value) in service {
             attributes.text(key, value);
         }
@@ -191,17 +252,17 @@ pub fn export(service: &[(&str, &str)], scope: (&str, &str), buffers: &[&[u8]]) 
 
     let (name, version) = scope;
     let mut scope_bytes = Vec::new();
-    write_message(&mut scope_bytes, 1, |to| {
-        write_bytes(to, 1, name.as_bytes());
-        write_bytes(to, 2, version.as_bytes());
+    write_message(&mut scope_bytes, field::SCOPE_ITEMS_SCOPE, |to| {
+        write_bytes(to, field::SCOPE_NAME, name.as_bytes());
+        write_bytes(to, field::SCOPE_VERSION, version.as_bytes());
     });
 
     let scope_size = scope_bytes.len() + buffers.iter().map(|buffer| buffer.len()).sum::<usize>();
     let resource_size = resource.len() + delimited_size(scope_size);
     let mut body = Vec::with_capacity(delimited_size(resource_size));
-    write_field_header(&mut body, 1, resource_size);
+    write_field_header(&mut body, field::REQUEST_RESOURCE_ITEMS, resource_size);
     body.extend_from_slice(&resource);
-    write_field_header(&mut body, 2, scope_size);
+    write_field_header(&mut body, field::RESOURCE_ITEMS_SCOPE_ITEMS, scope_size);
     body.extend_from_slice(&scope_bytes);
     for buffer in buffers {
         body.extend_from_slice(buffer);
@@ -258,7 +319,7 @@ fn delimited_size(size: usize) -> usize {
     } else {
         prost::length_delimiter_len(size)
     };
-    1 + length_size + size
+    TAG_BYTES + length_size + size
 }
 
 /// Writes the tag and length of a length-delimited field.
@@ -292,8 +353,8 @@ fn write_fixed64(to: &mut Vec<u8>, field: u8, number: u64) {
     to.extend_from_slice(&number.to_le_bytes());
 }
 
-/// Writes a nested message and fills in its length afterwards. For most spans, that takes two
-/// bytes.
+/// Writes a nested message and fills in its length afterwards. Two bytes are reserved for the
+/// length, which is right for most spans. For any other length, the content has to move.
 fn write_message(to: &mut Vec<u8>, field: u8, content: impl FnOnce(&mut Vec<u8>)) {
     to.extend_from_slice(&[tag(field, DELIMITED), 0, 0]);
     let start = to.len();
@@ -301,6 +362,8 @@ fn write_message(to: &mut Vec<u8>, field: u8, content: impl FnOnce(&mut Vec<u8>)
 
     let size = to.len() - start;
     if (0x80..0x4000).contains(&size) {
+        // A varint of two bytes: the low 7 bits with the continuation bit, and then the high 7
+        // bits.
         to[start - 2] = size.to_le_bytes()[0] | 0x80;
         to[start - 1] = (size >> 7).to_le_bytes()[0];
     } else if size < 0x80 {
@@ -347,7 +410,7 @@ mod tests {
         let attributes = |attributes: &mut Attributes<'_>| {
             attributes.text("t", "x");
             attributes.boolean("b", true);
-            attributes.whole("i", u64::MAX);
+            attributes.integer("i", u64::MAX);
             attributes.double("d", 0.5);
         };
         assert_eq!(export_one(|to| span.write(to, attributes)), SPANS);

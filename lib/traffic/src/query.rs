@@ -168,7 +168,7 @@ impl Query {
     /// The parts of summaries that the answer needs.
     #[must_use]
     pub fn parts(&self) -> Parts {
-        let rows = match &self.by {
+        let for_grouping = match &self.by {
             By::Route | By::Label(_) => Parts {
                 consumers: true,
                 ..Parts::ROUTES
@@ -193,9 +193,9 @@ impl Query {
             },
         };
         Parts {
-            routes: rows.routes || self.route.is_some() || self.upstream.is_some(),
-            consumers: rows.consumers || self.consumer.is_some(),
-            ..rows
+            routes: for_grouping.routes || self.route.is_some() || self.upstream.is_some(),
+            consumers: for_grouping.consumers || self.consumer.is_some(),
+            ..for_grouping
         }
     }
 
@@ -238,18 +238,18 @@ impl Query {
         self.check()?;
         let counts = &sum.counts;
         let mut rows = match &self.by {
-            By::Route if self.upstream.is_some() => self.upstreams(counts),
-            By::Route | By::Label(_) if self.consumer.is_none() => self.routes(counts, label),
+            By::Route if self.upstream.is_some() => self.upstream_rows(counts),
+            By::Route | By::Label(_) if self.consumer.is_none() => self.route_rows(counts, label),
             By::Route | By::Label(_) | By::Consumer | By::RouteConsumer | By::LabelConsumer(_) => {
-                self.consumers(counts, label)
+                self.consumer_rows(counts, label)
             }
-            By::Upstream => self.upstreams(counts),
-            By::Target => self.targets(counts),
-            By::Node => self.nodes(&sum.nodes),
-            By::Status => self.statuses(counts),
-            By::Reason | By::ReasonPolicy => self.reasons(counts),
-            By::Address => rows::frequent(&counts.sampled.addresses),
-            By::Path => rows::frequent(&counts.sampled.paths),
+            By::Upstream => self.upstream_rows(counts),
+            By::Target => self.target_rows(counts),
+            By::Node => self.node_rows(&sum.nodes),
+            By::Status => self.status_rows(counts),
+            By::Reason | By::ReasonPolicy => self.reason_rows(counts),
+            By::Address => rows::frequent_rows(&counts.sampled.addresses),
+            By::Path => rows::frequent_rows(&counts.sampled.paths),
         };
         rows.sort_by(|left, right| {
             (Reverse(left.requests), &left.keys).cmp(&(Reverse(right.requests), &right.keys))

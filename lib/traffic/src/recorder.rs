@@ -12,6 +12,7 @@ use crate::{
     Counts, Record,
     epoch::{ByKind, Epoch},
     names::{NONE_ID, NameList, Names, OTHERS_ID},
+    stats::TargetResponse,
 };
 
 /// The number of requests or attempts at which a batch is full. Such a batch has about 240 KiB.
@@ -84,17 +85,17 @@ impl Recorder {
 
     /// Returns the id of a route for [`Record::route`].
     pub fn route_id(&mut self, name: &str) -> u32 {
-        self.names.routes.id(name)
+        self.names.routes.intern(name)
     }
 
     /// Returns the id of a consumer for [`Record::consumer`].
     pub fn consumer_id(&mut self, name: &str) -> u32 {
-        self.names.consumers.id(name)
+        self.names.consumers.intern(name)
     }
 
     /// Returns the id of a name for [`Record::upstream`] or [`Record::policy`].
     pub fn key_id(&mut self, name: &str) -> u32 {
-        self.names.keys.id(name)
+        self.names.keys.intern(name)
     }
 
     /// Records a request whose ids are from this epoch. If the epoch is over, the request counts
@@ -125,7 +126,7 @@ impl Recorder {
             OTHERS_ID
         };
         let (status, latency) = response.unwrap_or_default();
-        let target = self.names.keys.id(target);
+        let target = self.names.keys.intern(target);
         self.records.attempts.push(Attempt {
             response_us: clock::micros(latency),
             route,
@@ -173,6 +174,7 @@ impl Recorder {
             records: std::mem::replace(&mut self.records, next),
         };
 
+        // Start with empty tables, so that names which are no longer used free their ids.
         if routes.is_full() || consumers.is_full() || keys.is_full() {
             self.names = ByKind {
                 codes: codes.clone(),
@@ -203,6 +205,7 @@ impl Counts {
             names,
             records,
         } = batch;
+        // Taken out of `self` for the loops, which borrow `self` mutably.
         let mut ids = self.translations.remove(epoch).unwrap_or_default();
         let ByKind {
             routes,
@@ -231,7 +234,10 @@ impl Counts {
             let route = routes.translate(attempt.route, &names.routes, &mut self.routes.names);
             let upstream = keys.translate(attempt.upstream, &names.keys, &mut self.keys);
             let target = keys.translate(attempt.target, &names.keys, &mut self.keys);
-            let response = (attempt.status > 0).then_some((attempt.status, attempt.response_us));
+            let response = (attempt.status > 0).then_some(TargetResponse {
+                status: attempt.status,
+                latency_us: attempt.response_us,
+            });
             self.count_attempt_by_ids([route, upstream, target], response);
         }
 

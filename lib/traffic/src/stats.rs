@@ -1,19 +1,27 @@
 //! Aggregated statistics for a group of requests, such as those of one route.
+//!
+//! A *code* is the gateway's own reason for refusing or failing a request, such as `timeout`. Codes
+//! are interned, and each `Counts` has its own ids for them.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use base::clock;
 
-use crate::{Histogram, Record, Verdict, histogram, names::OTHERS_ID};
+use crate::{
+    Histogram, Record, Verdict, histogram,
+    names::{NONE_ID, OTHERS_ID},
+};
 
-/// The maximum number of distinct statuses that are counted per route.
-const KEYS_MAX: usize = 64;
-/// The maximum number of revisions in a summary. Only the newest are kept.
+/// The maximum number of distinct statuses or codes in a [`Breakdown`].
+const BREAKDOWN_KEYS_MAX: usize = 64;
+/// The maximum number of config revisions whose install times are kept. The oldest are dropped.
 const INSTALLS_MAX: usize = 64;
 
 /// Statistics that can be merged.
 pub(crate) trait Mergeable: Clone + Default {
+    /// The number of requests, by which the busiest rows are chosen.
     fn requests(&self) -> u64;
+    /// Adds the statistics of `other`.
     fn merge(&mut self, other: &Self);
 }
 
@@ -78,19 +86,19 @@ impl Mergeable for Tally {
     }
 }
 
-/// Requests by status or code.
+/// Request counts by HTTP status or by code id, as pairs of key and count.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Breakdown(Vec<(u32, u64)>);
 
 impl Breakdown {
+    /// Adds requests to a key. Once the breakdown is full, new keys count as [`OTHERS_ID`], which
+    /// is not a valid status either.
     pub(crate) fn add(&mut self, key: u32, count: u64) {
-        let is_full = self.0.len() >= KEYS_MAX;
-        let key = if is_full && self.0.iter().all(|(known, _)| *known != key) {
-            OTHERS_ID
-        } else {
-            key
-        };
-        match self.0.iter_mut().find(|(known, _)| *known == key) {
+        let is_full = self.0.len() >= BREAKDOWN_KEYS_MAX;
+        let is_overflow = is_full && self.0.iter().all(|(existing, _)| *existing != key);
+        let key = if is_overflow { OTHERS_ID } else { key };
+
+        match self.0.iter_mut().find(|(existing, _)| *existing == key) {
             Some((_, sum)) => *sum = sum.saturating_add(count),
             None => {
                 // Most routes have one or two keys.
@@ -112,39 +120,53 @@ pub struct RequestStats {
     pub tally: Tally,
     /// The latencies. Client errors are left out, since any client can add fast or slow ones.
     pub durations: Histogram,
+    /// All requests, by HTTP status.
     pub(crate) statuses: Breakdown,
-    /// Failed requests, keyed by the code's id in `Counts`. 0 stands for errors from targets.
+    /// Refused and failed requests, by code id. Errors from targets have no code, and count under
+    /// [`NONE_ID`].
     pub(crate) codes: Breakdown,
 }
 
 impl RequestStats {
-    /// Adds a request. `code` is the id of its code, or 0.
-    pub(crate) fn count(&mut self, tally: &Tally, bucket: usize, status: u16, code: u32) {
+    /// Adds one request, whose counters are `tally`. `code_id` is [`NONE_ID`] unless the gateway
+    /// has refused or failed the request.
+    pub(crate) fn count(
+        &mut self,
+        tally: &Tally,
+        duration_bucket: usize,
+        status: u16,
+        code_id: u32,
+    ) {
         self.tally.merge(tally);
-        if tally.client_errors == 0 {
-            self.durations.add(bucket, 1);
-        }
         self.statuses.add(status.into(), 1);
-        if code > 0 || tally.errors > 0 {
-            self.codes.add(code, 1);
+
+        let is_client_error = tally.client_errors > 0;
+        if !is_client_error {
+            self.durations.add(duration_bucket, 1);
+        }
+
+        let has_failed = code_id != NONE_ID || tally.errors > 0;
+        if has_failed {
+            self.codes.add(code_id, 1);
         }
     }
 
-    /// Merges `other`. `codes` maps its code ids to the code ids of `self`.
-    pub(crate) fn merge_with(&mut self, other: &Self, codes: &[u32]) {
+    /// Merges statistics from another `Counts`. `codes` maps its code ids to the code ids of
+    /// `self`.
+    pub(crate) fn merge_translated(&mut self, other: &Self, codes: &[u32]) {
         self.merge_counts(other, |code| {
             codes.get(code as usize).copied().unwrap_or(OTHERS_ID)
         });
     }
 
-    fn merge_counts(&mut self, other: &Self, code_id: impl Fn(u32) -> u32) {
+    fn merge_counts(&mut self, other: &Self, translate_code: impl Fn(u32) -> u32) {
         self.tally.merge(&other.tally);
         self.durations.merge(&other.durations);
         for (status, count) in other.statuses.iter() {
             self.statuses.add(status, count);
         }
         for (code, count) in other.codes.iter() {
-            self.codes.add(code_id(code), count);
+            self.codes.add(translate_code(code), count);
         }
     }
 }
@@ -154,6 +176,7 @@ impl Mergeable for RequestStats {
         self.tally.requests
     }
 
+    /// Merges statistics from the same `Counts`, whose code ids need no translation.
     fn merge(&mut self, other: &Self) {
         self.merge_counts(other, |code| code);
     }
@@ -161,48 +184,56 @@ impl Mergeable for RequestStats {
 
 /// The statistics of a consumer on a route.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Caller {
+pub(crate) struct ConsumerStats {
     pub(crate) tally: Tally,
     /// The time of the last request, in seconds since 1970.
-    pub(crate) last_s: u64,
+    pub(crate) last_request_s: u64,
 }
 
-impl Mergeable for Caller {
+impl Mergeable for ConsumerStats {
     fn requests(&self) -> u64 {
         self.tally.requests
     }
 
     fn merge(&mut self, other: &Self) {
         self.tally.merge(&other.tally);
-        self.last_s = self.last_s.max(other.last_s);
+        self.last_request_s = self.last_request_s.max(other.last_request_s);
     }
 }
 
-/// Totals with a distribution of times.
+/// The response of a target to one attempt.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TargetResponse {
+    pub(crate) status: u16,
+    /// The time until the response began, in microseconds.
+    pub(crate) latency_us: u64,
+}
+
+/// Request counters with a latency histogram, for example of an upstream or a target.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Timed {
+pub(crate) struct LatencyStats {
     pub(crate) tally: Tally,
+    /// The durations of requests, or for a target its response times.
     pub(crate) times: Histogram,
 }
 
-impl Timed {
-    /// Counts an attempt at a target. `response` is its status and the time until it began, in
-    /// microseconds. An attempt without a response is an error.
-    pub(crate) fn count_attempt(&mut self, response: Option<(u16, u64)>) {
-        let status = response.map(|(status, _)| status);
+impl LatencyStats {
+    /// Counts an attempt at a target. An attempt without a response is an error.
+    pub(crate) fn count_attempt(&mut self, response: Option<TargetResponse>) {
+        let status = response.map(|response| response.status);
         self.tally.merge(&Tally {
             requests: 1,
             client_errors: matches!(status, Some(400..500)).into(),
             errors: matches!(status, None | Some(500..)).into(),
             ..Tally::default()
         });
-        if let Some((_, us)) = response {
-            self.times.add(histogram::bucket(us), 1);
+        if let Some(response) = response {
+            self.times.add(histogram::bucket(response.latency_us), 1);
         }
     }
 }
 
-impl Mergeable for Timed {
+impl Mergeable for LatencyStats {
     fn requests(&self) -> u64 {
         self.tally.requests
     }
@@ -220,24 +251,24 @@ pub struct Totals {
     pub stats: RequestStats,
     /// The time until the response of a target began.
     pub response_times: Histogram,
-    /// When revisions of the config were installed, in seconds since 1970.
+    /// Maps each revision of the config to when it was first installed, in seconds since 1970.
     pub installs: BTreeMap<u64, u64>,
 }
 
 impl Totals {
     /// Merges the totals of another thread. `codes` maps its code ids to the code ids of `self`.
     pub(crate) fn merge(&mut self, other: &Self, codes: &[u32]) {
-        self.stats.merge_with(&other.stats, codes);
+        self.stats.merge_translated(&other.stats, codes);
         self.response_times.merge(&other.response_times);
-        for (revision, at_s) in &other.installs {
-            self.install(*revision, *at_s);
+        for (revision, installed_s) in &other.installs {
+            self.install(*revision, *installed_s);
         }
     }
 
-    /// Records when a revision was installed. Other nodes may have installed it earlier.
-    pub(crate) fn install(&mut self, revision: u64, at_s: u64) {
-        let first_s = self.installs.entry(revision).or_insert(at_s);
-        *first_s = at_s.min(*first_s);
+    /// Records when a revision was installed. If several nodes report it, the earliest time wins.
+    pub(crate) fn install(&mut self, revision: u64, installed_s: u64) {
+        let earliest_s = self.installs.entry(revision).or_insert(installed_s);
+        *earliest_s = installed_s.min(*earliest_s);
         if self.installs.len() > INSTALLS_MAX {
             self.installs.pop_first();
         }

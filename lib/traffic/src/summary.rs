@@ -23,7 +23,7 @@ const PART_BYTES_MAX: usize = 16 << 20;
 /// The maximum size of all parts together.
 const BYTES_MAX: u64 = 32 << 20;
 /// The default level of zstd.
-const LEVEL: i32 = 3;
+const COMPRESSION_LEVEL: i32 = 3;
 
 /// The parts of a summary besides the totals. Reading only some parts is faster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,7 +64,7 @@ pub struct Summary {
     pub to_s: u64,
     /// The id of the node that counted the requests. 0 for several nodes.
     pub node: u64,
-    /// The name of that node, in the days that it sends to other nodes. Otherwise empty.
+    /// The name of that node, in the daily summaries that it sends to other nodes. Otherwise empty.
     pub node_name: String,
     /// True if the node may have had more requests in this time, whose counts are lost.
     pub has_gap: bool,
@@ -145,22 +145,23 @@ struct Packed {
 
 fn pack(message: &impl Message) -> Packed {
     let bytes = message.encode_to_vec();
-    let compressed = zstd::bulk::compress(&bytes, LEVEL).expect("zstd has enough memory");
+    let compressed =
+        zstd::bulk::compress(&bytes, COMPRESSION_LEVEL).expect("zstd has enough memory");
     Packed {
         size: u32::try_from(bytes.len()).expect("a part is smaller than 4 GiB"),
         compressed,
     }
 }
 
-/// Returns the message of a part, or `None` if the part is missing or `is_read` is false.
+/// Returns the message of a part, or `None` if the part is missing or `is_wanted` is false.
 fn unpack<M: Message + Default>(
     packed: &Option<Packed>,
-    is_read: bool,
+    is_wanted: bool,
     name: &'static str,
     is_valid: impl Fn(&M) -> bool,
 ) -> Result<Option<M>, InvalidSummary> {
     let packed = match packed {
-        Some(packed) if is_read => packed,
+        Some(packed) if is_wanted => packed,
         _ => return Ok(None),
     };
 
@@ -221,6 +222,7 @@ impl Summary {
         let envelope = Envelope::decode(bytes).map_err(|_| InvalidSummary::Damaged("envelope"))?;
         match envelope.format {
             FORMAT => {}
+            // Protobuf decodes a missing field as 0.
             0 => return Err(InvalidSummary::Damaged("format")),
             newer => return Err(InvalidSummary::Newer(newer)),
         }

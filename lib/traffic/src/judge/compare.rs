@@ -1,7 +1,14 @@
-//! The one comparison: have other responses replaced the successes of a baseline?
+//! Compares *candidate* responses with a *baseline*. *Harm* means that responses with a
+//! [`Symptom`], such as errors, have replaced a significant share of the successes.
 //!
-//! No single client decides it. Harm must remain if any one client is left out. And a client may be
-//! ignored altogether, if its requests would hide the harm to the others.
+//! No single client must decide the result, because any client can provoke failures or flood a
+//! route with successes. So the comparison examines the busiest clients one by one:
+//!
+//! - A *suspect* is a client that may have caused its own failures. Harm is *widespread* if it
+//!   remains when any one suspect is left out. Otherwise it is reported with a [`Doubt`].
+//! - One client may be *ignored*, if its many requests would hide the harm to the others.
+//! - A *lockout* is harm to one consumer that a policy refuses. It counts although only one client
+//!   is affected.
 
 mod scope;
 
@@ -27,6 +34,17 @@ pub(super) const ERRORS_OF_NEW_ROUTES: Proportion = Proportion { bad: 10, all: 2
 pub(super) const Z_SCORE_OF_TOTALS: f64 = 4.5;
 /// The address of responses from the stored statistics, which have none.
 pub(super) const UNKNOWN_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+/// How much lower the significance threshold is while a suspect is left out. There are fewer
+/// requests then, and the harm as such is already established.
+const Z_SCORE_DISCOUNT_WITHOUT_SUSPECT: f64 = 0.75;
+/// How much higher the significance threshold is for a change of a rate than for one of a share.
+const Z_SCORE_SURCHARGE_FOR_RATES: f64 = 0.5;
+/// A client dominates a baseline if it was served this many times as often as all others together.
+const DOMINANCE_FACTOR: u64 = 9;
+/// With fewer served requests than this, the other clients count as absent.
+const OTHERS_SERVED_MIN: u64 = 3;
+/// The empty set of clients.
+const NO_CLIENTS: Clients = 0;
 
 /// Responses that have replaced successes.
 #[derive(Debug, Clone, PartialEq)]
@@ -43,7 +61,7 @@ pub struct Harm {
     pub consumer: Option<Arc<str>>,
     /// True if that consumer has so few requests that the route as a whole is not worse.
     pub is_minor: bool,
-    /// Why the harm decides nothing.
+    /// Why the harm should not be acted on. `None` if it is certain.
     pub doubt: Option<Doubt>,
     /// The client whose requests would hide the harm.
     pub(super) ignored: Option<Client>,
@@ -70,16 +88,16 @@ impl Harm {
     }
 
     /// Returns for each slice with requests of the harmed clients whether it has the harm.
-    pub(super) fn find_in_slices(&self, all: &Responses) -> Vec<bool> {
-        // Bursts of one client can raise the share at will.
+    pub(super) fn find_in_slices(&self, responses: &Responses) -> Vec<bool> {
+        // Cap the limit at three margins, because bursts of one client can raise `share` at will.
         let limit = self
             .slice_limit()
             .min(self.usual + 3.0 * self.symptom.margin(self.usual));
         let parts = self
-            .select(all)
+            .select(responses)
             .slices()
             .into_iter()
-            .map(|(_, sum)| sum.part(self.symptom));
+            .map(|(_, sum)| sum.proportion(self.symptom));
         parts
             .filter(|part| part.all > 0)
             .map(|part| part.share() > limit)
@@ -90,9 +108,11 @@ impl Harm {
     /// were unchanged. False if it has had too few such requests to tell.
     #[must_use]
     pub fn began_with(&self, revision: u64, sides: [&Responses; 2]) -> bool {
-        let [baseline, all] = sides;
+        let [baseline, responses] = sides;
         let baseline = self.select(baseline);
-        let candidate = self.select(all).select(|key| key.revision == revision);
+        let candidate = self
+            .select(responses)
+            .select(|key| key.revision == revision);
         let harms = compare(
             (&baseline, Baseline::Shares),
             &candidate,
@@ -102,13 +122,19 @@ impl Harm {
         harms
             .iter()
             .filter(|harm| harm.symptom == self.symptom && harm.failure == self.failure)
-            .any(|harm| harm.doubt.is_none() && harm.share * 2.0 >= self.usual + self.share)
+            .any(|harm| harm.doubt.is_none() && self.is_half_reached_by(harm))
+    }
+
+    /// True if the share of `other` is at least halfway from this harm's usual share to its current
+    /// one.
+    pub(super) fn is_half_reached_by(&self, other: &Self) -> bool {
+        other.share * 2.0 >= self.usual + self.share
     }
 
     /// Returns the responses in which the harm was found.
     #[must_use]
-    pub fn select(&self, all: &Responses) -> Responses {
-        all.select(|key| {
+    pub fn select(&self, responses: &Responses) -> Responses {
+        responses.select(|key| {
             let is_harmed = self.consumer.is_none() || key.consumer == self.consumer;
             let is_ignored = matches!(&self.ignored, Some(client) if key.is_from(client));
             is_harmed && !is_ignored
@@ -155,6 +181,7 @@ pub(super) fn find_failure(
     candidate: &Responses,
     symptom: Symptom,
 ) -> Option<Failure> {
+    // The search for the failure tests no significance, so the threshold does not matter.
     Comparison::new((baseline, Baseline::Shares), candidate, &[], 0.0)
         .find_failure(symptom, Scope::ALL)
 }
@@ -186,13 +213,17 @@ struct Period {
     baseline: Option<Sums>,
 }
 
+/// The sums that one comparison needs.
 struct Comparison<'r> {
     baseline: &'r Responses,
     candidate: &'r Responses,
     relation: Baseline,
     z_score_min: f64,
+    /// The examined clients. The index of each is its bit in [`Clients`].
     clients: Vec<Client>,
+    /// The totals of the baseline.
     before: Sums,
+    /// The totals of the candidate.
     after: Sums,
     periods: Vec<Period>,
 }
@@ -234,6 +265,7 @@ impl<'r> Comparison<'r> {
         }
     }
 
+    /// Returns each examined client with its bit.
     fn each_client(&self) -> impl Iterator<Item = (Clients, &Client)> {
         self.clients
             .iter()
@@ -246,11 +278,11 @@ impl<'r> Comparison<'r> {
         let unknown = self
             .each_client()
             .find(|(_, client)| **client == Client::Address(UNKNOWN_ADDRESS))
-            .map_or(0, |(bit, _)| bit);
+            .map_or(NO_CLIENTS, |(bit, _)| bit);
         self.each_client()
             .filter(|(bit, client)| match client {
                 Client::Address(_) => *bit != unknown && !self.is_only_client(*bit, unknown),
-                Client::Consumer(_) => !self.is_only_client(*bit, 0),
+                Client::Consumer(_) => !self.is_only_client(*bit, NO_CLIENTS),
             })
             .collect()
     }
@@ -258,12 +290,17 @@ impl<'r> Comparison<'r> {
     /// True if hardly any other client is served. The `unknown` address may be the same client.
     fn is_only_client(&self, client: Clients, unknown: Clients) -> bool {
         let served = |sums: &Sums, scope| sums.sum(scope).good(Symptom::Errors);
-        let own = served(&self.before, Scope::only(client));
-        let others = served(&self.before, Scope::without(client | unknown));
-        let was_alone =
-            self.relation == Baseline::Earlier && own > 0 && others < BASELINE_REQUESTS_MIN;
+        let to_client = served(&self.before, Scope::only(client));
+        let to_others = served(&self.before, Scope::without(client | unknown));
+        if to_client < DOMINANCE_FACTOR * to_others {
+            return false;
+        }
+
+        let was_alone = self.relation == Baseline::Earlier
+            && to_client > 0
+            && to_others < BASELINE_REQUESTS_MIN;
         // Rare other clients, such as a monitor, prove nothing unless they are served now.
-        own >= 9 * others && (was_alone || served(&self.after, Scope::without(client)) < 3)
+        was_alone || served(&self.after, Scope::without(client)) < OTHERS_SERVED_MIN
     }
 
     fn find_harm(&self, symptom: Symptom) -> Option<Harm> {
@@ -346,28 +383,33 @@ impl<'r> Comparison<'r> {
     fn is_locked_out(&self, symptom: Symptom, only: Clients) -> bool {
         let scope = Scope::only(only);
         symptom == Symptom::ClientErrors
-            && self.after.sum(scope).part(symptom).share() > 0.5
+            && self.after.sum(scope).proportion(symptom).share() > 0.5
             && self.is_worse(symptom, scope)
     }
 
+    /// True if the symptom has risen significantly within `scope`, in every period.
     fn is_worse(&self, symptom: Symptom, scope: Scope) -> bool {
         let before = self.before.sum(scope);
-        let all = self.before.sum(Scope::ALL);
-        let is_new =
-            all.requests() < BASELINE_REQUESTS_MIN && all.good(Symptom::Errors) == all.requests();
+        let total = self.before.sum(Scope::ALL);
+        // A route with only a few requests, all of them served, has no usable baseline.
+        let is_new = total.requests() < BASELINE_REQUESTS_MIN
+            && total.good(Symptom::Errors) == total.requests();
         if is_new && symptom != Symptom::Errors {
             return false;
         }
 
-        // Without a client there are fewer requests, and the harm is already known.
-        let z_score_min = self.z_score_min - if scope.suspect == 0 { 0.0 } else { 0.75 };
+        let z_score_min = if scope.suspect == NO_CLIENTS {
+            self.z_score_min
+        } else {
+            self.z_score_min - Z_SCORE_DISCOUNT_WITHOUT_SUSPECT
+        };
         for period in &self.periods {
             let usual = match &period.baseline {
                 _ if is_new => ERRORS_OF_NEW_ROUTES,
-                Some(baseline) => baseline.sum(scope).part(symptom),
-                None => before.part(symptom),
+                Some(baseline) => baseline.sum(scope).proportion(symptom),
+                None => before.proportion(symptom),
             };
-            let current = period.candidate.sum(scope).part(symptom);
+            let current = period.candidate.sum(scope).proportion(symptom);
             if !current.has_risen(symptom, usual, z_score_min) {
                 return false;
             }
@@ -376,10 +418,11 @@ impl<'r> Comparison<'r> {
             return false;
         }
 
-        // Any client can add client errors and redirects.
+        // Any client can add client errors and redirects, so these only count if successes have
+        // fallen.
         let can_be_added = matches!(symptom, Symptom::ClientErrors | Symptom::Redirects);
         if can_be_added && self.relation == Baseline::Earlier {
-            return self.has_replaced(symptom, scope, z_score_min + 0.5);
+            return self.has_replaced(symptom, scope, z_score_min + Z_SCORE_SURCHARGE_FOR_RATES);
         }
         true
     }
@@ -388,19 +431,24 @@ impl<'r> Comparison<'r> {
     fn has_replaced(&self, symptom: Symptom, scope: Scope, z_score_min: f64) -> bool {
         let before = self.before.sum(scope);
         let after = self.after.sum(scope);
-        // One client that still sends requests does not pause.
-        if scope.only != 0 && after.good(symptom) == 0 {
+        // A single client that still sends requests and gets no success has not paused.
+        if scope.only != NO_CLIENTS && after.good(symptom) == 0 {
             return true;
         }
 
-        // A burst of errors also lowers the successes.
-        let others = |sum: Outcomes| sum.good(symptom) + sum.bad(Symptom::Errors);
-        let usual = self.baseline.rate(others(before));
-        let fall = -self.rate_change(others(before), others(after), z_score_min);
+        // Count errors like successes, so that a burst of errors is not blamed on this symptom.
+        let good_or_error = |sum: Outcomes| sum.good(symptom) + sum.bad(Symptom::Errors);
+        let usual = self.baseline.rate(good_or_error(before));
+        let fall = -self.rate_change(good_or_error(before), good_or_error(after), z_score_min);
         let rise = self.rate_change(before.bad(symptom), after.bad(symptom), z_score_min);
         if rise > 0.0 {
+            // The lost successes must explain at least half of the rise, or be half of the usual
+            // rate.
             return fall > 0.0 && fall >= rise.min(usual) / 2.0;
         }
+
+        // Without a significant rise, the clients may just have paused. That needs further
+        // evidence.
         fall > usual / 2.0
             && (self.has_newly_failing_client(symptom, scope)
                 || self.are_preflights(symptom, scope))
@@ -437,8 +485,8 @@ impl<'r> Comparison<'r> {
     }
 
     fn harm(&self, symptom: Symptom, scope: Scope) -> Harm {
-        let usual = self.before.sum(scope).part(symptom).share();
-        let share = self.after.sum(scope).part(symptom).share();
+        let usual = self.before.sum(scope).proportion(symptom).share();
+        let share = self.after.sum(scope).proportion(symptom).share();
         let failure = self.find_failure(symptom, scope).unwrap_or_default();
         let ignored = self
             .each_client()
@@ -456,7 +504,8 @@ impl<'r> Comparison<'r> {
         }
     }
 
-    /// Returns the failure that has risen most, also without the suspect that has most of it.
+    /// Returns the failure whose rate has risen most. Failures are ranked by their lowest rise with
+    /// any one suspect left out, so that no single client decides. The total rise breaks ties.
     fn find_failure(&self, symptom: Symptom, scope: Scope) -> Option<Failure> {
         let mut baseline = self.sum_by_failure(self.baseline, symptom);
         let suspects = self.suspects();
@@ -473,7 +522,7 @@ impl<'r> Comparison<'r> {
                 self.candidate.rate(after.sum(scope).requests())
                     - self.baseline.rate(before.sum(scope).requests())
             };
-            let rise = rise_without(0);
+            let rise = rise_without(NO_CLIENTS);
             let lowest_rise = suspects
                 .iter()
                 .map(|(bit, _)| rise_without(*bit))

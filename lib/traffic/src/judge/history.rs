@@ -1,4 +1,8 @@
 //! The responses of each route on one node.
+//!
+//! Responses are counted in *slices* of [`SLICE_S`] seconds. The current slice is *open*. When it
+//! ends, it is appended to the route's *series*, and to the running measurements of the route.
+//! Times with the suffix `_s` are seconds since the Unix epoch.
 
 use std::{cmp::Reverse, net::IpAddr, ops::Range, sync::Arc, time::Duration};
 
@@ -25,11 +29,19 @@ const HALF_LIFE_S: u64 = 300;
 /// The number of addresses of each outcome that a slice keeps.
 const SLICE_ADDRESSES_MAX: usize = 2;
 /// The number of successes from which a route's usual latency is known.
-const TIMED_MIN: u64 = 20;
+const LATENCY_SAMPLES_MIN: u64 = 20;
 /// The maximum lead that the busiest address keeps when the usual latency is updated.
 const LEAD_MAX: u32 = 100;
 /// How often the usual latency is updated, in seconds.
-const LEARNING_S: u64 = 120;
+const LEARNING_INTERVAL_S: u64 = 120;
+/// A success is only slow if it takes at least this much longer than the usual p95.
+const SLOW_MARGIN_US: f64 = 50_000.0;
+/// The number of recent slices by which suspect routes are ranked.
+const RANKING_SLICES: usize = 20;
+/// The number of recent slices that become the baseline when a route's traffic is accepted.
+const ACCEPTED_SLICES: usize = 4;
+/// For how many seconds slices are dropped after a change was undone: the open slice and the next.
+const UNDO_SETTLING_S: u64 = 2 * SLICE_S;
 
 /// The owner of measurements. A route can have one measurement for each.
 #[derive(Debug, Clone, Copy)]
@@ -56,8 +68,9 @@ struct RouteHistory {
     series: Responses,
     /// The responses that are not yet in `series`.
     open: HashMap<Key, u32>,
-    /// The start of the last slice with requests, and of the last slice with a symptom.
+    /// The start of the last slice with requests.
     last_s: u64,
+    /// The start of the last slice with a symptom.
     last_bad_s: u64,
     /// The time of an incident, which must not become the baseline.
     excluded_s: Range<u64>,
@@ -71,7 +84,7 @@ struct RouteHistory {
 struct UsualLatency {
     /// The first histogram bucket that is slow.
     slow_from: Option<usize>,
-    /// The durations since `learning_s`.
+    /// The durations since `learned_at_s`.
     durations: Histogram,
     /// The part of `durations` that is not from the busiest address.
     minority_durations: Histogram,
@@ -80,7 +93,7 @@ struct UsualLatency {
     /// The lead of that address in the vote.
     lead: u32,
     /// When `slow_from` was last updated.
-    learning_s: u64,
+    learned_at_s: u64,
     /// True if the route forwards requests. Then cache hits say nothing about its targets.
     has_upstream: bool,
 }
@@ -105,6 +118,7 @@ impl History {
         if now_s / SLICE_S != self.open_s / SLICE_S {
             self.flush();
             self.open_s = now_s / SLICE_S * SLICE_S;
+            // A full table forgets idle routes much sooner, to make room for new ones.
             let idle_max_s = if self.routes.len() < ROUTES_MAX {
                 IDLE_MAX_S
             } else {
@@ -142,7 +156,9 @@ impl History {
                 seconds: 0,
             };
             slice.keep_busiest(SLICE_ADDRESSES_MAX, CONSUMERS_MAX);
-            if !(self.open_s + 1..=self.open_s + 2 * SLICE_S).contains(&route.undone_s) {
+            let has_undone_responses =
+                (self.open_s + 1..=self.open_s + UNDO_SETTLING_S).contains(&route.undone_s);
+            if !has_undone_responses {
                 route.push(self.open_s, &slice);
             }
             for measurements in &mut self.measurements {
@@ -169,7 +185,7 @@ impl History {
         for (name, route) in &self.routes {
             let has_recent_symptom = route.last_bad_s + 3 * SLICE_S > now.as_secs();
             if has_recent_symptom && (&**name == NONE || is_suspect(&route.series)) {
-                let recent = route.series.last(20).sum();
+                let recent = route.series.last(RANKING_SLICES).sum();
                 let rank = Reverse((recent.bad(Symptom::Errors), recent.requests()));
                 suspects.push((rank, &**name));
             }
@@ -197,7 +213,7 @@ impl History {
     pub fn accept(&mut self, route: &str) {
         self.flush();
         if let Some(route) = self.routes.get_mut(route) {
-            let mut series = route.series.last(4);
+            let mut series = route.series.last(ACCEPTED_SLICES);
             series.age(u64::MAX, &[]);
             *route = RouteHistory {
                 series,
@@ -221,7 +237,8 @@ impl History {
             }) = self.routes.get(name)
             {
                 before.clone_from(series);
-                // An incident that has ended would excuse the change.
+                // Leave out an incident that has ended. In the baseline, it would hide the harm of
+                // the change.
                 if excluded_s.end + 3 * SLICE_S < self.open_s {
                     before.remove(excluded_s);
                 }
@@ -237,7 +254,7 @@ impl History {
     }
 
     /// Ends the measurements of these routes. If their change is undone, its responses are
-    /// forgotten: they would excuse the next attempt.
+    /// forgotten, because in the baseline they would hide the harm of the next attempt.
     pub fn end_measurements<'r>(
         &mut self,
         watcher: Watcher,
@@ -254,7 +271,7 @@ impl History {
                 route
                     .series
                     .remove(&(measurement.from_s - SLICE_S..u64::MAX));
-                route.undone_s = self.open_s + 2 * SLICE_S;
+                route.undone_s = self.open_s + UNDO_SETTLING_S;
             }
         }
     }
@@ -318,10 +335,11 @@ impl RouteHistory {
         *self.open.entry(key).or_default() += 1;
     }
 
+    /// Appends the finished slice that begins at `at_s`, and ages the older slices.
     fn push(&mut self, at_s: u64, slice: &Responses) {
-        if at_s / HALF_LIFE_S != self.last_s / HALF_LIFE_S
-            && at_s > self.excluded_s.end + HALF_LIFE_S
-        {
+        let is_new_half_life = at_s / HALF_LIFE_S != self.last_s / HALF_LIFE_S;
+        // The baseline does not fade during an incident, or shortly after it.
+        if is_new_half_life && at_s > self.excluded_s.end + HALF_LIFE_S {
             self.series.fade();
         }
 
@@ -348,7 +366,7 @@ pub(super) fn is_redirect(status: u32) -> bool {
 /// Returns the first histogram bucket that is [slow](Symptom::Slow), compared with these durations.
 pub(super) fn slow_bucket(usual: &Histogram) -> Option<usize> {
     let p95_us = usual.percentile(95)?;
-    let slow_us = (2.0 * p95_us).max(p95_us + 50_000.0);
+    let slow_us = (2.0 * p95_us).max(p95_us + SLOW_MARGIN_US);
     (0..histogram::BUCKETS).find(|bucket| histogram::bucket_midpoint(*bucket) > slow_us)
 }
 
@@ -357,7 +375,8 @@ impl UsualLatency {
     fn count(&mut self, record: &Record) {
         let is_forwarded = record.upstream != NONE_ID;
         self.has_upstream |= is_forwarded;
-        if is_forwarded != self.has_upstream || record.side == Variant::Canary {
+        let has_bypassed_upstream = self.has_upstream && !is_forwarded;
+        if has_bypassed_upstream || record.side == Variant::Canary {
             return;
         }
 
@@ -377,11 +396,12 @@ impl UsualLatency {
             .is_some_and(|slow_from| histogram::bucket(clock::micros(record.duration)) >= slow_from)
     }
 
-    /// The limit rises by one bucket (9 %) at a time, so a creeping latency overtakes it. It
-    /// ignores the time of an incident, which has lasted until `incident_s`.
+    /// Updates the threshold for slow requests, if that is due. The threshold rises by at most one
+    /// bucket (9 %) at a time, so that a creeping latency is still detected. It stays unchanged if
+    /// an incident, which lasted until `incident_s`, overlaps the measured time.
     fn learn(&mut self, at_s: u64, incident_s: u64) {
-        let is_due = self.slow_from.is_none() || at_s >= self.learning_s + LEARNING_S;
-        if !is_due || self.durations.count() < TIMED_MIN {
+        let is_due = self.slow_from.is_none() || at_s >= self.learned_at_s + LEARNING_INTERVAL_S;
+        if !is_due || self.durations.count() < LATENCY_SAMPLES_MIN {
             return;
         }
 
@@ -392,11 +412,11 @@ impl UsualLatency {
 
         self.lead = self.lead.min(LEAD_MAX);
         self.slow_from = match self.slow_from {
-            Some(old) if incident_s > self.learning_s => Some(old),
+            Some(old) if incident_s > self.learned_at_s => Some(old),
             Some(old) => measured.map(|new| new.min(old + 1)),
             None => measured,
         };
-        self.learning_s = at_s;
+        self.learned_at_s = at_s;
     }
 }
 

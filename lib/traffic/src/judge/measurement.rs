@@ -1,4 +1,9 @@
 //! Judges a guarded change against the traffic before it, and a canary against the stable upstream.
+//!
+//! Responses are counted in *slices* of a few seconds. A *period* is a run of slices, and
+//! a *window* is a run of periods, each of which must show the harm. Harm gets a [`Doubt`] if
+//! something other than the change explains it: a burst, an earlier outage, or the same failures
+//! without the change.
 
 use std::{cell::LazyCell, cmp::Reverse, ops::Range};
 
@@ -6,8 +11,9 @@ use base::clock::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Doubt, Harm, Responses, SLICE_S, Symptom,
+    Doubt, Harm, Responses, Symptom,
     compare::{BASELINE_REQUESTS_MIN, Baseline, Z_SCORE_OF_TOTALS, compare, sort},
+    responses::{FIRST_SLICE_S, OLDER_S, slice_start_s},
 };
 use crate::Variant;
 
@@ -45,6 +51,7 @@ struct View {
 }
 
 impl View {
+    /// Returns the harm in this part of `candidate`.
     fn compare(
         &self,
         (baseline, relation): (&Responses, Baseline),
@@ -60,6 +67,8 @@ impl View {
             return harms;
         }
 
+        // Totals have no periods that filter out bursts. So check each harm again without its worst
+        // slices.
         let mut harms = compare((baseline, relation), &candidate, &[], Z_SCORE_OF_TOTALS);
         for harm in &mut harms {
             if harm.doubt.is_some() || harm.consumer.is_some() {
@@ -89,14 +98,15 @@ impl View {
         let candidate = after.during_s(&self.times_s);
         for slices in OUTAGE_SLICES {
             let end = before.last(slices);
-            let outage = find_lasting(&end, &before.during_s(&(0..before.start_of_last(slices))));
+            let before_end = before.during_s(&(0..before.start_of_last(slices)));
+            let outage = find_lasting(&end, &before_end);
             let is_lockout = |harm: &Harm| {
                 outage
                     .as_ref()
                     .is_some_and(|outage| is_new_lockout(harm, outage, &end))
             };
             if outage.is_some() || slices > 2 {
-                let is_repair = is_lesser_evil(&candidate, &end);
+                let is_repair = no_worse_than(&candidate, &end);
                 harms.retain(|harm| is_lockout(harm) || !is_repair(harm));
             }
 
@@ -114,6 +124,7 @@ impl View {
     }
 }
 
+/// True if `harms` has a harm with this symptom and without a doubt.
 fn confirms(harms: &[Harm], symptom: Symptom) -> bool {
     harms
         .iter()
@@ -137,10 +148,11 @@ impl Measurement {
     pub(super) fn push(&mut self, at_s: u64, slice: &Responses) {
         self.after.push(at_s, slice);
         if let Some(end_s) = self.after.find_aged() {
+            // The worst slices keep their time, so that `without_bursts` can still leave them out.
             let mut bursts_s = self
                 .after
                 .busiest(BURST_SLICES_MAX, |key| key.symptom.and(Some(key.at_s)));
-            bursts_s.retain(|at_s| *at_s > 0);
+            bursts_s.retain(|at_s| *at_s != OLDER_S);
             self.after.age(end_s, &bursts_s);
         }
     }
@@ -161,7 +173,7 @@ impl Measurement {
             }];
         };
 
-        let whole = candidate.during_s(&(self.from_s.max(1)..now.as_secs() / SLICE_S * SLICE_S));
+        let finished = candidate.during_s(&(self.from_s.max(FIRST_SLICE_S)..slice_start_s(now)));
         let view = |periods: Vec<Range<u64>>| {
             Some(View {
                 times_s: periods.first()?.start..periods.last()?.end,
@@ -170,7 +182,7 @@ impl Measurement {
         };
         WINDOWS
             .into_iter()
-            .filter_map(|window| view(whole.last_periods(window)?))
+            .filter_map(|window| view(finished.last_periods(window)?))
             .collect()
     }
 
@@ -209,7 +221,7 @@ impl Measurement {
         // The stable side may have failed just now.
         for slices in OUTAGE_SLICES {
             let is_excused =
-                LazyCell::new(|| is_lesser_evil(&canary.last(slices.max(4)), &stable.last(slices)));
+                LazyCell::new(|| no_worse_than(&canary.last(slices.max(4)), &stable.last(slices)));
             for harm in harms.iter_mut().filter(|harm| is_excused(harm)) {
                 harm.doubt.get_or_insert(Doubt::Alike);
             }
@@ -245,35 +257,38 @@ impl Measurement {
         harms
     }
 
-    /// True if this measurement has the harm too, and `other` does not have clearly more of it.
-    fn fails_alike(&self, other: &Responses, view: &View, harm: &Harm) -> bool {
-        let own = self.after.during_s(&view.times_s);
-        let other = other.during_s(&view.times_s);
-        let own_harms = compare(
+    /// True if this control group has the harm too, and `changed` does not have clearly more of it.
+    fn fails_alike(&self, changed: &Responses, view: &View, harm: &Harm) -> bool {
+        let control = self.after.during_s(&view.times_s);
+        let changed = changed.during_s(&view.times_s);
+        let control_harms = compare(
             (&self.before, Baseline::Shares),
-            &own,
+            &control,
             &[],
             Z_SCORE_OF_DOUBTS,
         );
 
-        // The only client that these nodes have now is evidence too.
+        // Harm to a single client counts if the control group serves hardly any other client.
         let is_evidence = |alike: &&Harm| match &alike.doubt {
             Some(Doubt::OneClient(client)) => {
-                own.without(client).sum().good(harm.symptom) < BASELINE_REQUESTS_MIN
+                control.without(client).sum().good(harm.symptom) < BASELINE_REQUESTS_MIN
             }
             _ => true,
         };
-        let mut alike = own_harms
+        let mut alike = control_harms
             .iter()
             .filter(|alike| alike.symptom == harm.symptom)
             .filter(is_evidence);
-        alike.any(|alike| {
-            alike.share * 2.0 >= harm.usual + harm.share
-                || !confirms(
-                    &compare((&own, Baseline::Shares), &other, &[], Z_SCORE_OF_TOTALS),
-                    harm.symptom,
-                )
-        })
+        let is_changed_worse = || {
+            let harms = compare(
+                (&control, Baseline::Shares),
+                &changed,
+                &[],
+                Z_SCORE_OF_TOTALS,
+            );
+            confirms(&harms, harm.symptom)
+        };
+        alike.any(|alike| harm.is_half_reached_by(alike) || !is_changed_worse())
     }
 }
 
@@ -306,13 +321,14 @@ fn is_new_lockout(harm: &Harm, earlier: &Harm, end: &Responses) -> bool {
     has_served_a_third || is_unrelated_blip
 }
 
-/// Returns a test whether a harm of `candidate` is no worse than the failures that `other` has
-/// instead.
-fn is_lesser_evil(candidate: &Responses, other: &Responses) -> impl Fn(&Harm) -> bool + use<> {
+/// Returns a predicate that is true for a harm of `candidate` if `other` has lasting failures that
+/// are at least as bad.
+fn no_worse_than(candidate: &Responses, other: &Responses) -> impl Fn(&Harm) -> bool + use<> {
     let failing = find_lasting(other, candidate)
         .map(|harm| harm.symptom)
         .filter(|symptom| *symptom != Symptom::Slow);
     let is_better = candidate.sum().is_better_than(other.sum());
+    // Worse symptoms sort first.
     move |harm| failing.is_some_and(|symptom| is_better || symptom <= harm.symptom)
 }
 

@@ -27,14 +27,14 @@ impl Symptom {
         Self::Slow,
     ];
 
-    /// The minimum rise above a `usual` share that is reported. It is a part of the good responses.
+    /// The minimum rise above a `usual` share that is reported: a fraction of the good responses.
     pub(super) fn margin(self, usual: f64) -> f64 {
-        let part = match self {
+        let fraction = match self {
             Self::Errors => 0.01,
             Self::ClientErrors | Self::Redirects => 0.05,
             Self::Slow => 0.1,
         };
-        part * (1.0 - usual)
+        fraction * (1.0 - usual)
     }
 }
 
@@ -43,6 +43,7 @@ impl Symptom {
 pub struct Outcomes(pub(super) [u64; Symptom::ALL.len() + 1]);
 
 impl Outcomes {
+    /// The index of the requests without a symptom.
     const FAST: usize = Symptom::ALL.len();
 
     pub(super) fn add(&mut self, symptom: Option<Symptom>, count: u32) {
@@ -78,7 +79,8 @@ impl Outcomes {
         }
     }
 
-    pub(super) fn part(self, symptom: Symptom) -> Proportion {
+    /// The responses with this symptom, in relation to those that they could replace.
+    pub(super) fn proportion(self, symptom: Symptom) -> Proportion {
         Proportion {
             bad: self.bad(symptom),
             all: self.bad(symptom) + self.good(symptom),
@@ -98,6 +100,7 @@ impl Outcomes {
             bad: outcomes.requests() - outcomes.good(symptom),
             all: outcomes.requests(),
         };
+        // The symptom only selects the margin.
         unserved(other).has_risen(Symptom::ClientErrors, unserved(self), Z_SCORE_MIN)
     }
 }

@@ -10,12 +10,18 @@ pub(super) struct Proportion {
 }
 
 /// Returns the term of a cell in the G-test.
-fn g_test_term(seen: f64, expected: f64) -> f64 {
-    if seen > 0.0 {
-        seen * (seen / expected).ln()
+fn g_test_term(observed: f64, expected: f64) -> f64 {
+    if observed > 0.0 {
+        observed * (observed / expected).ln()
     } else {
         0.0
     }
+}
+
+/// Returns the square root of the G statistic, given the sum of the terms of all cells. Rounding
+/// can make that sum slightly negative.
+fn g_test_z_score(terms: f64) -> f64 {
+    (2.0 * terms).max(0.0).sqrt()
 }
 
 /// Returns by how many standard deviations `count` differs from the `expected` share of `all`
@@ -23,9 +29,9 @@ fn g_test_term(seen: f64, expected: f64) -> f64 {
 pub(super) fn z_score_of_count(count: u64, all: u64, expected: f64) -> f64 {
     let count = count as f64;
     let all = all as f64;
-    (2.0 * (g_test_term(count, expected * all) + g_test_term(all - count, (1.0 - expected) * all)))
-        .max(0.0)
-        .sqrt()
+    let terms =
+        g_test_term(count, expected * all) + g_test_term(all - count, (1.0 - expected) * all);
+    g_test_z_score(terms)
 }
 
 impl Proportion {
@@ -67,9 +73,7 @@ impl Proportion {
         let row_terms = |bad: f64, all: f64| {
             g_test_term(bad, share * all) + g_test_term(all - bad, (1.0 - share) * all)
         };
-        (2.0 * (row_terms(bad, all) + row_terms(earlier_bad, earlier_all)))
-            .max(0.0)
-            .sqrt()
+        g_test_z_score(row_terms(bad, all) + row_terms(earlier_bad, earlier_all))
     }
 }
 

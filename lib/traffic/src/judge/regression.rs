@@ -1,5 +1,8 @@
 //! Decides whether the traffic of a route has become worse, since when, and whether it has
 //! recovered.
+//!
+//! A route's *series* has its responses in *slices* of a few seconds. The newest slices are divided
+//! into *periods*, and each period is compared with the traffic before them.
 
 use std::ops::Range;
 
@@ -9,7 +12,7 @@ use super::{
     Harm, Outcomes, Responses, SLICE_S, Symptom,
     compare::{BASELINE_REQUESTS_MIN, Baseline, compare, find_failure},
     proportion::Proportion,
-    responses::whole_seconds,
+    responses::{slice_start_s, whole_seconds},
 };
 
 /// How many slices form a period, and how many periods must be worse. Busy routes are judged after
@@ -22,6 +25,12 @@ const Z_SCORE_MIN: f64 = 3.5;
 const SHARE_SLICES: [usize; 5] = [3, 4, 6, 9, 27];
 /// The numbers of recent slices that can prove a recovery.
 const RECOVERY_SLICES: [usize; 3] = [4, 9, 27];
+/// The number of recent slices from which the current failure is taken.
+const FAILURE_SLICES: usize = 9;
+/// The number of recent slices in which the client with the most failures is looked for.
+const WORST_CLIENT_SLICES: usize = 4;
+/// The lengths of the shortest and the longest of the [`WINDOWS`], in slices.
+const SUSPECT_SLICES: [usize; 2] = [5, 27];
 
 /// A time in which traffic is worse than its baseline.
 #[derive(Debug, Clone, PartialEq)]
@@ -42,7 +51,7 @@ impl Regression {
     /// Judges the slices that have ended at `now`. Ignores the times of `earlier` regressions.
     #[must_use]
     pub fn find(series: &Responses, now: Timestamp, earlier: &[Range<Timestamp>]) -> Option<Self> {
-        let mut ended = series.during_s(&(0..now.as_secs() / SLICE_S * SLICE_S));
+        let mut ended = series.during_s(&(0..slice_start_s(now)));
         for times in earlier {
             ended.remove(&whole_seconds(times));
         }
@@ -74,8 +83,8 @@ impl Regression {
         let usual = series
             .during_s(&(0..since_s.min(from_s)))
             .sum()
-            .part(harm.symptom);
-        let worst = window.sum().part(harm.symptom);
+            .proportion(harm.symptom);
+        let worst = window.sum().proportion(harm.symptom);
         let has_baseline = usual.all >= BASELINE_REQUESTS_MIN;
         let harm = Harm {
             usual: if has_baseline { usual.share() } else { 0.0 },
@@ -103,11 +112,11 @@ impl Regression {
         const REQUESTS_MIN: u64 = 10;
         let series = self.harm.select(series);
         let symptom = self.harm.symptom;
-        let since = series.during_s(&(self.since.as_secs()..now.as_secs() / SLICE_S * SLICE_S));
+        let affected = series.during_s(&(self.since.as_secs()..slice_start_s(now)));
 
         let recent = SHARE_SLICES
             .into_iter()
-            .map(|count| since.last(count).sum().part(symptom))
+            .map(|count| affected.last(count).sum().proportion(symptom))
             .find(|recent| recent.all >= REQUESTS_MIN);
         if let Some(recent) = recent {
             self.harm.share = recent.share();
@@ -116,43 +125,46 @@ impl Regression {
             }
         }
 
+        // Update the failure only while the share is at least halfway to its peak.
         if self.harm.share * 2.0 >= self.peak() + self.harm.usual
             && let Some(failure) = find_failure(
                 &series.during(Timestamp::EPOCH..self.since),
-                &since.last(9),
+                &affected.last(FAILURE_SLICES),
                 symptom,
             )
         {
             self.harm.failure = failure;
         }
 
-        self.ended_at = self.find_end(&since);
+        self.ended_at = self.find_end(&affected);
         // One client can't keep the regression open by failures of its own.
         if self.ended_at.is_none()
-            && let Some(client) = since.last(4).worst_address(symptom)
+            && let Some(client) = affected.last(WORST_CLIENT_SLICES).worst_address(symptom)
         {
-            self.ended_at = self.find_end(&since.without(&client));
+            self.ended_at = self.find_end(&affected.without(&client));
         }
     }
 
-    fn find_end(&self, since: &Responses) -> Option<Timestamp> {
+    /// Returns the end of the last bad slice, if the traffic has recovered: its share is back
+    /// within the symptom's margin or a tenth of the rise, and is significantly below the peak.
+    fn find_end(&self, affected: &Responses) -> Option<Timestamp> {
         let Harm { symptom, usual, .. } = self.harm;
         let limit = usual + symptom.margin(usual).max((self.peak() - usual) / 10.0);
         let is_recovered = |count| {
-            let now = since.last(count).sum().part(symptom);
-            now.share() < limit && self.worst.z_score_above(now) >= Z_SCORE_MIN
+            let recent = affected.last(count).sum().proportion(symptom);
+            recent.share() < limit && self.worst.z_score_above(recent) >= Z_SCORE_MIN
         };
         if !RECOVERY_SLICES.into_iter().any(is_recovered) {
             return None;
         }
 
-        let slices = since.slices();
+        let slices = affected.slices();
         let last_bad = slices
             .iter()
-            .rfind(|(_, sum)| sum.part(symptom).share() >= limit);
+            .rfind(|(_, sum)| sum.proportion(symptom).share() >= limit);
         match last_bad {
             Some((at_s, _)) => Some(Timestamp::from_secs(at_s + SLICE_S)),
-            None => Some(Timestamp::from_secs(since.start_of_last(usize::MAX))),
+            None => Some(Timestamp::from_secs(affected.start_of_last(usize::MAX))),
         }
     }
 }
@@ -162,8 +174,10 @@ impl Regression {
 /// seven.
 fn is_lasting(slices: &[bool]) -> bool {
     let bad = slices.iter().filter(|is_bad| **is_bad).count();
-    let all = slices.iter().skip_while(|is_bad| !**is_bad).count();
-    (bad > 6 && bad * 2 > all) || (bad >= 5 && bad == all)
+    let since_first_bad = slices.iter().skip_while(|is_bad| !**is_bad).count();
+    let is_mostly_bad = bad >= 7 && bad * 2 > since_first_bad;
+    let is_unbroken = bad >= 5 && bad == since_first_bad;
+    is_mostly_bad || is_unbroken
 }
 
 /// Returns the start of the slice from which most requests exceed the share `limit` (Page's CUSUM).
@@ -172,7 +186,7 @@ fn find_start(slices: &[(u64, Outcomes)], symptom: Symptom, limit: f64) -> u64 {
     let mut excess_max = f64::MIN;
     let mut start_s = 0;
     for (at_s, sum) in slices.iter().rev() {
-        let Proportion { bad, all } = sum.part(symptom);
+        let Proportion { bad, all } = sum.proportion(symptom);
         excess += bad as f64 - limit * all as f64;
         if excess > excess_max {
             excess_max = excess;
@@ -186,7 +200,7 @@ fn find_start(slices: &[(u64, Outcomes)], symptom: Symptom, limit: f64) -> u64 {
 /// responses of the other nodes needed.
 pub(super) fn is_suspect(series: &Responses) -> bool {
     const Z_SCORE_OF_SUSPECTS: f64 = 1.5;
-    [5, 27].into_iter().any(|slices| {
+    SUSPECT_SLICES.into_iter().any(|slices| {
         let before = series.during_s(&(0..series.start_of_last(slices)));
         if before.sum().requests() < BASELINE_REQUESTS_MIN {
             return true;

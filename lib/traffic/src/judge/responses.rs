@@ -1,5 +1,8 @@
 //! A table of responses by their time, their client and their outcome.
 //!
+//! Time is divided into *slices* of [`SLICE`]. The *recent* slices keep their own rows. All
+//! *older* responses are added up under the time [`OLDER_S`].
+//!
 //! Attackers can invent any number of addresses. So a table names only the clients with the most
 //! responses of each outcome, and adds up the other clients.
 
@@ -21,6 +24,12 @@ pub(super) const SLICE_S: u64 = SLICE.as_secs();
 /// The number of slices with requests that keep their time: the longest window, and the unfinished
 /// slice.
 const RECENT_SLICES: usize = 28;
+/// Slices are added to the older responses in batches of this many.
+const AGING_BATCH_SLICES: usize = 4;
+/// The time of the rows with the older responses. It sorts before all slices.
+pub(super) const OLDER_S: u64 = 0;
+/// A range from this time on has all slices, but not the older responses.
+pub(super) const FIRST_SLICE_S: u64 = OLDER_S + 1;
 /// A longer time without requests is a pause, and counts only as this many seconds in a rate.
 const GAP_MAX_S: u64 = 60;
 /// The number of consumers of each outcome that a node remembers for a route.
@@ -69,7 +78,7 @@ pub struct Failure {
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Key {
-    /// The start of the slice in seconds since the Unix epoch, or 0 for the sum of older slices.
+    /// The start of the slice in seconds since the Unix epoch, or [`OLDER_S`].
     pub(super) at_s: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) address: Option<IpAddr>,
@@ -116,6 +125,11 @@ fn span_s(times_s: &[u64]) -> u64 {
     }
 }
 
+/// Returns the start of the slice that contains `time`, in seconds since the Unix epoch.
+pub(super) fn slice_start_s(time: Timestamp) -> u64 {
+    time.as_secs() / SLICE_S * SLICE_S
+}
+
 /// Converts times to seconds since the Unix epoch, as the rows store them.
 pub(super) fn whole_seconds(times: &Range<Timestamp>) -> Range<u64> {
     times.start.as_secs()..times.end.as_secs()
@@ -124,9 +138,10 @@ pub(super) fn whole_seconds(times: &Range<Timestamp>) -> Range<u64> {
 impl Responses {
     /// Adds the responses of another node or route in about the same time. Their rates add up.
     pub fn merge(&mut self, other: &Self) {
-        let own = self.sum().requests();
+        let existing = self.sum().requests();
         let added = other.sum().requests();
-        let seconds = (own as f64 + added as f64) / (self.rate(own) + other.rate(added));
+        // Choose the length so that the merged rate is the sum of both rates.
+        let seconds = (existing as f64 + added as f64) / (self.rate(existing) + other.rate(added));
         #[expect(
             clippy::cast_possible_truncation,
             reason = "it lies between the two lengths"
@@ -161,7 +176,7 @@ impl Responses {
     /// Like [`Self::during`], for seconds since the Unix epoch.
     pub(super) fn during_s(&self, times_s: &Range<u64>) -> Self {
         let mut part = self.select(|key| times_s.contains(&key.at_s));
-        part.seconds = if times_s.start == 0 {
+        part.seconds = if times_s.start == OLDER_S {
             // The older responses have no times, so subtract the later slices from the total.
             let all_s = self.times_s();
             let end = all_s.partition_point(|at_s| *at_s < times_s.end);
@@ -193,13 +208,13 @@ impl Responses {
     /// True if most requests get an error. One address can't cause that, unless it is the only one.
     #[must_use]
     pub fn is_failing(&self) -> bool {
-        if self.sum().part(Symptom::Errors).share() <= 0.5 {
+        if self.sum().proportion(Symptom::Errors).share() <= 0.5 {
             return false;
         }
         let Some(client) = self.worst_address(Symptom::Errors) else {
             return true;
         };
-        let others = self.without(&client).sum().part(Symptom::Errors);
+        let others = self.without(&client).sum().proportion(Symptom::Errors);
         others.all == 0 || others.share() > 0.5
     }
 
@@ -228,20 +243,19 @@ impl Responses {
             .rows
             .iter()
             .map(|(key, _)| key.at_s)
-            .filter(|at_s| *at_s > 0)
+            .filter(|at_s| *at_s != OLDER_S)
             .collect();
         times_s.dedup();
         times_s
     }
 
-    /// Returns the time from which there are this many slices with requests, or all if there are
-    /// fewer.
+    /// Returns the start of the last `slices` slices with requests, or of all if there are fewer.
     pub(super) fn start_of_last(&self, slices: usize) -> u64 {
         let times_s = self.times_s();
         times_s
             .get(times_s.len().saturating_sub(slices))
             .copied()
-            .unwrap_or(1)
+            .unwrap_or(FIRST_SLICE_S)
     }
 
     /// Returns the last slices with requests.
@@ -266,7 +280,7 @@ impl Responses {
     /// Returns the sum of each recent slice, by its start.
     pub(super) fn slices(&self) -> Vec<(u64, Outcomes)> {
         let mut slices = BTreeMap::<u64, Outcomes>::new();
-        for (key, count) in self.rows.iter().filter(|(key, _)| key.at_s > 0) {
+        for (key, count) in self.rows.iter().filter(|(key, _)| key.at_s != OLDER_S) {
             slices.entry(key.at_s).or_default().add(key.symptom, *count);
         }
         slices.into_iter().collect()
@@ -284,7 +298,7 @@ impl Responses {
         }
     }
 
-    /// Returns, for each outcome, the `top` values of a field that have the most such responses.
+    /// Returns the values of a field that are among the `top` most frequent of any outcome, sorted.
     pub(super) fn busiest<T: Hash + Ord + Clone>(
         &self,
         top: usize,
@@ -372,14 +386,15 @@ impl Responses {
 
     /// Removes the recent slices that begin in this time.
     pub(super) fn remove(&mut self, times_s: &Range<u64>) {
-        let times_s = times_s.start.max(1)..times_s.end;
+        let times_s = times_s.start.max(FIRST_SLICE_S)..times_s.end;
         self.seconds = self.seconds.saturating_sub(self.during_s(&times_s).seconds);
         self.rows.retain(|(key, _)| !times_s.contains(&key.at_s));
     }
 
-    /// Returns the start of the recent slices, once four older slices can be added up.
+    /// Returns the end for [`Self::age`], once a batch of slices is no longer recent.
     pub(super) fn find_aged(&self) -> Option<u64> {
-        (self.times_s().len() >= RECENT_SLICES + 4).then(|| self.start_of_last(RECENT_SLICES))
+        let has_full_batch = self.times_s().len() >= RECENT_SLICES + AGING_BATCH_SLICES;
+        has_full_batch.then(|| self.start_of_last(RECENT_SLICES))
     }
 
     /// Adds the slices before `end_s` to the older responses, except the slices that begin at
@@ -393,7 +408,7 @@ impl Responses {
             seconds: 0,
         };
         for (key, _) in &mut older.rows {
-            key.at_s = 0;
+            key.at_s = OLDER_S;
             key.revision = 0;
         }
         older.keep_busiest(OLDER_ADDRESSES_MAX, CONSUMERS_MAX);
@@ -403,11 +418,11 @@ impl Responses {
     /// Halves the weight of the older responses, unless they are few.
     pub(super) fn fade(&mut self) {
         const REQUESTS_MIN: u64 = 200;
-        let older = self.during_s(&(0..1));
+        let older = self.during_s(&(OLDER_S..FIRST_SLICE_S));
         if older.sum().requests() >= REQUESTS_MIN {
             self.seconds -= older.seconds / 2;
             for (key, count) in &mut self.rows {
-                if key.at_s == 0 {
+                if key.at_s == OLDER_S {
                     *count /= 2;
                 }
             }

@@ -14,8 +14,8 @@ use crate::{
     names::{NONE_ID, OTHERS_ID},
 };
 
-/// Returns the responses of each route in the statistics of `seconds`. Successes are slow compared
-/// with those in `usual`.
+/// Returns the responses of each route in `counts`, which cover this many `seconds`. The latencies
+/// in `usual` decide which successes are slow. Without it, none are.
 pub(super) fn responses<'c>(
     counts: &'c Counts,
     seconds: u64,
@@ -55,6 +55,7 @@ pub(super) fn responses<'c>(
     }
 
     for responses in by_route.values_mut() {
+        // All rows have the same placeholder address.
         responses.keep_busiest(1, CONSUMERS_MAX);
     }
     by_route
@@ -73,6 +74,7 @@ fn estimate_outcomes(
         .filter(|(status, _)| is_redirect(*status))
         .map(|(_, count)| count)
         .sum();
+    // The durations include those of errors, which have their own symptom.
     let all_slow = slow_from
         .map_or(0, |bucket| route.durations.count_from(bucket))
         .saturating_sub(route.tally.errors);
@@ -95,8 +97,8 @@ fn served(tally: &Tally) -> u64 {
     tally.requests.saturating_sub(errors)
 }
 
-/// Returns the failure for a consumer's client errors. Reasons and policies are not stored by their
-/// status, so a refusal has no names.
+/// Returns the failure for a consumer's client errors. If most of them are refusals, the reason and
+/// the policy are [`OTHERS`], because the statistics don't store these names by status.
 fn client_failure(tally: &Tally) -> Failure {
     let unknown = (tally.refused > tally.client_errors / 2).then(|| Arc::from(OTHERS));
     Failure {
@@ -107,8 +109,7 @@ fn client_failure(tally: &Tally) -> Failure {
 }
 
 /// Compares the statistics before and after a change, each with its length. Returns the
-/// worst harm of each route that has any. A route without later requests may have lost them to "no
-/// route".
+/// worst harm of each route that has any.
 #[must_use]
 pub fn compare_stored(
     (before, before_length): (&Counts, Duration),
@@ -119,6 +120,8 @@ pub fn compare_stored(
 
     let mut worst = BTreeMap::new();
     for (route, responses) in &old {
+        // A route without later requests may no longer match them. So compare with the requests
+        // without a route, and add those to the baseline too.
         let Some(candidate) = new.get(route).or(new.get(NONE)) else {
             continue;
         };

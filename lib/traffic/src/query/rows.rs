@@ -10,7 +10,7 @@ use crate::{
     Counts, Frequent, Histogram, NONE, OTHERS, RequestStats, Summary, TARGET_ERROR, Tally,
     TopNames,
     names::OTHERS_ID,
-    stats::{Caller, Mergeable, Timed},
+    stats::{ConsumerStats, LatencyStats, Mergeable},
 };
 
 impl Quantiles {
@@ -31,15 +31,17 @@ fn passes(filter: Option<&str>, name: &str) -> bool {
 }
 
 /// Adds up the rows that have the same key.
-fn add_up<'a, K: Ord>(rows: impl Iterator<Item = (K, &'a Timed)>) -> BTreeMap<K, Timed> {
-    let mut sums = BTreeMap::<K, Timed>::new();
+fn add_up<'a, K: Ord>(
+    rows: impl Iterator<Item = (K, &'a LatencyStats)>,
+) -> BTreeMap<K, LatencyStats> {
+    let mut sums = BTreeMap::<K, LatencyStats>::new();
     for (key, row) in rows {
         sums.entry(key).or_default().merge(row);
     }
     sums
 }
 
-fn part_row(keys: &[&str], Timed { tally, times }: &Timed) -> Row {
+fn part_row(keys: &[&str], LatencyStats { tally, times }: &LatencyStats) -> Row {
     let Tally {
         requests,
         client_errors,
@@ -61,7 +63,7 @@ fn part_row(keys: &[&str], Timed { tally, times }: &Timed) -> Row {
 }
 
 /// Returns a row for each name, and one for all other requests.
-pub(super) fn frequent(frequent: &Frequent) -> Vec<Row> {
+pub(super) fn frequent_rows(frequent: &Frequent) -> Vec<Row> {
     let TopNames { mut rows, others } = frequent.top(usize::MAX);
     if others > 0 {
         rows.push((OTHERS, others));
@@ -97,7 +99,7 @@ impl Query {
         })
     }
 
-    pub(super) fn routes<'a>(
+    pub(super) fn route_rows<'a>(
         &self,
         counts: &'a Counts,
         label: impl Fn(&str) -> Option<&'a str>,
@@ -152,18 +154,18 @@ impl Query {
             let caller = (requests, counts.consumers.name(consumer));
             busiest
                 .entry(group)
-                .and_modify(|first| *first = caller.max(*first))
+                .and_modify(|top| *top = caller.max(*top))
                 .or_insert(caller);
         }
         busiest
     }
 
-    pub(super) fn consumers<'a>(
+    pub(super) fn consumer_rows<'a>(
         &self,
         counts: &'a Counts,
         label: impl Fn(&str) -> Option<&'a str>,
     ) -> Vec<Row> {
-        let mut groups = HashMap::<(&str, &str), Caller>::default();
+        let mut groups = HashMap::<(&str, &str), ConsumerStats>::default();
         for ((route, consumer), caller) in &counts.callers {
             let consumer = counts.consumers.name(*consumer);
             if !passes(self.consumer.as_deref(), consumer) {
@@ -172,6 +174,8 @@ impl Query {
             let Some(group) = self.group(counts.routes.names.name(*route), &label) else {
                 continue;
             };
+            // A dimension that the query does not group by is empty, and is left out of the row's
+            // keys.
             let key = match &self.by {
                 By::Consumer => ("", consumer),
                 By::Route | By::Label(_) => (group, ""),
@@ -180,9 +184,14 @@ impl Query {
             groups.entry(key).or_default().merge(caller);
         }
 
-        let rows = groups
-            .into_iter()
-            .map(|((group, consumer), Caller { tally, last_s })| Row {
+        let rows = groups.into_iter().map(
+            |(
+                (group, consumer),
+                ConsumerStats {
+                    tally,
+                    last_request_s,
+                },
+            )| Row {
                 keys: [group, consumer]
                     .into_iter()
                     .filter(|key| !key.is_empty())
@@ -197,9 +206,10 @@ impl Query {
                     failed: tally.failed,
                     bytes: tally.bytes,
                     average: tally.average_duration(),
-                    last_at: Timestamp::from_secs(last_s),
+                    last_at: Timestamp::from_secs(last_request_s),
                 },
-            });
+            },
+        );
         rows.collect()
     }
 
@@ -209,7 +219,7 @@ impl Query {
     }
 
     /// Returns a row for each upstream, or for each route of the upstream in the filter.
-    pub(super) fn upstreams(&self, counts: &Counts) -> Vec<Row> {
+    pub(super) fn upstream_rows(&self, counts: &Counts) -> Vec<Row> {
         let rows = counts
             .upstreams
             .iter(&counts.keys)
@@ -224,7 +234,7 @@ impl Query {
             .collect()
     }
 
-    pub(super) fn targets(&self, counts: &Counts) -> Vec<Row> {
+    pub(super) fn target_rows(&self, counts: &Counts) -> Vec<Row> {
         let rows = counts
             .targets
             .iter(&counts.keys)
@@ -236,7 +246,7 @@ impl Query {
             .collect()
     }
 
-    pub(super) fn nodes(&self, nodes: &BTreeMap<String, Vec<Summary>>) -> Vec<Row> {
+    pub(super) fn node_rows(&self, nodes: &BTreeMap<String, Vec<Summary>>) -> Vec<Row> {
         let is_filtered =
             self.route.is_some() || self.consumer.is_some() || self.upstream.is_some();
         let rows = nodes.iter().map(|(name, summaries)| {
@@ -245,6 +255,8 @@ impl Query {
                 counts.add(summary);
             }
             let mut selected = self.select(&counts);
+            // See `Columns::Part`: without a filter, a node's row shows the response times of its
+            // targets.
             if !is_filtered {
                 selected.times = counts.totals.response_times;
             }
@@ -265,7 +277,7 @@ impl Query {
     /// consumer.
     #[must_use]
     pub fn total(&self, counts: &Counts) -> QueryTotal {
-        let Timed { tally, times } = self.select(counts);
+        let LatencyStats { tally, times } = self.select(counts);
         QueryTotal {
             tally,
             durations: Quantiles::from_durations(&times),
@@ -274,20 +286,21 @@ impl Query {
 
     /// Adds the requests of `summary` that pass the filters to the totals of `counts`.
     pub fn add_total(&self, summary: &Summary, counts: &mut Counts) {
-        let mut all = Counts::default();
-        all.add(summary);
-        let Timed { tally, times } = self.select(&all);
+        let mut unfiltered = Counts::default();
+        unfiltered.add(summary);
+        let LatencyStats { tally, times } = self.select(&unfiltered);
         counts.totals.stats.tally.merge(&tally);
         counts.totals.stats.durations.merge(&times);
     }
 
     /// Adds up the requests that pass the filters.
-    fn select(&self, counts: &Counts) -> Timed {
-        let mut sum = Timed::default();
-        if let Some(only) = self.consumer.as_deref() {
+    fn select(&self, counts: &Counts) -> LatencyStats {
+        let mut sum = LatencyStats::default();
+        if let Some(wanted_consumer) = self.consumer.as_deref() {
             for ((route, consumer), caller) in &counts.callers {
                 let route = counts.routes.names.name(*route);
-                if counts.consumers.name(*consumer) == only && passes(self.route.as_deref(), route)
+                if counts.consumers.name(*consumer) == wanted_consumer
+                    && passes(self.route.as_deref(), route)
                 {
                     sum.tally.merge(&caller.tally);
                 }
@@ -299,7 +312,7 @@ impl Query {
                 }
             }
         } else if let Some(stats) = self.stats(counts) {
-            sum = Timed {
+            sum = LatencyStats {
                 tally: stats.tally,
                 times: stats.durations.clone(),
             };
@@ -307,7 +320,7 @@ impl Query {
         sum
     }
 
-    pub(super) fn statuses(&self, counts: &Counts) -> Vec<Row> {
+    pub(super) fn status_rows(&self, counts: &Counts) -> Vec<Row> {
         let name = |status| match status {
             OTHERS_ID => OTHERS.to_owned(),
             status => status.to_string(),
@@ -317,8 +330,8 @@ impl Query {
             .unwrap_or_default()
     }
 
-    pub(super) fn reasons(&self, counts: &Counts) -> Vec<Row> {
-        let mut sums = BTreeMap::<(&str, Option<&str>), Timed>::new();
+    pub(super) fn reason_rows(&self, counts: &Counts) -> Vec<Row> {
+        let mut sums = BTreeMap::<(&str, Option<&str>), LatencyStats>::new();
         for ([route, code, policy, consumer], row) in counts.failures.iter(&counts.keys) {
             if passes(self.route.as_deref(), route) && passes(self.consumer.as_deref(), consumer) {
                 let reason = if code == NONE { TARGET_ERROR } else { code };

@@ -11,7 +11,7 @@ impl Counts {
         };
         let codes = routes.stats.code_ids(&mut self.codes);
         for (name, row) in routes.rows().filter(|(name, _)| is_wanted(name)) {
-            let id = self.routes.id(name);
+            let id = self.routes.intern(name);
             row.add_to(self.routes.row(id), &codes);
         }
         routes
@@ -29,8 +29,8 @@ impl Counts {
         }
 
         if let Some(callers) = &summary.callers {
-            let routes = self.routes.names.ids(callers.routes.iter());
-            let consumers = self.consumers.ids(callers.consumers.iter());
+            let routes = self.routes.names.intern_all(callers.routes.iter());
+            let consumers = self.consumers.intern_all(callers.consumers.iter());
             for (route, consumer, caller) in callers.rows(summary.to_s) {
                 if let Some(route) = routes.get(route)
                     && let Some(consumer) = consumers.get(consumer)

@@ -25,25 +25,29 @@ fn busiest<'a, K: Ord + Copy, T: Mergeable>(
     others: impl Fn(K) -> K,
 ) -> Vec<(K, Cow<'a, T>)> {
     let mut rows: Vec<(K, &T)> = rows.filter(|(_, row)| row.requests() > 0).collect();
-    let mut sums = BTreeMap::<K, T>::new();
+    let mut others_rows = BTreeMap::<K, T>::new();
     if rows.len() > SUMMARY_ROWS_MAX {
         rows.sort_unstable_by_key(|(key, row)| (Reverse(row.requests()), *key));
         for (key, row) in rows.split_off(SUMMARY_ROWS_MAX) {
-            sums.entry(others(key)).or_default().merge(row);
+            others_rows.entry(others(key)).or_default().merge(row);
         }
     }
 
-    let mut kept = Vec::with_capacity(rows.len() + sums.len());
+    let mut result = Vec::with_capacity(rows.len() + others_rows.len());
     for (key, row) in rows {
-        match sums.get_mut(&key) {
+        match others_rows.get_mut(&key) {
             // The counts may already contain "others" rows.
             Some(sum) => sum.merge(row),
-            None => kept.push((key, Cow::Borrowed(row))),
+            None => result.push((key, Cow::Borrowed(row))),
         }
     }
-    kept.extend(sums.into_iter().map(|(key, sum)| (key, Cow::Owned(sum))));
-    kept.sort_unstable_by_key(|(key, _)| *key);
-    kept
+    result.extend(
+        others_rows
+            .into_iter()
+            .map(|(key, sum)| (key, Cow::Owned(sum))),
+    );
+    result.sort_unstable_by_key(|(key, _)| *key);
+    result
 }
 
 /// Writes statistics into columns.
@@ -78,12 +82,13 @@ impl<'a> StatsWriter<'a> {
 
         let codes = codes
             .into_iter()
-            .map(|(name, count)| (self.position(name), count))
+            .map(|(name, count)| (self.intern_code(name), count))
             .collect();
         self.columns.codes.push(codes);
     }
 
-    fn position(&mut self, code: &'a str) -> u32 {
+    /// Returns the position of a code in `code_names`, and appends the code if it is new.
+    fn intern_code(&mut self, code: &'a str) -> u32 {
         let next = u32::try_from(self.positions.len()).unwrap_or(u32::MAX);
         *self.positions.entry(code).or_insert_with(|| {
             self.columns.code_names.push(code);
@@ -156,6 +161,7 @@ impl Counts {
             .map(|(ids, caller)| (name(*ids), caller));
         let rows = busiest(callers, |(route, _)| (route, OTHERS));
 
+        // Number the distinct consumers in the order of their names.
         let mut positions: BTreeMap<&str, u32> = rows
             .iter()
             .map(|((_, consumer), _)| (*consumer, 0))
@@ -165,6 +171,7 @@ impl Counts {
             *entry = position;
         }
 
+        // The rows are sorted by route, so each route is stored once, with the number of its rows.
         let mut last_route = None;
         for ((route, consumer), caller) in &rows {
             if last_route != Some(*route) {
@@ -178,7 +185,7 @@ impl Counts {
             part.positions
                 .push(positions.get(consumer).copied().unwrap_or_default());
             part.tallies.push(&caller.tally);
-            part.idle_s.push(to_s.saturating_sub(caller.last_s));
+            part.idle_s.push(to_s.saturating_sub(caller.last_request_s));
         }
 
         part.tallies.finish();

@@ -12,7 +12,7 @@ use crate::{
     RequestStats, Tally, Totals,
     grid::Grid,
     names::Names,
-    stats::{Caller, Mergeable},
+    stats::{ConsumerStats, Mergeable},
 };
 
 /// The maximum length of a name in a summary, in bytes. Sums keep the names of many summaries.
@@ -31,11 +31,12 @@ pub(super) fn total_length(lengths: &[u32]) -> u64 {
     lengths.iter().map(|length| u64::from(*length)).sum()
 }
 
-fn length(length: usize) -> u32 {
+fn length_to_u32(length: usize) -> u32 {
     u32::try_from(length).expect("a summary is smaller than 4 GiB")
 }
 
-fn value(column: &[u64], row: usize) -> u64 {
+/// Returns the value in a row, or 0 if the column is omitted.
+fn value_at(column: &[u64], row: usize) -> u64 {
     column.get(row).copied().unwrap_or_default()
 }
 
@@ -51,7 +52,7 @@ pub(crate) struct StringColumn {
 impl StringColumn {
     pub(super) fn push(&mut self, text: &str) {
         self.text.push_str(text);
-        self.lengths.push(length(text.len()));
+        self.lengths.push(length_to_u32(text.len()));
     }
 
     pub(super) fn len(&self) -> usize {
@@ -80,6 +81,7 @@ impl StringColumn {
     }
 }
 
+/// The columns for [`Tally`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct Tallies {
     #[prost(uint64, repeated, tag = "1")]
@@ -131,14 +133,14 @@ impl Tallies {
 
     pub(super) fn row(&self, row: usize) -> Tally {
         Tally {
-            requests: value(&self.requests, row),
-            client_errors: value(&self.client_errors, row),
-            errors: value(&self.errors, row),
-            refused: value(&self.refused, row),
-            failed: value(&self.failed, row),
-            bytes: value(&self.bytes, row),
-            duration_us: value(&self.durations_us, row),
-            cost: value(&self.costs, row),
+            requests: value_at(&self.requests, row),
+            client_errors: value_at(&self.client_errors, row),
+            errors: value_at(&self.errors, row),
+            refused: value_at(&self.refused, row),
+            failed: value_at(&self.failed, row),
+            bytes: value_at(&self.bytes, row),
+            duration_us: value_at(&self.durations_us, row),
+            cost: value_at(&self.costs, row),
         }
     }
 }
@@ -152,6 +154,7 @@ pub(super) fn clear_if_all_zero(column: &mut Vec<u64>) {
 /// Requests by status or code.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct Breakdowns {
+    /// The number of keys in each row. `keys` and `counts` have the pairs of all rows in sequence.
     #[prost(uint32, repeated, tag = "1")]
     lengths: Vec<u32>,
     #[prost(uint32, repeated, tag = "2")]
@@ -164,7 +167,7 @@ impl Breakdowns {
     /// Adds a row with these pairs of key and count.
     pub(super) fn push(&mut self, mut pairs: Vec<(u32, u64)>) {
         pairs.sort_unstable();
-        self.lengths.push(length(pairs.len()));
+        self.lengths.push(length_to_u32(pairs.len()));
         self.keys.extend(pairs.iter().map(|(key, _)| key));
         self.counts.extend(pairs.iter().map(|(_, count)| count));
     }
@@ -227,7 +230,7 @@ impl StatsRow<'_> {
 impl StatsColumns {
     /// Returns the id of each code in `names`, and adds new codes.
     pub(crate) fn code_ids(&self, names: &mut Names) -> Vec<u32> {
-        names.ids(self.code_names.iter())
+        names.intern_all(self.code_names.iter())
     }
 
     pub(super) fn rows(&self) -> impl Iterator<Item = StatsRow<'_>> {
@@ -340,7 +343,7 @@ pub(crate) struct Callers {
 impl Callers {
     /// Returns the position of the route, the position of the consumer, and their statistics, for a
     /// summary that ends at `to_s`.
-    pub(crate) fn rows(&self, to_s: u64) -> impl Iterator<Item = (usize, usize, Caller)> {
+    pub(crate) fn rows(&self, to_s: u64) -> impl Iterator<Item = (usize, usize, ConsumerStats)> {
         let routes = self
             .lengths
             .iter()
@@ -350,9 +353,16 @@ impl Callers {
             .zip(&self.positions)
             .enumerate()
             .map(move |(row, (route, consumer))| {
-                let last_s = to_s.saturating_sub(value(&self.idle_s, row));
+                let last_request_s = to_s.saturating_sub(value_at(&self.idle_s, row));
                 let tally = self.tallies.row(row);
-                (route, *consumer as usize, Caller { tally, last_s })
+                (
+                    route,
+                    *consumer as usize,
+                    ConsumerStats {
+                        tally,
+                        last_request_s,
+                    },
+                )
             })
     }
 
@@ -384,7 +394,8 @@ pub(crate) struct GridColumns {
 }
 
 impl GridColumns {
-    /// Adds the rows whose first name is wanted. `ids` has the names of the grid's keys.
+    /// Adds the rows whose first name is wanted, and interns the names of their keys in `ids`. The
+    /// columns must have passed [`Self::is_valid`].
     pub(super) fn add_to<const N: usize>(
         &self,
         grid: &mut Grid<N>,
@@ -403,7 +414,7 @@ impl GridColumns {
 
             let key_ids = key.map(|position| {
                 let (name, id) = &mut names[position as usize];
-                *id.get_or_insert_with(|| ids.id(name))
+                *id.get_or_insert_with(|| ids.intern(name))
             });
             let row = grid.row(key_ids);
             row.tally.merge(&self.tallies.row(index));

@@ -14,6 +14,7 @@ pub(super) struct Histograms {
     /// The bucket of the first count of each row.
     #[prost(uint32, repeated, tag = "1")]
     first: Vec<u32>,
+    /// The number of counts in each row.
     #[prost(uint32, repeated, tag = "2")]
     lengths: Vec<u32>,
     /// Varints, as in a packed `repeated uint64`. This is the largest column of a summary, and

@@ -99,7 +99,7 @@ proptest! {
             if keep.is_multiple_of(4) {
                 bytes.truncate(keep % length);
             }
-            let compressed = zstd::bulk::compress(&bytes, LEVEL).unwrap();
+            let compressed = zstd::bulk::compress(&bytes, COMPRESSION_LEVEL).unwrap();
             Some(Packed { size: u32::try_from(bytes.len()).unwrap(), compressed })
         }
         let summary = counts().summary(Timestamp::range_from_secs(0..120), Parts::ALL);
@@ -157,7 +157,7 @@ fn a_newer_format_and_a_part_that_is_too_large_are_rejected() {
 
     envelope.format = 1;
     let zeros = vec![0; PART_BYTES_MAX + 1];
-    let compressed = zstd::bulk::compress(&zeros, LEVEL).unwrap();
+    let compressed = zstd::bulk::compress(&zeros, COMPRESSION_LEVEL).unwrap();
     for size in [zeros.len(), 1_000] {
         let size = u32::try_from(size).unwrap();
         envelope.routes = Some(Packed {

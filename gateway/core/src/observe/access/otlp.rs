@@ -94,7 +94,7 @@ fn add_server(attributes: &mut Attributes<'_>, authority: &str) {
         && let Ok(port) = port.parse::<u16>()
     {
         attributes.text("server.address", host.trim_matches(['[', ']']));
-        attributes.whole("server.port", port.into());
+        attributes.integer("server.port", port.into());
     } else {
         attributes.text("server.address", authority.trim_matches(['[', ']']));
     }
@@ -135,9 +135,9 @@ fn write_request(line: &Line<'_>, trace: &Trace, now: &Now, to: &mut Vec<u8>) {
         if let Some(client) = line.get(Field::Client) {
             add_plain(attributes, "client.address", client);
         }
-        attributes.whole("http.response.status_code", outcome.status.as_u16().into());
-        attributes.whole("http.request.body.size", outcome.bytes_in);
-        attributes.whole("http.response.body.size", outcome.bytes_out);
+        attributes.integer("http.response.status_code", outcome.status.as_u16().into());
+        attributes.integer("http.request.body.size", outcome.bytes_in);
+        attributes.integer("http.response.body.size", outcome.bytes_out);
 
         let status = line.is_error().then(|| outcome.status.as_str());
         attributes.optional("error.type", line.text(Field::Reason).or(status));
@@ -146,7 +146,7 @@ fn write_request(line: &Line<'_>, trace: &Trace, now: &Now, to: &mut Vec<u8>) {
         attributes.optional("phalanx.auth", line.text(Field::Auth));
         attributes.optional("phalanx.policy", line.text(Field::Policy));
         if let Some(cost) = outcome.cost {
-            attributes.whole("phalanx.cost", cost);
+            attributes.integer("phalanx.cost", cost);
         }
         for (name, item) in line.details.policy_fields.texts() {
             if let Item::Text(text) = item {
@@ -190,10 +190,10 @@ fn write_attempt(
         attributes.text("http.request.method", method);
         add_server(attributes, line.trail.text(&attempt.target));
         if let Ok(status) = outcome {
-            attributes.whole("http.response.status_code", status.as_u16().into());
+            attributes.integer("http.response.status_code", status.as_u16().into());
         }
         if number > 0 {
-            attributes.whole("http.request.resend_count", number as u64);
+            attributes.integer("http.request.resend_count", number as u64);
         }
         attributes.optional("error.type", error);
         attributes.optional("phalanx.upstream", line.text(Field::Upstream));
@@ -243,7 +243,7 @@ pub(super) fn write_line(
 fn add_item(attributes: &mut Attributes<'_>, name: &str, item: Item<'_>) {
     match item {
         Item::Text(text) => attributes.text(name, text),
-        Item::Number(number) => attributes.whole(name, number),
+        Item::Number(number) => attributes.integer(name, number),
         Item::Millis(duration) => attributes.double(name, millis(duration)),
         Item::True => attributes.boolean(name, true),
         _ => add_plain(attributes, name, item),
@@ -264,7 +264,7 @@ pub(super) fn write_event(event: &Event, to: &mut Vec<u8>) {
             if let Value::String(text) = value {
                 attributes.text(name, text);
             } else if let Some(number) = value.as_u64() {
-                attributes.whole(name, number);
+                attributes.integer(name, number);
             } else {
                 attributes.text(name, &value.to_string());
             }

@@ -19,6 +19,7 @@ const _: () =
 pub(super) struct Scope {
     /// If it is not empty, only the responses to this client count.
     pub(super) only: Clients,
+    /// The responses to these clients don't count.
     pub(super) ignored: Clients,
     /// The responses to this client count only if it can't have caused them.
     pub(super) suspect: Clients,
@@ -47,9 +48,11 @@ impl Scope {
     }
 
     fn contains(self, origin: Origin) -> bool {
-        origin.clients & self.only == self.only
-            && origin.clients & self.ignored == 0
-            && (origin.clients & self.suspect == 0 || origin.is_unreachable)
+        let is_selected = (origin.clients & self.only) == self.only;
+        let is_ignored = (origin.clients & self.ignored) != 0;
+        let is_from_suspect = (origin.clients & self.suspect) != 0;
+        let may_be_self_inflicted = is_from_suspect && !origin.is_unreachable;
+        is_selected && !is_ignored && !may_be_self_inflicted
     }
 }
 

@@ -44,7 +44,7 @@ fn write_step(
         attributes.text("phalanx.step", &step.step);
         attributes.text("phalanx.step.outcome", step.outcome);
         attributes.optional("phalanx.step.failure", traced.failure.as_deref());
-        attributes.whole("phalanx.step.requests", step.requests.into());
+        attributes.integer("phalanx.step.requests", step.requests.into());
         attributes.text("phalanx.upstream", step.upstream.as_str());
         attributes.optional("error.type", step.reason);
     });
@@ -85,10 +85,10 @@ fn write_request(
             add_server(attributes, target);
         }
         if let Ok(status) = end.outcome {
-            attributes.whole("http.response.status_code", status.into());
+            attributes.integer("http.response.status_code", status.into());
         }
         if end.retries > 0 {
-            attributes.whole("http.request.resend_count", end.retries.into());
+            attributes.integer("http.request.resend_count", end.retries.into());
         }
         attributes.optional("error.type", error.as_deref());
     });
