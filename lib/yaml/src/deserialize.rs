@@ -44,6 +44,7 @@ impl<'a> NodeDeserializer<'a> {
             match self.segment {
                 PathSegment::None => {}
                 PathSegment::Index(index) => error.path.insert_str(0, &format!("[{index}]")),
+                // The path quotes at most 100 characters of a key.
                 PathSegment::Key(key) => error.path.insert_str(0, &format!(".{key:.100}")),
             }
             error.at(self.node.position)
@@ -82,7 +83,8 @@ impl<'de> Deserializer<'de> for NodeDeserializer<'_> {
                 });
                 let map: Result<V::Value, Error> =
                     MapDeserializer::new(entries).deserialize_any(visitor);
-                // The start of a long map would be far from a duplicate key.
+                // If the map has a duplicate key, point there. The start of a long map could be far
+                // away.
                 map.map_err(|error| match repeated_key(children) {
                     Some(key) => error.at(key.position),
                     None => error,
@@ -171,6 +173,7 @@ fn visit_number_or_string<'de, V: Visitor<'de>>(text: &str, visitor: V) -> Resul
         let number = if is_negative { -magnitude } else { magnitude };
         return visit_integer(number, visitor);
     }
+    // Rust also parses words such as `inf` and `nan`, which are strings in YAML.
     match text.parse::<f64>() {
         Ok(number) if number.is_finite() => visitor.visit_f64(number),
         _ => visitor.visit_str(text),
@@ -196,6 +199,7 @@ fn parse_digits(text: &str) -> Option<i128> {
         Some(("0b", digits)) => (2, digits),
         _ => (10, text),
     };
+    // `from_str_radix` would accept a sign here, as in `0x-1`.
     if digits.starts_with(['+', '-']) {
         return None;
     }

@@ -58,6 +58,7 @@ impl Outline {
 
             let tag_text = text.get(range.clone());
             if let Some(&name) = allowed.iter().find(|name| tag_text == Some(**name)) {
+                // Remove the tag from the event, because the tree rejects custom tags.
                 *tag = None;
                 tags.insert(tree::position(&span.start), CustomTag { name, range });
             }
@@ -93,11 +94,11 @@ impl Outline {
         budget: &mut usize,
         tagged: &mut Vec<Tagged>,
     ) -> Result<(), Error> {
-        let length = pointer.len();
+        let pointer_length = pointer.len();
         match &node.content {
             Content::Plain(text) | Content::String(text) => {
                 if let Some(tag) = self.tags.get(&node.position) {
-                    let bytes = size_of::<Tagged>() + text.len() + length;
+                    let bytes = size_of::<Tagged>() + text.len() + pointer_length;
                     let too_large =
                         || Error::custom("the tags make this document too large").at(node.position);
                     *budget = budget.checked_sub(bytes).ok_or_else(too_large)?;
@@ -114,7 +115,7 @@ impl Outline {
                     pointer.push('/');
                     pointer.push_str(&index.to_string());
                     self.collect(item, pointer, budget, tagged)?;
-                    pointer.truncate(length);
+                    pointer.truncate(pointer_length);
                 }
             }
             Content::Map(children) => {
@@ -122,6 +123,7 @@ impl Outline {
                     if self.tags.contains_key(&key.position) {
                         return Err(Error::custom("a key can't have a tag").at(key.position));
                     }
+                    // The escapes of JSON pointers (RFC 6901, section 3).
                     let name = key
                         .text()
                         .unwrap_or_default()
@@ -130,7 +132,7 @@ impl Outline {
                     pointer.push('/');
                     pointer.push_str(&name);
                     self.collect(value, pointer, budget, tagged)?;
-                    pointer.truncate(length);
+                    pointer.truncate(pointer_length);
                 }
             }
         }

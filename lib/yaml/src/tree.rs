@@ -33,6 +33,7 @@ impl Node {
 
     /// Returns a number that only this value and its aliases have.
     pub fn id(&self) -> usize {
+        // Aliases share the allocation of their anchor, so its address identifies the value.
         match &self.content {
             Content::Plain(text) | Content::String(text) => text.as_ptr().addr(),
             Content::List(nodes) | Content::Map(nodes) => nodes.as_ptr().addr(),
@@ -176,14 +177,17 @@ struct OpenCollection {
     size: Size,
 }
 
+/// Builds the trees of documents from the parser's events.
 #[derive(Default)]
 struct Builder {
+    /// The lists and maps that enclose the next value, the outermost first.
     open: Vec<OpenCollection>,
     documents: Vec<Node>,
     /// True if the text may have several documents.
     allows_several: bool,
     /// Complete nodes by the id of their anchor.
     anchors: HashMap<usize, (Node, Size)>,
+    /// The number of values so far, with aliases expanded.
     values: usize,
     values_max: usize,
 }
@@ -233,6 +237,7 @@ impl Builder {
             | Event::MappingStart { anchor_id, tag, .. } => {
                 self.count_value()?;
                 self.check_depth(1)?;
+                // Only rejects custom tags. A standard tag on a collection changes nothing.
                 core_type(tag.as_deref())?;
                 self.open.push(OpenCollection {
                     position,

@@ -14,8 +14,8 @@ pub struct BudgetExceeded(pub &'static str);
 /// Builds a [`Value`], as the seed for [`from_str_seed`](crate::from_str_seed) or for `serde_json`.
 #[derive(Clone, Copy)]
 pub struct ValueBuilder<'b> {
-    /// Pays for a value or key before it is stored. It gets the length of a string or else 0, and
-    /// true for the first key of a map.
+    /// Charges a value or key to the budget before it is stored. The first argument is the length
+    /// of a string, or 0 for other values. The second is true for the first key of a map.
     pub charge: &'b dyn Fn(usize, bool) -> Result<(), BudgetExceeded>,
     /// True if the last of duplicate keys wins. Otherwise they are an error.
     pub allows_duplicates: bool,
@@ -25,8 +25,10 @@ pub struct ValueBuilder<'b> {
 }
 
 impl ValueBuilder<'_> {
-    fn consume<E: Error>(self, length: usize) -> Result<(), E> {
-        (self.charge)(length, false).map_err(E::custom)
+    /// Charges one value to the budget. `string_bytes` is 0 unless the value is a string.
+    fn consume<E: Error>(self, string_bytes: usize) -> Result<(), E> {
+        let is_first_key = false;
+        (self.charge)(string_bytes, is_first_key).map_err(E::custom)
     }
 
     /// Returns the substitute for a number that JSON lacks.
@@ -42,8 +44,8 @@ impl ValueBuilder<'_> {
 impl<'de> DeserializeSeed<'de> for ValueBuilder<'_> {
     type Value = Value;
 
-    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Value, D::Error> {
-        from.deserialize_any(self)
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
+        deserializer.deserialize_any(self)
     }
 }
 
@@ -87,24 +89,25 @@ impl<'de> Visitor<'de> for ValueBuilder<'_> {
         self.consume(0).map(|()| Value::Null)
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut from: A) -> Result<Value, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
         self.consume(0)?;
         let mut items = Vec::new();
-        while let Some(item) = from.next_element_seed(self)? {
+        while let Some(item) = access.next_element_seed(self)? {
             items.push(item);
         }
         Ok(Value::Array(items))
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut from: A) -> Result<Value, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
         self.consume(0)?;
         let mut map = Map::new();
-        while let Some(key) = from.next_key::<String>()? {
-            (self.charge)(key.len(), map.is_empty()).map_err(A::Error::custom)?;
+        while let Some(key) = access.next_key::<String>()? {
+            let is_first_key = map.is_empty();
+            (self.charge)(key.len(), is_first_key).map_err(A::Error::custom)?;
             if !self.allows_duplicates && map.contains_key(&key) {
                 return Err(A::Error::custom(format!("the key {key:?} occurs twice")));
             }
-            map.insert(key, from.next_value_seed(self)?);
+            map.insert(key, access.next_value_seed(self)?);
         }
         Ok(Value::Object(map))
     }

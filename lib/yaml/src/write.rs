@@ -16,7 +16,7 @@ use serde_json::value::{RawValue, to_raw_value};
 const INDENT: usize = 2;
 /// The maximum length of a key that is written in front of its colon, in characters. The limit in
 /// YAML 1.2 is 1,024 (section 7.4.2); quotes and escapes make a key longer.
-const SHORT_KEY_MAX: usize = 100;
+const IMPLICIT_KEY_CHARS_MAX: usize = 100;
 /// The words that some parsers read as a boolean or null, in upper or lower case.
 const RESERVED_WORDS: [&str; 9] = ["y", "n", "yes", "no", "on", "off", "true", "false", "null"];
 
@@ -71,7 +71,8 @@ fn write_map(json: &str, indent: usize, to: &mut String) -> serde_json::Result<(
     for (key, value) in fields {
         new_line(indent, to);
         let key = word(&key);
-        if key.chars().count() > SHORT_KEY_MAX {
+        if key.chars().count() > IMPLICIT_KEY_CHARS_MAX {
+            // A long key needs the explicit form: `? KEY`, and `: VALUE` in the next line.
             to.push_str("? ");
             to.push_str(&key);
             new_line(indent, to);
@@ -97,7 +98,8 @@ fn write_list(json: &str, indent: usize, to: &mut String) -> serde_json::Result<
         write(item, indent + INDENT, to)?;
         // Write the first field of a map in the same line as the dash.
         if to[start..].starts_with('\n') {
-            to.replace_range(start..start + 1 + indent + INDENT, " ");
+            let line_break_bytes = "\n".len() + indent + INDENT;
+            to.replace_range(start..start + line_break_bytes, " ");
         }
     }
     Ok(())
@@ -199,6 +201,7 @@ fn is_block_line(line: &str) -> bool {
 
 /// Writes a string as a literal block scalar (YAML 1.2, section 8.1.2).
 fn write_block(text: &str, indent: usize, to: &mut String) {
+    // `|` keeps the final line break, and `|-` strips it.
     to.push_str(if text.ends_with('\n') { " |" } else { " |-" });
     for line in text.lines() {
         new_line(indent.max(INDENT), to);
