@@ -50,14 +50,14 @@ pub fn weight<'h>(
             let parameter =
                 parts.find_map(|part| part.strip_prefix("q=").or(part.strip_prefix("Q=")));
             best_match = Some(specificity);
-            weight = parameter.map_or(WEIGHT_MAX, thousandths);
+            weight = parameter.map_or(WEIGHT_MAX, parse_weight);
         }
     }
 
     if has_ranges { weight } else { WEIGHT_MAX }
 }
 
-/// An invalid weight counts as the lowest weight above zero.
-fn thousandths(weight: &str) -> u16 {
+/// Parses a weight into thousandths. An invalid weight counts as the lowest weight above zero.
+fn parse_weight(weight: &str) -> u16 {
     crate::weight::read(weight.as_bytes()).unwrap_or(1)
 }

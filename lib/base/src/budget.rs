@@ -140,16 +140,16 @@ impl Permit {
     /// Like [`grow`](Self::grow), but leaves room for other networks, even if hundreds take all
     /// they can.
     ///
-    /// While fewer than `open` units are used, a network can get a third of `open`. After that,
-    /// only networks that hold little get more: the less is left, the less they may hold. A permit
-    /// without a network can grow until `open` units are used.
-    pub fn grow_fairly(&mut self, amount: usize, open: usize) -> bool {
+    /// While fewer than `soft_max` units are used, a network can get a third of `soft_max`. After
+    /// that, only networks that hold little get more: the less is left, the less they may hold. A
+    /// permit without a network can grow until `soft_max` units are used.
+    pub fn grow_fairly(&mut self, amount: usize, soft_max: usize) -> bool {
         let held = self.used_by_network().map(|held| held.load(Relaxed));
         let used = self.budget.used();
         let free = self.budget.max.saturating_sub(used);
 
         let holds_little = held.is_some_and(|held| held <= free / LITTLE_DIVISOR);
-        let is_within_share = used < open && held.is_none_or(|held| held < open / 3);
+        let is_within_share = used < soft_max && held.is_none_or(|held| held < soft_max / 3);
         if !holds_little && !is_within_share {
             return false;
         }
@@ -164,8 +164,9 @@ impl Permit {
     /// units.
     fn counters(&self, amount: usize) -> impl Iterator<Item = Counter<'_>> {
         let budget = &*self.budget;
+        let unauthenticated_max = budget.max / 2;
         let reserved_for_small = if amount > SMALL_AMOUNT_MAX {
-            budget.max / 16
+            unauthenticated_max / 8
         } else {
             0
         };
@@ -176,7 +177,7 @@ impl Permit {
         });
         let unauthenticated = self.is_unauthenticated.then_some(Counter {
             used: &budget.used_unauthenticated,
-            max: budget.max / 2 - reserved_for_small,
+            max: unauthenticated_max - reserved_for_small,
         });
         let total = Counter {
             used: &budget.used,

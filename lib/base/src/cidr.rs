@@ -11,6 +11,7 @@ const QUOTED_CHARS_MAX: usize = 80;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cidr {
     address: IpAddr,
+    /// The length of the prefix.
     bits: u8,
 }
 
@@ -28,6 +29,7 @@ impl Cidr {
     /// True if the range contains the address. An IPv4 address mapped into IPv6 counts as the IPv4
     /// address.
     pub fn contains(&self, address: IpAddr) -> bool {
+        // For a prefix of length 0, both shifts overflow to `None`, so every address matches.
         match (self.address, address.to_canonical()) {
             (IpAddr::V4(range), IpAddr::V4(address)) => {
                 let shift = 32 - u32::from(self.bits);

@@ -16,6 +16,7 @@ use std::{
 
 pub use self::timestamp::Timestamp;
 
+/// A fixed point on the monotonic clock.
 static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
 /// The time at [`ORIGIN`] in microseconds since the Unix epoch, or 0 to use the system clock.
 static ORIGIN_US: AtomicU64 = AtomicU64::new(0);

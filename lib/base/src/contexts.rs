@@ -94,16 +94,16 @@ impl Contexts {
     /// # Errors
     /// Fails if the file can't be read or parsed, or if other users have access to it.
     pub fn load(path: &Path) -> Result<Self, Error> {
-        let bad = |reason: String| Error::File(path.to_owned(), reason);
+        let file_error = |reason: String| Error::File(path.to_owned(), reason);
         let text = match std::fs::read_to_string(path) {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 return Ok(Self::default());
             }
-            Err(error) => return Err(bad(error.to_string())),
+            Err(error) => return Err(file_error(error.to_string())),
         };
 
-        let metadata = std::fs::metadata(path).map_err(|error| bad(error.to_string()))?;
+        let metadata = std::fs::metadata(path).map_err(|error| file_error(error.to_string()))?;
         if metadata.permissions().mode() & GROUP_AND_OTHERS != 0 {
             return Err(Error::NotPrivate(path.to_owned()));
         }
@@ -111,7 +111,7 @@ impl Contexts {
         // Do not show the whole message of the parser: it quotes the line, which may contain the
         // token.
         let mut contexts: Self =
-            toml::from_str(&text).map_err(|error| bad(error.message().to_owned()))?;
+            toml::from_str(&text).map_err(|error| file_error(error.message().to_owned()))?;
         contexts.loaded = Some(Box::new(contexts.clone()));
         Ok(contexts)
     }
@@ -125,7 +125,9 @@ impl Contexts {
         }
 
         newest.contexts.retain(|name, _| {
-            self.contexts.contains_key(name) || !loaded.contexts.contains_key(name)
+            let was_removed =
+                loaded.contexts.contains_key(name) && !self.contexts.contains_key(name);
+            !was_removed
         });
         for (name, context) in &self.contexts {
             if loaded.contexts.get(name) != Some(context) {
@@ -141,15 +143,15 @@ impl Contexts {
     pub fn save(&self, path: &Path) -> Result<(), Error> {
         // If the path is a symbolic link, replace its target.
         let path = &std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-        let bad = |error: std::io::Error| Error::File(path.clone(), error.to_string());
+        let file_error = |error: std::io::Error| Error::File(path.clone(), error.to_string());
 
-        let _lock = lock_file(path).map_err(bad)?;
+        let _lock = lock_file(path).map_err(file_error)?;
         let mut newest = Self::load(path)?;
         self.merge_into(&mut newest);
-        write_atomically(path, newest.text().as_bytes()).map_err(bad)
+        write_atomically(path, newest.to_toml().as_bytes()).map_err(file_error)
     }
 
-    fn text(&self) -> String {
+    fn to_toml(&self) -> String {
         let mut text = String::new();
         if let Some(current) = &self.current {
             let _ = writeln!(text, "current = {}", quote(current));
@@ -179,7 +181,7 @@ fn lock_file(path: &Path) -> std::io::Result<std::fs::File> {
         .parent()
         .filter(|dir| !dir.as_os_str().is_empty())
         .unwrap_or(Path::new("."));
-    // An existing directory may have other files, which belong into a repository.
+    // Hide only a new directory from Git. An existing one may have files that should be committed.
     if !dir.exists() {
         std::fs::create_dir_all(dir)?;
         // Another process may be writing the same file.

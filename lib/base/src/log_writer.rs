@@ -98,8 +98,9 @@ impl LogWriter {
         self.queue.send(Message::Flush(done)).is_ok() && flushed.recv_timeout(timeout).is_ok()
     }
 
-    /// Writes the reason why the process ends, even if the queue is full. Earlier lines get
-    /// `timeout`, and the rest of them is dropped. Then `line` gets `timeout`.
+    /// Writes the reason why the process ends, even if the queue is full. Waits up to `timeout` for
+    /// the earlier lines, and drops those that are left. Then waits up to `timeout` again for
+    /// `line`.
     pub fn write_fatal(&self, line: Vec<u8>, timeout: Duration) {
         if !self.flush(timeout) {
             self.shared.is_skipping.store(true, Relaxed);

@@ -1,5 +1,5 @@
 //! Cleans and checks secrets from outside: from flags, variables, files and the standard input.
-//! Editors, shells and secret stores add line ends and byte order marks, which nobody sees.
+//! Editors, shells and secret stores add invisible line ends and byte order marks.
 
 use std::{
     fs::File,
@@ -31,6 +31,7 @@ pub fn clean(input: &[u8], form: Form) -> io::Result<String> {
         return Err(invalid("it is larger than 1 MiB"));
     }
 
+    // ASCII text in UTF-16 is valid UTF-8, but contains NULs.
     let text = match str::from_utf8(input) {
         Ok(text) if !text.contains('\0') => text.trim_start_matches('\u{feff}'),
         _ => {
@@ -89,6 +90,7 @@ fn invalid(reason: &str) -> io::Error {
 /// The error of the operating system, or as for [`clean`].
 pub fn read_file(path: &Path, form: Form) -> io::Result<String> {
     let mut input = Vec::new();
+    // One byte more than the limit, so that `clean` detects a file that is too large.
     File::open(path)?
         .take(BYTES_MAX + 1)
         .read_to_end(&mut input)?;

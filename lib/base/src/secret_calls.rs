@@ -32,8 +32,8 @@ pub fn accepts_secret(function: &str, position: usize) -> bool {
         .any(|entry| entry.family == family && entry.positions.contains(&position))
 }
 
-/// Returns the name in each `secret('NAME')` and `secret("NAME")` of a text. A text without a
-/// function for secrets has none, so ordinary text can contain these words.
+/// Returns the name in each `secret('NAME')` and `secret("NAME")` of a text. Returns nothing unless
+/// the text mentions a function that accepts secrets, so ordinary text can contain these words.
 pub fn find_names(text: &str) -> Vec<&str> {
     if !FUNCTIONS.iter().any(|entry| text.contains(entry.family)) {
         return Vec::new();
