@@ -112,8 +112,8 @@ impl Archive {
         self.make_room(0)
     }
 
-    /// Stores a record with this time in a series, which is named by its position. First deletes
-    /// old records if there is no room. The record is durable when this returns.
+    /// Stores a record with this time. `series` is an index into the list of [`Self::open`]. First
+    /// deletes old records if there is no room. The record is durable when this returns.
     ///
     /// # Errors
     /// If the disk fails, or the record is larger than a sixteenth of the archive. Later records
@@ -185,7 +185,7 @@ impl SeriesStore {
         let mut segments = Vec::new();
         for number in segment::list(files, &folder)? {
             let segment = Segment::open(files, &folder, number)?;
-            if let Ok(head) = segment.head()?
+            if let Ok(head) = segment.read_head()?
                 && let Ok(State { first_s }) = State::decode(&head.state[..])
             {
                 segments.push(SegmentInfo {
@@ -216,13 +216,15 @@ impl SeriesStore {
         Ok(())
     }
 
-    /// Returns the latest time that a record in the segment at this position can have, or `None` if
-    /// that is unknown. A later segment with an earlier time began under a clock that was behind.
+    /// Returns the latest time that a record in the segment at this index can have, or `None` if
+    /// that is unknown. The bound is the start of the next segment, plus the allowed lateness.
+    /// Segments that start earlier than this one are skipped: they were written after the clock was
+    /// set back.
     fn end_s(&self, index: usize) -> Option<u64> {
         let (segment, later) = self.segments.get(index..)?.split_first()?;
         let next = later.iter().find(|next| next.first_s >= segment.first_s)?;
-        let late_s = self.series.lateness_max.as_secs();
-        Some(next.first_s.saturating_add(late_s))
+        let lateness_s = self.series.lateness_max.as_secs();
+        Some(next.first_s.saturating_add(lateness_s))
     }
 
     /// Removes the segments that contain only records that are too old at this time.
@@ -250,15 +252,15 @@ impl SeriesStore {
 
         // A much older record gets a new segment, because reading skips segments by the time of
         // their first record. This happens when a wrong clock was corrected.
-        let late_s = self.series.lateness_max.as_secs();
+        let lateness_s = self.series.lateness_max.as_secs();
         let is_too_old = self
             .segments
             .last()
-            .is_some_and(|last| time_s.saturating_add(late_s) < last.first_s);
+            .is_some_and(|last| time_s.saturating_add(lateness_s) < last.first_s);
         let bytes = record.len() as u64 + OVERHEAD_BYTES;
         let mut newest = match newest {
             Some(newest) if !is_too_old && newest.end + bytes <= segment_bytes => newest,
-            _ => self.next_segment(files, time_s)?,
+            _ => self.start_segment(files, time_s)?,
         };
 
         let payload = [&[RECORD], &time_s.to_le_bytes()[..], record].concat();
@@ -284,7 +286,7 @@ impl SeriesStore {
         Ok(())
     }
 
-    fn next_segment(&mut self, files: &dyn Files, first_s: u64) -> Result<Segment, Error> {
+    fn start_segment(&mut self, files: &dyn Files, first_s: u64) -> Result<Segment, Error> {
         let number = match self.segments.last() {
             Some(last) => segment::next_number(&self.folder, last.number)?,
             None => 0,
@@ -311,7 +313,7 @@ impl SeriesStore {
         };
 
         let mut segment = Segment::open(files, &self.folder, newest.number)?;
-        let bytes = segment.bytes()?;
+        let bytes = segment.read_all()?;
         let stop = loop {
             match segment::next_frame(segment.number, &bytes, segment.end) {
                 Ok((_, position)) => segment.end += position.bytes as u64,
@@ -320,10 +322,10 @@ impl SeriesStore {
         };
 
         if stop != Stop::End {
-            let rest = bytes.len() - usize::try_from(segment.end).unwrap_or(bytes.len());
+            let torn_bytes = bytes.len() - usize::try_from(segment.end).unwrap_or(bytes.len());
             segment
                 .file
-                .write_at(&vec![0; rest], segment.end)
+                .write_at(&vec![0; torn_bytes], segment.end)
                 .map_err(|error| Error::io(&segment.path, &error))?;
             segment.sync()?;
         }

@@ -197,7 +197,7 @@ impl Chain {
         let was_torn = self.torn.take().is_some();
         if was_torn || self.segments.is_empty() {
             let number = self.unused_number()?;
-            self.next_segment(number, state())?;
+            self.start_segment(number, state())?;
         }
 
         for number in self.leftovers.drain(..) {
@@ -218,7 +218,7 @@ impl Chain {
         })
     }
 
-    fn next_segment(&mut self, number: u64, state: Vec<u8>) -> Result<(), Error> {
+    fn start_segment(&mut self, number: u64, state: Vec<u8>) -> Result<(), Error> {
         let previous = self.newest().map(Segment::to_end);
         let head = Head { previous, state };
         let segment = Segment::create(&*self.files, &self.folder, number, &head)?;
@@ -278,7 +278,7 @@ impl Chain {
             newest.sync()?;
             let number = newest.number + 1;
             self.synced = self.written;
-            self.next_segment(number, state())?;
+            self.start_segment(number, state())?;
         }
 
         let Some(newest) = self.segments.values_mut().next_back() else {

@@ -11,17 +11,18 @@ use std::{
 
 /// An open file. Written bytes are durable after [`OpenFile::sync`].
 pub trait OpenFile: Send + Sync {
-    /// Reads at offset `at`. Returns the number of bytes read, which is 0 at the end of the file.
+    /// Reads at offset `offset`. Returns the number of bytes read, which is 0 at the end of the
+    /// file.
     ///
     /// # Errors
     /// The error of the operating system.
-    fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<usize>;
+    fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize>;
 
-    /// Writes all of `bytes` at offset `at`.
+    /// Writes all of `bytes` at offset `offset`.
     ///
     /// # Errors
     /// The error of the operating system.
-    fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()>;
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
     /// Makes all written bytes durable.
     ///
@@ -90,12 +91,12 @@ pub trait Files: Debug + Send + Sync + 'static {
 pub struct SystemFiles;
 
 impl OpenFile for File {
-    fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<usize> {
-        FileExt::read_at(self, bytes, at)
+    fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
+        FileExt::read_at(self, bytes, offset)
     }
 
-    fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()> {
-        self.write_all_at(bytes, at)
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.write_all_at(bytes, offset)
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -156,28 +157,28 @@ impl Files for SystemFiles {
 /// Reads or writes a file from its beginning to its end.
 pub struct Sequential {
     file: Arc<dyn OpenFile>,
-    at: u64,
+    offset: u64,
 }
 
 impl Sequential {
     /// Begins at the first byte.
     pub fn new(file: Arc<dyn OpenFile>) -> Self {
-        Self { file, at: 0 }
+        Self { file, offset: 0 }
     }
 }
 
 impl Read for Sequential {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        let read = self.file.read_at(bytes, self.at)?;
-        self.at += read as u64;
+        let read = self.file.read_at(bytes, self.offset)?;
+        self.offset += read as u64;
         Ok(read)
     }
 }
 
 impl Write for Sequential {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.file.write_at(bytes, self.at)?;
-        self.at += bytes.len() as u64;
+        self.file.write_at(bytes, self.offset)?;
+        self.offset += bytes.len() as u64;
         Ok(bytes.len())
     }
 

@@ -13,29 +13,29 @@ pub(crate) const PAYLOAD_BYTES_MAX: usize = 80 << 20;
 
 /// The key under which the record is sealed. It makes a frame invalid in any other segment or
 /// position.
-fn key(segment: u64, at: u64) -> [u8; 16] {
+fn key(segment: u64, offset: u64) -> [u8; 16] {
     let mut key = [0; 16];
     key[..8].copy_from_slice(&segment.to_le_bytes());
-    key[8..].copy_from_slice(&at.to_le_bytes());
+    key[8..].copy_from_slice(&offset.to_le_bytes());
     key
 }
 
-/// Encodes a frame with this payload for byte `at` of a segment. Returns `None` if the payload is
-/// larger than 80 MiB.
-pub fn seal(segment: u64, at: u64, payload: &[u8]) -> Option<Vec<u8>> {
+/// Encodes a frame with this payload for byte `offset` of a segment. Returns `None` if the payload
+/// is larger than 80 MiB.
+pub fn seal(segment: u64, offset: u64, payload: &[u8]) -> Option<Vec<u8>> {
     if payload.len() > PAYLOAD_BYTES_MAX {
         return None;
     }
-    let record = record::seal(&key(segment, at), payload);
+    let record = record::seal(&key(segment, offset), payload);
     let length = u32::try_from(record.len()).ok()?;
     Some([&length.to_le_bytes(), &record[..]].concat())
 }
 
-/// Returns the payload of the frame at byte `at` of a segment, and the size of the frame. Returns
-/// `None` at the end of the segment.
+/// Returns the payload of the frame at byte `offset` of a segment, and the size of the frame.
+/// Returns `None` at the end of the segment.
 pub(crate) fn open(
     segment: u64,
-    at: u64,
+    offset: u64,
     bytes: &[u8],
 ) -> Result<Option<(&[u8], usize)>, BadRecord> {
     let Some((length, rest)) = bytes.split_first_chunk::<LENGTH_BYTES>() else {
@@ -52,7 +52,7 @@ pub(crate) fn open(
     }
 
     let record = rest.get(..length).ok_or(BadRecord::Short)?;
-    let payload = record::open(&key(segment, at), record)?;
+    let payload = record::open(&key(segment, offset), record)?;
     Ok(Some((payload, LENGTH_BYTES + length)))
 }
 
@@ -71,15 +71,15 @@ mod tests {
         #[test]
         fn a_frame_is_only_valid_at_its_position(
             segment: u64,
-            at: u64,
+            offset: u64,
             payload: Vec<u8>,
             elsewhere: u64
         ) {
-            let frame = seal(segment, at, &payload).unwrap();
-            prop_assert_eq!(open(segment, at, &frame), Ok(Some((&payload[..], frame.len()))));
-            prop_assume!(elsewhere != at && elsewhere != segment);
+            let frame = seal(segment, offset, &payload).unwrap();
+            prop_assert_eq!(open(segment, offset, &frame), Ok(Some((&payload[..], frame.len()))));
+            prop_assume!(elsewhere != offset && elsewhere != segment);
             prop_assert!(open(segment, elsewhere, &frame).is_err());
-            prop_assert!(open(elsewhere, at, &frame).is_err());
+            prop_assert!(open(elsewhere, offset, &frame).is_err());
         }
 
         #[test]

@@ -11,17 +11,16 @@ use parking_lot::Mutex;
 
 use crate::{
     files::{Files, OpenFile},
-    segment::{End, Head},
+    segment::Head,
 };
 pub use crate::{
-    frame::seal as frame,
-    segment::{number, path},
+    frame::seal as encode_frame,
+    segment::{End as SegmentEnd, number, path},
 };
 
-/// Returns the payload of a header, given the number and end offset of the previous segment.
+/// Returns the payload of a segment's header, given the end of the previous segment.
 #[must_use]
-pub fn head(previous: Option<(u64, u64)>) -> Vec<u8> {
-    let previous = previous.map(|(segment, at)| End { segment, at });
+pub fn encode_header(previous: Option<SegmentEnd>) -> Vec<u8> {
     Head {
         previous,
         state: Vec::new(),
@@ -56,25 +55,25 @@ impl MemoryFiles {
 struct MemoryFile(Bytes);
 
 impl OpenFile for MemoryFile {
-    fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<usize> {
+    fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
         let file = self.0.lock();
-        let rest = usize::try_from(at)
+        let rest = usize::try_from(offset)
             .ok()
-            .and_then(|at| file.get(at..))
+            .and_then(|offset| file.get(offset..))
             .unwrap_or_default();
         let count = rest.len().min(bytes.len());
         bytes[..count].copy_from_slice(&rest[..count]);
         Ok(count)
     }
 
-    fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()> {
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut file = self.0.lock();
-        let at = usize::try_from(at).map_err(io::Error::other)?;
-        let end = at + bytes.len();
+        let offset = usize::try_from(offset).map_err(io::Error::other)?;
+        let end = offset + bytes.len();
         if file.len() < end {
             file.resize(end, 0);
         }
-        file[at..end].copy_from_slice(bytes);
+        file[offset..end].copy_from_slice(bytes);
         Ok(())
     }
 

@@ -1,15 +1,15 @@
 //! Stores bytes in append-only files with checksums.
 //!
-//! - A [`Chain`] never loses a record that was made durable, or reports that it did. The Raft log
-//!   is one.
-//! - An [`Archive`] keeps as many records as fit, and deletes the oldest. Damage costs only the
-//!   records behind it. Summaries of traffic are stored in one.
-//! - A [`Spool`] is a queue: it keeps records until their reader has confirmed them. Log lines wait
-//!   in one for their sink.
+//! - A [`Chain`] keeps every record that was made durable, or reports the loss. It stores the Raft
+//!   log.
+//! - An [`Archive`] keeps as many records as fit, and deletes the oldest. Damage loses only the
+//!   later records of one file. It stores the summaries of traffic.
+//! - A [`Spool`] is a queue: it keeps records until their reader has confirmed them. It buffers log
+//!   lines for their sink.
 //!
 //! All consist of segments: files that are only appended to, and never written again once the next
-//! one exists. All access to files is through [`Files`], which simulations replace, and
-//! below which [`encryption`] works.
+//! one exists. All access to files goes through the trait [`Files`], which simulations and
+//! [`encryption`] implement too.
 
 mod archive;
 mod chain;

@@ -51,12 +51,13 @@ struct Link {
 
 /// The end of a segment.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct End {
+pub struct End {
+    /// The number of the segment.
     #[prost(uint64, tag = "1")]
-    pub(crate) segment: u64,
-    /// The position after its last frame.
+    pub segment: u64,
+    /// The offset after its last frame.
     #[prost(uint64, tag = "2")]
-    pub(crate) at: u64,
+    pub at: u64,
 }
 
 impl Head {
@@ -198,18 +199,19 @@ impl Segment {
 
     /// Reads the header. The outer error is a failure of the disk, and the inner error says why the
     /// header is invalid.
-    pub(crate) fn head(&self) -> Result<Result<Head, String>, Error> {
+    pub(crate) fn read_head(&self) -> Result<Result<Head, String>, Error> {
         let bytes =
             read(&*self.file, 0, HEAD_BYTES_MAX).map_err(|error| Error::io(&self.path, &error))?;
         Ok(match frame::open(self.number, 0, &bytes) {
             Ok(Some((payload, _))) => Head::decode(payload),
+            // There is no frame, which fails like a frame that is not a header.
             Ok(None) => Head::decode(&[]),
             Err(error) => Err(error.to_string()),
         })
     }
 
     /// Reads the whole file.
-    pub(crate) fn bytes(&self) -> Result<Vec<u8>, Error> {
+    pub(crate) fn read_all(&self) -> Result<Vec<u8>, Error> {
         let length = self.file_length()?;
         read(&*self.file, 0, length).map_err(|error| Error::io(&self.path, &error))
     }
@@ -229,11 +231,11 @@ impl Segment {
     }
 
     /// Appends frames. When the preallocated space runs out, writes zeros up to the next multiple
-    /// of `reserve`, because a sync is faster if the file size doesn't change.
-    pub(crate) fn append(&mut self, frames: &[u8], reserve: u64) -> io::Result<()> {
+    /// of `preallocation_step`, because a sync is faster if the file size doesn't change.
+    pub(crate) fn append(&mut self, frames: &[u8], preallocation_step: u64) -> io::Result<()> {
         let end = self.end + frames.len() as u64;
         if end > self.reserved {
-            let reserved = end.next_multiple_of(reserve);
+            let reserved = end.next_multiple_of(preallocation_step);
             let padded_length = usize::try_from(reserved - self.end).map_err(io::Error::other)?;
             let mut bytes = frames.to_vec();
             bytes.resize(padded_length, 0);
@@ -284,11 +286,11 @@ pub(crate) fn next_frame(segment: u64, bytes: &[u8], at: u64) -> Result<(&[u8], 
 /// Reads `length` bytes at offset `at`, or fewer at the end of the file.
 pub(crate) fn read(file: &dyn OpenFile, at: u64, length: u64) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; usize::try_from(length).map_err(io::Error::other)?];
-    let mut read = 0;
-    while read < bytes.len() {
-        match file.read_at(&mut bytes[read..], at + read as u64)? {
-            0 => bytes.truncate(read),
-            more => read += more,
+    let mut filled = 0;
+    while filled < bytes.len() {
+        match file.read_at(&mut bytes[filled..], at + filled as u64)? {
+            0 => bytes.truncate(filled),
+            more => filled += more,
         }
     }
     Ok(bytes)

@@ -29,7 +29,7 @@ const CONFIRMED_BYTES_MAX: u64 = 32;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Position {
     segment: u64,
-    at: u64,
+    offset: u64,
 }
 
 /// The result of [`Spool::read`].
@@ -73,6 +73,7 @@ impl Spool {
         let ends = read_segment_ends(&*files, folder)?;
         // Without this position, some records are read a second time.
         let confirmed = read_position(&*files, &folder.join(CONFIRMED)).unwrap_or_default();
+        // A new segment must come after the confirmed position, even if all segments were deleted.
         let last = ends
             .last()
             .map_or(0, |end| end.segment)
@@ -93,7 +94,7 @@ impl Spool {
     /// The size of all segments.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.ends.iter().map(|end| end.at).sum()
+        self.ends.iter().map(|end| end.offset).sum()
     }
 
     /// True if all records are confirmed.
@@ -102,9 +103,9 @@ impl Spool {
         self.ends.back().is_none_or(|end| *end <= self.confirmed)
     }
 
-    /// Stores the first of these records, until a segment is full or the spool would have more than
-    /// `bytes_max` bytes. Returns their number, which is 0 if the spool is full. They are durable
-    /// when this returns.
+    /// Stores records in order, until a segment is full or the spool would have more than
+    /// `bytes_max` bytes. Returns how many were stored, which is 0 if the spool is full. They are
+    /// durable when this returns.
     ///
     /// # Errors
     /// If the disk fails. Then no record counts as stored, and later calls can succeed.
@@ -125,11 +126,11 @@ impl Spool {
 
         let mut newest = match self.newest.take() {
             Some(newest) => newest,
-            None => self.next_segment()?,
+            None => self.start_segment()?,
         };
         let previous_end = newest.end;
         let records = std::iter::once(first).chain(fitting);
-        let written = write(&mut newest, records, segment_bytes)
+        let written = write_records(&mut newest, records, segment_bytes)
             .map_err(|error| Error::io(&newest.path, &error));
         if written.is_err() {
             // The next records overwrite any bytes that have reached the file.
@@ -137,7 +138,7 @@ impl Spool {
         }
 
         if let Some(end) = self.ends.back_mut() {
-            end.at = newest.end;
+            end.offset = newest.end;
         }
         if newest.end < segment_bytes {
             self.newest = Some(newest);
@@ -145,13 +146,13 @@ impl Spool {
         written
     }
 
-    fn next_segment(&mut self) -> Result<Segment, Error> {
+    fn start_segment(&mut self) -> Result<Segment, Error> {
         let number = self.next_number;
         let segment = Segment::create(&*self.files, &self.folder, number, &Head::default())?;
         self.next_number = number.saturating_add(1);
         self.ends.push_back(Position {
             segment: number,
-            at: segment.end,
+            offset: segment.end,
         });
         Ok(segment)
     }
@@ -223,7 +224,7 @@ impl Reader {
 
     /// Reads records from the segment at `path`, which ends at `end`.
     fn read_segment(&mut self, files: &dyn Files, path: &Path, end: Position) -> io::Result<()> {
-        let start = Position { at: 0, ..end };
+        let start = Position { offset: 0, ..end };
         self.position = self.position.max(start);
 
         let file = match files.open(path) {
@@ -236,14 +237,14 @@ impl Reader {
         };
 
         while self.wants_records_before(end) {
-            let Position { segment, at } = self.position;
-            let bytes = read_frame(&*file, at, end.at)?;
-            let Ok(Some((payload, length))) = frame::open(segment, at, &bytes) else {
-                let damage = Error::damaged_at(path, at, "a record is incomplete or damaged");
+            let Position { segment, offset } = self.position;
+            let bytes = read_frame(&*file, offset, end.offset)?;
+            let Ok(Some((payload, length))) = frame::open(segment, offset, &bytes) else {
+                let damage = Error::damaged_at(path, offset, "a record is incomplete or damaged");
                 self.skip_damage(damage, end);
                 break;
             };
-            self.position.at += length as u64;
+            self.position.offset += length as u64;
 
             // Skip the header, and any record kinds that newer versions may add.
             if let Some((&RECORD, record)) = payload.split_first() {
@@ -278,7 +279,7 @@ fn read_segment_ends(files: &dyn Files, folder: &Path) -> Result<Vec<Position>, 
             .map_err(|error| Error::io(path, &error))?;
         ends.push(Position {
             segment,
-            at: length,
+            offset: length,
         });
     }
     ends.sort_unstable();
@@ -286,7 +287,7 @@ fn read_segment_ends(files: &dyn Files, folder: &Path) -> Result<Vec<Position>, 
 }
 
 /// Writes records until the segment has this size, and makes them durable. Returns their number.
-fn write(
+fn write_records(
     segment: &mut Segment,
     records: impl Iterator<Item = Vec<u8>>,
     bytes_max: u64,
@@ -306,19 +307,23 @@ fn write(
     Ok(count)
 }
 
-/// Reads the length-prefixed frame at offset `at`, without reading past `end`.
-fn read_frame(file: &dyn OpenFile, at: u64, end: u64) -> io::Result<Vec<u8>> {
-    let start = segment::read(file, at, frame::LENGTH_BYTES as u64)?;
+/// Reads the length-prefixed frame at offset `offset`, without reading past `end`.
+fn read_frame(file: &dyn OpenFile, offset: u64, end: u64) -> io::Result<Vec<u8>> {
+    let start = segment::read(file, offset, frame::LENGTH_BYTES as u64)?;
     let Some(length) = start.first_chunk() else {
         return Ok(start);
     };
     let frame_bytes = u64::from(u32::from_le_bytes(*length)) + frame::LENGTH_BYTES as u64;
-    segment::read(file, at, frame_bytes.min(end - at))
+    segment::read(file, offset, frame_bytes.min(end - offset))
 }
 
 /// Stores the confirmed position, without a sync.
 fn write_position(files: &dyn Files, path: &Path, position: Position) -> io::Result<()> {
-    let payload = [position.segment.to_le_bytes(), position.at.to_le_bytes()].concat();
+    let payload = [
+        position.segment.to_le_bytes(),
+        position.offset.to_le_bytes(),
+    ]
+    .concat();
     let record = record::seal(CONFIRMED.as_bytes(), &payload);
     files.create(path)?.write_at(&record, 0)
 }
@@ -328,9 +333,9 @@ fn read_position(files: &dyn Files, path: &Path) -> Option<Position> {
     let file = files.open(path).ok()?;
     let bytes = segment::read(&*file, 0, CONFIRMED_BYTES_MAX).ok()?;
     let payload = record::open(CONFIRMED.as_bytes(), &bytes).ok()?;
-    let (segment, at) = payload.split_first_chunk()?;
+    let (segment, offset) = payload.split_first_chunk()?;
     Some(Position {
         segment: u64::from_le_bytes(*segment),
-        at: u64::from_le_bytes(at.try_into().ok()?),
+        offset: u64::from_le_bytes(offset.try_into().ok()?),
     })
 }

@@ -88,7 +88,7 @@ pub struct PreviousSegment {
 /// Fails if the record is too large.
 pub fn encode_record_frame(segment: u64, offset: u64, step: &Step) -> Result<Vec<u8>, FuzzError> {
     let payload = Record::from(step).encode().map_err(FuzzError::new)?;
-    fuzzing::frame(segment, offset, &payload)
+    fuzzing::encode_frame(segment, offset, &payload)
         .ok_or_else(|| FuzzError::new("the record is too large"))
 }
 
@@ -101,8 +101,11 @@ pub fn encode_header_frame(
     offset: u64,
     previous: Option<PreviousSegment>,
 ) -> Result<Vec<u8>, FuzzError> {
-    let previous = previous.map(|previous| (previous.number, previous.end_offset));
-    fuzzing::frame(segment, offset, &fuzzing::head(previous))
+    let previous = previous.map(|previous| fuzzing::SegmentEnd {
+        segment: previous.number,
+        at: previous.end_offset,
+    });
+    fuzzing::encode_frame(segment, offset, &fuzzing::encode_header(previous))
         .ok_or_else(|| FuzzError::new("the header is too large"))
 }
 

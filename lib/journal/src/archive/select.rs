@@ -33,10 +33,10 @@ impl SeriesStore {
         files: &dyn Files,
         times_s: Range<u64>,
     ) -> Result<Selection, Error> {
-        let late_s = self.series.lateness_max.as_secs();
+        let lateness_s = self.series.lateness_max.as_secs();
         let mut segments = Vec::new();
         for (index, segment) in self.segments.iter().enumerate() {
-            let is_newer = segment.first_s.saturating_sub(late_s) >= times_s.end;
+            let is_newer = segment.first_s.saturating_sub(lateness_s) >= times_s.end;
             let is_older = self.end_s(index).is_some_and(|end_s| end_s < times_s.start);
             if is_newer || is_older {
                 continue;

@@ -42,6 +42,7 @@ impl Chain {
                 .map_err(|reason| damaged(first, &reason.to_string()))?;
         }
         while let Some((mut segment, _)) = linked.next() {
+            // The header of the next segment says where this one ends.
             let end = linked
                 .peek()
                 .and_then(|(_, next)| Some(next.previous.as_ref()?.at));
@@ -58,18 +59,17 @@ impl Chain {
 
     /// Returns the newest segment with a valid header and the segments before it, the oldest first.
     fn open_linked(&mut self, numbers: &[u64]) -> Result<Vec<(Segment, Head)>, Error> {
-        let mut chain = Vec::new();
-        let mut next = None;
+        let mut linked = Vec::new();
+        let mut predecessor = None;
         for number in numbers.iter().rev() {
             let segment = Segment::open(&*self.files, &self.folder, *number)?;
-            match segment.head()? {
+            match segment.read_head()? {
                 Ok(head) => {
-                    next = previous_number(&segment, &head)?;
-                    chain.push((segment, head));
+                    predecessor = previous_number(&segment, &head)?;
+                    linked.push((segment, head));
                     break;
                 }
-                // The process ended while it created this segment, before it wrote any records to
-                // it.
+                // The process ended while it created this segment, so the segment has no records.
                 Err(reason) => {
                     self.torn = Some(Torn {
                         file: segment.path,
@@ -80,16 +80,17 @@ impl Chain {
             }
         }
 
-        while let Some(number) = next.filter(|number| numbers.contains(number)) {
+        // Follow the links backwards, until one leads to a segment that was removed.
+        while let Some(number) = predecessor.filter(|number| numbers.contains(number)) {
             let segment = Segment::open(&*self.files, &self.folder, number)?;
             let head = segment
-                .head()?
+                .read_head()?
                 .map_err(|reason| damaged(&segment, &reason))?;
-            next = previous_number(&segment, &head)?;
-            chain.push((segment, head));
+            predecessor = previous_number(&segment, &head)?;
+            linked.push((segment, head));
         }
-        chain.reverse();
-        Ok(chain)
+        linked.reverse();
+        Ok(linked)
     }
 
     /// Replays the records of a segment: up to offset `end` if the next segment's header gives one,
@@ -100,7 +101,7 @@ impl Chain {
         replay: &mut impl Replay,
         end: Option<u64>,
     ) -> Result<(), Error> {
-        let bytes = segment.bytes()?;
+        let bytes = segment.read_all()?;
         while end != Some(segment.end) {
             let (payload, position) = match segment::next_frame(segment.number, &bytes, segment.end)
             {

@@ -35,24 +35,26 @@ const SCAN_BYTES: usize = 64 << 10;
 /// The authentication tag at the end of a message.
 type Tag = [u8; 16];
 
-/// A part of a write.
+/// The part of a write that lies within one block.
 #[derive(Clone, Copy)]
 pub(super) struct Extent {
     /// Its offset in the content.
-    at: u64,
+    offset: u64,
+    /// Its length in the content.
     length: u16,
+    /// The size of its encrypted message.
     message_bytes: u16,
     /// The end of the stored file before this extent.
-    after: Tail,
+    previous_tail: Tail,
 }
 
 impl Extent {
-    fn head(&self) -> Vec<u8> {
+    fn encode_head(&self) -> Vec<u8> {
         let length = self.length.to_be_bytes();
         let message_bytes = self.message_bytes.to_be_bytes();
         [
             MAGIC,
-            &self.at.to_be_bytes()[..],
+            &self.offset.to_be_bytes()[..],
             &length[..],
             &message_bytes[..],
         ]
@@ -63,15 +65,15 @@ impl Extent {
     /// already fails the decryption.
     fn context(&self) -> Vec<u8> {
         [
-            &self.after.tag[..],
-            &self.at.to_be_bytes()[..],
+            &self.previous_tail.tag[..],
+            &self.offset.to_be_bytes()[..],
             &self.length.to_be_bytes()[..],
         ]
         .concat()
     }
 
     fn end(&self) -> u64 {
-        self.at + u64::from(self.length)
+        self.offset + u64::from(self.length)
     }
 }
 
@@ -79,6 +81,7 @@ impl Extent {
 #[derive(Clone, Copy, Default)]
 pub(super) struct Tail {
     position: u64,
+    /// The tag of the last extent, which the next extent's tag covers.
     tag: Tag,
 }
 
@@ -88,51 +91,53 @@ impl Tail {
         self.tag = message.last_chunk().copied().unwrap_or_default();
     }
 
-    /// Returns the bytes to append for a write at offset `at`, and their extents. Advances the tail
-    /// past these bytes.
+    /// Returns the bytes to append for a write at offset `offset`, and their extents. Advances the
+    /// tail past these bytes.
     pub(super) fn encode(
         &mut self,
         cipher: &Cipher,
         mut bytes: &[u8],
-        mut at: u64,
+        mut offset: u64,
     ) -> io::Result<(Vec<u8>, Vec<Extent>)> {
         let mut stored = Vec::new();
         let mut extents = Vec::new();
         while !bytes.is_empty() {
-            let room = BLOCK_BYTES - at % BLOCK_BYTES;
+            let room = BLOCK_BYTES - offset % BLOCK_BYTES;
             let length = u16::try_from(room.min(bytes.len() as u64)).map_err(io::Error::other)?;
             let (part, rest) = bytes.split_at(length.into());
 
             let mut extent = Extent {
-                at,
+                offset,
                 length,
+                // Known only after the encryption, whose context does not include it.
                 message_bytes: 0,
-                after: *self,
+                previous_tail: *self,
             };
             let message = cipher.encrypt(&extent.context(), trim_trailing_zeros(part));
             extent.message_bytes = u16::try_from(message.len()).map_err(io::Error::other)?;
 
-            stored.extend_from_slice(&extent.head());
+            stored.extend_from_slice(&extent.encode_head());
             stored.extend_from_slice(&message);
             self.advance(&message);
             extents.push(extent);
             bytes = rest;
-            at = extent.end();
+            offset = extent.end();
         }
         Ok((stored, extents))
     }
 
     /// Reads the next extent, and advances the tail. Returns `None` if the extent is damaged.
     fn decode(&mut self, cipher: &Cipher, input: &mut impl Read) -> io::Result<Option<Extent>> {
+        // The magic only identifies the file type. The tag decides whether the extent is valid.
         let _magic: [u8; MAGIC.len()] = read_array(input)?;
-        let at = u64::from_be_bytes(read_array(input)?);
+        let offset = u64::from_be_bytes(read_array(input)?);
         let length = u16::from_be_bytes(read_array(input)?);
         let message_bytes = u16::from_be_bytes(read_array(input)?);
         let extent = Extent {
-            at,
+            offset,
             length,
             message_bytes,
-            after: *self,
+            previous_tail: *self,
         };
 
         let mut message = vec![0; usize::from(message_bytes)];
@@ -171,7 +176,7 @@ impl Index {
     fn add(&mut self, extent: Extent) {
         self.length = self.length.max(extent.end());
         self.blocks
-            .entry(extent.at / BLOCK_BYTES)
+            .entry(extent.offset / BLOCK_BYTES)
             .or_default()
             .push(extent);
     }
@@ -181,7 +186,7 @@ impl Index {
         self.blocks
             .range(from / BLOCK_BYTES..=to / BLOCK_BYTES)
             .flat_map(|(_, extents)| extents)
-            .filter(|extent| extent.at < to && extent.end() > from)
+            .filter(|extent| extent.offset < to && extent.end() > from)
             .copied()
             .collect()
     }
@@ -222,7 +227,7 @@ impl EncryptedFile {
     /// Returns the bytes of an extent. If it was damaged since the file was opened, they are zeros.
     /// Then the checksums of the layer above report damage, as they do in a plain file.
     fn read_extent(&self, extent: &Extent) -> io::Result<Vec<u8>> {
-        let position = extent.after.position + HEAD_BYTES;
+        let position = extent.previous_tail.position + HEAD_BYTES;
         let message = segment::read(&*self.stored, position, extent.message_bytes.into())?;
         let mut plain = self
             .cipher
@@ -234,30 +239,32 @@ impl EncryptedFile {
 }
 
 impl OpenFile for EncryptedFile {
-    fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<usize> {
-        let offset = |distance: u64| usize::try_from(distance).map_err(io::Error::other);
-        let end = at
+    fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
+        let to_index = |distance: u64| usize::try_from(distance).map_err(io::Error::other);
+        let end = offset
             .saturating_add(bytes.len() as u64)
             .min(self.length()?)
-            .max(at);
-        let bytes = &mut bytes[..offset(end - at)?];
+            .max(offset);
+        let bytes = &mut bytes[..to_index(end - offset)?];
         bytes.fill(0);
 
-        let extents = self.index.lock().overlapping(at, end);
+        // Older extents come first, so later writes overwrite earlier ones. Gaps stay zero.
+        let extents = self.index.lock().overlapping(offset, end);
         for extent in extents {
-            let from = extent.at.max(at);
+            let from = extent.offset.max(offset);
             let to = extent.end().min(end);
             let plain = self.read_extent(&extent)?;
-            let part = &plain[offset(from - extent.at)?..offset(to - extent.at)?];
-            bytes[offset(from - at)?..offset(to - at)?].copy_from_slice(part);
+            let part = &plain[to_index(from - extent.offset)?..to_index(to - extent.offset)?];
+            bytes[to_index(from - offset)?..to_index(to - offset)?].copy_from_slice(part);
         }
         Ok(bytes.len())
     }
 
-    fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()> {
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut tail = self.tail.lock();
+        // Advance a copy, so that the tail is unchanged if the write fails.
         let mut next = *tail;
-        let (stored, extents) = next.encode(&self.cipher, bytes, at)?;
+        let (stored, extents) = next.encode(&self.cipher, bytes, offset)?;
         self.stored.write_at(&stored, tail.position)?;
         *tail = next;
 

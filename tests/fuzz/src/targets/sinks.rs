@@ -25,7 +25,7 @@ fn check_spool(input: &mut Input<'_>) {
         let number = u64::from(input.byte() % 8);
         let mut bytes = Vec::new();
         for _ in 0..input.byte() % 8 {
-            let frame = fuzzing::frame(number, bytes.len() as u64, input.part());
+            let frame = fuzzing::encode_frame(number, bytes.len() as u64, input.part());
             bytes.extend(frame.expect("a short record"));
         }
         bytes.extend(input.long_part());

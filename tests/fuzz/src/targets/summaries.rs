@@ -78,7 +78,7 @@ fn check_archive(input: &mut Input<'_>, is_sealed: bool) {
         let mut bytes = Vec::new();
         if is_sealed {
             for _ in 0..input.byte() % 8 {
-                let frame = fuzzing::frame(number, bytes.len() as u64, input.part());
+                let frame = fuzzing::encode_frame(number, bytes.len() as u64, input.part());
                 bytes.extend(frame.expect("a short record"));
             }
         }
