@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 
 use super::reading::is_method_override;
 use crate::message::header_map::AppendLine;
-use protected::{ALIASED, is_identity_header, is_protected, must_not_send};
+use protected::{STRUCTURAL_HEADERS, is_identity_header, is_protected, must_not_send};
 pub use protected::{Trust, is_reserved};
 pub use spelling::{
     has_prefix_in_any_spelling, has_punctuation, is_same_for_some, other_spellings,
@@ -54,7 +54,7 @@ pub struct HopInfo {
     /// True for `TE: trailers`.
     pub trailers: bool,
     /// True if `Expect` has another value than `100-continue`.
-    pub expects_more: bool,
+    pub has_unknown_expectation: bool,
     /// True if the name of a header has `_` or other punctuation than `-`.
     pub has_punctuation: bool,
 }
@@ -86,6 +86,7 @@ pub fn identifies_client(name: &HeaderName) -> bool {
         | header::USER_AGENT => false,
         _ => {
             let name = name.as_str();
+            // Browsers send many `Sec-` headers, none of which identifies the caller.
             !name.starts_with("sec-")
                 && (is_identity_header(name) || model::credential::is_credential(name))
         }
@@ -103,6 +104,7 @@ pub fn clean_request_into(
     trust: Trust,
     removed: &mut Vec<(HeaderName, HeaderValue)>,
 ) -> HopInfo {
+    // One pass classifies all names. The map can only be changed afterwards.
     let mut has_hop_by_hop = false;
     let mut info = HopInfo::default();
     let mut has_expect = false;
@@ -110,7 +112,7 @@ pub fn clean_request_into(
         match name {
             &header::EXPECT => {
                 let expectations = headers.get_all(header::EXPECT);
-                info.expects_more = !expectations.iter().all(is_100_continue);
+                info.has_unknown_expectation = !expectations.iter().all(is_100_continue);
                 has_expect = true;
             }
             // Fast path for the most common headers.
@@ -136,6 +138,7 @@ pub fn clean_request_into(
     }
 
     if has_expect {
+        // The gateway answers `100-continue` itself.
         headers.remove(header::EXPECT);
     }
     for (name, _) in removed {
@@ -234,8 +237,8 @@ pub fn clean_response_trailers(trailers: &mut HeaderMap) {
 }
 
 /// Removes hop-by-hop response headers, and headers that some parsers could mistake for framing
-/// headers. If `upgrade` is true, `Upgrade` stays.
-pub fn clean_response(headers: &mut HeaderMap, upgrade: bool) {
+/// headers. If `is_upgrade` is true, `Upgrade` stays.
+pub fn clean_response(headers: &mut HeaderMap, is_upgrade: bool) {
     let mut has_hop_by_hop = false;
     let mut has_framing_alias = false;
     for name in headers.keys() {
@@ -258,7 +261,7 @@ pub fn clean_response(headers: &mut HeaderMap, upgrade: bool) {
 
     let options = ConnectionOptions::from_headers(headers);
     let is_kept = |name: &HeaderName| {
-        (upgrade && *name == header::UPGRADE) || *name == header::PROXY_AUTHENTICATE
+        (is_upgrade && *name == header::UPGRADE) || *name == header::PROXY_AUTHENTICATE
     };
     remove_hop_by_hop(headers, &options.listed, is_kept);
 }
@@ -312,7 +315,7 @@ impl ConnectionOptions {
         }
         if let Ok(name) = HeaderName::from_bytes(option)
             && !is_protected(name.as_str())
-            && !ALIASED.contains(&name.as_str())
+            && !STRUCTURAL_HEADERS.contains(&name.as_str())
         {
             self.listed.push(name);
         }
@@ -340,9 +343,13 @@ fn is_framing_alias(name: &HeaderName) -> bool {
 }
 
 /// Sets multi-valued headers, replacing the values that the message had.
-pub fn replace(headers: &mut HeaderMap, new: impl IntoIterator<Item = (HeaderName, HeaderValue)>) {
+pub fn replace(
+    headers: &mut HeaderMap,
+    lines: impl IntoIterator<Item = (HeaderName, HeaderValue)>,
+) {
+    // The first line of a name replaces the old values, and further lines are appended.
     let mut replaced = SmallVec::<[HeaderName; 4]>::new();
-    for (name, value) in new {
+    for (name, value) in lines {
         if replaced.contains(&name) {
             headers.append_line(name, value);
         } else {
@@ -495,7 +502,7 @@ mod tests {
         ] {
             let mut headers = map(lines);
             assert_eq!(
-                clean_request(&mut headers, Trust::default()).expects_more,
+                clean_request(&mut headers, Trust::default()).has_unknown_expectation,
                 more,
                 "{lines:?}"
             );

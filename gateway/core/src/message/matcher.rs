@@ -1,5 +1,8 @@
 //! The compiled conditions of a route, apart from the host. They can also explain why a request
 //! does not match.
+//!
+//! Targets may interpret an ambiguous request, such as `?a=1&a=2`, in several ways. So methods,
+//! headers and parameters are matched in one [`Reading`] at a time.
 
 use std::{borrow::Cow, cmp::Reverse};
 
@@ -110,23 +113,23 @@ struct Rank {
 
 impl CompiledMatch {
     /// Compiles a match. `scheme` limits it to requests with this scheme. `is_raw` is true for a
-    /// route with `raw_path`.
+    /// route with `raw_path`. Violations are reported below `config_path`.
     pub fn compile(
         spec: &Match,
         scheme: Option<Scheme>,
         is_raw: bool,
-        path: &str,
+        config_path: &str,
         violations: &mut Violations,
     ) -> Option<Self> {
-        let before = violations.len();
+        let earlier_violations = violations.len();
         let pattern = PathPattern::compile(
             spec.path.as_ref(),
             is_raw,
-            &format!("{path}.path"),
+            &format!("{config_path}.path"),
             violations,
         );
-        let others = OtherConditions::compile(spec, scheme, path, violations);
-        if violations.len() > before {
+        let others = OtherConditions::compile(spec, scheme, config_path, violations);
+        if violations.len() > earlier_violations {
             return None;
         }
 
@@ -162,8 +165,9 @@ impl CompiledMatch {
             .is_none_or(|others| others.matches(head, reading))
     }
 
-    /// Returns whether none, some or all requests meet the conditions apart from host and path,
-    /// given this method (`None` for any), any query, and the headers and connection of `head`.
+    /// Returns how many of a set of requests meet the conditions apart from host and path: none,
+    /// some or all. The requests have this method (`None` for any), any query, and the headers and
+    /// connection of `head`.
     pub fn coverage(&self, method: Option<&Method>, head: &Head<'_>) -> Coverage {
         let Some(others) = &self.others else {
             return Coverage::All;
@@ -175,7 +179,7 @@ impl CompiledMatch {
             None => Coverage::Part,
         };
 
-        if !others.matches_sender(head, &Reading::default()) {
+        if !others.matches_connection_and_headers(head, &Reading::default()) {
             Coverage::None
         } else if others.query.is_empty() {
             method_coverage
@@ -235,7 +239,7 @@ impl OtherConditions {
     fn compile(
         spec: &Match,
         scheme: Option<Scheme>,
-        path: &str,
+        config_path: &str,
         violations: &mut Violations,
     ) -> Self {
         let mut methods = SmallVec::with_capacity(spec.methods.len());
@@ -243,7 +247,7 @@ impl OtherConditions {
             match Method::from_bytes(method.as_bytes()) {
                 Ok(method) => methods.push(method),
                 Err(_) => violations.add(
-                    format!("{path}.methods[{index}]"),
+                    format!("{config_path}.methods[{index}]"),
                     format!("{method:?} is not a valid method"),
                 ),
             }
@@ -251,10 +255,10 @@ impl OtherConditions {
 
         let mut headers = Vec::with_capacity(spec.headers.len());
         for (name, value) in &spec.headers {
-            let path = format!("{path}.headers.{name}");
-            let matcher = ValueMatcher::compile(value, &path, violations);
+            let config_path = format!("{config_path}.headers.{name}");
+            let matcher = ValueMatcher::compile(value, &config_path, violations);
             let Ok(header) = HeaderName::from_bytes(name.as_bytes()) else {
-                violations.add(path, format!("{name:?} is not a valid header name"));
+                violations.add(config_path, format!("{name:?} is not a valid header name"));
                 continue;
             };
             if let Some(matcher) = matcher {
@@ -264,8 +268,8 @@ impl OtherConditions {
 
         let mut query = Vec::with_capacity(spec.query.len());
         for (name, value) in &spec.query {
-            let path = format!("{path}.query.{name}");
-            if let Some(matcher) = ValueMatcher::compile(value, &path, violations) {
+            let config_path = format!("{config_path}.query.{name}");
+            if let Some(matcher) = ValueMatcher::compile(value, &config_path, violations) {
                 query.push((name.as_str().into(), matcher));
             }
         }
@@ -299,7 +303,7 @@ impl OtherConditions {
 
     fn matches(&self, head: &Head<'_>, reading: &Reading) -> bool {
         self.matches_method(head, reading)
-            && self.matches_sender(head, reading)
+            && self.matches_connection_and_headers(head, reading)
             && self.matches_query(head, reading)
     }
 
@@ -308,11 +312,12 @@ impl OtherConditions {
             return true;
         }
         let method = reading.method(head.method.as_str(), head.query, head.headers);
-        self.methods.iter().any(|want| want.as_str() == method)
+        self.methods
+            .iter()
+            .any(|expected| expected.as_str() == method)
     }
 
-    /// True if the conditions for the connection and the headers are met.
-    fn matches_sender(&self, head: &Head<'_>, reading: &Reading) -> bool {
+    fn matches_connection_and_headers(&self, head: &Head<'_>, reading: &Reading) -> bool {
         self.matches_connection(head) && self.matches_headers(head, reading)
     }
 
@@ -320,11 +325,12 @@ impl OtherConditions {
         let Head {
             arrival, headers, ..
         } = *head;
-        self.listener.is_none_or(|want| want == arrival.listener)
-            && self.port.is_none_or(|want| want == arrival.port)
+        self.listener
+            .is_none_or(|expected| expected == arrival.listener)
+            && self.port.is_none_or(|expected| expected == arrival.port)
             && self
                 .scheme
-                .is_none_or(|want| want == arrival.scheme(headers))
+                .is_none_or(|expected| expected == arrival.scheme(headers))
     }
 
     fn matches_headers(&self, head: &Head<'_>, reading: &Reading) -> bool {
@@ -344,22 +350,22 @@ impl OtherConditions {
     fn explain_mismatch(&self, head: &Head<'_>, role: Role) -> Option<String> {
         let scheme = head.arrival.scheme(head.headers);
         let listener = head.arrival.listener;
-        if let Some(want) = self.scheme.filter(|want| *want != scheme) {
+        if let Some(expected) = self.scheme.filter(|expected| *expected != scheme) {
             return Some(format!(
                 "scheme: want {}, have {}",
-                want.as_str(),
+                expected.as_str(),
                 scheme.as_str()
             ));
         }
-        if let Some(want) = self.listener.filter(|want| *want != listener) {
+        if let Some(expected) = self.listener.filter(|expected| *expected != listener) {
             return Some(format!(
                 "listener: want {}, have {}",
-                want.as_str(),
+                expected.as_str(),
                 listener.as_str()
             ));
         }
-        if let Some(want) = self.port.filter(|want| *want != head.arrival.port) {
-            return Some(format!("port: want {want}, have {}", head.arrival.port));
+        if let Some(expected) = self.port.filter(|expected| *expected != head.arrival.port) {
+            return Some(format!("port: want {expected}, have {}", head.arrival.port));
         }
         if !self.methods.is_empty() && !self.methods.contains(head.method) {
             return Some(format!(
@@ -371,20 +377,20 @@ impl OtherConditions {
 
         let reading = Reading::default();
         for (name, matcher) in &self.headers {
-            let have = reading.header(head.headers, name.as_str());
-            if !matcher.matches(have.as_deref()) {
-                let want = matcher.describe(name.as_str(), role);
-                let have = format_value(have);
-                return Some(format!("header {name}: want {want}, have {have}"));
+            let actual = reading.header(head.headers, name.as_str());
+            if !matcher.matches(actual.as_deref()) {
+                let expected = matcher.describe(name.as_str(), role);
+                let actual = format_value(actual);
+                return Some(format!("header {name}: want {expected}, have {actual}"));
             }
         }
 
         for (name, matcher) in &self.query {
-            let have = reading.parameter(head.query, name);
-            if !matcher.matches(have.as_deref()) {
-                let want = matcher.describe(name, role);
-                let have = format_value(have);
-                return Some(format!("query {name}: want {want}, have {have}"));
+            let actual = reading.parameter(head.query, name);
+            if !matcher.matches(actual.as_deref()) {
+                let expected = matcher.describe(name, role);
+                let actual = format_value(actual);
+                return Some(format!("query {name}: want {expected}, have {actual}"));
             }
         }
         None
@@ -400,21 +406,21 @@ impl OtherConditions {
 }
 
 impl ValueMatcher {
-    fn compile(spec: &ValueMatch, path: &str, violations: &mut Violations) -> Option<Self> {
+    fn compile(spec: &ValueMatch, config_path: &str, violations: &mut Violations) -> Option<Self> {
         Some(match spec {
             ValueMatch::Exact(text) => Self::Exact(text.as_str().into()),
-            ValueMatch::Regex(text) => Self::Regex(Box::new(regex(text, path, violations)?)),
+            ValueMatch::Regex(text) => Self::Regex(Box::new(regex(text, config_path, violations)?)),
             ValueMatch::Present(present) => Self::Present(*present),
         })
     }
 
-    fn matches(&self, have: Option<&[u8]>) -> bool {
+    fn matches(&self, actual: Option<&[u8]>) -> bool {
         match self {
-            Self::Exact(want) => have == Some(want.as_bytes()),
-            Self::Regex(regex) => have
-                .and_then(|have| std::str::from_utf8(have).ok())
-                .is_some_and(|have| regex.is_match(have)),
-            Self::Present(want) => have.is_some() == *want,
+            Self::Exact(expected) => actual == Some(expected.as_bytes()),
+            Self::Regex(regex) => actual
+                .and_then(|actual| std::str::from_utf8(actual).ok())
+                .is_some_and(|actual| regex.is_match(actual)),
+            Self::Present(expected) => actual.is_some() == *expected,
         }
     }
 
@@ -424,7 +430,7 @@ impl ValueMatcher {
         let is_hidden = !role.may_see_values() || model::credential::is_credential(name);
         match self {
             Self::Exact(_) | Self::Regex(_) if is_hidden => "(hidden)".to_owned(),
-            Self::Exact(want) => format!("{want:?}"),
+            Self::Exact(expected) => format!("{expected:?}"),
             Self::Regex(regex) => format!("regex {}", original_regex(regex)),
             Self::Present(true) => "any".to_owned(),
             Self::Present(false) => "none".to_owned(),
@@ -433,11 +439,14 @@ impl ValueMatcher {
 }
 
 /// Compiles a regular expression that must match the whole string.
-pub fn regex(text: &str, path: &str, violations: &mut Violations) -> Option<Regex> {
+pub fn regex(text: &str, config_path: &str, violations: &mut Violations) -> Option<Regex> {
     match compile_anchored(text) {
         Ok(regex) => Some(regex),
         Err(error) => {
-            violations.add(path.to_owned(), model::check::regex_error(text, &error));
+            violations.add(
+                config_path.to_owned(),
+                model::check::regex_error(text, &error),
+            );
             None
         }
     }
@@ -456,11 +465,11 @@ fn compile_anchored(text: &str) -> Result<Regex, regex::Error> {
 
 /// Returns the regular expression without the parts that [`regex`] has added.
 pub(crate) fn original_regex(regex: &Regex) -> &str {
-    let whole = regex.as_str();
-    whole
+    let anchored = regex.as_str();
+    anchored
         .strip_prefix(r"\A(?:")
         .and_then(|rest| rest.strip_suffix(r")\z"))
-        .unwrap_or(whole)
+        .unwrap_or(anchored)
 }
 
 /// Returns the first value of a query parameter, decoded like a form (`+` is a space). This is for
@@ -481,8 +490,8 @@ pub fn parameters<'a>(query: Option<&'a str>, name: &str) -> impl Iterator<Item 
         .map(|(_, value)| percent::decode_form(value))
 }
 
-fn format_value(have: Option<Cow<'_, [u8]>>) -> String {
-    match have {
+fn format_value(actual: Option<Cow<'_, [u8]>>) -> String {
+    match actual {
         Some(value) => format!("{:?}", String::from_utf8_lossy(&value)),
         None => "none".to_owned(),
     }

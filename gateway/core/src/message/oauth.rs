@@ -105,11 +105,12 @@ pub fn resolve_url(
     issuer: &str,
     internal_url: Option<&str>,
 ) -> Result<Uri, ProviderUrlError> {
-    let moved = internal_url.and_then(|internal| {
+    let rewritten = internal_url.and_then(|internal| {
+        // The second attempt accepts a URL that already has the internal origin.
         replace_origin(url, issuer, internal).or_else(|| replace_origin(url, internal, internal))
     });
-    match moved {
-        Some(moved) => moved.parse().map_err(|_| ProviderUrlError::Malformed),
+    match rewritten {
+        Some(rewritten) => rewritten.parse().map_err(|_| ProviderUrlError::Malformed),
         None if url.starts_with("http://") => {
             parse_url(url).map_err(|_| ProviderUrlError::PlainHttp)
         }
@@ -143,7 +144,9 @@ pub fn check_internal_url(internal_url: Option<&str>, path: &str, violations: &m
         matches!(uri.scheme_str(), Some("http" | "https"))
             && uri.host().is_some_and(|host| !host.is_empty())
     });
-    if !has_host || url.contains('@') || !matches!(split_origin(url), Some((_, "" | "/"))) {
+    let has_user_info = url.contains('@');
+    let is_only_origin = matches!(split_origin(url), Some((_, "" | "/")));
+    if !has_host || has_user_info || !is_only_origin {
         let message = "must have only a scheme, a host and a port, as http://keycloak:8080; the \
                        paths of the provider stay the same";
         violations.add(path, message.to_owned());

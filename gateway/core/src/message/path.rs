@@ -11,7 +11,8 @@ use base::percent;
 use percent_encoding::{percent_decode_str, percent_encode_byte};
 
 pub use raw::{
-    RawPath, encode_signs, has_other_spelling, has_readings, original_position, plainest,
+    RawPath, encode_unsafe_characters, fully_decoded, has_other_spelling, has_readings,
+    original_position,
 };
 
 /// The length of an escape such as `%2F`.
@@ -97,7 +98,7 @@ static CLASSES: [Class; 256] = {
         // Cast: the loop stops at 255.
         #[allow(clippy::cast_possible_truncation)]
         let byte = index as u8;
-        if is_forbidden(byte) || byte == b'%' || raw::is_sign(byte) {
+        if is_forbidden(byte) || byte == b'%' || raw::is_unsafe_character(byte) {
             classes[index] = Class::Special;
         }
         index += 1;
@@ -176,10 +177,12 @@ fn is_overlong(rest: &[u8]) -> bool {
     )
 }
 
+/// True for a byte that a path must not contain without an escape.
 const fn is_forbidden(byte: u8) -> bool {
     byte <= b' ' || byte >= 0x7f || matches!(byte, b'\\' | b'#' | b'?')
 }
 
+/// True for a byte that a path must not contain even as an escape.
 fn is_forbidden_encoded(byte: u8) -> bool {
     byte.is_ascii_control() || matches!(byte, b'/' | b'\\')
 }
@@ -192,7 +195,7 @@ fn is_unreserved(byte: u8) -> bool {
 fn decode_hex(high: u8, low: u8) -> Option<u8> {
     let high = char::from(high).to_digit(16)?;
     let low = char::from(low).to_digit(16)?;
-    u8::try_from(high << 4 | low).ok()
+    u8::try_from((high << 4) | low).ok()
 }
 
 fn push_escape(out: &mut String, byte: u8) {
@@ -280,7 +283,7 @@ fn is_dot_segment_with_parameter(segment: &str) -> bool {
 
 /// True if the path has an upper-case letter or a trailing slash.
 #[inline]
-pub fn is_loose(path: &str) -> bool {
+pub fn has_loose_readings(path: &str) -> bool {
     matches!(path.as_bytes(), [_, .., b'/']) || path.bytes().any(|byte| byte.is_ascii_uppercase())
 }
 

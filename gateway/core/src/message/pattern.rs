@@ -1,5 +1,8 @@
-//! Compiled path patterns, and their shapes, by which the router finds a pattern without trying all
-//! of them.
+//! Compiled path patterns.
+//!
+//! A pattern consists of a [`Shape`] and literals. `/users/{id}` and `/orders/{id}` have the same
+//! shape (a literal, then a wildcard), and differ in their literals. The router needs one look-up
+//! for each shape, instead of trying every pattern.
 
 mod coverage;
 
@@ -73,7 +76,8 @@ pub enum Shape {
     /// the one with earlier literals comes first. This is a number in big-endian bytes, because the
     /// alignment of `u128` would double the size of a shape.
     Template([u8; 16]),
-    /// 63 minus the number of segments in the prefix, so that longer prefixes come first.
+    /// [`SEGMENTS_MAX`] minus the number of segments in the prefix, so that longer prefixes come
+    /// first.
     Prefix(u8),
     /// The length of the literal beginning of a regular expression, in bytes.
     Regex(Reverse<u16>),
@@ -101,7 +105,8 @@ impl Shape {
     pub fn kinds(code: [u8; 16]) -> impl Iterator<Item = u8> {
         let code = u128::from_be_bytes(code);
         (0..=SEGMENTS_MAX)
-            .map(move |position| (code >> kind_shift(position) & 0b11) as u8)
+            .map(move |position| ((code >> kind_shift(position)) & 0b11) as u8)
+            // The bits after the last segment are zero.
             .take_while(|kind| *kind != 0)
     }
 }
@@ -119,7 +124,7 @@ impl PathPattern {
     pub fn compile(
         spec: Option<&PathMatch>,
         is_raw: bool,
-        path: &str,
+        config_path: &str,
         violations: &mut Violations,
     ) -> Option<Self> {
         let (field, parsed) = match spec {
@@ -128,7 +133,7 @@ impl PathPattern {
             Some(PathMatch::Prefix(text)) => ("prefix", Self::parse_prefix(text, is_raw)),
             Some(PathMatch::Template(text)) => ("template", Self::parse_template(text, is_raw)),
             Some(PathMatch::Regex(text)) => {
-                let compiled = matcher::regex(text, &format!("{path}.regex"), violations)?;
+                let compiled = matcher::regex(text, &format!("{config_path}.regex"), violations)?;
                 let prefix = regex_prefix(text).into();
                 return Some(Self::Regex(Box::new(PathRegex { compiled, prefix })));
             }
@@ -136,19 +141,19 @@ impl PathPattern {
         match parsed {
             Ok(pattern) => Some(pattern),
             Err(message) => {
-                violations.add(format!("{path}.{field}"), message);
+                violations.add(format!("{config_path}.{field}"), message);
                 None
             }
         }
     }
 
     fn parse_exact(text: &str, is_raw: bool) -> Result<Self, String> {
-        let normal = comparable(text, is_raw).map_err(|error| error.to_string())?;
+        let normal = comparable_form(text, is_raw).map_err(|error| error.to_string())?;
         Ok(Self::Exact(CompactString::from(&*normal)))
     }
 
     fn parse_prefix(text: &str, is_raw: bool) -> Result<Self, String> {
-        let normal = comparable(text, is_raw).map_err(|error| error.to_string())?;
+        let normal = comparable_form(text, is_raw).map_err(|error| error.to_string())?;
         let prefix = normal.strip_suffix('/').unwrap_or(&normal);
         if depth(prefix) > SEGMENTS_MAX {
             return Err(format!("has more than {SEGMENTS_MAX} segments"));
@@ -175,11 +180,13 @@ impl PathPattern {
     /// expression ranks like a prefix of its literal beginning. In a tie, the longest expression
     /// comes first, and the prefix last.
     pub fn rank(&self) -> impl Ord + use<> {
+        // All prefixes and regular expressions get the same shape here, so their lengths decide.
+        let shared_shape = Shape::prefix(0);
         let (shape, prefix_len, regex_len) = match self {
             Self::Exact(_) | Self::Template(_) => (self.shape(), 0, 0),
-            Self::Prefix(prefix) => (Shape::prefix(0), prefix.len(), 0),
+            Self::Prefix(prefix) => (shared_shape, prefix.len(), 0),
             Self::Regex(regex) => (
-                Shape::prefix(0),
+                shared_shape,
                 regex.prefix.len(),
                 regex.compiled.as_str().len(),
             ),
@@ -227,7 +234,7 @@ impl PathPattern {
             Self::Template(template) => template::variables(&template.text)
                 .find(|variable| variable.name == name)?
                 .find(path),
-            Self::Regex(regex) => group(&regex.compiled, name, path),
+            Self::Regex(regex) => capture_group(&regex.compiled, name, path),
             Self::Exact(_) | Self::Prefix(_) => None,
         }
     }
@@ -310,10 +317,14 @@ impl Template {
                 template::Segment::Variable(_) => Segment::Wildcard,
                 template::Segment::Rest(_) => Segment::Rest,
                 template::Segment::Literal(literal) => {
-                    let whole = format!("/{literal}");
-                    let normal = comparable(&whole, is_raw).map_err(|error| error.to_string())?;
+                    // The literal is normalised as a path of one segment.
+                    let as_path = format!("/{literal}");
+                    let normal =
+                        comparable_form(&as_path, is_raw).map_err(|error| error.to_string())?;
+                    // An empty last segment is a trailing slash, which is valid.
                     let is_last = index + 1 == parts.len();
-                    if (normal == "/" && !is_last) || matches!(*literal, "." | "..") {
+                    let is_empty_inner_segment = normal == "/" && !is_last;
+                    if is_empty_inner_segment || matches!(*literal, "." | "..") {
                         return Err("has empty or dot segments".to_owned());
                     }
                     Segment::Literal(normal[1..].into())
@@ -357,7 +368,7 @@ impl Template {
 
 /// Returns the capture of the group with this name or number. The capture is empty if the group did
 /// not participate in the match.
-fn group<'p>(regex: &Regex, name: &str, path: &'p str) -> Option<&'p str> {
+fn capture_group<'p>(regex: &Regex, name: &str, path: &'p str) -> Option<&'p str> {
     let named = regex.capture_names().position(|group| group == Some(name));
     let number = named.or_else(|| name.parse().ok())?;
     if number >= regex.captures_len() {
@@ -370,6 +381,7 @@ fn group<'p>(regex: &Regex, name: &str, path: &'p str) -> Option<&'p str> {
         return Some("");
     };
     if equivalent.len() == path.len() {
+        // No escape was decoded, so the positions are the same in both forms.
         return path.get(capture.range());
     }
     let start = path::original_position(path, capture.start());
@@ -378,7 +390,7 @@ fn group<'p>(regex: &Regex, name: &str, path: &'p str) -> Option<&'p str> {
 }
 
 /// Returns a path in the form in which paths of requests are compared.
-fn comparable(path: &str, is_raw: bool) -> Result<Cow<'_, str>, path::BadPath> {
+fn comparable_form(path: &str, is_raw: bool) -> Result<Cow<'_, str>, path::BadPath> {
     if is_raw {
         RawPath::read(path).map(|path| path.equivalent.into())
     } else {

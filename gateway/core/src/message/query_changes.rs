@@ -31,13 +31,13 @@ impl QueryText {
     fn compile(
         spec: &TextOrSecret,
         scope: &Scope,
-        stored: &Secrets,
+        stored_secrets: &Secrets,
         path: &str,
         violations: &mut Violations,
     ) -> Option<Self> {
         match spec {
             TextOrSecret::Text(text) => {
-                let scope = secrets::extend_scope(scope, stored);
+                let scope = secrets::extend_scope(scope, stored_secrets);
                 match Template::compile(text, &scope) {
                     Ok(template) => Some(Self::Template(template)),
                     Err(problems) => {
@@ -47,7 +47,7 @@ impl QueryText {
                 }
             }
             TextOrSecret::Secret(secret) => {
-                let text = secrets::text(secret, stored, path, violations)?;
+                let text = secrets::text(secret, stored_secrets, path, violations)?;
                 Some(Self::Secret(Secret(text)))
             }
         }
@@ -68,7 +68,7 @@ impl CompiledQuery {
     pub fn compile(
         spec: &QueryChanges,
         scope: &Scope,
-        stored: &Secrets,
+        stored_secrets: &Secrets,
         path: &str,
         violations: &mut Violations,
     ) -> Self {
@@ -76,7 +76,9 @@ impl CompiledQuery {
         for (field, values) in [("set", &spec.set), ("add", &spec.add)] {
             for (name, value) in values {
                 let path = format!("{path}.{field}.{name}");
-                if let Some(text) = QueryText::compile(value, scope, stored, &path, violations) {
+                if let Some(text) =
+                    QueryText::compile(value, scope, stored_secrets, &path, violations)
+                {
                     added.push((name.clone(), text));
                 }
             }
@@ -119,10 +121,12 @@ impl CompiledQuery {
         let mut added = Vec::with_capacity(self.added.len());
         let mut failures = Vec::new();
         // Divide the cost limit among all expressions.
-        let cost_max = cost_max / u64::try_from(self.added.len().max(1)).unwrap_or(u64::MAX);
+        let cost_per_value = cost_max / u64::try_from(self.added.len().max(1)).unwrap_or(u64::MAX);
         for (name, text) in &self.added {
             let values = match text {
-                QueryText::Template(template) => changes::render_limited(template, facts, cost_max),
+                QueryText::Template(template) => {
+                    changes::render_limited(template, facts, cost_per_value)
+                }
                 QueryText::Secret(secret) => Ok(vec![secret.0.clone()]),
             };
             match values {
@@ -148,8 +152,8 @@ impl CompiledQuery {
 }
 
 impl ChangedQuery {
-    /// Returns the changed query, whose inner value is `None` if it has no parameters left. Returns
-    /// `None` if nothing changes.
+    /// Applies the changes to a query. Returns `None` if there are no changes, `Some(None)` if no
+    /// parameters are left, and otherwise the new query.
     pub fn apply(self, query: Option<&str>) -> Option<Option<String>> {
         if self.removed.is_empty() && self.added.is_empty() {
             return None;
@@ -165,7 +169,7 @@ impl ChangedQuery {
             Cow::Owned(format!("{}={}", path::encode(name), path::encode(value)))
         });
 
-        // A target may ignore the end of a long query.
+        // A target may ignore the end of a long query, so the added parameters come first there.
         let pairs: Vec<Cow<'_, str>> = if kept.len() < query_edit::PARAMETERS_READ_MIN {
             kept.into_iter().chain(added).collect()
         } else {

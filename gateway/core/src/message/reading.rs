@@ -93,9 +93,12 @@ impl Ambiguous {
 pub struct Reading {
     /// A mixed-radix number with one digit per choice, which selects that choice's value. The first
     /// choice is the lowest digit, so a new choice does not change the meaning of earlier numbers.
+    ///
+    /// With choices of 2 and 3 values there are 6 readings. Reading 5 selects value `5 % 2` of the
+    /// first choice, and value `(5 / 2) % 3` of the second.
     number: usize,
     choices: RefCell<Vec<Choice>>,
-    /// True if method overrides need no search.
+    /// True if the request is known to have no method override, or if overrides are ignored.
     has_one_method: Cell<bool>,
     /// The headers that were accessed, if they are recorded.
     headers: Option<RefCell<Vec<HeaderName>>>,
@@ -105,6 +108,7 @@ pub struct Reading {
 #[derive(Debug)]
 struct Choice {
     part: Part,
+    /// Empty for the method and the path.
     name: Box<str>,
     values: Vec<Option<Vec<u8>>>,
 }
@@ -161,13 +165,16 @@ impl Reading {
 
     /// Returns the error for a decision that differs from the decision in the first reading.
     pub fn ambiguous(&self) -> Ambiguous {
-        let mut rest = self.number;
+        // Blame the first part that does not have its first value.
+        let mut digits = self.number;
         for choice in self.choices.borrow().iter() {
-            if !rest.is_multiple_of(choice.values.len()) {
+            let selected = digits % choice.values.len();
+            if selected > 0 {
                 return Ambiguous::new(choice.part, &choice.name);
             }
-            rest /= choice.values.len();
+            digits /= choice.values.len();
         }
+        // Only the first reading gets here.
         Ambiguous::new(Part::Path, "")
     }
 
@@ -189,10 +196,10 @@ impl Reading {
         method.map_or(sent.into(), into_text)
     }
 
-    /// Returns the path as interpreted in this reading. `named` are the path fragments that the
-    /// decision compares it with.
-    pub fn path<'r>(&self, path: &'r str, named: &[&str]) -> Cow<'r, str> {
-        self.choose(Part::Path, "", || values::path(path, named))
+    /// Returns the path as interpreted in this reading. `literals` are the configured strings that
+    /// the decision compares it with.
+    pub fn path<'r>(&self, path: &'r str, literals: &[&str]) -> Cow<'r, str> {
+        self.choose(Part::Path, "", || values::path(path, literals))
             .map_or(path.into(), into_text)
     }
 
@@ -229,7 +236,8 @@ impl Reading {
         }
     }
 
-    /// Returns the value of a part in this reading. `read` returns all its values.
+    /// Returns the value of a part in this reading. At the first access, `read` lists all its
+    /// values, and an ambiguous part becomes a new choice.
     fn choose<'r>(
         &self,
         part: Part,
@@ -237,18 +245,20 @@ impl Reading {
         read: impl FnOnce() -> Values<'r>,
     ) -> Option<Cow<'r, [u8]>> {
         let mut choices = self.choices.borrow_mut();
-        let mut rest = self.number;
+        let mut digits = self.number;
         for choice in choices.iter() {
             if choice.part == part && *choice.name == *name {
-                let value = &choice.values[rest % choice.values.len()];
+                let value = &choice.values[digits % choice.values.len()];
                 return value.clone().map(Cow::Owned);
             }
-            rest /= choice.values.len();
+            digits /= choice.values.len();
         }
 
         let values = read();
+        let is_ambiguous = values.len() > 1;
         // Later readings also cache unambiguous values, to avoid searching a long query each time.
-        if values.len() > 1 || (self.number > 0 && choices.len() < READINGS_MAX) {
+        let is_worth_caching = self.number > 0 && choices.len() < READINGS_MAX;
+        if is_ambiguous || is_worth_caching {
             let values = values
                 .iter()
                 .map(|value| value.map(<[u8]>::to_vec))

@@ -63,7 +63,7 @@ macro_rules! reasons {
                 }
                 match self {
                     $(Self::$variant => Index::$variant as usize,)*
-                    Self::Added(_) => Self::BUILT_IN.len() + self.added_index(),
+                    Self::Added(_) => Self::BUILT_IN.len() + self.find_or_assign_slot(),
                 }
             }
 
@@ -277,7 +277,7 @@ impl Reason {
     }
 
     /// Returns the position in [`ADDED`], and takes the next free one for a new reason.
-    fn added_index(self) -> usize {
+    fn find_or_assign_slot(self) -> usize {
         for (index, slot) in ADDED.iter().enumerate() {
             let occupant = *slot.get_or_init(|| self);
             if occupant == self {

@@ -24,7 +24,7 @@ impl CompiledRewrite {
     pub fn compile(
         spec: &PathRewrite,
         is_raw: bool,
-        path: &str,
+        config_path: &str,
         violations: &mut Violations,
     ) -> Option<Self> {
         let (field, text) = match spec {
@@ -41,7 +41,7 @@ impl CompiledRewrite {
         let normal = match checked {
             Ok(normal) => normal,
             Err(error) => {
-                violations.add(format!("{path}.{field}"), error.to_string());
+                violations.add(format!("{config_path}.{field}"), error.to_string());
                 return None;
             }
         };
@@ -138,35 +138,38 @@ impl CompiledRedirect {
         path: None,
     };
 
-    /// True if the path has neither expressions nor a query.
+    /// True if the path has neither expressions (`{…}`) nor a query.
     pub fn is_fixed(path: &PathRewrite) -> bool {
         !matches!(path, PathRewrite::Full(text) if text.contains(['{', '}', '?']))
     }
 
-    /// Compiles a redirect. Leaves out a path that is not fixed.
+    /// Compiles a redirect. A path that is not [fixed](Self::is_fixed) is left to the caller.
     pub fn compile(
         spec: &Redirect,
         is_raw: bool,
-        path: &str,
+        config_path: &str,
         violations: &mut Violations,
     ) -> Option<Self> {
-        let before = violations.len();
+        let earlier_violations = violations.len();
         if let Some(host) = &spec.host
             && (host.contains(':') || host.parse::<http::uri::Authority>().is_err())
         {
             violations.add(
-                format!("{path}.host"),
+                format!("{config_path}.host"),
                 format!("{host:?} is not a valid host name"),
             );
         }
 
         let rewrite = match &spec.path {
-            Some(rewrite) if Self::is_fixed(rewrite) => {
-                CompiledRewrite::compile(rewrite, is_raw, &format!("{path}.path"), violations)
-            }
+            Some(rewrite) if Self::is_fixed(rewrite) => CompiledRewrite::compile(
+                rewrite,
+                is_raw,
+                &format!("{config_path}.path"),
+                violations,
+            ),
             _ => None,
         };
-        if violations.len() > before {
+        if violations.len() > earlier_violations {
             return None;
         }
 
@@ -194,6 +197,7 @@ impl CompiledRedirect {
     /// scheme is omitted.
     pub fn location(&self, request: &RedirectedRequest<'_>, matched: Option<&str>) -> String {
         let (request_host, request_port) = match request.authority.rsplit_once(':') {
+            // In `[::1]`, the last colon belongs to the address.
             Some((host, port)) if !port.contains(']') => (host, port.parse::<u16>().ok()),
             _ => (request.authority, None),
         };

@@ -99,7 +99,7 @@ impl Refusal {
     }
 
     /// The 503 for a request that exceeds its client's share of a memory budget. `purpose`
-    /// continues "no memory left".
+    /// completes the message, as in "no memory left *to read the body*".
     pub fn no_memory(purpose: &str) -> Self {
         let detail = format!("The gateway has no memory left {purpose}. Try again later.");
         Self::new(Code::Unavailable, Reason::OverBudget, detail)

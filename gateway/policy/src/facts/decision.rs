@@ -247,7 +247,7 @@ impl Facts for ReadingFacts<'_, '_> {
         } = self.decision;
         let text = match fact(name) {
             Some(Fact::Method) => reading.method(method, request.query, request.headers),
-            Some(Fact::Path) if *has_plain_path => path::plainest(request.path),
+            Some(Fact::Path) if *has_plain_path => path::fully_decoded(request.path),
             Some(Fact::Path) => reading.path(request.path, &self.decision.path_literals()),
             _ => return self.facts.value(name),
         };

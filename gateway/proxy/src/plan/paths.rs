@@ -246,7 +246,7 @@ impl Plan {
             other.is_some_and(|other| guards(other.route, matched.route))
         };
         is_guarded(head.path)
-            || path::encode_signs(head.path)
+            || path::encode_unsafe_characters(head.path)
                 .is_some_and(|path| pattern.matches(&path) && is_guarded(&path))
             || self.bypasses_route_loosely(head, matched, reading)
     }
@@ -261,7 +261,9 @@ impl Plan {
         matched: Matched<'_>,
         reading: &Reading,
     ) -> bool {
-        if !path::is_loose(head.path) || !matches!(matched.route.action, Action::Forward(_)) {
+        if !path::has_loose_readings(head.path)
+            || !matches!(matched.route.action, Action::Forward(_))
+        {
             return false;
         }
 

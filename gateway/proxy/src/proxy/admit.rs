@@ -39,7 +39,7 @@ impl<'a> Flow<'a> {
             identity: self.connection.is_identity_trusted,
         };
         let hop = headers::clean_request_into(&mut head.headers, trust, removed);
-        if hop.expects_more {
+        if hop.has_unknown_expectation {
             // `Expect` has a value other than `100-continue`.
             return Err(ErrorResponse::expectation().into());
         }

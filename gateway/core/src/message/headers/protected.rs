@@ -30,7 +30,7 @@ const PROTECTED_PREFIXES: [&str; 20] = [
     "x-tls-client",
 ];
 /// How many of the first [`PROTECTED_PREFIXES`] are the gateway's own.
-const OWN_PREFIXES: usize = 4;
+const GATEWAY_PREFIX_COUNT: usize = 4;
 /// Protected headers for the client's identity or permitted path that no prefix covers.
 const IDENTITY_HEADERS: [&str; 4] = [
     "client-cert",
@@ -41,7 +41,7 @@ const IDENTITY_HEADERS: [&str; 4] = [
 /// Protected headers in which a proxy reports the client's address and connection. All other
 /// protected headers state the client's identity or permitted path, for example `X-Forwarded-User`
 /// and `X-Original-Url`.
-const OF_CLIENT_CONNECTION: [&str; 26] = [
+const CLIENT_ADDRESS_HEADERS: [&str; 26] = [
     "forwarded",
     "true-client-ip",
     "x-client-ip",
@@ -71,7 +71,7 @@ const OF_CLIENT_CONNECTION: [&str; 26] = [
 ];
 /// Headers for framing, routing and the format of the body. They are valid, but their other
 /// spellings, such as `content_length`, are dangerous.
-pub(super) const ALIASED: [&str; 6] = [
+pub(super) const STRUCTURAL_HEADERS: [&str; 6] = [
     "content-encoding",
     "content-type",
     "content-length",
@@ -79,9 +79,9 @@ pub(super) const ALIASED: [&str; 6] = [
     "host",
     "connection",
 ];
-/// Standard headers that policies replace, remove or check. Their other spellings are never
-/// forwarded, so these policies need not look for them.
-const MANAGED: [&str; 8] = [
+/// Standard headers that policies replace, remove or check. Their other spellings, such as
+/// `if_match`, are never forwarded, so these policies need not look for them.
+const POLICY_MANAGED_HEADERS: [&str; 8] = [
     "accept-charset",
     "accept-encoding",
     "content-digest",
@@ -91,7 +91,8 @@ const MANAGED: [&str; 8] = [
     "if-range",
     "if-unmodified-since",
 ];
-/// A longer name can only be protected by its prefix.
+/// The size of the buffer in which a name is normalised. All listed names are shorter, so a longer
+/// name can only be protected by its prefix.
 const NAME_BYTES_MAX: usize = 64;
 
 /// Which protected headers of a peer are forwarded.
@@ -105,7 +106,7 @@ pub struct Trust {
 
 /// True if only trusted peers may send the header.
 pub(super) fn is_protected(name: &str) -> bool {
-    OF_CLIENT_CONNECTION.contains(&name)
+    CLIENT_ADDRESS_HEADERS.contains(&name)
         || IDENTITY_HEADERS.contains(&name)
         || PROTECTED_PREFIXES
             .iter()
@@ -115,10 +116,12 @@ pub(super) fn is_protected(name: &str) -> bool {
 /// True for a header in which the gateway itself describes the client to targets, in any spelling.
 /// The identity headers of other proxies, such as `Remote-User`, are no such headers.
 pub fn is_reserved(name: &str) -> bool {
-    const OWN_HEADERS: [&str; 4] = ["forwarded", "via", "x-real-ip", "x-request-id"];
-    OWN_HEADERS.iter().any(|own| is_same_for_some(name, own))
+    const GATEWAY_HEADERS: [&str; 4] = ["forwarded", "via", "x-real-ip", "x-request-id"];
+    GATEWAY_HEADERS
+        .iter()
+        .any(|own| is_same_for_some(name, own))
         || has_prefix_in_any_spelling(name, "client-cert")
-        || has_any_prefix(name, &PROTECTED_PREFIXES[..OWN_PREFIXES])
+        || has_any_prefix(name, &PROTECTED_PREFIXES[..GATEWAY_PREFIX_COUNT])
 }
 
 /// True if the name begins with any of these prefixes, in any spelling.
@@ -130,7 +133,7 @@ fn has_any_prefix(name: &str, prefixes: &[&str]) -> bool {
 
 /// True for a protected header that states the client's identity.
 pub(super) fn is_identity_header(name: &str) -> bool {
-    is_protected(name) && !OF_CLIENT_CONNECTION.contains(&name)
+    is_protected(name) && !CLIENT_ADDRESS_HEADERS.contains(&name)
 }
 
 /// True if the peer must not send this header. Names are in lower case, as `http` keeps them.
@@ -148,15 +151,15 @@ pub(super) fn must_not_send(name: &str, trust: Trust) -> bool {
         return false;
     }
 
-    if OF_CLIENT_CONNECTION.contains(&name) {
+    if CLIENT_ADDRESS_HEADERS.contains(&name) {
         !trust.addresses
     } else {
         !trust.identity
     }
 }
 
-/// True if a target could read this name with punctuation as a protected, aliased or managed
-/// header.
+/// True if a target could mistake this name with punctuation for a protected header, or for one in
+/// [`STRUCTURAL_HEADERS`] or [`POLICY_MANAGED_HEADERS`].
 ///
 /// Many servers treat `_` and `.` like `-`, and some treat every character that is not a letter or
 /// digit like `-` (RFC 3875, section 4.1.18).
@@ -168,8 +171,11 @@ fn is_dangerous_spelling(name: &str) -> bool {
     for (to, from) in normalised.iter_mut().zip(name.bytes()) {
         *to = if resembles_hyphen(from) { b'-' } else { from };
     }
-    std::str::from_utf8(normalised)
-        .is_ok_and(|name| is_protected(name) || ALIASED.contains(&name) || MANAGED.contains(&name))
+    std::str::from_utf8(normalised).is_ok_and(|name| {
+        is_protected(name)
+            || STRUCTURAL_HEADERS.contains(&name)
+            || POLICY_MANAGED_HEADERS.contains(&name)
+    })
 }
 
 #[cfg(test)]
@@ -184,7 +190,7 @@ mod tests {
                     addresses: true,
                     identity: false,
                 },
-                &OF_CLIENT_CONNECTION[..],
+                &CLIENT_ADDRESS_HEADERS[..],
                 false,
             ),
             (
@@ -200,7 +206,7 @@ mod tests {
                     addresses: false,
                     identity: true,
                 },
-                &OF_CLIENT_CONNECTION,
+                &CLIENT_ADDRESS_HEADERS,
                 true,
             ),
             (
@@ -211,7 +217,7 @@ mod tests {
                 &IDENTITY,
                 false,
             ),
-            (Trust::default(), &OF_CLIENT_CONNECTION, true),
+            (Trust::default(), &CLIENT_ADDRESS_HEADERS, true),
             (Trust::default(), &IDENTITY, true),
         ] {
             for name in names {

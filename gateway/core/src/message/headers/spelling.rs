@@ -18,8 +18,10 @@ pub fn has_punctuation(name: &str) -> bool {
 pub fn is_same_for_some(name: impl AsRef<str>, other: impl AsRef<str>) -> bool {
     let name = name.as_ref();
     let other = other.as_ref();
-    let is_same =
-        |(a, b): (u8, u8)| a == b || !(a.is_ascii_alphanumeric() || b.is_ascii_alphanumeric());
+    let is_same = |(a, b): (u8, u8)| {
+        let are_both_punctuation = !a.is_ascii_alphanumeric() && !b.is_ascii_alphanumeric();
+        a == b || are_both_punctuation
+    };
     name.len() == other.len() && name.bytes().zip(other.bytes()).all(is_same)
 }
 

@@ -3,13 +3,17 @@
 
 use crate::support::timer;
 
+// Frame types (RFC 9113, section 6).
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const CONTINUATION: u8 = 9;
 /// A type for experiments, which h2 ignores.
 const IGNORED: u8 = 0xff;
+
+// Frame flags.
 const END_STREAM: u8 = 0x1;
 const END_HEADERS: u8 = 0x4;
+
 /// The size of the stream identifier, which ends the header of a frame.
 const STREAM_ID_BYTES: usize = 4;
 /// More empty DATA frames than this, in a row and within [`FLOOD_WINDOW_MS`], are a flood
@@ -21,13 +25,13 @@ const FLOOD_WINDOW_MS: u64 = 1_000;
 #[derive(Debug, Default)]
 pub(super) struct FrameScanner {
     /// The length, type and flags of the next frame, as far as they have arrived.
-    start: [u8; 5],
-    start_bytes: usize,
+    header: [u8; 5],
+    header_bytes: usize,
     /// The bytes until the next frame.
-    rest: usize,
-    /// True if the current frame is a part of a head.
+    bytes_to_skip: usize,
+    /// True if the current frame is a part of a head: HEADERS or CONTINUATION.
     is_head: bool,
-    /// True if another frame must follow the current one.
+    /// True if another frame must follow: after the preface, or within a head.
     is_continued: bool,
     /// The number of HEADERS frames. The owner may reset it.
     pub(super) heads: usize,
@@ -40,7 +44,7 @@ impl FrameScanner {
     /// Creates a scanner for frames that follow a preface of this size.
     pub(super) fn after_preface(bytes: usize) -> Self {
         Self {
-            rest: bytes,
+            bytes_to_skip: bytes,
             is_continued: true,
             ..Self::default()
         }
@@ -48,30 +52,32 @@ impl FrameScanner {
 
     /// True until the preface has arrived, and while a part of a head is missing.
     pub(super) fn is_in_head(&self) -> bool {
-        self.is_continued || self.start_bytes > 0 || (self.is_head && self.rest > 0)
+        self.is_continued || self.header_bytes > 0 || (self.is_head && self.bytes_to_skip > 0)
     }
 
     /// Returns the number of frames that begin in these bytes.
     ///
-    /// Changes the type of empty DATA frames, which mean nothing, unless they are a flood. h2 ends
-    /// a connection after 100 such frames in its whole life.
+    /// h2 ends a connection after 100 empty DATA frames in its whole life, which a long-lived
+    /// connection can reach without any attack. So this rewrites their type to [`IGNORED`]. Only a
+    /// flood is left unchanged, for h2 to end the connection.
     pub(super) fn scan(&mut self, bytes: &mut [u8]) -> usize {
         let mut offset = 0;
         let mut frames = 0;
         loop {
-            let skipped = self.rest.min(bytes.len() - offset);
+            let skipped = self.bytes_to_skip.min(bytes.len() - offset);
             offset += skipped;
-            self.rest -= skipped;
+            self.bytes_to_skip -= skipped;
             let Some(byte) = bytes.get(offset) else {
                 return frames;
             };
 
-            self.start[self.start_bytes] = *byte;
-            self.start_bytes += 1;
-            if self.start_bytes == self.start.len() {
+            self.header[self.header_bytes] = *byte;
+            self.header_bytes += 1;
+            if self.header_bytes == self.header.len() {
                 frames += 1;
                 let is_ignored = self.begin_frame();
-                // The type is the byte before the flags. In rare cases, h2 has got it already.
+                // `offset` is at the flags, and the type is the byte before them. If a read has
+                // ended between the two, h2 already has the type, and it can't be changed.
                 if is_ignored && offset > 0 {
                     bytes[offset - 1] = IGNORED;
                 }
@@ -80,19 +86,20 @@ impl FrameScanner {
         }
     }
 
-    /// Returns `true` if h2 should ignore the frame.
+    /// Starts the frame whose length, type and flags have arrived. Returns `true` if h2 should
+    /// ignore it.
     fn begin_frame(&mut self) -> bool {
-        let [high, middle, low, kind, flags] = self.start;
+        let [high, middle, low, kind, flags] = self.header;
         let length = u32::from_be_bytes([0, high, middle, low]) as usize;
-        self.start_bytes = 0;
-        self.rest = STREAM_ID_BYTES + length;
+        self.header_bytes = 0;
+        self.bytes_to_skip = STREAM_ID_BYTES + length;
         self.is_head = matches!(kind, HEADERS | CONTINUATION);
-        self.is_continued = self.is_head && flags & END_HEADERS == 0;
+        self.is_continued = self.is_head && (flags & END_HEADERS) == 0;
         if kind == HEADERS {
             self.heads += 1;
         }
 
-        let is_empty = kind == DATA && length == 0 && flags & END_STREAM == 0;
+        let is_empty = kind == DATA && length == 0 && (flags & END_STREAM) == 0;
         if !is_empty || timer::now_ms() > self.empty_since_ms + FLOOD_WINDOW_MS {
             self.empty_frames = 0;
             self.empty_since_ms = timer::now_ms();

@@ -35,15 +35,16 @@ pub struct ReceivedBody {
 
 /// Holds the data that the reader of a stream has not taken yet.
 ///
-/// In h2, a frame of a few bytes would take hundreds, and keep a read buffer of the connection
-/// alive. So the connection's task copies unread frames into blocks. Their window is released when
-/// they are read.
+/// In the queue of h2, a frame with a few bytes of data takes hundreds of bytes, and keeps a read
+/// buffer of the connection alive. So the connection's task copies unread frames into blocks. The
+/// flow-control window is released only when the reader takes the data.
 #[derive(Debug)]
 struct Inbox {
     /// `None` if the budget had no memory for the data.
     stream: Option<RecvStream>,
     blocks: VecDeque<BytesMut>,
     charge: BufferCharge,
+    /// The task that reads the body.
     reader: Waker,
 }
 
@@ -99,7 +100,7 @@ impl Inbox {
         let Some(stream) = &mut self.stream else {
             return;
         };
-        // h2 keeps only the latest waker.
+        // Poll with the reader's waker: h2 keeps only the latest one, and must wake the reader.
         let mut cx = Context::from_waker(&self.reader);
         while let Poll::Ready(Some(Ok(data))) = stream.poll_data(&mut cx) {
             append(&mut self.blocks, &data);

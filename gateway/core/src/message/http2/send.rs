@@ -26,8 +26,8 @@ use crate::{
 
 /// A body is not read further while h2 has this many unwritten bytes of it.
 const BACKLOG_BYTES_MAX: usize = 32 * 1024;
-/// The size of the largest read buffer. A larger chunk is from a cache or a buffered body, which
-/// have their own budgets.
+/// At most this much of a chunk is charged: the size of the largest read buffer. A larger chunk is
+/// from a cache or a buffered body, which have their own budgets.
 const CHARGED_BYTES_MAX: usize = 63 * 1024;
 /// A smaller chunk is copied if it joins a backlog, so that it doesn't keep its read buffer alive.
 const COPIED_BYTES_MAX: usize = 4 * 1024;
@@ -190,7 +190,7 @@ impl BodySender {
                 Some(Err(frame)) => {
                     self.push_trailers(frame.into_trailers().unwrap_or_default())?
                 }
-                None => self.push(Bytes::new(), true)?,
+                None => self.push_end()?,
             }
         }
         self.poll_written(cx)
@@ -207,9 +207,16 @@ impl BodySender {
         Ok(())
     }
 
+    /// Queues an empty frame with END_STREAM, unless the body has already ended.
+    pub(super) fn push_end(&self) -> Result<(), SendError> {
+        let is_last = true;
+        self.push(Bytes::new(), is_last)
+    }
+
     /// Queues data, whatever the size of the window. Empty data is only sent to end the body.
     pub(super) fn push(&self, mut data: Bytes, is_last: bool) -> Result<(), SendError> {
-        if data.is_empty() && (!is_last || self.has_ended.get()) {
+        let ends_body = is_last && !self.has_ended.get();
+        if data.is_empty() && !ends_body {
             return Ok(());
         }
         let backlog = &self.backlog;
@@ -243,6 +250,7 @@ impl BodySender {
         self.poll_backlog(0, cx)
     }
 
+    /// Ready when the backlog has shrunk to `bytes_max` or less.
     fn poll_backlog(&self, bytes_max: usize, cx: &mut Context<'_>) -> Poll<Result<(), SendError>> {
         if self.backlog.is_discarded.get() {
             return Poll::Ready(Err(SendError::Closed));
@@ -262,7 +270,7 @@ impl BodySender {
     /// Ends a stream on which nothing was sent, and leaves its receiving half open.
     pub fn end(self) {
         // If the stream is closed, there is nothing to end.
-        let _ = self.push(Bytes::new(), true);
+        let _ = self.push_end();
     }
 
     /// Resets the stream, and discards its unwritten frames. A second reset does nothing.
@@ -273,8 +281,10 @@ impl BodySender {
 
 impl Drop for BodySender {
     fn drop(&mut self) {
-        // An empty last frame needs no window, so h2 gets rid of it.
-        if !self.has_ended.get() || self.backlog.bytes.get() > FRAME_BYTES {
+        // An empty last frame counts as `FRAME_BYTES`. It needs no flow-control window, so h2 can
+        // always write it, and it is no reason for a reset.
+        let has_unwritten_data = self.backlog.bytes.get() > FRAME_BYTES;
+        if !self.has_ended.get() || has_unwritten_data {
             self.reset(Reason::CANCEL);
         }
     }

@@ -2,6 +2,13 @@
 //!
 //! The task of a connection works in turns. A turn reads a limited amount, and collects h2's
 //! writes, so that they share TLS records and system calls.
+//!
+//! This layer also bounds two queues of h2:
+//!
+//! - Received data: after [`TURN_BYTES_MAX`], the turn ends, and data that no stream has taken
+//!   moves to the [`Inboxes`].
+//! - Answers, such as the acknowledgement of a PING: reading pauses if a peer sends many frames
+//!   without reading.
 
 use std::{
     cell::RefCell,
@@ -28,6 +35,8 @@ const CLIENT_FRAMES_MAX: usize = 1 << 10;
 const TARGET_FRAMES_MAX: usize = 1 << 16;
 /// How many more frames are read for each full buffer that a peer takes while h2 has more to write.
 const FRAMES_PER_WRITE: usize = 64;
+/// After the last write of a turn, h2 has no answers left.
+const ALL_FRAMES: usize = usize::MAX;
 
 /// The byte stream of an HTTP/2 connection. h2 gets a clone.
 #[derive(Debug, Clone)]
@@ -92,11 +101,12 @@ impl Transport {
 
         let state = &mut *self.0.borrow_mut();
         if let Err(error) = ready!(state.poll_flush(cx)) {
-            if state.held_bytes < TURN_BYTES_MAX {
+            // A peer may close the connection right after its last frames. If this turn has stopped
+            // reading at its limit, the error waits until the next turn has read them.
+            let may_have_unread_frames = state.held_bytes >= TURN_BYTES_MAX;
+            if !may_have_unread_frames {
                 return Poll::Ready(Err(error));
             }
-            // A peer may close the connection right after its last frames. The next turn reads
-            // them.
             cx.waker().wake_by_ref();
         }
         Poll::Pending
@@ -170,12 +180,12 @@ impl State {
     }
 
     fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_write_out(cx, usize::MAX))?;
+        ready!(self.poll_write_out(cx, ALL_FRAMES))?;
         self.out = Vec::new();
         Pin::new(&mut self.io).poll_flush(cx)
     }
 
-    /// Passes the collected writes on. Then up to this number of frames count as answered.
+    /// Writes the collected data to the socket. Then up to `answered` frames count as answered.
     fn poll_write_out(&mut self, cx: &mut Context<'_>, answered: usize) -> Poll<io::Result<()>> {
         while !self.out.is_empty() {
             let written = ready!(Pin::new(&mut self.io).poll_write(cx, &self.out))?;
@@ -186,7 +196,7 @@ impl State {
         }
 
         if self.unanswered > self.unanswered_max {
-            // Reading may go on.
+            // `poll_read` has paused without registering a waker, and may be able to go on now.
             cx.waker().wake_by_ref();
         }
         self.unanswered = self.unanswered.saturating_sub(answered);
@@ -202,9 +212,11 @@ impl AsyncRead for Transport {
     ) -> Poll<io::Result<()>> {
         let state = &mut *self.0.borrow_mut();
         if state.has_read_all || state.unanswered > state.unanswered_max {
+            // The socket already has the waker, or `poll_write_out` will wake the task.
             return Poll::Pending;
         }
         if state.held_bytes >= TURN_BYTES_MAX {
+            // Yield to the readers of the streams, and continue in the next turn.
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -255,13 +267,14 @@ impl AsyncWrite for Transport {
         true
     }
 
-    /// h2 flushes after each DATA frame. The end of the turn does that instead.
+    /// Does nothing: h2 flushes after each DATA frame, but one flush at the end of the turn is
+    /// enough.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
 
-    /// [`Transport::poll_close`] does that instead, so that h2 reports its error before a lingering
-    /// close.
+    /// Does nothing. [`Transport::poll_close`] shuts down later, so that h2 reports its error
+    /// before a lingering close.
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }

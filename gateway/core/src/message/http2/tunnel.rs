@@ -60,7 +60,8 @@ impl AsyncWrite for TunnelStream {
     ) -> Poll<io::Result<usize>> {
         ready!(self.sender.poll_room(cx)).map_err(io::Error::other)?;
         let data = Bytes::copy_from_slice(bytes);
-        self.sender.push(data, false).map_err(io::Error::other)?;
+        let is_last = false;
+        self.sender.push(data, is_last).map_err(io::Error::other)?;
         Poll::Ready(Ok(bytes.len()))
     }
 
@@ -70,9 +71,7 @@ impl AsyncWrite for TunnelStream {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.sender
-            .push(Bytes::new(), true)
-            .map_err(io::Error::other)?;
+        self.sender.push_end().map_err(io::Error::other)?;
         self.sender.poll_written(cx).map_err(io::Error::other)
     }
 }

@@ -19,13 +19,14 @@ const READINGS_MAX: usize = 32;
 const DELIMITERS: &[u8] = b"!$&'()*+,;=:@";
 
 /// The transformations that a target, or a proxy in front of it, may apply before routing. Each of
-/// them is optional.
+/// them is optional. Some are repeated, because decoding can reveal new escapes and parameters:
+/// `%253B` becomes `%3B`, and then `;`.
 const STEPS: [fn(&str) -> String; 10] = [
     remove_parameters,
     decode_delimiters,
     decode_slashes,
     remove_parameters,
-    decode_again,
+    decode_double_escapes,
     decode_delimiters,
     decode_slashes,
     decode_backslashes,
@@ -51,6 +52,8 @@ impl RawPath {
     pub fn read(path: &str) -> Result<Self, BadPath> {
         let equivalent = equivalent(path)?;
         let mut readings = vec![equivalent.clone()];
+        // Apply each step to all readings so far, and keep the originals: this yields every subset
+        // of the steps.
         for step in STEPS {
             for index in 0..readings.len() {
                 let reading = step(&readings[index]);
@@ -85,7 +88,7 @@ pub fn has_readings(path: &str) -> bool {
 }
 
 /// Returns the path with all transformations applied, which is the same for all its spellings.
-pub fn plainest(path: &str) -> Cow<'_, str> {
+pub fn fully_decoded(path: &str) -> Cow<'_, str> {
     if !has_readings(path) {
         return path.into();
     }
@@ -148,12 +151,13 @@ pub fn has_other_spelling(path: &str) -> bool {
         .split('%')
         .skip(1)
         .filter_map(|rest| leading_hex(rest.as_bytes()));
-    escaped.any(|byte| DELIMITERS.contains(&byte) || is_sign(byte)) || path.bytes().any(is_sign)
+    escaped.any(|byte| DELIMITERS.contains(&byte) || is_unsafe_character(byte))
+        || path.bytes().any(is_unsafe_character)
 }
 
 /// True for the characters that need an escape in a path (RFC 3986, section 3.3), but that clients
 /// also send without one.
-pub(super) const fn is_sign(byte: u8) -> bool {
+pub(super) const fn is_unsafe_character(byte: u8) -> bool {
     matches!(
         byte,
         b'[' | b']' | b'{' | b'}' | b'|' | b'^' | b'"' | b'<' | b'>' | b'`'
@@ -161,14 +165,14 @@ pub(super) const fn is_sign(byte: u8) -> bool {
 }
 
 /// Returns a path with escapes for its brackets and similar characters, or `None` if it has none.
-pub fn encode_signs(path: &str) -> Option<String> {
-    if !path.bytes().any(is_sign) {
+pub fn encode_unsafe_characters(path: &str) -> Option<String> {
+    if !path.bytes().any(is_unsafe_character) {
         return None;
     }
 
     let mut encoded = String::with_capacity(path.len() + 16);
     for byte in path.bytes() {
-        if is_sign(byte) {
+        if is_unsafe_character(byte) {
             push_escape(&mut encoded, byte);
         } else {
             encoded.push(char::from(byte));
@@ -208,9 +212,10 @@ fn replace_escapes(path: &str, prefix: &str, push: impl Fn(&mut String, u8)) -> 
     replaced
 }
 
+/// Decodes the [`DELIMITERS`], and brackets and similar characters: `%40` becomes `@`.
 fn decode_delimiters(path: &str) -> String {
     replace_escapes(path, "%", |path, byte| {
-        if DELIMITERS.contains(&byte) || is_sign(byte) {
+        if DELIMITERS.contains(&byte) || is_unsafe_character(byte) {
             path.push(char::from(byte))
         } else {
             push_escape(path, byte)
@@ -219,7 +224,7 @@ fn decode_delimiters(path: &str) -> String {
 }
 
 /// Decodes `%2561` to `%61`, like a target that decodes twice.
-fn decode_again(path: &str) -> String {
+fn decode_double_escapes(path: &str) -> String {
     replace_escapes(path, "%25", push_byte)
 }
 

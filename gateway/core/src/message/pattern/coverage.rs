@@ -1,4 +1,5 @@
-//! Compares a path pattern with all paths of an operation, or with another pattern.
+//! Compares a path pattern with another pattern, or with all paths of an operation of an API, such
+//! as a gRPC method.
 
 use http::Method;
 
@@ -36,12 +37,12 @@ impl PathPattern {
         }
     }
 
-    /// False if a quick look shows that no path matches both patterns.
+    /// False if no path can match both patterns. `true` only means that they might.
     pub fn may_overlap(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Prefix(own), Self::Prefix(theirs)) => self.matches(theirs) || other.matches(own),
-            (Self::Template(own), Self::Template(theirs)) => {
-                let mut pairs = own.segments.iter().zip(&theirs.segments);
+            (Self::Prefix(left), Self::Prefix(right)) => self.matches(right) || other.matches(left),
+            (Self::Template(left), Self::Template(right)) => {
+                let mut pairs = left.segments.iter().zip(&right.segments);
                 pairs.all(|(a, b)| a == b || a.literal().is_none() || b.literal().is_none())
             }
             _ => self
@@ -56,9 +57,9 @@ impl PathPattern {
     /// [`Address::paths`].
     pub fn coverage(&self, paths: &str) -> Coverage {
         match self {
-            Self::Exact(text) => compare(&literal_segments(text), false, paths),
-            Self::Prefix(text) => compare(&literal_segments(text), true, paths),
-            Self::Template(template) => compare(&template.segments, false, paths),
+            Self::Exact(text) => compare(&literal_segments(text), Extent::WholePath, paths),
+            Self::Prefix(text) => compare(&literal_segments(text), Extent::Prefix, paths),
+            Self::Template(template) => compare(&template.segments, Extent::WholePath, paths),
             // An expression that accepts `*` as a segment is taken to accept any segment.
             Self::Regex(regex) if regex.compiled.is_match(paths) => Coverage::All,
             Self::Regex(regex) if may_begin_with(paths, &regex.prefix) => Coverage::Part,
@@ -79,7 +80,7 @@ fn may_begin_with(paths: &str, prefix: &str) -> bool {
     let Some((start, _)) = paths.split_once('*') else {
         return false;
     };
-    // `paths` have no escapes.
+    // `paths` have no escapes, so only the prefix up to its first escape is comparable.
     let prefix = prefix.bytes().take_while(|byte| *byte != b'%');
     start
         .bytes()
@@ -87,8 +88,15 @@ fn may_begin_with(paths: &str, prefix: &str) -> bool {
         .all(|(have, want)| have.eq_ignore_ascii_case(&want))
 }
 
-/// Compares `paths` with a pattern, segment by segment. A prefix also covers longer paths.
-fn compare(pattern: &[Segment], is_prefix: bool, paths: &str) -> Coverage {
+/// How much of a path a pattern must match.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Extent {
+    WholePath,
+    Prefix,
+}
+
+/// Compares `paths` with a pattern, segment by segment.
+fn compare(pattern: &[Segment], extent: Extent, paths: &str) -> Coverage {
     let mut segments = paths.split('/').skip(1);
     let mut coverage = Coverage::All;
     for want in pattern {
@@ -100,6 +108,7 @@ fn compare(pattern: &[Segment], is_prefix: bool, paths: &str) -> Coverage {
             (Segment::Literal(want), Some(have)) => {
                 let want = path::decode_segment(want);
                 match have.strip_prefix('*') {
+                    // The literal `42:copy` is one of the segments that `*:copy` stands for.
                     Some(verb) if want.ends_with(verb.as_bytes()) => coverage = Coverage::Part,
                     None if *want == *have.as_bytes() => {}
                     _ => return Coverage::None,
@@ -110,7 +119,7 @@ fn compare(pattern: &[Segment], is_prefix: bool, paths: &str) -> Coverage {
 
     match segments.next() {
         None => coverage,
-        Some(_) if is_prefix => coverage,
+        Some(_) if extent == Extent::Prefix => coverage,
         Some(have) if have.starts_with("**") => Coverage::Part,
         Some(_) => Coverage::None,
     }

@@ -39,9 +39,10 @@ pub fn has_one_format(headers: &HeaderMap, body: &[u8]) -> bool {
     };
 
     let essence = media_type::lowercase_essence(&value);
-    let mut named = FORMATS.into_iter().filter(|format| value.contains(format));
-    let is_one_type = match named.next() {
-        Some(format) => essence.contains(format) && named.next().is_none(),
+    // For example, `text/plain; x=json` is JSON only to some servers.
+    let mut mentioned_formats = FORMATS.into_iter().filter(|format| value.contains(format));
+    let is_one_type = match mentioned_formats.next() {
+        Some(format) => essence.contains(format) && mentioned_formats.next().is_none(),
         None => true,
     };
 

@@ -24,7 +24,7 @@ const METHOD_OVERRIDES: [&str; 3] = [
 /// The query parameter with the same effect.
 const METHOD_PARAMETER: &str = "_method";
 /// Node.js and PHP ignore the parameters of a query after this many.
-const PARAMETERS_READ: usize = 1_000;
+const PARAMETERS_READ_MAX: usize = 1_000;
 /// Placeholders for `%` and `;` in the parts of a path that must keep their spelling.
 const PERCENT_MASK: &str = "~percent~";
 const SEMICOLON_MASK: &str = "~semicolon~";
@@ -130,24 +130,24 @@ fn add_overrides(values: &mut Values<'_>, list: &[u8], sent: &str) {
     }
 }
 
-/// Returns the path, and the other paths as which a target could interpret it. `named` are the path
-/// parts with which a decision compares it.
-pub(super) fn path<'r>(path: &'r str, named: &[&str]) -> Values<'r> {
+/// Returns the path, and the other paths that a target could take it for. `literals` are the
+/// configured strings with which a decision compares the path.
+pub(super) fn path<'r>(path: &'r str, literals: &[&str]) -> Values<'r> {
     let mut values = Values::new(Some(path.as_bytes().into()));
-    if let Some(respelled) = respell_named_parts(path, named) {
+    if let Some(respelled) = respell_literals(path, literals) {
         values.add_text(respelled);
     }
     if !path::has_readings(path) {
         return values;
     }
 
-    let masked = mask_named_parts(path, named);
+    let masked = mask_literals(path, literals);
     // The router has refused the paths whose readings can't be listed.
     let Ok(raw) = RawPath::read(&masked).or_else(|_| RawPath::read(path)) else {
         return values;
     };
     for reading in raw.readings().map(unmask) {
-        if let Some(respelled) = respell_named_parts(&reading, named) {
+        if let Some(respelled) = respell_literals(&reading, literals) {
             values.add_text(respelled);
         }
         values.add_text(reading);
@@ -155,12 +155,13 @@ pub(super) fn path<'r>(path: &'r str, named: &[&str]) -> Values<'r> {
     values
 }
 
-/// Hides `%` and `;` in the `named` parts of a path. A configured `/group%2Fproject` means exactly
-/// this spelling, so it must not be decoded.
-fn mask_named_parts(path: &str, named: &[&str]) -> String {
+/// Hides `%` and `;` where a path contains one of the `literals`. A configured `/group%2Fproject`
+/// means exactly this spelling, so it must not be decoded.
+fn mask_literals(path: &str, literals: &[&str]) -> String {
     let mut masked = path.to_owned();
-    for part in named {
-        if part.contains('/') && part.contains(['%', ';']) {
+    for part in literals {
+        let is_path = part.contains('/');
+        if is_path && part.contains(['%', ';']) {
             let masked_part = part.replace('%', PERCENT_MASK).replace(';', SEMICOLON_MASK);
             masked = masked.replace(*part, &masked_part);
         }
@@ -173,21 +174,24 @@ fn unmask(path: &str) -> String {
 }
 
 /// Returns the path as seen by a target that ignores case and a trailing slash, if it differs. Only
-/// the `named` parts change, so ids and names keep their case.
-fn respell_named_parts(path: &str, named: &[&str]) -> Option<String> {
-    if !path::is_loose(path) && !named.iter().any(|text| path::is_loose(text)) {
+/// the `literals` change, so ids and names keep their case: with the literal `/admin`, the path
+/// `/ADMIN/Bob` becomes `/admin/Bob`.
+fn respell_literals(path: &str, literals: &[&str]) -> Option<String> {
+    if !path::has_loose_readings(path)
+        && !literals.iter().any(|text| path::has_loose_readings(text))
+    {
         return None;
     }
 
     let lower = path.to_ascii_lowercase();
     let mut respelled = path.to_owned();
-    for text in named {
+    for text in literals {
         for (start, matched) in lower.match_indices(text.to_ascii_lowercase().as_str()) {
             respelled.replace_range(start..start + matched.len(), text);
         }
     }
     if let Some(rest) = respelled.strip_suffix('/')
-        && named.iter().any(|text| rest.ends_with(*text))
+        && literals.iter().any(|text| rest.ends_with(*text))
     {
         respelled.pop();
     }
@@ -229,27 +233,29 @@ pub fn header<'r>(headers: &'r HeaderMap, name: &str) -> Values<'r> {
         return Values::new(Some(host.into_owned().into_bytes().into()));
     }
 
-    let mut exact = SmallVec::<[&[u8]; 2]>::new();
-    let mut all = SmallVec::<[&[u8]; 2]>::new();
+    let mut exact_lines = SmallVec::<[&[u8]; 2]>::new();
+    let mut lines_in_any_spelling = SmallVec::<[&[u8]; 2]>::new();
     for (key, value) in headers {
         if !is_same_for_some(key.as_str(), name) {
             continue;
         }
-        all.push(value.as_bytes());
+        lines_in_any_spelling.push(value.as_bytes());
         if key.as_str() == name {
-            exact.push(value.as_bytes());
+            exact_lines.push(value.as_bytes());
         }
     }
 
-    let mut values = Values::new(join_lines(&exact, ", "));
-    if all.len() > 1 || exact.is_empty() {
-        for line in &all {
+    let mut values = Values::new(join_lines(&exact_lines, ", "));
+    // Only a single line with the exact name is unambiguous.
+    if lines_in_any_spelling.len() > 1 || exact_lines.is_empty() {
+        for line in &lines_in_any_spelling {
             values.add(Some(Cow::Borrowed(*line)));
         }
+        // Servers join repeated lines with different separators.
         let alternative = if name == "cookie" { "; " } else { "," };
         for separator in [", ", alternative] {
-            values.add(join_lines(&exact, separator));
-            values.add(join_lines(&all, separator));
+            values.add(join_lines(&exact_lines, separator));
+            values.add(join_lines(&lines_in_any_spelling, separator));
         }
     }
     values.with_lossy_decodings()
@@ -314,31 +320,31 @@ fn decode_cookie(value: &[u8]) -> Cow<'_, [u8]> {
 /// Parameters with another spelling of the name count too.
 pub fn parameter<'r>(query: Option<&'r str>, name: &str) -> Values<'r> {
     let query = query.unwrap_or_default();
-    let mut first = None;
+    let mut first_exact = None;
     let mut may_be_missing = false;
-    let mut all = SmallVec::<[Cow<'r, [u8]>; 2]>::new();
+    let mut occurrences = SmallVec::<[Cow<'r, [u8]>; 2]>::new();
     for (position, pair) in query.split('&').enumerate() {
         let Some(ParameterMatch { value, is_exact }) = find_parameter(pair, name) else {
             continue;
         };
-        if is_exact && first.is_none() {
-            first = Some(percent::decode_form(value));
+        if is_exact && first_exact.is_none() {
+            first_exact = Some(percent::decode_form(value));
             // Go ignores a pair with a semicolon. Go and Tomcat ignore a pair with an invalid
             // escape.
             may_be_missing =
-                position >= PARAMETERS_READ || pair.contains(';') || has_invalid_escape(value);
+                position >= PARAMETERS_READ_MAX || pair.contains(';') || has_invalid_escape(value);
         }
-        all.push(percent::decode_form(value));
+        occurrences.push(percent::decode_form(value));
     }
 
-    let mut values = Values::new(first);
+    let mut values = Values::new(first_exact);
     if may_be_missing {
         values.add(None);
     }
-    if all.len() > 1 {
-        values.add(Some(all.join(&b","[..]).into()));
+    if occurrences.len() > 1 {
+        values.add(Some(occurrences.join(&b","[..]).into()));
     }
-    for value in all {
+    for value in occurrences {
         values.add(Some(value));
     }
     if query.contains(';') {
