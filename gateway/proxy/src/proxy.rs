@@ -164,7 +164,7 @@ struct Flow<'a> {
     /// The route, once its policies or expressions have run.
     matched: Option<Matched<'a>>,
     /// The version that gets the request, once it is chosen. Only routes with a canary have one.
-    side: Variant,
+    variant: Variant,
     /// True if a policy has answered the request.
     is_from_policy: bool,
     /// The caller, if a policy has identified one.
@@ -222,7 +222,7 @@ impl<'a> Flow<'a> {
             client: None,
             hooks: HookQueue::default(),
             matched: None,
-            side: Variant::None,
+            variant: Variant::None,
             is_from_policy: false,
             caller: None,
             request: None,

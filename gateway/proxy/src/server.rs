@@ -44,9 +44,9 @@ use crate::{
 };
 
 /// How long a stopped worker may take to end.
-const STOP_WAIT: Duration = Duration::from_secs(2);
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a server that ends waits for its access log, which may be blocked.
-const FLUSH_WAIT: Duration = Duration::from_secs(2);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The workers' threads.
 #[derive(Debug)]
@@ -83,7 +83,9 @@ impl Server {
             Vec::new()
         };
 
-        let (phase, phases) = watch::channel(Phase::Serve);
+        let (phase, phase_receiver) = watch::channel(Phase::Serve);
+        // Nothing is sent on this channel. Each thread holds `running`, so it closes when all have
+        // exited.
         let (running, ended) = watch::channel(());
         let running = Arc::new(running);
 
@@ -93,6 +95,7 @@ impl Server {
             settings.access_log.is_some(),
             plan.load().catalog.log_fields().to_vec(),
         ));
+        // A limit of 0 means no limit.
         let by_address_max = settings.limits.connections_by_address_max;
         let by_address =
             (by_address_max > 0).then(|| Arc::new(ConnectionsByAddress::new(by_address_max)));
@@ -120,17 +123,18 @@ impl Server {
             },
             connections: Arc::default(),
             addresses: by_address,
-            phase: phases,
+            phase: phase_receiver,
         };
 
-        let (working, posts) = start_sinks(shared.services.clone(), sink_counts, running.clone())?;
+        let (sink_guard, posts) =
+            start_sinks(shared.services.clone(), sink_counts, running.clone())?;
         let mut threads = Vec::with_capacity(listeners.len());
         let workers = listeners.into_iter().zip(counts.iter().cloned());
         for (number, (listeners, counts)) in workers.enumerate() {
             let shared = shared.clone();
-            let running = (running.clone(), working.clone());
+            let guards = (running.clone(), sink_guard.clone());
             let thread = spawn_thread(format!("gateway-{number}"), move || {
-                let _running = running;
+                let _guards = guards;
                 if let Err(error) = worker::run(number, shared, counts, listeners) {
                     tracing::error!(%error, number, "a worker of the data plane has failed");
                 }
@@ -176,11 +180,12 @@ impl Server {
         self.phase.send_replace(Phase::Drain);
         if !self.wait_for_workers(grace).await {
             self.phase.send_replace(Phase::Stop);
-            self.wait_for_workers(STOP_WAIT).await;
+            self.wait_for_workers(STOP_TIMEOUT).await;
         }
 
         let access_log = self.shared.access.clone();
-        let _ = tokio::task::spawn_blocking(move || access_log.flush(FLUSH_WAIT)).await;
+        let _ = tokio::task::spawn_blocking(move || access_log.flush(FLUSH_TIMEOUT)).await;
+        // A stuck worker is not joined, because that would block the shutdown.
         for thread in self.threads.drain(..).filter(JoinHandle::is_finished) {
             if thread.join().is_err() {
                 tracing::error!("a worker of the data plane has panicked");
@@ -259,15 +264,15 @@ fn start_sinks(
     counts: WorkerCounts,
     running: Arc<watch::Sender<()>>,
 ) -> Result<(Arc<DropGuard>, mpsc::UnboundedSender<Post>), Error> {
-    let (post, posts) = mpsc::unbounded_channel();
+    let (post_sender, post_receiver) = mpsc::unbounded_channel();
     let ending = CancellationToken::new();
-    let working = ending.clone().drop_guard();
+    let sink_guard = ending.clone().drop_guard();
     spawn_thread("gateway-sinks".into(), move || {
         let _running = running;
         let number = shared.settings.worker_count();
-        if let Err(error) = sinks::thread::run(number, shared, counts, ending, posts) {
+        if let Err(error) = sinks::thread::run(number, shared, counts, ending, post_receiver) {
             tracing::error!(%error, "the thread that sends to sinks has failed");
         }
     })?;
-    Ok((Arc::new(working), post))
+    Ok((Arc::new(sink_guard), post_sender))
 }

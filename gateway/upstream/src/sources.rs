@@ -145,9 +145,10 @@ impl WatchedSource {
 #[derive(Debug)]
 pub struct Sources {
     known: Mutex<HashMap<Source, Weak<WatchedSource>>>,
-    /// The upstreams that must be compiled again, each from a time on, in milliseconds since the
+    /// The upstreams that must be compiled again, each with its due time in milliseconds since the
     /// Unix epoch.
     outdated: Mutex<BTreeSet<(u64, Name)>>,
+    /// Passes new DNS names to the lookup thread.
     unresolved: mpsc::UnboundedSender<Weak<WatchedSource>>,
     service_added: watch::Sender<()>,
     changed: watch::Sender<()>,

@@ -90,7 +90,7 @@ impl Gateway {
         self.plan
             .load()
             .sinks
-            .all
+            .queued
             .iter()
             .map(|sink| sink.queue.state(&sink.name))
             .collect()

@@ -154,7 +154,7 @@ pub(super) fn check(kinds: &PolicyKinds<'_>, violations: &mut Violations) {
     for (name, entry) in &kinds.config.requirements {
         let path = format!("requirements.{name}.policies");
         kinds.check_list(&entry.spec.policies, &path, violations);
-        kinds.check_need_routes(&entry.spec.policies, &path, violations);
+        kinds.refuse_endpoint_policies(&entry.spec.policies, &path, violations);
         let names: Vec<&Name> = entry.spec.policies.iter().collect();
         for (role, first, second) in kinds.conflicts(&names) {
             violations.add(

@@ -48,7 +48,7 @@ const IN_FLIGHT_DIVISOR: usize = 8;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Sinks {
     /// The sinks that have a queue, which excludes webhooks.
-    pub(crate) all: Arc<[Arc<CompiledSink>]>,
+    pub(crate) queued: Arc<[Arc<CompiledSink>]>,
     pub(crate) webhooks: Arc<[Webhook]>,
     /// True if a sink wants traces or log lines.
     pub(crate) wants_requests: bool,
@@ -139,7 +139,7 @@ impl Sinks {
 
         let wants_requests = trace_percent.is_some() || log_rules().next().is_some();
         Self {
-            all: queued.into(),
+            queued: queued.into(),
             webhooks: webhooks.into(),
             wants_requests,
             trace_percent,
@@ -149,7 +149,7 @@ impl Sinks {
     }
 
     fn get(&self, name: &Name) -> Option<&CompiledSink> {
-        let sink = self.all.iter().find(|sink| sink.name == *name)?;
+        let sink = self.queued.iter().find(|sink| sink.name == *name)?;
         Some(sink)
     }
 

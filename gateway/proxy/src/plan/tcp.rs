@@ -190,7 +190,7 @@ impl TcpRoutes {
     }
 
     /// Returns the routes of this listener, or `None` if it has none.
-    pub(crate) fn on(&self, listener: &str) -> Option<&Listener> {
+    pub(crate) fn for_listener(&self, listener: &str) -> Option<&Listener> {
         self.listeners.get(listener)
     }
 
@@ -205,7 +205,7 @@ impl TcpRoutes {
         certificates: &Certificates,
         router: &Router,
     ) -> Option<&Arc<CompiledTcpRoute>> {
-        let (route, specificity) = self.on(PROXY_TLS)?.best_match(host)?;
+        let (route, specificity) = self.for_listener(PROXY_TLS)?.best_match(host)?;
         let is_generated = route.spec.kubernetes.is_some();
         let is_served_by_user =
             |host: &str| certificates.has_own_for(host) && router.has_user_route(host, specificity);
@@ -303,7 +303,7 @@ mod tests {
     }
 
     fn route_for<'r>(routes: &'r TcpRoutes, on: &str, host: Option<&str>) -> Option<&'r str> {
-        Some(routes.on(on)?.for_host(host)?.name.as_str())
+        Some(routes.for_listener(on)?.for_host(host)?.name.as_str())
     }
 
     #[test]
@@ -351,7 +351,10 @@ mod tests {
             ),
             (Some("one"), Some("two"))
         );
-        assert!(!all.on("y").unwrap().reads_hello() && all.on("x").unwrap().reads_hello());
+        assert!(
+            !all.for_listener("y").unwrap().reads_hello()
+                && all.for_listener("x").unwrap().reads_hello()
+        );
 
         for name in ["one", "two"] {
             all.remove(&Name::new(name).unwrap());

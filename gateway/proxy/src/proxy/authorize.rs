@@ -88,7 +88,7 @@ impl Flow<'_> {
             target,
             version: head.version,
             received: start.received,
-            side: Cell::new(self.side),
+            variant: Cell::new(self.variant),
         };
         let request = RoutedRequest {
             route: &route.name,
@@ -122,7 +122,7 @@ impl Flow<'_> {
         })
         .await;
 
-        self.side = remaining.side.get();
+        self.variant = remaining.variant.get();
         record_chain(&mut self.ending, &mut exchange, outcome.as_ref().err());
         if let Some(facts) = route.expression_facts() {
             self.request = Some(Box::new(RequestCopy::new(&exchange.view(), facts)));
@@ -407,8 +407,8 @@ async fn read_body(exchange: &mut Exchange<'_>, bytes_max: usize) -> Result<(), 
         return Ok(());
     };
     if !matches!(body.content(bytes_max), Content::Whole(_)) {
-        // Unauthenticated clients may send their bodies slowly, so the memory is charged to the
-        // client.
+        // Unauthenticated clients may send their bodies slowly, so they get only a part of the
+        // memory.
         let memory = exchange
             .memory
             .reserve_for(exchange.client.single(), exchange.caller.is_some());

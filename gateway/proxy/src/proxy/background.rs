@@ -36,7 +36,7 @@ pub(super) struct RouteChain<'f> {
     /// Whether the request goes to the stable upstream or to the canary. It is fixed when a policy
     /// first asks for the chain's effect, so that the response comes from the variant that this
     /// policy expects.
-    pub(super) side: Cell<Variant>,
+    pub(super) variant: Cell<Variant>,
 }
 
 impl RouteChain<'_> {
@@ -51,10 +51,10 @@ impl RouteChain<'_> {
         let Some(canary) = route.canary() else {
             return stable;
         };
-        if self.side.get() == Variant::None {
-            self.side.set(canary.choose_for(self.plan, exchange));
+        if self.variant.get() == Variant::None {
+            self.variant.set(canary.choose_for(self.plan, exchange));
         }
-        match self.side.get() {
+        match self.variant.get() {
             Variant::Canary => stable.and(Effect {
                 version: canary.upstream_hash,
                 ..Effect::default()
@@ -125,7 +125,7 @@ impl RemainingChain for RouteChain<'_> {
             },
             version: self.version,
             received: self.received.clone(),
-            side: self.side.get(),
+            variant: self.variant.get(),
         };
         Box::pin(detached.run(request))
     }
@@ -143,7 +143,7 @@ struct Detached {
     target: RequestTarget<'static>,
     version: Version,
     received: Option<Rc<ReceivedRequest>>,
-    side: Variant,
+    variant: Variant,
 }
 
 impl Detached {
@@ -158,7 +158,7 @@ impl Detached {
             target,
             version,
             received,
-            side,
+            variant,
         } = self;
         let BackgroundRequest {
             after,
@@ -184,7 +184,7 @@ impl Detached {
         let id = services.ids.create();
         let ending = Ending::without_client(&services, &connection);
         let mut flow = Flow::new(&services, &connection, &plan, &id, ending);
-        flow.side = side;
+        flow.variant = variant;
         flow.hooks.share_response();
         flow.hooks.on_boxed_response(hook);
 

@@ -160,7 +160,7 @@ impl Flow<'_> {
             (None, Some(NewPath::Rewrite(rewrite))) => {
                 rewrite.apply(&request_target.path, matched.route.prefix(matched.index))
             }
-            (None, Some(NewPath::Text(template))) => {
+            (None, Some(NewPath::Template(template))) => {
                 let (path, rendered_query) = self.render_path(template, matched, request_target)?;
                 new_query = join_queries(rendered_query, query);
                 Cow::Owned(path)
@@ -326,7 +326,7 @@ impl Flow<'_> {
         // is aborted if its caller loses access.
         let watched_upload = if is_long(&body) {
             self.services
-                .open_stream(self.caller.clone(), self.connection)
+                .watch_stream(self.caller.clone(), self.connection)
         } else {
             None
         };
@@ -503,7 +503,7 @@ impl Flow<'_> {
         let resources = self.hooks.take_resources();
         let watched_stream = self
             .services
-            .open_stream(self.caller.take(), self.connection);
+            .watch_stream(self.caller.take(), self.connection);
         let opened = accepted.and_then(|accepted| {
             upgrade::open(*accepted, response, open_request, resources, watched_stream)
         });
@@ -519,7 +519,7 @@ impl Flow<'_> {
             return;
         }
         let caller = self.caller.take();
-        if let Some(stream) = self.services.open_stream(caller, self.connection) {
+        if let Some(stream) = self.services.watch_stream(caller, self.connection) {
             body.wrap(|body| OwnedBody { body, stream });
         }
     }

@@ -58,7 +58,7 @@ impl Services {
                 .cloned()
                 .ok_or(Reason::NoTarget)?;
             let compiled = if compiled.is_resolving {
-                services.resolved(compiled).await
+                services.wait_until_resolved(compiled).await
             } else {
                 compiled
             };

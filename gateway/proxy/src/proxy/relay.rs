@@ -50,11 +50,12 @@ impl Side for &mut (dyn Duplex + '_) {}
 /// A direction of the connection.
 #[derive(Debug, Default)]
 struct Direction {
-    /// Data that the receiver has not accepted yet, and how much of it is already written.
+    /// Data that the receiver has not accepted yet.
     pending: Vec<u8>,
-    written: usize,
-    /// The number of bytes that were read, and the number that were written.
-    bytes: u64,
+    /// How much of `pending` is already written.
+    pending_offset: usize,
+    bytes_read: u64,
+    /// The total number of bytes written from `pending`. It shows progress while nothing is read.
     written_total: u64,
     /// True while the receiver does not accept the data, or the end of the data.
     is_blocked: bool,
@@ -82,7 +83,7 @@ enum FailedSide {
 impl Direction {
     fn progress(&self) -> Progress {
         Progress {
-            bytes_read: self.bytes,
+            bytes_read: self.bytes_read,
             bytes_written: self.written_total,
             is_blocked: self.is_blocked,
             is_closed: self.is_closed,
@@ -95,17 +96,17 @@ impl Direction {
         to: &mut S,
         cx: &mut Context<'_>,
     ) -> Poll<Result<(), FailedSide>> {
-        while self.written < self.pending.len() {
-            match ready!(Pin::new(&mut *to).poll_write(cx, &self.pending[self.written..])) {
+        while self.pending_offset < self.pending.len() {
+            match ready!(Pin::new(&mut *to).poll_write(cx, &self.pending[self.pending_offset..])) {
                 Ok(count) if count > 0 => {
-                    self.written += count;
+                    self.pending_offset += count;
                     self.written_total += count as u64;
                 }
                 _ => return Poll::Ready(Err(FailedSide::Receiver)),
             }
         }
         self.pending = Vec::new();
-        self.written = 0;
+        self.pending_offset = 0;
         Poll::Ready(Ok(()))
     }
 
@@ -122,6 +123,7 @@ impl Direction {
         }
 
         for _ in 0..ROUNDS_MAX {
+            // The flag stays set if one of the `ready!`s for the receiver returns early.
             self.is_blocked = true;
             ready!(self.poll_write_pending(to, cx))?;
             if self.sender_closed {
@@ -142,7 +144,7 @@ impl Direction {
             }
 
             let read = read.filled();
-            self.bytes += read.len() as u64;
+            self.bytes_read += read.len() as u64;
             self.sender_closed = read.is_empty();
             if read.is_empty() {
                 continue;
@@ -157,9 +159,18 @@ impl Direction {
             }
         }
 
+        // More data may be ready, but other tasks get a turn first.
         cx.waker().wake_by_ref();
         Poll::Pending
     }
+}
+
+/// The data that the target gets before anything else.
+#[derive(Default)]
+pub(crate) struct Preamble {
+    pub(crate) bytes: Vec<u8>,
+    /// How many of these bytes came from the client. The others are a PROXY protocol header.
+    pub(crate) client_bytes: usize,
 }
 
 /// The connection of a client and the connection to its target.
@@ -175,6 +186,7 @@ pub(crate) struct Relay<S: Side> {
     idle_ms: u64,
     /// For a tunnel, the idle timeout while a direction is closed or blocked, in milliseconds.
     pub(crate) stall_ms: Option<u64>,
+    /// When either direction last made progress.
     moved_at: CoarseInstant,
     /// True if the target closed its connection while the client was still sending.
     has_target_closed: bool,
@@ -194,20 +206,14 @@ impl<S: Side> Drop for Relay<S> {
 }
 
 impl<S: Side> Relay<S> {
-    /// Connects these two sides. `first` is sent to the target before anything else; its last
-    /// `read` bytes came from the client.
-    pub(crate) fn new(
-        client: S,
-        target: S,
-        (first, read): (Vec<u8>, usize),
-        idle: Duration,
-    ) -> Self {
+    /// Connects these two sides. An `idle` timeout of zero means no limit.
+    pub(crate) fn new(client: S, target: S, preamble: Preamble, idle: Duration) -> Self {
         Self {
             client,
             target,
             up: Direction {
-                pending: first,
-                bytes: read as u64,
+                pending: preamble.bytes,
+                bytes_read: preamble.client_bytes as u64,
                 ..Direction::default()
             },
             down: Direction::default(),
@@ -221,11 +227,15 @@ impl<S: Side> Relay<S> {
 
     /// Returns the number of bytes read from the client and from the target.
     pub(crate) fn bytes(&self) -> (u64, u64) {
-        (self.up.bytes, self.down.bytes)
+        (self.up.bytes_read, self.down.bytes_read)
     }
 
-    /// Copies data until both directions are closed. Calls `moved` after each step.
-    pub(crate) async fn run(&mut self, services: &Services, mut moved: impl FnMut(&Self)) -> End {
+    /// Copies data until both directions are closed. Calls `on_progress` after each step.
+    pub(crate) async fn run(
+        &mut self,
+        services: &Services,
+        mut on_progress: impl FnMut(&Self),
+    ) -> End {
         let mut idle_timer = IdleTimer {
             services,
             slot: None,
@@ -236,9 +246,10 @@ impl<S: Side> Relay<S> {
                 buffer.resize(BUFFER_BYTES, 0);
                 self.poll(buffer, cx)
             });
-            moved(self);
+            on_progress(self);
             if polled.is_pending() && idle_timer.poll_expired(self.idle_until(), cx) {
-                // A blocked direction loses data.
+                // A blocked direction loses data, so that end is not clean and must reset both
+                // sides.
                 self.is_finished = !self.is_blocked();
                 return Poll::Ready(End::Idle);
             }
@@ -328,6 +339,7 @@ fn end_after_failure(ended: End, direction: &Direction, other: &impl Side) -> En
 /// transfer.
 struct IdleTimer<'w> {
     services: &'w Services,
+    /// The timer's entry in the worker's deadlines, once it is armed.
     slot: Option<usize>,
     armed_for: CoarseInstant,
 }
@@ -342,7 +354,9 @@ impl IdleTimer<'_> {
         if now >= until {
             return true;
         }
-        if self.slot.is_none() || self.armed_for <= now || self.armed_for > until {
+        // A timer that fires too early is harmless, so it is not moved back.
+        let fires_in_time = self.slot.is_some() && now < self.armed_for && self.armed_for <= until;
+        if !fires_in_time {
             self.armed_for = until;
             self.services
                 .deadlines
@@ -378,11 +392,10 @@ mod tests {
             (1_000, Some(1_000), 1_000),
             (600_000, Some(600_000), HALF_CLOSED_MS),
         ] {
-            let first = (Vec::new(), 0);
             let mut relay = Relay::new(
                 socket().await,
                 socket().await,
-                first,
+                Preamble::default(),
                 Duration::from_millis(idle),
             );
             let began_at = relay.moved_at;

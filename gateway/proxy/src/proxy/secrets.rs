@@ -52,12 +52,12 @@ impl Flow<'_> {
         upstream: &CompiledUpstream,
         request: &mut Request<RequestBody>,
     ) -> Option<Box<Copies>> {
-        let change = |index: usize, copy: &mut Request<RequestBody>| {
+        let prepare_copy = |index: usize, copy: &mut Request<RequestBody>| {
             for added in self.added_secrets(route) {
                 added.remove_from(copy);
             }
-            if let Some(of_upstream) = &upstream.headers {
-                of_upstream.remove_replaced(copy.headers_mut());
+            if let Some(upstream_headers) = &upstream.headers {
+                upstream_headers.remove_replaced(copy.headers_mut());
             }
             if let Some(changes) = route.mirror_headers(index) {
                 headers::remove_spellings(copy.headers_mut(), changes.removed());
@@ -70,7 +70,7 @@ impl Flow<'_> {
             |name| self.plan.upstream(name),
             route.mirrors(),
             request,
-            change,
+            prepare_copy,
         );
         if let Some(copies) = copies.take_if(|copies| copies.is_ready()) {
             copies.send(client, self.connection);

@@ -51,7 +51,7 @@ impl<'a> Flow<'a> {
         let mut hidden = HiddenCredentials::default();
         if route.needs_exchange() {
             self.matched = Some(matched);
-            // The client may leave before the policies have decided.
+            // If the client leaves before the policies have decided, the request counts as refused.
             self.ending.record.trail.verdict = Verdict::Refused;
             let authorized = self
                 .authorize(&mut head, matched, target, client, start)
@@ -106,7 +106,7 @@ impl<'a> Flow<'a> {
         let client = client.nearest();
         attach_affinity(&upstream, &mut head, query.as_deref(), &hidden, client);
 
-        let to = Forwarding {
+        let forwarding = Forwarding {
             matched,
             upstream: &upstream,
             split,
@@ -117,9 +117,10 @@ impl<'a> Flow<'a> {
             is_repeat: false,
         };
         if self.hooks.needs_whole_body(None) && has_byte_range(&head.headers) {
-            return Box::pin(self.forward_range(head, target, query.as_deref(), to)).await;
+            return Box::pin(self.forward_range(head, target, query.as_deref(), forwarding)).await;
         }
-        self.forward(head, target, query.as_deref(), to).await
+        self.forward(head, target, query.as_deref(), forwarding)
+            .await
     }
 
     /// Returns the response of a policy, converted for a gRPC client if necessary.
@@ -191,11 +192,11 @@ impl<'a> Flow<'a> {
         client: ClientAddress,
     ) {
         if let Some(canary) = route.canary()
-            && self.side == Variant::None
+            && self.variant == Variant::None
         {
             let headers = hidden.restore_headers(&head.headers);
             let query = hidden.restore_query(query);
-            self.side = canary.choose(self.plan, &headers, query.as_deref(), client.nearest());
+            self.variant = canary.choose(self.plan, &headers, query.as_deref(), client.nearest());
         }
     }
 
@@ -207,7 +208,7 @@ impl<'a> Flow<'a> {
         head: &Parts,
     ) -> (Option<&'a Name>, Option<&'a SplitChanges>) {
         if let Some(canary) = route.canary()
-            && self.side == Variant::Canary
+            && self.variant == Variant::Canary
         {
             return (Some(canary.upstream()), None);
         }
@@ -217,8 +218,8 @@ impl<'a> Flow<'a> {
         }
     }
 
-    /// Returns an index into the route's `upstreams`. A login on the client's connection comes
-    /// first, then a sticky session, and then the weights.
+    /// Returns an index into the route's `upstreams`. A target to which the client's connection has
+    /// logged in (NTLM or Negotiate) comes first, then a sticky session, and then the weights.
     fn choose_split(&self, weighted: &Weighted, head: &Parts) -> Option<usize> {
         let candidates: Option<Candidates> = head.extensions.get().copied();
         let logged_in = self.connection.logins.find_latest(|target| {
@@ -230,7 +231,7 @@ impl<'a> Flow<'a> {
             return logged_in;
         }
 
-        let picked = weighted.pick_among(candidates, self.services.turn())?;
+        let picked = weighted.pick_among(candidates, self.services.next_turn())?;
         let sticky = weighted.find_session(self.plan, picked, candidates, &head.headers);
         Some(sticky.unwrap_or(picked))
     }
@@ -252,7 +253,7 @@ impl<'a> Flow<'a> {
             .upstream(name)
             .ok_or_else(|| ErrorResponse::unavailable(Reason::Internal))?;
         if upstream.is_resolving {
-            let resolved = Box::pin(self.services.resolved(upstream.clone())).await;
+            let resolved = Box::pin(self.services.wait_until_resolved(upstream.clone())).await;
             return Ok(UpstreamRef::Owned(resolved));
         }
         Ok(UpstreamRef::Borrowed(upstream))
@@ -260,7 +261,7 @@ impl<'a> Flow<'a> {
 
     fn record_upstream(&mut self, upstream: &CompiledUpstream) {
         let trail = &mut self.ending.record.trail;
-        trail.side = self.side;
+        trail.side = self.variant;
         trail.set_upstream(&upstream.name);
         trail.has_new_targets = upstream.targets_changed_at >= self.plan.revision_at;
     }

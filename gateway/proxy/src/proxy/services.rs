@@ -55,6 +55,7 @@ pub(crate) struct Services {
     pub(crate) ids: RequestIds,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) sampler: Sampler,
+    /// Reusable buffers for the records of exchanges.
     pub(crate) trails: TrailBuffers,
     pub(crate) failures: FailureRecorder,
     pub(crate) access: access::Log,
@@ -66,6 +67,7 @@ pub(crate) struct Services {
     pub(crate) response_memory: Arc<Memory>,
     cancellations: Arc<CancellationsByAddress>,
     plan: RefCell<CurrentPlan>,
+    /// The counter of [`Self::next_turn`].
     turn: Cell<u64>,
     pub(crate) owned_streams: OwnedStreams,
 }
@@ -129,7 +131,7 @@ impl Services {
             access,
             taps,
             failures,
-            client,
+            client: client_state,
             body_memory,
             response_memory,
         } = shared;
@@ -147,11 +149,12 @@ impl Services {
             limits.clone(),
             metrics.clone(),
             client_counts,
-            &client,
+            &client_state,
         );
         client.has_title_case = settings.options.title_case_headers;
         client.traffic = Traffic::new(settings.traffic.clone());
 
+        // Without an access log for the node, routes can still turn one on.
         let log = settings.access_log.as_ref().unwrap_or(&settings.route_log);
         let is_json = log.json;
         Rc::new_cyclic(|this| Self {
@@ -187,7 +190,7 @@ impl Services {
     }
 
     /// Watches a stream, if it has a known caller or a client certificate.
-    pub(super) fn open_stream(
+    pub(super) fn watch_stream(
         &self,
         caller: Option<CallerId>,
         connection: &Connection,
@@ -241,7 +244,8 @@ impl Services {
     }
 
     /// Runs a hook on a response. On failure, returns the error to send instead. `client` is the
-    /// client's address, or `None` if many clients share it.
+    /// client's address, or `None` if many clients share it. Together with `has_caller`, it decides
+    /// how much memory the buffered body may use.
     pub(super) async fn change_response(
         &self,
         mut hook: Box<dyn ResponseHook>,
@@ -280,7 +284,10 @@ impl Services {
 
     /// Waits until an upstream's targets are resolved. Returns the upstream from the updated Plan,
     /// or `upstream` itself after the connect timeout.
-    pub(crate) async fn resolved(&self, upstream: Arc<CompiledUpstream>) -> Arc<CompiledUpstream> {
+    pub(crate) async fn wait_until_resolved(
+        &self,
+        upstream: Arc<CompiledUpstream>,
+    ) -> Arc<CompiledUpstream> {
         let waiting = async {
             loop {
                 let mut resolved = pin!(upstream.state.resolved.notified());
@@ -306,7 +313,7 @@ impl Services {
     }
 
     /// Returns a counter that increases with each call, for round-robin selection.
-    pub(crate) fn turn(&self) -> u64 {
+    pub(crate) fn next_turn(&self) -> u64 {
         let turn = self.turn.get();
         self.turn.set(turn.wrapping_add(1));
         turn

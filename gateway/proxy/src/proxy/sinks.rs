@@ -21,7 +21,7 @@ use gateway_core::observe::{
 
 use crate::plan::sinks::{CompiledSink, Sinks};
 
-/// A worker hands over a buffer at each tick, or when it has this many bytes.
+/// A worker flushes a buffer at each tick, or when it has this many bytes.
 const CHUNK_BYTES: usize = 32 << 10;
 /// The sink thread's tick interval while it is mostly idle.
 const QUIET_TICK: Duration = Duration::from_millis(250);
@@ -86,13 +86,13 @@ impl Buffers {
 
     /// Replaces the buffers if the sinks have changed.
     fn sync_with(&mut self, sinks: &Sinks) {
-        if !Arc::ptr_eq(&self.sinks, &sinks.all) {
+        if !Arc::ptr_eq(&self.sinks, &sinks.queued) {
             self.flush();
-            let new = |sink: &Arc<CompiledSink>| {
+            let new_buffers = |sink: &Arc<CompiledSink>| {
                 [Content::Spans, Content::for_lines(sink.rules.kind)].map(Buffer::new)
             };
-            self.sinks = sinks.all.clone();
-            self.buffers = sinks.all.iter().map(new).collect();
+            self.sinks = sinks.queued.clone();
+            self.buffers = sinks.queued.iter().map(new_buffers).collect();
         }
     }
 }
@@ -106,9 +106,9 @@ impl Drop for Buffers {
 impl SinkBuffers {
     /// Writes a finished request of this node for the sinks that want it.
     pub(super) fn record(&self, sinks: &Sinks, node: &str, line: &Line<'_>) {
-        let own = &mut *self.0.borrow_mut();
-        own.sync_with(sinks);
-        for (sink, [spans, lines]) in own.sinks.iter().zip(&mut own.buffers) {
+        let state = &mut *self.0.borrow_mut();
+        state.sync_with(sinks);
+        for (sink, [spans, lines]) in state.sinks.iter().zip(&mut state.buffers) {
             let count = sink.rules.write_spans(line, &mut spans.bytes);
             spans.add(count, sink);
             let count = sink.rules.write_line(node, line, &mut lines.bytes);
@@ -118,8 +118,8 @@ impl SinkBuffers {
 
     /// Flushes all buffers, and releases sinks that are no longer in the config.
     pub(crate) fn flush(&self, sinks: &Sinks) {
-        let own = &mut *self.0.borrow_mut();
-        own.flush();
-        own.sync_with(sinks);
+        let state = &mut *self.0.borrow_mut();
+        state.flush();
+        state.sync_with(sinks);
     }
 }

@@ -14,7 +14,7 @@ const ADVICE: &str = "its name has `_` or other punctuation. Use `-`, or turn on
 /// A logged header name is truncated to this length, because the client chooses the name.
 const LOGGED_NAME_BYTES_MAX: usize = 64;
 
-static REPORTS: LazyLock<LogLimit> = LazyLock::new(LogLimit::default);
+static LOG_LIMIT: LazyLock<LogLimit> = LazyLock::new(LogLimit::default);
 
 impl Flow<'_> {
     /// Drops the headers with punctuation in their names, unless the settings allow them.
@@ -31,7 +31,7 @@ impl Flow<'_> {
         for name in dropped {
             let name = name.as_str();
             let header = name.get(..LOGGED_NAME_BYTES_MAX).unwrap_or(name);
-            if !settings.is_trial && REPORTS.admit() {
+            if !settings.is_trial && LOG_LIMIT.admit() {
                 tracing::info!(
                     route = %matched.route.name,
                     header,

@@ -21,7 +21,11 @@ use upstream::{
     connection::{breaker::ConnectionPermit, raw_body::RawBody},
 };
 
-use crate::proxy::{owned_streams::OwnedStream, relay::Relay, services::Services};
+use crate::proxy::{
+    owned_streams::OwnedStream,
+    relay::{Preamble, Relay},
+    services::Services,
+};
 
 /// Protocols that clients can't upgrade to, by their names without a version. Requests in a tunnel
 /// for HTTP or TLS would bypass all routes and policies (h2c smuggling). All protocols that begin
@@ -137,6 +141,7 @@ impl Tunnel {
             owned,
             ..
         } = self;
+        // These guards count the tunnel until it ends.
         let _in_flight = (permit, resources, open_request);
 
         let revoked = async {
@@ -148,7 +153,8 @@ impl Tunnel {
         let mut relay = Relay::<&mut dyn Duplex>::new(
             &mut client,
             &mut target,
-            (Vec::new(), 0),
+            Preamble::default(),
+            // A tunnel may be idle for any time.
             Duration::ZERO,
         );
         relay.stall_ms = Some(timer::millis(services.settings.limits.stall_timeout));

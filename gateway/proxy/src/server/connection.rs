@@ -30,6 +30,7 @@ pub(crate) async fn serve(services: Rc<Services>, stream: TcpStream, connection:
             services.metrics.count_limit(Limit::HeaderTimeout);
             return;
         };
+        // The connection had to end, or reading has failed.
         let Some(Ok(is_http2)) = detected else { return };
         if is_http2 {
             let io = Io::Layered(Box::new(Watched::new(stream, connection.watch.clone())));
@@ -46,19 +47,19 @@ pub(crate) async fn serve_tls(
     connection: Rc<Connection>,
 ) {
     let start = HandshakeStart::New(Watched::new(stream, connection.watch.clone()));
-    let limit = services.settings.limits.handshake_timeout;
-    serve_handshake(services, start, limit, connection).await;
+    let timeout = services.settings.limits.handshake_timeout;
+    serve_handshake(services, start, timeout, connection).await;
 }
 
-/// Like [`serve_tls`], for a handshake that may already have started. `left` is its remaining time.
+/// Like [`serve_tls`], for a handshake that may already have started.
 pub(crate) async fn serve_handshake(
     services: Rc<Services>,
     start: HandshakeStart,
-    left: Duration,
+    time_left: Duration,
     connection: Rc<Connection>,
 ) {
     // Boxed, so that the memory for the handshake is freed after it.
-    let accepted = Box::pin(handshake::accept(&services, start, left, &connection)).await;
+    let accepted = Box::pin(handshake::accept(&services, start, time_left, &connection)).await;
     let Some(accepted) = accepted else { return };
 
     let io = Io::Layered(accepted.stream);

@@ -11,14 +11,14 @@ use crate::settings::Handovers;
 /// During [`HandoverStep::Drain`], a connection is closed after it was idle for this long.
 const IDLE_MAX: Duration = Duration::from_secs(1);
 
-struct Tracked {
+struct TrackedConnection {
     local: IpAddr,
     connection: Rc<Connection>,
     /// Tunnels and TCP routes only end with their task.
     task: AbortHandle,
 }
 
-impl Tracked {
+impl TrackedConnection {
     fn apply(&self, step: &HandoverStep) {
         let connection = &self.connection;
         match step {
@@ -35,7 +35,7 @@ impl Tracked {
 /// The connections of a worker with their local addresses.
 pub(super) struct LocalConnections {
     handovers: watch::Receiver<Handovers>,
-    tracked: RefCell<HashMap<u64, Tracked, ahash::RandomState>>,
+    tracked: RefCell<HashMap<u64, TrackedConnection, ahash::RandomState>>,
 }
 
 impl LocalConnections {
@@ -47,7 +47,7 @@ impl LocalConnections {
     }
 
     /// Tracks a new connection, which `task` serves.
-    pub(super) fn insert(&self, number: u64, connection: Rc<Connection>, task: AbortHandle) {
+    pub(super) fn insert(&self, id: u64, connection: Rc<Connection>, task: AbortHandle) {
         let Some(local) = connection.local.map(|local| local.ip().to_canonical()) else {
             return;
         };
@@ -55,16 +55,16 @@ impl LocalConnections {
             connection.end_soon();
         }
 
-        let tracked = Tracked {
+        let tracked = TrackedConnection {
             local,
             connection,
             task,
         };
-        self.tracked.borrow_mut().insert(number, tracked);
+        self.tracked.borrow_mut().insert(id, tracked);
     }
 
-    pub(super) fn remove(&self, number: u64) {
-        self.tracked.borrow_mut().remove(&number);
+    pub(super) fn remove(&self, id: u64) {
+        self.tracked.borrow_mut().remove(&id);
     }
 
     /// Applies the step of each handover to its connections. Never returns.
@@ -79,6 +79,7 @@ impl LocalConnections {
                 }
             }
 
+            // During a drain, connections become idle over time, so they are checked at each tick.
             let is_draining = steps.values().any(|step| *step == HandoverStep::Drain);
             tokio::select! {
                 Ok(()) = handovers.changed() => {}

@@ -50,21 +50,21 @@ pub(crate) enum HandshakeStart {
 pub(crate) async fn accept(
     services: &Services,
     start: HandshakeStart,
-    limit: Duration,
+    timeout: Duration,
     connection: &Connection,
 ) -> Option<Accepted> {
     let handshaking = connection.unless_ended(handshake(services, start));
     let metrics = &services.metrics;
-    let Some(finished) = services.deadlines.within(limit, pin!(handshaking)).await else {
+    let Some(finished) = services.deadlines.within(timeout, pin!(handshaking)).await else {
         metrics.count_limit(Limit::HandshakeTimeout);
         tracing::debug!(peer = %connection.peer, "a TLS handshake took too long");
         return None;
     };
 
     match finished? {
-        Ok((stream, served)) => {
+        Ok((stream, server_certificate)) => {
             let (_, session) = stream.get_ref();
-            record_success(services, connection, session, &served);
+            record_success(services, connection, session, &server_certificate);
             let http2 = session.alpn_protocol() == Some(b"h2");
             Some(Accepted {
                 stream: Box::new(stream),
@@ -92,13 +92,14 @@ fn record_success(
     services: &Services,
     connection: &Connection,
     session: &ServerConnection,
-    served: &ServerCertificate,
+    server_certificate: &ServerCertificate,
 ) {
     let chain = session.peer_certificates();
-    let client = chain
-        .and_then(|chain| ClientCertificate::from_der(chain.first()?, served.forwards_certificate));
+    let client = chain.and_then(|chain| {
+        ClientCertificate::from_der(chain.first()?, server_certificate.forwards_certificate)
+    });
     connection.set_handshake(Handshake {
-        context: served.context,
+        context: server_certificate.context,
         client: client.map(Box::new),
         chain: chain.map(|chain| Rc::new(ClientChain::new(chain))),
     });
@@ -107,7 +108,7 @@ fn record_success(
     if session.handshake_kind() == Some(HandshakeKind::Resumed) {
         services.metrics.tls_resumptions.add(1);
     } else {
-        served.handshakes.count_success();
+        server_certificate.handshakes.count_success();
     }
 }
 
@@ -129,9 +130,9 @@ async fn handshake(
         return Err(HandshakeError::Io(io::ErrorKind::ConnectionAborted.into()));
     }
 
-    let served = {
+    let server_certificate = {
         let plan = services.plan();
-        let served = plan.certificates.for_client(&start.client_hello());
+        let server_certificate = plan.certificates.for_client(&start.client_hello());
         if plan.certificates.is_empty() {
             // A listener that only passes TLS through needs no certificate. The Gateway API expects
             // that it closes the connections for other hosts, without an alert.
@@ -140,9 +141,9 @@ async fn handshake(
             }
             warn_about_missing_certificates();
         }
-        served.cloned()
+        server_certificate.cloned()
     };
-    let Some(served) = served else {
+    let Some(server_certificate) = server_certificate else {
         // Sends an alert to the client.
         if let Some(config) = &*certificate::NO_CERTIFICATE {
             let _ = start.into_stream(config.clone()).await;
@@ -150,14 +151,18 @@ async fn handshake(
         return Err(HandshakeError::NoCertificate);
     };
 
-    // Scanners of addresses send no host name, and refuse any default certificate.
-    let is_counted =
-        start.client_hello().server_name().is_some() || served.handshakes.worked_before();
-    let result = start.into_stream(served.config.clone()).await;
-    if is_counted && result.as_ref().is_err_and(|error| !is_mtls_refusal(error)) {
-        served.handshakes.count_failure(Timestamp::now());
+    // Failures are counted to detect a certificate that clients refuse. Scanners send no host name
+    // and refuse any default certificate, so such a failure counts only if handshakes have worked
+    // before.
+    let counts_failure = start.client_hello().server_name().is_some()
+        || server_certificate.handshakes.worked_before();
+    let result = start.into_stream(server_certificate.config.clone()).await;
+    if counts_failure && result.as_ref().is_err_and(|error| !is_mtls_refusal(error)) {
+        server_certificate
+            .handshakes
+            .count_failure(Timestamp::now());
     }
-    Ok((result.map_err(HandshakeError::Io)?, served))
+    Ok((result.map_err(HandshakeError::Io)?, server_certificate))
 }
 
 /// True if mTLS has refused a client that has no certificate, or a revoked one.

@@ -1,5 +1,8 @@
 //! Serves HTTP/1.1 connections of clients: reads requests, writes responses, and closes the
 //! connection.
+//!
+//! The [`Wire`] is the socket with its read buffer, which this task shares with the request body.
+//! An [`Outbox`] holds the part of a response that is not written yet. Interims are 1xx responses.
 
 use std::{
     future::{pending, poll_fn},
@@ -91,8 +94,8 @@ impl Drop for ResetOnDrop<'_> {
     }
 }
 
-/// Serves a connection until it ends. All steps but the waiting are boxed, so an idle connection is
-/// small.
+/// Serves a connection until it ends. Every step except the wait for the next request is boxed, so
+/// an idle connection needs little memory.
 pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Connection>) {
     let wire = Rc::new(Wire::new(io, connection.watch.clone()));
     loop {
@@ -114,10 +117,10 @@ pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Conne
                 break;
             }
             Some(NextStep::Tunnel(tunnel)) => {
-                let Some((io, first)) = Rc::into_inner(wire).map(Wire::into_parts) else {
+                let Some((io, buffered)) = Rc::into_inner(wire).map(Wire::into_parts) else {
                     return;
                 };
-                return Box::pin(tunnel.run(services, WithFirstBytes::new(first, io))).await;
+                return Box::pin(tunnel.run(services, WithFirstBytes::new(buffered, io))).await;
             }
             None => break,
         }
@@ -256,8 +259,8 @@ async fn respond(
 ) -> Option<NextStep> {
     wire.queue_interims(&connection.interims.take());
     let (mut head, mut body) = response.into_parts();
-    let switches = head.status == StatusCode::SWITCHING_PROTOCOLS;
-    if switches && !wire.is_between_requests() {
+    let is_upgrade = head.status == StatusCode::SWITCHING_PROTOCOLS;
+    if is_upgrade && !wire.is_between_requests() {
         // The client sent more data without waiting for the 101. That data could be a smuggled
         // request.
         let error = ParseError::DataBeforeUpgrade;
@@ -272,11 +275,11 @@ async fn respond(
     }
 
     let framing = request.framing(head.status, &body);
-    let closes =
+    let will_close =
         !request.keep_alive || framing == Framing::Close || must_close(wire, connection, &head);
-    let persistence = if switches {
+    let persistence = if is_upgrade {
         Persistence::Implied
-    } else if closes {
+    } else if will_close {
         Persistence::Close
     } else if request.version == Version::HTTP_10 {
         Persistence::KeepAlive
@@ -294,7 +297,7 @@ async fn respond(
             length,
         );
     });
-    if closes && !switches {
+    if will_close && !is_upgrade {
         outbox.close_connection_after();
     }
 
@@ -307,25 +310,26 @@ async fn respond(
         body.record_truncation(Reason::ClientGone);
         return None;
     }
+    // The response is complete, so disarm the guard.
     std::mem::forget(reset);
 
-    if switches {
+    if is_upgrade {
         connection.watch.become_tunnel();
         return body.take_tunnel().map(NextStep::Tunnel);
     }
     drop(outbox);
 
     // If a target has responded early, it still gets the rest of the request.
-    let is_forwarded = !(closes && wire.is_body_unwanted());
-    let is_sent = wire.is_body_read()
+    let should_read_rest = !(will_close && wire.is_body_unwanted());
+    let is_upload_done = wire.is_body_read()
         && body
             .poll_upload(&mut Context::from_waker(Waker::noop()))
             .is_ready();
-    let is_read =
-        is_sent || (is_forwarded && read_rest(services, wire, connection, &mut body).await);
+    let is_request_complete = is_upload_done
+        || (should_read_rest && read_rest(services, wire, connection, &mut body).await);
     drop(body);
 
-    if is_read && !closes && connection.watch.parse_error().is_none() {
+    if is_request_complete && !will_close && connection.watch.parse_error().is_none() {
         Some(NextStep::Request)
     } else {
         Some(NextStep::Close)
@@ -378,7 +382,8 @@ async fn read_rest(
     let mut discard_budget = UNWANTED_BYTES_MAX;
     let is_unwanted = wire.is_body_unwanted();
     loop {
-        let before = (discard_budget, body.upload_moved_at());
+        // The timeout is for idleness: either value changes whenever the upload makes progress.
+        let progress_before = (discard_budget, body.upload_moved_at());
         let reading = poll_fn(|cx| {
             if connection.must_end() {
                 return Poll::Ready(false);
@@ -392,7 +397,7 @@ async fn read_rest(
         });
         match services.deadlines.within(UPLOAD_WAIT, reading).await {
             Some(read) => return read,
-            None if before == (discard_budget, body.upload_moved_at()) => return false,
+            None if progress_before == (discard_budget, body.upload_moved_at()) => return false,
             None => {}
         }
     }
@@ -420,7 +425,8 @@ async fn send_error(
             return Poll::Ready(());
         }
         let before = outbox.written_bytes();
-        let sent = outbox.poll_send(&wire.io, body.as_mut(), false, cx);
+        let allows_trailers = false;
+        let sent = outbox.poll_send(&wire.io, body.as_mut(), allows_trailers, cx);
         connection.record_written(outbox.written_bytes() - before, outbox.is_waiting());
         connection.wake_on_end(cx.waker());
         sent.map(drop)
@@ -428,7 +434,9 @@ async fn send_error(
     .await;
 }
 
-/// Closes the connection. Lingers if the client may still be sending.
+/// Closes the connection. If the client may still be sending, it lingers: it keeps reading for a
+/// while, because closing with unread data would reset the connection and could destroy the
+/// response.
 async fn close(wire: &Wire, connection: &Connection) {
     if wire.is_sending() {
         connection.watch.linger.enable(Linger::LONG);

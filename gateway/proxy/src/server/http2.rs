@@ -1,4 +1,7 @@
 //! Serves HTTP/2 connections of clients (RFC 9113).
+//!
+//! Floods are limited by [`Allowance`]s: useful requests earn credit, and useless ones spend it.
+//! One allowance is for cancelled requests, and one for header blocks that open no stream.
 
 use std::{
     future::poll_fn,
@@ -45,6 +48,7 @@ pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Conne
     connection.watch.linger.enable(Linger::SHORT);
     let limits = &services.settings.limits;
     let allowance = &connection.streams.allowance;
+    // A client could get a fresh allowance by reconnecting, so its address is charged too.
     let is_busy = services.count_for_address(connection, 1);
     allowance.reset(limits.http2.resets_max.into(), is_busy, timer::now());
 
@@ -61,27 +65,27 @@ pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Conne
         .http2
         .ping_interval
         .and_then(|interval| Some((h2.ping_pong()?, interval)));
-    let heads = Allowance::default();
-    heads.reset(LOST_HEADS_MAX, false, timer::now());
+    let head_allowance = Allowance::default();
+    head_allowance.reset(LOST_HEADS_MAX, false, timer::now());
 
     let mut server = Server {
         services,
         connection,
         transport: &transport,
         inboxes: transport.inboxes(),
-        heads,
+        head_allowance,
         h2,
         is_finishing: false,
     };
-    let served = tokio::select! {
+    let result = tokio::select! {
         biased;
-        served = drive(&transport, connection, |cx| server.poll(cx)) => served,
+        result = drive(&transport, connection, |cx| server.poll(cx)) => result,
         () = transport.watch_with_pings(pings, limits.http2.ping_timeout, || true) => None,
     };
     drop(server);
 
-    let Some(served) = served else { return };
-    if let Err(error) = served {
+    let Some(result) = result else { return };
+    if let Err(error) = result {
         tracing::debug!(peer = %connection.peer, %error, "a client's connection ended early");
         if is_flood(&error) && connection.streams.begin_refusing() {
             services.metrics.http2_floods.add(1);
@@ -90,7 +94,8 @@ pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Conne
     drive(&transport, connection, |cx| transport.poll_close(cx)).await;
 }
 
-/// Polls h2 in turns. Returns `None` if the connection fails or must end at once.
+/// Runs `poll` together with the transport's reads and writes, until it is ready. Returns `None` if
+/// the connection fails or must end at once.
 async fn drive<T>(
     transport: &Transport,
     connection: &Connection,
@@ -115,7 +120,7 @@ struct Server<'a> {
     transport: &'a Transport,
     inboxes: Inboxes,
     /// The number of heads that may still fail to open a stream.
-    heads: Allowance,
+    head_allowance: Allowance,
     h2: server::Connection<Transport, Chunk>,
     /// True if GOAWAY was sent.
     is_finishing: bool,
@@ -150,13 +155,14 @@ impl Server<'_> {
                 return Poll::Ready(Ok(()));
             };
             stream::accept(self.services, connection, &self.inboxes, accepted?);
-            // One for the head, and one for trailers.
-            self.heads.earn();
-            self.heads.earn();
+            // The loop below charges every header block. A valid request may have two: its head and
+            // its trailers.
+            self.head_allowance.earn();
+            self.head_allowance.earn();
         }
 
         for _ in 0..self.transport.take_heads() {
-            if !self.heads.spend(timer::now()) {
+            if !self.head_allowance.spend(timer::now()) {
                 stream::end_flood(self.services, connection);
                 break;
             }

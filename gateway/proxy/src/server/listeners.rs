@@ -78,6 +78,7 @@ fn bind_all(
     let mut address = wanted;
     for listeners in workers {
         let listener = bind_listener(address).map_err(listen_error)?;
+        // With port 0, the other workers must bind the port that the first one got.
         address = listener.local_addr().map_err(listen_error)?;
         listeners.push((listener, kind.clone()));
     }

@@ -33,7 +33,7 @@ use crate::proxy::{self, client_body::ClientBody, services::Services, upgrade::T
 /// longer causes no more work than with ordinary requests.
 const RAPID_RESET_TIME: Duration = Duration::from_millis(100);
 /// The approximate overhead of a `HeaderMap` entry, excluding its name and value.
-const LINE_BYTES: usize = 64;
+const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 /// An HTTP/2 stream of a client, from its request until the end of the response.
 struct OpenStream {
@@ -59,6 +59,7 @@ pub(super) fn accept(
     if connection.streams.is_refusing() {
         return respond.send_reset(h2::Reason::REFUSED_STREAM);
     }
+    // The reset may have arrived together with the request.
     let reset = respond.poll_reset(&mut Context::from_waker(Waker::noop()));
     if matches!(reset, Poll::Ready(Ok(_))) {
         return count_rapid_reset(services, connection);
@@ -104,7 +105,7 @@ pub(super) fn accept(
 fn head_bytes(uri: &Uri, headers: &HeaderMap) -> usize {
     let header_bytes: usize = headers
         .iter()
-        .map(|(name, value)| name.as_str().len() + value.len() + LINE_BYTES)
+        .map(|(name, value)| name.as_str().len() + value.len() + ENTRY_OVERHEAD_BYTES)
         .sum();
     let target_bytes = uri
         .path_and_query()
@@ -224,7 +225,8 @@ impl OpenStream {
             SendError::OverBudget => body.record_truncation(Reason::OverBudget),
             SendError::Closed => {}
         }
-        // Never the code of the target: clients take NO_ERROR and CANCEL for the end of the body.
+        // Never pass on the target's error code: clients take NO_ERROR and CANCEL for the end of
+        // the body.
         sender.reset(h2::Reason::INTERNAL_ERROR);
     }
 
@@ -265,6 +267,7 @@ fn send_continue(respond: &mut SendResponse<Chunk>) {
 
 /// Waits until h2 has written the head and the data of a response, which a reset would discard.
 async fn write_before_reset(sender: &BodySender) {
+    // Let the connection's task run first, because it does the writing.
     tokio::task::yield_now().await;
     // If the stream is closed, nothing can be written.
     let _ = poll_fn(|cx| sender.poll_written(cx)).await;

@@ -20,7 +20,10 @@ use upstream::{forward::stream, retry::FailureKind};
 
 use crate::{
     plan::tcp::{self, CompiledTcpRoute, ConnectionSlot},
-    proxy::{relay::Relay, services::Services},
+    proxy::{
+        relay::{Preamble, Relay},
+        services::Services,
+    },
     server::{connection, handshake::HandshakeStart},
 };
 use hello::{HelloError, Reader};
@@ -28,6 +31,8 @@ pub(crate) use session::TcpSession;
 
 /// The answer to a TLS client whose server name has no route: a fatal alert `unrecognized_name`
 /// (RFC 6066, section 3, RFC 8446, section 6).
+///
+/// The bytes are: record type alert, version 3.3, length 2, level fatal, and the alert's number.
 const UNRECOGNIZED_NAME: [u8; 7] = [21, 3, 3, 0, 2, 2, 112];
 
 /// The route for a connection, and the bytes that were read from it so far.
@@ -43,8 +48,8 @@ pub(crate) async fn serve(
     let mut session = TcpSession::begin(&services, &connection, listener);
     // Boxed, so that the memory for reading the ClientHello is freed after it.
     let routed = Box::pin(find_route(&mut session, &mut stream)).await;
-    if let Some((route, read)) = routed {
-        forward(session, stream, route, read).await;
+    if let Some((route, buffered)) = routed {
+        forward(session, stream, route, buffered).await;
     }
 }
 
@@ -52,7 +57,7 @@ pub(crate) async fn serve(
 async fn find_route(session: &mut TcpSession, stream: &mut TcpStream) -> Option<Routed> {
     let services = session.services.clone();
     let connection = session.connection.clone();
-    match services.plan().tcp.on(session.listener.as_str()) {
+    match services.plan().tcp.for_listener(session.listener.as_str()) {
         None => {
             session.end = End::NoRoute;
             return None;
@@ -78,7 +83,7 @@ async fn find_route(session: &mut TcpSession, stream: &mut TcpStream) -> Option<
 
     // The config may have changed while the ClientHello was read.
     let plan = services.plan();
-    let routes = plan.tcp.on(session.listener.as_str());
+    let routes = plan.tcp.for_listener(session.listener.as_str());
     match hello {
         Ok(accepted) => {
             session.sni = server_name(&accepted);
@@ -116,12 +121,12 @@ pub(crate) async fn serve_tls(
     connection: Rc<Connection>,
 ) {
     match Box::pin(decide_tls(&services, stream, &connection)).await {
-        Some(TlsDecision::Forward(session, stream, (route, read))) => {
-            forward(session, stream, route, read).await
+        Some(TlsDecision::Forward(session, stream, (route, buffered))) => {
+            forward(session, stream, route, buffered).await
         }
-        Some(TlsDecision::Terminate(start, left)) => {
+        Some(TlsDecision::Terminate(start, time_left)) => {
             Box::pin(connection::serve_handshake(
-                services, start, left, connection,
+                services, start, time_left, connection,
             ))
             .await;
         }
@@ -172,8 +177,11 @@ async fn decide_tls(
     let Some(route) = route.cloned() else {
         let stream = Watched::new(stream, connection.watch.clone());
         let start = Box::new(StartHandshake::from_parts(accepted, stream));
-        let left = timeout.saturating_sub(timer::now().since(began_at));
-        return Some(TlsDecision::Terminate(HandshakeStart::Hello(start), left));
+        let time_left = timeout.saturating_sub(timer::now().since(began_at));
+        return Some(TlsDecision::Terminate(
+            HandshakeStart::Hello(start),
+            time_left,
+        ));
     };
 
     let listener = Name::new(PROXY_TLS).ok()?;
@@ -200,13 +208,12 @@ async fn send_alert(stream: &mut TcpStream, alert: &[u8]) {
     }
 }
 
-/// Forwards a connection by this route until it ends. `read` are bytes that were already read from
-/// the client.
+/// Forwards a connection by this route until it ends. `buffered` was already read from the client.
 async fn forward(
     mut session: TcpSession,
     client: TcpStream,
     route: Arc<CompiledTcpRoute>,
-    read: Vec<u8>,
+    buffered: Vec<u8>,
 ) {
     let services = session.services.clone();
     let connection = session.connection.clone();
@@ -214,6 +221,7 @@ async fn forward(
     connection.watch.become_tunnel();
     session.set_route(&route);
 
+    // A limit of 0 means no limit.
     let max = route.spec.connections_max;
     let slot = if max == 0 {
         None
@@ -229,7 +237,7 @@ async fn forward(
         let plan = services.plan();
         route
             .to
-            .pick(services.turn())
+            .pick(services.next_turn())
             .and_then(|name| plan.upstream(name))
             .cloned()
     };
@@ -239,7 +247,7 @@ async fn forward(
     };
 
     let upstream = if upstream.is_resolving {
-        services.resolved(upstream).await
+        services.wait_until_resolved(upstream).await
     } else {
         upstream
     };
@@ -265,20 +273,24 @@ async fn forward(
 
     let stream::TargetStream {
         stream: target,
-        proxy_header: mut first,
+        proxy_header: mut first_bytes,
         load,
         permit,
     } = target_stream;
+    // These guards count the connection until it ends.
     let _in_use = (slot, load, permit);
 
-    let client_bytes = read.len();
-    first.extend_from_slice(&read);
-    drop(read);
+    let client_bytes = buffered.len();
+    first_bytes.extend_from_slice(&buffered);
+    drop(buffered);
 
     let mut relay = Relay::new(
         client,
         target,
-        (first, client_bytes),
+        Preamble {
+            bytes: first_bytes,
+            client_bytes,
+        },
         route.spec.idle_timeout,
     );
     drop(route);

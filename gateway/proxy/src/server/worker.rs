@@ -117,8 +117,7 @@ struct Worker {
     connections: RefCell<HashMap<u64, Rc<Connection>, ahash::RandomState>>,
     /// `None` if the node holds no floating IPs.
     local_connections: Option<LocalConnections>,
-    /// How many connections have been accepted.
-    accepted: Cell<u64>,
+    next_connection_id: Cell<u64>,
     /// How often the node had run out of file descriptors at the last sweep.
     descriptor_shortages: Cell<usize>,
     /// Notified when a connection is added or removed.
@@ -133,7 +132,7 @@ impl Worker {
             services: Services::new(number, shared.services.clone(), counts),
             connections: RefCell::default(),
             local_connections: handovers.map(LocalConnections::new),
-            accepted: Cell::new(0),
+            next_connection_id: Cell::new(0),
             descriptor_shortages: Cell::new(0),
             changed: Notify::new(),
             shared,
@@ -157,11 +156,11 @@ impl Worker {
             return;
         }
 
-        let number = self.accepted.get();
-        self.accepted.set(number + 1);
+        let id = self.next_connection_id.get();
+        self.next_connection_id.set(id + 1);
         let guard = ConnectionGuard {
             worker: self.clone(),
-            number,
+            id,
             slot: None,
         };
         self.services.metrics.connections.add(1);
@@ -245,6 +244,7 @@ impl Worker {
             .any(|range| range.contains(peer.ip()));
 
         let plan = self.services.plan();
+        // The local address costs a system call, so it is read only if something needs it.
         if plan.proxy_protocol_upstreams > 0 || self.local_connections.is_some() {
             connection.local = stream.local_addr().ok();
         }
@@ -254,18 +254,15 @@ impl Worker {
         }
 
         let connection = Rc::new(connection);
-        let number = guard.number;
-        let replaced = self
-            .connections
-            .borrow_mut()
-            .insert(number, connection.clone());
+        let id = guard.id;
+        let replaced = self.connections.borrow_mut().insert(id, connection.clone());
         if replaced.is_none() {
             self.changed.notify_waiters();
         }
 
         let task = self.spawn_connection(guard, stream, connection.clone(), &listener.kind, &plan);
         if let Some(local_connections) = &self.local_connections {
-            local_connections.insert(number, connection, task.abort_handle());
+            local_connections.insert(id, connection, task.abort_handle());
         }
     }
 
@@ -282,7 +279,7 @@ impl Worker {
         let services = self.services.clone();
         match kind {
             ListenerKind::Plain => spawn(guard, connection::serve(services, stream, connection)),
-            ListenerKind::Tls if plan.tcp.on(PROXY_TLS).is_some() => {
+            ListenerKind::Tls if plan.tcp.for_listener(PROXY_TLS).is_some() => {
                 spawn(guard, tcp::serve_tls(services, stream, connection))
             }
             ListenerKind::Tls => spawn(guard, connection::serve_tls(services, stream, connection)),
@@ -302,9 +299,10 @@ impl Worker {
             if self.is_empty() && self.services.deadlines.is_empty() {
                 // The next connection wakes this task. The pools still need a check from time to
                 // time.
-                let rest = TICKS_PER_SWEEP * 2 * timer::TICK;
-                due_ms.store(timer::after(rest).as_millis(), Relaxed);
-                let _ = tokio::time::timeout(rest, self.changed.notified()).await;
+                let idle_interval = TICKS_PER_SWEEP * 2 * timer::TICK;
+                due_ms.store(timer::after(idle_interval).as_millis(), Relaxed);
+                let _ = tokio::time::timeout(idle_interval, self.changed.notified()).await;
+                // The count 0 causes a sweep below.
                 ticks = 0;
             } else {
                 due_ms.store(timer::after(timer::TICK).as_millis(), Relaxed);
@@ -415,7 +413,7 @@ impl Worker {
         }
     }
 
-    /// Notifies the clients of all connections that the node will stop soon.
+    /// Notifies the clients of all connections that the node will stop soon. Never returns.
     async fn announce_end(&self, mut phase: watch::Receiver<Phase>) {
         if phase.wait_for(|phase| *phase != Phase::Serve).await.is_ok() {
             for connection in self.connections.borrow().values() {
@@ -457,16 +455,16 @@ impl Worker {
 /// Counts a connection until it is dropped.
 struct ConnectionGuard {
     worker: Rc<Worker>,
-    number: u64,
+    id: u64,
     /// The slot in the per-address connection limit, if there is one.
     slot: Option<ConnectionSlot>,
 }
 
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
-        self.worker.connections.borrow_mut().remove(&self.number);
+        self.worker.connections.borrow_mut().remove(&self.id);
         if let Some(local_connections) = &self.worker.local_connections {
-            local_connections.remove(self.number);
+            local_connections.remove(self.id);
         }
         self.worker.shared.connections.fetch_sub(1, Relaxed);
         self.worker.services.metrics.connections.sub(1);
@@ -533,6 +531,7 @@ async fn serve_listeners(
         worker.close_connections(&mut phase).await;
         Ok(())
     };
+    // Only `serving` ends. The first worker also runs the health checks for the whole node.
     tokio::select! {
         served = serving => served,
         () = worker.run_periodic_work(number) => Ok(()),
@@ -544,11 +543,11 @@ async fn serve_listeners(
 
 /// Runs the active health checks of the node.
 async fn check_targets(services: &Services) {
-    let checked = || services.plan().checked().cloned().collect();
+    let checked_upstreams = || services.plan().checked().cloned().collect();
     active::run(
         services.client.clone(),
         services.settings.checks.clone(),
-        checked,
+        checked_upstreams,
     )
     .await;
 }

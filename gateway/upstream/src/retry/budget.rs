@@ -12,16 +12,17 @@ use model::upstream::Budget as BudgetConfig;
 
 /// Unused tokens expire after this time.
 const TOKEN_TTL_MS: u64 = 10_000;
-/// The price of a retry, in thousandths of a token. A request deposits 10 for each percent of the
-/// budget, and each millisecond adds 1 for each permitted retry per second.
+/// The price of a retry: one token, in thousandths.
 const RETRY_PRICE: u64 = 1_000;
+/// The deposit of one request for each percent of the budget.
+const DEPOSIT_PER_PERCENT: u64 = RETRY_PRICE / 100;
 const LOW_32_BITS: u64 = u32::MAX as u64;
 
 /// The retry budget of an upstream on this node.
 #[derive(Debug, Default)]
 pub(crate) struct Budget {
-    /// The balance and the time in milliseconds when it was computed, 32 bits each. 0 before the
-    /// first retry.
+    /// The balance in the upper 32 bits, and the time in milliseconds when it was computed in the
+    /// lower 32 bits. 0 before the first retry.
     balance: AtomicU64,
     /// The number of requests whose deposits are included.
     counted_requests: AtomicU64,
@@ -38,17 +39,17 @@ impl Budget {
         let mut packed = self.balance.load(Relaxed);
         loop {
             let updated_at = packed & LOW_32_BITS;
-            let passed_ms = if packed == 0 {
+            let elapsed_ms = if packed == 0 {
                 TOKEN_TTL_MS
             } else {
                 millis_between(updated_at, now)
             };
-            let balance = refill(config, packed >> 32, new_requests, passed_ms);
+            let balance = refill(config, packed >> 32, new_requests, elapsed_ms);
             let remaining = balance.checked_sub(RETRY_PRICE);
 
             // The time never goes back, and is never 0, which marks an unused budget.
-            let time = if passed_ms == 0 { updated_at } else { now };
-            let next = remaining.unwrap_or(balance) << 32 | time.max(1);
+            let time = if elapsed_ms == 0 { updated_at } else { now };
+            let next = (remaining.unwrap_or(balance) << 32) | time.max(1);
             match self
                 .balance
                 .compare_exchange_weak(packed, next, Relaxed, Relaxed)
@@ -63,19 +64,25 @@ impl Budget {
 /// Returns the milliseconds between two wrapping 32-bit times. Returns 0 if `now` is earlier,
 /// because the clocks of threads differ by some milliseconds.
 fn millis_between(earlier: u64, now: u64) -> u64 {
-    let passed = now.wrapping_sub(earlier) & LOW_32_BITS;
-    if passed > LOW_32_BITS / 2 { 0 } else { passed }
+    let elapsed = now.wrapping_sub(earlier) & LOW_32_BITS;
+    if elapsed > LOW_32_BITS / 2 {
+        0
+    } else {
+        elapsed
+    }
 }
 
-/// Returns the balance after `passed_ms`: without the expired tokens, and with the new deposits.
-fn refill(config: &BudgetConfig, balance: u64, new_requests: u64, passed_ms: u64) -> u64 {
-    let recent_ms = passed_ms.min(TOKEN_TTL_MS);
+/// Returns the balance after `elapsed_ms`: without the expired tokens, and with the new deposits.
+fn refill(config: &BudgetConfig, balance: u64, new_requests: u64, elapsed_ms: u64) -> u64 {
+    let recent_ms = elapsed_ms.min(TOKEN_TTL_MS);
+    // Tokens have no individual age, so the balance decays linearly over their lifetime.
     let unexpired = balance * (TOKEN_TTL_MS - recent_ms) / TOKEN_TTL_MS;
+    // One token per second is one thousandth per millisecond.
     let by_time = u64::from(config.min_per_s) * recent_ms;
 
     // The requests are assumed to be spread evenly, so some of their deposits may have expired.
-    let deposits = new_requests.saturating_mul(u64::from(config.percent) * 10);
-    let by_requests = deposits.saturating_mul(TOKEN_TTL_MS) / passed_ms.max(TOKEN_TTL_MS);
+    let deposits = new_requests.saturating_mul(u64::from(config.percent) * DEPOSIT_PER_PERCENT);
+    let by_requests = deposits.saturating_mul(TOKEN_TTL_MS) / elapsed_ms.max(TOKEN_TTL_MS);
 
     unexpired
         .saturating_add(by_requests)

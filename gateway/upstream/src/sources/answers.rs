@@ -36,6 +36,7 @@ impl Sources {
     /// replaces them.
     pub fn adopt(&self, answers: &SourceAnswers) {
         for (source, answer) in answers {
+            // The answer must be of the kind that its source gives.
             let is_valid = match (source, answer) {
                 (Source::Dns(_), Resolution::Resolved(addresses)) => !addresses.is_empty(),
                 (Source::Service(_), Resolution::Listed(_)) => true,

@@ -7,7 +7,7 @@ use resolver::LookupFailure;
 use super::{Resolution, Source, WatchedSource};
 
 /// A lookup that takes longer counts as failed. With its retries, the resolver gives up much later.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const LOOKUP_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The state of the lookups of a name.
 #[derive(Debug, Default)]
@@ -51,7 +51,7 @@ impl WatchedSource {
         if let Some(failure) = &status.failure {
             return Some(failure.clone());
         }
-        let is_late = status.running_since?.elapsed() > ANSWER_MAX;
+        let is_late = status.running_since?.elapsed() > LOOKUP_TIME_MAX;
         is_late.then(|| LookupFailure::Server("no answer".to_owned()))
     }
 }

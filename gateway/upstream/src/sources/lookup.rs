@@ -131,28 +131,30 @@ async fn run(
 async fn keep_resolved(context: Rc<LookupContext>, watched: Weak<WatchedSource>) {
     let mut failures: u32 = 0;
     let mut urgent_queries: u32 = 0;
-    while let Some(name) = watched.upgrade() {
+    while let Some(source) = watched.upgrade() {
         let began = Instant::now();
-        let version = name.version();
-        let schedule = name.schedule.clone();
+        let version = source.version();
+        let schedule = source.schedule.clone();
         if schedule.take_failure() {
             urgent_queries = QUERIES_AFTER_FAILURE;
         }
 
-        let resolved = panics::catch_future(resolve(&context, &name, &mut failures)).await;
-        urgent_queries = if name.version() == version {
+        let next_query_in = panics::catch_future(resolve(&context, &source, &mut failures)).await;
+        urgent_queries = if source.version() == version {
             urgent_queries.saturating_sub(1)
         } else {
             0
         };
 
+        // Even without a delay, the schedule keeps its minimum interval between queries.
         let delay = if urgent_queries > 0 {
             Duration::ZERO
         } else {
-            resolved.unwrap_or(BACKOFF.max)
+            // A panic is treated like a lasting failure.
+            next_query_in.unwrap_or(BACKOFF.max)
         };
-        // Holding the name during the backoff would keep it in use.
-        drop(name);
+        // Holding the source during the wait would keep it in use.
+        drop(source);
         schedule.wait(began, delay).await;
     }
 

@@ -1,4 +1,5 @@
-//! Finds the upstreams that must be compiled again, without a look at the other upstreams.
+//! Tracks the upstreams that must be compiled again, so that no search through all upstreams is
+//! needed.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -6,6 +7,9 @@ use base::clock::Timestamp;
 use model::Name;
 
 use super::{Source, Sources, WatchedSource};
+
+/// A due time that has always passed.
+const IMMEDIATELY_MS: u64 = 0;
 
 /// The use of a source by one version of an upstream. While it exists, a change of the source marks
 /// the upstream as outdated.
@@ -41,20 +45,22 @@ impl Sources {
 
     /// Marks these upstreams as outdated, and notifies the receivers of [`Self::changes`].
     pub(crate) fn mark_outdated(&self, upstreams: impl IntoIterator<Item = Name>) {
-        let due_now = upstreams.into_iter().map(|upstream| (0, upstream));
+        let due_now = upstreams
+            .into_iter()
+            .map(|upstream| (IMMEDIATELY_MS, upstream));
         self.outdated.lock().extend(due_now);
         self.changed.send_replace(());
     }
 
     /// Marks an upstream as outdated from a later time on, in milliseconds since the Unix epoch.
-    pub(crate) fn mark_outdated_at(&self, at_ms: u64, upstream: &Name) {
-        self.outdated.lock().insert((at_ms, upstream.clone()));
+    pub(crate) fn mark_outdated_at(&self, due_ms: u64, upstream: &Name) {
+        self.outdated.lock().insert((due_ms, upstream.clone()));
     }
 
     /// Returns the time until the next upstream is outdated, or `None` if none is marked.
     pub fn next_outdated_in(&self) -> Option<Duration> {
-        let (at_ms, _) = *self.outdated.lock().first()?;
-        let remaining_ms = at_ms.saturating_sub(Timestamp::now().as_millis());
+        let (due_ms, _) = *self.outdated.lock().first()?;
+        let remaining_ms = due_ms.saturating_sub(Timestamp::now().as_millis());
         Some(Duration::from_millis(remaining_ms))
     }
 
@@ -63,7 +69,10 @@ impl Sources {
         let mut outdated = self.outdated.lock();
         let now_ms = Timestamp::now().as_millis();
         let mut upstreams = BTreeSet::new();
-        while outdated.first().is_some_and(|(at_ms, _)| *at_ms <= now_ms) {
+        while outdated
+            .first()
+            .is_some_and(|(due_ms, _)| *due_ms <= now_ms)
+        {
             upstreams.extend(outdated.pop_first().map(|(_, upstream)| upstream));
         }
         upstreams

@@ -58,6 +58,7 @@ impl Schedule {
             self.wake.notify_one();
         }
 
+        // Upstreams with the same interval share one guard.
         let mut limits = self.limits.lock();
         let limit = limits
             .get(&interval)

@@ -1,8 +1,10 @@
-//! The answers of registries. The table remembers the ready instances before an empty answer, and
-//! each upstream decides how long it holds them.
+//! The answers of service registries. If a registry suddenly reports no instance, the table
+//! remembers the instances that were ready before. Each upstream decides how long it keeps using
+//! them, which is called the *hold*.
 //!
-//! Leases have a separate hold. They are replicated, so the leader decides for all nodes. Here each
-//! node has its own answers, and must decide without a leader.
+//! Targets that register themselves (leases) have a separate hold. They are replicated, so the
+//! leader decides for all nodes. Here each node has its own answers, and must decide without a
+//! leader.
 
 use std::{
     collections::HashMap,
@@ -79,9 +81,11 @@ pub struct Listing {
 
 impl Listing {
     fn new(mut instances: Vec<Instance>) -> Self {
-        // If an address is listed twice, its best state counts.
+        // Instances sort by address and then by readiness, so a duplicate address keeps its best
+        // state.
         instances.sort_unstable();
         instances.dedup_by_key(|instance| instance.address);
+        // The ready instances come first, so that they survive the truncation.
         instances.sort_by_key(|instance| instance.readiness);
         instances.truncate(INSTANCES_MAX);
         Self {
@@ -99,7 +103,7 @@ impl Listing {
     /// Returns the listing that follows this one after an empty answer. The node's downtime counts
     /// towards the hold, because the instances may have left at its start. An outage of the
     /// registry does not count, because the node has used the instances meanwhile.
-    fn vanish(&self) -> Self {
+    fn after_empty_answer(&self) -> Self {
         let instances: Arc<[Instance]> = self
             .instances
             .iter()
@@ -187,7 +191,7 @@ impl Sources {
         let new = Listing::new(answer.unwrap_or_default());
         self.update(&entry, |old| match old {
             Resolution::Listed(old) if new.instances.is_empty() => {
-                Some(Resolution::Listed(old.vanish()))
+                Some(Resolution::Listed(old.after_empty_answer()))
             }
             _ => Some(Resolution::Listed(new)),
         });

@@ -181,7 +181,7 @@ pub(crate) fn compile_route(
 
     let mut violations = Violations::default();
     let path = format!("routes.{name}.policies");
-    kinds.check_need_routes(&entry.spec.policies, &path, &mut violations);
+    kinds.refuse_endpoint_policies(&entry.spec.policies, &path, &mut violations);
     violations.into_result()?;
 
     let missing: Vec<Violation> = route

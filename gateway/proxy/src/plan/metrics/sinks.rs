@@ -33,7 +33,7 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
         "The size of the spool of a sink on this node.",
     );
 
-    for sink in &*plan.sinks.all {
+    for sink in &*plan.sinks.queued {
         let name = &[sink.name.as_str()];
         let state = sink.queue.state(&sink.name);
         sent.add(name, state.sent);

@@ -52,7 +52,7 @@ impl<'k> PolicyKinds<'k> {
 
     /// Reports endpoint policies in a list. They serve their own paths, so a route can't use them.
     /// `path` is the path of the list in the config.
-    pub(crate) fn check_need_routes(
+    pub(crate) fn refuse_endpoint_policies(
         &self,
         names: &[Name],
         path: &str,

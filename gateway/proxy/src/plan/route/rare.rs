@@ -79,7 +79,7 @@ pub(crate) enum NewPath {
     /// A fixed path or prefix.
     Rewrite(CompiledRewrite),
     /// A path with expressions or a query.
-    Text(NewPathTemplate),
+    Template(NewPathTemplate),
 }
 
 /// The changes specific to one upstream of a traffic split.
@@ -336,7 +336,7 @@ impl NewTarget {
                     &location,
                     violations,
                 )
-                .map(NewPath::Text)
+                .map(NewPath::Template)
             }
         });
         let host = spec
@@ -355,7 +355,7 @@ impl NewTarget {
     }
 
     fn template(&self) -> Option<&NewPathTemplate> {
-        if let Some(NewPath::Text(template)) = &self.path {
+        if let Some(NewPath::Template(template)) = &self.path {
             Some(template)
         } else {
             None

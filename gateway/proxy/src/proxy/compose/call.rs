@@ -42,15 +42,16 @@ impl Call {
     pub(super) async fn build(
         step: &PlannedStep,
         facts: &StepFacts<'_>,
-        effort: &CpuBudget,
+        cpu_budget: &CpuBudget,
     ) -> Result<Self, StepFailure> {
         let target = match &step.target {
             Target::Fixed(uri) => uri.clone(),
             Target::Expressions { path, query } => {
-                let mut target = render_path(path, facts, effort.next_string_cost_max().await)?;
+                let mut target = render_path(path, facts, cpu_budget.next_string_cost_max().await)?;
                 let mut separator = "?";
                 for (name, template) in query {
-                    let values = template.render_all(facts, effort.next_string_cost_max().await);
+                    let values =
+                        template.render_all(facts, cpu_budget.next_string_cost_max().await);
                     for value in values.map_err(|failure| facts.explain(&failure))? {
                         target.extend([separator, name, "=", &path::encode(&value)]);
                         separator = "&";
@@ -68,12 +69,12 @@ impl Call {
             RequestBody::None => CallBody::None,
             RequestBody::FromClient => CallBody::FromClient,
             RequestBody::Expression(program) => {
-                CallBody::Json(large::run_json(program, facts, effort).await?.into())
+                CallBody::Json(large::run_json(program, facts, cpu_budget).await?.into())
             }
         };
 
         let mut headers = Vec::with_capacity(step.headers.len());
-        write_headers(&step.headers, facts, effort, &mut headers).await?;
+        write_headers(&step.headers, facts, cpu_budget, &mut headers).await?;
         Ok(Self {
             target,
             headers,
@@ -125,7 +126,7 @@ fn is_valid_in_path(program: &Program, facts: &StepFacts<'_>, cost_max: u64) -> 
 pub(super) async fn write_headers(
     planned: &[(HeaderName, HeaderText)],
     facts: &StepFacts<'_>,
-    effort: &CpuBudget,
+    cpu_budget: &CpuBudget,
     headers: &mut Vec<(HeaderName, HeaderValue)>,
 ) -> Result<(), StepFailure> {
     for (name, text) in planned {
@@ -133,7 +134,7 @@ pub(super) async fn write_headers(
             headers.push((name.clone(), value.clone()));
             continue;
         }
-        let values = text.values(name, facts, effort.next_string_cost_max().await);
+        let values = text.values(name, facts, cpu_budget.next_string_cost_max().await);
         let values = values.map_err(|failure| facts.explain(&failure))?;
         headers.extend(values.into_iter().map(|value| (name.clone(), value)));
     }

@@ -161,13 +161,13 @@ async fn build_calls<T: Targets>(
     };
     let mut index_by_call: HashMap<Call, usize, ahash::RandomState> = HashMap::default();
     let mut bytes = 0_usize;
-    let effort = CpuBudget::for_step(step, elements.len());
+    let cpu_budget = CpuBudget::for_step(step, elements.len());
     for value in elements {
         let item = Item {
             value,
             is_client_controlled: each.is_client_controlled,
         };
-        let call = match Call::build(step, &run.facts(Some(item)), &effort).await {
+        let call = match Call::build(step, &run.facts(Some(item)), &cpu_budget).await {
             Ok(call) => call,
             Err(failure) if step.optional => {
                 calls.by_element.push(Err(failure));

@@ -128,9 +128,9 @@ fn shutdown_failure() -> StepFailure {
 pub(super) async fn run(
     program: &Program,
     facts: &StepFacts<'_>,
-    effort: &CpuBudget,
+    cpu_budget: &CpuBudget,
 ) -> Result<Value, StepFailure> {
-    run_with(program, facts, effort, |program, facts, cost_max| {
+    run_with(program, facts, cpu_budget, |program, facts, cost_max| {
         let value = program.run(facts, cost_max)?;
         let is_on_worker = cost_max <= COST_ON_WORKER;
         if is_on_worker {
@@ -151,9 +151,9 @@ pub(super) async fn run(
 pub(super) async fn run_json(
     program: &Program,
     facts: &StepFacts<'_>,
-    effort: &CpuBudget,
+    cpu_budget: &CpuBudget,
 ) -> Result<Vec<u8>, StepFailure> {
-    run_with(program, facts, effort, |program, facts, cost_max| {
+    run_with(program, facts, cpu_budget, |program, facts, cost_max| {
         program.run_json(facts, cost_max)
     })
     .await
@@ -163,11 +163,11 @@ pub(super) async fn run_json(
 async fn run_with<T: Send + 'static>(
     program: &Program,
     facts: &StepFacts<'_>,
-    effort: &CpuBudget,
+    cpu_budget: &CpuBudget,
     run: fn(&Program, &dyn Facts, u64) -> Result<T, Failure>,
 ) -> Result<T, StepFailure> {
-    effort.yield_if_due().await;
-    let cost_max = effort.body_cost_max;
+    cpu_budget.yield_if_due().await;
+    let cost_max = cpu_budget.body_cost_max;
     if let Some(result) = helper::try_here(cost_max, |cost_max| run(program, facts, cost_max)) {
         return result.map_err(|failure| facts.explain(&failure));
     }

@@ -27,19 +27,19 @@ impl<T: Targets> Run<'_, T> {
         let respond = &self.composition.respond;
         let facts = self.facts(None);
         // The strings are the headers and the status.
-        let effort = CpuBudget::new(1, respond.headers.len() + 1);
+        let cpu_budget = CpuBudget::new(1, respond.headers.len() + 1);
         let status = match &respond.status {
             RespondStatus::Fixed(status) => *status,
             RespondStatus::Expression(program) => {
                 let value = program
-                    .run(&facts, effort.next_string_cost_max().await)
+                    .run(&facts, cpu_budget.next_string_cost_max().await)
                     .map_err(|failure| facts.explain(&failure))?;
                 let why = "respond.status is not a number from 200 to 599";
                 final_status(&value).ok_or_else(|| facts.invalid_value(program.names(), why))?
             }
         };
         let mut headers = Vec::new();
-        write_headers(&respond.headers, &facts, &effort, &mut headers).await?;
+        write_headers(&respond.headers, &facts, &cpu_budget, &mut headers).await?;
 
         let has_body = !matches!(
             status,
@@ -47,7 +47,7 @@ impl<T: Targets> Run<'_, T> {
         );
         let body = match &respond.body {
             _ if !has_body => Vec::new(),
-            Some(program) => large::run_json(program, &facts, &effort).await?,
+            Some(program) => large::run_json(program, &facts, &cpu_budget).await?,
             None => large::write_json(self.all_values(), self.values_memory()).await?,
         };
         self.targets.reserve(body.len())?;

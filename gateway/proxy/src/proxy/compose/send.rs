@@ -173,7 +173,7 @@ impl Upstreams<'_> {
         let planned = self.plan.upstream(&self.composition.steps[step].upstream);
         let planned = planned.ok_or(Cause::Gateway(Reason::Internal))?;
         if planned.is_resolving {
-            let resolved = Box::pin(self.services.resolved(planned.clone())).await;
+            let resolved = Box::pin(self.services.wait_until_resolved(planned.clone())).await;
             return Ok(UpstreamRef::Owned(resolved));
         }
         Ok(UpstreamRef::Borrowed(planned))

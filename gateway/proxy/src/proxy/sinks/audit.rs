@@ -10,7 +10,7 @@ use gateway_core::observe::queue::{Chunk, Content};
 use model::event::Event;
 
 use super::{
-    sender::{BATCH_BYTES, Sender, record},
+    sender::{BATCH_BYTES, Sender, record_answer},
     transport,
 };
 use crate::{plan::sinks::CompiledSink, settings::AuditLog};
@@ -36,12 +36,12 @@ pub(super) async fn keep_sending(sender: &Sender) {
             continue;
         };
 
-        let (batch, last) = encode(&sink, &services.settings.name, waiting);
+        let (batch, last_number) = encode(&sink, &services.settings.name, waiting);
         let batch = [batch];
         let answer = transport::send(services, &sink, &batch).await;
-        let Some(retry_after) = record(&sink, &batch, answer) else {
+        let Some(retry_after) = record_answer(&sink, &batch, answer) else {
             failures = 0;
-            set_delivered(sender, &sink, last);
+            set_delivered(sender, &sink, last_number);
             continue;
         };
 
@@ -51,7 +51,7 @@ pub(super) async fn keep_sending(sender: &Sender) {
             return;
         }
         spool_surplus(sender, &sink, waiting).await;
-        sender.wait(failures, retry_after).await;
+        sender.back_off(failures, retry_after).await;
         failures = failures.saturating_add(1);
     }
 }
@@ -64,6 +64,7 @@ fn undelivered<'l>(sender: &Sender, sink: &CompiledSink, log: &'l AuditLog) -> &
     };
     let delivered_here = &sender.services.settings.audit_delivered;
     let local = delivered_here.borrow().get(&sink.name).copied();
+    // This node may have delivered more than the cluster has recorded so far.
     let delivered = local.unwrap_or(0).max(*replicated);
     let start = log
         .records
@@ -120,15 +121,18 @@ async fn spool_surplus(sender: &Sender, sink: &CompiledSink, waiting: &[Arc<Even
 
     let mut surplus = &waiting[..waiting.len().saturating_sub(WAITING_MAX)];
     while !surplus.is_empty() {
-        let (chunk, last) = encode(sink, &sender.services.settings.name, surplus);
+        let (chunk, last_number) = encode(sink, &sender.services.settings.name, surplus);
         let not_stored = disk.store(sink, [chunk].into()).await;
         if !not_stored.is_empty() {
             return;
         }
-        set_delivered(sender, sink, last);
-        surplus = &surplus[surplus.partition_point(|event| event.number <= last)..];
-        // The next round counts the records in a gap.
-        if surplus.first().is_some_and(|next| next.number != last + 1) {
+        set_delivered(sender, sink, last_number);
+        surplus = &surplus[surplus.partition_point(|event| event.number <= last_number)..];
+        // Stop at a gap in the numbers. The next call of `undelivered` counts its records as lost.
+        if surplus
+            .first()
+            .is_some_and(|next| next.number != last_number + 1)
+        {
             return;
         }
     }

@@ -15,6 +15,7 @@ pub(super) struct Disk {
     spool: Arc<Mutex<Option<Spool>>>,
     /// False if the spool is known to be empty.
     may_have_data: Cell<bool>,
+    /// True after an I/O error, so that only the first error and the recovery are logged.
     is_failing: Cell<bool>,
 }
 
@@ -35,10 +36,12 @@ impl Disk {
         sink: &CompiledSink,
         chunks: VecDeque<Chunk>,
     ) -> VecDeque<Chunk> {
+        // The chunks are shared with the blocking task, so that the rest is returned even after an
+        // error.
         let shared = Arc::new(Mutex::new(chunks));
         let bytes_max = sink.spool_bytes;
         let chunks = shared.clone();
-        let stored = self.work(sink, move |spool| {
+        let stored = self.with_spool(sink, move |spool| {
             let mut chunks = chunks.lock();
             loop {
                 let count = spool.append(chunks.iter().map(Chunk::to_record), bytes_max)?;
@@ -63,7 +66,7 @@ impl Disk {
         while self.may_have_data.get() {
             // Storing a chunk in the meantime sets the flag again.
             self.may_have_data.set(false);
-            let Some(batch) = self.work(sink, move |spool| spool.read(bytes)).await else {
+            let Some(batch) = self.with_spool(sink, move |spool| spool.read(bytes)).await else {
                 self.may_have_data.set(true);
                 break;
             };
@@ -87,6 +90,8 @@ impl Disk {
                 return chunks;
             }
 
+            // The batch had nothing usable, so delete it. A spool that is turned off goes away once
+            // it is empty.
             self.confirm(sink).await;
             if sink.spool_bytes == 0 {
                 self.remove_if_empty(sink).await;
@@ -97,7 +102,7 @@ impl Disk {
 
     /// Deletes the chunks that were read last.
     pub(super) async fn confirm(&self, sink: &CompiledSink) {
-        self.work(sink, Spool::confirm).await;
+        self.with_spool(sink, Spool::confirm).await;
     }
 
     async fn remove_if_empty(&self, sink: &CompiledSink) {
@@ -107,7 +112,7 @@ impl Disk {
         let removing = panics::spawn_blocking(move || {
             let mut spool = spool.lock();
             if spool.take_if(|spool| spool.is_empty()).is_some() {
-                remove(directory.path());
+                remove_directory(directory.path());
                 queue.set_spool_bytes(0);
             }
         });
@@ -115,7 +120,7 @@ impl Disk {
     }
 
     /// Runs `work` on the spool. On failure, logs the error and returns `None`.
-    async fn work<T: Send + 'static>(
+    async fn with_spool<T: Send + 'static>(
         &self,
         sink: &CompiledSink,
         work: impl FnOnce(&mut Spool) -> Result<T, Error> + Send + 'static,
@@ -157,12 +162,12 @@ pub(super) fn remove_orphaned_spools(spools: &DataDir, sinks: &[Name]) {
     };
     for spool in entries.flatten() {
         if !sinks.iter().any(|sink| spool.file_name() == sink.as_str()) {
-            remove(&spool.path());
+            remove_directory(&spool.path());
         }
     }
 }
 
-fn remove(directory: &Path) {
+fn remove_directory(directory: &Path) {
     if let Err(error) = std::fs::remove_dir_all(directory) {
         tracing::warn!(
             folder = %directory.display(),

@@ -1,5 +1,8 @@
-//! The task of one sink. It collects the chunks of the workers, stores them if the sink has a
-//! spool, and sends them until the receiver has taken or refused them.
+//! The task of one sink. It collects the chunks of the workers, stores them if the sink has a spool
+//! (a buffer on disk), and sends them until the receiver has accepted or refused them.
+//!
+//! A chunk is a buffer of encoded spans or log lines from one worker. A batch is the chunks of one
+//! request.
 
 use std::{
     cell::{Cell, RefCell},
@@ -24,7 +27,7 @@ use super::{
 use crate::{plan::sinks::CompiledSink, proxy::services::Services};
 
 /// How long data is buffered to form a batch.
-const INTERVAL: Duration = Duration::from_secs(1);
+const BATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// A batch is closed when it reaches this size. Many receivers accept at most 1 MiB.
 pub(super) const BATCH_BYTES: usize = 512 << 10;
 /// The maximum number of concurrent requests to a sink.
@@ -53,6 +56,7 @@ pub(super) struct Sender {
     is_complete: Cell<bool>,
     /// Notified after the config of the sink has changed.
     changed: Notify,
+    /// Cancelled when all workers have exited.
     pub(super) ending: CancellationToken,
 }
 
@@ -105,7 +109,7 @@ impl Sender {
             let sink = self.sink();
             let bytes = sink.memory.used_bytes();
             let has_full_batch = bytes >= sink.in_flight_bytes_max.min(BATCH_BYTES);
-            if is_last || has_full_batch || collected_at.elapsed() >= INTERVAL {
+            if is_last || has_full_batch || collected_at.elapsed() >= BATCH_INTERVAL {
                 collected_at = Instant::now();
                 self.collect(&sink).await;
                 self.is_complete.set(is_last);
@@ -139,6 +143,8 @@ impl Sender {
 
     async fn keep_sending(&self) {
         loop {
+            // Read the flag first: chunks that are collected during the awaits below must still be
+            // sent.
             let is_complete = self.is_complete.get();
             let sink = self.sink();
             let stored = match &self.disk {
@@ -160,7 +166,7 @@ impl Sender {
                 continue;
             }
 
-            let is_delivered = self.deliver(batches(chunks)).await;
+            let is_delivered = self.deliver(group_into_batches(chunks)).await;
             if !is_delivered {
                 return;
             }
@@ -204,7 +210,7 @@ impl Sender {
             let sent = std::mem::take(&mut batches);
             let mut retry_after = None::<Duration>;
             for (batch, answer) in sent.into_iter().zip(answers) {
-                if let Some(after) = record(&sink, &batch, answer) {
+                if let Some(after) = record_answer(&sink, &batch, answer) {
                     retry_after = retry_after.max(Some(after));
                     batches.push(batch);
                 }
@@ -217,7 +223,7 @@ impl Sender {
                 Some(after) => {
                     let failures = self.failures.get();
                     self.failures.set(failures.saturating_add(1));
-                    self.wait(failures, after).await;
+                    self.back_off(failures, after).await;
                 }
             }
         }
@@ -226,7 +232,7 @@ impl Sender {
 
     /// Backs off after a failure, at least as long as the receiver has requested. `failures` counts
     /// the failures before this one.
-    pub(super) async fn wait(&self, failures: u32, retry_after: Duration) {
+    pub(super) async fn back_off(&self, failures: u32, retry_after: Duration) {
         let delay = BACKOFF.delay(failures);
         // Jitter keeps all nodes from retrying at the same moment.
         let delay = delay - random::duration_below(delay / 2);
@@ -239,7 +245,8 @@ impl Sender {
 }
 
 /// Groups chunks into batches, one per request. All chunks in a batch have the same content kind.
-fn batches(mut chunks: Vec<Chunk>) -> Vec<Vec<Chunk>> {
+fn group_into_batches(mut chunks: Vec<Chunk>) -> Vec<Vec<Chunk>> {
+    // The sort is stable, so the chunks of each kind stay in order.
     chunks.sort_by_key(|chunk| chunk.content as u8);
     let mut batches = Vec::<Vec<Chunk>>::new();
     let mut bytes = 0;
@@ -260,10 +267,15 @@ fn batches(mut chunks: Vec<Chunk>) -> Vec<Vec<Chunk>> {
 
 /// Counts and logs the outcome of a batch. If it must be retried, returns the backoff that the
 /// receiver requested.
-pub(super) fn record(sink: &CompiledSink, batch: &[Chunk], answer: Answer) -> Option<Duration> {
+pub(super) fn record_answer(
+    sink: &CompiledSink,
+    batch: &[Chunk],
+    answer: Answer,
+) -> Option<Duration> {
     let queue = &sink.queue;
     let name = &sink.name;
     let count: u64 = batch.iter().map(|chunk| chunk.count).sum();
+    // `record_request` returns `true` only if the state has changed, which limits the log messages.
     match answer {
         Answer::Accepted => {
             if queue.record_request(None) {

@@ -48,11 +48,17 @@ pub(crate) fn run(
             spools,
             ending,
             posts,
-            all: BTreeMap::new(),
+            by_sink: BTreeMap::new(),
         };
         senders.run().await;
     });
     Ok(())
+}
+
+/// The sender of one sink, and the task that runs it.
+struct RunningSender {
+    sender: Rc<Sender>,
+    task: JoinHandle<()>,
 }
 
 struct Senders {
@@ -61,7 +67,7 @@ struct Senders {
     spools: Option<DataDir>,
     ending: CancellationToken,
     posts: mpsc::UnboundedReceiver<Post>,
-    all: BTreeMap<Name, (Rc<Sender>, JoinHandle<()>)>,
+    by_sink: BTreeMap<Name, RunningSender>,
 }
 
 impl Senders {
@@ -78,14 +84,19 @@ impl Senders {
             let plan = self.services.plan();
             let has_deleted = self.sync_with(&plan);
             if has_deleted || cleaned_at.elapsed() >= CLEANING_INTERVAL {
-                self.clean(&plan);
+                self.remove_orphaned_spools(&plan);
                 cleaned_at = Instant::now();
             }
             drop(plan);
 
             if is_ending {
                 let end = *deadline.get_or_insert_with(|| Instant::now() + SHUTDOWN_TIMEOUT);
-                if Instant::now() >= end || self.all.values().all(|(_, task)| task.is_finished()) {
+                if Instant::now() >= end
+                    || self
+                        .by_sink
+                        .values()
+                        .all(|running| running.task.is_finished())
+                {
                     return;
                 }
                 tokio::time::sleep(timer::TICK).await;
@@ -104,7 +115,7 @@ impl Senders {
     fn tick_interval(&self) -> Duration {
         if !self.services.deadlines.is_empty() {
             timer::TICK
-        } else if self.all.is_empty() {
+        } else if self.by_sink.is_empty() {
             IDLE_TICK
         } else {
             QUIET_TICK
@@ -113,9 +124,9 @@ impl Senders {
 
     /// Starts, updates and stops senders to match the Plan. Returns true if a sink was deleted.
     fn sync_with(&mut self, plan: &Plan) -> bool {
-        for sink in &*plan.sinks.all {
-            if let Some((sender, _)) = self.all.get(&sink.name) {
-                sender.sync_with(sink);
+        for sink in &*plan.sinks.queued {
+            if let Some(running) = self.by_sink.get(&sink.name) {
+                running.sender.sync_with(sink);
                 continue;
             }
 
@@ -131,24 +142,25 @@ impl Senders {
             ));
             let sending = sender.clone();
             let task = tokio::task::spawn_local(panics::restart(move || sending.clone().run()));
-            self.all.insert(sink.name.clone(), (sender, task));
+            self.by_sink
+                .insert(sink.name.clone(), RunningSender { sender, task });
         }
 
-        let before = self.all.len();
-        let exists = |name: &Name| plan.sinks.all.iter().any(|sink| sink.name == *name);
-        for (_, (_, task)) in self.all.extract_if(.., |name, _| !exists(name)) {
-            task.abort();
+        let before = self.by_sink.len();
+        let exists = |name: &Name| plan.sinks.queued.iter().any(|sink| sink.name == *name);
+        for (_, removed) in self.by_sink.extract_if(.., |name, _| !exists(name)) {
+            removed.task.abort();
         }
-        self.all.len() < before
+        self.by_sink.len() < before
     }
 
     /// Deletes the spools of sinks that no longer exist, in the background.
-    fn clean(&self, plan: &Plan) {
+    fn remove_orphaned_spools(&self, plan: &Plan) {
         // Without a revision, the node has no config that it can use, and does not know its sinks.
         if plan.revision() > Revision::default()
             && let Some(spools) = self.spools.clone()
         {
-            let sinks: Vec<Name> = self.all.keys().cloned().collect();
+            let sinks: Vec<Name> = self.by_sink.keys().cloned().collect();
             tokio::task::spawn_blocking(move || disk::remove_orphaned_spools(&spools, &sinks));
         }
     }

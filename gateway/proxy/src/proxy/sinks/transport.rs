@@ -55,6 +55,7 @@ impl Answer {
         }
     }
 
+    /// The receiver has rejected the whole batch, whatever its size.
     fn refused(reason: impl ToString) -> Self {
         Self::Refused {
             reason: reason.to_string(),
@@ -83,13 +84,13 @@ pub(super) async fn send(services: &Rc<Services>, sink: &CompiledSink, batch: &[
     let sending = async {
         match (sink.rules.kind, batch.first().map(|chunk| chunk.content)) {
             (SinkType::Otlp, Some(Content::Spans)) => {
-                post(services, sink, &sink.traces_uri, &buffers).await
+                send_otlp(services, sink, &sink.traces_uri, &buffers).await
             }
             (SinkType::Otlp, Some(Content::LogRecords)) => {
-                post(services, sink, &sink.logs_uri, &buffers).await
+                send_otlp(services, sink, &sink.logs_uri, &buffers).await
             }
             (SinkType::Syslog, Some(Content::SyslogMessages)) => {
-                stream(services, sink, &buffers).await
+                send_syslog(services, sink, &buffers).await
             }
             _ => Answer::refused("the data is for the type that the sink had before"),
         }
@@ -100,12 +101,12 @@ pub(super) async fn send(services: &Rc<Services>, sink: &CompiledSink, batch: &[
 
 /// Sends syslog messages over a new connection. Syslog has no responses, but a receiver closes the
 /// connection when it has read everything.
-async fn stream(services: &Rc<Services>, sink: &CompiledSink, buffers: &[&[u8]]) -> Answer {
+async fn send_syslog(services: &Rc<Services>, sink: &CompiledSink, buffers: &[&[u8]]) -> Answer {
     let Some(upstream) = services.plan().upstream(&sink.upstream).cloned() else {
         return Answer::failed(Reason::NoTarget.as_str());
     };
     let upstream = if upstream.is_resolving {
-        services.resolved(upstream).await
+        services.wait_until_resolved(upstream).await
     } else {
         upstream
     };
@@ -132,7 +133,7 @@ async fn stream(services: &Rc<Services>, sink: &CompiledSink, buffers: &[&[u8]])
 }
 
 /// Sends an OTLP/HTTP export request.
-async fn post(
+async fn send_otlp(
     services: &Rc<Services>,
     sink: &CompiledSink,
     uri: &Uri,

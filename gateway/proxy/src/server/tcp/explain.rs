@@ -20,7 +20,7 @@ impl Plan {
     pub fn explain_tcp(&self, request: &TcpExplainRequest) -> TcpExplanation {
         let listener = request.listener.as_deref().unwrap_or(PROXY_TLS);
         let host = request.host.as_deref().map(tcp::normalise_host);
-        let routes = self.tcp.on(listener);
+        let routes = self.tcp.for_listener(listener);
         let is_tls = listener == PROXY_TLS;
         let route = if is_tls {
             self.tcp
@@ -69,7 +69,7 @@ impl Plan {
         // Matching patterns first: the exact one, then wildcards by length, then `*`.
         let rank = |pattern: &str| {
             (
-                !matches(pattern, host),
+                !pattern_matches(pattern, host),
                 pattern == "*",
                 pattern.starts_with('*'),
                 std::cmp::Reverse(pattern.len()),
@@ -80,20 +80,20 @@ impl Plan {
         let left_out = patterns.len().saturating_sub(CANDIDATES_MAX);
         patterns.truncate(CANDIDATES_MAX);
 
-        let mut has_won = false;
+        let mut is_winner_listed = false;
         let mut candidates = Vec::new();
         for (pattern, route) in patterns {
-            let failed = if !matches(pattern, host) {
+            let failed = if !pattern_matches(pattern, host) {
                 let host = host.unwrap_or("none");
                 Some(format!("host: want {pattern}, have {host}"))
             } else if !route.is_attached(host.unwrap_or_default()) {
                 Some("not attached to a Gateway's listener that owns the host".to_owned())
-            } else if !has_won && winner.is_some_and(|winner| winner.name == route.name) {
-                has_won = true;
+            } else if !is_winner_listed && winner.is_some_and(|winner| winner.name == route.name) {
+                is_winner_listed = true;
                 None
             } else {
                 Some(match winner {
-                    Some(winner) if has_won => format!("outranked by {}", winner.name),
+                    Some(winner) if is_winner_listed => format!("outranked by {}", winner.name),
                     _ if route.spec.kubernetes.is_some() => {
                         "a certificate or an HTTP route has the host".to_owned()
                     }
@@ -111,7 +111,7 @@ impl Plan {
 }
 
 /// True if the pattern matches this host.
-fn matches(pattern: &str, host: Option<&str>) -> bool {
+fn pattern_matches(pattern: &str, host: Option<&str>) -> bool {
     pattern == "*" || host.is_some_and(|host| !pattern.is_empty() && host_matches(pattern, host))
 }
 

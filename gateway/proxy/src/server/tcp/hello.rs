@@ -22,8 +22,8 @@ const READ_BYTES: usize = 2048;
 pub(crate) struct Reader {
     acceptor: Acceptor,
     bytes: Vec<u8>,
-    /// The position of the last record.
-    record: usize,
+    /// The offset in `bytes` at which the current record begins.
+    record_start: usize,
 }
 
 /// Why no ClientHello could be read.
@@ -46,8 +46,9 @@ pub(crate) enum HelloError {
 impl Reader {
     /// Returns how many bytes are missing from the current record, or 0 if it is complete.
     fn missing_bytes(&self) -> usize {
-        let record = self.bytes.get(self.record..).unwrap_or_default();
+        let record = self.bytes.get(self.record_start..).unwrap_or_default();
         match record {
+            // The header has the type, two bytes for the version, and two for the length.
             [_, _, _, high, low, body @ ..] => {
                 usize::from(u16::from_be_bytes([*high, *low])).saturating_sub(body.len())
             }
@@ -57,7 +58,7 @@ impl Reader {
 
     /// Adds received bytes, at most as many as [`Self::missing_bytes`] returns. Returns the
     /// ClientHello when it is complete.
-    fn take(&mut self, more: &[u8]) -> Result<Option<Accepted>, HelloError> {
+    fn feed(&mut self, more: &[u8]) -> Result<Option<Accepted>, HelloError> {
         self.bytes.extend_from_slice(more);
         if self.bytes.first().is_some_and(|first| *first != HANDSHAKE) {
             return Err(HelloError::NotTls);
@@ -71,7 +72,7 @@ impl Reader {
             return Ok(None);
         }
 
-        let mut record = self.bytes.get(self.record..).unwrap_or_default();
+        let mut record = self.bytes.get(self.record_start..).unwrap_or_default();
         while !record.is_empty() {
             self.acceptor
                 .read_tls(&mut record)
@@ -87,7 +88,7 @@ impl Reader {
                 }
             }
         }
-        self.record = self.bytes.len();
+        self.record_start = self.bytes.len();
         Ok(None)
     }
 
@@ -108,7 +109,7 @@ impl Reader {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(_) => return Err(HelloError::Closed),
             };
-            if let Some(accepted) = self.take(&buffer[..count])? {
+            if let Some(accepted) = self.feed(&buffer[..count])? {
                 return Ok(accepted);
             }
         }

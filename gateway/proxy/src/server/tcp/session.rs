@@ -20,6 +20,7 @@ pub(crate) struct TcpSession {
     /// The server name that the client requested.
     pub(crate) sni: Option<String>,
     pub(crate) record: ConnectionRecord,
+    /// How the connection has ended. It stays `Cut` if the task is dropped.
     pub(crate) end: End,
     route: Option<Arc<CompiledTcpRoute>>,
     bytes_in: u64,
@@ -68,14 +69,14 @@ impl TcpSession {
         if (bytes_in, bytes_out) == (self.bytes_in, self.bytes_out) {
             return;
         }
-        let more_in = bytes_in.wrapping_sub(self.bytes_in);
-        let more_out = bytes_out.wrapping_sub(self.bytes_out);
+        let added_in = bytes_in.wrapping_sub(self.bytes_in);
+        let added_out = bytes_out.wrapping_sub(self.bytes_out);
         self.bytes_in = bytes_in;
         self.bytes_out = bytes_out;
-        self.services.metrics.tcp.add_bytes(more_in, more_out);
+        self.services.metrics.tcp.add_bytes(added_in, added_out);
         if let Some(stats) = self.stats() {
-            stats.bytes_in.add(more_in);
-            stats.bytes_out.add(more_out);
+            stats.bytes_in.add(added_in);
+            stats.bytes_out.add(added_out);
         }
     }
 }

@@ -16,9 +16,9 @@ pub fn read_pieces<'p>(pieces: impl IntoIterator<Item = &'p [u8]>) -> HelloOutco
     let mut reader = Reader::default();
     for mut piece in pieces {
         while !piece.is_empty() {
-            let (now, later) = piece.split_at(reader.missing_bytes().min(piece.len()));
-            piece = later;
-            let result = match reader.take(now) {
+            let (wanted, rest) = piece.split_at(reader.missing_bytes().min(piece.len()));
+            piece = rest;
+            let result = match reader.feed(wanted) {
                 Ok(None) => continue,
                 Ok(Some(accepted)) => Ok(accepted.client_hello().server_name().map(str::to_owned)),
                 Err(HelloError::NotTls) => Err("no TLS"),
