@@ -155,6 +155,7 @@ impl Member {
 /// Returns a declaration that holds whichever member is chosen.
 fn merge_declarations(policies: &[Arc<CompiledPolicy>], otherwise: Otherwise) -> Declaration {
     let members: Vec<&Declaration> = policies.iter().map(|policy| policy.declaration()).collect();
+    // If the facts of any member are unknown, so are those of the whole list.
     let facts: Option<Vec<_>> = members.iter().map(|member| member.gives.clone()).collect();
     Declaration {
         gives: facts.map(|facts| facts.concat()),
@@ -242,21 +243,23 @@ impl AnyOf {
             .or_else(|| self.member_with_login(exchange))
     }
 
-    /// Returns the first member that matches a credential in the request.
+    /// Returns the first member in the list that owns a credential in the request.
     fn member_with_credential(&self, exchange: &Exchange<'_>) -> Option<&Member> {
-        let mut first: Option<usize> = None;
+        let mut first_owner: Option<usize> = None;
         for (index, member) in self.members.iter().enumerate() {
-            if first.is_some_and(|first| first <= index) {
+            // An owner is never before the member that led to it, so no later member can win.
+            if first_owner.is_some_and(|first_owner| first_owner <= index) {
                 break;
             }
             for source in &member.sources {
                 if has_credential(source, exchange) {
                     let owner = self.owner(source, index, exchange);
-                    first = Some(first.map_or(owner, |first| first.min(owner)));
+                    first_owner =
+                        Some(first_owner.map_or(owner, |first_owner| first_owner.min(owner)));
                 }
             }
         }
-        self.members.get(first?)
+        self.members.get(first_owner?)
     }
 
     /// Returns the member that would send a request without credentials to a login, if any.
@@ -274,11 +277,12 @@ impl AnyOf {
     fn owner(&self, source: &CredentialSource, first: usize, exchange: &Exchange<'_>) -> usize {
         let candidates = (first..self.members.len())
             .filter(|index| self.members[*index].sources.contains(source));
-        if candidates.clone().nth(1).is_none() {
+        let is_source_shared = candidates.clone().nth(1).is_some();
+        if !is_source_shared {
             return first;
         }
 
-        // On a tie, the first member wins.
+        // `max_by_key` returns the last maximum, so reversing lets the first member win a tie.
         candidates
             .rev()
             .max_by_key(|index| self.members[*index].fit(exchange))

@@ -172,6 +172,7 @@ pub(super) fn find_key<'a>(
     exchange: &Exchange<'a>,
     credential: &str,
 ) -> Result<&'a StoredKey, Reason> {
+    // The lengths of imported keys include the length of issued keys.
     if !key::FOREIGN_BYTES.contains(&credential.len()) {
         return Err(reasons::KEY_MALFORMED);
     }

@@ -261,7 +261,9 @@ impl RuleSpec {
 /// How a rule treats an unknown client address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum IfUndecidable {
+    /// It counts as a match, so that a `deny` rule fails closed.
     Matches,
+    /// It counts as a mismatch, so that an `allow` rule fails closed.
     Differs,
 }
 
@@ -276,7 +278,8 @@ enum Mismatch {
     When,
     /// `when` can't be evaluated. A `deny` rule then refuses the request.
     Failed(Failure),
-    /// `when` holds for only some readings of the request. A `deny` rule then refuses the request.
+    /// Targets could interpret the request in several ways, and `when` holds for only some of them.
+    /// A `deny` rule then refuses the request.
     AmbiguousHead(Ambiguous),
     /// `when` can't be evaluated before the body is loaded.
     UnreadBody,
@@ -325,7 +328,7 @@ impl Rule {
         &self,
         exchange: &Exchange<'_>,
         method: &str,
-        doubt: IfUndecidable,
+        if_undecidable: IfUndecidable,
     ) -> Option<Mismatch> {
         let method = self.effective_method(exchange, method);
         if let Some(methods) = &self.methods
@@ -346,7 +349,7 @@ impl Rule {
         if let Some(ranges) = &self.addresses {
             let is_within = match exchange.client.exact() {
                 Some(client) => ranges.iter().any(|range| range.contains(client)),
-                None => doubt == IfUndecidable::Matches,
+                None => if_undecidable == IfUndecidable::Matches,
             };
             if !is_within {
                 return Some(Mismatch::Addresses);
@@ -356,7 +359,9 @@ impl Rule {
         if !exchange.is_body_loaded(self.body) {
             return Some(Mismatch::UnreadBody);
         }
-        match exchange.condition(self.when.as_ref()?, method) {
+        // Without `when`, all fields have matched.
+        let when = self.when.as_ref()?;
+        match exchange.condition(when, method) {
             Ok(Ok(true)) => None,
             Ok(Ok(false)) => Some(Mismatch::When),
             Ok(Err(failure)) => Some(Mismatch::Failed(failure)),

@@ -186,8 +186,8 @@ impl Basic {
     ) -> Result<Caller<'a>, Reason> {
         let key = api_key::find_key(exchange, password)?;
         let caller = api_key::identify_owner(exchange, key)?;
-        let named = exchange.directory.consumer(user).map(|(name, _)| name);
-        if named != caller.consumer.as_ref() {
+        let claimed_consumer = exchange.directory.consumer(user).map(|(name, _)| name);
+        if claimed_consumer != caller.consumer.as_ref() {
             return Err(reasons::USER_DIFFERS);
         }
         api_key::check_allowed(&caller, self.allow.as_ref())?;
@@ -202,8 +202,10 @@ impl Basic {
         user: String,
         password: String,
     ) -> Result<Verdict, Refusal> {
-        if let Some(is_right) = users.check_quickly(&user, &password, exchange.client.single()) {
-            return decide(&self.identity, exchange, users, &user, is_right);
+        if let Some(is_password_valid) =
+            users.check_without_hashing(&user, &password, exchange.client.single())
+        {
+            return decide(&self.identity, exchange, users, &user, is_password_valid);
         }
         let Some(checking) = users.check_hash(user.clone(), password, exchange.client.single())
         else {
@@ -214,8 +216,10 @@ impl Basic {
         let identity = self.identity.clone();
         let users = users.clone();
         Ok(Verdict::wait(async move {
-            let is_right = checking.await;
-            move |exchange: &mut Exchange<'_>| decide(&identity, exchange, &users, &user, is_right)
+            let is_password_valid = checking.await;
+            move |exchange: &mut Exchange<'_>| {
+                decide(&identity, exchange, &users, &user, is_password_valid)
+            }
         }))
     }
 }
@@ -226,10 +230,10 @@ fn decide(
     exchange: &mut Exchange<'_>,
     users: &Users,
     user: &str,
-    is_right: bool,
+    is_password_valid: bool,
 ) -> Result<Verdict, Refusal> {
     let caller = match users.get(user) {
-        Some(caller) if is_right => caller,
+        Some(caller) if is_password_valid => caller,
         _ => return Err(refusal(reasons::PASSWORD_WRONG)),
     };
     identity

@@ -90,7 +90,8 @@ impl PolicyType for ClientCertificatePolicy {
     fn build(mut spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
         if let Some(allow) = &mut spec.allow {
-            check(allow, &mut violations);
+            check_allow(allow, &mut violations);
+            // Normalize the entries to the form in which certificates report them.
             allow.fingerprints = allow
                 .fingerprints
                 .iter()
@@ -112,7 +113,7 @@ impl PolicyType for ClientCertificatePolicy {
     }
 }
 
-fn check(allow: &Allow, violations: &mut Violations) {
+fn check_allow(allow: &Allow, violations: &mut Violations) {
     if allow.subjects.is_empty() && allow.names.is_empty() && allow.fingerprints.is_empty() {
         violations.add(
             "allow",
@@ -164,7 +165,8 @@ impl Allow {
     }
 }
 
-/// True if an alternative name matches an entry of `allow.names`.
+/// True if an alternative name matches an entry of `allow.names`. `dns:*.example` matches exactly
+/// one more label, and `uri:spiffe://a/*` matches any suffix.
 fn pattern_matches(pattern: &str, name: &str) -> bool {
     if let Some(domain) = pattern.strip_prefix("dns:*.") {
         let labels = name

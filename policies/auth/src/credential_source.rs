@@ -416,12 +416,13 @@ pub(crate) fn remove_lookalikes(sources: &[CredentialSource], exchange: &mut Exc
     }
 }
 
-/// Removes those spellings of a parameter for which `is_removed` returns `true`.
-fn remove_parameters(exchange: &mut Exchange<'_>, name: &str, is_removed: impl Fn(&str) -> bool) {
+/// Removes the parameters that some server would read as `name`, if `is_selected` accepts the name
+/// as it was sent.
+fn remove_parameters(exchange: &mut Exchange<'_>, name: &str, is_selected: impl Fn(&str) -> bool) {
     let Some(query) = exchange.query.as_deref() else {
         return;
     };
-    let is_removed = |sent: &str| Spelling::Parameter.matches(sent, name) && is_removed(sent);
+    let is_removed = |sent: &str| Spelling::Parameter.matches(sent, name) && is_selected(sent);
     let mut pairs = query.split(['&', ';']);
     if pairs.any(|pair| is_removed(&query_edit::name(pair))) {
         let remaining = query_edit::without(query, is_removed).join("&");

@@ -69,12 +69,12 @@ fn needs_preflight(exchange: &Exchange<'_>) -> bool {
         Method::GET | Method::HEAD => false,
         // Forms, pings and reports have other types, and need no preflight.
         Method::POST => {
-            let kind = exchange
+            let content_type = exchange
                 .headers
                 .get(header::CONTENT_TYPE)
                 .map(HeaderValue::as_bytes);
-            kind.is_some_and(|kind| {
-                media_type::essence(kind).eq_ignore_ascii_case(b"application/json")
+            content_type.is_some_and(|content_type| {
+                media_type::essence(content_type).eq_ignore_ascii_case(b"application/json")
             })
         }
         _ => true,

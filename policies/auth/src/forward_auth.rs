@@ -38,6 +38,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 struct ForwardAuth {
     identity: Identity,
     service: Service,
+    /// The cache of approvals, if the policy has one.
     decisions: Option<Decisions>,
 }
 
@@ -63,6 +64,7 @@ struct Service {
 /// The service's response data for an allowed request.
 #[derive(Debug)]
 struct Approval {
+    /// The headers of the response that `take` names.
     taken: Vec<(HeaderName, HeaderValue)>,
     identity: ClaimedIdentity,
 }
@@ -130,6 +132,8 @@ impl Policy for ForwardAuthPolicy {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let policy = self.0.clone();
         policy.identity.check_request(exchange, &[])?;
+        // With method overrides or path parameters, targets can read the request in several ways.
+        // The service must approve each of them.
         let readings = auth_request::readings(exchange)?;
 
         // Ambiguous requests skip the cache, whose key covers only the literal method and path.
@@ -203,7 +207,7 @@ impl ForwardAuth {
     ) -> Result<Verdict, Refusal> {
         match outcome {
             Ok(response) if response.status().is_success() => {
-                let approval = Arc::new(self.read(&response));
+                let approval = Arc::new(self.read_approval(&response));
                 let mut is_cacheable = true;
                 for (name, value) in response.headers() {
                     if self.service.client_headers.contains(name) {
@@ -224,7 +228,8 @@ impl ForwardAuth {
                 self.accept(exchange, &approval)
             }
             Ok(mut response) if is_denial(response.status()) => {
-                headers::clean_response(response.headers_mut(), false);
+                let is_upgrade = false;
+                headers::clean_response(response.headers_mut(), is_upgrade);
                 Ok(Verdict::Deny(Reason::RuleDenied, Box::new(response)))
             }
             Ok(_) | Err(_) => {
@@ -236,7 +241,7 @@ impl ForwardAuth {
     }
 
     /// Extracts the caller's data from the service's response.
-    fn read(&self, response: &Response<ResponseBody>) -> Approval {
+    fn read_approval(&self, response: &Response<ResponseBody>) -> Approval {
         let headers = response.headers();
         let mut taken = Vec::new();
         for name in &*self.service.take {
@@ -252,6 +257,7 @@ impl ForwardAuth {
             .filter_map(|name| Some((name.as_str(), facts::header(headers, name.as_str())?)));
         Approval {
             taken,
+            // These claims come from headers, so they have no issuer.
             identity: self.identity.read(Value::object(claims), ""),
         }
     }

@@ -142,7 +142,8 @@ impl Identity {
         Ok(())
     }
 
-    /// Accepts a request of this caller. `sources` says where the credential is.
+    /// Records an already checked caller, and strips forged identity headers from the request.
+    /// Unlike [`Self::accept`], this can't refuse. `sources` says where the credential is.
     pub(super) fn admit<'a>(
         &self,
         exchange: &mut Exchange<'a>,

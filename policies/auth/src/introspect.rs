@@ -162,6 +162,7 @@ impl Introspect {
             && credential_source::find(&self.sources, exchange).is_ok()
     }
 
+    /// Decides from the cache if it has a fresh answer, and otherwise waits for the provider.
     fn decide(self: &Arc<Self>, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let token = match credential_source::find(&self.sources, exchange) {
             Ok(token) if token.len() <= TOKEN_BYTES_MAX => token.into_owned(),
@@ -170,15 +171,15 @@ impl Introspect {
         };
         let key = token::digest(&token);
         let stale = match self.answers.get(&key) {
-            CacheLookup::Fresh(answer) => return self.finish(exchange, &answer),
+            CacheLookup::Fresh(answer) => return self.apply_answer(exchange, &answer),
             CacheLookup::Stale(answer) => Some(answer),
             CacheLookup::Nothing => None,
         };
 
-        // Some providers introspect a refresh token like an access token; only its own claims
-        // differ.
-        let own_claims = Claims::read_unverified(&token);
-        if own_claims.is_ok_and(|claims| token::is_refresh_or_event(&claims.0)) {
+        // Some providers report a refresh token as active, just like an access token. If the token
+        // is a JWT, its embedded claims still give it away.
+        let embedded_claims = Claims::read_unverified(&token);
+        if embedded_claims.is_ok_and(|claims| token::is_refresh_or_event(&claims.0)) {
             return Err(token::refusal(reasons::TOKEN_UNSUPPORTED));
         }
 
@@ -189,7 +190,9 @@ impl Introspect {
         let pending = self.answers.introspect(key, sending);
         let policy = self.clone();
         Ok(Verdict::wait(async move {
-            let answer = pending.await.and_then(|response| policy.read(&response));
+            let answer = pending
+                .await
+                .and_then(|response| policy.parse_response(&response));
             policy.report_change(answer.as_ref().err());
             if let Ok(answer) = &answer {
                 policy.answers.insert(key, answer.clone());
@@ -202,7 +205,7 @@ impl Introspect {
                 _ => None,
             };
             move |exchange: &mut Exchange<'_>| match answer {
-                Ok(answer) => policy.finish(exchange, &answer),
+                Ok(answer) => policy.apply_answer(exchange, &answer),
                 Err(ProviderFailure::Busy) => Err(token::refusal(Reason::OverBudget)),
                 Err(_) => policy.finish_without_provider(exchange, stale.as_deref()),
             }
@@ -258,7 +261,7 @@ impl Introspect {
     }
 
     /// Parses an introspection response (RFC 7662, section 2.2).
-    fn read(
+    fn parse_response(
         &self,
         response: &http::Response<bytes::Bytes>,
     ) -> Result<Arc<Answer>, ProviderFailure> {
@@ -277,6 +280,7 @@ impl Introspect {
             .and_then(|value| value.as_bool())
             .ok_or(unusable)?;
 
+        // Without `exp`, only the lifetime of the cache entry limits the answer.
         let expires_s = claims.member("exp").and_then(|value| value.as_double());
         #[expect(
             clippy::cast_possible_truncation,
@@ -286,7 +290,7 @@ impl Introspect {
         let expires_s = expires_s.map_or(u64::MAX, |seconds| seconds as u64);
 
         let problem = if is_active {
-            self.problem(&claims)
+            self.find_refusal_reason(&claims)
         } else {
             Some(reasons::TOKEN_INACTIVE)
         };
@@ -301,7 +305,7 @@ impl Introspect {
     }
 
     /// Returns the reason to refuse an active token, if there is one.
-    fn problem(&self, claims: &Value) -> Option<Reason> {
+    fn find_refusal_reason(&self, claims: &Value) -> Option<Reason> {
         let has_text = |value: &Value, accepted: &str| value.as_text().as_deref() == Some(accepted);
         if let Some(issuer) = claims.member("iss")
             && !has_text(&issuer, &self.issuer)
@@ -326,7 +330,12 @@ impl Introspect {
         (!is_for_us).then_some(reasons::TOKEN_AUDIENCE)
     }
 
-    fn finish(&self, exchange: &mut Exchange<'_>, answer: &Answer) -> Result<Verdict, Refusal> {
+    /// Accepts or refuses the request according to the provider's answer.
+    fn apply_answer(
+        &self,
+        exchange: &mut Exchange<'_>,
+        answer: &Answer,
+    ) -> Result<Verdict, Refusal> {
         let outcome = match answer {
             Answer::Refused(reason) => Err(*reason),
             Answer::Accepted { expires_s, .. }
@@ -348,7 +357,7 @@ impl Introspect {
         stale: Option<&Answer>,
     ) -> Result<Verdict, Refusal> {
         match stale {
-            Some(answer) => self.finish(exchange, answer),
+            Some(answer) => self.apply_answer(exchange, answer),
             None => Err(token::refusal(Reason::KeysUnavailable)),
         }
     }

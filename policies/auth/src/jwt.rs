@@ -157,7 +157,8 @@ impl Policy for JwtPolicy {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let Self(jwt) = self;
         jwt.identity.check_request(exchange, &jwt.rules.sources)?;
-        jwt.decide(exchange, 1)
+        let checks = 1;
+        jwt.decide(exchange, checks)
     }
 
     fn declare(&self) -> Declaration {
@@ -199,8 +200,8 @@ impl Authenticator for Jwt {
             Ok(claims) if !claims.is_from(&self.rules.expected) => Fit::Foreign,
             Ok(claims) if claims.is_for(&self.rules.expected) => Fit::Good,
             Ok(_) => Fit::Related,
-            // Claim malformed JWTs, or a tampered token could fall through to a more lenient
-            // policy.
+            // Take responsibility for malformed JWTs. Otherwise `any-of` could pass a tampered
+            // token on to a more lenient policy.
             Err(_) if token::looks_like_jwt(&text) => Fit::Good,
             Err(_) => Fit::Foreign,
         }

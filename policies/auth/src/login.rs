@@ -67,13 +67,16 @@ use crate::{
     token::Expected,
 };
 
-const NO_SESSION: HeaderValue = HeaderValue::from_static("Cookie");
+/// The value of `WWW-Authenticate` for a request without a session.
+const SESSION_CHALLENGE: HeaderValue = HeaderValue::from_static("Cookie");
 
+/// A compiled `login` policy.
 #[derive(Debug)]
 struct Login {
     identity: Identity,
     provider: Arc<Provider>,
     providers: Arc<Providers>,
+    /// The issuer and the audience that ID tokens must have.
     expected: Expected,
     client_id: Box<str>,
     /// The gateway's credentials for requests to the provider.
@@ -289,7 +292,7 @@ impl Authenticator for Login {
     }
 
     fn challenge(&self) -> Option<HeaderValue> {
-        Some(NO_SESSION)
+        Some(SESSION_CHALLENGE)
     }
 
     fn asks_to_log_in(&self, exchange: &Exchange<'_>) -> bool {
@@ -318,6 +321,7 @@ impl Login {
             serde_json::from_slice(&json).map_err(|_| SessionProblem::Unreadable)?;
 
         let now_s = exchange.now.as_secs();
+        // A missing or expired access token only ends the session if it can't be refreshed.
         let is_usable = session.needs_refresh(now_s) || !session.lacks_token(&self.rules, now_s);
         if session.left_s(&self.rules, now_s) == 0 || !is_usable {
             return Err(SessionProblem::Ended);
@@ -385,6 +389,7 @@ impl Login {
             .ok_or_else(page::outside_domain)?;
 
         session.renewed_s = now_s;
+        // Drops optional parts of the session until it fits into the cookies.
         loop {
             let text = serde_json::to_vec(&session).map_err(|_| page::unavailable())?;
             let sealed = self
@@ -425,7 +430,9 @@ impl Login {
                     this site to log in.";
         let mut refusal = Refusal::new(Code::Unauthenticated, reasons::SESSION_MISSING, text);
         // RFC 9110, section 15.5.2. Browsers show no dialog for a scheme that they don't know.
-        refusal.headers.push((header::WWW_AUTHENTICATE, NO_SESSION));
+        refusal
+            .headers
+            .push((header::WWW_AUTHENTICATE, SESSION_CHALLENGE));
         Err(refusal)
     }
 

@@ -41,14 +41,16 @@ impl Authorize {
             if !rule.matches_scopes(exchange) {
                 continue;
             }
-            let doubt = match rule.compare(exchange, method, IfUndecidable::Matches)? {
+            let undecided_field = match rule.compare(exchange, method, IfUndecidable::Matches)? {
+                // The rule has only matched because the client's address is unknown.
                 None if rule.addresses.is_some() && exchange.client.exact().is_none() => {
                     Some(Mismatch::Addresses)
                 }
-                doubt @ (None | Some(Mismatch::Failed(_) | Mismatch::AmbiguousHead(_))) => doubt,
+                None => None,
+                Some(field @ (Mismatch::Failed(_) | Mismatch::AmbiguousHead(_))) => Some(field),
                 Some(_) => continue,
             };
-            return Err(Objection::Denied(Denial::Deny(index, doubt)));
+            return Err(Objection::Denied(Denial::Deny(index, undecided_field)));
         }
         Ok(())
     }
@@ -59,24 +61,26 @@ impl Authorize {
             return Ok(());
         };
 
-        // The first rule that matches in all fields except `scopes`, and the first that fails.
-        let mut missing = None;
-        let mut failed = None;
+        // For the refusal: the first rule that only lacks scopes, and the first whose `when` fails.
+        let mut missing_scopes = None;
+        let mut first_failure = None;
         for (index, rule) in allow.iter().enumerate() {
             let has_scopes = rule.matches_scopes(exchange);
-            if !has_scopes && missing.is_some() {
+            if !has_scopes && missing_scopes.is_some() {
                 continue;
             }
             match rule.compare(exchange, method, IfUndecidable::Differs)? {
                 None if has_scopes => return Ok(()),
-                None => missing = Some(Denial::Scopes(index, &rule.scopes)),
-                Some(Mismatch::Failed(failure)) => failed = failed.or(Some((index, failure))),
+                None => missing_scopes = Some(Denial::Scopes(index, &rule.scopes)),
+                Some(Mismatch::Failed(failure)) => {
+                    first_failure = first_failure.or(Some((index, failure)))
+                }
                 Some(_) => {}
             }
         }
 
         Err(Objection::Denied(
-            missing.unwrap_or(Denial::NotAllowed(failed)),
+            missing_scopes.unwrap_or(Denial::NotAllowed(first_failure)),
         ))
     }
 }
@@ -88,9 +92,9 @@ impl Rule {
         &self,
         exchange: &Exchange<'_>,
         method: &str,
-        doubt: IfUndecidable,
+        if_undecidable: IfUndecidable,
     ) -> Result<Option<Mismatch>, Objection<'_>> {
-        match self.mismatch(exchange, method, doubt) {
+        match self.mismatch(exchange, method, if_undecidable) {
             Some(Mismatch::UnreadBody) => Err(Objection::UnreadBody(self.body)),
             Some(Mismatch::AmbiguousBody(ambiguous)) => Err(Objection::AmbiguousBody(ambiguous)),
             mismatch => Ok(mismatch),

@@ -33,10 +33,11 @@ impl Authorize {
     }
 
     fn explain_decision_for(&self, exchange: &Exchange<'_>, method: &str) -> String {
-        if let Err(Objection::Denied(Denial::Deny(index, doubt))) = self.check(exchange, method) {
-            let doubt =
-                doubt.map(|doubt| format!(", because {}", doubt.describe(exchange, method)));
-            return format!("`deny[{index}]` refuses it{}", doubt.unwrap_or_default());
+        if let Err(Objection::Denied(Denial::Deny(index, undecided))) = self.check(exchange, method)
+        {
+            let cause =
+                undecided.map(|field| format!(", because {}", field.describe(exchange, method)));
+            return format!("`deny[{index}]` refuses it{}", cause.unwrap_or_default());
         }
 
         let Some(allow) = &self.allow else {
@@ -154,6 +155,7 @@ impl fmt::Display for Denial<'_> {
 /// Formats a failure without the literals of its expression, which viewers must not see.
 fn without_literals(failure: &Failure) -> String {
     let text = failure.to_string();
+    // A failure quotes a part of the expression in backticks, followed by the reason.
     let Some((quote, reason)) = text.rsplit_once('`') else {
         return text;
     };

@@ -35,12 +35,17 @@ const OTHER_HASHES: [&str; 10] = [
     "$1$", "$5$", "$6$", "$7$", "$y$", "$apr1$", "$argon2", "{SHA", "{SSHA", "{PLAIN}",
 ];
 
-/// Limits the requests that wait for a hash: per node, and per client network.
-static WAITING: LazyLock<Arc<Budget>> = LazyLock::new(|| Budget::new(256, 32));
+/// The maximum number of requests that wait for a hash on this node.
+const WAITING_MAX: usize = 256;
+/// The same limit for one client network.
+const WAITING_PER_NETWORK_MAX: usize = 32;
+static WAITING: LazyLock<Arc<Budget>> =
+    LazyLock::new(|| Budget::new(WAITING_MAX, WAITING_PER_NETWORK_MAX));
 /// A node computes one hash at a time, so wrong passwords can't occupy all helper threads.
 static HASHING: Semaphore = Semaphore::const_new(1);
 
-/// After a wrong password, a user's requests from that network wait for their turn for this time.
+/// After a wrong password, that user's requests from the same network must queue for the hash
+/// check for this long, even with the right password.
 const PENALTY_MS: u64 = 10_000;
 /// The size of the table of penalties. Clients whose hashes collide share a penalty.
 const PENALTY_SLOTS: usize = 512;
@@ -176,14 +181,15 @@ impl Users {
     ///
     /// After a wrong password, the right one must wait too. Otherwise a client could guess at full
     /// speed, and take any answer that is not immediate for a refusal.
-    pub(super) fn check_quickly(
+    pub(super) fn check_without_hashing(
         &self,
         name: &str,
         password: &str,
         client: Option<IpAddr>,
     ) -> Option<bool> {
         let is_right = self.matches_digest(name, password);
-        if self.decoy.is_none() {
+        let has_hashes = self.decoy.is_some();
+        if !has_hashes {
             return Some(is_right == Some(true));
         }
 
@@ -223,10 +229,10 @@ impl Users {
         let users = self.clone();
         Some(async move {
             let _waiting = waiting;
-            let turn = HASHING.acquire().await;
-            // The computation holds the turn, because it continues if the client leaves.
+            let permit = HASHING.acquire().await;
+            // The computation holds the permit, because it continues if the client leaves.
             let compute = move || {
-                let _turn = turn;
+                let _permit = permit;
                 // An earlier request in the queue may have had the same password.
                 users.matches_digest(&name, &password) == Some(true)
                     || users.verify(&name, &password)

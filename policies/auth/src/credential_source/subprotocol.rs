@@ -27,7 +27,8 @@ pub(super) fn check(source: &Subprotocol, path: &str, violations: &mut Violation
     let is_token = text
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte));
-    if !is_token || (text.is_empty() && matches!(source, Subprotocol::After(_))) {
+    let is_empty_marker = text.is_empty() && matches!(source, Subprotocol::After(_));
+    if !is_token || is_empty_marker {
         let message = format!(
             "{text:?} is not valid in a subprotocol: use letters, digits, `.`, `-` and `_`"
         );
@@ -35,7 +36,9 @@ pub(super) fn check(source: &Subprotocol, path: &str, violations: &mut Violation
     }
 }
 
-fn read<'h>(source: &Subprotocol, headers: &'h HeaderMap) -> Offer<'h> {
+/// Sorts the offered entries. With `after: token`, the offer `chat, token, abc` has the marker
+/// `token`, the credential `abc`, and the other entry `chat`.
+fn parse_offer<'h>(source: &Subprotocol, headers: &'h HeaderMap) -> Offer<'h> {
     let mut entries = headers
         .get_all(SEC_WEBSOCKET_PROTOCOL)
         .iter()
@@ -74,7 +77,7 @@ pub(super) fn credentials<'h>(
             .map(Cow::Owned),
         Subprotocol::After(_) => Some(Cow::Borrowed(entry)),
     };
-    read(source, headers)
+    parse_offer(source, headers)
         .credentials
         .into_iter()
         .map(decode)
@@ -84,10 +87,11 @@ pub(super) fn credentials<'h>(
 /// Makes sure that the response selects a subprotocol. Browsers fail the connection if they have
 /// offered some and get none.
 pub(super) fn ensure_selection(source: &Subprotocol, headers: &HeaderMap, hooks: &mut Hooks) {
-    let offer = read(source, headers);
+    let offer = parse_offer(source, headers);
     let Some(credential) = offer.credentials.first().copied() else {
         return;
     };
+    // The selection must be one of the offered entries. Echoing the credential is the last resort.
     let fallback = offer
         .marker
         .or(offer.others.first().copied())
@@ -100,7 +104,7 @@ pub(super) fn ensure_selection(source: &Subprotocol, headers: &HeaderMap, hooks:
 
 /// Removes the credential from a request, and keeps the other subprotocols.
 pub(super) fn remove(source: &Subprotocol, headers: &mut HeaderMap) {
-    let offer = read(source, headers);
+    let offer = parse_offer(source, headers);
     if offer.credentials.is_empty() {
         return;
     }

@@ -65,12 +65,12 @@ pub(super) fn readings(exchange: &Exchange<'_>) -> Result<Vec<(Method, String)>,
         exchange.query.as_deref(),
         exchange.headers,
     );
-    let plain = path::without_parameters(exchange.path);
+    let path_without_parameters = path::without_parameters(exchange.path);
 
     let mut readings = Vec::new();
     for method in methods.iter().flatten() {
         let method = Method::from_bytes(method).map_err(|_| ambiguous())?;
-        let paths = [Some(exchange.path), plain.as_deref()]
+        let paths = [Some(exchange.path), path_without_parameters.as_deref()]
             .into_iter()
             .flatten();
         readings.extend(paths.map(|path| (method.clone(), path.to_owned())));

@@ -56,6 +56,7 @@ impl Decisions {
                 .iter()
                 .map(|(name, value)| name.as_str().len() + value.len())
                 .sum::<usize>();
+            // Each header is stored twice: for the target, and as a claim.
             u32::try_from(2 * bytes + OVERHEAD_BYTES).unwrap_or(u32::MAX)
         };
         let accepted = Cache::builder()

@@ -4,6 +4,10 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use expression::Value;
 use policy::Exchange;
 
+/// The confirmation method for the SHA-256 thumbprint of a certificate.
+const CERTIFICATE_METHOD: &str = "x5t#S256";
+const SHA256_BYTES: usize = 32;
+
 /// The proof of possession that a token requires (RFC 7800).
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Binding {
@@ -30,7 +34,7 @@ impl Binding {
             .as_text()
             .and_then(|text| URL_SAFE_NO_PAD.decode(&*text).ok());
         match digest {
-            Some(digest) if name == "x5t#S256" && digest.len() == 32 => {
+            Some(digest) if name == CERTIFICATE_METHOD && digest.len() == SHA256_BYTES => {
                 Self::Certificate(base::hex::encode(&digest[..]))
             }
             _ => Self::Unsupported,

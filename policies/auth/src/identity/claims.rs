@@ -43,6 +43,7 @@ pub(crate) struct ClaimFacts<'c>(pub(crate) &'c Value);
 
 impl Facts for ClaimFacts<'_> {
     fn value(&self, _: &expression::Name) -> Option<Value> {
+        // `claims` is the only variable in the scope.
         Some(self.0.clone())
     }
 }
@@ -89,6 +90,7 @@ impl Identity {
                 return Box::default();
             }
         };
+        // A single value counts as a list of one.
         let values = value.elements().unwrap_or_else(|| vec![value]);
         values
             .iter()
@@ -120,7 +122,7 @@ impl Identity {
 
     /// Returns the identity headers, omitting any whose claims are missing.
     fn claimed_headers(&self, claims: &Value) -> Vec<(HeaderName, HeaderValue)> {
-        let value = |template: &Template| {
+        let render = |template: &Template| {
             let text = template.render(&ClaimFacts(claims), COST_ON_WORKER).ok()?;
             HeaderValue::try_from(text)
                 .ok()
@@ -128,7 +130,7 @@ impl Identity {
         };
         self.headers
             .iter()
-            .filter_map(|(name, template)| Some((name.clone(), value(template)?)))
+            .filter_map(|(name, template)| Some((name.clone(), render(template)?)))
             .collect()
     }
 }

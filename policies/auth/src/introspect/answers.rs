@@ -97,7 +97,7 @@ impl Answers {
     /// Looks up a token in the cache.
     pub(super) fn get(&self, token: &TokenDigest) -> CacheLookup {
         match self.accepted.get(token) {
-            Some((since, answer)) if since.elapsed() < self.durations.ttl => {
+            Some((stored_at, answer)) if stored_at.elapsed() < self.durations.ttl => {
                 CacheLookup::Fresh(answer)
             }
             Some((_, answer)) => CacheLookup::Stale(answer),
@@ -130,11 +130,15 @@ impl Answers {
     {
         let mut pending = self.pending.lock();
         // Removes introspections that have failed, or that no request waits for.
-        pending.retain(|_, pending| pending.strong_count() > Some(1) && pending.peek().is_none());
-        let sent = pending
+        pending.retain(|_, response| {
+            // The map itself holds one reference.
+            let has_waiters = response.strong_count() > Some(1);
+            has_waiters && response.peek().is_none()
+        });
+        let response = pending
             .entry(token)
-            .or_insert_with(|| send().map(|sent| sent.map(Arc::new)).boxed().shared());
-        sent.clone()
+            .or_insert_with(|| send().map(|result| result.map(Arc::new)).boxed().shared());
+        response.clone()
     }
 }
 

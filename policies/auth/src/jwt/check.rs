@@ -59,7 +59,8 @@ impl Jwt {
     ) -> Result<CheckedToken, Problem> {
         let token = Token::read(text)?;
 
-        // Require `kid`, which the cluster always sets. Without it, a stream could outlive its key.
+        // Require `kid`, which the cluster always sets. Without it, a long-lived stream could not
+        // be ended when its signing key is deleted.
         let rotating_key = if self.rules.is_own_issuer {
             let key_id = token.key_id.as_deref().ok_or(reasons::TOKEN_KEY_UNKNOWN)?;
             Some(CompactString::from(key_id))

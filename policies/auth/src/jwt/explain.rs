@@ -117,8 +117,8 @@ impl Jwt {
 
     /// Explains why a token's header is refused.
     fn explain_header(&self, header: &Value) -> String {
-        let text = |name| Some(header.member(name)?.as_text()?.into_owned());
-        let algorithm = text("alg").unwrap_or_default();
+        let header_text = |name| Some(header.member(name)?.as_text()?.into_owned());
+        let algorithm = header_text("alg").unwrap_or_default();
         let keys = self.rules.keys.current();
         if !parse_algorithm(&algorithm).is_some_and(|parsed| may_verify(keys.as_deref(), parsed)) {
             return format!(
@@ -127,7 +127,7 @@ impl Jwt {
             );
         }
 
-        match text("typ").filter(|kind| !is_access_token(kind)) {
+        match header_text("typ").filter(|kind| !is_access_token(kind)) {
             Some(kind) => format!(
                 "its type is {} (`typ`), so it is no access token",
                 quoted(&kind)

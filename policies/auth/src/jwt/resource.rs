@@ -50,7 +50,8 @@ pub(super) fn challenge_parameters(resource: &str, scopes: &[String]) -> Option<
 pub(super) fn extend(challenge: &HeaderValue, parameter: &str) -> Option<HeaderValue> {
     let text = challenge.to_str().ok()?;
     // The first parameter follows the scheme without a comma (RFC 9110, section 11.6.1).
-    let separator = if text.contains(' ') { ", " } else { " " };
+    let has_parameters = text.contains(' ');
+    let separator = if has_parameters { ", " } else { " " };
     HeaderValue::try_from(format!("{text}{separator}{parameter}")).ok()
 }
 

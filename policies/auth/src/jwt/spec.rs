@@ -191,8 +191,9 @@ impl Spec {
         let is_used = match (&self.issuer, &self.keys) {
             (IssuerSpec::Other(_), None) => true,
             (IssuerSpec::Other(issuer), Some(KeysSpec::Url(url))) => {
-                replace_origin(url, issuer, internal).is_some()
-                    || replace_origin(url, internal, internal).is_some()
+                let is_at_issuer = replace_origin(url, issuer, internal).is_some();
+                let is_at_internal_url = replace_origin(url, internal, internal).is_some();
+                is_at_issuer || is_at_internal_url
             }
             _ => false,
         };
