@@ -156,10 +156,13 @@ fn hide_in_target(target: &mut String) {
     let Some((variable, name)) = target.split_once(':') else {
         return;
     };
-    let is_usual = name
+    let is_field_name = name
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"_-.[]".contains(&byte));
-    if variable.ends_with("_NAMES") || !(is_usual || variable == "XML") {
+    let is_name_inspected = variable.ends_with("_NAMES");
+    // The `/*` in `XML:/*` is not from the request.
+    let is_safe = is_field_name || variable == "XML";
+    if is_name_inspected || !is_safe {
         *target = format!("{variable}:{HIDDEN}");
     }
 }

@@ -16,7 +16,9 @@ use crate::log::AttackLog;
 pub(crate) struct Waf {
     pub(crate) name: Name,
     pub(crate) engine: Engine,
+    /// True if attacks are only logged, and not refused.
     pub(crate) is_shadow: bool,
+    /// The anomaly score from which a request is refused.
     pub(crate) threshold: u32,
     pub(crate) exceptions: Exceptions,
     /// The maximum size of an inspected body, without its files.
@@ -50,9 +52,11 @@ pub(crate) struct Exceptions {
 
 impl Exceptions {
     pub(crate) fn new(all: Vec<Exception>) -> Self {
+        // Whether an exception applies does not depend on the reason.
+        let any_reason = Unclear::Malformed("");
         Self {
-            tolerates_heads: waf_engine::unclear_head(Unclear::Malformed(""), &all).is_none(),
-            tolerates_bodies: waf_engine::unclear_body(Unclear::Malformed(""), &all).is_none(),
+            tolerates_heads: waf_engine::unclear_head(any_reason, &all).is_none(),
+            tolerates_bodies: waf_engine::unclear_body(any_reason, &all).is_none(),
             all: all.into(),
         }
     }

@@ -1,4 +1,8 @@
-//! Inspects requests and responses, and decides about them.
+//! Inspects requests and responses, and passes or refuses them.
+//!
+//! A request is inspected in two parts: its head, and then its body. A short part gets one *turn*
+//! (a time slice) on the worker thread. Longer work continues on helper threads. In shadow mode, a
+//! streamed body is forwarded at once, and a copy is inspected afterwards.
 
 mod body;
 mod cost;
@@ -39,6 +43,7 @@ const EXPLAINED_FINDINGS_MAX: usize = 10;
 
 impl Policy for Waf {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+        // Inspecting is work, so rate limits must not refund the request if it is refused.
         exchange.hooks.settle_charges();
         let inspection = Inspection::new(self, copy_head(exchange));
         self.inspect(exchange, inspection, Part::Head, Self::continue_with_body)
@@ -81,7 +86,7 @@ impl Policy for Waf {
 }
 
 /// Continues after a part of a request was inspected.
-type Next = fn(&Waf, &mut Exchange<'_>, Inspection) -> Result<Verdict, Refusal>;
+type Continuation = fn(&Waf, &mut Exchange<'_>, Inspection) -> Result<Verdict, Refusal>;
 
 impl Waf {
     /// Inspects a part of the request, inline or on a helper thread, and then continues with
@@ -91,9 +96,9 @@ impl Waf {
         exchange: &mut Exchange<'_>,
         mut inspection: Inspection,
         part: Part,
-        next: Next,
+        next: Continuation,
     ) -> Result<Verdict, Refusal> {
-        let pending_part = if part.is_long(&inspection.request) {
+        let unstarted_part = if part.is_long(&inspection.request) {
             Some(part)
         } else {
             let turn = Turn::first();
@@ -109,13 +114,15 @@ impl Waf {
         // Cloned, because the inspection may outlive the Plan that owns the policy.
         let policy = Arc::new(self.clone());
         Ok(Verdict::wait(async move {
-            let outcome = inspection.complete(policy.clone(), pending_part).await;
+            let outcome = inspection.complete(policy.clone(), unstarted_part).await;
             move |exchange: &mut Exchange<'_>| match outcome {
-                Some((inspection, took)) => {
-                    policy.attacks.add_time(took);
+                Some((inspection, elapsed)) => {
+                    policy.attacks.add_time(elapsed);
                     next(&policy, exchange, inspection)
                 }
                 None => {
+                    // The inspection was lost with its helper job. An empty one carries the
+                    // failure.
                     let mut inspection = Inspection::new(&policy, Request::default());
                     inspection.obstacle = Some(Obstacle::Failed);
                     policy.finish(exchange, inspection)
@@ -202,6 +209,7 @@ impl Waf {
         add_log_fields(exchange, score, &findings);
 
         let policy = Arc::new(self.clone());
+        // `finish_deferred` fills in the real outcome and score.
         let record = self.record(exchange, WafOutcome::Passed, 0);
         let headers = exchange.headers.clone();
         let memory = exchange.memory.clone();
@@ -210,8 +218,8 @@ impl Waf {
         let copy = StreamCopy::new(need, reserved, move |body| async move {
             let part = inspection.body_part(&policy, &headers, body, memory);
             match inspection.complete(policy.clone(), Some(part)).await {
-                Some((inspection, took)) => {
-                    policy.attacks.add_time(took);
+                Some((inspection, elapsed)) => {
+                    policy.attacks.add_time(elapsed);
                     policy.finish_deferred(&inspection, record);
                 }
                 None => policy.attacks.count_uninspected(),
@@ -270,7 +278,7 @@ impl Waf {
         record: impl FnOnce(WafOutcome) -> log::Inspection,
     ) -> Option<Refusal> {
         let refusal = match inspection.obstacle {
-            Some(obstacle) => Some(refusal(obstacle)),
+            Some(obstacle) => Some(refusal_for(obstacle)),
             None if inspection.is_denied(self) => {
                 let text = "This request looks like an attack. If it is harmless, report its id.";
                 Some(Refusal::new(Code::Denied, reasons::ATTACK_FOUND, text))
@@ -334,7 +342,7 @@ fn summarize(finding: &ReportedFinding) -> String {
     }
 }
 
-fn refusal(obstacle: Obstacle) -> Refusal {
+fn refusal_for(obstacle: Obstacle) -> Refusal {
     match obstacle {
         Obstacle::TooLarge(bytes_max) => Refusal::body_too_large(bytes_max as u64),
         Obstacle::NoMemory => Refusal::no_memory("to inspect the request"),

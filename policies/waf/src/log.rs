@@ -40,13 +40,14 @@ pub struct AttackLog {
     by_rule: RuleCounts,
     searches: AtomicU64,
     uninspected: AtomicU64,
-    times: [Time; STRIPES],
+    times: [TimeStripe; STRIPES],
 }
 
-/// The time for inspections, in nanoseconds.
+/// A part of the total inspection time, in nanoseconds. Each stripe has its own cache line, so
+/// that threads don't contend.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-struct Time(AtomicU64);
+struct TimeStripe(AtomicU64);
 
 /// A finding, and the request to which it belongs.
 #[derive(Debug)]
@@ -99,7 +100,7 @@ impl AttackLog {
     /// Adds the time of an inspection.
     pub(super) fn add_time(&self, time: Duration) {
         let nanoseconds = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-        let Time(total) = &self.times[stripes::thread_number() % STRIPES];
+        let TimeStripe(total) = &self.times[stripes::thread_number() % STRIPES];
         total.fetch_add(nanoseconds, Relaxed);
     }
 
@@ -107,6 +108,7 @@ impl AttackLog {
     pub(super) fn entries(&self) -> impl Iterator<Item = Arc<Entry>> {
         let slots = self.slots.get();
         let next = self.next.load(Relaxed);
+        // The slot that is written next holds the oldest finding.
         (next..next + FINDINGS_MAX)
             .filter_map(move |index| slots?[index % FINDINGS_MAX].load_full())
     }
@@ -172,6 +174,7 @@ impl Inspection {
     }
 }
 
+// The name and the help text of each metric.
 const FINDINGS: (&str, &str) = (
     "phalanx_waf_findings_total",
     "Findings of `waf` policies, also in requests that were not refused.",

@@ -19,6 +19,9 @@ use crate::{
     spec::Spec,
 };
 
+/// The lowest paranoia level, which has the fewest false positives.
+const DEFAULT_PARANOIA: u8 = 1;
+
 impl PolicyType for Waf {
     const NAME: &'static str = "waf";
     const EXAMPLE: &'static str = "{shadow: true}";
@@ -48,10 +51,10 @@ impl PolicyType for Waf {
                 };
 
                 let options = RuleSetOptions {
-                    paranoia: spec.paranoia.unwrap_or(1),
+                    paranoia: spec.paranoia.unwrap_or(DEFAULT_PARANOIA),
                     has_responses: spec.responses,
                 };
-                match programs::program(&set.spec, options) {
+                match programs::get_or_compile(&set.spec, options) {
                     Ok(program) => Engine::Rules(program),
                     Err(problems) => {
                         for problem in problems {

@@ -34,17 +34,17 @@ struct CachedProgram {
 static PROGRAMS: Mutex<Vec<CachedProgram>> = Mutex::new(Vec::new());
 
 /// Returns the cached program for a rule set, or compiles it. Errors are messages for users.
-pub(super) fn program(
+pub(super) fn get_or_compile(
     set: &Arc<FileSet>,
     options: RuleSetOptions,
 ) -> Result<Arc<Program>, Vec<String>> {
     // The lock is held while compiling, so that the same program is not compiled twice.
     let mut programs = PROGRAMS.lock();
     programs.retain(|cached| cached.program.strong_count() > 0);
-    let mut same = programs
+    let mut matching = programs
         .iter()
         .filter(|cached| cached.options == options && cached.set.packed == set.packed);
-    if let Some(program) = same.find_map(|cached| cached.program.upgrade()) {
+    if let Some(program) = matching.find_map(|cached| cached.program.upgrade()) {
         return Ok(program);
     }
 
@@ -113,6 +113,7 @@ pub(super) fn with_scratch<T>(
 ) -> T {
     SCRATCHES.with_borrow_mut(|scratches| {
         scratches.retain(|(owner, _)| owner.strong_count() > 0);
+        // The `Weak` keeps the allocation alive, so no other program can have the same address.
         let existing = scratches
             .iter()
             .position(|(owner, _)| std::ptr::eq(owner.as_ptr(), Arc::as_ptr(program)));

@@ -19,7 +19,7 @@ use memchr::{memchr, memmem};
 use self::{
     fold::{Fold, Folded, SuspendedFold},
     lexer::Context,
-    token::{Kind, Token},
+    token::{Kind, NO_QUOTE, Token},
 };
 use crate::work::{WorkMeter, Yielded};
 
@@ -27,11 +27,11 @@ use crate::work::{WorkMeter, Yielded};
 /// would see different comments.
 const CONTEXTS: [Context; 5] = [
     Context {
-        quote: 0,
+        quote: NO_QUOTE,
         is_mysql: false,
     },
     Context {
-        quote: 0,
+        quote: NO_QUOTE,
         is_mysql: true,
     },
     Context {
@@ -91,7 +91,8 @@ impl SqlSearch {
             let suspended = self.suspended.take();
             let mut fold = match &suspended {
                 Some(suspended) => suspended.resume(value),
-                None if context.quote == 0 || memchr(context.quote, value).is_some() => {
+                // An attack within quotes must contain the quote to break out.
+                None if context.quote == NO_QUOTE || memchr(context.quote, value).is_some() => {
                     Fold::new(value, *context)
                 }
                 None => {
@@ -141,9 +142,9 @@ fn is_attack(value: &[u8], folded: &Folded<'_>) -> bool {
     words::is_attack(fingerprint) && !is_harmless(value, tokens, folded.count)
 }
 
-/// True for ordinary text that shares its fingerprint with an attack. `count` is the number of
-/// tokens before folding.
-fn is_harmless(value: &[u8], tokens: &[Token<'_>], count: usize) -> bool {
+/// True for ordinary text that shares its fingerprint with an attack. These are the exceptions of
+/// libinjection. `unfolded_count` is the number of tokens before folding.
+fn is_harmless(value: &[u8], tokens: &[Token<'_>], unfolded_count: usize) -> bool {
     use Kind::{Comment, Keyword, Logic, Number, Operator, Text, Union, Variable, Word};
     // SQL Server does not log statements with this word.
     if tokens.len() > 1
@@ -154,11 +155,13 @@ fn is_harmless(value: &[u8], tokens: &[Token<'_>], count: usize) -> bool {
     }
 
     match tokens {
-        [_, second] if second.kind == Union => count == 2,
+        // Exactly two words, such as `1 union`.
+        [_, second] if second.kind == Union => unfolded_count == 2,
         [_, second] if second.first() == b'#' => true,
+        // `word -- text` is prose, but `word /* text` is not.
         [first, second] if first.kind == Word && second.kind == Comment => second.first() != b'/',
         [first, second] if first.kind == Number && second.kind == Comment => {
-            if second.first() == b'/' || count > 2 {
+            if second.first() == b'/' || unfolded_count > 2 {
                 return false;
             }
             // `1234 --` and `1234--` are attacks, but not `1234-ABC--`.
@@ -168,15 +171,20 @@ fn is_harmless(value: &[u8], tokens: &[Token<'_>], count: usize) -> bool {
                 .is_none_or(|byte| *byte <= b' ' || !byte.is_ascii());
             !(is_space || rest.starts_with(b"/*") || rest.starts_with(b"--"))
         }
+        // Dashes with text after them, rather than a bare `--`.
         [_, second] => second.text().len() > 2 && second.first() == b'-',
         [first, middle, last] => match (first.kind, middle.kind, last.kind) {
             // `foo' + 'bar` continues a string literal. `'foo' + 'bar'` may be a quotation.
             (Text, Operator | Logic, Text) => {
-                !(first.opening == 0 && last.closing == 0 && first.closing == last.opening)
+                let breaks_out = first.opening == NO_QUOTE
+                    && last.closing == NO_QUOTE
+                    && first.closing == last.opening;
+                !breaks_out
             }
+            // Exactly three words, such as `1 and 2`.
             (Text, Logic, Word)
             | (Word | Number, Logic, Number)
-            | (Number, Logic, Variable | Text) => count == 3,
+            | (Number, Logic, Variable | Text) => unfolded_count == 3,
             // Only `INTO OUTFILE` and `INTO DUMPFILE` are attacks.
             (_, Keyword, _) => !middle.starts_with("into") || middle.is_word("into"),
             _ => false,
@@ -198,7 +206,7 @@ fn is_ordinary_text(value: &[u8], tokens: &[Token<'_>]) -> bool {
 
     let follows_quote = tokens
         .first()
-        .is_some_and(|first| first.kind == Text && first.opening == 0);
+        .is_some_and(|first| first.kind == Text && first.opening == NO_QUOTE);
     let is_specific = |token: &Token<'_>| match token.kind {
         Comment | Evil | Group | Logic | Statement | Union => true,
         Function => follows_quote,
@@ -207,9 +215,8 @@ fn is_ordinary_text(value: &[u8], tokens: &[Token<'_>]) -> bool {
 
     // A value such as `'='` completes the statement with the application's closing quote.
     let ends_with_quote = matches!(value.trim_ascii_end().last(), Some(b'\'' | b'"'));
-    !tokens.iter().any(is_specific)
-        && !ends_with_quote
-        && memchr(b'\n', value.trim_ascii()).is_some()
+    let is_multiline = || memchr(b'\n', value.trim_ascii()).is_some();
+    !tokens.iter().any(is_specific) && !ends_with_quote && is_multiline()
 }
 
 #[cfg(test)]

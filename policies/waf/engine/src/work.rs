@@ -102,17 +102,17 @@ impl WorkMeter {
         Ok(())
     }
 
-    /// Returns the capacity to reserve in a full list of `len` items, which needs `more`. Adding an
-    /// item takes at least `cost` nanoseconds.
+    /// Returns the capacity to reserve in a full list of `len` items, which needs room for
+    /// `additional` items. Adding an item takes at least `cost` nanoseconds.
     ///
     /// Growing copies a list and can't yield. So a large list reserves capacity for all the items
     /// that the remaining work can add. Unused capacity takes no physical memory.
-    pub(crate) fn items_to_reserve<T>(&self, len: usize, more: usize, cost: usize) -> usize {
-        if (len + more) * size_of::<T>() <= COPIED_BYTES_MAX {
-            return more;
+    pub(crate) fn items_to_reserve<T>(&self, len: usize, additional: usize, cost: usize) -> usize {
+        if (len + additional) * size_of::<T>() <= COPIED_BYTES_MAX {
+            return additional;
         }
         let affordable = self.max.saturating_sub(self.done) / cost;
-        more + affordable.min(RESERVED_BYTES_MAX / size_of::<T>())
+        additional + affordable.min(RESERVED_BYTES_MAX / size_of::<T>())
     }
 
     /// Ends the inspection, because its next step would exceed the work limit.

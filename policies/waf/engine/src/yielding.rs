@@ -35,14 +35,14 @@ impl YieldPoints {
 pub(crate) struct YieldingInput<'a> {
     rest: &'a [u8],
     /// The number of bytes until the next yield.
-    left: usize,
+    bytes_until_yield: usize,
 }
 
 impl<'a> YieldingInput<'a> {
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
         Self {
             rest: bytes,
-            left: STEP_BYTES,
+            bytes_until_yield: STEP_BYTES,
         }
     }
 }
@@ -50,17 +50,20 @@ impl<'a> YieldingInput<'a> {
 impl AsyncBufRead for YieldingInput<'_> {
     fn poll_fill_buf(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<&[u8]>> {
         let input = self.get_mut();
-        if input.left == 0 {
-            input.left = STEP_BYTES;
+        if input.bytes_until_yield == 0 {
+            input.bytes_until_yield = STEP_BYTES;
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
-        Poll::Ready(Ok(input.rest.get(..input.left).unwrap_or(input.rest)))
+        Poll::Ready(Ok(input
+            .rest
+            .get(..input.bytes_until_yield)
+            .unwrap_or(input.rest)))
     }
 
     fn consume(mut self: Pin<&mut Self>, len: usize) {
         self.rest = self.rest.get(len..).unwrap_or_default();
-        self.left = self.left.saturating_sub(len);
+        self.bytes_until_yield = self.bytes_until_yield.saturating_sub(len);
     }
 }
 

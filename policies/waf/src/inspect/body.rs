@@ -21,7 +21,7 @@ use super::{
 use crate::firewall::Waf;
 
 /// The number of bytes from which the syntax of a body is guessed.
-const BEGINNING_MAX: usize = 128;
+const SNIFFED_BYTES_MAX: usize = 128;
 /// The content codings that web frameworks decode.
 const COMPRESSIONS: [&[u8]; 4] = [b"gzip", b"deflate", b"br", b"zstd"];
 
@@ -56,10 +56,11 @@ impl BodyNeed {
     /// Returns the size up to which the body must be read, or `None` if these bytes are enough.
     pub(super) fn limit_after(self, bytes: &[u8]) -> Option<usize> {
         let is_undecided =
-            self.is_guessed && bytes.len() <= BEGINNING_MAX && Syntax::needs_more(bytes);
+            self.is_guessed && bytes.len() <= SNIFFED_BYTES_MAX && Syntax::needs_more(bytes);
         let limit = match bytes {
+            // A limit of 0 waits only for the first chunk, which usually decides.
             [] if is_undecided => 0,
-            _ if is_undecided => BEGINNING_MAX,
+            _ if is_undecided => SNIFFED_BYTES_MAX,
             _ => self.bytes_max,
         };
         (bytes.len() <= limit && self.includes(bytes)).then_some(limit)
@@ -67,7 +68,7 @@ impl BodyNeed {
 }
 
 fn beginning(bytes: &[u8]) -> &[u8] {
-    bytes.get(..BEGINNING_MAX).unwrap_or(bytes)
+    bytes.get(..SNIFFED_BYTES_MAX).unwrap_or(bytes)
 }
 
 /// The bytes of a body that the gateway has received so far.
@@ -102,7 +103,7 @@ pub(super) struct ParsedBody {
     pub reserved: Permit,
     /// The error at which parsing has stopped.
     pub unclear: Option<Unclear>,
-    /// True if parsing has stopped after `max` bytes.
+    /// True if parsing has stopped at the policy's size limit.
     pub is_too_large: bool,
 }
 
@@ -110,7 +111,7 @@ pub(super) struct ParsedBody {
 pub(super) enum Unreadable {
     NoMemory,
     Encoding,
-    /// The decompressed body is larger than `max`.
+    /// The decompressed body exceeds the policy's size limit.
     TooLarge,
     /// Decompressing the body takes too long.
     TooSlow,
@@ -152,20 +153,19 @@ impl RawBody {
             Err(DecodeError::Invalid) => return Err(Unreadable::Encoding),
         };
 
-        let is_long = bytes.len() > bytes_max;
-        let is_cut = is_long && is_compressed;
-        if is_cut {
+        let exceeds_limit = bytes.len() > bytes_max;
+        let is_truncated_here = exceeds_limit && is_compressed;
+        if is_truncated_here {
             bytes.truncate(bytes_max);
         }
-        request.is_truncated = self.is_truncated || is_cut;
-        // Large bodies have many values. If such bodies may pass, their number must not refuse
-        // them.
-        request.is_tolerant |= request.is_truncated || (is_long && passes_larger);
+        request.is_truncated = self.is_truncated || is_truncated_here;
+        // If the policy lets large bodies pass, it must not refuse them for their number of values.
+        request.is_tolerant |= request.is_truncated || (exceeds_limit && passes_larger);
 
         let mut reserved =
             charge(&self.memory, bytes.len().min(bytes_max)).ok_or(Unreadable::NoMemory)?;
         let syntax = request.body_syntax().unwrap_or_default();
-        let is_whole = match syntax {
+        let is_within_limit = match syntax {
             Syntax::Multipart if !bytes.is_empty() => {
                 request.read_multipart(&bytes, bytes_max).await
             }
@@ -174,18 +174,18 @@ impl RawBody {
         };
 
         let body = &request.body;
-        let values = body.arguments.len()
+        let value_count = body.arguments.len()
             + body.part_headers.len()
             + body.xml_texts.len()
             + body.xml_attributes.len();
-        if !reserved.grow(values * VALUE_BYTES) {
+        if !reserved.grow(value_count * VALUE_BYTES) {
             request.body = Default::default();
             return Err(Unreadable::NoMemory);
         }
         Ok(ParsedBody {
             reserved,
-            unclear: is_whole.err(),
-            is_too_large: is_cut || is_whole == Ok(false),
+            unclear: is_within_limit.err(),
+            is_too_large: is_truncated_here || is_within_limit == Ok(false),
         })
     }
 }
@@ -225,12 +225,12 @@ pub(super) fn check_compression(
     }
 
     // Many frameworks ignore `Content-Encoding`, and would parse a field hidden in a gzip comment.
-    let has_two_readings = match request.body_syntax().ok()? {
+    let is_ambiguous = match request.body_syntax().ok()? {
         Syntax::Form | Syntax::Multipart => true,
         Syntax::None => Syntax::guess(beginning(bytes)) != Syntax::None,
         Syntax::Json | Syntax::Xml | Syntax::GraphQl => false,
     };
-    has_two_readings.then_some(Unclear::Unsupported(
+    is_ambiguous.then_some(Unclear::Unsupported(
         "its compressed body can also be read as a form, JSON or XML; send it uncompressed",
     ))
 }

@@ -12,7 +12,7 @@ const BASELINE_BODY_BYTES: usize = 256 << 10;
 /// milliseconds.
 const DECOMPRESSION_TIME_MAX: Duration = Duration::from_millis(25);
 /// Memory estimate for an inspection: this many body copies, plus `VALUE_BYTES` for each value.
-const COPIES: usize = 5;
+const BODY_COPIES: usize = 5;
 pub(super) const VALUE_BYTES: usize = 250;
 
 /// Returns the factor by which the time limit scales with the policy's maximum body size.
@@ -27,7 +27,7 @@ pub(super) fn decompression_time_max(bytes_max: usize) -> Duration {
 
 /// Reserves the memory for the copies of a body of this size.
 pub(super) fn charge(memory: &Arc<Memory>, bytes: usize) -> Option<Permit> {
-    memory.charge(COPIES * bytes)
+    memory.charge(BODY_COPIES * bytes)
 }
 
 /// Grows the reservation for a body of this size, so that it covers the transformations that the
@@ -42,7 +42,7 @@ pub(super) fn charge_transformations(
     };
 
     // `rules.memory()` already includes one copy.
-    let needed = (COPIES - 1) * body_bytes + rules.memory();
+    let needed = (BODY_COPIES - 1) * body_bytes + rules.memory();
     if needed <= reserved.amount() {
         return true;
     }

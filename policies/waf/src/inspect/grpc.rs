@@ -32,10 +32,12 @@ pub(super) fn has_grpc_type(headers: &HeaderMap) -> bool {
 /// Installs a filter that aborts the body unless it starts like a gRPC message.
 pub(super) fn check_body(policy: &Waf, exchange: &mut Exchange<'_>) {
     let Some(finding) = waf_engine::unclear_body(NOT_GRPC, &policy.exceptions.all) else {
+        // An exception allows ambiguous bodies.
         return;
     };
 
-    let record = policy.record(exchange, policy.outcome(true), waf_engine::CRITICAL);
+    let is_denied = true;
+    let record = policy.record(exchange, policy.outcome(is_denied), waf_engine::CRITICAL);
     let report = Some((record, to_reported(&finding)));
     let attacks = policy.attacks.clone();
     if let Some(body) = exchange.body {
@@ -72,10 +74,10 @@ impl BodyFilter for GrpcPrefixCheck {
         let missing = CHECKED_BYTES - self.beginning.len();
         self.beginning.extend(data.iter().take(missing));
         if !may_be_grpc(&self.beginning)
-            && let Some((request, finding)) = self.report.take()
+            && let Some((record, finding)) = self.report.take()
         {
-            let is_refused = request.outcome == WafOutcome::Refused;
-            self.attacks.add(request, vec![finding]);
+            let is_refused = record.outcome == WafOutcome::Refused;
+            self.attacks.add(record, vec![finding]);
             if is_refused {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, NOT_GRPC).into());
             }

@@ -1,9 +1,11 @@
 //! The inspection of one request, in parts that can run on a helper thread.
+//!
+//! Each [`Part`] is first parsed, and then checked by the rules. Both stages run in *turns*: time
+//! slices after which other work can run.
 
 use std::{sync::Arc, time::Duration};
 
 use base::budget::Permit;
-use bytes::Bytes;
 use http::HeaderMap;
 use model::api::ReportedFinding;
 use policy::{Memory, message::decoding::BodyEncoding};
@@ -63,7 +65,7 @@ pub(super) struct Inspection {
     reading: Option<Reading<(Request, ReadResult)>>,
     /// The memory for the values of the body.
     reserved: Option<Permit>,
-    search: Search,
+    engine: EngineState,
     /// True once the last part has begun.
     is_last_part: bool,
     /// The gateway's own findings, for requests that can't be inspected.
@@ -75,7 +77,7 @@ pub(super) struct Inspection {
 
 /// The state of the [`Engine`] for one request.
 #[derive(Debug)]
-enum Search {
+enum EngineState {
     BuiltIn(Box<Detection>),
     Rules(Box<rules::Inspection>, Arc<Program>),
 }
@@ -144,6 +146,7 @@ impl Part {
         let Self::Body(body) = self else {
             return false;
         };
+        // With a length of 0, this tests only for compression, which can expand a small body.
         body.bytes.len() > SMALL_BYTES_MAX || body.encoding.is_long(0)
     }
 }
@@ -151,21 +154,21 @@ impl Part {
 impl Inspection {
     pub(super) fn new(policy: &Waf, request: Request) -> Self {
         let factor = time_factor(policy.bytes_max);
-        let search = match &policy.engine {
-            Engine::BuiltIn => Search::BuiltIn(Box::new(Detection::new(factor))),
+        let engine = match &policy.engine {
+            Engine::BuiltIn => EngineState::BuiltIn(Box::new(Detection::new(factor))),
             Engine::Rules(program) => {
                 let exceptions = policy.exceptions.all.clone();
                 let inspection =
                     rules::Inspection::new(program.clone(), exceptions, policy.threshold.into())
                         .with_work_factor(factor);
-                Search::Rules(Box::new(inspection), program.clone())
+                EngineState::Rules(Box::new(inspection), program.clone())
             }
         };
         Self {
             request,
             reading: None,
             reserved: None,
-            search,
+            engine,
             is_last_part: false,
             findings: Vec::new(),
             obstacle: None,
@@ -193,14 +196,14 @@ impl Inspection {
             part,
             is_inspected: false,
         };
-        let (job, took) = turns::take_turns(job, is_large, PartJob::advance).await?;
-        Some((job.inspection, took))
+        let (job, elapsed) = turns::take_turns(job, is_large, PartJob::advance).await?;
+        Some((job.inspection, elapsed))
     }
 
     /// Frees the values, which can take too long for a worker thread.
     fn release(&mut self) {
         self.request = Request::default();
-        if let Search::Rules(rules, _) = &mut self.search {
+        if let EngineState::Rules(rules, _) = &mut self.engine {
             rules.release();
         }
         self.reserved = None;
@@ -299,9 +302,9 @@ impl Inspection {
             let finding = waf_engine::unclear_head(excess, &policy.exceptions.all);
             self.record_ambiguity(excess, finding);
         }
-        match &mut self.search {
-            Search::BuiltIn(detection) => detection.begin_head(&self.request),
-            Search::Rules(rules, _) => rules.begin(Phase::Head),
+        match &mut self.engine {
+            EngineState::BuiltIn(detection) => detection.begin_head(&self.request),
+            EngineState::Rules(rules, _) => rules.begin(Phase::Head),
         }
     }
 
@@ -314,15 +317,15 @@ impl Inspection {
             self.record_too_large(policy, policy.bytes_max);
         }
 
-        match &mut self.search {
-            Search::BuiltIn(detection) => detection.begin_body(),
-            Search::Rules(rules, _) => rules.begin(Phase::Body),
+        match &mut self.engine {
+            EngineState::BuiltIn(detection) => detection.begin_body(),
+            EngineState::Rules(rules, _) => rules.begin(Phase::Body),
         }
     }
 
     /// A rule set runs its second phase even without a body, since these rules also read the head.
     fn begin_rules_without_body(&mut self) {
-        if let Search::Rules(rules, _) = &mut self.search {
+        if let EngineState::Rules(rules, _) = &mut self.engine {
             rules.begin(Phase::Body);
         }
     }
@@ -341,11 +344,11 @@ impl Inspection {
             }
         }
 
-        let progress = match &mut self.search {
-            Search::BuiltIn(detection) => {
+        let progress = match &mut self.engine {
+            EngineState::BuiltIn(detection) => {
                 turn.advance(|work| detection.advance(&self.request, &policy.exceptions.all, work))
             }
-            Search::Rules(rules, program) => {
+            EngineState::Rules(rules, program) => {
                 let progress = turn.advance_rules(rules, program, &self.request);
                 let body_bytes = self.request.body.raw.len();
                 let has_memory = charge_transformations(&mut self.reserved, rules, body_bytes);
@@ -383,6 +386,7 @@ impl Inspection {
     /// Records an ambiguity. `finding` is `None` if an exception covers it.
     fn record_ambiguity(&mut self, unclear: Unclear, finding: Option<rules::Finding>) {
         match finding {
+            // The same ambiguity is reported only once.
             Some(_) if self.obstacle == Some(Obstacle::Unclear(unclear)) => {}
             Some(finding) => {
                 self.obstacle = Some(Obstacle::Unclear(unclear));
@@ -416,7 +420,8 @@ impl Inspection {
         self.obstacle = Some(Obstacle::TooLarge(bytes_max));
         let size = format!("more than {bytes_max} bytes");
         let message = "The body is too large to be inspected";
-        let target = if bytes_max > policy.bytes_max {
+        let limit_includes_files = bytes_max > policy.bytes_max;
+        let target = if limit_includes_files {
             "FILES_COMBINED_SIZE"
         } else {
             "REQUEST_BODY_LENGTH"
@@ -426,21 +431,21 @@ impl Inspection {
 
     /// True if the findings so far are enough to refuse the request.
     pub(super) fn is_denied(&self, policy: &Waf) -> bool {
-        match &self.search {
-            Search::BuiltIn(detection) => {
-                self.own_score() + total_score(detection) >= policy.threshold
+        match &self.engine {
+            EngineState::BuiltIn(detection) => {
+                self.obstacle_score() + total_score(detection) >= policy.threshold
             }
-            Search::Rules(rules, _) => rules.is_denied(),
+            EngineState::Rules(rules, _) => rules.is_denied(),
         }
     }
 
-    fn own_score(&self) -> u32 {
+    fn obstacle_score(&self) -> u32 {
         self.findings.iter().map(|finding| finding.score).sum()
     }
 
     /// Returns the number of regex searches.
     pub(super) fn searches(&self) -> u64 {
-        if let Search::Rules(rules, _) = &self.search {
+        if let EngineState::Rules(rules, _) = &self.engine {
             rules.searches()
         } else {
             0
@@ -449,14 +454,14 @@ impl Inspection {
 
     /// Returns the score and the findings.
     pub(super) fn findings(&self) -> (u32, Vec<ReportedFinding>) {
-        let (score, mut findings) = match &self.search {
-            Search::BuiltIn(detection) => (
+        let (score, mut findings) = match &self.engine {
+            EngineState::BuiltIn(detection) => (
                 total_score(detection),
                 detection.findings().iter().map(to_reported).collect(),
             ),
-            Search::Rules(rules, _) => collect_findings(rules),
+            EngineState::Rules(rules, _) => collect_findings(rules),
         };
-        let score = score.saturating_add(self.own_score());
+        let score = score.saturating_add(self.obstacle_score());
         findings.extend_from_slice(&self.findings);
         (score, findings)
     }
@@ -466,7 +471,7 @@ fn total_score(detection: &Detection) -> u32 {
     detection
         .findings()
         .iter()
-        .map(|finding| points(finding.score))
+        .map(|finding| clamp_score(finding.score))
         .sum()
 }
 
@@ -479,10 +484,10 @@ pub(super) fn collect_findings(inspection: &rules::Inspection) -> (u32, Vec<Repo
         .filter(|finding| !is_sum(finding))
         .map(to_reported)
         .collect();
-    (points(inspection.score()), findings)
+    (clamp_score(inspection.score()), findings)
 }
 
-fn points(score: i64) -> u32 {
+fn clamp_score(score: i64) -> u32 {
     u32::try_from(score.max(0)).unwrap_or(u32::MAX)
 }
 
@@ -507,7 +512,7 @@ pub(super) fn to_reported(finding: &rules::Finding) -> ReportedFinding {
         target: finding.target.clone(),
         value: text(&finding.value),
         matched: text(&finding.matched),
-        score: points(finding.score),
+        score: clamp_score(finding.score),
         message: finding.message.clone(),
         has_macros: finding.has_macros,
     }

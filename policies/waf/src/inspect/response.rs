@@ -13,7 +13,7 @@ use policy::{
 };
 use waf_engine::{
     Progress,
-    request::{Field, Request, Response as Inspected},
+    request::{Field, Request, Response as InspectedResponse},
     rules::{self, Phase, Program},
 };
 
@@ -29,7 +29,7 @@ use crate::{firewall::Waf, log, reasons};
 /// The maximum size of a body that is inspected inline on a worker thread, in bytes.
 const WORKER_BYTES_MAX: usize = 8 << 10;
 /// The default score threshold for responses, the same as in CRS.
-const THRESHOLD: u32 = 4;
+const DEFAULT_THRESHOLD: u32 = 4;
 
 /// Inspects the response to one request.
 #[derive(Debug)]
@@ -54,7 +54,7 @@ enum Failure {
 
 /// A copy of the head of a response.
 struct ResponseHead {
-    response: Inspected,
+    response: InspectedResponse,
     encoding: BodyEncoding,
 }
 
@@ -82,7 +82,7 @@ impl InspectResponse {
         Self {
             policy: policy.clone(),
             program: program.clone(),
-            threshold: program.response_threshold().unwrap_or(THRESHOLD),
+            threshold: program.response_threshold().unwrap_or(DEFAULT_THRESHOLD),
             route: exchange.route.clone(),
             method: exchange.method.clone(),
             failure: None,
@@ -96,7 +96,7 @@ impl InspectResponse {
     }
 
     /// True if the gateway must not wait for the body.
-    fn must_flow(&self, response: &Response<ResponseBody>) -> bool {
+    fn must_not_buffer(&self, response: &Response<ResponseBody>) -> bool {
         self.policy.is_shadow
             && stream::is_stream(response.body().size_hint().exact(), self.policy.bytes_max)
     }
@@ -157,7 +157,7 @@ impl Job {
         let ResponseHead { response, encoding } = head;
         let ReceivedBody { bytes, is_whole } = body;
 
-        // No work limit: `max` bounds the time, and a leak late in the body must still be found.
+        // No work limit: the size limit bounds the time, and a late leak must still be found.
         let exceptions = hook.policy.exceptions.all.clone();
         let mut inspection =
             rules::Inspection::new(hook.program.clone(), exceptions, hook.threshold.into())
@@ -165,6 +165,7 @@ impl Job {
         inspection.begin(Phase::ResponseHead);
 
         let bytes_max = hook.policy.bytes_max;
+        // `is_long(0)` tests only for compression, which can expand a small body.
         let is_large = bytes.len() > SMALL_BYTES_MAX || encoding.is_long(0);
         let decompression = encoding.decompression(bytes, bytes_max).partial(!is_whole);
         let time_max = decompression_time_max(bytes_max);
@@ -189,6 +190,7 @@ impl Job {
 
     /// Continues for one turn. Returns true if the inspection is complete.
     fn advance(&mut self, turn: Turn) -> bool {
+        // The first iteration finishes the rules for the head, and the second those for the body.
         loop {
             let progress = turn.advance_rules(&mut self.inspection, &self.program, &self.request);
             let body_bytes = self.request.response.body.len();
@@ -256,6 +258,7 @@ fn is_text(headers: &HeaderMap) -> bool {
         .get(header::CONTENT_TYPE)
         .and_then(|value| value.to_str().ok());
     let Some(content_type) = content_type else {
+        // A response without a readable type may be text.
         return true;
     };
 
@@ -274,7 +277,7 @@ fn read_head(response: &Response<ResponseBody>) -> ResponseHead {
         value: value.as_bytes().into(),
     });
     ResponseHead {
-        response: Inspected {
+        response: InspectedResponse {
             status: response.status().as_u16(),
             headers: fields.collect(),
             body: Vec::new(),
@@ -285,7 +288,8 @@ fn read_head(response: &Response<ResponseBody>) -> ResponseHead {
 
 impl ResponseHook for InspectResponse {
     fn reads_body(&self, response: &Response<ResponseBody>) -> Option<usize> {
-        (self.has_text(response) && !self.must_flow(response)).then_some(self.policy.bytes_max)
+        (self.has_text(response) && !self.must_not_buffer(response))
+            .then_some(self.policy.bytes_max)
     }
 
     fn needs_whole_body(&self, partial: Option<&HeaderMap>) -> bool {
@@ -303,7 +307,7 @@ impl ResponseHook for InspectResponse {
         }
 
         let has_text = self.has_text(response);
-        self.is_deferred = has_text && self.must_flow(response);
+        self.is_deferred = has_text && self.must_not_buffer(response);
         if self.is_deferred {
             return None;
         }

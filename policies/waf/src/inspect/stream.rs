@@ -31,9 +31,10 @@ pub(super) fn is_stream(length: Option<u64>, bytes_max: usize) -> bool {
 pub(super) struct StreamCopy {
     need: BodyNeed,
     bytes: Vec<u8>,
+    /// A `Cell`, because [`BodyFilter::check_end`] takes `&self`.
     has_ended: Cell<bool>,
     /// `None` once the copy is handed over.
-    receiver: Option<(oneshot::Sender<Copied>, Permit)>,
+    handover: Option<(oneshot::Sender<Copied>, Permit)>,
 }
 
 /// The copy, and its memory.
@@ -61,7 +62,7 @@ impl StreamCopy {
             need,
             bytes: Vec::new(),
             has_ended: Cell::new(false),
-            receiver: Some((sender, reserved)),
+            handover: Some((sender, reserved)),
         })
     }
 
@@ -71,7 +72,7 @@ impl StreamCopy {
     }
 
     fn add(&mut self, data: &[u8]) {
-        let Some((_, reserved)) = &mut self.receiver else {
+        let Some((_, reserved)) = &mut self.handover else {
             return;
         };
         let has_memory = reserved.grow(data.len());
@@ -84,7 +85,7 @@ impl StreamCopy {
     }
 
     fn hand_over(&mut self) {
-        if let Some((sender, reserved)) = self.receiver.take() {
+        if let Some((sender, reserved)) = self.handover.take() {
             let body = ReceivedBody {
                 bytes: std::mem::take(&mut self.bytes).into(),
                 is_whole: self.has_ended.get(),

@@ -162,14 +162,14 @@ pub(super) async fn take_turns<T: Send + 'static>(
 
     let mut total = Duration::ZERO;
     loop {
-        let turn = helper::run_turn(move || {
+        let helper_turn = helper::run_turn(move || {
             let turn = Turn::begin(total);
             let is_complete = advance(&mut job.state, turn);
             (job, is_complete, turn.elapsed())
         });
-        let (continued, is_complete, took) = turn.await?;
-        job = continued;
-        total += took;
+        let (returned_job, is_complete, elapsed) = helper_turn.await?;
+        job = returned_job;
+        total += elapsed;
         if is_complete {
             return Some((job.state, total));
         }

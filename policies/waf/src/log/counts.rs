@@ -9,12 +9,14 @@ use waf_engine::RULES;
 
 /// The maximum number of rules with their own counter.
 const RULES_MAX: usize = 4096;
+/// The id in a free slot. Rule ids begin at 1.
+const FREE_SLOT: u32 = 0;
 
 /// The number of findings of each rule.
 #[derive(Debug, Default)]
 pub(super) struct RuleCounts {
-    /// Rule ids (0 in free slots) with their counts. Allocated when a rule set's rule first
-    /// matches.
+    /// A hash table with linear probing, of rule ids and their counts. Allocated when a rule set's
+    /// rule first matches.
     slots: OnceLock<Box<[(AtomicU32, AtomicU64)]>>,
     /// The counts of the built-in rules.
     built_in: [AtomicU64; RULES.len()],
@@ -33,7 +35,7 @@ impl RuleCounts {
         // Related rules have consecutive ids, so they don't collide.
         let first = rule as usize % RULES_MAX;
         for (id, count) in slots[first..].iter().chain(&slots[..first]) {
-            let is_own_slot = match id.compare_exchange(0, rule, Relaxed, Relaxed) {
+            let is_own_slot = match id.compare_exchange(FREE_SLOT, rule, Relaxed, Relaxed) {
                 Ok(_) => true,
                 Err(owner) => owner == rule,
             };
@@ -53,7 +55,7 @@ impl RuleCounts {
             .map(|(rule, count)| (rule.id, count.load(Relaxed)));
         let slots = self.slots.get().into_iter().flatten();
         let others = slots.map(|(id, count)| (id.load(Relaxed), count.load(Relaxed)));
-        built_in.chain(others.filter(|(id, _)| *id != 0))
+        built_in.chain(others.filter(|(id, _)| *id != FREE_SLOT))
     }
 }
 

@@ -73,6 +73,7 @@ fn generalize_array_indexes(target: &str) -> String {
                 if is_number(part) {
                     r"\d+".to_owned()
                 } else {
+                    // A slash would end the pattern.
                     regex::escape(part).replace('/', r"\x2f")
                 }
             });

@@ -31,7 +31,7 @@ pub(super) struct Actions {
     pub captures: bool,
     pub is_multi_match: bool,
     /// True if `t:none` removes the transformations of `SecDefaultAction`.
-    pub is_reset: bool,
+    pub resets_transforms: bool,
     pub transforms: Vec<Transform>,
     pub effects: Vec<Effect>,
     /// The problem with the first action that is not supported.
@@ -81,7 +81,7 @@ impl Actions {
             "capture" => self.captures = true,
             "multimatch" => self.is_multi_match = true,
             "t" if value.eq_ignore_ascii_case("none") => {
-                self.is_reset = true;
+                self.resets_transforms = true;
                 self.transforms.clear();
             }
             "t" if self.transforms.len() == TRANSFORMS_MAX => {

@@ -55,9 +55,9 @@ impl Run<'_> {
             return;
         }
 
-        let before = self.state.variables.get_other(&name);
+        let before = self.state.variables.get_dynamic(&name);
         let (content, origin) = self.evaluate_change(before, change);
-        self.state.variables.set_other(&name, content, origin);
+        self.state.variables.set_dynamic(&name, content, origin);
     }
 
     fn change(&mut self, id: TxId, change: &Change) {

@@ -1,5 +1,9 @@
 //! Prefilters: necessary conditions for a pattern to match. A condition is much faster to check
 //! than its pattern, and has few false positives.
+//!
+//! For example, a match of `union\s+select` must contain both `union` and `select`. A condition is
+//! built bottom-up from the syntax tree: exact literals are tracked while there are few of them
+//! ([`Matches`]), and are then reduced to a [`Condition`].
 
 use regex_syntax::hir::{Class, Hir, HirKind};
 
@@ -12,11 +16,11 @@ use super::{
 /// The maximum number of alternatives that are tracked as exact literals.
 const ALTERNATIVES_MAX: usize = 800;
 /// The maximum size of a character class that is expanded into alternatives.
-const CLASS_MAX: usize = 12;
+const CLASS_SIZE_MAX: usize = 12;
 /// The maximum number of alternatives of an optional part, such as `(?:a|b)?`.
-const OPTIONAL_MAX: usize = 4;
+const OPTIONAL_ALTERNATIVES_MAX: usize = 4;
 /// Shorter literals occur everywhere, so only their rarest byte is checked.
-const LITERAL_MIN: usize = 3;
+const LITERAL_BYTES_MIN: usize = 3;
 /// The frequency of a condition that every value satisfies. Frequencies are per million values.
 const FREQUENCY_MAX: u32 = 1_000_000;
 /// A condition is useless if at least this many of a million typical values satisfy it.
@@ -71,6 +75,7 @@ impl Condition {
             }
             Operator::OnlyBytes(allowed) => Self::Byte(allowed.complement()),
             Operator::Sql => {
+                // SQL injection needs a byte that is not alphanumeric.
                 let letters = ByteSet::range(b'a', b'z').union(ByteSet::range(b'A', b'Z'));
                 Self::Byte(letters.union(ByteSet::range(b'0', b'9')).complement())
             }
@@ -90,7 +95,7 @@ impl Condition {
 
     /// Returns the condition that a value contains this lower-case literal.
     fn from_text(text: Vec<u8>) -> Self {
-        if text.len() >= LITERAL_MIN {
+        if text.len() >= LITERAL_BYTES_MIN {
             return Self::Literal(text);
         }
         match text.into_iter().min_by_key(|byte| byte_frequency(*byte)) {
@@ -99,6 +104,7 @@ impl Condition {
         }
     }
 
+    /// Returns the conjunction, without the conditions that most values satisfy.
     fn all(mut conditions: Vec<Self>) -> Self {
         conditions.retain(|condition| condition.frequency() < USELESS_FREQUENCY_MIN);
         conditions.dedup();
@@ -109,25 +115,26 @@ impl Condition {
         }
     }
 
+    /// Returns the disjunction. Nested alternatives are flattened, and byte sets are merged.
     fn any(conditions: Vec<Self>) -> Self {
         let mut bytes = ByteSet::EMPTY;
-        let mut others = Vec::new();
+        let mut alternatives = Vec::new();
         for condition in conditions {
             match condition {
                 Self::Always => return Self::Always,
                 Self::Byte(set) => bytes = bytes.union(set),
-                Self::Any(inner) => others.extend(inner),
-                other => others.push(other),
+                Self::Any(children) => alternatives.extend(children),
+                other => alternatives.push(other),
             }
         }
 
         if bytes != ByteSet::EMPTY {
-            others.push(Self::Byte(bytes));
+            alternatives.push(Self::Byte(bytes));
         }
-        if others.len() == 1 {
-            others.remove(0)
+        if alternatives.len() == 1 {
+            alternatives.remove(0)
         } else {
-            Self::Any(others)
+            Self::Any(alternatives)
         }
     }
 
@@ -142,12 +149,12 @@ impl Condition {
                 .map(byte_frequency)
                 .sum::<u32>()
                 .min(FREQUENCY_MAX - 1),
-            Self::All(inner) => inner
+            Self::All(children) => children
                 .iter()
                 .map(Self::frequency)
                 .min()
                 .unwrap_or(FREQUENCY_MAX),
-            Self::Any(inner) => inner
+            Self::Any(children) => children
                 .iter()
                 .map(Self::frequency)
                 .fold(0, u32::saturating_add)
@@ -159,7 +166,7 @@ impl Condition {
         match self {
             Self::Always | Self::Byte(_) => false,
             Self::Literal(_) => true,
-            Self::All(inner) | Self::Any(inner) => inner.iter().any(Self::has_literal),
+            Self::All(children) | Self::Any(children) => children.iter().any(Self::has_literal),
         }
     }
 
@@ -178,19 +185,19 @@ impl Condition {
     }
 
     /// Appends the condition's key: rare literals and bytes. Every match contains at least one.
-    pub(super) fn key<'a>(&'a self, literals: &mut Vec<&'a [u8]>, bytes: &mut ByteSet) {
+    pub(super) fn collect_key<'a>(&'a self, literals: &mut Vec<&'a [u8]>, bytes: &mut ByteSet) {
         match self {
             Self::Always => *bytes = ByteSet::ALL,
             Self::Literal(text) => literals.push(text),
             Self::Byte(set) => *bytes = bytes.union(*set),
-            Self::Any(inner) => {
-                for alternative in inner {
-                    alternative.key(literals, bytes);
+            Self::Any(children) => {
+                for alternative in children {
+                    alternative.collect_key(literals, bytes);
                 }
             }
-            Self::All(inner) => {
-                if let Some(rarest) = inner.iter().min_by_key(|part| part.frequency()) {
-                    rarest.key(literals, bytes);
+            Self::All(children) => {
+                if let Some(rarest) = children.iter().min_by_key(|part| part.frequency()) {
+                    rarest.collect_key(literals, bytes);
                 }
             }
         }
@@ -208,41 +215,41 @@ fn byte_frequency(byte: u8) -> u32 {
     }
 }
 
-/// Appends each of `ends` to each of `starts`.
-fn join(starts: &[Vec<u8>], ends: &[Vec<u8>]) -> Vec<Vec<u8>> {
-    let mut joined = Vec::with_capacity(starts.len() * ends.len());
-    for start in starts {
-        for end in ends {
-            joined.push([start.as_slice(), end.as_slice()].concat());
+/// Returns every concatenation of a prefix and a suffix.
+fn join(prefixes: &[Vec<u8>], suffixes: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    let mut joined = Vec::with_capacity(prefixes.len() * suffixes.len());
+    for prefix in prefixes {
+        for suffix in suffixes {
+            joined.push([prefix.as_slice(), suffix.as_slice()].concat());
         }
     }
     joined
 }
 
-/// Returns the cost of appending each of `ends` to each of `starts`.
-fn joining_cost(starts: &[Vec<u8>], ends: &[Vec<u8>]) -> usize {
+/// Returns the memory that [`join`] needs for these lists.
+fn joining_cost(prefixes: &[Vec<u8>], suffixes: &[Vec<u8>]) -> usize {
     let bytes = |texts: &[Vec<u8>]| {
         texts
             .iter()
             .map(|text| size_of::<Vec<u8>>() + text.len())
             .sum::<usize>()
     };
-    bytes(starts) * ends.len() + bytes(ends) * starts.len()
+    bytes(prefixes) * suffixes.len() + bytes(suffixes) * prefixes.len()
 }
 
 impl Matches {
     fn from_hir(pattern: &Hir, budget: &Budget) -> Self {
         match pattern.kind() {
-            HirKind::Empty | HirKind::Look(_) => Self::text(Vec::new()),
-            HirKind::Literal(literal) => Self::text(literal.0.to_ascii_lowercase()),
+            HirKind::Empty | HirKind::Look(_) => Self::from_literal(Vec::new()),
+            HirKind::Literal(literal) => Self::from_literal(literal.0.to_ascii_lowercase()),
             HirKind::Class(class) => Self::from_class(class),
             HirKind::Capture(capture) => Self::from_hir(&capture.sub, budget),
             HirKind::Repetition(repetition) => {
-                let inner = Self::from_hir(&repetition.sub, budget);
+                let repeated = Self::from_hir(&repetition.sub, budget);
                 match (repetition.min, repetition.max) {
-                    (0, max) => inner.into_optional(max),
-                    (_, Some(1)) => inner,
-                    _ => Self::Many(inner.into_condition()),
+                    (0, max) => repeated.into_optional(max),
+                    (_, Some(1)) => repeated,
+                    _ => Self::Many(repeated.into_condition()),
                 }
             }
             HirKind::Concat(parts) => Self::from_sequence(parts, budget),
@@ -250,7 +257,7 @@ impl Matches {
         }
     }
 
-    fn text(text: Vec<u8>) -> Self {
+    fn from_literal(text: Vec<u8>) -> Self {
         Self::Texts(vec![text], ByteSet::EMPTY)
     }
 
@@ -270,7 +277,7 @@ impl Matches {
             .collect();
         texts.sort_unstable();
         texts.dedup();
-        if texts.len() <= CLASS_MAX {
+        if texts.len() <= CLASS_SIZE_MAX {
             Self::Texts(texts, ByteSet::EMPTY)
         } else {
             Self::Many(Condition::Byte(set))
@@ -339,11 +346,14 @@ impl Matches {
 
     /// Returns the matches of zero to `max` repetitions of this part.
     fn into_optional(self, max: Option<u32>) -> Self {
+        // The part is either absent or contains a rare byte, so its neighbours can still be joined.
         if let Some(rare_bytes) = self.rare_bytes() {
             return Self::Texts(vec![Vec::new()], rare_bytes);
         }
         match self {
-            Self::Texts(mut texts, rare_bytes) if max == Some(1) && texts.len() < OPTIONAL_MAX => {
+            Self::Texts(mut texts, rare_bytes)
+                if max == Some(1) && texts.len() < OPTIONAL_ALTERNATIVES_MAX =>
+            {
                 texts.push(Vec::new());
                 Self::Texts(texts, rare_bytes)
             }
@@ -356,7 +366,7 @@ impl Matches {
         let condition = self.clone().into_condition();
         let mut literals = Vec::new();
         let mut rare_bytes = ByteSet::EMPTY;
-        condition.key(&mut literals, &mut rare_bytes);
+        condition.collect_key(&mut literals, &mut rare_bytes);
         if !literals.is_empty() {
             return None;
         }

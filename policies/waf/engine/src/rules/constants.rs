@@ -41,7 +41,9 @@ pub(super) struct Constants {
     initial: Vec<Option<Vec<u8>>>,
     /// Variables that rules can't change.
     pinned: Vec<bool>,
+    /// The rules that `ctl` actions remove for every request.
     removed: Vec<RuleFilter>,
+    /// The targets that `ctl` actions hide from rules for every request.
     excluded: Vec<(RuleFilter, Vec<Target>)>,
 }
 
@@ -51,7 +53,7 @@ impl Constants {
     pub(super) fn new(mut names: Names, pinned: &[(String, Option<String>)]) -> Self {
         let pinned: Vec<_> = pinned
             .iter()
-            .map(|(name, value)| (names.id(name.as_bytes()), value))
+            .map(|(name, value)| (names.intern(name.as_bytes()), value))
             .collect();
         let count = names.len();
         let mut constants = Self {
@@ -80,6 +82,7 @@ impl Constants {
         constants
     }
 
+    /// Sets the current value of a variable, unless it is pinned.
     fn set(&mut self, id: TxId, value: TxValue) {
         if self.pinned.get(id.index()) == Some(&false)
             && let Some(current) = self.current.get_mut(id.index())
@@ -104,22 +107,25 @@ impl Constants {
         }
     }
 
+    /// Returns the variable names, and the initial value of each variable by id.
     pub(super) fn into_initial(self) -> (Names, Vec<Option<Vec<u8>>>) {
         (self.names, self.initial)
     }
 
     pub(super) fn is_removed(&self, rule: &Rule) -> bool {
-        self.removed.iter().any(|filter| self.selects(filter, rule))
+        self.removed
+            .iter()
+            .any(|filter| self.selects_within_budget(filter, rule))
     }
 
-    fn selects(&self, filter: &RuleFilter, rule: &Rule) -> bool {
+    fn selects_within_budget(&self, filter: &RuleFilter, rule: &Rule) -> bool {
         self.budget.spend(filter.size() + rule.tags.len()).is_ok() && filter.is_match(rule)
     }
 
     /// Adds the exclusions of earlier rules.
     pub(super) fn exclude(&self, rule: &mut Rule) {
         for (filter, targets) in &self.excluded {
-            if !self.selects(filter, rule) {
+            if !self.selects_within_budget(filter, rule) {
                 continue;
             }
             let cost = targets_cost(targets) * rule.links.len();
@@ -167,7 +173,7 @@ impl Constants {
     }
 
     /// Returns whether a link matches, or `None` if this depends on the request.
-    pub(super) fn result(&self, link: &Link) -> Option<bool> {
+    pub(super) fn evaluate(&self, link: &Link) -> Option<bool> {
         if link.is_always() {
             return Some(true);
         }
@@ -258,7 +264,7 @@ impl Constants {
             .get(id.index())
             .cloned()
             .unwrap_or(TxValue::Unknown);
-        let Some(after) = Self::changed(&before, change) else {
+        let Some(after) = Self::evaluate_change(&before, change) else {
             self.set(id, TxValue::Unknown);
             return false;
         };
@@ -279,7 +285,7 @@ impl Constants {
     }
 
     /// Returns the value of a variable after a change, or `None` if it depends on the request.
-    fn changed(before: &TxValue, change: &Change) -> Option<TxValue> {
+    fn evaluate_change(before: &TxValue, change: &Change) -> Option<TxValue> {
         let (amount, sign) = match change {
             Change::Set(template) => {
                 let value = template.constant()?;

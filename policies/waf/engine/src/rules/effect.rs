@@ -10,6 +10,7 @@ use super::{
     template::Template,
 };
 
+/// A parsed `setvar` or `ctl` action.
 #[derive(Debug, Clone)]
 pub(super) enum Effect {
     Variable {
@@ -32,6 +33,7 @@ pub(super) enum VariableName {
     Template(Template),
 }
 
+/// The operation of a `setvar`: `=5`, `=+5`, `=-5`, or a leading `!`.
 #[derive(Debug, Clone)]
 pub(super) enum Change {
     Set(Template),
@@ -131,6 +133,7 @@ impl Effect {
     pub(super) fn parse_variable(text: &str, names: &mut Names) -> Result<Self, Problem> {
         let is_unset = text.starts_with('!');
         let text = text.strip_prefix('!').unwrap_or(text);
+        // A variable without a value is set to 1, as in ModSecurity.
         let (name, value) = text.split_once('=').unwrap_or((text, "1"));
         let is_tx = |(collection, _): &(&str, &str)| collection.eq_ignore_ascii_case("tx");
         let Some((_, name)) = name.split_once(['.', ':']).filter(is_tx) else {
@@ -140,7 +143,7 @@ impl Effect {
 
         let template = Template::parse(name, names)?;
         let name = match template.constant() {
-            Some(name) => VariableName::Fixed(names.id(name)),
+            Some(name) => VariableName::Fixed(names.intern(name)),
             None => VariableName::Template(template),
         };
         let change = if is_unset {
@@ -157,6 +160,7 @@ impl Effect {
         target: &str,
         names: &mut Names,
     ) -> Result<Self, Problem> {
+        // `XML` stands for both the texts and the attributes of a document.
         let target = if target == "XML" {
             "XML:/*|XML://@*"
         } else {
@@ -172,6 +176,7 @@ impl Effect {
     /// need.
     pub(super) fn parse_control(text: &str, names: &mut Names) -> Result<Option<Self>, Problem> {
         let (name, value) = text.split_once('=').unwrap_or((text, ""));
+        // An exclusion has the form `942100;ARGS:comment`.
         let (filter, target) = value.split_once(';').unwrap_or((value, ""));
         match name.to_ascii_lowercase().as_str() {
             "ruleremovebyid" => Ok(Some(Self::Remove(RuleFilter::parse_ids(value)?))),

@@ -68,12 +68,12 @@ impl Exception {
         let has_array_names = target.is_some_and(|target| target.contains("array_"));
         Ok(Self {
             rules,
-            target: target.map(Self::parse).transpose()?,
+            target: target.map(Self::parse_target).transpose()?,
             has_array_names,
         })
     }
 
-    fn parse(target: &str) -> Result<Target, Problem> {
+    fn parse_target(target: &str) -> Result<Target, Problem> {
         let mut names = Names::default();
         names.regex_bytes_max = REGEX_BYTES_MAX;
 
@@ -86,7 +86,8 @@ impl Exception {
             Ok(parsed) if !parsed.is_count && matches!(parsed.source, Source::Request(_)) => {
                 Ok(parsed)
             }
-            // An error in the regular expression. The other problems have advice for rule files.
+            // Errors in the regular expression are passed on. The messages for unsupported targets
+            // give advice about rule files, so they are replaced.
             Err(problem) if !problem.is_unsupported => Err(problem),
             _ => Err(Problem::new(format!(
                 "{target:?} is no value of a request; write a target such as ARGS:comment or \

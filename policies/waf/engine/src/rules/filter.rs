@@ -20,10 +20,11 @@ const WORDS: usize = 8;
 /// nanoseconds.
 const CHECK_COST: usize = 6;
 const GROUP_COST: usize = 2;
-/// From this length on, a value skips the literal search if at most this many rules can match.
+/// From this length on, a value may skip the literal search.
 const LONG_BYTES_MIN: usize = 4 << 10;
+/// A long value skips the search if at most this many rules with literals can match it.
 const DIRECT_RULES_MAX: usize = 2;
-/// From this size on, alternatives are checked only if their key occurs.
+/// From this number of leaves on, alternatives are checked only if their key occurs.
 const GUARDED_SIZE_MIN: usize = 10;
 
 /// A set of conditions, with a bit for each.
@@ -97,8 +98,9 @@ enum Check {
 
 /// Checks all conditions of a program.
 ///
-/// A group is a set of alternative literals. The first [`CONDITIONS_MAX`] groups are
-/// the keys of the conditions: a condition is only checked if a literal or byte of its key occurs.
+/// A *group* is a set of alternative literals. The *key* of a condition is a set of rare literals
+/// and bytes, of which every match contains one. A condition is only checked if its key occurs.
+/// The first [`CONDITIONS_MAX`] groups are reserved: group `n` has the key of condition `n`.
 pub(super) struct Filter {
     searcher: Literals,
     /// The groups of each literal.
@@ -176,7 +178,7 @@ impl<'a> LiteralInterner<'a> {
     }
 
     /// Returns the group with these literals.
-    fn group(&mut self, members: Vec<&'a [u8]>) -> usize {
+    fn intern_group(&mut self, members: Vec<&'a [u8]>) -> usize {
         if let Some(group) = self.by_members.get(&members) {
             return *group;
         }
@@ -206,7 +208,7 @@ impl Filter {
         for (bit, condition) in conditions.iter().enumerate() {
             let mut keys = Vec::new();
             let mut bytes = ByteSet::EMPTY;
-            condition.key(&mut keys, &mut bytes);
+            condition.collect_key(&mut keys, &mut bytes);
             if !keys.is_empty() {
                 needs_search.insert(bit);
             }
@@ -267,8 +269,10 @@ impl Filter {
         work: &mut WorkMeter,
     ) -> Option<ConditionSet> {
         if len >= LONG_BYTES_MIN {
-            // The literal search takes as long as running a few rules.
-            let possible = self.select(wanted, bytes, &|_| true, work);
+            // The literal search takes as long as running a few rules. So count the rules that
+            // could match if every literal occurred.
+            let assume_found = |_: usize| true;
+            let possible = self.select(wanted, bytes, &assume_found, work);
             let mut with_literals = possible;
             with_literals.retain(&self.has_literal);
             return (with_literals.len() <= DIRECT_RULES_MAX).then_some(possible);
@@ -282,6 +286,7 @@ impl Filter {
         if candidates.intersects(&self.has_literal) {
             return None;
         }
+        // No candidate has a literal, so the bytes decide.
         Some(self.select(&candidates, bytes, &|_| false, work))
     }
 
@@ -293,19 +298,20 @@ impl Filter {
         work: &mut WorkMeter,
     ) -> Result<(), Yielded> {
         let LiteralSearch { position, groups } = search;
-        let mut count = 0;
-        let searched = self.searcher.search(text, position, work, |occurrence| {
+        let mut recorded_groups = 0;
+        let result = self.searcher.search(text, position, work, |occurrence| {
+            // The bitmap stays empty until the first literal is found.
             groups.resize(self.group_count.div_ceil(64), 0);
             for group in self.groups.get(occurrence.literal).into_iter().flatten() {
                 if let Some(word) = groups.get_mut(group / 64) {
                     *word |= 1 << (group % 64);
                 }
-                count += 1;
+                recorded_groups += 1;
             }
             ControlFlow::Continue(())
         });
-        work.add(count * GROUP_COST);
-        searched
+        work.add(recorded_groups * GROUP_COST);
+        result
     }
 
     /// Returns the wanted conditions that a text with these literals and bytes satisfies.
@@ -317,6 +323,7 @@ impl Filter {
         work: &mut WorkMeter,
     ) -> ConditionSet {
         let mut candidates = self.candidates(bytes);
+        // The first groups have the same indexes as the conditions whose keys they are.
         if let Some(keys) = search.groups.first_chunk() {
             candidates.add(&ConditionSet(*keys));
         }
@@ -348,39 +355,42 @@ impl Check {
     fn new<'a>(condition: &'a Condition, interner: &mut LiteralInterner<'a>) -> Self {
         let alternatives = match condition {
             Condition::Always => return Self::Always,
-            Condition::All(inner) => {
-                let mut inner: Vec<_> =
-                    inner.iter().map(|part| Self::new(part, interner)).collect();
-                inner.sort_by_key(Self::size);
-                return Self::All(inner);
+            Condition::All(children) => {
+                let mut children: Vec<_> = children
+                    .iter()
+                    .map(|part| Self::new(part, interner))
+                    .collect();
+                // The cheapest checks run first.
+                children.sort_by_key(Self::size);
+                return Self::All(children);
             }
-            Condition::Any(inner) => inner,
+            Condition::Any(children) => children,
             Condition::Literal(_) | Condition::Byte(_) => std::slice::from_ref(condition),
         };
 
         let mut literals = Vec::new();
         let mut bytes = ByteSet::EMPTY;
-        let mut others = Vec::new();
+        let mut checks = Vec::new();
         for alternative in alternatives {
             match alternative {
                 Condition::Literal(literal) => literals.push(literal.as_slice()),
                 Condition::Byte(set) => bytes = bytes.union(*set),
-                nested => others.push(Self::new(nested, interner)),
+                nested => checks.push(Self::new(nested, interner)),
             }
         }
 
         let group = if literals.is_empty() {
             None
         } else {
-            Some(interner.group(literals))
+            Some(interner.intern_group(literals))
         };
         let occurs = Self::Occurs { bytes, group };
-        if others.is_empty() {
+        if checks.is_empty() {
             return occurs;
         }
-        others.insert(0, occurs);
+        checks.insert(0, occurs);
 
-        let any = Self::Any(others);
+        let any = Self::Any(checks);
         if any.size() < GUARDED_SIZE_MIN {
             return any;
         }
@@ -388,8 +398,8 @@ impl Check {
         // Checking the key usually saves checking all alternatives.
         let mut literals = Vec::new();
         let mut bytes = ByteSet::EMPTY;
-        condition.key(&mut literals, &mut bytes);
-        let group = Some(interner.group(literals));
+        condition.collect_key(&mut literals, &mut bytes);
+        let group = Some(interner.intern_group(literals));
         Self::All(vec![Self::Occurs { bytes, group }, any])
     }
 
@@ -397,7 +407,7 @@ impl Check {
     fn size(&self) -> usize {
         match self {
             Self::Always | Self::Occurs { .. } => 1,
-            Self::All(inner) | Self::Any(inner) => inner.iter().map(Self::size).sum(),
+            Self::All(children) | Self::Any(children) => children.iter().map(Self::size).sum(),
         }
     }
 
@@ -414,10 +424,10 @@ impl Check {
             Self::Occurs { bytes, group } => {
                 bytes.intersects(present) || group.is_some_and(is_found)
             }
-            Self::All(inner) => inner
+            Self::All(children) => children
                 .iter()
                 .all(|check| check.is_met(present, is_found, work)),
-            Self::Any(inner) => inner
+            Self::Any(children) => children
                 .iter()
                 .any(|check| check.is_met(present, is_found, work)),
         }

@@ -45,6 +45,7 @@ pub(crate) fn format_target(variable: &str, name: &[u8]) -> String {
 
     let is_long = name.len() > NAME_BYTES_MAX;
     let name = name.get(..NAME_BYTES_MAX).unwrap_or(name);
+    // A quote or a slash at either end would be parsed as the syntax of a selector.
     let is_plain_end = |byte: Option<&u8>| !matches!(byte, None | Some(b'\'' | b'/'));
     let parses_back = !is_long && is_plain_end(name.first()) && is_plain_end(name.last());
     if parses_back && let Ok(text) = std::str::from_utf8(name) {
@@ -52,6 +53,7 @@ pub(crate) fn format_target(variable: &str, name: &[u8]) -> String {
     }
 
     let pattern: String = name.iter().copied().map(escape_for_regex).collect();
+    // A truncated name must match as a prefix.
     let end = if is_long { "" } else { "$" };
     format!("{variable}:/^{pattern}{end}/")
 }

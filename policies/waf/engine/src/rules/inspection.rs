@@ -77,8 +77,10 @@ impl Inspection {
                 return Progress::More;
             }
 
+            // The prefilter surveys all new values before any rule runs.
             if let Some(value) = state.values.get(state.survey.next_value()) {
-                // If the survey yields, the next round returns.
+                // A yield needs no handling here: the next iteration sees that the time slice is
+                // over.
                 let _ = state
                     .survey
                     .add(value, &mut state.texts, &self.program, scratch);
@@ -130,6 +132,7 @@ impl Inspection {
         self.next_step = match run.run() {
             Ok(true) => step.next.unwrap_or(index + 1),
             Ok(false) => index + 1,
+            // The same step resumes in the next time slice.
             Err(Yielded) => index,
         };
     }

@@ -18,16 +18,20 @@ const CANDIDATE_COST: usize = 6;
 const TRIE_COST: usize = 20;
 const STEP_COST: usize = 4;
 /// The prefix lengths in the second table. Each literal is stored under its longest such prefix.
-const PREFIXES: [usize; 3] = [3, 4, 6];
+const PREFIX_LENGTHS: [usize; 3] = [3, 4, 6];
+/// The prefix length in the first table.
+const FIRST_PREFIX_BYTES: usize = 3;
+/// The bit in which an ASCII letter differs from its other case.
+const CASE_BIT: u8 = 0x20;
 /// The bits of an index into a table.
 const HASH_BITS: u32 = 15;
 const TABLE_BYTES: usize = 1 << HASH_BITS;
 /// 2^64 divided by the golden ratio, for Fibonacci hashing.
 const HASH_FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
 /// The number of offsets that are hashed before any of them is looked up in the trie.
-const BLOCK: usize = 32;
+const BLOCK_BYTES: usize = 32;
 /// The number of bytes that are read at each offset.
-const WINDOW: usize = size_of::<u64>();
+const WINDOW_BYTES: usize = size_of::<u64>();
 
 /// A compiled list of literals.
 #[derive(Debug)]
@@ -36,10 +40,10 @@ pub(super) struct Literals {
     trie: NFA,
     /// For each hash of three bytes, a bitmap of the possible fourth bytes, by their low bits.
     first: Box<[u8; TABLE_BYTES]>,
-    /// A bit for the hash of each prefix with a length from [`PREFIXES`].
+    /// A bit for the hash of each prefix with a length from [`PREFIX_LENGTHS`].
     second: Box<[u8; TABLE_BYTES]>,
     /// The first bytes of the literals that are too short for a hash, in both cases.
-    short: ByteSet,
+    short_literal_starts: ByteSet,
 }
 
 /// A literal in a text.
@@ -79,21 +83,28 @@ impl Literals {
 
         let mut first = Box::new([0_u8; TABLE_BYTES]);
         let mut second = Box::new([0_u8; TABLE_BYTES]);
-        let mut short = ByteSet::EMPTY;
+        let mut short_literal_starts = ByteSet::EMPTY;
         for literal in literals.iter().map(AsRef::as_ref) {
-            let Some(len) = PREFIXES.into_iter().rfind(|len| *len <= literal.len()) else {
+            let Some(len) = PREFIX_LENGTHS
+                .into_iter()
+                .rfind(|len| *len <= literal.len())
+            else {
                 let byte = literal.first().copied().unwrap_or_default();
-                short = short
+                short_literal_starts = short_literal_starts
                     .with(byte.to_ascii_lowercase())
                     .with(byte.to_ascii_uppercase());
                 continue;
             };
 
-            let window = window(&padded::<WINDOW>(literal));
+            let window = fold_case(&padded::<WINDOW_BYTES>(literal));
             let slot = first_hash(window);
             if let Some(flags) = first.get_mut(slot.index) {
                 // Any byte may follow a literal of three bytes.
-                *flags |= if len > 3 { 1 << slot.bit } else { u8::MAX };
+                *flags |= if len > FIRST_PREFIX_BYTES {
+                    1 << slot.bit
+                } else {
+                    u8::MAX
+                };
             }
 
             let slot = second_hash(window, len);
@@ -106,7 +117,7 @@ impl Literals {
             trie,
             first,
             second,
-            short,
+            short_literal_starts,
         })
     }
 
@@ -123,11 +134,11 @@ impl Literals {
     ) -> Result<(), Yielded> {
         while let Some(rest) = text.get(*position..).filter(|rest| !rest.is_empty()) {
             work.check()?;
-            let len = rest.len().min(BLOCK);
+            let len = rest.len().min(BLOCK_BYTES);
             work.add(len * OFFSET_COST);
-            for offset in bits(self.offsets(rest, work)) {
+            for offset in bits(self.possible_starts(rest, work)) {
                 let start = *position + usize::from(offset);
-                let flow = self.follow(text, start, work, &mut on_match);
+                let flow = self.walk_trie(text, start, work, &mut on_match);
                 if flow.is_break() {
                     return Ok(());
                 }
@@ -137,21 +148,21 @@ impl Literals {
         Ok(())
     }
 
-    /// Returns a bit for each of the first [`BLOCK`] offsets at which a literal may begin.
-    fn offsets(&self, text: &[u8], work: &mut WorkMeter) -> u64 {
+    /// Returns a bit for each of the first [`BLOCK_BYTES`] offsets at which a literal may begin.
+    fn possible_starts(&self, text: &[u8], work: &mut WorkMeter) -> u64 {
         let copy;
         let block = match text.first_chunk() {
             Some(block) => block,
             None => {
-                copy = padded::<{ BLOCK + WINDOW }>(text);
+                copy = padded::<{ BLOCK_BYTES + WINDOW_BYTES }>(text);
                 &copy
             }
         };
-        let len = text.len().min(BLOCK);
+        let len = text.len().min(BLOCK_BYTES);
 
         // With a constant length, the compiler unrolls the loop.
-        let candidates = if len == BLOCK {
-            self.candidates(block, BLOCK)
+        let candidates = if len == BLOCK_BYTES {
+            self.candidates(block, BLOCK_BYTES)
         } else {
             self.candidates(block, len)
         };
@@ -160,16 +171,17 @@ impl Literals {
         for offset in bits(candidates) {
             let window = window_at(block, offset.into());
             let mut has_prefix = 0_u64;
-            for prefix_len in PREFIXES {
+            for prefix_len in PREFIX_LENGTHS {
                 has_prefix |= second_hash(window, prefix_len).read(&self.second);
             }
             offsets |= has_prefix << offset;
             work.add(CANDIDATE_COST);
         }
 
-        if self.short.intersects(ByteSet::ALL) {
+        let has_short_literals = self.short_literal_starts.intersects(ByteSet::ALL);
+        if has_short_literals {
             for (offset, byte) in block.iter().take(len).enumerate() {
-                offsets |= u64::from(self.short.contains(*byte)) << offset;
+                offsets |= u64::from(self.short_literal_starts.contains(*byte)) << offset;
             }
         }
         offsets
@@ -177,7 +189,7 @@ impl Literals {
 
     /// Returns a bit for each of the first `len` offsets whose hash is in the first table.
     #[inline(always)]
-    fn candidates(&self, block: &[u8; BLOCK + WINDOW], len: usize) -> u64 {
+    fn candidates(&self, block: &[u8; BLOCK_BYTES + WINDOW_BYTES], len: usize) -> u64 {
         let mut candidates = 0_u64;
         for offset in (0..len).rev() {
             let slot = first_hash(window_at(block, offset));
@@ -187,7 +199,7 @@ impl Literals {
     }
 
     /// Reports the literals that begin at `start`, until `on_match` breaks.
-    fn follow(
+    fn walk_trie(
         &self,
         text: &[u8],
         start: usize,
@@ -238,24 +250,24 @@ fn padded<const LEN: usize>(text: &[u8]) -> [u8; LEN] {
 
 /// Packs bytes into a case-folded integer. Some punctuation collides too, which only costs time.
 #[inline]
-fn window(bytes: &[u8; WINDOW]) -> u64 {
-    u64::from_le_bytes(*bytes) | u64::from_le_bytes([0x20; WINDOW])
+fn fold_case(bytes: &[u8; WINDOW_BYTES]) -> u64 {
+    u64::from_le_bytes(*bytes) | u64::from_le_bytes([CASE_BIT; WINDOW_BYTES])
 }
 
 #[inline]
-fn window_at(block: &[u8; BLOCK + WINDOW], offset: usize) -> u64 {
+fn window_at(block: &[u8; BLOCK_BYTES + WINDOW_BYTES], offset: usize) -> u64 {
     block
         .get(offset..)
         .and_then(<[u8]>::first_chunk)
-        .map_or(0, window)
+        .map_or(0, fold_case)
 }
 
 /// Returns the slot of a window in the first table.
 #[inline]
 fn first_hash(window: u64) -> Slot {
     Slot {
-        index: second_hash(window, 3).index,
-        bit: u32::from(window.to_le_bytes()[3] % 8),
+        index: second_hash(window, FIRST_PREFIX_BYTES).index,
+        bit: u32::from(window.to_le_bytes()[FIRST_PREFIX_BYTES] % 8),
     }
 }
 
@@ -264,6 +276,7 @@ fn first_hash(window: u64) -> Slot {
 #[inline]
 fn second_hash(window: u64, len: usize) -> Slot {
     let hash = window.wrapping_mul(HASH_FACTOR << (64 - 8 * len));
+    // The top `HASH_BITS` select a byte of the table, and the next three select a bit in it.
     Slot {
         index: (hash >> (64 - HASH_BITS)) as usize,
         bit: (hash >> (61 - HASH_BITS)) as u32 % 8,

@@ -1,4 +1,5 @@
-//! Interns TX variable names, so that a request needs no lookup by name.
+//! Interns the names of `TX` variables, the per-request variables of ModSecurity rules. A request
+//! then needs no lookup by name.
 
 use ahash::AHashMap;
 
@@ -36,7 +37,7 @@ pub(super) struct Names {
     ids: AHashMap<Box<[u8]>, TxId>,
     names: Vec<Box<[u8]>>,
     /// The number of regular expressions that select names.
-    regexes: usize,
+    regex_count: usize,
     /// The maximum memory of each of them.
     pub regex_bytes_max: usize,
 }
@@ -46,11 +47,11 @@ impl Default for Names {
         let mut names = Self {
             ids: AHashMap::new(),
             names: Vec::new(),
-            regexes: 0,
+            regex_count: 0,
             regex_bytes_max: REGEX_BYTES_MAX,
         };
         for group in 0..CAPTURES {
-            names.id(group.to_string().as_bytes());
+            names.intern(group.to_string().as_bytes());
         }
         names
     }
@@ -58,7 +59,7 @@ impl Default for Names {
 
 impl Names {
     /// Interns a name, and returns its id.
-    pub(super) fn id(&mut self, name: &[u8]) -> TxId {
+    pub(super) fn intern(&mut self, name: &[u8]) -> TxId {
         let name = name.to_ascii_lowercase().into_boxed_slice();
         if let Some(id) = self.ids.get(&name) {
             return *id;
@@ -71,8 +72,8 @@ impl Names {
 
     /// Counts a regular expression that selects names. Fails if there are too many.
     pub(super) fn count_regex(&mut self) -> Result<(), Problem> {
-        self.regexes += 1;
-        if self.regexes > REGEXES_MAX {
+        self.regex_count += 1;
+        if self.regex_count > REGEXES_MAX {
             return Err(Problem::new(format!(
                 "at most {REGEXES_MAX} targets may have a regular expression"
             )));

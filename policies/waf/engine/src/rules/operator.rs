@@ -23,6 +23,7 @@ use crate::{
 /// The fixed cost of the tables for one phrase list.
 const PHRASES_COST: usize = 64 << 10;
 
+/// The operator of a rule, with its parsed parameter.
 #[derive(Debug, Clone, Default)]
 pub(super) enum Operator {
     Regex(Arc<Pattern>),
@@ -31,12 +32,17 @@ pub(super) enum Operator {
     Text(TextTest, Template),
     /// Compares numbers.
     Number(NumberTest, Template),
+    /// `@ipMatch`
     ClientIn(Arc<[Network]>),
+    /// `@detectSQLi`
     Sql,
+    /// `@detectXSS`
     Script,
     /// Matches values that contain a byte outside this set.
     OnlyBytes(ByteSet),
+    /// Matches values with an invalid percent escape.
     UrlEncoding,
+    /// Matches values that are not valid UTF-8.
     Utf8,
     #[default]
     Always,
@@ -83,6 +89,7 @@ impl Operator {
             return Ok(Self::Regex(Arc::new(Pattern::parse(text)?)));
         };
         let (name, parameter) = text.split_once(' ').unwrap_or((text, ""));
+        // Spaces are significant in a regex.
         let parameter = if name == "rx" {
             parameter
         } else {
@@ -91,7 +98,7 @@ impl Operator {
 
         let mut template = || Template::parse(parameter, names);
         Ok(match name.to_ascii_lowercase().as_str() {
-            // Rules use it to capture each value.
+            // This pattern matches every value. Rules use it only to capture the value.
             "rx" if parameter == "^.*$" => Self::Always,
             "rx" => Self::Regex(Arc::new(Pattern::parse(parameter)?)),
             "pm" => {
@@ -122,6 +129,7 @@ impl Operator {
             "validateurlencoding" => Self::UrlEncoding,
             "validateutf8encoding" => Self::Utf8,
             "unconditionalmatch" => Self::Always,
+            // No byte is outside this set.
             "nomatch" => Self::OnlyBytes(ByteSet::ALL),
             _ => {
                 return Err(Problem::unsupported(&format!(
@@ -183,17 +191,17 @@ impl Operator {
 
     /// Runs the operators that are fast enough to never yield.
     fn find_at_once(&self, value: &[u8], parameter: &[u8]) -> Option<Range<usize>> {
-        let whole = 0..value.len();
+        let full_range = 0..value.len();
         match self {
             Self::Regex(_) | Self::Phrases(_) | Self::Sql | Self::Script => None,
             Self::Text(test, _) => test.find(value, parameter),
             Self::Number(test, _) => test
                 .is_match(parse_integer(value), parse_integer(parameter))
-                .then_some(whole),
+                .then_some(full_range),
             Self::ClientIn(networks) => {
                 let address: IpAddr = std::str::from_utf8(value).ok()?.parse().ok()?;
                 let is_listed = networks.iter().any(|network| network.contains(address));
-                is_listed.then_some(whole)
+                is_listed.then_some(full_range)
             }
             Self::OnlyBytes(allowed) => {
                 let start = value.iter().position(|byte| !allowed.contains(*byte))?;
@@ -209,7 +217,7 @@ impl Operator {
                 let len = error.error_len().unwrap_or(1);
                 Some(start..value.len().min(start + len))
             }
-            Self::Always => Some(whole),
+            Self::Always => Some(full_range),
         }
     }
 }
@@ -336,6 +344,7 @@ impl Network {
             None => bits_max,
         };
         let host_bits = bits_max.checked_sub(prefix_bits).ok_or_else(invalid)?;
+        // The shift overflows only for `::/0`, whose mask is 0.
         let mask = u128::MAX.checked_shl(host_bits).unwrap_or_default();
         Ok(Self {
             address: address_bits(address) & mask,

@@ -90,6 +90,7 @@ fn unsupported(feature: &str) -> Problem {
 
 type Bytes<'a> = Peekable<std::str::Bytes<'a>>;
 
+/// Rewrites a PCRE pattern in the syntax of `regex`. For example, `\h{x}` becomes `[ \t]\{x\}`.
 fn translate(text: &str) -> Result<String, Problem> {
     let mut output = String::with_capacity(text.len() + text.len() / 4);
     let mut bytes = text.bytes().peekable();
@@ -208,21 +209,27 @@ fn translate_class(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Pro
     }
 
     let mut is_first = true;
-    let mut after_class = false;
+    let mut follows_shorthand = false;
     loop {
         let byte = bytes
             .next()
             .ok_or_else(|| Problem::new("a class in the regular expression lacks its `]`"))?;
-        let is_class = byte == b'\\' && bytes.peek().is_some_and(|next| b"dDsSwWhv".contains(next));
+        // A shorthand class such as `\d` can't begin a range.
+        let is_shorthand =
+            byte == b'\\' && bytes.peek().is_some_and(|next| b"dDsSwWhv".contains(next));
         match byte {
+            // A leading `]` is a literal character.
             b']' if !is_first => break,
+            // A POSIX class such as `[:alpha:]` is copied.
             b'[' if bytes.peek() == Some(&b':') => {
                 output.push('[');
                 while let Some(byte) = bytes.next_if(|byte| *byte != b']') {
                     output.push(char::from(byte));
                 }
             }
-            b'-' if is_first || after_class || output.ends_with('-') => output.push_str("\\x2d"),
+            b'-' if is_first || follows_shorthand || output.ends_with('-') => {
+                output.push_str("\\x2d")
+            }
             // Between two characters, `-` forms a range. The parser takes a trailing `-` literally.
             b'-' => output.push('-'),
             // These escapes have another meaning or translation inside a class.
@@ -236,7 +243,7 @@ fn translate_class(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Pro
             _ => output.push_str(&format!("\\x{byte:02x}")),
         }
         is_first = false;
-        after_class = is_class;
+        follows_shorthand = is_shorthand;
     }
     output.push(']');
     Ok(())

@@ -69,11 +69,11 @@ impl Phrases {
         };
 
         // Another phrase may lie inside this one, and so end earlier.
-        let beginning = value.get(..first.end - 1).unwrap_or_default();
-        let mut inside = first.start + 1;
+        let before_last_byte = value.get(..first.end - 1).unwrap_or_default();
+        let mut nested_start = first.start + 1;
         self.searcher.search(
-            beginning,
-            &mut inside,
+            before_last_byte,
+            &mut nested_start,
             &mut WorkMeter::unlimited(),
             |occurrence| {
                 if occurrence.end < first.end {

@@ -1,4 +1,9 @@
 //! Compiles a rule set for one paranoia level.
+//!
+//! 1. Rules that don't depend on the request are evaluated and dropped (see `constants`).
+//! 2. Each remaining rule becomes a `Step`. Its *links* are the `SecRule`s of its chain. Their
+//!    regexes are compiled, and `skipAfter` becomes a jump to another step.
+//! 3. The first link of each step gets a prefilter condition, if possible.
 
 use std::{
     ops::Range,
@@ -23,6 +28,11 @@ use super::{
     target::{Source, Target},
 };
 
+/// The rule of the OWASP Core Rule Set (CRS) that restricts request methods.
+const ALLOWED_METHODS_RULE: u32 = 911_100;
+/// The rule of CRS that restricts media types.
+const ALLOWED_MEDIA_TYPES_RULE: u32 = 920_420;
+
 /// How a rule set is used.
 #[derive(Debug, Clone)]
 pub struct Settings {
@@ -45,7 +55,7 @@ impl Settings {
         Self {
             paranoia,
             last_phase: Phase::Body,
-            ignored_rules: vec![911_100, 920_420],
+            ignored_rules: vec![ALLOWED_METHODS_RULE, ALLOWED_MEDIA_TYPES_RULE],
             variables: vec![("early_blocking".to_owned(), "1".to_owned())],
             skips_unsupported: false,
         }
@@ -55,10 +65,10 @@ impl Settings {
     /// inspection sets its own.
     fn pinned_variables(&self) -> Vec<(String, Option<String>)> {
         let mut pinned = Vec::new();
-        for name in PARANOIA {
+        for name in PARANOIA_VARIABLES {
             pinned.push((name.to_owned(), Some(self.paranoia.to_string())));
         }
-        pinned.push((THRESHOLD.to_owned(), None));
+        pinned.push((THRESHOLD_VARIABLE.to_owned(), None));
         for (name, value) in &self.variables {
             pinned.push((name.clone(), Some(value.clone())));
         }
@@ -92,7 +102,7 @@ pub struct Program {
 pub(super) struct Step {
     pub rule: Rule,
     /// The index of the first link's prefilter condition, if it has one.
-    pub bit: Option<usize>,
+    pub condition_index: Option<usize>,
     /// The regex of each link.
     pub regexes: Vec<Option<Regex>>,
     /// The step to go to after a match, for `skipAfter`.
@@ -100,9 +110,9 @@ pub(super) struct Step {
 }
 
 /// The variable with the score at which CRS denies a request.
-const THRESHOLD: &str = "inbound_anomaly_score_threshold";
-const RESPONSE_THRESHOLD: &str = "outbound_anomaly_score_threshold";
-const PARANOIA: [&str; 4] = [
+const THRESHOLD_VARIABLE: &str = "inbound_anomaly_score_threshold";
+const RESPONSE_THRESHOLD_VARIABLE: &str = "outbound_anomaly_score_threshold";
+const PARANOIA_VARIABLES: [&str; 4] = [
     "blocking_paranoia_level",
     "detection_paranoia_level",
     "paranoia_level",
@@ -125,7 +135,7 @@ impl Program {
             problems: Vec::new(),
             skipped: Vec::new(),
             settings,
-            regexes: 0,
+            regex_count: 0,
             shares_groups: rules
                 .items
                 .iter()
@@ -151,7 +161,7 @@ impl Program {
     /// Returns the score from which CRS refuses responses. `None` if the rule set has no such
     /// score.
     pub fn response_threshold(&self) -> Option<u32> {
-        let text = self.initial(self.names.find(RESPONSE_THRESHOLD.as_bytes())?)?;
+        let text = self.initial(self.names.find(RESPONSE_THRESHOLD_VARIABLE.as_bytes())?)?;
         u32::try_from(parse_integer(text)).ok()
     }
 
@@ -160,6 +170,7 @@ impl Program {
         self.initial.get(id.index())?.as_deref()
     }
 
+    /// Returns the indexes of the steps of a phase.
     pub(super) fn phase(&self, phase: Phase) -> Range<usize> {
         self.phases.get(phase as usize).cloned().unwrap_or_default()
     }
@@ -172,7 +183,7 @@ struct Compiler<'a> {
     skipped: Vec<Problem>,
     settings: &'a Settings,
     /// The number of regexes so far.
-    regexes: usize,
+    regex_count: usize,
     /// True if a rule reads the groups that another one has captured.
     shares_groups: bool,
 }
@@ -186,7 +197,7 @@ struct Jump<'a> {
 impl Compiler<'_> {
     fn add_phase(&mut self, phase: Phase, rules: &RuleSet) {
         // While set, all rules up to this marker are skipped for every request.
-        let mut skip: Option<&str> = None;
+        let mut skip_until: Option<&str> = None;
         // The jumps whose markers are still to come.
         let mut jumps: Vec<Jump<'_>> = Vec::new();
         for item in &rules.items {
@@ -196,8 +207,8 @@ impl Compiler<'_> {
             match item {
                 Item::Marker(marker) => {
                     let marker = marker.as_str();
-                    if skip == Some(marker) {
-                        skip = None;
+                    if skip_until == Some(marker) {
+                        skip_until = None;
                     }
                     for jump in jumps.extract_if(.., |jump| jump.marker == marker) {
                         self.resolve(&jump);
@@ -206,13 +217,14 @@ impl Compiler<'_> {
                 Item::Rule(rule) => {
                     let is_ignored = self.settings.ignored_rules.contains(&rule.id)
                         || self.constants.is_removed(rule);
-                    if rule.phase != phase || skip.is_some() || is_ignored {
+                    if rule.phase != phase || skip_until.is_some() || is_ignored {
                         continue;
                     }
                     let skip_after = rule.skip_after.as_deref();
-                    match self.add_rule(rule, jumps.is_empty()) {
+                    let is_never_skipped = jumps.is_empty();
+                    match self.add_rule(rule, is_never_skipped) {
                         Match::Never => {}
-                        Match::Always => skip = skip_after,
+                        Match::Always => skip_until = skip_after,
                         Match::Sometimes => {
                             if let Some(marker) = skip_after {
                                 let step = self.steps.len() - 1;
@@ -238,17 +250,17 @@ impl Compiler<'_> {
         }
     }
 
-    /// Adds the part of a rule that depends on the request. `is_certain` is false if some requests
+    /// Adds the part of a rule that depends on the request. `is_never_skipped` is false if some requests
     /// skip the rule.
-    fn add_rule(&mut self, rule: &Rule, is_certain: bool) -> Match {
+    fn add_rule(&mut self, rule: &Rule, is_never_skipped: bool) -> Match {
         let mut rule = rule.clone();
         self.constants.exclude(&mut rule);
-        let Some(links) = self.fold_chain(rule.links, is_certain) else {
+        let Some(links) = self.fold_chain(rule.links, is_never_skipped) else {
             return Match::Never;
         };
         rule.links = links;
 
-        let is_always = is_certain && rule.links.iter().all(Link::is_always);
+        let is_always = is_never_skipped && rule.links.iter().all(Link::is_always);
         if is_always && rule.decision == Decision::Deny {
             let message = rule
                 .message
@@ -275,7 +287,7 @@ impl Compiler<'_> {
 
     /// Returns the links that must run for each request, or `None` if the chain never matches and
     /// has no effects.
-    fn fold_chain(&mut self, chain: Vec<Link>, is_certain: bool) -> Option<Vec<Link>> {
+    fn fold_chain(&mut self, chain: Vec<Link>, is_never_skipped: bool) -> Option<Vec<Link>> {
         let reads_matches = chain
             .iter()
             .flat_map(|link| &link.targets)
@@ -285,10 +297,12 @@ impl Compiler<'_> {
         for mut link in chain {
             self.constants.fold(&mut link);
             let is_always_reached = links.iter().all(Link::is_always);
-            match self.constants.result(&link) {
+            match self.constants.evaluate(&link) {
+                // The chain always fails here, and the earlier links have no effects to run.
                 Some(false) if links.iter().all(|link| link.effects.is_empty()) => return None,
+                // The link always matches and nothing reads its match, so only its effects remain.
                 Some(true) if is_always_reached && !link.captures && !reads_matches => {
-                    if is_certain {
+                    if is_never_skipped {
                         link.effects = self.apply_effects(link.effects);
                     } else {
                         self.forget_effects(&link.effects);
@@ -347,6 +361,7 @@ impl Compiler<'_> {
             return false;
         }
 
+        // All links were folded away, but a step needs one to report its match.
         if rule.links.is_empty() {
             rule.links.push(Link::default());
         }
@@ -366,7 +381,7 @@ impl Compiler<'_> {
 
         self.steps.push(Step {
             rule,
-            bit: None,
+            condition_index: None,
             regexes,
             next: None,
         });
@@ -385,8 +400,8 @@ impl Compiler<'_> {
         } else {
             Detail::Range
         };
-        let index = self.regexes;
-        self.regexes += 1;
+        let index = self.regex_count;
+        self.regex_count += 1;
 
         let regex = Regex::new(&pattern.tree()?, detail, index);
         // A regex that exceeds the size limit is charged the maximum.
@@ -407,7 +422,7 @@ impl Compiler<'_> {
             };
             let condition = Condition::from_operator(&link.operator, budget);
             if condition != Condition::Always {
-                step.bit = Some(conditions.len());
+                step.condition_index = Some(conditions.len());
                 conditions.push(condition);
             }
         }
@@ -424,7 +439,7 @@ impl Compiler<'_> {
         let filtered = self
             .steps
             .iter()
-            .filter_map(|step| Some((step.rule.links.first()?, step.bit?)));
+            .filter_map(|step| Some((step.rule.links.first()?, step.condition_index?)));
         let readers = Readers::for_lists(filtered, &budget).map_err(|problem| vec![problem])?;
         let filter =
             Filter::new(&conditions, &self.constants.budget).map_err(|problem| vec![problem])?;
@@ -438,7 +453,7 @@ impl Compiler<'_> {
             steps: self.steps,
             phases,
             paranoia: self.settings.paranoia,
-            threshold: names.find(THRESHOLD.as_bytes()),
+            threshold: names.find(THRESHOLD_VARIABLE.as_bytes()),
             scores: names
                 .all()
                 .filter(|(_, name)| is_score(name))
@@ -468,7 +483,7 @@ enum Match {
 /// True if the prefilter applies to this link. It can't apply to derived values, which are unknown
 /// before the rules run.
 fn is_filtered(link: &Link) -> bool {
-    let is_known =
+    let reads_request_values =
         |target: &Target| !target.is_count && matches!(target.source, Source::Request(_));
-    !link.is_negated && !link.targets.is_empty() && link.targets.iter().all(is_known)
+    !link.is_negated && !link.targets.is_empty() && link.targets.iter().all(reads_request_values)
 }

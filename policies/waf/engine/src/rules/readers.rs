@@ -1,4 +1,7 @@
-//! Which conditions are checked for the values of a list, and after which transformations.
+//! Maps each list of values (such as the cookies) to its *readers*: the rules that inspect it.
+//!
+//! Readers with the same transformations share a [`Sequence`]. So the prefilter transforms a value
+//! once per sequence, and checks the conditions of all these rules on the result.
 
 use super::{
     budget::Budget,
@@ -26,11 +29,13 @@ pub(super) struct Readers {
 /// The transformation sequences for the values of a list that have the same readers.
 #[derive(Debug, Default)]
 pub(super) struct Group {
+    /// The conditional sequences come first. They change only values with certain bytes.
     pub sequences: Vec<Sequence>,
-    /// The transformations of the first sequences, which leave most values unchanged.
+    /// The number of conditional sequences.
+    pub conditional_count: usize,
+    /// All transformations of the conditional sequences.
     pub transform_set: TransformSet,
-    /// The number of these sequences, and their conditions.
-    pub len: usize,
+    /// All conditions of the conditional sequences.
     pub conditions: ConditionSet,
 }
 
@@ -65,14 +70,16 @@ impl Readers {
         let mut readers: Vec<Vec<Reader<'a>>> = (0..List::COUNT).map(|_| Vec::new()).collect();
         for (link, condition) in links {
             // With `multiMatch`, a rule reads the value after each prefix of its transformations.
-            let first = if link.is_multi_match {
+            let prefix_len_min = if link.is_multi_match {
                 0
             } else {
                 link.transforms.len()
             };
             let shortest = Condition::shortest_match(&link.operator);
             for target in &link.targets {
-                budget.spend((link.transforms.len() + 1 - first) * size_of::<Reader<'_>>())?;
+                budget.spend(
+                    (link.transforms.len() + 1 - prefix_len_min) * size_of::<Reader<'_>>(),
+                )?;
                 let name = if let Selector::Name(name) = &target.selector {
                     Some(name.as_slice())
                 } else {
@@ -82,7 +89,7 @@ impl Readers {
                     let Some(readers) = readers.get_mut(*list as usize) else {
                         continue;
                     };
-                    for len in first..=link.transforms.len() {
+                    for len in prefix_len_min..=link.transforms.len() {
                         let transforms = link.transforms.get(..len).unwrap_or_default();
                         readers.push(Reader {
                             name,
@@ -152,20 +159,20 @@ impl Group {
     }
 
     fn new(mut sequences: Vec<Sequence>) -> Self {
-        // Some transformations, such as `base64Decode`, change any value.
-        let always = TransformSet::triggered_by(ByteSet::EMPTY);
-        sequences.sort_by_key(|sequence| sequence.transform_set.intersects(always));
-        let len = sequences
+        // Some transformations, such as `base64Decode`, change any value. Their sequences go last.
+        let unconditional = TransformSet::triggered_by(ByteSet::EMPTY);
+        sequences.sort_by_key(|sequence| sequence.transform_set.intersects(unconditional));
+        let conditional_count = sequences
             .iter()
-            .take_while(|sequence| !sequence.transform_set.intersects(always))
+            .take_while(|sequence| !sequence.transform_set.intersects(unconditional))
             .count();
 
         let mut group = Self {
             sequences,
-            len,
+            conditional_count,
             ..Self::default()
         };
-        for sequence in group.sequences.iter().take(len) {
+        for sequence in group.sequences.iter().take(conditional_count) {
             group.transform_set = group.transform_set.union(sequence.transform_set);
             group.conditions.add(&sequence.conditions);
         }

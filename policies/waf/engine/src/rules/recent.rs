@@ -7,9 +7,9 @@ use super::{filter::ConditionSet, target::List};
 
 const SLOTS: usize = 1024;
 /// The maximum length of a cached value, in bytes.
-const BYTES_MAX: usize = 256;
+const VALUE_BYTES_MAX: usize = 256;
 /// The name prefixes of the headers whose values repeat and contain no secrets.
-const HEADERS: [&[u8]; 6] = [
+const SHARED_HEADER_PREFIXES: [&[u8]; 6] = [
     b"accept",
     b"content-type",
     b"host",
@@ -50,7 +50,7 @@ pub(super) struct Key<'a> {
 impl<'a> Key<'a> {
     /// Returns `None` for a value that is too long.
     pub(super) fn new(list: List, group: usize, value: &'a [u8]) -> Option<Self> {
-        if value.len() > BYTES_MAX {
+        if value.len() > VALUE_BYTES_MAX {
             return None;
         }
         let readers = ReadersId {
@@ -65,7 +65,9 @@ impl<'a> Key<'a> {
 pub(super) fn is_shared(list: List, name: &[u8]) -> bool {
     match list {
         List::HeaderNames | List::CookieNames | List::QueryNames | List::BodyNames => true,
-        List::Headers => HEADERS.iter().any(|start| name.starts_with(start)),
+        List::Headers => SHARED_HEADER_PREFIXES
+            .iter()
+            .any(|start| name.starts_with(start)),
         _ => false,
     }
 }
@@ -82,6 +84,7 @@ impl ConditionCache {
     }
 
     pub(super) fn insert(&mut self, key: Key<'_>, met: ConditionSet) {
+        // The slots are allocated on first use.
         self.slots.resize_with(SLOTS, || None);
         let index = self.slot(key);
         if let Some(slot) = self.slots.get_mut(index) {

@@ -113,6 +113,7 @@ impl Link {
         self.targets.is_empty() && self.unsupported.is_none()
     }
 
+    /// True if the targets or the operator read a capture group.
     fn compares_groups(&self) -> bool {
         let macros = self
             .operator
@@ -122,6 +123,7 @@ impl Link {
         self.targets.iter().chain(macros).any(Target::reads_groups)
     }
 
+    /// True if an effect reads a capture group.
     fn copies_groups(&self) -> bool {
         self.effects
             .iter()

@@ -34,7 +34,7 @@ pub(super) enum Item {
 struct Skip {
     phase: Phase,
     /// The number of rules of the phase that still come before the marker.
-    left: usize,
+    rules_left: usize,
     marker: String,
 }
 
@@ -116,6 +116,7 @@ impl RuleSet {
                 }
             }
 
+            // Splitting the file has used up the budget, and that error is in `problems`.
             if parser.budget.check().is_err() {
                 return Err(problems);
             }
@@ -141,40 +142,42 @@ impl Parser {
             arguments,
         } = directive;
         let mut arguments = arguments.iter().map(String::as_str);
-        let mut next = || arguments.next().unwrap_or_default();
+        let mut next_argument = || arguments.next().unwrap_or_default();
 
         match name.to_ascii_lowercase().as_str() {
             "secrule" => {
-                let targets = next();
-                let operator = next();
-                let actions = Actions::parse(next(), &mut self.names)?;
+                let targets = next_argument();
+                let operator = next_argument();
+                let actions = Actions::parse(next_argument(), &mut self.names)?;
                 let link = self.parse_link(targets, operator, files)?;
                 self.add_link(location, link, actions)?;
             }
             "secaction" => {
-                let actions = Actions::parse(next(), &mut self.names)?;
+                let actions = Actions::parse(next_argument(), &mut self.names)?;
                 self.add_link(location, Link::default(), actions)?;
             }
-            "secmarker" => self.items.push(Item::Marker(next().to_owned())),
+            "secmarker" => self.items.push(Item::Marker(next_argument().to_owned())),
             "secdefaultaction" => {
-                let actions = Actions::parse(next(), &mut self.names)?;
+                let actions = Actions::parse(next_argument(), &mut self.names)?;
                 let phase = actions.phase.unwrap_or(Phase::Body);
                 if let Some(default) = self.defaults.get_mut(phase as usize) {
                     *default = actions;
                 }
             }
             "secruleremovebyid" => {
-                let ids: Vec<&str> = std::iter::once(next()).chain(arguments).collect();
+                let ids: Vec<&str> = std::iter::once(next_argument()).chain(arguments).collect();
                 self.removed.push(RuleFilter::parse_ids(&ids.join(" "))?);
             }
-            "secruleremovebytag" => self.removed.push(RuleFilter::Tag(next().to_owned())),
+            "secruleremovebytag" => self
+                .removed
+                .push(RuleFilter::Tag(next_argument().to_owned())),
             "secruleupdatetargetbyid" => {
-                let rules = RuleFilter::parse_ids(next())?;
-                self.update(rules, next())?;
+                let rules = RuleFilter::parse_ids(next_argument())?;
+                self.add_target_update(rules, next_argument())?;
             }
             "secruleupdatetargetbytag" => {
-                let rules = RuleFilter::Tag(next().to_owned());
-                self.update(rules, next())?;
+                let rules = RuleFilter::Tag(next_argument().to_owned());
+                self.add_target_update(rules, next_argument())?;
             }
             "include" => {
                 return Err(Problem::new(
@@ -200,7 +203,7 @@ impl Parser {
         Ok(())
     }
 
-    fn update(&mut self, rules: RuleFilter, targets: &str) -> Result<(), Problem> {
+    fn add_target_update(&mut self, rules: RuleFilter, targets: &str) -> Result<(), Problem> {
         let TargetList { targets, excluded } = parse_targets(targets, &mut self.names)?;
         self.updates.push(TargetUpdate {
             rules,
@@ -252,11 +255,12 @@ impl Parser {
             Some(rule) => rule.phase,
             None => actions.phase.unwrap_or(Phase::Body),
         };
+        // `end_rule` visits every pending skip.
         self.budget.spend(self.skips.len())?;
 
-        let none = Actions::default();
-        let default = self.defaults.get(phase as usize).unwrap_or(&none);
-        link.transforms = if actions.is_reset {
+        let no_defaults = Actions::default();
+        let default = self.defaults.get(phase as usize).unwrap_or(&no_defaults);
+        link.transforms = if actions.resets_transforms {
             Vec::new()
         } else {
             default.transforms.clone()
@@ -305,7 +309,7 @@ impl Parser {
         // The rule itself comes before the marker, too.
         self.skips.push(Skip {
             phase: rule.phase,
-            left: count.saturating_add(1),
+            rules_left: count.saturating_add(1),
             marker,
         });
     }
@@ -316,12 +320,12 @@ impl Parser {
         self.items.push(Item::Rule(Arc::new(rule)));
 
         for skip in self.skips.iter_mut().filter(|skip| skip.phase == phase) {
-            skip.left -= 1;
-            if skip.left == 0 {
+            skip.rules_left -= 1;
+            if skip.rules_left == 0 {
                 self.items.push(Item::Marker(skip.marker.clone()));
             }
         }
-        self.skips.retain(|skip| skip.left > 0);
+        self.skips.retain(|skip| skip.rules_left > 0);
     }
 
     /// Applies rule removals and updates, regardless of the order of their directives.
@@ -332,6 +336,7 @@ impl Parser {
             .chain(self.updates.iter().map(|update| &update.rules));
         let filters_size: usize = filters.map(RuleFilter::size).sum();
 
+        // Pay for comparing every rule with every filter before doing so.
         for item in &self.items {
             let Item::Rule(rule) = item else { continue };
             self.budget.spend(filters_size * (1 + rule.tags.len()))?;

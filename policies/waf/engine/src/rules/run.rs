@@ -1,4 +1,11 @@
 //! Runs single rules on the values of one request.
+//!
+//! A rule is a chain of *links*, all of which must match. Running it is a nest of loops: over its
+//! links, their targets (such as `ARGS`), the lists of a target, the values of a list, and the
+//! transformations of a value.
+//!
+//! The time slice can end in any of them. `Err(Yielded)` then unwinds the loops, and each saves its
+//! index in [`Position`]. On the next call, each loop takes its index back, which resets it to 0.
 
 use std::{borrow::Cow, mem::take};
 
@@ -49,12 +56,14 @@ pub(super) struct Match {
     pub name: Span,
     /// After the transformations.
     pub value: Span,
+    /// The part of `value` that the operator matched.
     pub part: Span,
     pub origin: Origin,
 }
 
 impl Match {
-    /// True if both have the same value. A short value can have been transformed twice.
+    /// True if both matches are in the same value. The transformations of short values are not
+    /// cached, so equal bytes can have different spans.
     fn is_same(&self, other: &Self, texts: &Texts) -> bool {
         if self.origin != other.origin {
             return false;
@@ -107,9 +116,9 @@ struct Position {
     /// resumes.
     candidate: Option<Candidate>,
     /// True if no exception excludes the value.
-    is_included: bool,
+    has_passed_exclusions: bool,
     /// The number of transformations whose inputs were compared.
-    tested: usize,
+    tested_transforms: usize,
     search: Option<Search>,
     operator: OperatorPosition,
 }
@@ -117,7 +126,7 @@ struct Position {
 /// A running link.
 struct Comparison<'a> {
     /// The index of this link in its chain.
-    number: usize,
+    link_index: usize,
     link: &'a Link,
     /// The operator's parameter, with its macros expanded.
     parameter: Cow<'a, [u8]>,
@@ -150,7 +159,8 @@ impl State {
 
     /// True if a value satisfies the condition of a rule, or the rule has none.
     pub(super) fn may_match(&self, step: &Step) -> bool {
-        step.bit.is_none_or(|bit| self.survey.is_met(bit))
+        step.condition_index
+            .is_none_or(|bit| self.survey.is_met(bit))
     }
 }
 
@@ -168,7 +178,7 @@ impl Run<'_> {
     pub(super) fn run(&mut self) -> Result<bool, Yielded> {
         let rule = &self.step.rule;
         let first = match self.state.position.link.take() {
-            Some(number) => number,
+            Some(link_index) => link_index,
             None if self.is_removed() => return Ok(false),
             None => {
                 self.state.matches.clear();
@@ -177,9 +187,9 @@ impl Run<'_> {
             }
         };
 
-        for (number, link) in rule.links.iter().enumerate().skip(first) {
-            let Ok(is_match) = self.run_link(number, link) else {
-                self.state.position.link = Some(number);
+        for (link_index, link) in rule.links.iter().enumerate().skip(first) {
+            let Ok(is_match) = self.run_link(link_index, link) else {
+                self.state.position.link = Some(link_index);
                 return Err(Yielded);
             };
             if !is_match {
@@ -206,9 +216,9 @@ impl Run<'_> {
     }
 
     /// Compares all values of a link. Returns true if one matches.
-    fn run_link(&mut self, number: usize, link: &Link) -> Result<bool, Yielded> {
+    fn run_link(&mut self, link_index: usize, link: &Link) -> Result<bool, Yielded> {
         let mut comparison = Comparison {
-            number,
+            link_index,
             link,
             parameter: Cow::default(),
         };
@@ -238,8 +248,8 @@ impl Run<'_> {
 
     /// Returns the index of a link's prefilter condition. Only the first link can have one.
     fn prefilter_bit(&self, comparison: &Comparison<'_>) -> Option<usize> {
-        if comparison.number == 0 {
-            self.step.bit
+        if comparison.link_index == 0 {
+            self.step.condition_index
         } else {
             None
         }
@@ -265,11 +275,11 @@ impl Run<'_> {
             Some(saved) => *saved,
             None => Derived::default(),
         };
-        let compared = self.compare_derived(comparison, target, &mut derived);
-        if compared.is_err() {
+        let result = self.compare_derived(comparison, target, &mut derived);
+        if result.is_err() {
             self.state.position.derived = Some(Box::new(derived));
         }
-        compared
+        result
     }
 
     /// Compares a target's derived values: computed by rules, or a count.
@@ -345,12 +355,12 @@ impl Run<'_> {
     ) -> Result<(), Yielded> {
         let link = comparison.link;
         let mut text = candidate.text;
-        // A transformation can prove to be a no-op just before a yield. The next value must still
-        // start at 0.
-        let tested = take(&mut self.state.position.tested);
+        // Reset this before the early return. A transformation can turn out to be a no-op just
+        // before a yield, and the saved count must not carry over to the next value.
+        let tested_transforms = take(&mut self.state.position.tested_transforms);
         let effective = self.state.texts.changed_by(text);
         if !effective.intersects(link.transform_set) {
-            return self.test(comparison, candidate, text);
+            return self.compare_text(comparison, candidate, text);
         }
 
         for (index, transform) in link.transforms.iter().enumerate() {
@@ -360,42 +370,45 @@ impl Run<'_> {
                 .work
                 .check()
                 .and_then(|()| texts.transform(text, *transform));
-            text = transformed.inspect_err(|_| self.state.position.tested = tested.max(index))?;
+            text = transformed.inspect_err(|_| {
+                self.state.position.tested_transforms = tested_transforms.max(index)
+            })?;
             // With `multiMatch`, a text is also compared before a transformation changes it.
-            if link.is_multi_match && text != before && index >= tested {
-                self.test(comparison, candidate, before)
-                    .inspect_err(|_| self.state.position.tested = index)?;
+            if link.is_multi_match && text != before && index >= tested_transforms {
+                self.compare_text(comparison, candidate, before)
+                    .inspect_err(|_| self.state.position.tested_transforms = index)?;
             }
         }
-        self.test(comparison, candidate, text)
-            .inspect_err(|_| self.state.position.tested = link.transforms.len())
+        self.compare_text(comparison, candidate, text)
+            .inspect_err(|_| self.state.position.tested_transforms = link.transforms.len())
     }
 
     /// Compares one text, and runs the effects of a match.
-    fn test(
+    fn compare_text(
         &mut self,
         comparison: &Comparison<'_>,
         candidate: Candidate,
         text: TextId,
     ) -> Result<(), Yielded> {
         let link = comparison.link;
-        let is_included = take(&mut self.state.position.is_included);
+        let has_passed_exclusions = take(&mut self.state.position.has_passed_exclusions);
         if let Some(bit) = self.prefilter_bit(comparison)
             && !self.state.texts.may_match(text, bit)
         {
             return Ok(());
         }
 
-        // Comparing a short text is faster than looking for exceptions.
+        // Exclusions are checked before the search in a long text, but only after a match in a
+        // short text, for which the search is the cheaper step.
         let value = self.state.texts.span(text);
         let is_long = value.len() >= LONG_BYTES_MIN;
-        if is_long && !is_included && self.is_excluded(link, candidate) {
+        if is_long && !has_passed_exclusions && self.is_excluded(link, candidate) {
             return Ok(());
         }
 
         let first_match = self
             .search(comparison, value)
-            .inspect_err(|_| self.state.position.is_included = is_long)?;
+            .inspect_err(|_| self.state.position.has_passed_exclusions = is_long)?;
         let FirstMatch { range, groups } = match first_match {
             Some(first_match) if !link.is_negated => first_match,
             None if link.is_negated => FirstMatch::without_groups(0..value.len()),
@@ -431,7 +444,7 @@ impl Run<'_> {
         let (bytes, work) = texts.bytes_and_work(value);
         work.check()?;
 
-        let first_match = if let Some(Some(regex)) = self.step.regexes.get(comparison.number) {
+        let first_match = if let Some(Some(regex)) = self.step.regexes.get(comparison.link_index) {
             let first_match =
                 regex.find(bytes, &mut position.search, &mut self.scratch.tables, work)?;
             *searches += 1;
@@ -448,10 +461,12 @@ impl Run<'_> {
 
     /// Records a match, and runs its effects.
     fn record_match(&mut self, comparison: &Comparison<'_>, matched: Option<(Match, &Groups)>) {
-        let Comparison { number, link, .. } = *comparison;
+        let Comparison {
+            link_index, link, ..
+        } = *comparison;
         self.state.position.has_match = true;
         if let Some((matched, groups)) = matched {
-            self.store_match(matched, number);
+            self.store_match(matched, link_index);
             if link.captures {
                 self.set_captures(matched, groups);
             }
@@ -460,13 +475,14 @@ impl Run<'_> {
         for effect in &link.effects {
             self.apply(effect);
         }
-        if number + 1 == self.step.rule.links.len() {
+        let is_last_link = link_index + 1 == self.step.rule.links.len();
+        if is_last_link {
             self.report();
         }
     }
 
     /// Stores a match for `MATCHED_VARS` and for the finding.
-    fn store_match(&mut self, matched: Match, link_number: usize) {
+    fn store_match(&mut self, matched: Match, link_index: usize) {
         let State {
             matches,
             texts,
@@ -475,11 +491,12 @@ impl Run<'_> {
         } = &mut *self.state;
 
         // A later link may compare the same value again.
-        if link_number > 0 {
+        if link_index > 0 {
             texts.work.add(matches.len() * EARLIER_MATCH_COST);
             matches.retain(|earlier| !earlier.is_same(&matched, texts));
         }
         texts.work.add(MATCH_COST);
+        // The match refers to the transformed bytes, so they must outlive the comparison.
         if let Some(mark) = mark {
             mark.keep_bytes();
         }
@@ -489,6 +506,7 @@ impl Run<'_> {
             if self.step.rule.reads_all_matches() {
                 matches.reserve(texts.work.items_to_reserve::<Match>(len, 1, MATCH_COST));
             } else {
+                // Only the last match is read, so the list need not grow.
                 matches.clear();
             }
         }

@@ -63,14 +63,17 @@ impl FirstMatch {
 /// A search in progress. It can resume on another thread, with other [`DfaCache`].
 #[derive(Debug)]
 pub(super) enum Search {
+    /// Scanning forwards for the end of the match.
     End(Scan),
+    /// Scanning backwards from `end` for the start.
     Start { scan: Scan, end: usize },
+    /// Finding the capture groups within the match.
     Groups(Box<GroupSearch>),
 }
 
 impl Regex {
-    /// Compiles a pattern. `number` must differ between the regexes that share their [`DfaCache`].
-    pub(super) fn new(pattern: &Hir, detail: Detail, number: usize) -> Result<Self, Problem> {
+    /// Compiles a pattern. `index` must differ between the regexes that share a [`DfaCache`].
+    pub(super) fn new(pattern: &Hir, detail: Detail, index: usize) -> Result<Self, Problem> {
         let looks = pattern.properties().look_set();
         if looks.contains_word_unicode() || looks.contains_anchor_crlf() {
             return Err(Problem::new(
@@ -90,15 +93,16 @@ impl Regex {
             WhichCaptures::None
         };
 
+        // Each regex has two tables in the cache, one for each direction.
         let config = thompson::Config::new().which_captures(captures);
-        let forward = Automaton::new(compile(pattern, config)?, 2 * number);
+        let forward = Automaton::new(compile(pattern, config)?, 2 * index);
         let backward = if detail == Detail::Existence || forward.is_anchored {
             None
         } else {
             let config = thompson::Config::new()
                 .which_captures(WhichCaptures::None)
                 .reverse(true);
-            Some(Automaton::new(compile(pattern, config)?, 2 * number + 1))
+            Some(Automaton::new(compile(pattern, config)?, 2 * index + 1))
         };
         Ok(Self {
             forward,
@@ -165,8 +169,10 @@ impl Regex {
                     0..end
                 }
                 (Search::Start { scan, end }, Some(backward)) => {
-                    let read = scan.advance(backward, text, tables, work)?;
-                    read.map_or(0, |read| text.len() - read)..*end
+                    // A backward scan counts its positions from the end of the text.
+                    let from_end = scan.advance(backward, text, tables, work)?;
+                    let start = from_end.map_or(0, |distance| text.len() - distance);
+                    start..*end
                 }
                 (Search::Start { end, .. }, None) => 0..*end,
                 (Search::Groups(groups), _) => {

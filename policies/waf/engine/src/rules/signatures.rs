@@ -44,7 +44,8 @@ thread_local! {
     static TABLES: RefCell<DfaCache> = RefCell::default();
 }
 
-fn compile(list: &str, number: usize) -> Option<Regex> {
+/// Compiles a file with one pattern per line. `index` identifies the regex in the DFA cache.
+fn compile(list: &str, index: usize) -> Option<Regex> {
     let lines: Vec<&str> = list
         .lines()
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
@@ -55,7 +56,7 @@ fn compile(list: &str, number: usize) -> Option<Regex> {
     }
 
     let tree = Pattern::parse(&text).ok()?.tree().ok()?;
-    Regex::new(&tree, Detail::Range, number).ok()
+    Regex::new(&tree, Detail::Range, index).ok()
 }
 
 /// A search for signatures in one value.
@@ -110,6 +111,7 @@ fn normalize(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
             _ => None,
         };
         let (byte, after) = match decoded {
+            // All characters that don't fit into a byte become the same placeholder.
             Some((code, after)) => (u8::try_from(code).unwrap_or(u8::MAX), after),
             None => (first, after),
         };

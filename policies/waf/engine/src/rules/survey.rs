@@ -1,5 +1,8 @@
-//! Finds the conditions that each value satisfies, before the rules run. A rule then looks only at
-//! the values that satisfy its condition.
+//! The *survey*: finds the prefilter conditions that each value satisfies, before the rules run. A
+//! rule then looks only at the values that satisfy its condition.
+//!
+//! A *text* is a value, or the result of transforming it. Each value is transformed in every way
+//! that its rules need, and each distinct text is then checked once.
 
 use std::ops::Range;
 
@@ -32,12 +35,12 @@ pub(super) struct Survey {
     /// The number of values that are done.
     len: usize,
     /// The number of conditions.
-    width: usize,
+    condition_count: usize,
     /// A word for each block of 64 values and each condition. The bit of a value is set if the
     /// value satisfies the condition, as it is or after transformations.
     words: Vec<u64>,
     /// The conditions that some value satisfies.
-    all: ConditionSet,
+    met_by_any: ConditionSet,
     /// A per-request cache, for values that must not enter the thread's cache.
     recent: Option<ConditionCache>,
     current: ValueSurvey,
@@ -68,19 +71,20 @@ impl Survey {
 
     /// Prepares for the values that were added to the request. `values` is their total number.
     pub(super) fn prepare(&mut self, values: usize, filter: &Filter) {
-        self.width = filter.len();
-        let words = values.div_ceil(WORD_VALUES) * self.width;
+        self.condition_count = filter.len();
+        let words = values.div_ceil(WORD_VALUES) * self.condition_count;
         self.words.reserve(words.saturating_sub(self.words.len()));
         if values >= CACHED_VALUES_MIN {
             self.recent.get_or_insert_default();
         }
-        // New texts follow a suspended value's transformations, so those can't be dropped.
+        // The new values are stored after the transformations of a suspended value. Rolling back to
+        // its mark would drop them too.
         self.current.mark = None;
     }
 
     /// True if some value satisfies this condition.
     pub(super) fn is_met(&self, bit: usize) -> bool {
-        self.all.contains(bit)
+        self.met_by_any.contains(bit)
     }
 
     /// Returns the first of these values that satisfies the condition, or has a transformation that
@@ -90,7 +94,7 @@ impl Survey {
         while !values.is_empty() {
             let block = values.start / WORD_VALUES;
             let offset = values.start % WORD_VALUES;
-            let word = self.words.get(block * self.width + bit)? >> offset;
+            let word = self.words.get(block * self.condition_count + bit)? >> offset;
             if word != 0 {
                 let index = values.start + word.trailing_zeros() as usize;
                 return (index < values.end).then_some(index);
@@ -109,7 +113,7 @@ impl Survey {
         scratch: &mut Scratch,
     ) -> Result<(), Yielded> {
         let blocks = self.len / WORD_VALUES + 1;
-        self.words.resize(blocks * self.width, 0);
+        self.words.resize(blocks * self.condition_count, 0);
         if let Some(readers) = program.readers.get(value.list as usize) {
             let met = self.find_conditions(value, readers, texts, &program.filter, scratch)?;
             self.record(&met);
@@ -157,9 +161,9 @@ impl Survey {
     /// Sets the bit of the next value for each condition that it satisfies.
     #[inline]
     fn record(&mut self, met: &ConditionSet) {
-        self.all.add(met);
+        self.met_by_any.add(met);
 
-        let first_word = self.len / WORD_VALUES * self.width;
+        let first_word = self.len / WORD_VALUES * self.condition_count;
         let flag = 1_u64 << (self.len % WORD_VALUES);
         met.for_each_bit(|bit| {
             if let Some(word) = self.words.get_mut(first_word + bit) {
@@ -178,8 +182,8 @@ impl ValueSurvey {
         texts: &mut Texts,
         filter: &Filter,
     ) -> Result<ConditionSet, Yielded> {
-        let is_kept = texts.value_span(value).len() >= CACHED_BYTES_MIN;
-        if self.text.is_none() && !is_kept {
+        let is_cached = texts.value_span(value).len() >= CACHED_BYTES_MIN;
+        if self.text.is_none() && !is_cached {
             self.mark = Some(texts.mark());
         }
 
@@ -190,7 +194,7 @@ impl ValueSurvey {
             texts.work.check()?;
             let met = self.check(text, &wanted, texts, filter)?;
             texts.work.add(TEXT_COST);
-            if is_kept {
+            if is_cached {
                 texts.set_conditions(text, met);
             }
             self.met.add(&met);
@@ -210,6 +214,7 @@ impl ValueSurvey {
         filter: &Filter,
     ) -> Result<ConditionSet, Yielded> {
         let bytes = texts.byte_set(text);
+        // The literal search ignores case, so texts that differ only in case share one search.
         let letters = texts.same_letters(text);
         if self.searched != Some(letters) {
             let len = texts.span(text).len();
@@ -248,11 +253,14 @@ impl ValueSurvey {
         group: &Group,
         texts: &mut Texts,
     ) -> Result<(), Yielded> {
-        // Fast path: the first sequences leave most values unchanged.
+        // Fast path: skip all conditional sequences if none of them changes this value.
         let changed_by = texts.changed_by(value);
-        if self.next_sequence == 0 && group.len > 0 && !changed_by.intersects(group.transform_set) {
-            self.next_sequence = group.len;
-            self.want(value, &group.conditions);
+        if self.next_sequence == 0
+            && group.conditional_count > 0
+            && !changed_by.intersects(group.transform_set)
+        {
+            self.next_sequence = group.conditional_count;
+            self.queue_check(value, &group.conditions);
         }
 
         let len = texts.span(value).len();
@@ -267,7 +275,7 @@ impl ValueSurvey {
             if changed_by.intersects(sequence.transform_set) {
                 let Ok(transformed) = texts.transform_all(value, &sequence.transforms) else {
                     self.next_sequence = index;
-                    self.want(last_text, &merged);
+                    self.queue_check(last_text, &merged);
                     return Err(Yielded);
                 };
                 text = transformed;
@@ -277,13 +285,13 @@ impl ValueSurvey {
             }
 
             if text != last_text {
-                self.want(last_text, &merged);
+                self.queue_check(last_text, &merged);
                 last_text = text;
                 merged = ConditionSet::default();
             }
             merged.add(&sequence.conditions);
         }
-        self.want(last_text, &merged);
+        self.queue_check(last_text, &merged);
 
         let applied = group.sequences.len() - self.next_sequence;
         texts.work.add(applied * SEQUENCE_COST);
@@ -293,7 +301,7 @@ impl ValueSurvey {
 
     /// Queues conditions to be checked for a text.
     #[inline]
-    fn want(&mut self, text: TextId, conditions: &ConditionSet) {
+    fn queue_check(&mut self, text: TextId, conditions: &ConditionSet) {
         match self.unchecked.iter_mut().find(|(id, _)| *id == text) {
             Some((_, wanted)) => wanted.add(conditions),
             None if conditions.is_empty() => {}
@@ -311,7 +319,8 @@ impl ValueSurvey {
             texts.drop_since(mark, text);
         }
 
-        // After a yield, another thread's cache may have answered for this value.
+        // A value can resume on another thread and hit the cache there, which leaves its
+        // transformation unfinished.
         texts.abandon();
         self.unchecked.clear();
         self.next_sequence = 0;

@@ -36,27 +36,27 @@ pub(super) fn directives(
     let mut directives = Vec::new();
     let mut problems = Vec::new();
     let mut lines = (1..).zip(text.lines());
-    while let Some((line, first)) = lines.next() {
-        if first.trim_start().starts_with('#') || first.trim_start().is_empty() {
+    while let Some((line, first_line)) = lines.next() {
+        if first_line.trim_start().starts_with('#') || first_line.trim_start().is_empty() {
             continue;
         }
 
-        let mut text = String::new();
-        let mut part = first;
+        let mut joined = String::new();
+        let mut part = first_line;
         while let Some(start) = part.strip_suffix('\\') {
-            text.push_str(start);
+            joined.push_str(start);
             part = lines.next().map_or("", |(_, next)| next);
         }
-        text.push_str(part);
+        joined.push_str(part);
 
         let location = SourceLocation {
             file: file.clone(),
             line,
         };
         budget
-            .spend(DIRECTIVE_COST + text.len() * BYTE_COST)
+            .spend(DIRECTIVE_COST + joined.len() * BYTE_COST)
             .map_err(|problem| vec![problem.at(&location)])?;
-        match split(&text) {
+        match split_words(&joined) {
             Ok(words) => {
                 let mut words = words.into_iter();
                 if let Some(name) = words.next() {
@@ -79,7 +79,7 @@ pub(super) fn directives(
 }
 
 /// Splits a line at spaces. A quoted word may contain spaces and backslash-escaped quotes.
-fn split(text: &str) -> Result<Vec<String>, Problem> {
+fn split_words(text: &str) -> Result<Vec<String>, Problem> {
     if text.len() > DIRECTIVE_BYTES_MAX {
         return Err(Problem::new(
             "the directive is longer than 128 KiB; split it into several rules",

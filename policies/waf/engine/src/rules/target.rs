@@ -73,7 +73,9 @@ pub(super) enum Source {
     Tx,
     /// The value that matched last, or the values that matched in this chain.
     Matched {
+        /// True for all matches, and false for only the last.
         all: bool,
+        /// True for the names of the values, instead of their content.
         names: bool,
     },
 }
@@ -158,7 +160,7 @@ impl Selector {
             .and_then(|rest| rest.strip_suffix('/'));
         Ok(match pattern {
             Some(pattern) => Self::Pattern(Box::new(NamePattern::parse(pattern, names)?)),
-            None if source == Source::Tx => Self::Tx(names.id(text.as_bytes())),
+            None if source == Source::Tx => Self::Tx(names.intern(text.as_bytes())),
             None => Self::Name(text.to_ascii_lowercase().into_bytes()),
         })
     }
@@ -236,7 +238,7 @@ impl Target {
             return true;
         }
 
-        // The `array_0` form of a name is longer.
+        // Rewriting makes a name longer, so it can only equal a selector that is longer still.
         let is_too_long = name.len() > REWRITTEN_BYTES_MAX
             || matches!(&self.selector, Selector::Name(wanted) if wanted.len() <= name.len());
         if is_too_long || !name.starts_with(b"json.") {
@@ -305,7 +307,8 @@ pub(super) fn parse_targets(text: &str, names: &mut Names) -> Result<TargetList,
     Ok(TargetList { targets, excluded })
 }
 
-/// Returns the offset at which the first target of a list ends.
+/// Returns the offset at which the first target of a list ends. In `ARGS:/a|b/|FILES`, that is the
+/// second `|`.
 fn end_of_target(text: &str) -> usize {
     const SEPARATORS: [char; 2] = ['|', ','];
 
@@ -315,7 +318,8 @@ fn end_of_target(text: &str) -> usize {
     };
     // The slash in `XML:/*` does not start a regex.
     let is_xml = variable.trim_start_matches(['!', '&']).starts_with("XML");
-    if is_xml || variable.len() > first_separator {
+    let is_colon_in_later_target = variable.len() > first_separator;
+    if is_xml || is_colon_in_later_target {
         return first_separator;
     }
 
@@ -344,9 +348,10 @@ pub(super) enum NamePattern {
 
 impl NamePattern {
     fn parse(text: &str, names: &mut Names) -> Result<Self, Problem> {
-        let simple = text.strip_suffix(".*").unwrap_or(text);
-        let is_prefix = simple.starts_with('^');
-        let word = simple.strip_prefix('^').unwrap_or(simple);
+        // Patterns such as `^word` and `word.*` need no regex.
+        let trimmed = text.strip_suffix(".*").unwrap_or(text);
+        let is_prefix = trimmed.starts_with('^');
+        let word = trimmed.strip_prefix('^').unwrap_or(trimmed);
         if !word.bytes().all(is_word) {
             names.count_regex()?;
             let regex = Pattern::parse(text)?.for_names(names.regex_bytes_max)?;

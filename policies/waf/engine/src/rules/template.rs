@@ -31,12 +31,12 @@ impl Template {
         parts.push(Part::Text(rest.into()));
 
         let mut template = Self(parts);
-        template.join();
+        template.merge_literals();
         Ok(template)
     }
 
     /// Merges adjacent literal parts, and removes empty ones.
-    fn join(&mut self) {
+    fn merge_literals(&mut self) {
         let mut parts: Vec<Part> = Vec::with_capacity(self.0.len());
         for part in self.0.drain(..) {
             match (parts.last_mut(), part) {
@@ -83,7 +83,7 @@ impl Template {
                 *part = Part::Text(value);
             }
         }
-        self.join();
+        self.merge_literals();
     }
 
     /// Returns the text. `add` appends the value of a target.

@@ -1,5 +1,8 @@
 //! The string arena of one request: its values, and their transformations. Each transformation is
 //! cached for the next rule that needs it.
+//!
+//! A [`Span`] is a range of stored bytes. A *text* ([`TextId`]) is a span with metadata: the bytes
+//! that occur in it, and a linked list of its cached transformations.
 
 use std::{ops::Range, sync::Arc};
 
@@ -39,8 +42,8 @@ impl Span {
     /// Returns a part of the buffer that was given to [`Texts::share_arguments`].
     pub(super) fn in_arguments(range: &Range<usize>) -> Self {
         Self {
-            start: index(ARGUMENTS_START + range.start),
-            end: index(ARGUMENTS_START + range.end),
+            start: to_u32(ARGUMENTS_START + range.start),
+            end: to_u32(ARGUMENTS_START + range.end),
         }
     }
 
@@ -85,7 +88,7 @@ struct Transformed {
     transform: Transform,
     text: TextId,
     /// The index of the previous result for the same text.
-    earlier: Option<u32>,
+    previous: Option<u32>,
 }
 
 /// A checkpoint of [`Texts`], for dropping everything added later.
@@ -106,7 +109,8 @@ impl Mark {
 /// The bytes that spans refer to.
 #[derive(Debug, Default)]
 struct Buffer {
-    own: Vec<u8>,
+    arena: Vec<u8>,
+    /// The names and values of the body, shared with the request. See [`ARGUMENTS_START`].
     arguments: Option<Arc<Vec<u8>>>,
 }
 
@@ -117,7 +121,7 @@ impl Buffer {
         let end = span.end as usize;
         let bytes = match (&self.arguments, start.checked_sub(ARGUMENTS_START)) {
             (Some(arguments), Some(start)) => arguments.get(start..start + span.len()),
-            _ => self.own.get(start..end),
+            _ => self.arena.get(start..end),
         };
         bytes.unwrap_or_default()
     }
@@ -141,7 +145,7 @@ pub(super) struct Texts {
 impl Texts {
     pub(super) fn new() -> Self {
         let buffer = Buffer {
-            own: Vec::with_capacity(INITIAL_BYTES),
+            arena: Vec::with_capacity(INITIAL_BYTES),
             arguments: None,
         };
         Self {
@@ -151,6 +155,7 @@ impl Texts {
         }
     }
 
+    /// Returns an empty arena that allocates nothing, and keeps the work done so far.
     pub(super) fn without_memory(work: WorkMeter) -> Self {
         Self {
             work,
@@ -163,19 +168,20 @@ impl Texts {
         self.buffer.arguments = Some(bytes);
     }
 
+    /// Copies bytes into the arena.
     pub(super) fn store(&mut self, bytes: &[u8]) -> Span {
-        let own = &mut self.buffer.own;
-        let start = own.len();
-        if bytes.len() > own.capacity() - start {
+        let arena = &mut self.buffer.arena;
+        let start = arena.len();
+        if bytes.len() > arena.capacity() - start {
             let additional = self
                 .work
                 .items_to_reserve::<u8>(start, bytes.len(), BYTE_COST);
-            own.reserve(additional);
+            arena.reserve(additional);
         }
-        own.extend_from_slice(bytes);
+        arena.extend_from_slice(bytes);
         Span {
-            start: index(start),
-            end: index(own.len()),
+            start: to_u32(start),
+            end: to_u32(arena.len()),
         }
     }
 
@@ -209,7 +215,7 @@ impl Texts {
 
     /// Returns a part of a stored text.
     pub(super) fn part(span: Span, range: &Range<usize>) -> Span {
-        let absolute = |offset: usize| span.start.saturating_add(index(offset)).min(span.end);
+        let absolute = |offset: usize| span.start.saturating_add(to_u32(offset)).min(span.end);
         Span {
             start: absolute(range.start),
             end: absolute(range.end),
@@ -221,11 +227,13 @@ impl Texts {
     pub(super) fn insert(&mut self, text: &[u8]) -> Result<TextId, Yielded> {
         let (mut span, mut bytes) = match self.suspended_insert.take() {
             Some(stored) => stored,
+            // Storing nothing gives an empty span at the end of the arena.
             None => (self.store(b""), ByteSet::EMPTY),
         };
 
         let rest = text.get(span.len()..).unwrap_or_default();
         for chunk in rest.chunks(STORED_BYTES_MAX) {
+            // The first chunk is always stored, so short texts never yield.
             if span.len() > 0 && self.work.must_yield() {
                 self.suspended_insert = Some((span, bytes));
                 return Err(Yielded);
@@ -287,7 +295,7 @@ impl Texts {
             self.texts.reserve(additional);
         }
 
-        let id = TextId(index(len));
+        let id = TextId(to_u32(len));
         let changed_by = TransformSet::triggered_by(bytes);
         self.texts.push(Text {
             span,
@@ -338,45 +346,48 @@ impl Texts {
             if result.transform == transform {
                 return Ok(result.text);
             }
-            next = result.earlier;
+            next = result.previous;
         }
         self.compute(id, transform)
     }
 
-    /// Applies a transformation, and caches the result.
+    /// Applies a transformation, and caches the result. It can yield while converting, and while
+    /// storing the output. Returns `id` itself if nothing changes.
     #[inline(never)]
     fn compute(&mut self, id: TextId, transform: Transform) -> Result<TextId, Yielded> {
         let Some(text) = self.texts.get_mut(id.0 as usize) else {
             return Ok(id);
         };
-        let before = self.buffer.get(text.span);
+        let input = self.buffer.get(text.span);
         let suspended = self.suspended_transform.take();
         if suspended != Some((id, transform)) {
-            if !transform.may_change(before, text.bytes) {
+            if !transform.may_change(input, text.bytes) {
                 text.changed_by.remove(transform);
                 return Ok(id);
             }
             self.conversion.clear();
-            let chunk = self.conversion.step(transform.convert(), before);
+            let chunk = self.conversion.step(transform.convert(), input);
             self.work.add(transform.cost(chunk));
         }
 
-        while !self.conversion.is_complete(before) {
+        while !self.conversion.is_complete(input) {
             if self.work.must_yield() {
                 self.suspended_transform = Some((id, transform));
                 return Err(Yielded);
             }
-            let chunk = self.conversion.step(transform.convert(), before);
+            let chunk = self.conversion.step(transform.convert(), input);
             self.work.add(transform.cost(chunk));
         }
-        if self.suspended_insert.is_none() && self.conversion.output == before {
+        // If storing has begun, the output is already known to differ.
+        if self.suspended_insert.is_none() && self.conversion.output == input {
             text.changed_by.remove(transform);
             return Ok(id);
         }
 
-        let after = std::mem::take(&mut self.conversion.output);
-        let result = self.insert(&after);
-        self.conversion.output = after;
+        // The buffer is moved out, because `insert` borrows all of `self`.
+        let output = std::mem::take(&mut self.conversion.output);
+        let result = self.insert(&output);
+        self.conversion.output = output;
         let Ok(result) = result else {
             self.suspended_transform = Some((id, transform));
             return Err(Yielded);
@@ -396,11 +407,11 @@ impl Texts {
         }
 
         if let Some(text) = self.texts.get_mut(id.0 as usize) {
-            let earlier = text.latest_result.replace(index(self.results.len()));
+            let previous = text.latest_result.replace(to_u32(self.results.len()));
             self.results.push(Transformed {
                 transform,
                 text: result,
-                earlier,
+                previous,
             });
         }
     }
@@ -431,14 +442,14 @@ impl Texts {
 
     /// Returns the memory for texts and their transformations, in bytes.
     pub(super) fn memory(&self) -> usize {
-        self.buffer.own.len()
+        self.buffer.arena.len()
             + size_of_val(self.texts.as_slice())
             + size_of_val(self.results.as_slice())
     }
 
     pub(super) fn mark(&self) -> Mark {
         Mark {
-            bytes: self.buffer.own.len(),
+            bytes: self.buffer.arena.len(),
             texts: self.texts.len(),
             results: self.results.len(),
         }
@@ -446,7 +457,7 @@ impl Texts {
 
     /// Rolls back to a mark. Only this text and its transformations may have been added since then.
     pub(super) fn drop_since(&mut self, mark: Mark, id: TextId) {
-        self.buffer.own.truncate(mark.bytes);
+        self.buffer.arena.truncate(mark.bytes);
         self.texts.truncate(mark.texts);
         self.results.truncate(mark.results);
         if let Some(text) = self.texts.get_mut(id.0 as usize) {
@@ -457,7 +468,7 @@ impl Texts {
     /// Caches the conditions that a text satisfies.
     pub(super) fn set_conditions(&mut self, id: TextId, met: ConditionSet) {
         if let Some(text) = self.texts.get_mut(id.0 as usize) {
-            text.conditions = Some(index(self.conditions.len()));
+            text.conditions = Some(to_u32(self.conditions.len()));
             self.conditions.push(met);
         }
     }
@@ -472,6 +483,6 @@ impl Texts {
 }
 
 /// Converts an index to `u32`. The work limit ends a request long before this overflows.
-fn index(number: usize) -> u32 {
+fn to_u32(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }

@@ -19,7 +19,7 @@ const SPACES_AND_NBSP: ByteSet = SPACES.with(0xa0);
 
 /// The time for a transformation, and for each special character that it handles, in nanoseconds.
 const FIXED_COST: usize = 40;
-const SIGN_COST: usize = 16;
+const SPECIAL_BYTE_COST: usize = 16;
 /// The minimum length of a value for which counting the special characters pays off.
 const COUNTED_BYTES_MIN: usize = 64;
 
@@ -111,15 +111,15 @@ impl Transform {
     /// False if the transformation is a no-op for a value, although a trigger byte occurs. `bytes`
     /// is the set of bytes in the value.
     pub(super) fn may_change(self, value: &[u8], bytes: ByteSet) -> bool {
-        let has = |signs: &[u8]| bytes.intersects(ByteSet::from_const(signs));
+        let has_any = |special_bytes: &[u8]| bytes.intersects(ByteSet::from_const(special_bytes));
         match self {
-            Self::ReplaceComments => has(b"*"),
-            Self::RemoveCommentsChar => has(b"#*") || (has(b"-") && has_pair(value, b'-')),
+            Self::ReplaceComments => has_any(b"*"),
+            Self::RemoveCommentsChar => has_any(b"#*") || (has_any(b"-") && has_pair(value, b'-')),
             Self::CompressWhitespace => {
-                has(b"\t\n\x0b\x0c\r\xa0") || (has(b" ") && has_pair(value, b' '))
+                has_any(b"\t\n\x0b\x0c\r\xa0") || (has_any(b" ") && has_pair(value, b' '))
             }
-            Self::NormalizePath => has(b"/") || value == b".",
-            Self::NormalizePathWin => has(b"/\\") || value == b".",
+            Self::NormalizePath => has_any(b"/") || value == b".",
+            Self::NormalizePathWin => has_any(b"/\\") || value == b".",
             _ => true,
         }
     }
@@ -127,10 +127,11 @@ impl Transform {
     /// Estimates the time for transforming a value or a chunk of it, in nanoseconds.
     pub(super) fn cost(self, value: &[u8]) -> usize {
         if value.len() < COUNTED_BYTES_MIN {
-            return FIXED_COST + value.len() * SIGN_COST / 4;
+            // Assume that every fourth byte is special.
+            return FIXED_COST + value.len() * SPECIAL_BYTE_COST / 4;
         }
 
-        let signs: &[u8] = match self {
+        let special_bytes: &[u8] = match self {
             Self::UrlDecode | Self::UrlDecodeUni => b"%",
             Self::HtmlEntityDecode => b"&",
             Self::JsDecode | Self::CssDecode | Self::EscapeSeqDecode => b"\\",
@@ -139,9 +140,9 @@ impl Transform {
             Self::NormalizePathWin => b"/\\",
             _ => b"",
         };
-        let count: usize = signs
+        let count: usize = special_bytes
             .iter()
-            .map(|sign| memchr::memchr_iter(*sign, value).count())
+            .map(|special| memchr::memchr_iter(*special, value).count())
             .sum();
 
         let byte_cost = match self {
@@ -153,7 +154,7 @@ impl Transform {
             Self::CommandLine | Self::CompressWhitespace => 2,
             _ => 1,
         };
-        FIXED_COST + value.len() * byte_cost + count * SIGN_COST
+        FIXED_COST + value.len() * byte_cost + count * SPECIAL_BYTE_COST
     }
 
     /// Returns the minimum input length that can produce `output` bytes.

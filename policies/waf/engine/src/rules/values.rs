@@ -76,11 +76,12 @@ pub(super) struct Values {
     values: Vec<Value>,
     lists: [Range<u32>; List::COUNT],
     /// The lists of the phase that are not fully added yet.
-    missing: &'static [List],
+    pending_lists: &'static [List],
     /// The index of the first value in the current list.
     start: u32,
-    /// The number of items read from the current list. For segments, a number of bytes.
-    read: usize,
+    /// The next item of the current list, for resuming after a yield. For path segments, the number
+    /// of bytes already read from the end of the path.
+    resume_index: usize,
     short_names: NameShortener,
     /// Maps the hash of each shortened name to its value index. Collisions use the next free key.
     known_names: AHashMap<u32, u32>,
@@ -113,9 +114,9 @@ impl Values {
     }
 
     fn begin_lists(&mut self, lists: &'static [List]) {
-        self.missing = lists;
+        self.pending_lists = lists;
         self.start = u32::try_from(self.len()).unwrap_or(u32::MAX);
-        self.read = 0;
+        self.resume_index = 0;
         if !self.known_names.is_empty() {
             self.known_names = AHashMap::new();
         }
@@ -123,15 +124,16 @@ impl Values {
 
     /// True while values of the phase remain to be added.
     pub(super) fn is_adding(&self) -> bool {
-        !self.missing.is_empty()
+        !self.pending_lists.is_empty()
     }
 
-    /// Adds the missing values.
+    /// Adds the pending lists of the phase.
     pub(super) fn advance(&mut self, request: &Request, texts: &mut Texts) -> Result<(), Yielded> {
-        while let Some((list, rest)) = self.missing.split_first() {
+        while let Some((list, rest)) = self.pending_lists.split_first() {
             texts.work.check()?;
             self.add_list(*list, request, texts)?;
             let start = self.start;
+            // This moves `self.start` to the end of the list that was just added.
             self.begin_lists(rest);
             if let Some(range) = self.lists.get_mut(*list as usize) {
                 *range = start..self.start;
@@ -205,7 +207,7 @@ struct ListBuilder<'a> {
 impl ListBuilder<'_> {
     /// Reserves capacity for all values of a body, unless the list is resumed.
     fn reserve_for_body(&mut self, body: &Body) {
-        if self.values.read > 0 {
+        if self.values.resume_index > 0 {
             return;
         }
         // Each argument adds two values: its name and its value.
@@ -271,9 +273,9 @@ impl ListBuilder<'_> {
     fn add_all<T>(
         &mut self,
         items: &[T],
-        read: impl Fn(&T) -> (&[u8], &[u8]),
+        name_and_value: impl Fn(&T) -> (&[u8], &[u8]),
     ) -> Result<(), Yielded> {
-        self.add_each(|index| items.get(index).map(&read))
+        self.add_each(|index| items.get(index).map(&name_and_value))
     }
 
     /// Adds the name and the value that `get` returns for each index.
@@ -281,18 +283,19 @@ impl ListBuilder<'_> {
         &mut self,
         get: impl Fn(usize) -> Option<(&'f [u8], &'f [u8])>,
     ) -> Result<(), Yielded> {
-        while let Some((name, value)) = get(self.values.read) {
+        while let Some((name, value)) = get(self.values.resume_index) {
             self.texts.work.check()?;
             self.add_named(name, value)?;
-            self.values.read += 1;
+            self.values.resume_index += 1;
         }
         Ok(())
     }
 
-    /// Adds the arguments of the body. Only long values are copied, since that can yield.
+    /// Adds the arguments of the body. Short values stay in the shared buffer. Long ones are copied
+    /// with [`Texts::insert`], which can yield while it scans them.
     fn add_arguments(&mut self, fields: &Fields) -> Result<(), Yielded> {
         self.texts.share_arguments(fields.bytes().clone());
-        while let Some((name, value)) = fields.ranges(self.values.read) {
+        while let Some((name, value)) = fields.ranges(self.values.resume_index) {
             self.texts.work.check()?;
             let name = Span::in_arguments(&name);
             if value.len() > STORED_BYTES_MAX {
@@ -302,7 +305,7 @@ impl ListBuilder<'_> {
             } else {
                 self.push(name, Span::in_arguments(&value));
             }
-            self.values.read += 1;
+            self.values.resume_index += 1;
         }
         Ok(())
     }
@@ -310,9 +313,9 @@ impl ListBuilder<'_> {
     /// Adds the names of a list as values. Names that differ only in the indexes of JSON lists are
     /// added once, since bulk requests have thousands of them.
     fn add_names(&mut self, list: List) -> Result<(), Yielded> {
-        for index in self.values.range(list).skip(self.values.read) {
+        for index in self.values.range(list).skip(self.values.resume_index) {
             self.texts.work.check()?;
-            self.values.read += 1;
+            self.values.resume_index += 1;
             let Some(Value { name, .. }) = self.values.get(index) else {
                 break;
             };
@@ -341,14 +344,14 @@ impl ListBuilder<'_> {
     /// Adds the last path segment. Many applications have parameters in their paths, so unlike
     /// ModSecurity, this also adds earlier segments that could be an attack.
     fn add_segments(&mut self) -> Result<(), Yielded> {
-        let is_usual =
+        let is_harmless_byte =
             |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.~:@,+".contains(byte) || *byte >= 0x80;
         let Some(path) = self.values.get(self.values.range(List::Path).start) else {
             return Ok(());
         };
 
         let path = self.texts.value_span(path.content);
-        while let Some(end) = path.len().checked_sub(self.values.read) {
+        while let Some(end) = path.len().checked_sub(self.values.resume_index) {
             self.texts.work.check()?;
             let before = self.texts.bytes(Texts::part(path, &(0..end)));
             let segment = before
@@ -356,13 +359,13 @@ impl ListBuilder<'_> {
                 .next()
                 .unwrap_or_default();
             let len = segment.len();
-            let is_wanted = end == path.len() || !segment.iter().all(is_usual);
-            if is_wanted {
+            let is_last = end == path.len();
+            if is_last || !segment.iter().all(is_harmless_byte) {
                 self.push(Span::default(), Texts::part(path, &(end - len..end)));
             } else {
                 self.texts.work.add(SEGMENT_COST);
             }
-            self.values.read += len + 1;
+            self.values.resume_index += len + 1;
         }
         Ok(())
     }
@@ -438,6 +441,7 @@ struct NameShortener {
     ends: Vec<PartEnd>,
 }
 
+/// The offset at which a part ends, in the full name and in the shortened name.
 #[derive(Debug, Clone, Copy)]
 struct PartEnd {
     in_name: usize,
@@ -452,17 +456,18 @@ impl NameShortener {
         }
 
         // A part is shared only if the dot after it is shared too.
-        let same = self.ends.partition_point(|end| {
+        let shared_parts = self.ends.partition_point(|end| {
             name.get(..=end.in_name)
                 .is_some_and(|start| self.previous.starts_with(start))
         });
         name.clone_into(&mut self.previous);
-        self.ends.truncate(same);
+        self.ends.truncate(shared_parts);
 
         let (mut end, short_end) = match self.ends.last() {
             Some(last) => (last.in_name, last.in_short),
             None => ("json".len(), 0),
         };
+        // The shared prefix is only compared and copied, which is cheaper than splitting.
         work.add(name.len() / 4 + (name.len() - end) * NAME_BYTE_COST);
         self.short.truncate(short_end);
         if short_end == 0 {

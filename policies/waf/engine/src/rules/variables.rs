@@ -1,4 +1,4 @@
-//! The TX variables of one request.
+//! The `TX` variables of one request, which rules set with `setvar`.
 
 use ahash::AHashMap;
 
@@ -9,6 +9,7 @@ use super::{
     texts::{Span, Texts},
 };
 
+/// The value of a variable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Content {
     #[default]
@@ -23,13 +24,13 @@ pub(super) struct Variables {
     /// Indexed by id. `None` for a variable that no rule has changed.
     fixed: Vec<Option<(Content, Origin)>>,
     /// The variables whose names are built at run time, in the order of their first change.
-    others: Vec<OtherVariable>,
-    /// The indexes in `others`, by name.
+    dynamic: Vec<DynamicVariable>,
+    /// The indexes in `dynamic`, by name.
     indexes: AHashMap<Box<[u8]>, usize>,
 }
 
 #[derive(Debug)]
-struct OtherVariable {
+struct DynamicVariable {
     name: Box<[u8]>,
     content: Content,
     origin: Origin,
@@ -61,24 +62,24 @@ impl Variables {
     }
 
     /// Returns a variable with a name that no rule mentions.
-    pub(super) fn get_other(&self, name: &[u8]) -> Content {
+    pub(super) fn get_dynamic(&self, name: &[u8]) -> Content {
         let variable = self
             .indexes
             .get(name)
-            .and_then(|index| self.others.get(*index));
+            .and_then(|index| self.dynamic.get(*index));
         variable.map_or(Content::Absent, |variable| variable.content)
     }
 
-    pub(super) fn set_other(&mut self, name: &[u8], content: Content, origin: Origin) {
+    pub(super) fn set_dynamic(&mut self, name: &[u8], content: Content, origin: Origin) {
         if let Some(index) = self.indexes.get(name)
-            && let Some(variable) = self.others.get_mut(*index)
+            && let Some(variable) = self.dynamic.get_mut(*index)
         {
             variable.content = content;
             variable.origin = origin;
             return;
         }
-        self.indexes.insert(name.into(), self.others.len());
-        self.others.push(OtherVariable {
+        self.indexes.insert(name.into(), self.dynamic.len());
+        self.dynamic.push(DynamicVariable {
             name: name.into(),
             content,
             origin,
@@ -105,8 +106,8 @@ impl Variables {
                     origin,
                 })
             });
-        let others = self
-            .others
+        let dynamic = self
+            .dynamic
             .iter()
             .enumerate()
             .skip(first.saturating_sub(fixed_len))
@@ -118,7 +119,7 @@ impl Variables {
             });
 
         fixed
-            .chain(others)
+            .chain(dynamic)
             .filter(|variable| variable.content != Content::Absent)
     }
 }

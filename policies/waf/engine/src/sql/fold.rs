@@ -2,6 +2,10 @@
 //!
 //! `1 + 2 * 3` folds to a number, and `a, b, c` to a name: padding that an attacker can repeat must
 //! not hide the rest. The rules come from libinjection, since its fingerprints depend on them.
+//!
+//! A cursor moves over a small buffer of tokens. Each round tries the rules for the pair and then
+//! for the triple at the cursor. A rule that folds tokens usually moves the cursor back, because
+//! its result may fold with earlier tokens. If no rule applies, the cursor advances.
 
 use super::{
     lexer::{Context, Lexer},
@@ -18,6 +22,8 @@ const DOT_COST: usize = 20;
 const RULES_COST: usize = 20;
 /// The maximum number of tokens of a fingerprint.
 pub(super) const TOKENS_MAX: usize = 5;
+/// The size of the token buffer: a fingerprint, and the lookahead for folding.
+const BUFFER_TOKENS: usize = TOKENS_MAX + 3;
 
 /// Names that are functions if a parenthesis follows.
 const FUNCTIONS: [&str; 11] = [
@@ -44,13 +50,13 @@ pub(super) struct Folded<'a> {
     pub(super) depends_on_dialect: bool,
 }
 
-/// The next step after a rule was tried.
+/// The result of trying the folding rules at the cursor.
 #[derive(Debug, PartialEq, Eq)]
-enum Next {
+enum RuleOutcome {
     /// The rule has changed something: try all rules again.
-    Again,
+    Changed,
     /// No rule applies.
-    Continue,
+    NotFolded,
     /// The value is ambiguous: stop folding.
     Stop,
 }
@@ -62,7 +68,9 @@ enum Stage {
     Beginning,
     /// Decides whether to go on.
     Round,
+    /// Tries the rules for two tokens.
     Pair,
+    /// Tries the rules for three tokens.
     Triple,
 }
 
@@ -71,11 +79,11 @@ enum Stage {
 pub(super) struct Fold<'a> {
     stage: Stage,
     lexer: Lexer<'a>,
-    tokens: [Token<'a>; TOKENS_MAX + 3],
+    tokens: [Token<'a>; BUFFER_TOKENS],
     /// The number of tokens in `tokens`.
     len: usize,
     /// The number of leading tokens that no rule can fold further.
-    done: usize,
+    cursor: usize,
     /// The last comment, if no other token follows.
     comment: Option<Token<'a>>,
     is_at_end: bool,
@@ -93,7 +101,7 @@ impl SuspendedFold {
     /// Continues with the same value.
     pub(super) fn resume<'a>(&'a self, value: &'a [u8]) -> Fold<'a> {
         self.fold
-            .with_memory(value, self.texts.iter().map(Vec::as_slice))
+            .with_buffers(value, self.texts.iter().map(Vec::as_slice))
     }
 }
 
@@ -102,9 +110,9 @@ impl<'a> Fold<'a> {
         Self {
             stage: Stage::Beginning,
             lexer: Lexer::new(value, context),
-            tokens: [Token::default(); TOKENS_MAX + 3],
+            tokens: [Token::default(); BUFFER_TOKENS],
             len: 0,
-            done: 0,
+            cursor: 0,
             comment: None,
             is_at_end: false,
         }
@@ -118,26 +126,26 @@ impl<'a> Fold<'a> {
             .map(|token| token.text().to_vec())
             .collect();
         SuspendedFold {
-            fold: self.with_memory(&[], std::iter::empty()),
+            fold: self.with_buffers(&[], std::iter::empty()),
             texts,
         }
     }
 
     /// Returns the same state, borrowing the value and the token texts from other buffers.
-    fn with_memory<'b>(
+    fn with_buffers<'b>(
         &self,
         value: &'b [u8],
         mut texts: impl Iterator<Item = &'b [u8]>,
     ) -> Fold<'b> {
-        let mut moved = |token: Token<'_>| token.with_text(texts.next().unwrap_or_default());
-        let tokens = self.tokens.map(&mut moved);
-        let comment = self.comment.map(&mut moved);
+        let mut rebind = |token: Token<'_>| token.with_text(texts.next().unwrap_or_default());
+        let tokens = self.tokens.map(&mut rebind);
+        let comment = self.comment.map(&mut rebind);
         Fold {
             stage: self.stage,
             lexer: self.lexer.with_value(value),
             tokens,
             len: self.len,
-            done: self.done,
+            cursor: self.cursor,
             comment,
             is_at_end: self.is_at_end,
         }
@@ -188,7 +196,7 @@ impl<'a> Fold<'a> {
                     if self.len >= TOKENS_MAX {
                         self.drop_expression();
                     }
-                    if self.is_at_end || self.done >= TOKENS_MAX {
+                    if self.is_at_end || self.cursor >= TOKENS_MAX {
                         break;
                     }
                     Stage::Pair
@@ -200,9 +208,9 @@ impl<'a> Fold<'a> {
                         continue;
                     }
                     match self.fold_pair() {
-                        Next::Again => Stage::Round,
-                        Next::Stop => return Ok(()),
-                        Next::Continue => Stage::Triple,
+                        RuleOutcome::Changed => Stage::Round,
+                        RuleOutcome::Stop => return Ok(()),
+                        RuleOutcome::NotFolded => Stage::Triple,
                     }
                 }
                 Stage::Triple => {
@@ -211,8 +219,8 @@ impl<'a> Fold<'a> {
                         self.skip_to_next_round();
                         continue;
                     }
-                    if self.fold_triple() == Next::Continue {
-                        self.done += 1;
+                    if self.fold_triple() == RuleOutcome::NotFolded {
+                        self.cursor += 1;
                     }
                     Stage::Round
                 }
@@ -230,7 +238,7 @@ impl<'a> Fold<'a> {
 
     /// Keeps the remaining tokens as they are, because they are too few to fold.
     fn skip_to_next_round(&mut self) {
-        self.done = self.len;
+        self.cursor = self.len;
         self.stage = Stage::Round;
     }
 
@@ -253,7 +261,7 @@ impl<'a> Fold<'a> {
 
     /// Reads tokens until `wanted` of them are ready to fold. Returns `false` if there are too few.
     fn fetch(&mut self, wanted: usize, work: &mut WorkMeter) -> Result<bool, Yielded> {
-        while !self.is_at_end && self.len <= TOKENS_MAX && self.len < self.done + wanted {
+        while !self.is_at_end && self.len <= TOKENS_MAX && self.len < self.cursor + wanted {
             work.check()?;
             match self.read(work) {
                 Some(token) if token.kind == Kind::Comment => self.comment = Some(token),
@@ -266,7 +274,7 @@ impl<'a> Fold<'a> {
             }
         }
         work.add(RULES_COST);
-        Ok(self.len >= self.done + wanted)
+        Ok(self.len >= self.cursor + wanted)
     }
 
     /// Reduces five tokens of a harmless expression, so that the following tokens are inspected.
@@ -281,7 +289,8 @@ impl<'a> Fold<'a> {
                 | [Word, Close, Operator, Open, Word]
         );
         if is_expression {
-            self.done = 0;
+            self.cursor = 0;
+            // Keep the first token, and the lookahead token if there is one.
             if self.len > TOKENS_MAX {
                 self.put(1, self.token(TOKENS_MAX));
                 self.len = 2;
@@ -292,56 +301,58 @@ impl<'a> Fold<'a> {
     }
 
     /// Reduces the next two tokens.
-    fn fold_pair(&mut self) -> Next {
+    fn fold_pair(&mut self) -> RuleOutcome {
         use Kind::{
             Backslash, Close, CloseBrace, Collate, Evil, Function, Keyword, Logic, Number, Open,
             OpenBrace, Operator, Semicolon, Text, Transact, Type, Variable, Word,
         };
 
-        let left = self.token(self.done);
-        let right = self.token(self.done + 1);
+        let left = self.token(self.cursor);
+        let right = self.token(self.cursor + 1);
         let is_unary = right.is_unary();
         match (left.kind, right.kind) {
-            (Text, Text) | (Semicolon, Semicolon) => return self.drop_right(self.done),
+            (Text, Text) | (Semicolon, Semicolon) => return self.drop_right(self.cursor),
             (Operator | Logic, _) if is_unary || right.kind == Type => return self.drop_right(0),
-            (Open, _) if is_unary => return self.drop_right(self.done.saturating_sub(1)),
+            (Open, _) if is_unary => return self.drop_right(self.cursor.saturating_sub(1)),
             _ => {}
         }
         let is_phrase = self.join_words(left, right);
         if is_phrase {
-            return self.drop_right(self.done.saturating_sub(1));
+            return self.drop_right(self.cursor.saturating_sub(1));
         }
 
         match (left.kind, right.kind) {
             // `IF` begins a statement in Transact-SQL.
             (Semicolon, Function) if right.starts_with("if") => {
-                self.set_kind(self.done + 1, Transact)
+                self.set_kind(self.cursor + 1, Transact)
             }
             (Word | Variable, Open) if left.is_any(&FUNCTIONS) => {
-                self.set_kind(self.done, Function)
+                self.set_kind(self.cursor, Function)
             }
-            (Keyword, _) if left.is_any(&["in", "not in"]) => {
-                self.set_kind(self.done, if right.kind == Open { Operator } else { Word })
-            }
+            (Keyword, _) if left.is_any(&["in", "not in"]) => self.set_kind(
+                self.cursor,
+                if right.kind == Open { Operator } else { Word },
+            ),
             (Operator, _) if left.is_any(&["like", "not like"]) => {
                 if right.kind == Open {
-                    self.set_kind(self.done, Function);
+                    self.set_kind(self.cursor, Function);
                 }
-                Next::Continue
+                RuleOutcome::NotFolded
             }
             (Type, Word | Number | Type | Open | Function | Variable | Text) => self.drop_left(),
             (Collate, Word) => {
+                // Names of collations contain an underscore, such as `utf8_bin`.
                 if right.text().contains(&b'_') {
-                    self.set_kind(self.done + 1, Type);
-                    self.done = 0;
+                    self.set_kind(self.cursor + 1, Type);
+                    self.cursor = 0;
                 }
-                Next::Continue
+                RuleOutcome::NotFolded
             }
             // Transact-SQL reads `\%1` as `0 % 1`, and `\1` as `1`.
             (Backslash, _) if right.is_arithmetic() => {
-                self.set_kind(self.done, Number);
-                self.done = 0;
-                Next::Again
+                self.set_kind(self.cursor, Number);
+                self.cursor = 0;
+                RuleOutcome::Changed
             }
             (Backslash, _) => self.drop_left(),
             (Open, Open) | (Close, Close) => self.drop_right(0),
@@ -349,25 +360,25 @@ impl<'a> Fold<'a> {
             (OpenBrace, Word) if right.text().is_empty() => {
                 // The first token is certain to be kept.
                 self.set_kind(0, Evil);
-                Next::Stop
+                RuleOutcome::Stop
             }
             // `{d '2000-01-01'}` is a value.
             (OpenBrace, Word) => self.drop_last_two(),
             (_, CloseBrace) => self.drop_right(0),
-            _ => Next::Continue,
+            _ => RuleOutcome::NotFolded,
         }
     }
 
     /// Reduces the next three tokens.
-    fn fold_triple(&mut self) -> Next {
+    fn fold_triple(&mut self) -> RuleOutcome {
         use Kind::{
             Comma, Dot, Function, Group, Keyword, Logic, Number, Open, Operator, Statement, Text,
             Type, Variable, Word,
         };
 
-        let first = self.token(self.done);
-        let second = self.token(self.done + 1);
-        let third = self.token(self.done + 2);
+        let first = self.token(self.cursor);
+        let second = self.token(self.cursor + 1);
+        let third = self.token(self.cursor + 2);
         let is_unary = second.is_unary();
         match (first.kind, second.kind, third.kind) {
             (Number, Operator, Number)
@@ -386,20 +397,21 @@ impl<'a> Fold<'a> {
             {
                 self.drop_second(third)
             }
+            // `1, -1` folds to `1`.
             (Comma, _, Number | Word | Variable | Text) if is_unary => {
-                self.put(self.done + 1, third);
+                self.put(self.cursor + 1, third);
                 self.len = self.len.saturating_sub(3);
-                self.done = 0;
-                Next::Again
+                self.cursor = 0;
+                RuleOutcome::Changed
             }
             (Comma, _, Function) if is_unary => self.drop_second(third),
             (Statement, Dot, Word) => self.drop_second(third),
             // The function USER has no arguments.
             (Function, Open, kind) if kind != Kind::Close && first.is_word("user") => {
-                self.set_kind(self.done, Word);
-                Next::Continue
+                self.set_kind(self.cursor, Word);
+                RuleOutcome::NotFolded
             }
-            _ => Next::Continue,
+            _ => RuleOutcome::NotFolded,
         }
     }
 
@@ -416,7 +428,7 @@ impl<'a> Fold<'a> {
         let Some((phrase, kind)) = words::phrase(left.text(), right.text()) else {
             return false;
         };
-        if let Some(token) = self.tokens.get_mut(self.done) {
+        if let Some(token) = self.tokens.get_mut(self.cursor) {
             token.join(&right, phrase, kind);
         }
         true
@@ -432,35 +444,35 @@ impl<'a> Fold<'a> {
         }
     }
 
-    fn set_kind(&mut self, index: usize, kind: Kind) -> Next {
+    fn set_kind(&mut self, index: usize, kind: Kind) -> RuleOutcome {
         if let Some(token) = self.tokens.get_mut(index) {
             token.kind = kind;
         }
-        Next::Again
+        RuleOutcome::Changed
     }
 
-    /// Removes the last token, and continues with the token at `done`.
-    fn drop_right(&mut self, done: usize) -> Next {
+    /// Removes the last token, and continues with the token at `cursor`.
+    fn drop_right(&mut self, cursor: usize) -> RuleOutcome {
         self.len = self.len.saturating_sub(1);
-        self.done = done;
-        Next::Again
+        self.cursor = cursor;
+        RuleOutcome::Changed
     }
 
     /// Replaces the first of the next two tokens by the second.
-    fn drop_left(&mut self) -> Next {
-        self.put(self.done, self.token(self.done + 1));
+    fn drop_left(&mut self) -> RuleOutcome {
+        self.put(self.cursor, self.token(self.cursor + 1));
         self.drop_right(0)
     }
 
     /// Replaces the second of the next three tokens by the third.
-    fn drop_second(&mut self, third: Token<'a>) -> Next {
-        self.put(self.done + 1, third);
+    fn drop_second(&mut self, third: Token<'a>) -> RuleOutcome {
+        self.put(self.cursor + 1, third);
         self.drop_right(0)
     }
 
-    fn drop_last_two(&mut self) -> Next {
+    fn drop_last_two(&mut self) -> RuleOutcome {
         self.len = self.len.saturating_sub(2);
-        self.done = 0;
-        Next::Again
+        self.cursor = 0;
+        RuleOutcome::Changed
     }
 }

@@ -3,7 +3,7 @@
 use memchr::{memchr, memchr_iter, memchr2, memmem};
 
 use super::{
-    token::{Kind, TEXT_MAX, Token},
+    token::{Kind, NO_QUOTE, TEXT_BYTES_MAX, Token},
     words,
 };
 use crate::byte_table::byte_table;
@@ -11,7 +11,7 @@ use crate::byte_table::byte_table;
 /// The quoting context of a value in a statement, and the SQL dialect.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Context {
-    /// The opening quote that is assumed before the value, or 0 for none.
+    /// The opening quote that is assumed before the value, or [`NO_QUOTE`].
     pub(super) quote: u8,
     /// True for MySQL, where `#` begins a comment, and `--` only before a space.
     pub(super) is_mysql: bool,
@@ -61,15 +61,17 @@ impl<'a> Lexer<'a> {
 
     /// Returns the next token.
     pub(super) fn next(&mut self) -> Option<Token<'a>> {
-        let token = if self.offset == 0 && self.context.quote != 0 {
-            let (token, next) = self.quoted(0, self.context.quote, 0);
+        let starts_in_literal = self.offset == 0 && self.context.quote != NO_QUOTE;
+        // Both branches advance by at least one byte, so that lexing ends.
+        let token = if starts_in_literal {
+            let (token, next) = self.read_quoted(0, self.context.quote, NO_QUOTE);
             self.offset = next.max(1);
             token
         } else {
             while is_skipped(self.byte(self.offset)?) {
                 self.offset += 1;
             }
-            let (token, next) = self.token(self.byte(self.offset)?);
+            let (token, next) = self.read_token(self.byte(self.offset)?);
             self.offset = next.max(self.offset + 1);
             token
         };
@@ -78,22 +80,22 @@ impl<'a> Lexer<'a> {
     }
 
     /// Reads the token that starts with `first`.
-    fn token(&mut self, first: u8) -> Lexed<'a> {
+    fn read_token(&mut self, first: u8) -> Lexed<'a> {
         let offset = self.offset;
         match first {
-            b'\'' | b'"' => self.quoted(offset + 1, first, first),
-            b'0'..=b'9' | b'.' => self.number(),
-            b'-' => self.dash(),
-            b'/' => self.slash(),
+            b'\'' | b'"' => self.read_quoted(offset + 1, first, first),
+            b'0'..=b'9' | b'.' => self.read_number(),
+            b'-' => self.read_dash(),
+            b'/' => self.read_slash(),
             b'#' => {
                 self.depends_on_dialect = true;
                 if self.context.is_mysql {
-                    self.comment_line()
+                    self.read_line_comment()
                 } else {
                     self.take(Kind::Operator, 1)
                 }
             }
-            b'!' | b'&' | b'*' | b':' | b'<' | b'=' | b'>' | b'|' => self.operator(first),
+            b'!' | b'&' | b'*' | b':' | b'<' | b'=' | b'>' | b'|' => self.read_operator(first),
             b'%' | b'+' | b'^' | b'~' => self.take(Kind::Operator, 1),
             b'(' => self.take(Kind::Open, 1),
             b')' => self.take(Kind::Close, 1),
@@ -102,8 +104,8 @@ impl<'a> Lexer<'a> {
             b',' => self.take(Kind::Comma, 1),
             b';' => self.take(Kind::Semicolon, 1),
             b'?' | b']' => self.take(Kind::Unknown, 1),
-            b'@' => self.variable(),
-            b'$' => self.dollar(),
+            b'@' => self.read_variable(),
+            b'$' => self.read_dollar(),
             b'[' => {
                 // A bracketed identifier in SQL Server.
                 let len = memchr(b']', self.rest(offset))
@@ -113,46 +115,49 @@ impl<'a> Lexer<'a> {
             // An alias of NULL in MySQL.
             b'\\' if self.byte(offset + 1) == Some(b'N') => self.take(Kind::Number, 2),
             b'\\' => self.take(Kind::Backslash, 1),
-            b'`' => self.backticks(offset),
-            _ => self.word_or_literal(first),
+            b'`' => self.read_backticks(offset),
+            _ => self.read_word_or_literal(first),
         }
     }
 
     /// A word, or a literal that begins with a letter: `x'1f'`, `b'01'`, `n'text'`, `q'(text)'`.
-    fn word_or_literal(&mut self, first: u8) -> Lexed<'a> {
+    fn read_word_or_literal(&mut self, first: u8) -> Lexed<'a> {
         let offset = self.offset;
         let second = self.byte(self.offset + 1);
         let third = self.byte(self.offset + 2);
         match (first.to_ascii_lowercase(), second, third) {
-            (b'e' | b'n', Some(b'\''), Some(_)) => self.quoted(offset + 2, b'\'', b'\''),
+            (b'e' | b'n', Some(b'\''), Some(_)) => self.read_quoted(offset + 2, b'\'', b'\''),
             (b'b', Some(b'\''), Some(_)) => {
-                self.digits_in_quotes(|byte| matches!(byte, b'0' | b'1'))
+                self.read_quoted_digits(|byte| matches!(byte, b'0' | b'1'))
             }
-            (b'x', Some(b'\''), Some(_)) => self.digits_in_quotes(|byte| byte.is_ascii_hexdigit()),
+            (b'x', Some(b'\''), Some(_)) => {
+                self.read_quoted_digits(|byte| byte.is_ascii_hexdigit())
+            }
+            // A Unicode literal, `u&'text'`. Its quotes are recorded as `u`.
             (b'u', Some(b'&'), Some(b'\'')) => {
-                let (mut token, next) = self.quoted(offset + 3, b'\'', b'u');
-                if token.closing != 0 {
+                let (mut token, next) = self.read_quoted(offset + 3, b'\'', b'u');
+                if token.closing != NO_QUOTE {
                     token.closing = b'u';
                 }
                 (token, next)
             }
-            (b'q', Some(b'\''), Some(delimiter)) => self.oracle_literal(offset + 2, delimiter),
+            (b'q', Some(b'\''), Some(delimiter)) => self.read_oracle_literal(offset + 2, delimiter),
             (b'n', Some(b'q' | b'Q'), Some(b'\'')) => match self.byte(offset + 3) {
-                Some(delimiter) => self.oracle_literal(offset + 3, delimiter),
-                None => self.word(),
+                Some(delimiter) => self.read_oracle_literal(offset + 3, delimiter),
+                None => self.read_word(),
             },
-            _ => self.word(),
+            _ => self.read_word(),
         }
     }
 
-    fn word(&self) -> Lexed<'a> {
+    fn read_word(&self) -> Lexed<'a> {
         let rest = self.rest(self.offset);
         let mut len = 0;
         while let Some(byte) = rest.get(len)
             && !ends_word(*byte)
         {
             // `SELECT.1` and "SELECT`name`" are two tokens.
-            if len < TEXT_MAX
+            if len < TEXT_BYTES_MAX
                 && matches!(byte, b'.' | b'`')
                 && let Some(kind) = rest.get(..len).and_then(words::kind)
                 && kind != Kind::Word
@@ -163,14 +168,15 @@ impl<'a> Lexer<'a> {
         }
 
         let (mut token, next) = self.take(Kind::Word, len);
-        if len <= TEXT_MAX {
+        if len <= TEXT_BYTES_MAX {
             token.kind = words::kind(token.text()).unwrap_or(Kind::Word);
         }
         (token, next)
     }
 
     /// Reads a string literal up to `quote`. A doubled or backslash-escaped quote doesn't end it.
-    fn quoted(&self, start: usize, quote: u8, opening: u8) -> Lexed<'a> {
+    /// `opening` is recorded as the opening quote of the token.
+    fn read_quoted(&self, start: usize, quote: u8, opening: u8) -> Lexed<'a> {
         let mut offset = start;
         while let Some(byte) = self.byte(offset) {
             if byte == b'\\' || (byte == quote && self.byte(offset + 1) == Some(quote)) {
@@ -191,12 +197,12 @@ impl<'a> Lexer<'a> {
     fn unterminated(&self, start: usize, opening: u8) -> Lexed<'a> {
         let end = self.value.len();
         let token = Token::new(Kind::Text, self.value, start.min(end), end);
-        (token.with_quotes(opening, 0), end)
+        (token.with_quotes(opening, NO_QUOTE), end)
     }
 
     /// A name in backticks, which can be a function.
-    fn backticks(&self, offset: usize) -> Lexed<'a> {
-        let (mut token, next) = self.quoted(offset + 1, b'`', b'`');
+    fn read_backticks(&self, offset: usize) -> Lexed<'a> {
+        let (mut token, next) = self.read_quoted(offset + 1, b'`', b'`');
         let is_function = words::kind(token.text()) == Some(Kind::Function);
         token.kind = if is_function {
             Kind::Function
@@ -207,9 +213,9 @@ impl<'a> Lexer<'a> {
     }
 
     /// Reads an Oracle quoted literal: `q'[text]'`.
-    fn oracle_literal(&self, delimiter_at: usize, delimiter: u8) -> Lexed<'a> {
+    fn read_oracle_literal(&self, delimiter_at: usize, delimiter: u8) -> Lexed<'a> {
         if delimiter <= b' ' || !delimiter.is_ascii() {
-            return self.word();
+            return self.read_word();
         }
         let closing = match delimiter {
             b'(' => b')',
@@ -218,11 +224,11 @@ impl<'a> Lexer<'a> {
             b'<' => b'>',
             _ => delimiter,
         };
-        self.delimited(delimiter_at + 1, &[closing, b'\''], b'q')
+        self.read_delimited(delimiter_at + 1, &[closing, b'\''], b'q')
     }
 
-    /// Reads a string literal up to this delimiter.
-    fn delimited(&self, start: usize, delimiter: &[u8], mark: u8) -> Lexed<'a> {
+    /// Reads a string literal up to this delimiter. `mark` is recorded as the quotes of the token.
+    fn read_delimited(&self, start: usize, delimiter: &[u8], mark: u8) -> Lexed<'a> {
         let Some(len) = memmem::find(self.rest(start), delimiter) else {
             return self.unterminated(start, mark);
         };
@@ -231,23 +237,25 @@ impl<'a> Lexer<'a> {
         (token.with_quotes(mark, mark), end + delimiter.len())
     }
 
-    fn digits_in_quotes(&self, is_digit: fn(u8) -> bool) -> Lexed<'a> {
-        let digits = self.count_from(self.offset + 2, is_digit);
-        if self.byte(self.offset + 2 + digits) == Some(b'\'') {
-            self.take(Kind::Number, digits + 3)
+    /// Reads `x'1f'` or `b'01'`, or else a word.
+    fn read_quoted_digits(&self, is_digit: fn(u8) -> bool) -> Lexed<'a> {
+        let digits_start = self.offset + "x'".len();
+        let digits = self.count_from(digits_start, is_digit);
+        if self.byte(digits_start + digits) == Some(b'\'') {
+            self.take(Kind::Number, digits + "x''".len())
         } else {
-            self.word()
+            self.read_word()
         }
     }
 
     /// `$1,000.00`, `$$text$$`, `$tag$text$tag$`, or a word.
-    fn dollar(&self) -> Lexed<'a> {
+    fn read_dollar(&self) -> Lexed<'a> {
         let offset = self.offset;
         let digits = self.count_from(offset + 1, |byte| {
             byte.is_ascii_digit() || matches!(byte, b'.' | b',')
         });
         if digits == 1 && self.byte(offset + 1) == Some(b'.') {
-            return self.word();
+            return self.read_word();
         }
         if digits > 0 {
             return self.take(Kind::Number, 1 + digits);
@@ -256,21 +264,22 @@ impl<'a> Lexer<'a> {
         let letters = self.count_from(offset + 1, |byte| byte.is_ascii_alphabetic());
         let tag_end = offset + 2 + letters;
         match self.value.get(offset..tag_end) {
-            Some(tag @ [.., b'$']) => self.delimited(tag_end, tag, b'$'),
+            Some(tag @ [.., b'$']) => self.read_delimited(tag_end, tag, b'$'),
             _ => self.take(Kind::Word, 1),
         }
     }
 
-    fn variable(&self) -> Lexed<'a> {
-        let signs = if self.byte(self.offset + 1) == Some(b'@') {
+    /// Reads `@name` or `@@name`. The name may be quoted.
+    fn read_variable(&self) -> Lexed<'a> {
+        let prefix_len = if self.byte(self.offset + 1) == Some(b'@') {
             2
         } else {
             1
         };
-        let start = self.offset + signs;
+        let start = self.offset + prefix_len;
         let (mut token, next) = match self.byte(start) {
-            Some(b'`') => self.backticks(start),
-            Some(quote @ (b'\'' | b'"')) => self.quoted(start + 1, quote, quote),
+            Some(b'`') => self.read_backticks(start),
+            Some(quote @ (b'\'' | b'"')) => self.read_quoted(start + 1, quote, quote),
             _ => {
                 let end = start + self.count_from(start, |byte| !ends_variable(byte));
                 (Token::new(Kind::Variable, self.value, start, end), end)
@@ -280,16 +289,18 @@ impl<'a> Lexer<'a> {
         (token, next)
     }
 
-    fn number(&self) -> Lexed<'a> {
+    fn read_number(&self) -> Lexed<'a> {
         match self.rest(self.offset) {
-            [b'0', b'x' | b'X', ..] => self.prefixed_number(|byte| byte.is_ascii_hexdigit()),
-            [b'0', b'b' | b'B', ..] => self.prefixed_number(|byte| matches!(byte, b'0' | b'1')),
-            _ => self.decimal_number(),
+            [b'0', b'x' | b'X', ..] => self.read_prefixed_number(|byte| byte.is_ascii_hexdigit()),
+            [b'0', b'b' | b'B', ..] => {
+                self.read_prefixed_number(|byte| matches!(byte, b'0' | b'1'))
+            }
+            _ => self.read_decimal_number(),
         }
     }
 
     /// Reads `0x1f` or `0b01`. A prefix without digits is a word.
-    fn prefixed_number(&self, is_digit: impl Fn(u8) -> bool) -> Lexed<'a> {
+    fn read_prefixed_number(&self, is_digit: impl Fn(u8) -> bool) -> Lexed<'a> {
         match self.count_from(self.offset + 2, is_digit) {
             0 => self.take(Kind::Word, 2),
             digits => self.take(Kind::Number, 2 + digits),
@@ -297,7 +308,7 @@ impl<'a> Lexer<'a> {
     }
 
     /// Reads a number such as `1.5e3`, or a single dot.
-    fn decimal_number(&self) -> Lexed<'a> {
+    fn read_decimal_number(&self) -> Lexed<'a> {
         let offset = self.offset;
         let digits = |from| self.count_from(from, |byte| byte.is_ascii_digit());
         let mut end = offset + digits(offset);
@@ -321,7 +332,7 @@ impl<'a> Lexer<'a> {
             }
         }
 
-        // Oracle's float suffixes: `1.5f`. But `1from` is a number and a word.
+        // Oracle's float suffixes: `1.5f`, also in `1fUNION`. But `1from` is a number and a word.
         let ends_suffix = |next: u8| is_space(next) || matches!(next, b';' | b'u' | b'U');
         if let Some(b'd' | b'D' | b'f' | b'F') = self.byte(end)
             && self.byte(end + 1).is_none_or(ends_suffix)
@@ -331,21 +342,21 @@ impl<'a> Lexer<'a> {
         self.take(kind, end - offset)
     }
 
-    fn dash(&mut self) -> Lexed<'a> {
+    fn read_dash(&mut self) -> Lexed<'a> {
         if self.byte(self.offset + 1) != Some(b'-') {
             return self.take(Kind::Operator, 1);
         }
         if self.byte(self.offset + 2).is_none_or(is_space) {
-            return self.comment_line();
+            return self.read_line_comment();
         }
         if self.context.is_mysql {
             return self.take(Kind::Operator, 1);
         }
         self.depends_on_dialect = true;
-        self.comment_line()
+        self.read_line_comment()
     }
 
-    fn slash(&self) -> Lexed<'a> {
+    fn read_slash(&self) -> Lexed<'a> {
         if self.byte(self.offset + 1) != Some(b'*') {
             return self.take(Kind::Operator, 1);
         }
@@ -365,10 +376,10 @@ impl<'a> Lexer<'a> {
         } else {
             Kind::Comment
         };
-        self.take(kind, end + 4)
+        self.take(kind, end + "/**/".len())
     }
 
-    fn comment_line(&self) -> Lexed<'a> {
+    fn read_line_comment(&self) -> Lexed<'a> {
         let rest = self.rest(self.offset);
         let len = memchr(b'\n', rest).unwrap_or(rest.len());
         let (token, next) = self.take(Kind::Comment, len);
@@ -376,7 +387,7 @@ impl<'a> Lexer<'a> {
     }
 
     /// An operator of up to three bytes, or a colon.
-    fn operator(&self, first: u8) -> Lexed<'a> {
+    fn read_operator(&self, first: u8) -> Lexed<'a> {
         let rest = self.rest(self.offset);
         if rest.starts_with(b"<=>") {
             return self.take(Kind::Operator, 3);

@@ -72,7 +72,9 @@ impl Kind {
 }
 
 /// The maximum length of the text stored in a token.
-pub(super) const TEXT_MAX: usize = 31;
+pub(super) const TEXT_BYTES_MAX: usize = 31;
+/// Stands in for a quote character where there is none.
+pub(super) const NO_QUOTE: u8 = 0;
 
 /// A token of a value. It is small, since folding moves tokens often.
 #[derive(Debug, Clone, Copy, Default)]
@@ -81,9 +83,9 @@ pub(super) struct Token<'a> {
     /// The offsets of the token in the value.
     pub(super) start: usize,
     pub(super) end: usize,
-    /// The opening quote of a string literal, or 0 if the value starts inside the literal.
+    /// The opening quote of a string literal, or [`NO_QUOTE`] if the value starts inside it.
     pub(super) opening: u8,
-    /// The closing quote of a string literal, or 0 if the literal is unterminated.
+    /// The closing quote of a string literal, or [`NO_QUOTE`] if it is unterminated.
     pub(super) closing: u8,
     /// The first bytes of the text.
     text: &'a [u8],
@@ -93,19 +95,19 @@ impl<'a> Token<'a> {
     /// A token whose text is the given part of a value.
     pub(super) fn new(kind: Kind, value: &'a [u8], start: usize, end: usize) -> Self {
         let text = value
-            .get(start..end.min(start + TEXT_MAX))
+            .get(start..end.min(start + TEXT_BYTES_MAX))
             .unwrap_or_default();
         Self {
             kind,
             start,
             end,
-            opening: 0,
-            closing: 0,
+            opening: NO_QUOTE,
+            closing: NO_QUOTE,
             text,
         }
     }
 
-    /// Sets the opening and closing quotes. 0 means that a quote is missing.
+    /// Sets the opening and closing quotes.
     pub(super) fn with_quotes(self, opening: u8, closing: u8) -> Self {
         Self {
             opening,
@@ -154,7 +156,7 @@ impl<'a> Token<'a> {
 
     /// True for an opening backtick at the end of the value.
     pub(super) fn is_lone_backtick(&self) -> bool {
-        let is_unterminated = self.opening == b'`' && self.closing == 0;
+        let is_unterminated = self.opening == b'`' && self.closing == NO_QUOTE;
         self.kind == Kind::Word && is_unterminated && self.text.is_empty()
     }
 

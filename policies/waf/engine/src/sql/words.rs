@@ -5,7 +5,7 @@
 
 use std::{collections::HashMap, sync::LazyLock};
 
-use super::token::{Kind, TEXT_MAX};
+use super::token::{Kind, TEXT_BYTES_MAX};
 
 /// The letter in the table that marks fingerprints. Their keys begin with `0`.
 const FINGERPRINT: u8 = b'F';
@@ -48,11 +48,11 @@ pub(super) fn kind(word: &[u8]) -> Option<Kind> {
 /// Returns the phrase that two words form, and its kind. `None` if they are no phrase of SQL.
 pub(super) fn phrase(left: &[u8], right: &[u8]) -> Option<(&'static [u8], Kind)> {
     let len = left.len() + 1 + right.len();
-    if len > TEXT_MAX || !has_length(left, len) {
+    if len > TEXT_BYTES_MAX || !has_length(left, len) {
         return None;
     }
 
-    let mut upper = [b' '; TEXT_MAX];
+    let mut upper = [b' '; TEXT_BYTES_MAX];
     for (to, from) in upper.iter_mut().zip(left.iter().chain(b" ").chain(right)) {
         *to = from.to_ascii_uppercase();
     }
@@ -70,6 +70,7 @@ fn has_length(word: &[u8], len: usize) -> bool {
 
 /// True if the fingerprint belongs to a known attack.
 pub(super) fn is_attack(fingerprint: &[u8]) -> bool {
+    // The key is `0`, followed by the up to five letters of the fingerprint.
     let mut key = [b'0'; 6];
     for (to, from) in key.iter_mut().skip(1).zip(fingerprint) {
         *to = *from;
@@ -77,11 +78,12 @@ pub(super) fn is_attack(fingerprint: &[u8]) -> bool {
     key.get(..=fingerprint.len()).and_then(letter) == Some(FINGERPRINT)
 }
 
+/// Returns the letter that the table has for a word, ignoring case.
 fn letter(word: &[u8]) -> Option<u8> {
     if !has_length(word, word.len()) {
         return None;
     }
-    let mut upper = [0; TEXT_MAX];
+    let mut upper = [0; TEXT_BYTES_MAX];
     let upper = upper.get_mut(..word.len())?;
     upper.copy_from_slice(word);
     upper.make_ascii_uppercase();

@@ -21,6 +21,7 @@ pub(super) enum PreviousByte {
 impl PreviousByte {
     pub(super) const ALL: [Self; 4] = [Self::Nothing, Self::Word, Self::LineBreak, Self::Other];
 
+    /// Returns a byte of this class, with which assertions can be evaluated.
     fn example(self) -> Option<u8> {
         match self {
             Self::Nothing => None,
@@ -52,9 +53,10 @@ pub(super) struct Step {
     /// The number of states that the step has looked at.
     pub visits: usize,
     stack: Vec<StateID>,
-    /// The marks of each state. They hold step numbers, so that they never need to be cleared.
+    /// The marks of each state. They hold a generation, so that they never need to be cleared.
     marks: Vec<Marks>,
-    number: u64,
+    /// Incremented for each step.
+    generation: u64,
 }
 
 /// The last step that visited a state, and the last step that reached it.
@@ -66,6 +68,7 @@ struct Marks {
 
 impl Automaton {
     pub(super) fn new(nfa: NFA, table_index: usize) -> Self {
+        // A reverse scan begins at the known end of a match.
         let is_anchored = nfa.is_reverse() || nfa.is_always_start_anchored();
         let mut automaton = Self {
             nfa,
@@ -95,9 +98,9 @@ impl Automaton {
         ]);
         for transitions in self.nfa.states().iter().map(transitions) {
             for target in transitions {
-                let same = transitions.iter().filter(|other| other.next == target.next);
-                let ranges =
-                    same.map(|transition| ByteSet::range(transition.start, transition.end));
+                let with_same_target = transitions.iter().filter(|other| other.next == target.next);
+                let ranges = with_same_target
+                    .map(|transition| ByteSet::range(transition.start, transition.end));
                 sets.insert(ranges.fold(ByteSet::EMPTY, ByteSet::union));
             }
         }
@@ -117,7 +120,7 @@ impl Automaton {
 
     fn bytes_of_kind(&self, kind: PreviousByte) -> ByteSet {
         (0..=u8::MAX)
-            .filter(|byte| self.before(*byte) == kind)
+            .filter(|byte| self.classify_previous(*byte) == kind)
             .fold(ByteSet::EMPTY, ByteSet::with)
     }
 
@@ -129,7 +132,7 @@ impl Automaton {
     }
 
     /// Classifies a previous byte for this automaton's look-around assertions.
-    pub(super) fn before(&self, byte: u8) -> PreviousByte {
+    pub(super) fn classify_previous(&self, byte: u8) -> PreviousByte {
         let looks = self.nfa.look_set_any();
         if looks.contains_word() && is_word(byte) {
             PreviousByte::Word
@@ -153,6 +156,7 @@ impl Automaton {
         let ids = states
             .iter()
             .filter_map(|state| StateID::new(*state as usize).ok());
+        // States are pushed in reverse, so that the highest priority is popped first.
         step.stack.extend(ids.rev());
 
         let mut is_match = false;
@@ -164,11 +168,12 @@ impl Automaton {
                 State::Union { alternates } => step.stack.extend(alternates.iter().rev()),
                 State::BinaryUnion { alt1, alt2 } => step.stack.extend([*alt2, *alt1]),
                 State::Capture { next, .. } => step.stack.push(*next),
-                State::Look { look, next } if self.holds(*look, before, byte) => {
+                State::Look { look, next } if self.assertion_holds(*look, before, byte) => {
                     step.stack.push(*next)
                 }
                 // This match has priority over the remaining states.
                 State::Match { .. } if !self.nfa.is_reverse() => return true,
+                // A reverse scan continues, to find the leftmost start.
                 State::Match { .. } => is_match = true,
                 state => {
                     if let Some(byte) = byte
@@ -182,7 +187,7 @@ impl Automaton {
         is_match
     }
 
-    fn holds(&self, look: Look, before: PreviousByte, byte: Option<u8>) -> bool {
+    fn assertion_holds(&self, look: Look, before: PreviousByte, byte: Option<u8>) -> bool {
         let matcher = self.nfa.look_matcher();
         match (before.example(), byte) {
             (Some(before), Some(byte)) => matcher.matches(look, &[before, byte], 1),
@@ -214,7 +219,7 @@ impl Step {
         if self.marks.len() < states {
             self.marks.resize(states, Marks::default());
         }
-        self.number += 1;
+        self.generation += 1;
         self.visits = 0;
         self.stack.clear();
         self.reached.clear();
@@ -226,17 +231,17 @@ impl Step {
         let Some(marks) = self.marks.get_mut(state.as_usize()) else {
             return false;
         };
-        let is_first = marks.visited != self.number;
-        marks.visited = self.number;
+        let is_first = marks.visited != self.generation;
+        marks.visited = self.generation;
         is_first
     }
 
     /// Adds a state to the result, once.
     pub(super) fn reach(&mut self, state: u32) {
         if let Some(marks) = self.marks.get_mut(state as usize)
-            && marks.reached != self.number
+            && marks.reached != self.generation
         {
-            marks.reached = self.number;
+            marks.reached = self.generation;
             self.reached.push(state);
         }
     }

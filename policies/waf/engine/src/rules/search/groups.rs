@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The maximum length of a match whose capture groups are searched, in bytes.
-const BYTES_MAX: usize = 16 << 10;
+const MATCH_BYTES_MAX: usize = 16 << 10;
 /// The maximum number of (state, position) pairs. Each needs a bit.
 const PAIRS_MAX: usize = 32 << 20;
 /// The cost of trying a pair, in nanoseconds.
@@ -31,7 +31,7 @@ pub(in crate::rules) struct GroupSearch {
     /// The backtracking stack.
     tasks: Vec<Task>,
     /// A bitmap of the visited (state, position) pairs.
-    tried: Vec<u64>,
+    visited: Vec<u64>,
     /// The start and the end of each group.
     slots: [Option<usize>; 2 * CAPTURES as usize],
 }
@@ -53,9 +53,10 @@ impl GroupSearch {
     /// Begins a search. Returns `None` if the match is too long.
     pub(super) fn new(nfa: &NFA, range: Range<usize>, work: &mut WorkMeter) -> Option<Self> {
         let pairs = nfa.states().len().saturating_mul(range.len() + 1);
-        if range.len() > BYTES_MAX || pairs > PAIRS_MAX {
+        if range.len() > MATCH_BYTES_MAX || pairs > PAIRS_MAX {
             return None;
         }
+        // The cost of zeroing the bitmap, word by word.
         work.add(pairs / 64);
 
         let mut tasks = Vec::with_capacity(64);
@@ -66,7 +67,7 @@ impl GroupSearch {
         Some(Self {
             range,
             tasks,
-            tried: vec![0; pairs.div_ceil(64)],
+            visited: vec![0; pairs.div_ceil(64)],
             slots: Default::default(),
         })
     }
@@ -80,7 +81,7 @@ impl GroupSearch {
         while let Some(task) = self.tasks.pop() {
             match task {
                 Task::Try { state, position } => {
-                    let is_new = self.mark(nfa, state, position);
+                    let is_new = self.mark_visited(nfa, state, position);
                     let is_complete = is_new && self.expand(nfa, state, text, position);
                     if is_complete {
                         break;
@@ -111,9 +112,9 @@ impl GroupSearch {
     }
 
     /// Returns true if a state is tried at this position for the first time.
-    fn mark(&mut self, nfa: &NFA, state: StateID, position: usize) -> bool {
+    fn mark_visited(&mut self, nfa: &NFA, state: StateID, position: usize) -> bool {
         let pair = (position - self.range.start) * nfa.states().len() + state.as_usize();
-        let Some(word) = self.tried.get_mut(pair / 64) else {
+        let Some(word) = self.visited.get_mut(pair / 64) else {
             return false;
         };
         let bit = 1_u64 << (pair % 64);
@@ -124,16 +125,19 @@ impl GroupSearch {
 
     /// Adds the tasks that follow from a state. Returns true if the match is complete.
     fn expand(&mut self, nfa: &NFA, state: StateID, text: &[u8], position: usize) -> bool {
-        let here = |state: &StateID| Task::Try {
+        let try_here = |state: &StateID| Task::Try {
             state: *state,
             position,
         };
         match nfa.state(state) {
             State::Match { .. } => return true,
-            State::Union { alternates } => self.tasks.extend(alternates.iter().rev().map(here)),
-            State::BinaryUnion { alt1, alt2 } => self.tasks.extend([here(alt2), here(alt1)]),
+            // Alternatives are pushed in reverse, so that the preferred one is tried first.
+            State::Union { alternates } => self.tasks.extend(alternates.iter().rev().map(try_here)),
+            State::BinaryUnion { alt1, alt2 } => {
+                self.tasks.extend([try_here(alt2), try_here(alt1)])
+            }
             State::Look { look, next } if nfa.look_matcher().matches(*look, text, position) => {
-                self.tasks.push(here(next));
+                self.tasks.push(try_here(next));
             }
             State::Capture { next, slot, .. } => {
                 if let Some(saved) = self.slots.get_mut(slot.as_usize()) {
@@ -142,7 +146,7 @@ impl GroupSearch {
                         value: saved.replace(position),
                     });
                 }
-                self.tasks.push(here(next));
+                self.tasks.push(try_here(next));
             }
             state => {
                 if position < self.range.end

@@ -1,4 +1,8 @@
 //! One pass of an automaton over a text, forwards or backwards.
+//!
+//! A transition is a `u32`: the id of the next state, with the flags [`MATCHES`] and [`ENDS`] in
+//! its top bits. [`UNKNOWN`] has all bits set. So `transition < ENDS` means an ordinary, cached
+//! transition. A [`Walk`] follows these in a tight loop, and the [`Scan`] handles all others.
 
 use super::{
     automaton::{Automaton, PreviousByte},
@@ -17,7 +21,7 @@ const LANE_BYTES_MAX: usize = 512;
 /// The number of bytes before a lane from which its first state is guessed.
 const GUESSING_BYTES: usize = 12;
 /// The bytes that a walk scans before it uses lanes, which are wasted if it stops early.
-const FIRST_BYTES: usize = 32;
+const BYTES_BEFORE_LANES: usize = 32;
 /// Texts below this length are first tried with [`is_known_mismatch`].
 const SHORT_BYTES_MAX: usize = 128;
 
@@ -66,11 +70,12 @@ impl Scan {
             let mut walk = Walk::new(automaton, tables, state);
             walk.follow_text(text, self.position, len_max);
             state = walk.state;
-            self.position += walk.read;
+            self.position += walk.bytes_read;
             work.add(walk.steps * BYTE_COST + STOP_COST);
 
             // Take the transition that has stopped the fast loop.
             let byte = byte_at(automaton, text, self.position);
+            // The end of the text has a class of its own, after the byte classes.
             let class = byte.map_or(automaton.class_count, |byte| automaton.class(byte));
             let cached = cached_transition(walk.transitions, state, class);
             let transition = if cached == UNKNOWN {
@@ -81,7 +86,8 @@ impl Scan {
 
             if transition & MATCHES != 0 {
                 // Many patterns end with `.*`, after which each byte is the end of a longer match.
-                if cached == state | MATCHES && !is_backward && self.goal == Goal::BestMatch {
+                let is_matching_loop = cached == state | MATCHES;
+                if is_matching_loop && !is_backward && self.goal == Goal::BestMatch {
                     let later = text.iter().skip(self.position + 1).take(len_max);
                     let count = Walk::new(automaton, tables, state).count_matching_loops(later);
                     self.position += count;
@@ -118,7 +124,9 @@ impl Scan {
             .position
             .checked_sub(1)
             .and_then(|previous| byte_at(automaton, text, previous))
-            .map_or(PreviousByte::Nothing, |byte| automaton.before(byte));
+            .map_or(PreviousByte::Nothing, |byte| {
+                automaton.classify_previous(byte)
+            });
         tables.start_state(automaton, before, work)
     }
 }
@@ -176,7 +184,7 @@ struct Walk<'a> {
     transitions: &'a [u32],
     state: u32,
     /// The number of bytes scanned.
-    read: usize,
+    bytes_read: usize,
     /// The number of steps taken. A step in all lanes counts as one and a half.
     steps: usize,
 }
@@ -188,7 +196,7 @@ impl<'a> Walk<'a> {
             automaton,
             transitions: tables.transitions(automaton),
             state,
-            read: 0,
+            bytes_read: 0,
             steps: 0,
         }
     }
@@ -210,10 +218,12 @@ impl<'a> Walk<'a> {
     /// Follows at most `len_max` bytes from `position`, in the direction of the automaton.
     #[inline]
     fn follow_text(&mut self, text: &[u8], position: usize, len_max: usize) {
-        let rest = text.len() - position;
-        let len = rest.min(len_max);
+        let remaining_len = text.len() - position;
+        let len = remaining_len.min(len_max);
         if self.automaton.nfa.is_reverse() {
-            let bytes = text.get(rest - len..rest).unwrap_or_default();
+            let bytes = text
+                .get(remaining_len - len..remaining_len)
+                .unwrap_or_default();
             self.follow(bytes.iter().rev());
         } else {
             let bytes = text.get(position..position + len).unwrap_or_default();
@@ -230,7 +240,7 @@ impl<'a> Walk<'a> {
                 return false;
             }
             self.state = next;
-            self.read += 1;
+            self.bytes_read += 1;
             self.steps += 1;
         }
         true
@@ -242,9 +252,9 @@ impl<'a> Walk<'a> {
         while !bytes.is_empty() {
             // The lanes grow with the walk, so that a stop wastes little.
             let lane_len = (bytes.len() / LANES)
-                .min(self.read + LANE_BYTES_MIN)
+                .min(self.bytes_read + LANE_BYTES_MIN)
                 .min(LANE_BYTES_MAX);
-            let uses_lanes = lane_len >= LANE_BYTES_MIN && self.read >= FIRST_BYTES;
+            let uses_lanes = lane_len >= LANE_BYTES_MIN && self.bytes_read >= BYTES_BEFORE_LANES;
             let block_len = if uses_lanes {
                 lane_len * LANES
             } else {
@@ -274,9 +284,9 @@ impl<'a> Walk<'a> {
         let len = a.len().min(b.len()).min(c.len()).min(d.len());
         let classes = &self.automaton.classes;
         let transitions = self.transitions;
-        for done in 0..len {
+        for lane_offset in 0..len {
             let next = |state: u32, lane: &[u8]| {
-                let class = classes.get(usize::from(*lane.get(done)?))?;
+                let class = classes.get(usize::from(*lane.get(lane_offset)?))?;
                 transitions
                     .get(state as usize + usize::from(*class))
                     .copied()
@@ -289,7 +299,7 @@ impl<'a> Walk<'a> {
             {
                 states = [next_a, next_b, next_c, next_d];
             } else {
-                return (states, done);
+                return (states, lane_offset);
             }
         }
         (states, len)
@@ -304,14 +314,14 @@ impl<'a> Walk<'a> {
         let lanes: [&[u8]; LANES] =
             std::array::from_fn(|lane| block.get(lane * len..(lane + 1) * len).unwrap_or_default());
         let guesses = self.guess_start_states(lanes, len);
-        let (states, done) = self.follow_all(guesses, lanes);
-        self.steps += (GUESSING_BYTES + done) * 3 / 2;
+        let (states, lane_offset) = self.follow_all(guesses, lanes);
+        self.steps += (GUESSING_BYTES + lane_offset) * 3 / 2;
 
         for ((lane, guess), state) in lanes.into_iter().zip(guesses).zip(states) {
-            let scanned = if self.state == guess { done } else { 0 };
+            let scanned = if self.state == guess { lane_offset } else { 0 };
             if scanned > 0 {
                 self.state = state;
-                self.read += scanned;
+                self.bytes_read += scanned;
             }
             let has_reached_end = self.follow(lane.iter().skip(scanned));
             if !has_reached_end {

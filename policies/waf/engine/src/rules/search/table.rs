@@ -8,7 +8,9 @@ use super::automaton::{Automaton, PreviousByte, Step};
 use crate::work::WorkMeter;
 
 /// The maximum memory for all tables of a thread, in bytes. A table can exceed it by growing once.
-const BYTES_MAX: usize = 4 << 20;
+const CACHE_BYTES_MAX: usize = 4 << 20;
+/// Eviction frees tables until the cache is no larger than this.
+const EVICTION_TARGET_BYTES: usize = CACHE_BYTES_MAX / 4 * 3;
 /// The cost of computing a transition, of each NFA state that it visits, and of storing a new
 /// state, in nanoseconds.
 const TRANSITION_COST: usize = 120;
@@ -30,6 +32,7 @@ pub(in crate::rules) struct DfaCache {
     tables: Vec<Table>,
     bytes: usize,
     step: Step,
+    /// A reusable buffer for building a key.
     key: Vec<u32>,
     hasher: RandomState,
 }
@@ -134,6 +137,7 @@ impl DfaCache {
         }
 
         let Some(table) = self.tables.get_mut(automaton.table_index) else {
+            // Unreachable: the table was added above.
             return 0;
         };
         let hash = self.hasher.hash_one(key);
@@ -143,11 +147,11 @@ impl DfaCache {
             return *state;
         }
 
-        let state = word(table.words.len());
+        let state = to_word(table.words.len());
         let bytes_before = table.bytes();
         let transitions = std::iter::repeat_n(UNKNOWN, automaton.class_count + 1);
         table.words.extend(transitions);
-        table.words.push(word(key.len()));
+        table.words.push(to_word(key.len()));
         table.words.extend(key);
         table.states.insert(hash, state);
 
@@ -166,7 +170,8 @@ impl DfaCache {
         byte: Option<u8>,
         work: &mut WorkMeter,
     ) -> u32 {
-        if self.bytes > BYTES_MAX {
+        if self.bytes > CACHE_BYTES_MAX {
+            // Eviction may drop this state's table. The key allows adding the state again.
             let key = self.key(automaton, state).to_vec();
             self.evict_largest_tables();
             state = self.state(automaton, &key, work);
@@ -176,7 +181,7 @@ impl DfaCache {
 
     /// Drops the largest tables. An attacker's tables are usually the largest.
     fn evict_largest_tables(&mut self) {
-        while self.bytes > BYTES_MAX / 4 * 3
+        while self.bytes > EVICTION_TARGET_BYTES
             && let Some(largest) = self.tables.iter_mut().max_by_key(|table| table.bytes())
         {
             self.bytes -= largest.bytes();
@@ -226,7 +231,8 @@ impl DfaCache {
 
         // Matches that start at this byte are the same for all states, and are most of the work. So
         // they are reused from the state that has no partial match.
-        let beginning = if flags & MAY_BEGIN != 0 && key.len() > 1 {
+        let has_partial_match = key.len() > 1;
+        let start_transition = if flags & MAY_BEGIN != 0 && has_partial_match {
             let start = self.start_state(automaton, before, work);
             Some(self.transition(automaton, start, byte, work))
         } else {
@@ -242,11 +248,14 @@ impl DfaCache {
             _ => start.as_slice(),
         };
         let mut is_match = automaton.step(states, before, byte, &mut self.step);
-        if !is_match && let Some(beginning) = beginning {
-            is_match = beginning & MATCHES != 0;
-            if beginning & ENDS == 0 {
-                let begun = table.key(automaton, beginning & !MATCHES).iter().skip(1);
-                for state in begun {
+        if !is_match && let Some(start_transition) = start_transition {
+            is_match = start_transition & MATCHES != 0;
+            if start_transition & ENDS == 0 {
+                let started_states = table
+                    .key(automaton, start_transition & !MATCHES)
+                    .iter()
+                    .skip(1);
+                for state in started_states {
                     self.step.reach(*state);
                 }
             }
@@ -256,9 +265,11 @@ impl DfaCache {
         // A match that begins later is never preferred.
         let may_begin = if is_match { 0 } else { flags & MAY_BEGIN };
         let next = match byte {
-            Some(byte) if may_begin != 0 || !self.step.reached.is_empty() => {
-                self.reached_state(automaton, automaton.before(byte) as u32 | may_begin, work)
-            }
+            Some(byte) if may_begin != 0 || !self.step.reached.is_empty() => self.reached_state(
+                automaton,
+                automaton.classify_previous(byte) as u32 | may_begin,
+                work,
+            ),
             _ => ENDS,
         };
         if is_match { next | MATCHES } else { next }
@@ -276,7 +287,7 @@ impl DfaCache {
     }
 }
 
-/// Converts an index or a length. [`BYTES_MAX`] keeps both far below [`ENDS`].
-fn word(number: usize) -> u32 {
+/// Converts an index or a length. [`CACHE_BYTES_MAX`] keeps both far below [`ENDS`].
+fn to_word(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }

@@ -1,4 +1,7 @@
 //! Encodings: URLs, HTML entities, UTF-8, base64 and hexadecimal numbers.
+//!
+//! Each transformation appends the result for `value[chunk]` to `output`, and returns the offset at
+//! which the next chunk begins.
 
 use std::ops::Range;
 
@@ -32,23 +35,23 @@ impl Escape {
 
     /// An escape character that begins no valid escape, and so is kept.
     #[inline]
-    pub(super) fn literal(sign: u8) -> Self {
-        Self::new(sign, 0)
+    pub(super) fn literal(escape_byte: u8) -> Self {
+        Self::new(escape_byte, 0)
     }
 }
 
 /// Replaces the escapes that begin in a chunk. `decode` gets the text after the escape character
-/// `sign`.
+/// `escape_byte`.
 #[inline]
 pub(super) fn replace(
-    sign: u8,
+    escape_byte: u8,
     value: &[u8],
     chunk: Range<usize>,
     output: &mut Vec<u8>,
     decode: impl Fn(&[u8]) -> Escape,
 ) -> usize {
     let mut position = chunk.start;
-    while let Some(after) = copy_until(sign, slice(value, position..chunk.end), output) {
+    while let Some(after) = copy_until(escape_byte, slice(value, position..chunk.end), output) {
         position = chunk.end - after.len();
         let escape = decode(value.get(position..).unwrap_or_default());
         output.extend(escape.byte);
@@ -57,15 +60,20 @@ pub(super) fn replace(
     position.max(chunk.end)
 }
 
-/// Copies up to the byte `sign`, and returns the text after it. Copies everything if the byte does
+/// Copies up to the byte `escape_byte`, and returns the text after it. Copies everything if the byte does
 /// not occur.
 #[inline]
-pub(super) fn copy_until<'t>(sign: u8, text: &'t [u8], output: &mut Vec<u8>) -> Option<&'t [u8]> {
+pub(super) fn copy_until<'t>(
+    escape_byte: u8,
+    text: &'t [u8],
+    output: &mut Vec<u8>,
+) -> Option<&'t [u8]> {
     // If escapes are close together, calling `memchr` and `memcpy` would take most of the time.
     let mut rest = text;
     if let Some((block, after)) = text.split_first_chunk::<8>() {
-        let differences = u64::from_le_bytes(*block) ^ u64::from_le_bytes([sign; 8]);
-        // The lowest set bit marks the first zero byte.
+        // Search eight bytes at once (SWAR). The XOR turns each occurrence into a zero byte.
+        let differences = u64::from_le_bytes(*block) ^ u64::from_le_bytes([escape_byte; 8]);
+        // The usual test for zero bytes: the lowest set bit of the result is in the first one.
         let zeros =
             differences.wrapping_sub(0x0101_0101_0101_0101) & !differences & 0x8080_8080_8080_8080;
         let len = zeros.trailing_zeros() as usize / 8;
@@ -77,7 +85,7 @@ pub(super) fn copy_until<'t>(sign: u8, text: &'t [u8], output: &mut Vec<u8>) -> 
         rest = after;
     }
 
-    let (before, rest) = rest.split_at(memchr::memchr(sign, rest).unwrap_or(rest.len()));
+    let (before, rest) = rest.split_at(memchr::memchr(escape_byte, rest).unwrap_or(rest.len()));
     output.extend(before);
     rest.get(1..)
 }
@@ -125,15 +133,15 @@ pub(super) fn url<const UNICODE: bool>(
 ) -> usize {
     // The last escape may reach beyond the chunk.
     let end = value.len().min(chunk.end + "u002f".len());
-    let spaced: Vec<u8> = slice(value, chunk.start..end)
+    let with_spaces: Vec<u8> = slice(value, chunk.start..end)
         .iter()
         .map(|byte| if *byte == b'+' { b' ' } else { *byte })
         .collect();
 
-    let read = replace(b'%', &spaced, 0..chunk.len(), output, |text| {
+    let read = replace(b'%', &with_spaces, 0..chunk.len(), output, |text| {
         let escape = match text {
             [b'u' | b'U', digits @ ..] if UNICODE => {
-                four_digits(digits).map(|byte| Escape::new(byte, 5))
+                four_digits(digits).map(|byte| Escape::new(byte, "u002f".len()))
             }
             _ => two_digits(text).map(|byte| Escape::new(byte, 2)),
         };
@@ -149,7 +157,7 @@ pub(super) fn url_encode(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>
             b'*' | b'0'..=b'9' | b'A'..=b'Z' | b'a'..=b'z' => output.push(byte),
             _ => {
                 output.push(b'%');
-                output.extend(to_digits(byte));
+                output.extend(to_hex_digits(byte));
             }
         }
         after
@@ -158,15 +166,17 @@ pub(super) fn url_encode(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>
 
 /// Decodes `&lt;`, `&#60;` and `&#x3c;`, also without the semicolon.
 pub(super) fn html(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
-    replace(b'&', value, chunk, output, |text| match entity(text) {
-        Some((byte, len)) if text.get(len) == Some(&b';') => Escape::new(byte, len + 1),
-        Some((byte, len)) => Escape::new(byte, len),
-        None => Escape::literal(b'&'),
+    replace(b'&', value, chunk, output, |text| {
+        match decode_entity(text) {
+            Some((byte, len)) if text.get(len) == Some(&b';') => Escape::new(byte, len + 1),
+            Some((byte, len)) => Escape::new(byte, len),
+            None => Escape::literal(b'&'),
+        }
     })
 }
 
 /// Returns the byte for an entity, and the length of the entity without `&` and `;`.
-fn entity(text: &[u8]) -> Option<(u8, usize)> {
+fn decode_entity(text: &[u8]) -> Option<(u8, usize)> {
     let (start, radix) = match text {
         [b'#', b'x' | b'X', ..] => (2, 16),
         [b'#', ..] => (1, 10),
@@ -212,9 +222,10 @@ fn named_entity(text: &[u8]) -> Option<(u8, usize)> {
 #[inline]
 fn push_escape(code: u32, output: &mut Vec<u8>) {
     let [low, high, plane, _] = code.to_le_bytes();
-    let [a, b] = to_digits(high);
-    let [c, d] = to_digits(low);
-    match (plane, to_digits(plane)) {
+    let [a, b] = to_hex_digits(high);
+    let [c, d] = to_hex_digits(low);
+    // Code points above U+FFFF need a fifth or sixth digit.
+    match (plane, to_hex_digits(plane)) {
         (0, _) => output.extend(&[b'%', b'u', a, b, c, d]),
         (..16, [_, e]) => output.extend(&[b'%', b'u', e, a, b, c, d]),
         (_, [e, f]) => output.extend(&[b'%', b'u', e, f, a, b, c, d]),
@@ -232,6 +243,7 @@ pub(super) fn utf8(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> u
         .take_while(|byte| matches!(byte, 0x80..0xc0))
         .count();
     let end = chunk.end + continuations;
+    // A character of two bytes becomes an escape of six.
     output.reserve((value.len() - chunk.start) * 3);
 
     let mut rest = slice(value, chunk.start..end);
@@ -290,6 +302,7 @@ pub(super) fn base64(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) ->
         .unwrap_or_default();
     append_base64(digits, output);
     if digits.len() < text.len() {
+        // An invalid character ends the decoding, so skip the remaining chunks.
         value.len()
     } else {
         chunk.start + text.len()
@@ -346,11 +359,11 @@ pub(super) fn hex(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> us
 }
 
 pub(super) fn hex_encode(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
-    map(value, chunk, output, to_digits)
+    map(value, chunk, output, to_hex_digits)
 }
 
 /// Returns the two hexadecimal digits of a byte.
-fn to_digits(byte: u8) -> [u8; 2] {
+fn to_hex_digits(byte: u8) -> [u8; 2] {
     [byte >> 4, byte & 15].map(|digit| {
         b"0123456789abcdef"
             .get(usize::from(digit))

@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::decode::{Escape, four_digits, narrow, replace, two_digits};
 
 /// Returns the byte for the letter of an escape such as `\n`.
-fn letter(byte: u8) -> Option<u8> {
+fn control_character(byte: u8) -> Option<u8> {
     Some(match byte {
         b'a' => 0x07,
         b'b' => 0x08,
@@ -34,7 +34,7 @@ fn read_number(text: &[u8], radix: u32, len_max: usize) -> (u32, usize) {
 }
 
 /// Decodes up to `len_max` octal digits, and truncates the number to a byte.
-fn octal(text: &[u8], len_max: usize) -> Option<Escape> {
+fn decode_octal(text: &[u8], len_max: usize) -> Option<Escape> {
     let (number, len) = read_number(text, 8, len_max);
     (len > 0).then_some(Escape::new(number.to_le_bytes()[0], len))
 }
@@ -46,13 +46,13 @@ pub(super) fn javascript(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>
             return Escape::literal(b'\\');
         };
         let number = match first {
-            b'u' => four_digits(digits).map(|byte| Escape::new(byte, 5)),
-            b'x' => two_digits(digits).map(|byte| Escape::new(byte, 3)),
+            b'u' => four_digits(digits).map(|byte| Escape::new(byte, "u003c".len())),
+            b'x' => two_digits(digits).map(|byte| Escape::new(byte, "x3c".len())),
             // A third digit would not fit into a byte.
-            b'4'..=b'7' => octal(text, 2),
-            _ => octal(text, 3),
+            b'4'..=b'7' => decode_octal(text, 2),
+            _ => decode_octal(text, 3),
         };
-        number.unwrap_or(Escape::new(letter(*first).unwrap_or(*first), 1))
+        number.unwrap_or(Escape::new(control_character(*first).unwrap_or(*first), 1))
     })
 }
 
@@ -66,8 +66,8 @@ pub(super) fn css(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> us
             return Escape { byte, len: 1 };
         }
 
-        let [low, high, above, _] = number.to_le_bytes();
-        let byte = if above == 0 { narrow(high, low) } else { low };
+        let [low, high, plane, _] = number.to_le_bytes();
+        let byte = if plane == 0 { narrow(high, low) } else { low };
 
         // One space ends the digits.
         match text.get(len) {
@@ -84,10 +84,10 @@ pub(super) fn c(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usiz
             return Escape::literal(b'\\');
         };
         let escape = match first {
-            b'x' | b'X' => two_digits(digits).map(|byte| Escape::new(byte, 3)),
+            b'x' | b'X' => two_digits(digits).map(|byte| Escape::new(byte, "x3c".len())),
             b'\\' | b'?' | b'\'' | b'"' => Some(Escape::new(*first, 1)),
-            b'0'..=b'7' => octal(text, 3),
-            _ => letter(*first).map(|byte| Escape::new(byte, 1)),
+            b'0'..=b'7' => decode_octal(text, 3),
+            _ => control_character(*first).map(|byte| Escape::new(byte, 1)),
         };
         escape.unwrap_or(Escape::literal(b'\\'))
     })

@@ -8,7 +8,7 @@ use super::{ByteSet, Transform};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(in crate::rules) struct TransformSet(u32);
 
-/// The transformations by their trigger bytes.
+/// The transformations by their trigger bytes. A value without a trigger byte stays unchanged.
 struct TriggerTable {
     /// The transformations that can change any value.
     always: TransformSet,
@@ -51,7 +51,9 @@ impl TransformSet {
         let TriggerTable { always, by_byte } = &*TRIGGERED;
         let mut set = *always;
         bytes.for_each_byte(|byte| {
-            set.0 |= by_byte.get(usize::from(byte)).map_or(0, |more| more.0);
+            set.0 |= by_byte
+                .get(usize::from(byte))
+                .map_or(0, |triggered| triggered.0);
         });
         set
     }

@@ -1,4 +1,7 @@
 //! Transformations of white space, comments, shell commands and paths.
+//!
+//! Each transformation appends the result for `value[chunk]` to `output`, and returns the offset at
+//! which the next chunk begins.
 
 use std::ops::Range;
 
@@ -64,6 +67,7 @@ fn map_and_filter(
 ) -> usize {
     let text = slice(value, chunk.clone());
     let mut len = output.len();
+    // This only makes room. Every byte is written at `len`, which advances only if it is kept.
     output.extend(text);
 
     let slots = output.as_mut_slice();
@@ -99,14 +103,14 @@ pub(super) fn compress_spaces(value: &[u8], chunk: Range<usize>, output: &mut Ve
 pub(super) fn replace_comments(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     replace(b'/', value, chunk, output, |text| {
         match text.strip_prefix(b"*") {
-            Some(comment) => Escape::new(b' ', text.len() - after_end(comment, b"*/").len()),
+            Some(comment) => Escape::new(b' ', text.len() - skip_comment(comment, b"*/").len()),
             None => Escape::literal(b'/'),
         }
     })
 }
 
 /// Returns the text after the end of a comment.
-fn after_end<'t>(comment: &'t [u8], end: &[u8]) -> &'t [u8] {
+fn skip_comment<'t>(comment: &'t [u8], end: &[u8]) -> &'t [u8] {
     memmem::find(comment, end)
         .and_then(|start| comment.get(start + end.len()..))
         .unwrap_or_default()
@@ -115,8 +119,8 @@ fn after_end<'t>(comment: &'t [u8], end: &[u8]) -> &'t [u8] {
 /// Removes comments of C, HTML and SQL.
 pub(super) fn remove_comments(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     for_each_token(value, chunk, |first, after| match (first, after) {
-        (b'/', [b'*', ..]) => after_end(after, b"*/"),
-        (b'<', [b'!', b'-', b'-', ..]) => after_end(after, b"-->"),
+        (b'/', [b'*', ..]) => skip_comment(after, b"*/"),
+        (b'<', [b'!', b'-', b'-', ..]) => skip_comment(after, b"-->"),
         // A line comment removes the rest of the value.
         (b'-', [b'-', ..]) | (b'#', _) => b"",
         _ => {
@@ -151,17 +155,17 @@ pub(super) const COMMAND_LINE_TRIGGERS: ByteSet =
 /// Removes characters that shells ignore: `c^m'd' , /C` becomes `cmd/c`.
 pub(super) fn command_line(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     #[derive(Clone, Copy, Default)]
-    struct Sign {
+    struct ByteRule {
         replacement: u8,
         is_ignored: bool,
         is_space: bool,
         /// True if a space before it is removed.
-        is_attached: bool,
+        removes_space_before: bool,
     }
 
-    const SIGNS: [Sign; 256] = byte_table!(|byte| {
+    const BYTE_RULES: [ByteRule; 256] = byte_table!(|byte| {
         let is_space = matches!(byte, b' ' | b',' | b';' | b'\t' | b'\r' | b'\n');
-        Sign {
+        ByteRule {
             replacement: if is_space {
                 b' '
             } else {
@@ -169,7 +173,7 @@ pub(super) fn command_line(value: &[u8], chunk: Range<usize>, output: &mut Vec<u
             },
             is_ignored: matches!(byte, b'"' | b'\'' | b'\\' | b'^'),
             is_space,
-            is_attached: matches!(byte, b'/' | b'('),
+            removes_space_before: matches!(byte, b'/' | b'('),
         }
     });
 
@@ -181,13 +185,18 @@ pub(super) fn command_line(value: &[u8], chunk: Range<usize>, output: &mut Vec<u
 
     let slots = output.as_mut_slice();
     for byte in text {
-        let sign = SIGNS.get(usize::from(*byte)).copied().unwrap_or_default();
-        len -= usize::from(sign.is_attached & after_space);
+        let rule = BYTE_RULES
+            .get(usize::from(*byte))
+            .copied()
+            .unwrap_or_default();
+        len -= usize::from(rule.removes_space_before & after_space);
         if let Some(slot) = slots.get_mut(len) {
-            *slot = sign.replacement;
+            *slot = rule.replacement;
         }
-        len += usize::from(!(sign.is_ignored | (sign.is_space & after_space)));
-        after_space = sign.is_space | (sign.is_ignored & after_space);
+        let is_dropped = rule.is_ignored | (rule.is_space & after_space);
+        len += usize::from(!is_dropped);
+        // An ignored byte does not interrupt a run of spaces.
+        after_space = rule.is_space | (rule.is_ignored & after_space);
     }
     output.truncate(len);
     chunk.end
@@ -207,11 +216,11 @@ pub(super) fn normalize_path<const WINDOWS: bool>(
     }
 
     // Until the end of the value, each segment in the output has a slash after it.
-    let mut read = chunk.start;
-    while read < chunk.end {
-        let rest = value.get(read..).unwrap_or_default();
+    let mut offset = chunk.start;
+    while offset < chunk.end {
+        let rest = value.get(offset..).unwrap_or_default();
         let segment = rest.split(is_slash).next().unwrap_or_default();
-        read += segment.len() + 1;
+        offset += segment.len() + 1;
         match segment {
             b"" | b"." => {}
             b".." if output.len() > root_len && !ends_with_parent(output) => {
@@ -227,10 +236,12 @@ pub(super) fn normalize_path<const WINDOWS: bool>(
         }
     }
 
-    if read > value.len() && output.len() > root_len {
+    // The offset passes the end only if the last segment had no slash after it.
+    let lacks_final_slash = offset > value.len();
+    if lacks_final_slash && output.len() > root_len {
         output.pop();
     }
-    read
+    offset
 }
 
 /// True if the last segment of a path is `..`, which another `..` can't remove.
