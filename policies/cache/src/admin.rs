@@ -29,15 +29,15 @@ use crate::{
     purges::{Mark, address::PageAddress},
 };
 
-/// The maximum number of names in one purge.
+/// The maximum total number of tags, URLs, prefixes and routes in one purge.
 const NAMES_MAX: usize = 1_000;
 /// The longest tag, in bytes.
 const TAG_BYTES_MAX: usize = 1_024;
 
 pub(crate) fn endpoints() -> Vec<Endpoint> {
     vec![
-        Endpoint::new(usage),
-        Endpoint::new(pages),
+        Endpoint::new(report_usage),
+        Endpoint::new(list_pages),
         Endpoint::new(purge),
     ]
 }
@@ -64,6 +64,7 @@ impl Question for GetCachedPages {
     type Answer = Vec<StoredPage>;
 }
 
+/// Makes this node answer the queries that the admin operations send to all nodes.
 pub(crate) fn add_responders(
     responders: &mut Responders,
     cache: &Arc<NodeCache>,
@@ -88,8 +89,8 @@ pub(crate) fn add_responders(
 }
 
 async fn purge(call: Call<PurgeCache>) -> Result<PurgeResult, Failure> {
-    let purges =
-        read(&call.body).map_err(|reason| invalid(format!("{reason}; nothing was purged")))?;
+    let purges = parse_purges(&call.body)
+        .map_err(|reason| bad_request(format!("{reason}; nothing was purged")))?;
     reach::check(&call.cluster.config(), &call.body)
         .map_err(|reason| Failure::new(Code::NotFound, format!("nothing was purged: {reason}")))?;
     call.caller.purge(purges).await
@@ -99,7 +100,7 @@ async fn purge(call: Call<PurgeCache>) -> Result<PurgeResult, Failure> {
 ///
 /// # Errors
 /// The error message for the client.
-fn read(request: &PurgeRequest) -> Result<Vec<Purge>, String> {
+fn parse_purges(request: &PurgeRequest) -> Result<Vec<Purge>, String> {
     let PurgeRequest {
         tags,
         urls,
@@ -150,7 +151,7 @@ fn read(request: &PurgeRequest) -> Result<Vec<Purge>, String> {
     Ok(purges.collect())
 }
 
-async fn usage(call: Call<GetCacheReport>) -> Result<CacheReport, Failure> {
+async fn report_usage(call: Call<GetCacheReport>) -> Result<CacheReport, Failure> {
     let policy = call.parameters.policy;
     let config = call.cluster.config();
     if let Some(name) = &policy
@@ -169,9 +170,9 @@ async fn usage(call: Call<GetCacheReport>) -> Result<CacheReport, Failure> {
     })
 }
 
-async fn pages(call: Call<GetStoredPages>) -> Result<StoredPages, Failure> {
+async fn list_pages(call: Call<GetStoredPages>) -> Result<StoredPages, Failure> {
     let url = call.parameters.url;
-    PageAddress::parse(&url).map_err(|error| invalid(error.to_string()))?;
+    PageAddress::parse(&url).map_err(|error| bad_request(error.to_string()))?;
     let Answers {
         mut answers,
         silent,
@@ -190,8 +191,8 @@ async fn pages(call: Call<GetStoredPages>) -> Result<StoredPages, Failure> {
 /// Redacts the queries of stored pages, and their tags, which targets often derive from queries.
 fn hide_in_pages(pages: &mut [StoredPage]) {
     for page in &mut *pages {
-        if let Some(mark) = page.url.find('?') {
-            page.url.replace_range(mark + 1.., HIDDEN);
+        if let Some(question_mark) = page.url.find('?') {
+            page.url.replace_range(question_mark + 1.., HIDDEN);
         }
         for variant in &mut page.variants {
             if !variant.tags.is_empty() {
@@ -203,7 +204,7 @@ fn hide_in_pages(pages: &mut [StoredPage]) {
     pages.sort_by_cached_key(|page| serde_json::to_string(page).unwrap_or_default());
 }
 
-fn invalid(detail: impl Into<String>) -> Failure {
+fn bad_request(detail: impl Into<String>) -> Failure {
     Failure {
         status: StatusCode::BAD_REQUEST,
         ..Failure::new(Code::Invalid, detail)
@@ -220,21 +221,29 @@ mod tests {
             tags: tags.iter().map(|tag| (*tag).to_owned()).collect(),
             ..PurgeRequest::default()
         };
-        assert_eq!(read(&tags(&["a", "b"])).unwrap().len(), 2);
-        assert!(read(&tags(&[])).unwrap_err().contains("at least one"));
+        assert_eq!(parse_purges(&tags(&["a", "b"])).unwrap().len(), 2);
         assert!(
-            read(&tags(&["a"; 1_001]))
+            parse_purges(&tags(&[]))
+                .unwrap_err()
+                .contains("at least one")
+        );
+        assert!(
+            parse_purges(&tags(&["a"; 1_001]))
                 .unwrap_err()
                 .contains("1001 names are too many")
         );
-        assert!(read(&tags(&["a b"])).unwrap_err().contains("no space"));
+        assert!(
+            parse_purges(&tags(&["a b"]))
+                .unwrap_err()
+                .contains("no space")
+        );
 
         let request = PurgeRequest {
             urls: vec!["a.example/b/*".into()],
             ..tags(&[])
         };
         assert!(
-            read(&request)
+            parse_purges(&request)
                 .unwrap_err()
                 .contains("purge the prefix a.example/b/ ")
         );
@@ -245,7 +254,7 @@ mod tests {
             ..tags(&["a"])
         };
         assert!(
-            read(&request)
+            parse_purges(&request)
                 .unwrap_err()
                 .contains("must end with a slash")
         );
@@ -254,7 +263,12 @@ mod tests {
             prefixes: vec!["a.example/b/".into()],
             ..request
         };
-        assert!(read(&request).unwrap().iter().all(|purge| purge.is_soft));
+        assert!(
+            parse_purges(&request)
+                .unwrap()
+                .iter()
+                .all(|purge| purge.is_soft)
+        );
     }
 
     #[test]

@@ -1,4 +1,8 @@
 //! The cache key: everything in a request that selects the response, except the `Vary` headers.
+//!
+//! A key is a sequence of bytes. It begins with the version of the config, the route and the URL,
+//! which [`KeyUrl`] can decode again. Then come the headers that can change the response, and the
+//! [`Owner`]s by which the policy partitions the cache.
 
 pub(crate) mod query;
 
@@ -54,9 +58,14 @@ pub(crate) enum Owner {
 pub(crate) type KeyBytes = SmallVec<[u8; 256]>;
 
 /// Appends a length-prefixed part.
-fn write(part: &[u8], key: &mut KeyBytes) {
+fn write_part(part: &[u8], key: &mut KeyBytes) {
     key.extend_from_slice(&u32::try_from(part.len()).unwrap_or(u32::MAX).to_le_bytes());
     key.extend_from_slice(part);
+}
+
+/// Ends a list of parts with an empty part.
+fn end_list(key: &mut KeyBytes) {
+    write_part(b"", key);
 }
 
 /// Returns the key for a request, or `None` if the cache is partitioned by caller and the caller is
@@ -65,16 +74,16 @@ pub(crate) fn key(exchange: &Exchange<'_>, version: u64, owners: &[Owner]) -> Op
     let mut key = KeyBytes::new();
     let headers = &*exchange.headers;
     key.extend_from_slice(&version.to_le_bytes());
-    write(exchange.route.as_str().as_bytes(), &mut key);
+    write_part(exchange.route.as_str().as_bytes(), &mut key);
     key.push(exchange.arrival.scheme(headers) as u8);
 
     // With the port, because some targets put it into links.
     write_lines(headers, header::HOST.as_str(), &mut key);
-    write(exchange.path.as_bytes(), &mut key);
+    write_part(exchange.path.as_bytes(), &mut key);
     // An empty query differs from no query.
     key.push(u8::from(exchange.query.is_some()));
     let query = exchange.query.as_deref().unwrap_or_default();
-    write(query.as_bytes(), &mut key);
+    write_part(query.as_bytes(), &mut key);
 
     let is_keyed = |name: &str| is_original_url_header(name) || SHAPING_HEADERS.contains(&name);
     write_headers(headers, |name| is_keyed(name.as_str()), &mut key);
@@ -103,7 +112,7 @@ fn write_owner(exchange: &Exchange<'_>, owner: &Owner, key: &mut KeyBytes) -> Op
             }
             write_headers(&headers, |sent| is_same_for_some(sent, name), key);
         }
-        Owner::Consumer => write(caller?.consumer.as_ref()?.as_str().as_bytes(), key),
+        Owner::Consumer => write_part(caller?.consumer.as_ref()?.as_str().as_bytes(), key),
         Owner::Group => {
             let groups = &caller?.groups;
             if groups.is_empty() {
@@ -114,7 +123,7 @@ fn write_owner(exchange: &Exchange<'_>, owner: &Owner, key: &mut KeyBytes) -> Op
         Owner::Subject => {
             // A subject is only unique for its issuer.
             for fact in [CallerFact::Issuer, CallerFact::Subject] {
-                write(caller?.fact(fact)?.as_text()?.as_bytes(), key);
+                write_part(caller?.fact(fact)?.as_text()?.as_bytes(), key);
             }
         }
     }
@@ -146,19 +155,21 @@ pub(crate) fn write_identity(
 ) {
     let reads_caller = dependence == Dependence::Caller;
     // `by: group` states that it does not matter which member sends a request.
-    let names_member = reads_caller || !owners.contains(&Owner::Group);
+    let distinguishes_members = reads_caller || !owners.contains(&Owner::Group);
     let names = identity_headers(exchange);
-    let identifies = |name: &HeaderName| match name.as_str() {
-        CONSUMER_HEADER => names_member,
+    let is_identifying = |name: &HeaderName| match name.as_str() {
+        CONSUMER_HEADER => distinguishes_members,
         // A request with cookies gets only public responses.
         "cookie" => reads_caller,
         _ => names.contains(name) || identifies_client(name),
     };
-    write_headers(exchange.headers, identifies, key);
+    write_headers(exchange.headers, is_identifying, key);
 
     match exchange.certificate {
-        Some(certificate) if names_member => write(certificate.info.fingerprint.as_bytes(), key),
-        _ => write(b"", key),
+        Some(certificate) if distinguishes_members => {
+            write_part(certificate.info.fingerprint.as_bytes(), key)
+        }
+        _ => write_part(b"", key),
     }
 
     if reads_caller && let Some(caller) = exchange.caller.as_ref() {
@@ -169,11 +180,11 @@ pub(crate) fn write_identity(
             CallerFact::Claims,
         ] {
             let json = caller.fact(fact).map(|value| value.to_json());
-            write(&json.unwrap_or_default(), key);
+            write_part(&json.unwrap_or_default(), key);
         }
         // A step can send the hidden credentials to its target.
         for value in caller.hidden.values() {
-            write(value, key);
+            write_part(value, key);
         }
     }
 }
@@ -185,9 +196,9 @@ fn write_groups(groups: &[Name], key: &mut KeyBytes) {
     names.dedup();
     // One part per name, terminated by an empty part. Group names are never empty.
     for name in names {
-        write(name.as_bytes(), key);
+        write_part(name.as_bytes(), key);
     }
-    write(b"", key);
+    end_list(key);
 }
 
 /// The URL in a key, and the route.
@@ -257,6 +268,7 @@ impl<'k> KeyReader<'k> {
 
 /// True for the headers in [`ORIGINAL_URL_HEADERS`], in every spelling.
 fn is_original_url_header(name: &str) -> bool {
+    // All names in the list begin with one of these letters, so most headers skip the search.
     name.starts_with(['x', 'f'])
         && ORIGINAL_URL_HEADERS
             .iter()
@@ -273,10 +285,10 @@ fn write_headers(headers: &HeaderMap, is_wanted: impl Fn(&HeaderName) -> bool, k
         .collect();
     names.sort_unstable();
     for name in names {
-        write(name.as_bytes(), key);
+        write_part(name.as_bytes(), key);
         write_lines(headers, name, key);
     }
-    write(b"", key);
+    end_list(key);
 }
 
 /// Writes `host` and `proto` of `Forwarded` (RFC 7239), but not the addresses of clients. Targets
@@ -295,26 +307,26 @@ fn write_forwarded(headers: &HeaderMap, key: &mut KeyBytes) {
                     .split(|byte| *byte == b';')
                     .filter(|pair| affects_url(pair));
                 for pair in pairs {
-                    write(pair, key);
+                    write_part(pair, key);
                 }
-                write(b",", key);
+                write_part(b",", key);
             }
-            write(b"\n", key);
+            write_part(b"\n", key);
         }
     }
-    write(b"", key);
+    end_list(key);
 }
 
 /// True if a pair of `Forwarded` can change the host or scheme that a target reads. Some targets
 /// search for `host=` anywhere, and an open quote can hide the pairs after it.
 fn affects_url(pair: &[u8]) -> bool {
-    let has = |word: &[u8]| {
+    let contains_word = |word: &[u8]| {
         pair.windows(word.len())
             .any(|part| part.eq_ignore_ascii_case(word))
     };
     let quotes = pair.iter().filter(|byte| **byte == b'"').count();
     let has_open_quote = quotes % 2 == 1;
-    has(b"host") || has(b"proto") || has_open_quote || pair.contains(&b'\\')
+    contains_word(b"host") || contains_word(b"proto") || has_open_quote || pair.contains(&b'\\')
 }
 
 /// Writes all lines of a header.
@@ -324,6 +336,6 @@ fn write_lines(headers: &HeaderMap, name: &str, key: &mut KeyBytes) {
     let count = u16::try_from(lines.iter().count()).unwrap_or(u16::MAX);
     key.extend_from_slice(&count.to_le_bytes());
     for line in &lines {
-        write(line.as_bytes(), key);
+        write_part(line.as_bytes(), key);
     }
 }

@@ -38,6 +38,7 @@ const UNSTORABLE_TTL: Duration = Duration::from_secs(120);
 #[derive(Debug)]
 pub struct NodeCache {
     pub(crate) store: Store,
+    /// The capacity of `store`. It is 0 if caching is off.
     pub(crate) bytes_max: u64,
     /// The policies that use the cache, for its statistics.
     pub(crate) policies: InstalledPolicies,
@@ -94,7 +95,7 @@ impl NodeCache {
 
     /// Stores a response, unless it was purged while in flight.
     pub(crate) fn insert(self: &Arc<Self>, key: &[u8], entry: Arc<Entry>) {
-        if entry.purged(&self.purges) == Purged::Hard {
+        if entry.check_purged(&self.purges) == Purged::Hard {
             return;
         }
         self.store.update(key, |page| {
@@ -125,10 +126,11 @@ impl NodeCache {
         is_for_all: bool,
         now: Timestamp,
     ) {
-        let is_kept = |page: &Page| match *page {
+        // True if the stored page must not be replaced by the new record.
+        let must_keep = |page: &Page| match *page {
             Page::Variants(ref variants) => variants
                 .iter()
-                .any(|entry| entry.purged(&self.purges) != Purged::Hard),
+                .any(|entry| entry.check_purged(&self.purges) != Purged::Hard),
             Page::Unstorable {
                 reason: recorded,
                 until,
@@ -136,37 +138,39 @@ impl NodeCache {
             } => {
                 let is_broader = was_for_all && !is_for_all && now < until;
                 let is_same = recorded == reason && was_for_all == is_for_all;
+                // An identical record is renewed only in the second half of its lifetime.
                 let is_recent = now + UNSTORABLE_TTL / 2 < until;
                 is_broader || (is_same && is_recent)
             }
         };
 
         // Most calls change nothing, so avoid the write lock.
-        if !self.is_on() || self.store.get(key).is_some_and(|page| is_kept(&page)) {
+        if !self.is_on() || self.store.get(key).is_some_and(|page| must_keep(&page)) {
             return;
         }
-        let new = Page::Unstorable {
+        let record = Page::Unstorable {
             reason,
             until: now + UNSTORABLE_TTL,
             is_for_all,
         };
         self.store.update(key, |page| match page {
-            Some(page) if is_kept(page) => Some(page.clone()),
-            _ => Some(new),
+            Some(page) if must_keep(page) => Some(page.clone()),
+            _ => Some(record),
         });
     }
 
     /// Starts the thread that removes purged entries. It ends when the sender is dropped.
     fn start_maintenance(self: &Arc<Self>) -> Option<Sender<()>> {
-        let (end, ended) = channel::<()>();
+        let (stop_sender, stop_receiver) = channel::<()>();
         let cache = Arc::downgrade(self);
         let run = move || {
-            let mut checked = 0;
-            while ended.recv_timeout(MAINTENANCE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            let mut newest_at_last_sweep = 0;
+            while stop_receiver.recv_timeout(MAINTENANCE_INTERVAL) == Err(RecvTimeoutError::Timeout)
+            {
                 let Some(cache) = cache.upgrade() else { return };
                 let newest = cache.purges.newest();
-                if newest - checked >= PURGES_UNCHECKED_MAX {
-                    checked = newest;
+                if newest - newest_at_last_sweep >= PURGES_UNCHECKED_MAX {
+                    newest_at_last_sweep = newest;
                     cache.remove_purged();
                 }
             }
@@ -179,14 +183,14 @@ impl NodeCache {
             tracing::error!(%error, "can't start the thread of the cache");
             return None;
         }
-        Some(end)
+        Some(stop_sender)
     }
 
     /// Removes all purged entries.
     fn remove_purged(&self) {
         for (key, page) in self.store.pages() {
             for entry in page.variants() {
-                if entry.purged(&self.purges) == Purged::Hard {
+                if entry.check_purged(&self.purges) == Purged::Hard {
                     self.remove(&key, entry);
                 }
             }

@@ -20,7 +20,7 @@ use crate::{
     spec::{Spec, TYPE_NAME},
 };
 
-/// A shared handle to the policy. Requests hold it, because the Plan may be dropped first.
+/// A shared handle to the policy. Requests hold it, because they can outlive a config change.
 #[derive(Debug)]
 pub(crate) struct CachePolicy(Arc<Cache>);
 

@@ -23,6 +23,13 @@ const PURGES_MAX: usize = 65_536;
 /// The maximum number of segments in a purge prefix.
 pub(crate) const SEGMENTS_MAX: usize = 16;
 
+// The first hashed byte of a mark, so that a route and a tag with the same name get different
+// marks.
+const KIND_ROUTE: u8 = b'r';
+const KIND_URL: u8 = b'u';
+const KIND_PREFIX: u8 = b'p';
+const KIND_TAG: u8 = b't';
+
 /// The hash of a route, URL, prefix or tag that a purge can select. It is the same on all nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Mark(pub(crate) [u8; 16]);
@@ -31,26 +38,26 @@ impl Mark {
     /// Everything that is stored for a route.
     #[must_use]
     pub fn route(name: &str) -> Self {
-        Self::new(b'r', &[name])
+        Self::new(KIND_ROUTE, &[name])
     }
 
     /// A page with all its variants and queries, over HTTP and HTTPS. `host` is in lower case
     /// without a port, and `path` is normalized.
     pub(crate) fn url(host: &str, path: &str) -> Self {
-        Self::new(b'u', &[host, &path::equivalent(path)])
+        Self::new(KIND_URL, &[host, &path::equivalent(path)])
     }
 
     /// All pages of a host whose path begins with this one, which ends with a slash. Returns `None`
     /// if it has too many segments.
     pub(crate) fn prefix(host: &str, path: &str) -> Option<Self> {
         let slashes = path.bytes().filter(|byte| *byte == b'/').count();
-        (slashes <= SEGMENTS_MAX).then(|| Self::new(b'p', &[host, path]))
+        (slashes <= SEGMENTS_MAX).then(|| Self::new(KIND_PREFIX, &[host, path]))
     }
 
     /// All responses with a tag.
     #[must_use]
     pub fn tag(tag: &str) -> Self {
-        Self::new(b't', &[tag])
+        Self::new(KIND_TAG, &[tag])
     }
 
     fn new(kind: u8, parts: &[&str]) -> Self {
@@ -67,7 +74,7 @@ impl Mark {
         let page = Self::url(host, path);
         let path = path::equivalent(path);
         let slashes = path.match_indices('/').take(SEGMENTS_MAX);
-        let prefixes = slashes.map(|(end, _)| Self::new(b'p', &[host, &path[..=end]]));
+        let prefixes = slashes.map(|(end, _)| Self::new(KIND_PREFIX, &[host, &path[..=end]]));
         let tags = tags.iter().map(|tag| Self::tag(tag));
         [Self::route(route), page]
             .into_iter()
@@ -105,9 +112,10 @@ pub struct Purges {
 #[derive(Debug, Default)]
 struct PurgeIndex {
     by_mark: HashMap<Mark, NewestPurges, ahash::RandomState>,
-    /// The purges, sorted by number.
+    /// The number and mark of each purge, oldest first.
     order: VecDeque<(u64, Mark)>,
-    /// Responses from before this purge can't be checked any more.
+    /// The number of the newest forgotten purge. Older responses can't be checked any more, so they
+    /// count as purged.
     floor: u64,
 }
 

@@ -33,7 +33,7 @@ pub(crate) type Key = Box<[u8]>;
 pub(crate) struct Store {
     pages: Cache<Key, PageRef, StoredBytes, RandomState, TakeEvicted>,
     /// Striped locks that serialize the updates of each page.
-    changes: [Mutex<()>; UPDATE_LOCKS],
+    update_locks: [Mutex<()>; UPDATE_LOCKS],
     hasher: RandomState,
     evictions: AtomicU64,
 }
@@ -91,7 +91,7 @@ impl Store {
         let options = options.build().expect("the capacity is set");
         Self {
             pages: Cache::with_options(options, StoredBytes, RandomState::new(), TakeEvicted),
-            changes: std::array::from_fn(|_| Mutex::default()),
+            update_locks: std::array::from_fn(|_| Mutex::default()),
             hasher: RandomState::new(),
             evictions: AtomicU64::new(0),
         }
@@ -108,7 +108,7 @@ impl Store {
         let mut evicted = Vec::new();
         let stripe = usize::try_from(self.hasher.hash_one(key) % UPDATE_LOCKS as u64).unwrap_or(0);
 
-        let guard = self.changes[stripe].lock();
+        let guard = self.update_locks[stripe].lock();
         let current = self.pages.peek(key);
         match change(current.as_deref()) {
             Some(page) => {
@@ -126,8 +126,11 @@ impl Store {
         drop(guard);
 
         // The replaced page is in the list too.
-        let others = evicted.iter().filter(|(other, _)| **other != *key).count();
-        self.evictions.fetch_add(others as u64, Relaxed);
+        let evictions = evicted
+            .iter()
+            .filter(|(evicted_key, _)| **evicted_key != *key)
+            .count();
+        self.evictions.fetch_add(evictions as u64, Relaxed);
     }
 
     /// Returns all pages with their keys, in linear time.

@@ -14,15 +14,14 @@ pub fn has_write_precondition(request: &HeaderMap) -> bool {
 /// precedence over `If-Modified-Since` (RFC 9110, section 13.2.2).
 #[must_use]
 pub fn is_unchanged(request: &HeaderMap, response: &HeaderMap) -> bool {
-    let mut tags = request.get_all(header::IF_NONE_MATCH).iter().peekable();
-    if tags.peek().is_some() {
-        let stored = response
+    let mut lines = request.get_all(header::IF_NONE_MATCH).iter().peekable();
+    if lines.peek().is_some() {
+        let stored_tag = response
             .get(header::ETAG)
             .map(|tag| strip_weak_prefix(tag.as_bytes()));
-        return tags.any(|line| {
-            members(line.as_bytes())
-                .any(|tag| tag == b"*" || Some(strip_weak_prefix(tag)) == stored)
-        });
+        return lines
+            .flat_map(|line| split_etags(line.as_bytes()))
+            .any(|tag| tag == b"*" || Some(strip_weak_prefix(tag)) == stored_tag);
     }
 
     let Some(since_s) = date::from_header(request, &header::IF_MODIFIED_SINCE) else {
@@ -39,7 +38,7 @@ fn strip_weak_prefix(tag: &[u8]) -> &[u8] {
 }
 
 /// Splits a list of ETags. A tag may contain commas.
-fn members(line: &[u8]) -> impl Iterator<Item = &[u8]> {
+fn split_etags(line: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut is_quoted = false;
     let members = line.split(move |byte| {
         is_quoted ^= *byte == b'"';

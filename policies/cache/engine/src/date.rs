@@ -41,6 +41,8 @@ fn parse_seconds(text: &str) -> Option<u64> {
 }
 
 /// Parses a date whose weekday is wrong. The weekday is redundant, so it is ignored.
+/// `httpdate` insists on the right weekday, so this tries all seven, in the same spelling
+/// (`Monday` or `Mon`).
 fn parse_ignoring_weekday(text: &str) -> Option<u64> {
     let (day, rest) = text.split_at(text.find([',', ' '])?);
     let spellings = [DAYS, DAYS.map(|name| &name[..3])];
@@ -50,7 +52,7 @@ fn parse_ignoring_weekday(text: &str) -> Option<u64> {
         .find_map(|name| parse_seconds(&format!("{name}{rest}")))
 }
 
-/// Formats a time as an HTTP date.
+/// Formats a time as an HTTP date. Returns `None` after the year 9999.
 #[must_use]
 pub fn format(time: Timestamp) -> Option<HeaderValue> {
     let seconds = time.as_secs();
@@ -80,7 +82,8 @@ fn normalize_case(text: &str) -> String {
     }
 }
 
-/// Returns the date in this header, or `None` if the header is missing, invalid or repeated.
+/// Returns the date in this header, in seconds since the Unix epoch. Returns `None` if the header
+/// is missing, invalid or repeated.
 pub(crate) fn from_header(headers: &HeaderMap, name: &HeaderName) -> Option<u64> {
     let line = single(headers.get_all(name))?;
     parse(line.to_str().ok()?)

@@ -50,7 +50,7 @@ impl Directives {
                 let (member, after) = split_member(rest);
                 rest = after;
                 match member {
-                    Some(member) => directives.add_text(member),
+                    Some(member) => directives.add_member(member),
                     // An unterminated quote could hide any directive, so assume `no-store`.
                     None => directives.no_store = true,
                 }
@@ -92,6 +92,7 @@ impl Directives {
                 continue;
             };
             let seconds = match &item.bare_item {
+                // `no-store=?0` means that the directive is not set.
                 BareItem::Boolean(false) => continue,
                 BareItem::Integer(number) => {
                     u32::try_from(i64::from(*number).min(SECONDS_MAX.into())).ok()
@@ -103,8 +104,8 @@ impl Directives {
         Some(directives)
     }
 
-    /// Adds a member of `Cache-Control`.
-    fn add_text(&mut self, member: &[u8]) {
+    /// Adds a member of the list in `Cache-Control`, such as `max-age=60`.
+    fn add_member(&mut self, member: &[u8]) {
         let (name, value) = match member.iter().position(|byte| *byte == b'=') {
             Some(offset) => (&member[..offset], Some(&member[offset + 1..])),
             None => (member, None),
@@ -169,8 +170,8 @@ pub(crate) fn parse_seconds(value: &[u8]) -> Option<u32> {
     Some(number)
 }
 
-/// Splits the first member from a list. Commas in quotes are not separators. Returns `None` as the
-/// member if a quote is not closed.
+/// Returns the first member of a list, and the rest. Commas in quotes are not separators. The
+/// member is `None` if a quote is not closed.
 fn split_member(list: &[u8]) -> (Option<&[u8]>, &[u8]) {
     let mut is_quoted = false;
     let mut is_escaped = false;

@@ -63,6 +63,7 @@ struct StaleWindows {
     if_error_s: u32,
 }
 
+/// Declares [`Unstorable`]. Each variant has a token for `Cache-Status`, and a description.
 macro_rules! reasons {
     ($($(#[$doc:meta])* $name:ident => $word:literal, $text:literal;)*) => {
         /// Why a response is not stored.
@@ -137,7 +138,7 @@ reasons! {
 }
 
 impl Rules {
-    /// Decides whether the response to a GET request may be stored. `needs_consent` is true if the
+    /// Decides whether the response to a GET request may be stored. `must_be_public` is true if the
     /// request has credentials and the stored response would be shared with other callers.
     ///
     /// # Errors
@@ -147,7 +148,7 @@ impl Rules {
         status: StatusCode,
         headers: &HeaderMap,
         times: Times,
-        needs_consent: bool,
+        must_be_public: bool,
     ) -> Result<Storable, Unstorable> {
         if !may_have_status(status) && self.ttl_for(status).is_none() {
             return Err(Unstorable::Status);
@@ -156,16 +157,18 @@ impl Rules {
         let (directives, is_cdn) = Directives::for_shared_cache(headers);
         // `must-understand` overrides `no-store` (RFC 9111, section 5.2.2.3).
         let is_understood = directives.must_understand && is_known(status);
-        if directives.no_store && !is_understood && !self.overrides {
+        let forbids_storing = directives.no_store && !is_understood;
+        if forbids_storing && !self.overrides {
             return Err(Unstorable::NoStore);
         }
 
         // A private response stays private, unless the policy overrides the target.
-        if directives.private && !(self.overrides && self.is_public) {
+        let is_forced_public = self.overrides && self.is_public;
+        if directives.private && !is_forced_public {
             return Err(Unstorable::Private);
         }
         let is_public = self.is_public || directives.public || directives.s_maxage.is_some();
-        if needs_consent && !is_public {
+        if must_be_public && !is_public {
             return Err(Unstorable::Identified);
         }
         if self.cookies == Cookies::Pass && headers.contains_key(header::SET_COOKIE) {
@@ -174,7 +177,9 @@ impl Rules {
         if is_event_stream(headers) {
             return Err(Unstorable::EventStream);
         }
-        variant::names(headers).ok_or(Unstorable::Varies)?;
+        if variant::names(headers).is_none() {
+            return Err(Unstorable::Varies);
+        }
 
         let (lifetime_s, source) = self
             .lifetime(status, headers, times, &directives, is_cdn)
@@ -192,6 +197,7 @@ impl Rules {
             source,
         };
 
+        // A response that is too old to serve is only useful if it can be revalidated.
         let has_validator =
             headers.contains_key(header::ETAG) || headers.contains_key(header::LAST_MODIFIED);
         let usable_s = u64::from(lifetime_s) + u64::from(while_revalidate_s.max(if_error_s));
@@ -265,6 +271,7 @@ impl Rules {
         (seconds > 0).then_some(seconds)
     }
 
+    /// Combines the windows of the policy with those that the target has sent.
     fn stale_windows(&self, directives: &Directives) -> StaleWindows {
         let by_policy = StaleWindows {
             while_revalidate_s: whole_seconds(self.while_revalidate),

@@ -13,7 +13,7 @@ const WEIGHT_DEFAULT: u16 = 1000;
 #[must_use]
 pub fn of_response(request: &HeaderMap, response: &HeaderMap) -> Option<Box<str>> {
     // A malformed `Accept-Language` could be reflected in the page, so don't share it.
-    languages(request)?;
+    parse_accept_language(request)?;
     let line = single(response.get_all(header::CONTENT_LANGUAGE))?;
     let language = line.to_str().ok()?.trim();
     is_language(language).then(|| language.to_ascii_lowercase().into())
@@ -21,7 +21,7 @@ pub fn of_response(request: &HeaderMap, response: &HeaderMap) -> Option<Box<str>
 
 /// Returns the language that a client prefers to all others, in lower case.
 pub(crate) fn preferred(request: &HeaderMap) -> Option<String> {
-    let languages = languages(request)?;
+    let languages = parse_accept_language(request)?;
     let highest = languages.iter().map(|(_, weight)| *weight).max()?;
     let (language, _) = single(languages.iter().filter(|(_, weight)| *weight == highest))?;
     (*language != "*" && highest > 0).then(|| language.to_ascii_lowercase())
@@ -29,7 +29,7 @@ pub(crate) fn preferred(request: &HeaderMap) -> Option<String> {
 
 /// Returns the languages in `Accept-Language` with their weights in thousandths. Returns `None` if
 /// it contains anything else.
-fn languages(request: &HeaderMap) -> Option<Vec<(&str, u16)>> {
+fn parse_accept_language(request: &HeaderMap) -> Option<Vec<(&str, u16)>> {
     let mut languages = Vec::new();
     for line in request.get_all(header::ACCEPT_LANGUAGE) {
         for member in line.to_str().ok()?.split(',') {
@@ -51,8 +51,8 @@ fn languages(request: &HeaderMap) -> Option<Vec<(&str, u16)>> {
 
 /// True for a language tag or `*` (RFC 4647, section 2.1).
 fn is_language(text: &str) -> bool {
-    let is_part = |part: &str| {
+    let is_subtag = |part: &str| {
         matches!(part.len(), 1..=8) && part.bytes().all(|byte| byte.is_ascii_alphanumeric())
     };
-    text == "*" || text.split('-').all(is_part)
+    text == "*" || text.split('-').all(is_subtag)
 }

@@ -74,9 +74,9 @@ fn parse(line: &str, length: u64) -> Option<Part> {
 
     let (first, last) = range.trim().split_once('-')?;
     let range = match (first.trim(), last.trim()) {
-        ("", last) => match parse_offset(last)? {
+        ("", suffix) => match parse_offset(suffix)? {
             0 => return Some(Part::Unsatisfiable),
-            last => length.saturating_sub(last)..length,
+            suffix_length => length.saturating_sub(suffix_length)..length,
         },
         (first, "") => parse_offset(first)?..length,
         (first, last) => {

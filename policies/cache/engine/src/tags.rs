@@ -40,8 +40,8 @@ pub fn read(headers: &HeaderMap, names: &[HeaderName]) -> Result<Vec<String>, Un
         }
     }
 
-    let is_long = tags.iter().any(|tag| tag.len() > TAG_BYTES_MAX);
-    if is_long {
+    let has_oversized_tag = tags.iter().any(|tag| tag.len() > TAG_BYTES_MAX);
+    if has_oversized_tag {
         Err(Unstorable::Tags)
     } else {
         Ok(tags)

@@ -57,8 +57,8 @@ pub fn is_strong(tag: &HeaderValue) -> bool {
 /// merging it would exceed the limit on stored headers.
 #[must_use]
 pub fn confirms(stored: &HeaderMap, not_modified: &HeaderMap) -> bool {
-    if stored.keys_len() >= NAMES_MAX && not_modified.keys().any(|name| !stored.contains_key(name))
-    {
+    let is_full = stored.keys_len() >= NAMES_MAX;
+    if is_full && not_modified.keys().any(|name| !stored.contains_key(name)) {
         return false;
     }
     match not_modified.get(header::ETAG) {

@@ -56,6 +56,7 @@ pub fn write_values(names: &[HeaderName], request: &HeaderMap, out: &mut Vec<u8>
             continue;
         };
         out.push(PRESENT);
+        // The length is filled in below, when it is known.
         let length_start = out.len();
         out.extend_from_slice(&[0; LENGTH_BYTES]);
 
@@ -104,6 +105,7 @@ pub fn fits(
             continue;
         }
 
+        // The values differ, but the response may be in the language that this client prefers.
         let is_preferred_language = *name == header::ACCEPT_LANGUAGE
             && language.is_some()
             && language::preferred(request).as_deref() == language;
@@ -126,7 +128,8 @@ fn split_first_value(values: &[u8]) -> Option<(&[u8], &[u8])> {
     values.split_at_checked(end)
 }
 
-/// Writes a list without the white space around its commas. Text in quotes is not changed.
+/// Writes a list without the white space around its commas: `a , b` becomes `a,b`. A line with
+/// quotes is only trimmed, because its commas may be a part of a value.
 fn write_list(line: &[u8], out: &mut Vec<u8>) {
     let line = line.trim_ascii();
     if !line.contains(&b',') || line.contains(&b'"') {

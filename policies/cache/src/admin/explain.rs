@@ -126,7 +126,7 @@ impl NodeCache {
             vary: entry.vary.iter().map(ToString::to_string).collect(),
             tags: entry.tags.to_vec(),
             is_public: entry.is_public,
-            is_purged: entry.purged(&self.purges) != Purged::No,
+            is_purged: entry.check_purged(&self.purges) != Purged::No,
         }
     }
 }
@@ -150,7 +150,8 @@ fn with_scheme(url: &str) -> String {
     }
 }
 
-/// Returns the matched route's name, and why the config prevents caching its responses.
+/// Returns the matched route's name, and why the config prevents caching its responses. The name
+/// is empty if no route matches.
 fn find_obstacle(config: &Config, explanation: Explanation) -> (String, Option<NotStored>) {
     let matched = explanation
         .route
@@ -164,7 +165,8 @@ fn find_obstacle(config: &Config, explanation: Explanation) -> (String, Option<N
         return (String::new(), obstacle);
     };
 
-    // The explanation also has the required policies, but none if the route redirects to HTTPS.
+    // The explanation adds the policies that requirements attach to the route. It lists no policies
+    // if the route redirects to HTTPS, so the route's own list is searched too.
     let names = route
         .spec
         .policies

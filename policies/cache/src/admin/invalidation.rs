@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// The capacity of the invalidation queue. On overflow, other nodes keep a page until it expires.
-const WAITING_MAX: usize = 10_000;
+const QUEUE_CAPACITY: usize = 10_000;
 /// The maximum number of pages in one announcement, which must fit into 16 KiB.
 const BATCH_MAX: usize = 256;
 /// The shortest time between two announcements.
@@ -38,7 +38,7 @@ pub(crate) fn connect(
     cluster: Arc<dyn Cluster>,
     control: &mut ControlPlane,
 ) {
-    let (sender, changed) = mpsc::channel(WAITING_MAX);
+    let (sender, changed) = mpsc::channel(QUEUE_CAPACITY);
     cache.changed_pages.get_or_init(|| sender);
     control.tasks.push(Box::pin(announce(cluster, changed)));
     control
@@ -51,6 +51,7 @@ pub(crate) fn connect(
         .purge_listeners
         .push(Box::new(move |purges| match purges {
             Some(purges) => apply(&cache, purges),
+            // This node may have missed purges.
             None => cache.purges.purge_all(),
         }));
 }

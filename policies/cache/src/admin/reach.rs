@@ -17,7 +17,7 @@ enum Extent {
     Prefix,
 }
 
-/// Checks that each route of the request has a cache, and that such a route can take each URL.
+/// Checks that each route in the purge has a cache, and that each URL can match such a route.
 ///
 /// # Errors
 /// The message for the first name that matches nothing.
@@ -32,7 +32,8 @@ pub(super) fn check(config: &Config, request: &PurgeRequest) -> Result<(), Strin
         }
     }
 
-    // Steps store responses under the URLs of their targets, which can have any host.
+    // The steps of a composed route store responses under the URLs of their targets, which can have
+    // any host.
     let mut routes = config.routes.values();
     if routes.any(|route| has_cached_step(config, &route.spec)) {
         return Ok(());
@@ -47,18 +48,18 @@ pub(super) fn check(config: &Config, request: &PurgeRequest) -> Result<(), Strin
     Ok(())
 }
 
-/// Checks that a route with a cache can take this URL.
+/// Checks that this URL can match a route that has a cache.
 fn check_url(config: &Config, url: &str, extent: Extent) -> Result<(), String> {
     let PageAddress { host, paths } = PageAddress::parse(url).map_err(|error| error.to_string())?;
 
     let mut is_host_routed = false;
     for route in config.routes.values().map(|entry| &*entry.spec) {
-        if !takes_host(route, &host) {
+        if !matches_host(route, &host) {
             continue;
         }
         is_host_routed = true;
-        let takes_path = paths.iter().any(|path| may_take_path(route, path, extent));
-        if takes_path && has_cache(config, route) {
+        let matches_path = paths.iter().any(|path| may_match_path(route, path, extent));
+        if matches_path && has_cache(config, route) {
             return Ok(());
         }
     }
@@ -102,7 +103,7 @@ fn has_cached_step(config: &Config, route: &Route) -> bool {
         .any(|policy| is_cache(config, policy))
 }
 
-fn takes_host(route: &Route, host: &str) -> bool {
+fn matches_host(route: &Route, host: &str) -> bool {
     let is_match = |pattern: &String| match pattern.strip_prefix('*') {
         Some(suffix) => host.ends_with(suffix),
         None => pattern == host,
@@ -110,22 +111,28 @@ fn takes_host(route: &Route, host: &str) -> bool {
     route.hosts.is_empty() || route.hosts.iter().any(is_match)
 }
 
-/// False only if the route certainly takes no request for `path`, or below it for a prefix.
+/// False only if the route certainly matches no request for `path`, or below it for a prefix.
 /// The router can't decide this, because headers may choose between several routes.
-fn may_take_path(route: &Route, path: &str, extent: Extent) -> bool {
+fn may_match_path(route: &Route, path: &str, extent: Extent) -> bool {
     route.matches_or_any().any(|matcher| {
-        let start = match &matcher.path {
-            Some(PathMatch::Exact(start) | PathMatch::Prefix(start)) => start.as_str(),
-            Some(PathMatch::Template(template)) => template.split('{').next().unwrap_or_default(),
-            Some(PathMatch::Regex(_)) | None => "",
-        };
-        // Other characters may be written with or without percent-encoding.
-        let is_plain = |char: char| char.is_ascii_alphanumeric() || "/-._".contains(char);
-        let start = start
-            .split(|char: char| !is_plain(char))
-            .next()
-            .unwrap_or_default();
-        path.starts_with(start.trim_end_matches('/'))
-            || (extent == Extent::Prefix && start.starts_with(path))
+        let route_prefix = literal_prefix(matcher.path.as_ref());
+        let is_below_route = path.starts_with(route_prefix.trim_end_matches('/'));
+        let covers_route = extent == Extent::Prefix && route_prefix.starts_with(path);
+        is_below_route || covers_route
     })
+}
+
+/// Returns the text with which all matching paths begin, such as `/users/` for `/users/{id}`.
+fn literal_prefix(path: Option<&PathMatch>) -> &str {
+    let prefix = match path {
+        Some(PathMatch::Exact(prefix) | PathMatch::Prefix(prefix)) => prefix.as_str(),
+        Some(PathMatch::Template(template)) => template.split('{').next().unwrap_or_default(),
+        Some(PathMatch::Regex(_)) | None => "",
+    };
+    // Stop at the first character that may be written with or without percent-encoding.
+    let is_plain = |char: char| char.is_ascii_alphanumeric() || "/-._".contains(char);
+    prefix
+        .split(|char: char| !is_plain(char))
+        .next()
+        .unwrap_or_default()
 }

@@ -75,7 +75,8 @@ impl QueryRules {
         }
 
         let mut kept: Vec<&str> = query.split('&').filter(is_kept).collect();
-        // Don't sort long queries: a checked parameter could move past the target's limit.
+        // Don't sort long queries. Targets read only a limited number of parameters, and sorting
+        // could move a parameter that a policy has checked past that limit.
         if self.sort && kept.len() <= PARAMETERS_READ_MIN {
             // Values of the same parameter keep their order.
             kept.sort_by_cached_key(|pair| query_edit::name(pair));
@@ -85,13 +86,13 @@ impl QueryRules {
 }
 
 fn has_unsupported_wildcard(pattern: &str) -> bool {
-    let start = pattern.strip_suffix('*').unwrap_or(pattern);
-    start.contains(['*', '^'])
+    let prefix = pattern.strip_suffix('*').unwrap_or(pattern);
+    prefix.contains(['*', '^'])
 }
 
 fn matches(pattern: &str, name: &str) -> bool {
     match pattern.strip_suffix('*') {
-        Some(start) => name.starts_with(start),
+        Some(prefix) => name.starts_with(prefix),
         None => name == pattern,
     }
 }

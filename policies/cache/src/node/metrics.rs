@@ -17,6 +17,7 @@ use prometheus::proto::{Metric, MetricType};
 
 use super::{NodeCache, outcome::CacheOutcome};
 
+// The name and help text of each metric.
 const REQUESTS: (&str, &str) = (
     "phalanx_cache_requests_total",
     "Requests with a `cache` policy: `hit`, `stale`, `revalidated`, `joined`, `miss` \
@@ -49,6 +50,7 @@ const WAITING: (&str, &str) = (
 #[derive(Debug, Default)]
 pub(crate) struct CacheCounts([Stripe; STRIPES]);
 
+/// One shard of the counters. It has its own cache line, so that threads rarely contend.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 struct Stripe {
@@ -86,11 +88,12 @@ impl CacheCounts {
 }
 
 impl NodeCache {
-    /// Returns how this node uses its cache. With `only`, counts only the requests of that policy.
-    pub(crate) fn usage(&self, only: Option<&model::Name>) -> model::api::CacheUsage {
+    /// Returns how this node uses its cache. With `only_policy`, counts only that policy's
+    /// requests.
+    pub(crate) fn usage(&self, only_policy: Option<&model::Name>) -> model::api::CacheUsage {
         let mut requests = BTreeMap::<String, u64>::new();
         let mut policies = self.policies.with::<CacheCounts>();
-        policies.retain(|(name, _)| only.is_none_or(|only| only == name));
+        policies.retain(|(name, _)| only_policy.is_none_or(|only_policy| only_policy == name));
         for (outcome, count) in policies.iter().flat_map(|(_, counts)| counts.requests()) {
             *requests.entry(outcome.to_owned()).or_default() += count;
         }

@@ -89,17 +89,20 @@ impl PageAddress {
     /// Resolves a URL reference in a response, such as `Location`. Returns `None` for another host,
     /// whose pages a target must not invalidate (RFC 9111, section 4.4).
     pub(crate) fn from_reference(reference: &str, host: &str, path: &str) -> Option<Self> {
-        let start = reference.split(['/', '?', '#']).next().unwrap_or_default();
+        let first_segment = reference.split(['/', '?', '#']).next().unwrap_or_default();
         let url = if let Some(url) = reference.strip_prefix("//") {
             url.to_owned()
-        } else if start.contains(':') {
+        } else if first_segment.contains(':') {
+            // An absolute URL with a scheme.
             reference.to_owned()
         } else if reference.starts_with('/') {
             format!("{host}{reference}")
-        } else if start.is_empty() {
+        } else if first_segment.is_empty() {
+            // At most a query or a fragment, so this is not another page.
             return None;
         } else {
-            format!("{host}{}{reference}", &path[..=path.rfind('/')?])
+            let directory = &path[..=path.rfind('/')?];
+            format!("{host}{directory}{reference}")
         };
         Self::parse(&url).ok().filter(|page| page.host == host)
     }

@@ -26,7 +26,8 @@ impl Cache {
     pub(super) fn bypass_method(self: &Arc<Self>, exchange: &mut Exchange<'_>) -> Verdict {
         // Safe methods invalidate nothing (RFC 9110, section 9.2.1), and gRPC is never cached.
         let is_grpc = Call::from_request(exchange.method, exchange.headers).is_some();
-        if !matches!(*exchange.method, Method::OPTIONS | Method::TRACE) && !is_grpc {
+        let is_safe = matches!(*exchange.method, Method::OPTIONS | Method::TRACE);
+        if !is_safe && !is_grpc {
             exchange.hooks.on_response(Invalidate {
                 cache: self.node.clone(),
                 host: exchange.host.into(),
@@ -49,8 +50,10 @@ impl Cache {
         reason: Unstorable,
     ) -> Verdict {
         if let Some(key) = key::key(exchange, self.effect(exchange).version, &[]) {
-            self.node
-                .record_unstorable(&key, reason, false, exchange.now.truncate_to_millis());
+            // Other requests for this URL may be cacheable.
+            let is_for_all = false;
+            let now = exchange.now.truncate_to_millis();
+            self.node.record_unstorable(&key, reason, is_for_all, now);
         }
 
         let status = CacheStatus::Forwarded {
@@ -83,7 +86,8 @@ struct Invalidate {
 impl ResponseHook for Invalidate {
     fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
         let status = response.status();
-        if !(status.is_success() || status.is_redirection()) || facts.problem.is_some() {
+        let has_succeeded = status.is_success() || status.is_redirection();
+        if !has_succeeded || facts.problem.is_some() {
             return;
         }
 
@@ -102,8 +106,8 @@ impl ResponseHook for Invalidate {
         for mark in marks {
             self.cache.purges.add(mark, PurgeKind::Hard);
             // If the queue is full, the other nodes keep the page until it expires.
-            if let Some(others) = self.cache.changed_pages.get() {
-                let _ = others.try_send(mark);
+            if let Some(announcements) = self.cache.changed_pages.get() {
+                let _ = announcements.try_send(mark);
             }
         }
     }

@@ -32,6 +32,7 @@ struct StoredBody {
     forms: Rc<StoredForms>,
 }
 
+/// Gives a `compress` policy access to the compressed forms of one stored body.
 struct StoredForms {
     cache: Arc<NodeCache>,
     /// The key of the page.
@@ -49,7 +50,9 @@ impl Cache {
         entry: &Entry,
         response: &mut Response<ResponseBody>,
     ) {
-        if !request.is_compressed
+        // A status that differs from the stored one, such as 206 or 304, comes without the whole
+        // body.
+        if !request.may_be_compressed
             || response.status() != entry.status
             || response.body().is_end_stream()
         {
@@ -71,7 +74,7 @@ impl Cache {
 
 impl EncodedBodies for StoredForms {
     fn find(&self, form: Form) -> Option<ResponseBody> {
-        self.content.encoded.find(form)?.whole()
+        self.content.encoded.find(form)?.full_body()
     }
 
     fn keep(&self, form: Form, body: ResponseBody) -> ResponseBody {

@@ -1,4 +1,13 @@
 //! The response hook, which stores a target's response or substitutes a stored one.
+//!
+//! The target's response leads to one of four results:
+//!
+//! - A server error is replaced by the stale response, if `stale-if-error` allows that.
+//! - A 304 to a revalidation renews the stored response, which the client then gets.
+//! - Any other response to GET is stored, if the rules allow it.
+//! - All remaining responses pass without being stored.
+//!
+//! In each case, the hook notifies the requests that wait for the same response.
 
 use std::{
     borrow::Cow,
@@ -58,11 +67,12 @@ pub(super) struct StoreResponse {
     /// When the request was sent.
     pub(super) requested_at: Timestamp,
     /// The number of the newest purge when the request was sent.
-    pub(super) known_purge: u64,
+    pub(super) newest_known_purge: u64,
     /// The stored response that must be validated.
     pub(super) stale: Option<Arc<Entry>>,
     /// True if the request revalidates the stored response.
     pub(super) is_validation: bool,
+    /// Why the request was forwarded, for `Cache-Status`.
     pub(super) why: Forwarded,
     /// The shared fetch that other requests may be waiting for.
     pub(super) fetch: Option<Fetch>,
@@ -131,18 +141,18 @@ impl ResponseHook for StoreResponse {
             let replaced_status = (target_status != answer.status()).then_some(target_status);
             *response = answer;
             facts.has_recovered.set(true);
-            self.finish(response, facts, CacheOutcome::Stale, replaced_status, None);
+            self.record_outcome(response, facts, CacheOutcome::Stale, replaced_status, None);
             return;
         }
 
         if is_from_target && self.is_validation && response.status() == StatusCode::NOT_MODIFIED {
-            self.confirm(response, facts, now);
+            self.serve_revalidated(response, facts, now);
         } else if is_from_target && self.method == Method::GET {
             self.receive(response, Some(facts), now);
         } else {
             self.notify(Progress::NotShared);
             tags::remove(response.headers_mut(), &self.policy.settings.tags);
-            self.finish(response, facts, CacheOutcome::Miss, None, None);
+            self.record_outcome(response, facts, CacheOutcome::Miss, None, None);
         }
     }
 }
@@ -161,7 +171,7 @@ impl StoreResponse {
 
     /// Records the cache outcome in the metrics, the access log and `Cache-Status`. `status` is the
     /// target's status if the client gets another response.
-    fn finish(
+    fn record_outcome(
         &self,
         response: &mut Response<ResponseBody>,
         facts: &ResponseFacts<'_>,
@@ -191,6 +201,7 @@ impl StoreResponse {
 
     /// Returns the stale response if it may replace this error.
     fn stale_for_error(&self, status: StatusCode, now: Timestamp) -> Option<&Arc<Entry>> {
+        // The statuses that count as errors in RFC 5861, section 4.
         if !matches!(status.as_u16(), 500 | 502..=504) {
             return None;
         }
@@ -201,7 +212,7 @@ impl StoreResponse {
     }
 
     /// Serves the stored response after a successful revalidation.
-    fn confirm(
+    fn serve_revalidated(
         mut self: Box<Self>,
         response: &mut Response<ResponseBody>,
         facts: &ResponseFacts<'_>,
@@ -224,7 +235,8 @@ impl StoreResponse {
         let stored = accepted.as_ref().map(drop).map_err(|reason| *reason);
         let entry = match accepted {
             Ok(accepted) => {
-                let entry = self.entry(stale.status, &merged, stale.content.clone(), accepted);
+                let entry =
+                    self.build_entry(stale.status, &merged, stale.content.clone(), accepted);
                 self.policy.node.insert(&self.request.key, entry.clone());
                 self.notify(Progress::Found(entry.clone()));
                 entry
@@ -248,7 +260,7 @@ impl StoreResponse {
         self.policy
             .offer_encoded(&self.request, &entry, &mut answer);
         *response = answer;
-        self.finish(
+        self.record_outcome(
             response,
             facts,
             CacheOutcome::Revalidated,
@@ -265,7 +277,7 @@ impl StoreResponse {
         now: Timestamp,
     ) {
         let accepted = self
-            .complete(response, now)
+            .complete_partial(response, now)
             .and_then(|()| self.judge(response.status(), response, now));
         let settings = &self.policy.settings;
 
@@ -277,7 +289,7 @@ impl StoreResponse {
 
         let stored = accepted.as_ref().map(drop).map_err(|reason| *reason);
         if let Some(facts) = facts {
-            self.finish(response, facts, CacheOutcome::Miss, None, Some(stored));
+            self.record_outcome(response, facts, CacheOutcome::Miss, None, Some(stored));
         }
         match accepted {
             Ok(accepted) => self.store(response, accepted, now),
@@ -340,8 +352,8 @@ impl StoreResponse {
         response: &Response<ResponseBody>,
         headers: &'h HeaderMap,
     ) -> Cow<'h, HeaderMap> {
-        let is_own_copy = self.policy.settings.dependence() == Dependence::Caller;
-        if !is_own_copy || response.extensions().get::<AddedPrivate>().is_none() {
+        let is_stored_per_caller = self.policy.settings.dependence() == Dependence::Caller;
+        if !is_stored_per_caller || response.extensions().get::<AddedPrivate>().is_none() {
             return Cow::Borrowed(headers);
         }
 
@@ -349,12 +361,12 @@ impl StoreResponse {
             .get_all(header::CACHE_CONTROL)
             .iter()
             .filter_map(|line| line.to_str().ok());
-        let kept: Vec<&str> = lines
+        let directives: Vec<&str> = lines
             .flat_map(|line| line.split(','))
-            .filter(|word| word.trim() != "private")
+            .filter(|directive| directive.trim() != "private")
             .collect();
         let mut headers = headers.clone();
-        if let Ok(value) = HeaderValue::try_from(kept.join(",")) {
+        if let Ok(value) = HeaderValue::try_from(directives.join(",")) {
             headers.insert(header::CACHE_CONTROL, value);
         }
         Cow::Owned(headers)
@@ -376,7 +388,7 @@ impl StoreResponse {
         };
         let storable = settings
             .rules
-            .judge(status, headers, times, self.request.needs_consent)?;
+            .judge(status, headers, times, self.request.must_be_public)?;
         let mut vary = variant::names(headers).ok_or(Unstorable::Varies)?;
         if vary.iter().any(forwarded::is_added) {
             return Err(Unstorable::Varies);
@@ -391,8 +403,8 @@ impl StoreResponse {
         }
 
         // The target may treat `x_a` like `x-a`, so vary on such spellings too.
-        let others: Vec<HeaderName> = other_spellings(&self.headers, &vary).cloned().collect();
-        vary.extend(others);
+        let spellings: Vec<HeaderName> = other_spellings(&self.headers, &vary).cloned().collect();
+        vary.extend(spellings);
         let marks = Mark::of_response(self.route.as_str(), &self.host, &self.path, &tags);
         Ok(Accepted {
             storable,
@@ -403,7 +415,7 @@ impl StoreResponse {
     }
 
     /// Creates the entry for a response.
-    fn entry(
+    fn build_entry(
         &self,
         status: StatusCode,
         headers: &HeaderMap,
@@ -449,7 +461,7 @@ impl StoreResponse {
             language,
             marks,
             tags,
-            checked: AtomicU64::new(self.known_purge),
+            last_checked_purge: AtomicU64::new(self.newest_known_purge),
         })
     }
 
@@ -463,7 +475,7 @@ impl StoreResponse {
         let memory = self.policy.node.memory.reserve(None);
         let bytes_max = self.policy.settings.bytes_max;
         let content = Content::arriving(response.body().size_hint().exact());
-        let entry = self.entry(
+        let entry = self.build_entry(
             response.status(),
             response.headers(),
             content.clone(),
@@ -471,9 +483,11 @@ impl StoreResponse {
         );
 
         let body = mem::replace(response.body_mut(), ResponseBody::empty());
+        // The target has not seen the client's conditions or range, so evaluate them here.
         if self.has_withheld_conditions()
             && let Some(mut answer) = entry.respond(&self.method, &self.headers, now)
         {
+            // This is not a hit, so these headers keep the values of the forwarded response.
             for name in [header::AGE, CACHE_STATUS] {
                 answer.headers_mut().remove(&name);
                 for value in response.headers().get_all(&name) {
@@ -507,7 +521,6 @@ impl StoreResponse {
 /// True if this unstorable response makes the stored page obsolete. Server errors don't, and
 /// neither do ranges, or errors that a single request can cause, such as 400 and 429.
 fn obsoletes_page(status: StatusCode, reason: Unstorable) -> bool {
-    !status.is_server_error()
-        && status != StatusCode::PARTIAL_CONTENT
-        && (reason != Unstorable::Status || status == StatusCode::UNAUTHORIZED)
+    let is_request_error = reason == Unstorable::Status && status != StatusCode::UNAUTHORIZED;
+    !status.is_server_error() && status != StatusCode::PARTIAL_CONTENT && !is_request_error
 }

@@ -33,11 +33,12 @@ enum StoredResponse {
     Usable(Arc<Entry>, Usable),
     /// This response must be revalidated.
     Stale(Arc<Entry>, Forwarded),
+    /// No stored response can be used.
     Nothing(Forwarded),
 }
 
 impl Cache {
-    /// Decides about a request.
+    /// Handles a request: looks it up, or lets it bypass the cache.
     pub(crate) fn request(
         self: &Arc<Self>,
         exchange: &mut Exchange<'_>,
@@ -45,7 +46,7 @@ impl Cache {
         if !matches!(*exchange.method, Method::GET | Method::HEAD) {
             return Ok(self.bypass_method(exchange));
         }
-        match self.read(exchange) {
+        match self.prepare_request(exchange) {
             Ok(request) => self.decide(exchange, request),
             Err(reason) => Ok(self.bypass_read(exchange, reason)),
         }
@@ -65,7 +66,7 @@ impl Cache {
             .set_text(super::OUTCOME, outcome.as_str());
     }
 
-    /// Decides about a request that the cache handles.
+    /// Serves a stored response, waits for another request's fetch, or forwards the request.
     pub(super) fn decide(
         self: &Arc<Self>,
         exchange: &mut Exchange<'_>,
@@ -73,17 +74,21 @@ impl Cache {
     ) -> Result<Verdict, Refusal> {
         let now = Timestamp::now().truncate_to_millis();
         let mut fetch = None;
-        // A request that begins a fetch looks at the store a second time.
+        // The loop runs at most twice. A request that begins a fetch looks at the store again,
+        // because an earlier fetch may have stored the response since the first lookup.
         let (stale, why) = loop {
             let page = self.node.store.get(&request.key);
             let (stale, why) = match self.find(exchange, &request, page.as_deref(), now) {
                 StoredResponse::Usable(entry, usable) => {
                     let may_serve = match usable {
-                        Usable::WhileRevalidating(_) => self.refresh(exchange, &request, &entry),
+                        Usable::WhileRevalidating(_) => {
+                            self.start_refresh(exchange, &request, &entry)
+                        }
                         _ => true,
                     };
                     if may_serve
-                        && let Some(verdict) = self.answer(exchange, &request, &entry, usable, now)
+                        && let Some(verdict) =
+                            self.serve_stored(exchange, &request, &entry, usable, now)
                     {
                         return Ok(verdict);
                     }
@@ -104,8 +109,7 @@ impl Cache {
                 fetches.find(&key).map(FetchRole::Later)
             };
             match role {
-                // The response may have been stored since the lookup.
-                Some(FetchRole::First(first)) => fetch = Some(first),
+                Some(FetchRole::First(new_fetch)) => fetch = Some(new_fetch),
                 Some(FetchRole::Later(progress)) if request.may_wait(now) => {
                     return Ok(self.wait(request, progress, now));
                 }
@@ -128,7 +132,7 @@ impl Cache {
         let Some(page) = page else {
             return StoredResponse::Nothing(Forwarded::UriMiss);
         };
-        let Some(entry) = page.find(exchange.headers, request.needs_consent) else {
+        let Some(entry) = page.find(exchange.headers, request.must_be_public) else {
             return StoredResponse::Nothing(match page.variants() {
                 [] => Forwarded::UriMiss,
                 // A variant matches, but may not be served to requests with credentials.
@@ -139,7 +143,7 @@ impl Cache {
             });
         };
 
-        let usable = match entry.purged(&self.node.purges) {
+        let usable = match entry.check_purged(&self.node.purges) {
             // Keep the entry until it is replaced. It shows that the page is public, so that
             // requests with cookies are collapsed too.
             Purged::Hard => return StoredResponse::Nothing(Forwarded::UriMiss),
@@ -152,8 +156,8 @@ impl Cache {
         };
 
         // A partitioned node may have missed purges.
-        if let Some(time) = self.settings.confirmed_within
-            && !exchange.freshness.holds_for(time)
+        if let Some(confirmed_within) = self.settings.confirmed_within
+            && !exchange.freshness.holds_for(confirmed_within)
         {
             return StoredResponse::Stale(entry.clone(), Forwarded::Stale);
         }
@@ -176,18 +180,18 @@ impl Cache {
     /// True if the response is likely to be shareable, judging by the request and the stored page.
     fn may_share(&self, request: &Request, page: Option<&Page>, now: Timestamp) -> bool {
         let newest = page.and_then(|page| page.variants().first());
-        let is_private =
+        let is_unstorable =
             matches!(page, Some(Page::Unstorable { until, is_for_all: true, .. }) if now < *until);
         // A response that must be validated before each use answers only one request.
         let is_used_once = newest.is_some_and(|newest| newest.freshness.always_needs_validation());
-        let has_consent = !request.needs_consent
+        let may_be_served = !request.must_be_public
             || self.settings.rules.is_public
             || newest.is_some_and(|newest| newest.is_public);
-        has_consent && !is_private && !is_used_once
+        may_be_served && !is_unstorable && !is_used_once
     }
 
     /// Serves a stored response. Returns `None` if the start of its body was already dropped.
-    fn answer(
+    fn serve_stored(
         &self,
         exchange: &mut Exchange<'_>,
         request: &Request,
@@ -227,7 +231,7 @@ impl Cache {
 
     /// Starts a background revalidation, unless one is running. Returns `false` if the node has too
     /// many of them.
-    fn refresh(
+    fn start_refresh(
         self: &Arc<Self>,
         exchange: &Exchange<'_>,
         request: &Request,
@@ -252,7 +256,7 @@ impl Cache {
             method: Method::GET,
             headers: exchange.headers.clone(),
             requested_at: Timestamp::now().truncate_to_millis(),
-            known_purge: self.node.purges.newest(),
+            newest_known_purge: self.node.purges.newest(),
             stale: Some(entry.clone()),
             is_validation: true,
             why: Forwarded::Stale,
@@ -291,6 +295,7 @@ impl Cache {
             _ => {}
         }
 
+        // Prepare a second request, in case the target sends a 206, or a 304 with another ETag.
         let is_partial = is_get && exchange.headers.contains_key(header::RANGE);
         let may_mismatch = is_validation && stale.as_deref().is_some_and(has_strong_etag);
         let repeat = (is_partial || may_mismatch).then(|| Repeat::prepare(self, exchange));
@@ -305,7 +310,7 @@ impl Cache {
             method: exchange.method.clone(),
             headers,
             requested_at: now,
-            known_purge: self.node.purges.newest(),
+            newest_known_purge: self.node.purges.newest(),
             stale,
             is_validation,
             why,

@@ -21,7 +21,7 @@ impl StoreResponse {
     ///
     /// # Errors
     /// The reason why a response that remains a 206 is not stored.
-    pub(super) fn complete(
+    pub(super) fn complete_partial(
         &mut self,
         response: &mut Response<ResponseBody>,
         now: Timestamp,
@@ -46,6 +46,7 @@ impl StoreResponse {
 
         let node = self.policy.node.clone();
         let page = node.store.get(&self.request.key);
+        // Don't fetch the whole body again if it has recently turned out to be unstorable.
         if let Some(Page::Unstorable {
             reason,
             until,
@@ -65,10 +66,9 @@ impl StoreResponse {
         // After `If-Range`, a 206 may lack headers such as `Content-Type` (RFC 9110, section
         // 15.3.7).
         let has_all_headers = !self.headers.contains_key(header::IF_RANGE);
-        if has_all_headers
-            && part == (0..length)
-            && response.body().size_hint().exact() == Some(length)
-        {
+        let has_all_bytes =
+            part == (0..length) && response.body().size_hint().exact() == Some(length);
+        if has_all_headers && has_all_bytes {
             *response.status_mut() = StatusCode::OK;
             response.headers_mut().remove(header::CONTENT_RANGE);
             self.fetch = Some(fetch);
@@ -93,7 +93,7 @@ impl StoreResponse {
         let mut headers = self.headers.clone();
         update::remove_conditions(&mut headers);
 
-        let whole = Box::new(Self {
+        let background_hook = Box::new(Self {
             policy: self.policy.clone(),
             request: self.request.clone(),
             route: self.route.clone(),
@@ -102,7 +102,7 @@ impl StoreResponse {
             method: self.method.clone(),
             headers,
             requested_at: now,
-            known_purge: self.policy.node.purges.newest(),
+            newest_known_purge: self.policy.node.purges.newest(),
             stale: None,
             is_validation: false,
             why: self.why,
@@ -117,7 +117,7 @@ impl StoreResponse {
                 && repeated.is_from_target
             {
                 let now = Timestamp::now().truncate_to_millis();
-                whole.receive(&mut repeated.response, None, now);
+                background_hook.receive(&mut repeated.response, None, now);
             }
         });
     }

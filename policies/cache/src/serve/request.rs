@@ -23,20 +23,20 @@ use crate::{
 pub(super) struct Request {
     pub(super) key: KeyBytes,
     /// True if the request has credentials and the cache entry would be shared with other callers.
-    pub(super) needs_consent: bool,
+    pub(super) must_be_public: bool,
     /// The deadline for waiting on other fetches.
-    pub(super) waits_until: Timestamp,
+    pub(super) wait_deadline: Timestamp,
     /// The number of fetches that the request has waited for.
     pub(super) waits: usize,
     /// The response for which the request has waited, if it is another variant or was purged.
     pub(super) awaited: Option<Arc<Entry>>,
     /// The number of the newest purge when the request arrived.
-    pub(super) known_purge: u64,
+    pub(super) newest_known_purge: u64,
     /// Set after waiting for a response that was then purged: the newest purge number that the
     /// response survived. Requests with the same number share the next fetch.
     pub(super) purged_after: Option<u64>,
     /// True if a `compress` policy may compress the response.
-    pub(super) is_compressed: bool,
+    pub(super) may_be_compressed: bool,
 }
 
 impl Cache {
@@ -54,11 +54,15 @@ impl Cache {
     ///
     /// # Errors
     /// The reason why the cache does not handle the request.
-    pub(super) fn read(&self, exchange: &mut Exchange<'_>) -> Result<Request, Unstorable> {
+    pub(super) fn prepare_request(
+        &self,
+        exchange: &mut Exchange<'_>,
+    ) -> Result<Request, Unstorable> {
         let effect = self.effect(exchange);
         if !self.node.is_on() {
             return Err(Unstorable::Off);
         }
+        // The response may depend on more of the request than the key contains.
         if effect.dependence > self.settings.dependence() {
             return Err(Unstorable::Personal);
         }
@@ -69,9 +73,9 @@ impl Cache {
         // The target never sees these cookies, so they can't personalize the response.
         exchange.directory.remove_private_cookies(exchange.headers);
         if let Some(query) = &exchange.query {
-            let counted = self.settings.query.apply(query);
-            if *counted != **query {
-                exchange.query = (!counted.is_empty()).then(|| counted.into_owned().into());
+            let keyed_query = self.settings.query.apply(query);
+            if *keyed_query != **query {
+                exchange.query = (!keyed_query.is_empty()).then(|| keyed_query.into_owned().into());
             }
         }
         normalize_headers(exchange.headers);
@@ -84,30 +88,30 @@ impl Cache {
         }
         Ok(Request {
             key,
-            needs_consent: self.needs_consent(exchange),
-            waits_until: exchange.now.truncate_to_millis() + self.node.wait_timeout,
+            must_be_public: self.must_be_public(exchange),
+            wait_deadline: exchange.now.truncate_to_millis() + self.node.wait_timeout,
             waits: 0,
             awaited: None,
-            known_purge: self.node.purges.newest(),
+            newest_known_purge: self.node.purges.newest(),
             purged_after: None,
-            is_compressed: exchange.hooks.notes.get::<MayBeCompressed>().is_some()
+            may_be_compressed: exchange.hooks.notes.get::<MayBeCompressed>().is_some()
                 && exchange.headers.contains_key(header::ACCEPT_ENCODING),
         })
     }
 
     /// True if the request has credentials, and its response could be stored for other callers.
-    fn needs_consent(&self, exchange: &Exchange<'_>) -> bool {
-        let has = |name| exchange.headers.contains_key(name);
-        if exchange.remaining.has_login() || has(header::COOKIE) {
+    fn must_be_public(&self, exchange: &Exchange<'_>) -> bool {
+        let has_header = |name| exchange.headers.contains_key(name);
+        if exchange.remaining.has_login() || has_header(header::COOKIE) {
             return true;
         }
 
-        let is_own_copy = self.settings.dependence() == Dependence::Caller;
+        let is_stored_per_caller = self.settings.dependence() == Dependence::Caller;
         match &exchange.caller {
             // The key includes the caller, but not an unverified `Authorization` meant for the
             // target.
-            Some(caller) if is_own_copy => {
-                has(header::AUTHORIZATION) && !caller.has_checked_authorization
+            Some(caller) if is_stored_per_caller => {
+                has_header(header::AUTHORIZATION) && !caller.has_checked_authorization
             }
             Some(_) => true,
             None => {
@@ -168,5 +172,6 @@ fn overrides_method(exchange: &Exchange<'_>) -> bool {
         return true;
     }
     let query = exchange.query.as_deref();
+    // The list has the real method, and one entry for each override.
     reading::methods(exchange.method.as_str(), query, exchange.headers).len() > 1
 }

@@ -24,7 +24,12 @@ const WAITS_MAX: usize = 8;
 impl Request {
     /// True if the request may wait once more.
     pub(super) fn may_wait(&self, now: Timestamp) -> bool {
-        self.waits < WAITS_MAX && now < self.waits_until
+        self.waits < WAITS_MAX && now < self.wait_deadline
+    }
+
+    /// Keeps the request from waiting for any further fetch.
+    fn forbid_waiting(&mut self) {
+        self.waits = WAITS_MAX;
     }
 
     /// Returns the key of a fetch. Requests for another variant of the same page don't wait for it.
@@ -44,7 +49,8 @@ impl Request {
     /// True if the response was purged before this request arrived. Later purges are ignored, or a
     /// frequently purged page would never be shared.
     fn must_refetch(&self, entry: &Entry, purges: &Purges) -> bool {
-        entry.checked.load(Relaxed) < self.known_purge && entry.purged(purges) != Purged::No
+        entry.last_checked_purge.load(Relaxed) < self.newest_known_purge
+            && entry.check_purged(purges) != Purged::No
     }
 }
 
@@ -58,10 +64,10 @@ impl Cache {
     ) -> Verdict {
         let policy = self.clone();
         let waiting = self.node.fetches.clone().wait(fetch);
-        let left = request.waits_until.since(now);
+        let timeout = request.wait_deadline.since(now);
         request.waits += 1;
         Verdict::wait(async move {
-            let progress = tokio::time::timeout(left, waiting)
+            let progress = tokio::time::timeout(timeout, waiting)
                 .await
                 .unwrap_or(Some(Progress::NotShared));
             move |exchange: &mut Exchange<'_>| {
@@ -91,7 +97,7 @@ impl Cache {
                 return None;
             }
             Progress::Found(entry) if request.must_refetch(&entry, purges) => {
-                request.purged_after = Some(entry.checked.load(Relaxed));
+                request.purged_after = Some(entry.last_checked_purge.load(Relaxed));
                 request.awaited = Some(entry);
                 return None;
             }
@@ -103,12 +109,12 @@ impl Cache {
                 (entry, CacheOutcome::Stale, CacheStatus::Hit { ttl_s })
             }
             _ => {
-                request.waits = WAITS_MAX;
+                request.forbid_waiting();
                 return None;
             }
         };
-        request.waits = WAITS_MAX;
-        if request.needs_consent && !entry.is_public {
+        request.forbid_waiting();
+        if request.must_be_public && !entry.is_public {
             return None;
         }
 

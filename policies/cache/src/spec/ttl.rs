@@ -89,6 +89,7 @@ impl Ttl {
     }
 }
 
+/// Sets the lifetime of all statuses in `pattern`. A class never replaces an earlier entry.
 fn insert_lifetime(
     ttl: &mut BTreeMap<StatusCode, Duration>,
     pattern: StatusPattern,

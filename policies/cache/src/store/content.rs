@@ -1,4 +1,10 @@
 //! Bodies of stored responses. A body can be read while it is still arriving.
+//!
+//! One task calls [`Content::fill`], which appends the target's chunks as parts. Any number of
+//! [`Reader`]s follow it, each at its own position. A complete body is read without a lock.
+//!
+//! A body can turn out to be too large to store after its readers have started. They still get all
+//! of it, but parts are then dropped once they are read, and the slowest reader sets the pace.
 
 mod reader;
 
@@ -39,7 +45,7 @@ type Part = (u64, Bytes);
 #[derive(Debug, Default)]
 pub(crate) struct Content {
     /// The length, if the target has declared it.
-    announced: Option<u64>,
+    declared_length: Option<u64>,
     /// The parts of a complete body.
     complete: OnceLock<Complete>,
     arriving: Mutex<PartialBody>,
@@ -65,7 +71,7 @@ struct PartialBody {
     /// Set when no more parts arrive.
     end: Option<End>,
     /// Why the body is not stored. If set, chunks are dropped once all readers have read them.
-    passing: Option<Unstorable>,
+    unstorable: Option<Unstorable>,
     /// One slot for each reader. The slots of dropped readers are reused.
     readers: Vec<Option<ReaderState>>,
     /// Wakes the task that fills the body, while it waits for the slowest reader.
@@ -144,9 +150,9 @@ fn part_at(parts: &[Part], position: u64) -> Option<Bytes> {
 
 impl Content {
     /// Creates an empty body that is yet to be filled.
-    pub(crate) fn arriving(announced: Option<u64>) -> Arc<Self> {
+    pub(crate) fn arriving(declared_length: Option<u64>) -> Arc<Self> {
         Arc::new(Self {
-            announced,
+            declared_length,
             ..Self::default()
         })
     }
@@ -156,7 +162,7 @@ impl Content {
         self.complete
             .get()
             .map(|complete| complete.length)
-            .or(self.announced)
+            .or(self.declared_length)
     }
 
     /// Returns the memory that the body needs with all its forms, in bytes.
@@ -165,7 +171,7 @@ impl Content {
     }
 
     /// Returns the whole body if it is complete, and has only one part and no trailers.
-    fn single(&self) -> Option<Bytes> {
+    fn as_single_part(&self) -> Option<Bytes> {
         let complete = self.complete.get()?;
         if complete.trailers.is_some() {
             return None;
@@ -178,8 +184,8 @@ impl Content {
     }
 
     /// Returns the whole body, or `None` if its start was already dropped.
-    pub(crate) fn whole(self: &Arc<Self>) -> Option<ResponseBody> {
-        match self.single() {
+    pub(crate) fn full_body(self: &Arc<Self>) -> Option<ResponseBody> {
+        match self.as_single_part() {
             Some(bytes) => Some(ResponseBody::full(bytes)),
             None => self.reader(0, None).map(ResponseBody::stream),
         }
@@ -199,7 +205,7 @@ impl Content {
             let mut arriving = self.arriving.lock();
             // It may have been completed in the meantime.
             if self.complete.get().is_none() {
-                if arriving.end.is_some() || arriving.passing.is_some() {
+                if arriving.end.is_some() || arriving.unstorable.is_some() {
                     return None;
                 }
                 reader.slot = Some(arriving.add_reader(start));
@@ -243,12 +249,12 @@ impl Content {
         }
 
         let mut arriving = self.arriving.lock();
-        if let Some(announced) = self.announced
-            && announced != arriving.length
+        if let Some(declared_length) = self.declared_length
+            && declared_length != arriving.length
         {
             return Err(Unstorable::Incomplete);
         }
-        if let Some(reason) = arriving.passing {
+        if let Some(reason) = arriving.unstorable {
             arriving.end = Some(End::Whole);
             arriving.memory = Some(memory);
             return Err(reason);
@@ -276,23 +282,23 @@ impl Content {
         memory: &mut Permit,
     ) -> Result<(), Unstorable> {
         let length = part.len();
-        let passing = {
+        let unstorable = {
             let mut arriving = self.arriving.lock();
-            if arriving.passing.is_none() {
+            if arriving.unstorable.is_none() {
                 if arriving.length + length as u64 > bytes_max {
-                    arriving.passing = Some(Unstorable::TooLarge);
+                    arriving.unstorable = Some(Unstorable::TooLarge);
                 } else if !memory.grow(length) {
-                    arriving.passing = Some(Unstorable::NoMemory);
+                    arriving.unstorable = Some(Unstorable::NoMemory);
                 }
             }
             let start = arriving.length;
             arriving.parts.push_back((start, part));
             arriving.length += length as u64;
             arriving.wake_readers();
-            arriving.passing
+            arriving.unstorable
         };
 
-        let Some(reason) = passing else {
+        let Some(reason) = unstorable else {
             return Ok(());
         };
         let has_readers = self.wait_for_readers().await;
@@ -305,7 +311,7 @@ impl Content {
             let mut arriving = self.arriving.lock();
             match arriving.drop_read_parts() {
                 None => Poll::Ready(false),
-                Some(left) if left <= WINDOW_BYTES => Poll::Ready(true),
+                Some(buffered) if buffered <= WINDOW_BYTES => Poll::Ready(true),
                 Some(_) => {
                     arriving.writer = Some(cx.waker().clone());
                     Poll::Pending
@@ -359,9 +365,9 @@ pub(crate) fn copy_headers(
     let mut values = Bytes::from(values.concat());
     let mut copy = header_map::with_capacity(kept.len());
     for (name, value) in kept {
-        if let Ok(mut own) = HeaderValue::from_maybe_shared(values.split_to(value.len())) {
-            own.set_sensitive(value.is_sensitive());
-            copy.append_line(name.clone(), own);
+        if let Ok(mut copied) = HeaderValue::from_maybe_shared(values.split_to(value.len())) {
+            copied.set_sensitive(value.is_sensitive());
+            copy.append_line(name.clone(), copied);
         }
     }
     copy
@@ -370,28 +376,29 @@ pub(crate) fn copy_headers(
 /// Merges small chunks, and frees spare capacity.
 fn merge_small_parts(parts: VecDeque<Part>) -> Box<[Part]> {
     let length: usize = parts.iter().map(|(_, part)| part.len()).sum();
+    // Copying is only worthwhile if the average part is small.
     if parts.len() <= 1 || length / parts.len() >= PART_BYTES_MIN {
         return parts.into_iter().collect();
     }
 
-    let mut joined = Vec::with_capacity(length.div_ceil(PART_BYTES_MAX));
+    let mut merged = Vec::with_capacity(length.div_ceil(PART_BYTES_MAX));
     let mut start = 0;
-    let mut size = length.min(PART_BYTES_MAX);
-    let mut buffer = Vec::with_capacity(size);
+    let mut part_size = length.min(PART_BYTES_MAX);
+    let mut buffer = Vec::with_capacity(part_size);
     for (_, mut part) in parts {
         while !part.is_empty() {
-            let taken = part.len().min(size - buffer.len());
+            let taken = part.len().min(part_size - buffer.len());
             buffer.extend_from_slice(&part.split_to(taken));
-            if buffer.len() == size {
-                let end = start + size;
-                size = (length - end).min(PART_BYTES_MAX);
-                let full = std::mem::replace(&mut buffer, Vec::with_capacity(size));
-                joined.push((start as u64, full.into()));
+            if buffer.len() == part_size {
+                let end = start + part_size;
+                part_size = (length - end).min(PART_BYTES_MAX);
+                let full = std::mem::replace(&mut buffer, Vec::with_capacity(part_size));
+                merged.push((start as u64, full.into()));
                 start = end;
             }
         }
     }
-    joined.into()
+    merged.into()
 }
 
 /// Tells the readers that no more parts arrive.
@@ -400,6 +407,7 @@ struct EndOnDrop<'c>(&'c Content);
 impl Drop for EndOnDrop<'_> {
     fn drop(&mut self) {
         let mut arriving = self.0.arriving.lock();
+        // This also happens to a complete body, but its readers never look at `end`.
         arriving.end.get_or_insert(End::Broken);
         arriving.wake_readers();
         if self.0.complete.get().is_some() {

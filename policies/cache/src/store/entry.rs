@@ -29,6 +29,8 @@ const PAGE_BYTES: usize = 256;
 const ENTRY_BYTES: usize = size_of::<Entry>() + size_of::<Content>() + 384;
 /// The approximate size of a `HeaderMap` slot, in bytes.
 const HEADER_BYTES: usize = 112;
+/// The spare capacity for headers that are added to a stored response, such as `Age`.
+const ADDED_HEADERS: usize = 3;
 
 /// A stored response. Its body may still arrive.
 #[derive(Debug)]
@@ -39,16 +41,18 @@ pub(crate) struct Entry {
     pub(crate) freshness: Freshness,
     /// True if it may also be served to requests with credentials.
     pub(crate) is_public: bool,
-    /// The `Vary` header names, and the original request's normalized values for them.
+    /// The names in `Vary`.
     pub(crate) vary: Box<[HeaderName]>,
+    /// The original request's normalized values for the headers in `vary`.
     pub(crate) selected_by: Box<[u8]>,
     /// The language of the body, if all clients that prefer it can get the response.
     pub(crate) language: Option<Box<str>>,
+    /// The hashes by which a purge can select this response.
     pub(crate) marks: Arc<[Mark]>,
     /// The tags, for display only.
     pub(crate) tags: Arc<[String]>,
     /// The number of the newest purge that this entry was checked against.
-    pub(crate) checked: AtomicU64,
+    pub(crate) last_checked_purge: AtomicU64,
 }
 
 /// The stored responses of a page, or why there are none.
@@ -81,12 +85,12 @@ impl Entry {
         variant::fits(&self.vary, &self.selected_by, language, request)
     }
 
-    /// Checks whether the response was purged.
-    pub(crate) fn purged(&self, purges: &Purges) -> Purged {
+    /// Checks whether the response was purged. If not, the next check skips the purges up to now.
+    pub(crate) fn check_purged(&self, purges: &Purges) -> Purged {
         let newest = purges.newest();
-        let purged = purges.check(&self.marks, self.checked.load(Relaxed));
+        let purged = purges.check(&self.marks, self.last_checked_purge.load(Relaxed));
         if purged == Purged::No {
-            self.checked.fetch_max(newest, Relaxed);
+            self.last_checked_purge.fetch_max(newest, Relaxed);
         }
         purged
     }
@@ -100,7 +104,7 @@ impl Entry {
 
     /// True if the response may replace an error of the target now.
     pub(crate) fn covers_error(&self, purges: &Purges, now: Timestamp) -> bool {
-        self.freshness.covers_error(now) && self.purged(purges) != Purged::Hard
+        self.freshness.covers_error(now) && self.check_purged(purges) != Purged::Hard
     }
 
     /// Returns roughly the memory that the response needs, in bytes.
@@ -129,7 +133,7 @@ impl Entry {
         request: &HeaderMap,
         now: Timestamp,
     ) -> Option<Response<ResponseBody>> {
-        let mut headers = header_map::with_capacity(self.headers.len() + 3);
+        let mut headers = header_map::with_capacity(self.headers.len() + ADDED_HEADERS);
         headers.extend(
             self.headers
                 .iter()
@@ -156,7 +160,7 @@ impl Entry {
             {
                 self.select_range(request, length, &mut headers)?
             } else {
-                (self.status, self.content.whole()?)
+                (self.status, self.content.full_body()?)
             };
 
         let mut response = Response::new(body);
@@ -174,9 +178,9 @@ impl Entry {
         headers: &mut HeaderMap,
     ) -> Option<(StatusCode, ResponseBody)> {
         match range::requested(request, &self.headers, length) {
-            Part::Whole => Some((self.status, self.content.whole()?)),
+            Part::Whole => Some((self.status, self.content.full_body()?)),
             Part::Unsatisfiable => {
-                insert(headers, header::CONTENT_RANGE, &format!("bytes */{length}"));
+                insert_text(headers, header::CONTENT_RANGE, &format!("bytes */{length}"));
                 headers.remove(header::CONTENT_LENGTH);
                 headers.remove(header::CONTENT_TYPE);
                 remove_content_digests(headers);
@@ -184,7 +188,7 @@ impl Entry {
             }
             Part::Bytes(part) => {
                 let text = format!("bytes {}-{}/{length}", part.start, part.end - 1);
-                insert(headers, header::CONTENT_RANGE, &text);
+                insert_text(headers, header::CONTENT_RANGE, &text);
                 headers.insert(header::CONTENT_LENGTH, (part.end - part.start).into());
                 remove_content_digests(headers);
 
@@ -210,7 +214,7 @@ pub(crate) fn may_have_length(status: StatusCode) -> bool {
     !status.is_informational() && status != StatusCode::NO_CONTENT
 }
 
-fn insert(headers: &mut HeaderMap, name: HeaderName, value: &str) {
+fn insert_text(headers: &mut HeaderMap, name: HeaderName, value: &str) {
     if let Ok(value) = HeaderValue::from_str(value) {
         headers.insert(name, value);
     }
@@ -225,10 +229,10 @@ pub(crate) fn is_stored_header(name: &HeaderName) -> bool {
 
 impl Page {
     /// Returns the newest variant that answers a request with these headers.
-    pub(crate) fn find(&self, request: &HeaderMap, needs_consent: bool) -> Option<&Arc<Entry>> {
+    pub(crate) fn find(&self, request: &HeaderMap, must_be_public: bool) -> Option<&Arc<Entry>> {
         self.variants()
             .iter()
-            .find(|entry| (entry.is_public || !needs_consent) && entry.fits(request))
+            .find(|entry| (entry.is_public || !must_be_public) && entry.fits(request))
     }
 
     /// Returns the variants.
@@ -255,13 +259,13 @@ impl Page {
 
     /// Returns the page without a variant, or `None` if it was the last one.
     pub(crate) fn without(&self, old: &Arc<Entry>) -> Option<Self> {
-        let left: Vec<_> = self
+        let remaining: Vec<_> = self
             .variants()
             .iter()
             .filter(|entry| !Arc::ptr_eq(entry, old))
             .cloned()
             .collect();
-        (!left.is_empty()).then_some(Self::Variants(left))
+        (!remaining.is_empty()).then_some(Self::Variants(remaining))
     }
 
     /// Returns roughly the memory that the page needs, in bytes.

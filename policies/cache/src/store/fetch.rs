@@ -57,7 +57,7 @@ pub(crate) struct Fetch {
 }
 
 impl Fetches {
-    fn shard(
+    fn lock_shard(
         &self,
         key: &[u8],
     ) -> MutexGuard<'_, HashMap<Key, watch::Receiver<Progress>, RandomState>> {
@@ -67,7 +67,7 @@ impl Fetches {
 
     /// Begins a fetch, or joins one.
     pub(crate) fn join(self: &Arc<Self>, key: &[u8]) -> FetchRole {
-        let mut shard = self.shard(key);
+        let mut shard = self.lock_shard(key);
         if let Some(fetch) = shard.get(key) {
             return FetchRole::Later(fetch.clone());
         }
@@ -82,7 +82,7 @@ impl Fetches {
 
     /// Returns a fetch that another request has begun.
     pub(crate) fn find(&self, key: &[u8]) -> Option<watch::Receiver<Progress>> {
-        self.shard(key).get(key).cloned()
+        self.lock_shard(key).get(key).cloned()
     }
 
     /// Returns the number of requests that wait.
@@ -96,7 +96,7 @@ impl Fetches {
         mut fetch: watch::Receiver<Progress>,
     ) -> Option<Progress> {
         self.waiting.fetch_add(1, Relaxed);
-        let _counted = Waiting(&self);
+        let _guard = WaiterGuard(&self);
         let result = fetch
             .wait_for(|progress| !matches!(progress, Progress::Waiting))
             .await;
@@ -104,10 +104,10 @@ impl Fetches {
     }
 }
 
-/// Counts a waiting request.
-struct Waiting<'f>(&'f Fetches);
+/// Decrements the number of waiting requests, also if the wait is cancelled.
+struct WaiterGuard<'f>(&'f Fetches);
 
-impl Drop for Waiting<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         self.0.waiting.fetch_sub(1, Relaxed);
     }
@@ -122,6 +122,6 @@ impl Fetch {
 
 impl Drop for Fetch {
     fn drop(&mut self) {
-        self.fetches.shard(&self.key).remove(&self.key);
+        self.fetches.lock_shard(&self.key).remove(&self.key);
     }
 }

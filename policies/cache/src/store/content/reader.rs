@@ -20,7 +20,7 @@ pub(crate) struct Reader {
     /// The slot among the readers of an arriving body.
     pub(super) slot: Option<usize>,
     pub(super) position: u64,
-    /// The end of a range.
+    /// The exclusive end of the requested range. `None` if the whole body is read.
     pub(super) end: Option<u64>,
     pub(super) has_sent_trailers: bool,
 }
@@ -32,9 +32,9 @@ impl Reader {
     }
 
     /// Returns the next part of a complete body, and then its trailers.
-    fn next(&mut self, complete: &Complete) -> Option<Frame<Bytes>> {
+    fn next_frame(&mut self, complete: &Complete) -> Option<Frame<Bytes>> {
         match part_at(&complete.parts, self.position) {
-            Some(part) => Some(self.take(part)),
+            Some(part) => Some(self.take_part(part)),
             None => self.take_trailers(complete.trailers.as_ref()),
         }
     }
@@ -49,7 +49,7 @@ impl Reader {
     }
 
     /// Cuts a part at the end of the range, and advances past it.
-    fn take(&mut self, mut part: Bytes) -> Frame<Bytes> {
+    fn take_part(&mut self, mut part: Bytes) -> Frame<Bytes> {
         let left = self.end().map_or(u64::MAX, |end| end - self.position);
         part.truncate(usize::try_from(left).unwrap_or(usize::MAX));
         self.position += part.len() as u64;
@@ -74,17 +74,17 @@ impl Body for Reader {
 
         let content = this.content.clone();
         if let Some(complete) = content.complete.get() {
-            return Poll::Ready(this.next(complete).map(Ok));
+            return Poll::Ready(this.next_frame(complete).map(Ok));
         }
 
         let mut arriving = content.arriving.lock();
         // The body may have been completed in the meantime.
         if let Some(complete) = content.complete.get() {
-            return Poll::Ready(this.next(complete).map(Ok));
+            return Poll::Ready(this.next_frame(complete).map(Ok));
         }
 
         let part = part_at(arriving.parts.make_contiguous(), this.position);
-        let frame = part.map(|part| this.take(part));
+        let frame = part.map(|part| this.take_part(part));
         if let Some(slot) = this.slot
             && let Some(Some(state)) = arriving.readers.get_mut(slot)
         {
@@ -93,7 +93,8 @@ impl Body for Reader {
         }
 
         if let Some(frame) = frame {
-            if arriving.passing.is_some() {
+            // The writer of a body that is not stored may be waiting for this reader.
+            if arriving.unstorable.is_some() {
                 arriving.wake_writer();
             }
             return Poll::Ready(Some(Ok(frame)));

@@ -81,7 +81,7 @@ fn readers_follow_the_arriving_body() {
     assert_eq!(read(&mut range), (b"e".to_vec(), true));
     assert_eq!(read(&mut late), (b"abcdef".to_vec(), true));
     assert_eq!(
-        (content.length(), content.single().unwrap()),
+        (content.length(), content.as_single_part().unwrap()),
         (Some(6), Bytes::from("abcdef"))
     );
 }
@@ -132,12 +132,12 @@ fn a_body_that_nobody_reads_is_not_read_to_its_end() {
 
 #[test]
 fn an_incomplete_body_ends_its_readers_with_an_error() {
-    for announced in [None, Some(9)] {
-        let content = Content::arriving(announced);
+    for declared_length in [None, Some(9)] {
+        let content = Content::arriving(declared_length);
         let (parts, body) = body();
         let mut reader = content.reader(0, None).unwrap();
         send(&parts, b"abcd");
-        if announced.is_none() {
+        if declared_length.is_none() {
             parts.send(Err(BodyError::Timeout)).unwrap();
         }
         drop(parts);
