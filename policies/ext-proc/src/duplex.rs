@@ -45,6 +45,7 @@ pub(crate) enum Received {
     End(HeaderMap),
 }
 
+/// The part of the response that the stream waits for.
 enum Receiving {
     Head(Pin<Box<dyn Future<Output = Outcome>>>),
     Body(ResponseBody),
@@ -55,7 +56,9 @@ enum Receiving {
 #[derive(Debug, Default)]
 struct Outbox {
     chunks: VecDeque<Bytes>,
+    /// True if the body ends normally after `chunks`.
     is_finished: bool,
+    /// True if the stream was dropped, which cancels an unfinished body.
     is_dropped: bool,
     waker: Option<Waker>,
 }
@@ -86,6 +89,7 @@ impl DuplexStream {
         let received = match &mut self.receiving {
             Receiving::Head(sending) => {
                 let outcome = ready!(sending.as_mut().poll(cx));
+                // Set first, so that the finished future is not polled again after an error.
                 self.receiving = Receiving::Ended;
                 let (head, body) = outcome?.into_parts();
                 self.receiving = Receiving::Body(body);

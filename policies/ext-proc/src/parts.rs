@@ -26,6 +26,7 @@ pub(crate) struct PartFilter {
     /// The parts that wait for their answers, each with the memory permit of its message.
     unanswered: VecDeque<(Bytes, Option<Permit>)>,
     unanswered_bytes: usize,
+    /// True once the last chunk of the body has arrived.
     is_complete: bool,
     has_sent_end: bool,
 }
@@ -53,7 +54,7 @@ impl BodyFilter for PartFilter {
     const KEEPS_LENGTH: bool = false;
 
     fn data(&mut self, data: Bytes) -> Result<Bytes, BodyError> {
-        // Not sent yet, because `end` may follow.
+        // Not sent yet: if `end` is called next, this chunk must be marked as the last one.
         self.unsent = data;
         Ok(Bytes::new())
     }

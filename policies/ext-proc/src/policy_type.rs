@@ -12,7 +12,7 @@ use crate::{
     spec::{Processor, Spec},
 };
 
-/// A shared handle to the policy. An exchange holds it, because the Plan may be dropped first.
+/// A shared handle to the policy. An exchange holds it, because it can outlive a config change.
 #[derive(Debug)]
 pub(crate) struct ExtProc(Arc<Processor>);
 
@@ -38,7 +38,8 @@ impl Policy for ExtProc {
 
     fn declare(&self) -> Declaration {
         let http2_upstreams = vec![self.0.upstream.clone()];
-        // A processor may change anything, so the chain compares each request.
+        // A processor may change anything, so this declaration is incomplete. The policy chain
+        // then finds the changes by comparing each request before and after this policy.
         Declaration {
             http2_upstreams,
             marks_personal_responses: true,

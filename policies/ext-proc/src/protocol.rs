@@ -21,7 +21,7 @@ use crate::spec::Mode;
 /// The path of the gRPC method.
 pub(crate) const METHOD_PATH: &str = "/envoy.service.ext_proc.v3.ExternalProcessor/Process";
 
-/// The message of the exchange that is processed. The value is an index.
+/// The HTTP message that is processed. The discriminant indexes arrays with per-direction state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Direction {
     Request,
@@ -52,8 +52,11 @@ const WRONG_ANSWER: Fault = Fault::Processor("the answer does not fit the messag
 #[derive(Debug)]
 pub(crate) struct Conversation {
     modes: [Mode; 2],
+    /// True once the first message was created.
     has_begun: bool,
+    /// For each direction, the messages that the processor still has to answer, oldest first.
     unanswered: [VecDeque<Phase>; 2],
+    /// For each direction, the answers that have arrived and are not taken yet.
     answers: [VecDeque<Changes>; 2],
 }
 
@@ -98,7 +101,7 @@ impl Conversation {
                 ..Default::default()
             },
         };
-        self.frame(direction, Phase::Headers, message)
+        self.frame_and_track(direction, Phase::Headers, message)
     }
 
     /// Returns the framed message for a body, or for a part of it.
@@ -117,10 +120,11 @@ impl Conversation {
                 ..Default::default()
             },
         };
-        self.frame(direction, Phase::Body, message)
+        self.frame_and_track(direction, Phase::Body, message)
     }
 
-    fn frame(
+    /// Frames a message, and records that it needs an answer.
+    fn frame_and_track(
         &mut self,
         direction: Direction,
         phase: Phase,
@@ -184,17 +188,21 @@ impl Conversation {
 
     /// Applies the `mode_override` of the answer to the headers of this direction.
     fn override_modes(&mut self, direction: Direction, new: &ProcessingMode) -> Result<(), Fault> {
+        // The gateway can't send trailers to the processor.
         if [new.request_trailer_mode, new.response_trailer_mode].contains(&messages::HEADERS_SEND) {
             return Err(UNSUPPORTED_MODE);
         }
 
         let request = decode_body_mode(new.request_body_mode)?;
         let response = decode_body_mode(new.response_body_mode)?;
+        // It is too late to change the mode of the request.
         if direction == Direction::Response {
             self.set_mode(direction, response);
             return Ok(());
         }
 
+        // Envoy has separate modes for headers and bodies, which `Mode` combines. It can't express
+        // a body without its headers.
         let was_skipped = self.mode(Direction::Response) == Mode::None;
         let response = match (new.response_header_mode, response) {
             (messages::HEADERS_SKIP, Mode::Headers) => Mode::None,

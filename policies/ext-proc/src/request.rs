@@ -41,7 +41,7 @@ pub(crate) fn begin(processor: &Arc<Processor>, exchange: &mut Exchange<'_>) -> 
         let answer = session.answer(Direction::Request).await;
         move |exchange: &mut Exchange<'_>| match answer {
             Ok(changes) => after_headers(session, exchange, changes),
-            Err(stop) => end(&session, stop),
+            Err(stop) => stop_request(&session, stop),
         }
     })
 }
@@ -80,6 +80,7 @@ fn send_headers(session: &Session, exchange: &Exchange<'_>) {
     session.send_headers(Direction::Request, lines, exchange.body.is_none());
 }
 
+/// Applies the answer to the headers, and continues with the body as the mode requires.
 fn after_headers(session: Session, exchange: &mut Exchange<'_>, mut changes: Changes) -> Decision {
     let length = exchange.content_length();
     let mode = if changes.is_final {
@@ -126,14 +127,16 @@ where
     }
 }
 
+/// Sends a buffered body in one message, and waits for the answer.
 fn send_body(session: Session, body: Bytes) -> Verdict {
-    let permit = session.send_body(Direction::Request, body, true);
+    let is_last = true;
+    let permit = session.send_body(Direction::Request, body, is_last);
     Verdict::wait(async move {
         let answer = session.answer(Direction::Request).await;
         drop(permit);
         move |exchange: &mut Exchange<'_>| match answer {
             Ok(changes) => after_body(&session, exchange, changes),
-            Err(stop) => end(&session, stop),
+            Err(stop) => stop_request(&session, stop),
         }
     })
 }
@@ -157,6 +160,7 @@ fn change_head(exchange: &mut Exchange<'_>, mut changes: Changes) {
         return;
     }
 
+    // A processor must not forge the headers in which policies identify the caller.
     let mut protected = Vec::new();
     exchange
         .remaining
@@ -165,7 +169,10 @@ fn change_head(exchange: &mut Exchange<'_>, mut changes: Changes) {
         });
 
     let is_allowed = |name: &HeaderName| {
-        !is_reserved(name.as_str()) && !protected.iter().any(|own| is_same_for_some(name, own))
+        !is_reserved(name.as_str())
+            && !protected
+                .iter()
+                .any(|header| is_same_for_some(name, header))
     };
     changes.removed.retain(is_allowed);
     changes.set.retain(|line| is_allowed(&line.name));
@@ -203,7 +210,8 @@ fn pass(session: &Session, exchange: &mut Exchange<'_>, processing: Processing) 
 
     let is_streamed = processing == Processing::Streaming;
     let gets_response = session.mode(Direction::Response) != Mode::None;
-    // The hooks also replace the error that follows if the filter stops the request.
+    // If the body filter stops the request, forwarding fails. The hooks then replace that error
+    // with the processor's response or the refusal.
     if gets_response || is_streamed {
         response::add_hooks(session, exchange);
     }
@@ -217,7 +225,7 @@ fn pass(session: &Session, exchange: &mut Exchange<'_>, processing: Processing) 
 }
 
 /// Refuses the request, or answers it with the processor's response.
-fn end(session: &Session, stop: Stop) -> Decision {
+fn stop_request(session: &Session, stop: Stop) -> Decision {
     match stop {
         Stop::Refuse(refusal) => Err(*refusal),
         Stop::Respond(immediate) if immediate.status.as_u16() < 400 => {

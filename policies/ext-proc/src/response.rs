@@ -31,12 +31,14 @@ use crate::{
 struct ProcessResponse {
     session: Session,
     phase: Phase,
+    /// True if the request has the method HEAD.
     is_head: bool,
     /// `None` if the processor was not asked.
     changes: Option<Changes>,
     stop: Option<Stop>,
 }
 
+/// Registers the hooks that send the response to the processor.
 pub(crate) fn add_hooks(session: &Session, exchange: &mut Exchange<'_>) {
     let is_head = *exchange.method == Method::HEAD;
     if session.mode(Direction::Response).includes_body() {
@@ -67,18 +69,20 @@ impl ProcessResponse {
 
     fn send_headers(&self, response: &Response<ResponseBody>) {
         let status = response.status();
-        let others = response
+        let headers = response
             .headers()
             .iter()
             .map(|(name, value)| (name.as_str(), value.as_bytes()));
-        let lines = std::iter::once((":status", status.as_str().as_bytes())).chain(others);
+        let lines = std::iter::once((":status", status.as_str().as_bytes())).chain(headers);
         self.session
             .send_headers(Direction::Response, lines, !self.has_body(response));
     }
 
+    /// Applies the processor's answer, and decides how the body reaches the processor.
     fn apply(&self, mut changes: Changes, response: &mut Response<ResponseBody>) {
         let mode = self.session.mode(Direction::Response);
-        // Before the body is known, so that HEAD and 304 get the ETag of GET.
+        // Mark the ETag before the body is known, so that responses to HEAD and 304 responses get
+        // the same ETag as responses to GET.
         if self.phase == Phase::Headers && (mode.includes_body() || changes.body.is_some()) {
             let version = &self.session.processor.version;
             version.mark_unchanged(response.headers_mut());
@@ -102,7 +106,7 @@ impl ProcessResponse {
             self.phase == Phase::Headers && !changes.is_final && self.has_body(response);
         if self.is_head && !changes.is_final && mode.includes_body() {
             // The processor may change the body of GET, so its length is unknown.
-            forget_old_body(response.headers_mut());
+            remove_body_metadata(response.headers_mut());
             *response.body_mut() = ResponseBody::omitted();
         }
         changes.apply_to_headers(response.headers_mut());
@@ -115,7 +119,7 @@ impl ProcessResponse {
             // The hook for the body continues.
             Mode::Buffered if is_body_next => {}
             Mode::Streamed if is_body_next => {
-                forget_old_body(response.headers_mut());
+                remove_body_metadata(response.headers_mut());
                 let filter = PartFilter::new(self.session.clone(), Direction::Response);
                 response.body_mut().filter(filter);
             }
@@ -129,7 +133,7 @@ impl ProcessResponse {
         let processor = &self.session.processor;
         let is_too_large = matches!(response.body().content(), Ok(_) | Err(Missing::Larger));
         if processor.is_shadow && is_too_large {
-            processor.stats.refuse(true);
+            processor.stats.refuse(processor.is_shadow);
             self.session.finish(Direction::Response);
         } else {
             self.stop = Some(stop);
@@ -144,7 +148,8 @@ impl ResponseHook for ProcessResponse {
         is_buffered.then_some(self.session.processor.bytes_max)
     }
 
-    /// Otherwise a client could fetch a body in ranges that the processor does not recognize.
+    /// A processor that reads bodies needs all of each body. Otherwise a client could fetch a body
+    /// in ranges, in which the processor does not recognize the content.
     fn needs_whole_body(&self, _: Option<&HeaderMap>) -> bool {
         self.session.mode(Direction::Response).includes_body()
     }
@@ -231,16 +236,17 @@ fn buffered_body(response: &Response<ResponseBody>, bytes_max: usize) -> Result<
     Err(Stop::Refuse(Box::new(refusal)))
 }
 
+/// Changes the status. Empties the body if only one of the two statuses allows a body.
 fn set_status(response: &mut Response<ResponseBody>, status: StatusCode) {
     if allows_body(status) != allows_body(response.status()) {
-        forget_old_body(response.headers_mut());
+        remove_body_metadata(response.headers_mut());
         *response.body_mut() = ResponseBody::empty();
     }
     *response.status_mut() = status;
 }
 
 fn replace_body(response: &mut Response<ResponseBody>, body: Bytes) {
-    forget_old_body(response.headers_mut());
+    remove_body_metadata(response.headers_mut());
     if response.body().trailers().is_some() {
         response.body_mut().filter(Replacement(Some(body)));
     } else {
@@ -253,7 +259,7 @@ fn replace_body(response: &mut Response<ResponseBody>, body: Bytes) {
 }
 
 /// Removes the headers that are wrong after a change of the body.
-fn forget_old_body(headers: &mut HeaderMap) {
+fn remove_body_metadata(headers: &mut HeaderMap) {
     for name in DIGEST_HEADERS {
         headers.remove(name);
     }

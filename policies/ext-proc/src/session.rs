@@ -37,11 +37,14 @@ pub(crate) const MESSAGE_OVERHEAD_BYTES: usize = 256;
 /// limit messages.
 pub(crate) const PART_BYTES_MAX: usize = 64 * 1024;
 const GRPC_STATUS: &str = "grpc-status";
+const GRPC_OK: &str = "0";
 
 /// Why an exchange must not continue.
 #[derive(Debug, Clone)]
 pub(crate) enum Stop {
+    /// The gateway refuses the exchange, for example because the processor has failed.
     Refuse(Box<Refusal>),
+    /// The processor answers the client itself.
     Respond(Box<Immediate>),
 }
 
@@ -52,7 +55,8 @@ impl Stop {
         Self::Refuse(Box::new(Refusal::new(Code::Unavailable, reason, text)))
     }
 
-    /// Returns the error for a place where the processor's own response can't be sent.
+    /// Converts this to an error, for cases in which the processor's own response can't be sent,
+    /// such as in the middle of a body.
     pub(crate) fn into_error(self) -> ErrorResponse {
         match self {
             Self::Refuse(refusal) => {
@@ -78,7 +82,7 @@ pub(crate) struct Session {
     state: Rc<RefCell<State>>,
 }
 
-/// The arrays have an element for each [`Direction`].
+/// The shared state of a [`Session`]. The arrays have an element for each [`Direction`].
 struct State {
     conversation: Conversation,
     decoder: Decoder,
@@ -237,8 +241,8 @@ impl Session {
             let answer = state.conversation.take_answer(direction);
             if answer.is_some() || state.stream.is_none() {
                 state.timers[index] = None;
-                // Otherwise the next answer or the end of the stream would wake a task that does
-                // not wait.
+                // Unregister, so that the next answer or the end of the stream does not wake a task
+                // that no longer waits.
                 state.wakers.0[index].take();
                 return Poll::Ready(Ok(answer.unwrap_or_default()));
             }
@@ -305,6 +309,7 @@ impl State {
         let waker = Waker::from(self.wakers.clone());
         let received = ready!(stream.poll_receive(&mut Context::from_waker(&waker)));
         match received.map_err(|reason| Fault::Processor(reason.as_str()))? {
+            // A trailers-only response has the gRPC status in its head.
             Received::Head(StatusCode::OK, headers) if headers.contains_key(GRPC_STATUS) => {
                 self.end(&headers)?
             }
@@ -331,9 +336,10 @@ impl State {
 
     /// Handles the end of the processor's response. After the status OK, the exchange continues.
     fn end(&mut self, trailers: &HeaderMap) -> Result<(), Fault> {
-        if self.decoder.is_in_message()
-            || trailers.get(GRPC_STATUS).is_none_or(|status| status != "0")
-        {
+        let is_ok = trailers
+            .get(GRPC_STATUS)
+            .is_some_and(|status| status == GRPC_OK);
+        if self.decoder.is_in_message() || !is_ok {
             return Err(Fault::Processor("the stream has ended with an error"));
         }
         self.close();
@@ -348,12 +354,12 @@ impl State {
         self.wakers.wake_by_ref();
     }
 
-    /// Cancels the stream.
+    /// Cancels the stream, and decides whether the exchange continues without the processor.
     fn fail(&mut self, processor: &Processor, fault: Fault) {
         self.stream = None;
         self.stop = match fault {
-            // Also with `open`. Otherwise clients could bypass the processor by using up the
-            // memory.
+            // Refuse even with `on_failure: open`. Otherwise clients could bypass the processor by
+            // using up the memory.
             Fault::NoMemory => Some(Stop::unavailable(Reason::Overloaded)),
             Fault::Processor(cause) => {
                 tracing::debug!(
@@ -373,11 +379,12 @@ impl State {
         self.wakers.wake_by_ref();
     }
 
-    /// In shadow mode, only counts a refusal that comes too late for the chain.
+    /// In shadow mode, counts a refusal instead of enforcing it. Until the request has passed, the
+    /// policy chain does that itself.
     fn apply_shadow_mode(&mut self, processor: &Processor) {
         if processor.is_shadow && self.has_passed && self.stop.is_some() {
             self.stop = None;
-            processor.stats.refuse(true);
+            processor.stats.refuse(processor.is_shadow);
         }
     }
 }

@@ -122,6 +122,7 @@ impl Changes {
         let Some(line) = option.header else {
             return Ok(());
         };
+        // The protocol has two fields for the value: text, and raw bytes.
         let value = if line.raw_value.is_empty() {
             line.value
         } else {
@@ -211,6 +212,7 @@ fn default_grpc_status(status: StatusCode) -> u32 {
 impl Immediate {
     pub(super) fn read(response: ImmediateResponse) -> Result<Self, Fault> {
         let status = match response.status.map_or(0, |status| status.code) {
+            // A missing or informational status becomes 200.
             ..200 => StatusCode::OK,
             code => {
                 let code = u16::try_from(code).map_err(|_| INVALID_STATUS)?;

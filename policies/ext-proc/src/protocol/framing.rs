@@ -8,16 +8,19 @@ use prost::Message;
 
 use super::Fault;
 
+/// The size of the prefix: one byte for the flag, and four for the big-endian length.
 const PREFIX_BYTES: usize = 5;
+/// The flag of a message that is not compressed.
+const UNCOMPRESSED: u8 = 0;
 /// Answers up to this size are not charged, so that large uploads can't block answers about
 /// headers.
-const FREE_BYTES_MAX: usize = 4096;
+const UNCHARGED_BYTES_MAX: usize = 4096;
 
 /// Returns the message with its prefix.
 pub(super) fn encode(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
     let mut frame = Vec::with_capacity(PREFIX_BYTES + length);
-    frame.push(0);
+    frame.push(UNCOMPRESSED);
     frame.extend(u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
     // Can't fail, because a `Vec` grows.
     let _ = message.encode(&mut frame);
@@ -94,15 +97,15 @@ impl Decoder {
             return Ok(None);
         }
 
-        let Some(&[0, a, b, c, d]) = self.frame.first_chunk::<PREFIX_BYTES>() else {
+        let Some(&[UNCOMPRESSED, length @ ..]) = self.frame.first_chunk::<PREFIX_BYTES>() else {
             return Err(Fault::Processor("the answer is compressed, or is not gRPC"));
         };
-        let length = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
+        let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
         if length > self.bytes_max {
             return Err(Fault::Processor("the answer is too large"));
         }
 
-        if length > FREE_BYTES_MAX && self.permit.is_none() {
+        if length > UNCHARGED_BYTES_MAX && self.permit.is_none() {
             self.permit = Some(budget.charge(length)?);
         }
         self.frame
@@ -120,12 +123,14 @@ impl Decoder {
 
     /// Takes a message without a copy, if the input has all of it and it needs no permit.
     fn take_small_message(&mut self) -> Option<Bytes> {
-        let Some(&[0, 0, 0, high, low]) = self.input.first_chunk::<PREFIX_BYTES>() else {
+        // The length of a small message fits into its two low bytes.
+        let Some(&[UNCOMPRESSED, 0, 0, high, low]) = self.input.first_chunk::<PREFIX_BYTES>()
+        else {
             return None;
         };
         let length = usize::from(u16::from_be_bytes([high, low]));
         let end = PREFIX_BYTES + length;
-        let fits = length <= FREE_BYTES_MAX.min(self.bytes_max) && end <= self.input.len();
+        let fits = length <= UNCHARGED_BYTES_MAX.min(self.bytes_max) && end <= self.input.len();
         if !fits || self.is_in_message() {
             return None;
         }
