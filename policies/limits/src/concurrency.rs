@@ -24,7 +24,8 @@ use crate::{
     scope::{Counting, OnPartition, read_on_partition},
 };
 
-/// The counter kind for concurrency limits. It is distinct, because no window has length 0.
+/// The counter kind for concurrency limits, which is a part of a counter's key. Rate limits use
+/// the length of their window, which is never 0.
 const IN_FLIGHT: u32 = 0;
 /// The maximum limit.
 const LIMIT_MAX: u32 = Rule::LIMIT_MAX - 1;
@@ -103,13 +104,15 @@ pub(crate) struct Concurrency;
 
 /// A limit that the config sets. A request that waits for other nodes keeps a clone.
 #[derive(Debug, Clone)]
-struct FixedLimit(Arc<Fixed>);
+struct FixedLimit(Arc<FixedSettings>);
 
 #[derive(Debug)]
-struct Fixed {
+struct FixedSettings {
     policy: Name,
     name: Arc<LimitName>,
+    /// The request properties that select a counter.
     by: Box<[Property]>,
+    /// The group that this policy variant is for, if the variant has separate counters.
     group: Option<Name>,
     rule: Rule,
     on_partition: OnPartition,
@@ -160,7 +163,7 @@ impl Spec {
         let refused = self.refusal.compile("refusal", &mut violations);
         let (rule, refused) = violations.require(rule.zip(refused))?;
 
-        let fixed = Fixed {
+        let fixed = FixedSettings {
             policy: context.name.clone(),
             name: Arc::new(LimitName {
                 policy: context.name.to_string(),
@@ -249,7 +252,7 @@ impl Policy for FixedLimit {
     }
 }
 
-impl Fixed {
+impl FixedSettings {
     /// Holds the permit until the exchange ends, or refuses the request if it has none.
     fn decide(
         &self,
@@ -257,6 +260,7 @@ impl Fixed {
         reserved: Reserved,
         exchange: &mut Exchange<'_>,
     ) -> Result<Verdict, Refusal> {
+        // The key is a hash, so a new counter needs a readable name for the admin API.
         if reserved.decision.needs_name {
             let name = KeyName {
                 limit: self.name.clone(),
@@ -284,7 +288,8 @@ impl Policy for AdaptiveLimit {
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        if let Some(permit) = AdaptivePermit::start(self.limits.get(exchange.route), self.bounds) {
+        let limit = self.limits.get_or_create(exchange.route);
+        if let Some(permit) = AdaptivePermit::start(limit, self.bounds) {
             exchange.hooks.hold(permit);
             return Ok(Verdict::Pass);
         }

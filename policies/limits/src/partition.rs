@@ -212,13 +212,14 @@ impl Property {
     }
 }
 
-/// Reads a request header, and keeps a trailer of the same name from the target.
+/// Reads a request header. A trailer of the same name is not forwarded to the target.
 fn read_header<'e>(
     name: &'e HeaderName,
     exchange: &'e Exchange<'_>,
 ) -> Result<Option<Cow<'e, [u8]>>, Ambiguous> {
     let mut reading = Reading::default();
     let value = reading.header(exchange.headers, name.as_str());
+    // Targets may interpret the header differently, for example if it is repeated.
     let has_other_reading = reading.advance()?;
     if has_other_reading {
         return Err(reading.ambiguous());
@@ -239,6 +240,7 @@ fn hidden_credential<'e>(name: &'e HeaderName, exchange: &'e Exchange<'_>) -> Op
 
 /// Returns the network of an address, with the prefix length for its IP version.
 fn network(address: IpAddr, v4: u8, v6: u8) -> Value<'static> {
+    // The shift overflows for the prefix length 0, whose mask is 0.
     match address.to_canonical() {
         IpAddr::V4(address) => {
             let bits = u32::from(address) & u32::MAX.checked_shl(32 - u32::from(v4)).unwrap_or(0);
@@ -258,7 +260,9 @@ fn network(address: IpAddr, v4: u8, v6: u8) -> Value<'static> {
 /// 2012).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Partition {
+    /// The half of the hash from which the keys of counters are derived.
     counter: u64,
+    /// The half of the hash that identifies the partition in responses.
     label: u64,
 }
 

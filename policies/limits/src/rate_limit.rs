@@ -91,16 +91,17 @@ enum Span {
 impl Limit {
     /// Returns the request to the limiter that charges `cost` to this partition.
     fn request(&self, partition: &Partition, cost: u32, now: Timestamp) -> Request {
-        let unit = if self.counts_tokens { KIND_TOKENS } else { 0 };
+        let unit_flag = if self.counts_tokens { KIND_TOKENS } else { 0 };
         match &self.span {
             Span::Window(rule) => Request {
-                key: partition.key(window_ms(*rule) | unit),
+                key: partition.key(window_ms(*rule) | unit_flag),
                 rule: *rule,
                 cost,
             },
             Span::Calendar(calendar) => {
                 let rule = calendar.at(now.as_micros()).rule;
-                let counter = partition.key(calendar.kind() | unit);
+                let counter = partition.key(calendar.kind() | unit_flag);
+                // Each period has its own key, so counting starts at 0 again.
                 let period_number = rule.period().map_or(0, |period| period.number);
                 let key = period_key(counter.get(), period_number);
                 Request {

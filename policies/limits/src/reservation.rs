@@ -8,7 +8,8 @@ use limits::{Decision, EXCHANGE_TIMEOUT, Limiter, Receipt, Request, Waiter};
 use policy::HeldResource;
 use tokio::sync::oneshot;
 
-/// After this time, a request decides alone, because no task exchanges counts at the moment.
+/// How long a request waits for the other nodes. After that, the task that exchanges counts must
+/// have stalled, so this node decides alone.
 const WAIT_MAX: Duration = EXCHANGE_TIMEOUT.saturating_mul(4);
 
 /// The result of [`hold`] or [`reserve`].
@@ -41,6 +42,7 @@ impl Reserved {
 
     /// Returns the decision. The caller must then settle or refund its receipt.
     pub(crate) fn into_decision(mut self) -> Decision {
+        // Without its receipt, the reservation refunds nothing when it is dropped.
         if let Some(reservation) = &mut self.reservation {
             reservation.receipt = None;
         }

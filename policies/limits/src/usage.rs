@@ -1,5 +1,6 @@
-//! Finds the usage in a response body: in one JSON document, or in the data of server-sent events.
-//! This module does no IO.
+//! Finds the usage in a response body: the object in which an LLM server reports its token counts,
+//! such as `"usage": {"total_tokens": 42}`. The body is one JSON document, or a stream of
+//! server-sent events. This module does no IO.
 //!
 //! Most events have no usage. So the reader searches whole chunks for the names of the objects, and
 //! copies and parses only the events that have one.
@@ -31,7 +32,7 @@ const BOM: &[u8] = b"\xEF\xBB\xBF";
 #[derive(Debug, Default)]
 pub(crate) struct Sources {
     paths: Vec<Vec<Box<str>>>,
-    /// The different last names of the paths, as JSON strings.
+    /// One substring searcher for each distinct last segment of the paths, with its JSON quotes.
     finders: Vec<Finder<'static>>,
 }
 
@@ -111,7 +112,7 @@ pub(crate) struct Usage {
     bytes: usize,
     /// True if a part of the body could not be read.
     pub(crate) is_partial: bool,
-    /// True if the output was counted only at the start of a stream of Messages.
+    /// True if `output_tokens` is only the preliminary count with which Anthropic's streams begin.
     pub(crate) is_initial: bool,
     pub(crate) last_event: LastEvent,
 }
@@ -151,7 +152,8 @@ impl Usage {
         Value::object(members)
     }
 
-    /// Merges the objects of a document. Returns `false` if the document is not JSON.
+    /// Merges the usage objects of a document. Returns `false` if the document is not JSON. If a
+    /// memory limit is reached, the usage becomes partial.
     fn merge(&mut self, json: Bytes, sources: &Sources, memory: &Memory) -> bool {
         let Some(_tree_memory) = memory.charge(Value::json_memory(&json)) else {
             self.is_partial = true;
@@ -175,6 +177,7 @@ impl Usage {
                     continue;
                 }
                 if name == "output_tokens" {
+                    // Only the first event of a stream has its usage in `message.usage`.
                     self.is_initial = path.first().is_some_and(|first| &**first == "message");
                 }
                 if !self.insert(name, value.to_json()) {
@@ -239,24 +242,24 @@ impl UsageReader {
             return;
         }
         if self.format == Format::Json {
-            self.keep(chunk);
+            self.buffer(chunk);
             return;
         }
 
         // Complete the event that an earlier chunk has begun.
         if let Some(&previous) = self.pending.last() {
             let Some(end) = events::first_end(previous, chunk) else {
-                self.keep(chunk);
+                self.buffer(chunk);
                 return;
             };
-            self.keep(&chunk[..end]);
+            self.buffer(&chunk[..end]);
             self.read_pending_event();
             chunk = &chunk[end..];
         }
 
-        let (whole, rest) = chunk.split_at(events::last_end(chunk));
-        self.read_events(whole);
-        self.keep(events::skip_line_ends(rest));
+        let (complete_events, rest) = chunk.split_at(events::last_end(chunk));
+        self.read_events(complete_events);
+        self.buffer(events::skip_line_ends(rest));
     }
 
     /// Returns the usage. The last event counts even without its empty line.
@@ -276,8 +279,8 @@ impl UsageReader {
         self.usage
     }
 
-    /// Adds bytes to the copy. Gives up if the copy would exceed a limit.
-    fn keep(&mut self, bytes: &[u8]) {
+    /// Appends bytes to `pending`. If that would exceed a limit, the usage becomes partial.
+    fn buffer(&mut self, bytes: &[u8]) {
         let needed = self.pending.len() + bytes.len();
         let permitted = self.permit.amount();
         if needed > permitted {
@@ -285,6 +288,7 @@ impl UsageReader {
             if needed > capacity || !self.permit.grow(capacity - permitted) {
                 self.usage.is_partial = true;
                 self.pending = Vec::new();
+                // An empty permit replaces the old one, which releases its memory.
                 self.permit = self.memory.reserve(None);
                 return;
             }
@@ -296,6 +300,7 @@ impl UsageReader {
     fn read_pending_event(&mut self) {
         let mut event = std::mem::take(&mut self.pending);
         self.read_events(&event);
+        // Reuse the allocation.
         event.clear();
         self.pending = event;
     }
@@ -311,10 +316,12 @@ impl UsageReader {
         while !self.usage.is_partial
             && let Some(offset) = self.sources.find(text)
         {
-            let end =
-                events::first_end(b'"', &text[offset..]).map_or(text.len(), |end| offset + end);
-            let event = &text[events::last_end(&text[..offset])..end];
-            // Events need not be JSON.
+            // Find the event around the match. The previous byte only must not be a line end.
+            let end = events::first_end(b'"', &text[offset..])
+                .map_or(text.len(), |length| offset + length);
+            let start = events::last_end(&text[..offset]);
+            let event = &text[start..end];
+            // Events need not be JSON, so the result is ignored.
             self.usage
                 .merge(events::data(event).into(), &self.sources, &self.memory);
             text = &text[end..];

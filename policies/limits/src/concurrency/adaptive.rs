@@ -34,8 +34,8 @@ pub(super) struct AdaptiveLimit {
 }
 
 impl AdaptiveLimits {
-    /// Returns the limit of this route.
-    pub(super) fn get(&self, route: &Name) -> Arc<AdaptiveLimit> {
+    /// Returns the limit of this route, and creates it on first use.
+    pub(super) fn get_or_create(&self, route: &Name) -> Arc<AdaptiveLimit> {
         if let Some(adaptive_limit) = self.0.load().get(route) {
             return adaptive_limit.clone();
         }
@@ -50,6 +50,7 @@ impl AdaptiveLimits {
             by_route.entry(route.clone()).or_insert_with(|| new.clone());
             by_route
         });
+        // Another thread may have inserted its limit first, or have reset the map since.
         self.0.load().get(route).cloned().unwrap_or(new)
     }
 }
@@ -68,10 +69,10 @@ impl AdaptivePermit {
     /// Counts a request. Returns `None` if the limit is reached.
     pub(super) fn start(adaptive_limit: Arc<AdaptiveLimit>, bounds: Bounds) -> Option<Self> {
         let limit = adaptive_limit.gradient.limit(bounds);
-        let add = |in_flight| (in_flight < limit).then(|| in_flight + 1);
+        let increment_below_limit = |in_flight| (in_flight < limit).then(|| in_flight + 1);
         let before = adaptive_limit
             .in_flight
-            .fetch_update(AcqRel, Relaxed, add)
+            .fetch_update(AcqRel, Relaxed, increment_below_limit)
             .ok()?;
         Some(Self {
             adaptive_limit,

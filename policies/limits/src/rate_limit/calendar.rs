@@ -13,7 +13,7 @@ const KIND_CALENDAR: u32 = 1 << 31;
 /// The low bits of a counter kind, which hold a hash of the time zone. The length is above them.
 const KIND_ZONE_BITS: u32 = 28;
 
-/// A period of the calendar.
+/// The length of a calendar period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Length {
     /// A day, from midnight.
@@ -79,12 +79,14 @@ impl Calendar {
     /// Returns the counter kind, which keeps these counters apart from counters for windows, other
     /// period lengths and other time zones.
     pub(super) fn kind(&self) -> u32 {
-        let name = self.zone.iana_name().unwrap_or_default().bytes();
+        let zone_name = self.zone.iana_name().unwrap_or_default();
         // A simple hash is enough, because few time zones are used together.
-        let zone = name.fold(0_u32, |mixed, byte| {
-            mixed.wrapping_mul(31).wrapping_add(byte.into())
+        let zone_hash = zone_name.bytes().fold(0_u32, |hash, byte| {
+            hash.wrapping_mul(31).wrapping_add(byte.into())
         });
-        KIND_CALENDAR | (self.order() << KIND_ZONE_BITS) | (zone >> (u32::BITS - KIND_ZONE_BITS))
+        let zone_bits = zone_hash >> (u32::BITS - KIND_ZONE_BITS);
+        let length_bits = self.order() << KIND_ZONE_BITS;
+        KIND_CALENDAR | length_bits | zone_bits
     }
 
     /// Returns a sort key that is larger for longer periods.
@@ -104,12 +106,12 @@ impl Calendar {
         }
 
         // Outside the range of the calendar, keep the last period.
-        let period = self.find(now_us).unwrap_or(cached);
+        let period = self.compute_period(now_us).unwrap_or(cached);
         self.cached.store(Arc::new(period));
         period
     }
 
-    fn find(&self, now_us: u64) -> Option<Period> {
+    fn compute_period(&self, now_us: u64) -> Option<Period> {
         let now = Timestamp::from_microsecond(now_us.try_into().ok()?)
             .ok()?
             .to_zoned(self.zone.clone());

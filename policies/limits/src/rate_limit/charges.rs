@@ -22,6 +22,7 @@ impl CostHeader {
     pub(super) fn read(&self, headers: &HeaderMap) -> u32 {
         // The last header line comes from the nearest server.
         let last = headers.get_all(&self.name).iter().next_back();
+        // Parsed as `u128`, so that a huge cost saturates instead of counting as missing.
         let reported = last.and_then(|value| value.to_str().ok()?.trim().parse::<u128>().ok());
         let cost = match reported {
             Some(cost) => u32::try_from(cost).unwrap_or(u32::MAX),
@@ -38,7 +39,8 @@ pub(super) struct Charges {
     receipts: SmallVec<[Receipt; 2]>,
     /// The header with the cost, if the upstream decides it. Clients don't get the header.
     header: Option<Arc<CostHeader>>,
-    /// Set if some receipts are for holds, which must be settled also without a response.
+    /// Set if some receipts are for holds: provisional charges, which must be settled even if no
+    /// response arrives.
     limiter: Option<Arc<Limiter>>,
 }
 

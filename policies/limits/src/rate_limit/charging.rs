@@ -27,6 +27,13 @@ struct Progress {
     limit_header: LimitHeader,
 }
 
+impl Progress {
+    /// Returns the index of the first limit that has not decided yet.
+    fn next_limit(&self) -> usize {
+        self.charges.len()
+    }
+}
+
 impl Policy for ChargingLimit {
     fn declare(&self) -> Declaration {
         self.policy.declare()
@@ -61,9 +68,10 @@ impl ChargingLimit {
         let limiter = exchange.rates.limiter();
         let now = decision_time(exchange);
 
-        while let Some(limit) = policy.limits.get(progress.charges.len()) {
+        while let Some(limit) = policy.limits.get(progress.next_limit()) {
             let request = limit.request(&progress.partition, progress.cost, now);
-            // The response can lower such a cost, so other nodes must not take it for final.
+            // The response can still lower the cost: a failed request uses no quota, and a header
+            // can report less than the default. Other nodes must not treat such a cost as final.
             let is_provisional =
                 request.rule.period().is_some() || matches!(policy.cost, Cost::Response(_));
             if !is_provisional {
@@ -106,13 +114,14 @@ impl ChargingLimit {
         exchange: &mut Exchange<'_>,
     ) -> Result<Progress, Refusal> {
         let policy = &*self.policy;
-        let limit = &policy.limits[progress.charges.len()];
+        let limit = &policy.limits[progress.next_limit()];
         policy.name_key(limit, request.key, &decision, exchange);
         let refill_after = refill_after(request, &decision, decision_time(exchange));
 
         let Some(admission) = decision.admission else {
             progress.charges.refund(exchange.rates);
-            // With `shadow`, the request passes, and the hook must still hide the header.
+            // With `shadow`, the request passes anyway, so the hook must still remove the cost
+            // header from the response.
             if matches!(policy.cost, Cost::Response(_)) {
                 exchange.hooks.on_response(progress.charges);
             }

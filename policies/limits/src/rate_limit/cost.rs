@@ -21,7 +21,7 @@ use super::{
 #[schemars(untagged, inline)]
 pub(super) enum CostSpec {
     Fixed(#[schemars(range(min = 1))] u32),
-    Header(CostSource),
+    Dynamic(CostSource),
 }
 
 impl Default for CostSpec {
@@ -85,14 +85,14 @@ pub(super) fn read_cost<'de, D: Deserializer<'de>>(from: D) -> Result<CostSpec, 
     if value.is_number() {
         parse_part(&value).map(CostSpec::Fixed)
     } else {
-        parse_part(&value).map(CostSpec::Header)
+        parse_part(&value).map(CostSpec::Dynamic)
     }
 }
 
 impl CostSpec {
     /// Refuses a default cost that `max` would lower.
     pub(super) fn review(&self, review: &mut Review) {
-        let Self::Header(source) = self else {
+        let Self::Dynamic(source) = self else {
             return;
         };
         let (default, max) = match source {
@@ -114,7 +114,7 @@ impl CostSpec {
     pub(super) fn compile(self, path: &str, violations: &mut Violations) -> Option<Cost> {
         match self {
             Self::Fixed(cost) => Some(Cost::Fixed(cost)),
-            Self::Header(source) => source.compile(path, violations),
+            Self::Dynamic(source) => source.compile(path, violations),
         }
     }
 }
@@ -208,6 +208,7 @@ impl Cost {
             Self::Expression(expression) => expression.evaluate(exchange),
             Self::Response(header) => Ok(header.default.min(header.max)),
             Self::Body(cost) => cost.reservation(exchange),
+            // The caller reserves an estimate of the tokens instead.
             Self::Tokens => Ok(0),
         }
     }
@@ -262,6 +263,7 @@ impl CostExpression {
             Ok(Some(cost)) => u32::try_from(cost.max(0)).unwrap_or(u32::MAX),
             Ok(None) => self.default,
             Err(ambiguous) if ambiguous.is_in_body() => return Err(ambiguous.refusal()),
+            // Targets may read the request's head in several ways, so assume the worst.
             Err(_) => self.max,
         };
         Ok(cost.min(self.max))

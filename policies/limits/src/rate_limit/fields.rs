@@ -1,6 +1,14 @@
 //! The response headers `RateLimit-Policy` and `RateLimit`
 //! (draft-ietf-httpapi-ratelimit-headers-11).
 //!
+//! ```text
+//! RateLimit-Policy: "api";q=100;w=60;pk=:c2FtcGxl:
+//! RateLimit: "api";r=42;t=17
+//! ```
+//!
+//! `q` is the quota, `w` the window in seconds, and `pk` the partition key. `r` is the remaining
+//! quota, and `t` the number of seconds until more is available.
+//!
 //! They are created for each response, so this code avoids work: constant parts are built once, and
 //! a value needs only one allocation.
 
@@ -37,6 +45,7 @@ struct CachedValue {
 }
 
 thread_local! {
+/// A direct-mapped cache: a new value replaces the one in its slot.
     static CACHE: RefCell<[Option<CachedValue>; CACHE_SIZE]> =
         const { RefCell::new([const { None }; CACHE_SIZE]) };
     /// The buffer that each [`LimitHeader`] of this thread reuses.

@@ -29,7 +29,7 @@ pub(super) struct Meter {
     expressions: Option<(Arc<BodyCost>, RequestCopy)>,
     /// One for each limit. Empty if a policy with `shadow` would have refused the request.
     reservations: Vec<Reservation>,
-    /// Has the amount of each reservation.
+    /// The expected cost. Each limit has reserved its amount.
     estimate: Estimate,
     /// The output that has passed. Only a limit of tokens counts it.
     output: OutputCounter,
@@ -37,7 +37,9 @@ pub(super) struct Meter {
     measured: Option<u32>,
     /// The client's address for the memory budget. `None` if many clients share it.
     client: Option<IpAddr>,
+    /// Shows whether the request has reached a target. If not, it costs nothing.
     delivery: Delivery,
+    /// Reports the cost for the access log.
     report: Option<CostReport>,
 }
 
@@ -75,7 +77,8 @@ impl Meter {
         }
 
         let has_ended = match usage.last_event {
-            // A client that leaves now has the whole response, and only outran its last chunk.
+            // After the final event, the client has the whole response, even if it disconnects
+            // before the body formally ends.
             LastEvent::Final => end != BodyEnd::Broken,
             LastEvent::Error => false,
             LastEvent::Other => end == BodyEnd::Complete,
@@ -129,7 +132,8 @@ impl ResponseHook for Meter {
         let reader =
             format.map(|format| UsageReader::new(sources, format, permit, facts.memory.clone()));
 
-        // A cache may go on reading the body after this exchange was logged.
+        // Report the estimate for now, because a cache may go on reading the body after this
+        // exchange was logged.
         self.report(self.estimate.amount);
         let mut filter = UsageFilter {
             meter: Some(self),
@@ -162,10 +166,12 @@ fn readable_format(response: &Response<ResponseBody>) -> Option<Format> {
         return None;
     }
 
-    let kind = headers
+    let content_type = headers
         .get(header::CONTENT_TYPE)
-        .map(|kind| media_type::essence(kind.as_bytes()));
-    if kind.is_some_and(|kind| kind.eq_ignore_ascii_case(b"text/event-stream")) {
+        .map(|content_type| media_type::essence(content_type.as_bytes()));
+    if content_type
+        .is_some_and(|content_type| content_type.eq_ignore_ascii_case(b"text/event-stream"))
+    {
         return Some(Format::Events);
     }
     (ContentKind::from_headers(headers) != ContentKind::Other).then_some(Format::Json)
@@ -209,6 +215,7 @@ impl BodyFilter for UsageFilter {
             Some(reader) => reader.finish(),
             None => Usage::unknown(),
         };
+        // Dropping the meter afterwards settles the reservations.
         meter.measure(self.status, &usage, end);
     }
 }

@@ -76,8 +76,8 @@ impl Policy for ReservingLimit {
 }
 
 impl ReservingLimit {
-    /// Returns `None` for a request that can't cost anything. Only a limit of tokens has an
-    /// `endpoint`.
+    /// Estimates the cost of a request. Returns `None` if it can't cost anything. Only a limit of
+    /// tokens has an `endpoint`.
     fn claim(
         &self,
         endpoint: Option<Endpoint>,
@@ -85,9 +85,9 @@ impl ReservingLimit {
     ) -> Result<Option<Claim>, Refusal> {
         let (partition, amount) = self.policy.measure(exchange)?;
         let quotas = self.policy.limits.iter().map(Limit::quota);
-        let smallest = quotas.min().unwrap_or_default();
+        let smallest_quota = quotas.min().unwrap_or_default();
         let estimate = match endpoint {
-            Some(endpoint) => Estimate::prepare(endpoint, smallest, exchange)?,
+            Some(endpoint) => Estimate::prepare(endpoint, smallest_quota, exchange)?,
             None => Some(Estimate::from_amount(amount)),
         };
         Ok(estimate.map(|estimate| Claim {
@@ -115,7 +115,7 @@ impl ReservingLimit {
                 reserved,
             };
             match reserve(exchange.rates.limiter(), request, now) {
-                // One refusal is enough. The other reservations are dropped.
+                // One refusal is enough. Dropping the other reservations refunds them.
                 Reserving::Decided(reserved) if reserved.reservation.is_none() => {
                     return self.decide(claim, vec![outcome(reserved)], exchange);
                 }
@@ -130,6 +130,7 @@ impl ReservingLimit {
         let this = self.clone();
         Ok(Verdict::wait(async move {
             decided.extend(join_all(waiting).await);
+            // Restore the order of the limits, so that a refusal names the longest one.
             decided.sort_by_key(|outcome| outcome.index);
             move |exchange: &mut Exchange<'_>| this.decide(claim, decided, exchange)
         }))
@@ -173,7 +174,7 @@ impl ReservingLimit {
         exchange: &mut Exchange<'_>,
     ) -> Result<Verdict, Refusal> {
         let amount = claim.estimate.amount;
-        let unit = unit(limit);
+        let unit = unit_suffix(limit);
         let quota = limit.quota();
         let text = format!(
             "The request may cost {amount}{unit}, which is more than the whole limit of {quota}. \
@@ -203,7 +204,7 @@ impl ReservingLimit {
         }
 
         let amount = claim.estimate.amount;
-        let unit = unit(limit);
+        let unit = unit_suffix(limit);
         let text = match amount {
             0 => "The limit is used up.".to_owned(),
             _ => format!(
@@ -237,7 +238,7 @@ impl ReservingLimit {
 }
 
 /// Returns the text that follows an amount of this limit.
-fn unit(limit: &Limit) -> &'static str {
+fn unit_suffix(limit: &Limit) -> &'static str {
     if limit.counts_tokens { " tokens" } else { "" }
 }
 

@@ -206,7 +206,8 @@ impl CompileLimit for Rate {
 
 impl Rate {
     /// Returns the time in which `burst` requests are permitted on average. A limit of `burst`
-    /// requests in that window has the same average rate.
+    /// requests in that window has the same average rate. For example, 100 requests per second with
+    /// a burst of 20 become 20 requests per 200 ms.
     fn window_ms(
         &self,
         amount: u32,
@@ -253,7 +254,8 @@ impl<A> Spec<A> {
         let scope = self.scope.compile(self.on_partition, &mut violations);
 
         let has_named_limits = !self.limits.is_empty();
-        if self.limit.is_some() == has_named_limits {
+        let has_exactly_one_form = self.limit.is_some() != has_named_limits;
+        if !has_exactly_one_form {
             violations.add("", "needs either limit or limits".to_owned());
         }
         let mut limits = Vec::with_capacity(self.limits.len() + 1);
@@ -349,7 +351,7 @@ fn check_unit(limits: &[Limit], context: BuildContext<'_>, violations: &mut Viol
         Some(config) if context.group.is_some() => config.counts_tokens(context.name.as_str()),
         _ => limits.iter().any(|limit| limit.counts_tokens),
     };
-    let (unit, wrong) = if counts_tokens {
+    let (unit, wrong_unit) = if counts_tokens {
         ("tokens", "requests")
     } else {
         ("requests", "tokens")
@@ -361,9 +363,10 @@ fn check_unit(limits: &[Limit], context: BuildContext<'_>, violations: &mut Viol
         }
         let path = config_path(&limit.name);
         let message = format!(
-            "the policy counts {unit}: write {unit} here too, or limit {wrong} by a second policy"
+            "the policy counts {unit}: write {unit} here too, or limit {wrong_unit} by a second \
+             policy"
         );
-        violations.add(format!("{path}.{wrong}"), message);
+        violations.add(format!("{path}.{wrong_unit}"), message);
     }
     counts_tokens
 }

@@ -23,9 +23,9 @@ const OUTPUTS_PER_LIMIT: u32 = 4;
 /// Images and audio have far fewer tokens than text of the same size.
 const MEDIA_BYTES_PER_TOKEN: u64 = 256;
 
-/// The members of the usage that add up to the input: in Chat Completions, in Responses and
-/// Messages, and in the `timings` of llama.cpp.
-const INPUTS: &[&[&str]] = &[
+/// The members of the usage that add up to the input tokens. There is one group for OpenAI's Chat
+/// Completions, one for OpenAI's Responses and Anthropic's Messages, and one for llama.cpp.
+const INPUT_MEMBERS: &[&[&str]] = &[
     &["prompt_tokens"],
     &[
         "input_tokens",
@@ -34,7 +34,8 @@ const INPUTS: &[&[&str]] = &[
     ],
     &["prompt_n", "cache_n"],
 ];
-const OUTPUTS: &[&[&str]] = &[&["completion_tokens"], &["output_tokens"], &["predicted_n"]];
+/// The members with the output tokens, for the same APIs.
+const OUTPUT_MEMBERS: &[&[&str]] = &[&["completion_tokens"], &["output_tokens"], &["predicted_n"]];
 
 /// The objects in which LLM servers report their usage.
 pub(super) static SOURCES: LazyLock<Arc<Sources>> = LazyLock::new(|| {
@@ -92,7 +93,8 @@ impl Estimate {
         let is_empty = length == Some(0);
         let is_read = exchange.method.is_safe() && is_empty;
         let is_free = Endpoint::is_surely_free(exchange.path, is_read);
-        // A stored response has the usage of an earlier request.
+        // Reading a response that the server has stored would report an earlier request's usage
+        // again.
         if is_read && is_free {
             return Ok(None);
         }
@@ -125,39 +127,43 @@ impl Estimate {
     ) -> Result<Self, Refusal> {
         let body = RequestBody::new(exchange)?;
         let path = exchange.path.to_ascii_lowercase();
-        if body.is_on("background") || path.contains("/batches") {
+        if body.is_truthy("background") || path.contains("/batches") {
             return Err(uncountable("a batch or a background response"));
         }
 
-        let media = body.media_bytes();
-        let media_discount = saturate(media / BYTES_PER_TOKEN - media / MEDIA_BYTES_PER_TOKEN);
+        // `body_tokens` has counted images and audio as text, so subtract the difference.
+        let media_bytes = body.media_bytes();
+        let media_discount =
+            saturate(media_bytes / BYTES_PER_TOKEN - media_bytes / MEDIA_BYTES_PER_TOKEN);
         let prompt = body_tokens.saturating_sub(media_discount);
 
-        // The size of stored context is unknown, so a small maximum does not make the request
-        // small.
-        let has_context = body.is_on("previous_response_id") || body.is_on("conversation");
+        // The request continues a conversation of unknown size that the server has stored. So
+        // ignore its maximum if that is below the default.
+        let has_context = body.is_truthy("previous_response_id") || body.is_truthy("conversation");
         let fields: &[&str] = if has_context {
             &[]
         } else {
             endpoint.maximum_fields()
         };
         let choices = body.choices();
-        let maximum = body.maximum(fields, default_output);
+        let maximum = body.output_tokens_max(fields, default_output);
         let output = if endpoint == Endpoint::Embeddings {
             0
         } else {
             maximum.saturating_mul(choices)
         };
 
+        // Streams of OpenAI's completion APIs report their usage only if `stream_options` asks for
+        // it.
         let has_stream_options = match endpoint {
             Endpoint::Chat | Endpoint::Completions => true,
             Endpoint::Other if path.contains("/completions") => true,
             Endpoint::Other => {
-                body.is_on("messages") && !exchange.headers.contains_key("anthropic-version")
+                body.is_truthy("messages") && !exchange.headers.contains_key("anthropic-version")
             }
             _ => false,
         };
-        let hides_usage = if has_stream_options && body.is_on("stream") {
+        let hides_usage = if has_stream_options && body.is_truthy("stream") {
             body.ask_for_usage(exchange)?
         } else {
             false
@@ -173,19 +179,25 @@ impl Estimate {
     }
 
     /// Returns the final cost. `is_final` says that `usage` is from a whole response.
-    pub(super) fn settle(self, usage: &Usage, passed: &OutputCounter, is_final: bool) -> u32 {
-        let input = largest_sum(usage, INPUTS);
-        let output = largest_sum(usage, OUTPUTS);
+    ///
+    /// The usage that the server reports counts if it is final and includes the output. Otherwise
+    /// the cost is estimated from the output in `counter`, and is at least the reservation.
+    pub(super) fn settle(self, usage: &Usage, counter: &OutputCounter, is_final: bool) -> u32 {
+        let input = largest_sum(usage, INPUT_MEMBERS);
+        let output = largest_sum(usage, OUTPUT_MEMBERS);
         let total = largest_sum(usage, &[&["total_tokens"]]);
         let total = if total > 0 { total } else { input + output };
         let prompt = input.max(self.prompt.into());
-        let counted = passed.tokens();
+        let counted = counter.tokens();
 
         let has_final_usage = total > 0 && is_final && !usage.is_initial;
         let covers_output = counted == 0 || total > input;
         if has_final_usage && covers_output {
-            // With several choices or prompts, llama.cpp reports the usage of only one.
-            let is_incomplete = self.has_choices && counted > total.saturating_sub(input) * 3 / 2;
+            // With several choices or prompts, llama.cpp reports the usage of only one. The
+            // gateway's own count is rough, so it wins only if it is more than 50% above the
+            // reported output.
+            let reported_output = total.saturating_sub(input);
+            let is_incomplete = self.has_choices && counted > reported_output * 3 / 2;
             let cost = if is_incomplete {
                 prompt + counted
             } else {
@@ -195,9 +207,10 @@ impl Estimate {
         }
 
         let generated = match counted {
+            // No cost was expected, and no output was seen.
             0 if self.amount == 0 => return saturate(total),
             // The output is in a form that the counter does not know.
-            0 if self.amount > self.prompt => passed.bytes() / BYTES_PER_TOKEN,
+            0 if self.amount > self.prompt => counter.bytes() / BYTES_PER_TOKEN,
             _ => counted,
         };
         saturate(total.max(prompt + generated)).max(self.amount)

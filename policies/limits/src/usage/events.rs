@@ -17,13 +17,15 @@ fn ends_empty_line(previous: u8, byte: u8) -> bool {
 /// Returns the position after the first event that ends in `text`. `previous` is the byte before
 /// `text`. The LF of a final CRLF is left for the next event, where it has no effect.
 pub(super) fn first_end(previous: u8, text: &[u8]) -> Option<usize> {
-    let before = |offset: usize| {
-        offset
-            .checked_sub(1)
-            .map_or(previous, |before| text[before])
+    let byte_before = |offset: usize| {
+        if offset == 0 {
+            previous
+        } else {
+            text[offset - 1]
+        }
     };
     memchr2_iter(b'\r', b'\n', text)
-        .find(|&offset| ends_empty_line(before(offset), text[offset]))
+        .find(|&offset| ends_empty_line(byte_before(offset), text[offset]))
         .map(|offset| offset + 1)
 }
 

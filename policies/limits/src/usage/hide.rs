@@ -59,6 +59,8 @@ impl BodyFilter for HideUsage {
     }
 }
 
+/// True if an event has the usage and no content.
+///
 /// OpenAI sends no choice with the usage, and LiteLLM an empty one. Other servers add the usage to
 /// the last event with content, which must stay.
 fn has_only_usage(event: &[u8]) -> bool {

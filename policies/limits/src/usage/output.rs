@@ -29,10 +29,11 @@ pub(crate) struct OutputCounter {
     bytes: u64,
     /// The tokens of the strings that have ended.
     tokens: u64,
-    /// The length of the string that has begun. `None` between strings.
-    open: Option<u64>,
-    /// The beginning of the last string.
+    /// The length of the current string so far. `None` between strings.
+    string_length: Option<u64>,
+    /// The beginning of the last string, which is the name of a member if a colon follows.
     name: Vec<u8>,
+    /// True if the previous byte was a backslash that escapes the next one.
     is_escaped: bool,
     /// True if the open or next string is generated text.
     is_text: bool,
@@ -44,28 +45,29 @@ impl OutputCounter {
         self.bytes += chunk.len() as u64;
         for &byte in chunk {
             let is_escaped = std::mem::take(&mut self.is_escaped);
-            match (self.open, byte) {
-                // No string of JSON has a line end, but a comment in a stream can have an unpaired
-                // quote.
+            match (self.string_length, byte) {
+                // A line end also closes the string. JSON strings never contain one, but a comment
+                // in an event stream can have an unpaired quote.
                 (Some(_), b'"' | b'\n') if !is_escaped => {
                     self.tokens = self.tokens();
-                    self.open = None;
+                    self.string_length = None;
                     self.is_text = false;
                 }
                 (Some(length), _) => {
-                    self.open = Some(length + 1);
+                    self.string_length = Some(length + 1);
                     self.is_escaped = byte == b'\\' && !is_escaped;
                     if self.name.len() < NAME_BYTES_MAX {
                         self.name.push(byte);
                     }
                 }
                 (None, b'"') => {
-                    self.open = Some(0);
+                    self.string_length = Some(0);
                     self.name.clear();
                 }
                 (None, b':') => {
                     self.is_text = TEXT_NAMES.iter().any(|name| self.name == name.as_bytes())
                 }
+                // Any other byte shows that the member's value is not a string.
                 (None, _) => self.is_text &= byte.is_ascii_whitespace(),
             }
         }
@@ -73,7 +75,7 @@ impl OutputCounter {
 
     /// Returns the tokens so far. Each string with text has at least one.
     pub(crate) fn tokens(&self) -> u64 {
-        match self.open {
+        match self.string_length {
             Some(length) if self.is_text && length > 0 => {
                 self.tokens + (length / BYTES_PER_TOKEN).max(1)
             }

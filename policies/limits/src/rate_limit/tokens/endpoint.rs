@@ -32,14 +32,14 @@ pub(crate) enum Endpoint {
 impl Endpoint {
     /// Returns the endpoint by the end of the path, because servers differ in their prefixes.
     pub(crate) fn from_path(path: &str) -> Self {
-        let (plain, parameters) = path.split_once(';').unwrap_or((path, ""));
+        let (without_parameters, parameters) = path.split_once(';').unwrap_or((path, ""));
         // Servers disagree about where such a path ends.
         if path.contains('%') || parameters.contains('/') {
             return Self::Other;
         }
 
-        let plain = plain.to_ascii_lowercase();
-        let mut segments = plain.trim_end_matches('/').rsplit('/');
+        let normalized = without_parameters.to_ascii_lowercase();
+        let mut segments = normalized.trim_end_matches('/').rsplit('/');
         let last = segments.next().unwrap_or_default();
         let parent = segments.next().unwrap_or_default();
         match (parent, last) {
@@ -50,15 +50,17 @@ impl Endpoint {
             (_, "embeddings") => Self::Embeddings,
             ("audio", "transcriptions" | "translations")
             | ("images", "generations" | "edits" | "variations") => Self::Media,
-            _ if plain != path => Self::Other,
+            // A call is free only in its exact spelling: in lower case, and without parameters.
+            _ if normalized != path => Self::Other,
             ("messages", "count_tokens") | ("responses", "input_tokens") => Self::Free,
             (_, "tokenize" | "files") => Self::Free,
             _ => Self::Other,
         }
     }
 
-    /// True if the whole path names a call that generates nothing. The end alone could be a
-    /// disguise. `is_read` stands for a GET without a body.
+    /// True if the whole path names a call that generates nothing. The end of the path is not
+    /// enough, because a client could append it to another call. `is_read` stands for a GET without
+    /// a body.
     pub(super) fn is_surely_free(path: &str, is_read: bool) -> bool {
         if path.contains([';', '%']) {
             return false;

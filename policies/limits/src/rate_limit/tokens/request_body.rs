@@ -35,7 +35,7 @@ impl RequestBody {
         Self::from_object(exchange.json_body().as_ref())
     }
 
-    /// Any other value than an object has no members.
+    /// Collects the members of an object. Any other value counts as an empty object.
     fn from_object(object: Option<&Value>) -> Result<Self, Refusal> {
         let members: Vec<_> = object
             .and_then(Value::iter_members)
@@ -60,30 +60,33 @@ impl RequestBody {
     }
 
     /// Returns the value of a member that all servers read in the same way.
-    fn exact(&self, name: &str) -> Option<&Value> {
+    fn unambiguous_value(&self, name: &str) -> Option<&Value> {
         let (_, value) = self.0.iter().find(|(sent, _)| sent == name)?;
         (self.values(name).count() == 1).then_some(value)
     }
 
     /// True if some server reads the member as true.
-    pub(super) fn is_on(&self, name: &str) -> bool {
+    pub(super) fn is_truthy(&self, name: &str) -> bool {
         self.values(name).any(|value| {
             !value.is_null() && !matches!(value.to_text().as_deref(), Some("false" | "0"))
         })
     }
 
-    /// Returns the maximum number of tokens of one choice. `default` stands for no limit. Only
-    /// `fields` can make the result smaller than that.
-    pub(super) fn maximum(&self, fields: &[&str], default: u32) -> u32 {
-        let is_limited = fields
-            .iter()
-            .any(|name| self.exact(name).and_then(positive).is_some());
+    /// Returns the maximum number of output tokens of one choice. `default` is assumed if the
+    /// request sets no valid maximum. Only `fields`, which the endpoint is known to obey, can make
+    /// the result smaller than that.
+    pub(super) fn output_tokens_max(&self, fields: &[&str], default: u32) -> u32 {
+        let is_limited = fields.iter().any(|name| {
+            self.unambiguous_value(name)
+                .and_then(parse_positive)
+                .is_some()
+        });
         let floor = if is_limited { 0 } else { default };
         MAXIMUM_FIELDS
             .iter()
             .flat_map(|name| self.values(name))
             .filter(|value| !value.is_null())
-            .map(|value| positive(value).unwrap_or(default))
+            .map(|value| parse_positive(value).unwrap_or(default))
             .fold(floor, u32::max)
     }
 
@@ -92,7 +95,7 @@ impl RequestBody {
         let per_prompt = ["n", "n_cmpl", "best_of"]
             .into_iter()
             .flat_map(|name| self.values(name))
-            .filter_map(positive)
+            .filter_map(parse_positive)
             .fold(1, u32::max);
         // A list of numbers is one prompt of tokens.
         let prompts = self
@@ -106,13 +109,14 @@ impl RequestBody {
         per_prompt.saturating_mul(super::saturate(prompts as u64))
     }
 
-    /// Returns the size of the images and audio in the messages. Documents may be text.
+    /// Returns the size of the images and audio in the messages. Documents don't count, because
+    /// they may be text.
     pub(super) fn media_bytes(&self) -> u64 {
         let mut bytes = 0;
         let mut visits = 0;
         let mut lists: Vec<Value> = ["messages", "input"]
             .iter()
-            .filter_map(|name| self.exact(name))
+            .filter_map(|name| self.unambiguous_value(name))
             .cloned()
             .collect();
         while let Some(list) = lists.pop() {
@@ -129,8 +133,12 @@ impl RequestBody {
     /// Sets `stream_options.include_usage` in the request. Returns `true` if the client has not
     /// asked for it.
     pub(super) fn ask_for_usage(&self, exchange: &mut Exchange<'_>) -> Result<bool, Refusal> {
-        let options = Self::from_object(self.exact("stream_options"))?;
-        if options.exact("include_usage").and_then(Value::as_bool) == Some(true) {
+        let options = Self::from_object(self.unambiguous_value("stream_options"))?;
+        if options
+            .unambiguous_value("include_usage")
+            .and_then(Value::as_bool)
+            == Some(true)
+        {
             return Ok(false);
         }
 
@@ -151,13 +159,13 @@ impl RequestBody {
     /// Returns the object as JSON, in which this member replaces all its spellings.
     fn to_json_with(&self, name: &str, value: &[u8]) -> Vec<u8> {
         let mut json = vec![b'{'];
-        for (member, value) in &self.0 {
+        for (member, member_value) in &self.0 {
             if Spelling::Json.matches(member, name) {
                 continue;
             }
             write_json_text(member, &mut json);
             json.push(b':');
-            value.write_json(&mut json);
+            member_value.write_json(&mut json);
             json.push(b',');
         }
 
@@ -174,6 +182,7 @@ fn media_bytes_in_part(part: &Value) -> u64 {
     let is_image = part
         .member("type")
         .is_some_and(|kind| kind.to_json() == b"\"image\"");
+    // `source.data` can also hold a document.
     MEDIA_PATHS
         .into_iter()
         .filter(|path| is_image || *path != "source.data")
@@ -190,7 +199,7 @@ fn member_at(object: &Value, path: &str) -> Option<Value> {
 
 /// Returns a number of at least 1, also from a string.
 #[expect(clippy::cast_possible_truncation, reason = "the cast saturates")]
-fn positive(value: &Value) -> Option<u32> {
+fn parse_positive(value: &Value) -> Option<u32> {
     let number: f64 = value.to_text()?.trim().parse().ok()?;
     (number >= 1.0).then_some(number.ceil() as u32)
 }
