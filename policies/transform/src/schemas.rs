@@ -1,4 +1,4 @@
-//! Checks descriptions of APIs when they are stored.
+//! Loads and checks API descriptions: the stored OpenAPI documents and `.proto` files.
 
 use std::collections::BTreeMap;
 

@@ -60,8 +60,8 @@ impl Default for VersionSpec {
     }
 }
 
-/// Deserializes `T` from an empty object.
-fn empty<T: DeserializeOwned>() -> Option<T> {
+/// Returns a `T` in which all fields have their serde defaults.
+fn with_defaults<T: DeserializeOwned>() -> Option<T> {
     serde_json::from_str("{}").ok()
 }
 
@@ -109,8 +109,9 @@ impl PolicyType for Soap {
         let head = SoapRequest::new(version, &action)
             .map_err(|problem| invalid_field("action", problem.message))?;
 
-        let mut request = request.or_else(empty);
-        let mut response = response.or_else(empty);
+        // Envelopes are wrapped and unwrapped even if the config has no changes.
+        let mut request = request.or_else(with_defaults);
+        let mut response = response.or_else(with_defaults);
         if let Some(request) = &mut request {
             request.wrap(version, &namespaces);
         }

@@ -123,7 +123,8 @@ impl PolicyType for Transcode {
 
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
-        if !spec.base.is_empty() && (!spec.base.starts_with('/') || spec.base.ends_with('/')) {
+        let is_valid_prefix = spec.base.starts_with('/') && !spec.base.ends_with('/');
+        if !spec.base.is_empty() && !is_valid_prefix {
             violations.add(
                 "base",
                 "must begin with a slash, and not end with one".to_owned(),
@@ -200,7 +201,7 @@ impl Policy for Transcode {
             return Ok(Verdict::Pass);
         }
 
-        let call = self.find(exchange.method, exchange.path)?;
+        let call = self.find_call(exchange.method, exchange.path)?;
         let body = match exchange.body_content(self.bytes_max) {
             Content::Unread => return Ok(Verdict::ReadBody(self.bytes_max)),
             Content::TooLarge(_) => return Err(Refusal::body_too_large(self.bytes_max as u64)),
@@ -210,6 +211,8 @@ impl Policy for Transcode {
         let encoding = BodyEncoding::from_headers(exchange.headers);
         let is_long = encoding.is_long(body.len());
         let convert = self.conversion(exchange, call.clone(), encoding, body);
+        // Try a small body on this thread first. If that is too much work, start again on a helper
+        // thread.
         if !is_long {
             match convert(None) {
                 Ok(None) => {}
@@ -217,7 +220,7 @@ impl Policy for Transcode {
             }
         }
 
-        // Clone the policy, because the conversion may outlive the Plan.
+        // Clone the policy, because the config may change during the conversion.
         let policy = self.clone();
         let converting = helper::run_for(move |waiter| convert(Some(waiter)));
         Ok(Verdict::wait(async move {
@@ -243,7 +246,7 @@ impl Policy for Transcode {
 
 impl Transcode {
     /// Finds the gRPC method for a request.
-    fn find(&self, method: &Method, path: &str) -> Result<Call, Refusal> {
+    fn find_call(&self, method: &Method, path: &str) -> Result<Call, Refusal> {
         let path = path
             .strip_prefix(&*self.base)
             .filter(|path| path.starts_with('/'))
@@ -257,10 +260,10 @@ impl Transcode {
         match self.schema.find(method.as_str(), path) {
             Match::Call(call) => Ok(call),
             Match::None => Err(unknown_method()),
-            Match::OtherMethods(others) => {
+            Match::OtherMethods(allowed) => {
                 let text = "This path has other methods: see the header Allow.";
                 let mut refusal = Refusal::new(Code::NotFound, reasons::OPERATION_UNKNOWN, text);
-                if let Ok(allow) = HeaderValue::try_from(others.join(", ")) {
+                if let Ok(allow) = HeaderValue::try_from(allowed.join(", ")) {
                     refusal.headers.push((header::ALLOW, allow));
                 }
                 Err(refusal.with_status(StatusCode::METHOD_NOT_ALLOWED))
@@ -268,7 +271,8 @@ impl Transcode {
         }
     }
 
-    /// Returns a closure that converts the request to gRPC messages.
+    /// Returns a closure that converts the request to gRPC messages. Its argument is the waiter of
+    /// a helper thread, or `None` on a worker thread, which has a smaller budget.
     fn conversion(
         &self,
         exchange: &Exchange<'_>,
@@ -276,7 +280,8 @@ impl Transcode {
         encoding: BodyEncoding,
         body: Bytes,
     ) -> impl Fn(Option<&Waiter>) -> Converted + Send + 'static {
-        // In the message, a secret would reach mirrors and expressions.
+        // Leave out the secrets that the gateway has added to the query. As a part of the message,
+        // they would reach mirrors and expressions.
         let query = exchange.query.as_deref().unwrap_or_default();
         let query = exchange.hooks.secrets.visible_query(query).into_owned();
         let content_type = exchange
@@ -317,6 +322,7 @@ impl Transcode {
 
         let format = negotiate_format(exchange.headers);
         let reply = call.reply(format, self.style, self.bytes_max);
+        // Hooks run in reverse order, so the response is decompressed first.
         exchange.hooks.on_response(ToJson::new(self, &call, reply));
         exchange.hooks.on_response(Decompress {
             bytes_max: self.bytes_max,

@@ -40,7 +40,8 @@ pub(crate) struct Transform {
     name: Name,
     request: Option<Arc<Mapping>>,
     response: Option<Arc<Mapping>>,
-    /// One version for the unconverted format, and one for each format that clients can choose.
+    /// The versions that mark the ETags of changed responses: for an unconverted body, and for
+    /// JSON, XML and forms.
     versions: [ChangeVersion; 4],
     /// Set if requests become SOAP envelopes.
     soap: Option<Arc<SoapRequest>>,
@@ -147,9 +148,9 @@ impl Policy for Transform {
             Applicability::Failed => return self.finish(exchange, Ok(mapping.removals())),
         }
 
-        let format = mapping.formats.readable(exchange.headers);
+        let format = mapping.formats.readable_format(exchange.headers);
         if exchange.body.is_some() && mapping.refuses(format) {
-            return self.finish(exchange, Err(MappingError::Type));
+            return self.finish(exchange, Err(MappingError::UnsupportedType));
         }
 
         let body = if mapping.reads_body && format.is_some() {
@@ -159,7 +160,7 @@ impl Policy for Transform {
                 Content::Whole(body) => Some(body),
                 Content::TooLarge(_) if mapping.passes_larger => None,
                 Content::TooLarge(_) => {
-                    return self.finish(exchange, Err(MappingError::Larger(mapping.bytes_max)));
+                    return self.finish(exchange, Err(MappingError::TooLarge(mapping.bytes_max)));
                 }
             }
         } else {
@@ -168,6 +169,8 @@ impl Policy for Transform {
         let to = mapping.formats.choose(exchange.headers);
         let input = InputBody::new(exchange.headers, format, to, body);
 
+        // Try a small body on this thread first. If that is too much work, start again on a helper
+        // thread.
         if !input.is_long() {
             let facts = MessageFacts::head(exchange.view());
             let outcome = helper::try_here(COST_ON_HELPER, |cost_max| {
@@ -221,7 +224,7 @@ impl Transform {
             mapping.run_on_helper(&input, MessageFacts::head(request.view()), memory, waiter)
         });
 
-        // Clone the policy, because the future may outlive the Plan.
+        // Clone the policy, because the config may change while the helper runs.
         let policy = self.clone();
         Verdict::wait(async move {
             let outcome = running.await.unwrap_or(Err(MappingError::TooMuchWork));
@@ -248,13 +251,14 @@ impl Transform {
         if self.is_shadow
             && let Some(mapping) = &self.request
         {
-            // The request passes. A client must not escape the removals or the change of the
-            // response.
+            // In shadow mode, the request passes despite the refusal. Headers and parameters must
+            // still be removed, and the response must still be changed.
             self.apply(exchange, mapping.removals())?;
         }
         Err(refusal(error))
     }
 
+    /// Applies the changes to the request, and registers the response hook.
     fn apply(&self, exchange: &mut Exchange<'_>, changes: Changes) -> Result<Verdict, Refusal> {
         self.prepare_response(exchange);
         let Changes {
@@ -342,10 +346,10 @@ fn refusal(error: MappingError) -> Refusal {
     let invalid =
         |text: &str| Refusal::new(Code::Invalid, Reason::TransformFailed, text.to_owned());
     match error {
-        MappingError::Larger(bytes_max) => Refusal::body_too_large(bytes_max as u64),
+        MappingError::TooLarge(bytes_max) => Refusal::body_too_large(bytes_max as u64),
         MappingError::Ambiguous(why) => why.refusal(),
         MappingError::NoMemory => Refusal::no_memory("to transform the request"),
-        MappingError::Type => Refusal {
+        MappingError::UnsupportedType => Refusal {
             reason: Reason::TransformFailed,
             ..Refusal::not_json()
         },

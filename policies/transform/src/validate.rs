@@ -1,4 +1,7 @@
 //! Policy `validate`: refuses messages that violate an API description.
+//!
+//! A request is checked in steps: find its operation, check the head, then read and check the body.
+//! Each check starts on the worker thread, and moves to a helper thread if it takes too long.
 
 mod budget;
 mod response;
@@ -83,7 +86,8 @@ impl PolicyType for Validate {
         };
         let compiled = schemas::load(&spec.schema, context, &mut violations, |files, set| {
             let contract = compile_files(files, &options).map_err(|problem| vec![problem])?;
-            // Problems of responses are new here: storing a description checks only its requests.
+            // Check again for unsupported operations: when the description was stored, only its
+            // requests were checked, and not its responses.
             if contract.unsupported().is_empty() || set.skip_unsupported {
                 return Ok(contract);
             }
@@ -117,9 +121,10 @@ impl PolicyType for Validate {
     fn check_object(kind: Kind, name: &Name, config: &Config, violations: &mut Violations) {
         let is_document = |file: &String| {
             file.rsplit_once('.')
-                .is_none_or(|(_, ending)| matches!(ending, "json" | "yaml" | "yml"))
+                .is_none_or(|(_, extension)| matches!(extension, "json" | "yaml" | "yml"))
         };
         schemas::check(kind, name, config, violations, |files| {
+            // Other files, such as `.proto`, are checked by other policy types.
             if !files.keys().all(is_document) {
                 return Ok(Vec::new());
             }
@@ -159,6 +164,7 @@ impl Policy for Validate {
             remove_lookalikes(exchange, &operation);
         }
 
+        // Check the query as the client has sent it, before other policies changed it.
         let query = match exchange.received {
             Some(received) => received.query.as_deref(),
             None => exchange.query.as_deref(),
@@ -171,14 +177,14 @@ impl Policy for Validate {
             return self.after_head(exchange, operation, outcome);
         }
 
-        let checked = operation.clone();
+        let operation_copy = operation.clone();
         let query = query.map(str::to_owned);
         let headers = headers.into_owned();
         let checking = budget::run_on_helper(exchange.memory.clone(), move |budget| {
-            reject_if_violated(&checked.check_head(query.as_deref(), &headers, budget))
+            reject_if_violated(&operation_copy.check_head(query.as_deref(), &headers, budget))
         });
 
-        // Clone the policy, because the check may outlive the Plan.
+        // Clone the policy, because the config may change during the check.
         let policy = self.clone();
         Ok(Verdict::wait(async move {
             let outcome = checking.await;
@@ -187,7 +193,8 @@ impl Policy for Validate {
     }
 
     fn declare(&self) -> Declaration {
-        // In shadow mode, a header with an underscore stays as it would be without the policy.
+        // A declared header is forwarded even if its name has an underscore. Shadow mode must not
+        // change what targets get, so it declares none.
         let reads = if self.is_shadow {
             Vec::new()
         } else {
@@ -249,16 +256,17 @@ impl Validate {
         exchange: &Exchange<'_>,
         operation: &Operation,
     ) -> Result<(), Ambiguous> {
-        let sent = exchange.method.as_str();
+        let sent_method = exchange.method.as_str();
         let query = exchange.query.as_deref();
+        // Each round tries one of the ways in which targets may interpret the method and the path.
         let mut reading = Reading::default();
         loop {
-            let method = reading.method(sent, query, exchange.headers);
+            let method = reading.method(sent_method, query, exchange.headers);
             let path = reading.path(exchange.path, &[]);
-            if method != sent || path != exchange.path {
+            if method != sent_method || path != exchange.path {
                 let is_ambiguous = match self.contract.find(&method, &path) {
                     Some(alternative) => !alternative.is_same(operation),
-                    None => method != sent,
+                    None => method != sent_method,
                 };
                 if is_ambiguous {
                     return Err(reading.ambiguous());
@@ -309,13 +317,13 @@ impl Validate {
         let encoding = BodyEncoding::from_headers(exchange.headers);
         let content_type = content_type(exchange.headers).map(str::to_owned);
         let bytes_max = self.bytes_max;
-        let checked = operation.clone();
+        let operation_copy = operation.clone();
         let is_long = encoding.is_long(body.len());
         let check = move |budget: &Budget<'_>| {
             let body = decode(&encoding, &body, bytes_max, budget)
                 .map_err(|error| undecodable(error, bytes_max))?;
             // A violation comes first, because it names the allowed types.
-            reject_if_violated(&checked.check_body(content_type.as_deref(), &body, budget))?;
+            reject_if_violated(&operation_copy.check_body(content_type.as_deref(), &body, budget))?;
             if !is_unambiguous {
                 return Err(Refusal::not_json());
             }
@@ -354,7 +362,7 @@ impl Validate {
     }
 }
 
-/// The result of a check.
+/// The result of a check. The outer error means that the check could not be completed.
 type Outcome = Result<Result<(), Refusal>, Overloaded>;
 
 fn overloaded(_: Overloaded) -> Result<(), Refusal> {

@@ -30,6 +30,7 @@ pub(super) type Addresses = BTreeMap<String, Vec<Address>>;
 pub(super) fn collect(schema: &Schema, base: &str) -> Addresses {
     let mut addresses = Addresses::new();
     for address in schema.addresses() {
+        // `*` stands for any method, and becomes `None`.
         let method = address
             .method
             .parse::<Method>()
@@ -67,6 +68,7 @@ impl Transcode {
             return Err(super::unknown_method());
         };
 
+        // The call must not reach a method whose JSON path has other protection than this route.
         let owns_all = addresses
             .iter()
             .all(|address| exchange.remaining.owns(address, &head));
@@ -97,6 +99,8 @@ impl Operations for Transcode {
             return None;
         }
 
+        // Find an example for the message. A policy that knows the usual spellings can be bypassed
+        // only through a field whose JSON name is not one of them.
         let FieldName { proto, json } = if other.field_names == FieldNames::Exact {
             FieldName {
                 proto: "page_size",

@@ -1,4 +1,8 @@
 //! Turns the response of a gRPC service into JSON.
+//!
+//! The hook [`ToJson`] converts a unary response as a whole, and wraps a streaming response in a
+//! [`JsonStream`]. Both feed the bytes to a [`Reply`], which parses and converts the messages. A
+//! conversion that is too much work for the worker thread moves to a helper thread.
 
 use std::{
     fmt::Display,
@@ -29,6 +33,8 @@ use transcode::{Call, Exceeded, InvalidReply, Reply, Schema, Style};
 use super::{Transcode, budget::Limits};
 
 const DETAILS: HeaderName = HeaderName::from_static("grpc-status-details-bin");
+/// The gRPC status of a successful call.
+const GRPC_OK: u32 = 0;
 /// The headers that describe the gRPC response.
 const GRPC_HEADERS: [HeaderName; 6] = [
     GRPC_STATUS,
@@ -84,12 +90,15 @@ impl ToJson {
     }
 
     /// True if messages are streamed to the client. A trailers-only response is already complete.
-    fn streams(&self, response: &Response<ResponseBody>) -> bool {
+    fn is_streamed(&self, response: &Response<ResponseBody>) -> bool {
         self.is_stream && !response.headers().contains_key(GRPC_STATUS)
     }
 
     /// Returns the messages of a response that is complete, or `None` for a stream.
-    fn messages(&self, response: &Response<ResponseBody>) -> Result<Option<Bytes>, ErrorResponse> {
+    fn buffered_messages(
+        &self,
+        response: &Response<ResponseBody>,
+    ) -> Result<Option<Bytes>, ErrorResponse> {
         let body = response.body();
         if let Some(error) = grpc_error(&self.schema, self.style, response.headers()) {
             return Err(error);
@@ -105,8 +114,8 @@ impl ToJson {
 
         match body.content() {
             Ok(messages) => Ok(Some(messages.clone())),
-            Err(Missing::Larger) => Err(self.unreadable(&InvalidReply::TooLarge)),
-            Err(Missing::Broken) => Err(self.unreadable(&"the response is incomplete")),
+            Err(Missing::Larger) => Err(self.report_unreadable(&InvalidReply::TooLarge)),
+            Err(Missing::Broken) => Err(self.report_unreadable(&"the response is incomplete")),
             Err(Missing::NoMemory) => Err(no_memory()),
         }
     }
@@ -120,11 +129,12 @@ impl ToJson {
                 self.json = json;
             }
             Err(InvalidReply::Exceeded(Exceeded::Meter)) => self.error = Some(no_memory()),
-            Err(problem) => self.error = Some(self.unreadable(&problem)),
+            Err(problem) => self.error = Some(self.report_unreadable(&problem)),
         }
     }
 
-    fn unreadable(&self, reason: &dyn Display) -> ErrorResponse {
+    /// Logs why the response can't be converted, and returns the error for the client.
+    fn report_unreadable(&self, reason: &dyn Display) -> ErrorResponse {
         tracing::debug!(
             target: DIAGNOSTIC,
             policy = %self.policy,
@@ -146,8 +156,8 @@ fn convert_here(reply: &mut Reply, limits: &Limits) -> Option<Result<Vec<u8>, In
     (json != Err(InvalidReply::Exceeded(Exceeded::Work))).then_some(json)
 }
 
-/// A conversion on a helper thread, which returns the reader and the result. `None` if the worker
-/// stops.
+/// A conversion on a helper thread, which gives the [`Reply`] back with the result. `None` if the
+/// worker stops.
 type Converting = Pin<Box<dyn Future<Output = Option<(Reply, Result<Vec<u8>, InvalidReply>)>>>>;
 
 /// Adds a part of the response, and converts the next messages on a helper thread.
@@ -161,13 +171,14 @@ fn convert_on_helper(mut reply: Reply, part: Bytes, limits: Limits) -> Convertin
 
 /// The error in the headers or trailers of a gRPC response, if they have one.
 fn grpc_error(schema: &Schema, style: Style, headers: &HeaderMap) -> Option<ErrorResponse> {
+    // A status that is not a number counts as an error with an unknown code.
     let code = headers
         .get(GRPC_STATUS)?
         .to_str()
         .ok()?
         .parse()
         .unwrap_or(u32::MAX);
-    if code == 0 {
+    if code == GRPC_OK {
         return None;
     }
 
@@ -211,11 +222,12 @@ fn grpc_error(schema: &Schema, style: Style, headers: &HeaderMap) -> Option<Erro
 }
 
 fn is_grpc(response: &Response<ResponseBody>) -> bool {
-    let kind = response
+    let content_type = response
         .headers()
         .get(header::CONTENT_TYPE)
-        .and_then(|kind| kind.to_str().ok());
-    kind.and_then(|kind| kind.strip_prefix("application/grpc"))
+        .and_then(|content_type| content_type.to_str().ok());
+    content_type
+        .and_then(|content_type| content_type.strip_prefix("application/grpc"))
         .is_some_and(|rest| rest.is_empty() || rest.starts_with(['+', ';']))
 }
 
@@ -226,7 +238,7 @@ impl ResponseHook for ToJson {
         }
         // The head of a stream waits for the first message, so that an early error has its own
         // status.
-        if self.streams(response) {
+        if self.is_streamed(response) {
             Some(0)
         } else {
             Some(self.bytes_max)
@@ -243,10 +255,12 @@ impl ResponseHook for ToJson {
             self.reply = None;
             return None;
         }
-        self.is_stream = self.streams(response);
+        self.is_stream = self.is_streamed(response);
 
-        let mut messages = match self.messages(response) {
-            Ok(messages) => messages?,
+        let mut messages = match self.buffered_messages(response) {
+            Ok(Some(messages)) => messages,
+            // A stream is converted later, while the client reads it.
+            Ok(None) => return None,
             Err(error) => {
                 self.error = Some(error);
                 return None;
@@ -255,6 +269,7 @@ impl ResponseHook for ToJson {
         let mut reply = self.reply.take()?;
         let limits = Limits::for_response(self.bytes_max, facts.memory);
         if messages.len() <= helper::DOCUMENT_BYTES_MAX {
+            // Taken, so that a helper thread does not push the same bytes again.
             reply.push(&mem::take(&mut messages));
             if let Some(json) = convert_here(&mut reply, &limits) {
                 self.store_result(reply, json);
@@ -265,7 +280,7 @@ impl ResponseHook for ToJson {
         Some(Box::pin(async move {
             match convert_on_helper(reply, messages, limits).await {
                 Some((reply, json)) => self.store_result(reply, json),
-                None => self.error = Some(self.unreadable(&"the worker stops")),
+                None => self.error = Some(self.report_unreadable(&"the worker stops")),
             }
         }))
     }
@@ -302,14 +317,14 @@ impl ResponseHook for ToJson {
                 reserved: None,
                 schema: self.schema.clone(),
                 json: Vec::new(),
-                is_over: false,
+                has_ended: false,
             };
 
-            // The first message has started to arrive. A `google.api.HttpBody` carries its own
-            // content type.
+            // The first message has started to arrive. Poll it once without waiting, because a
+            // `google.api.HttpBody` carries the content type for the head of the response.
             let received = stream.receive(&mut Context::from_waker(Waker::noop()));
             if let Poll::Ready(Err(error)) = received {
-                *response = self.unreadable(&error).response(facts.id);
+                *response = self.report_unreadable(&error).response(facts.id);
                 return;
             }
 
@@ -334,7 +349,7 @@ impl ResponseHook for ToJson {
 /// A stream of messages as JSON.
 struct JsonStream {
     body: ResponseBody,
-    /// `None` while a helper thread has the reader.
+    /// `None` while a helper thread uses it.
     reply: Option<Reply>,
     converting: Option<Converting>,
     limits: Limits,
@@ -344,11 +359,11 @@ struct JsonStream {
     schema: Arc<Schema>,
     /// Converted messages for the client.
     json: Vec<u8>,
-    is_over: bool,
+    has_ended: bool,
 }
 
 /// Logs why a stream ends early.
-fn failed(problem: &dyn Display) -> BodyError {
+fn log_failure(problem: &dyn Display) -> BodyError {
     tracing::debug!(
         target: DIAGNOSTIC,
         %problem,
@@ -384,21 +399,22 @@ impl JsonStream {
     fn receive(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BodyError>> {
         let reply = self.reply.as_mut().ok_or(BodyError::Service)?;
         let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(cx)) else {
-            return Poll::Ready(Err(failed(&"the status is missing")));
+            return Poll::Ready(Err(log_failure(&"the status is missing")));
         };
 
         let json = match frame?.into_data() {
             Ok(data) => {
                 reply.push(&data);
+                // If this is too much work, `advance` passes it to a helper thread.
                 convert_here(reply, &self.limits).unwrap_or(Ok(Vec::new()))
             }
             Err(frame) => {
                 // The error is only logged, so its style doesn't matter.
                 let trailers = frame.into_trailers().unwrap_or_default();
                 if let Some(error) = grpc_error(&self.schema, Style::default(), &trailers) {
-                    return Poll::Ready(Err(failed(&error.text())));
+                    return Poll::Ready(Err(log_failure(&error.text())));
                 }
-                self.is_over = true;
+                self.has_ended = true;
                 reply.finish().map(<[u8]>::to_vec)
             }
         };
@@ -407,7 +423,7 @@ impl JsonStream {
 
     /// Stores a conversion result, and reserves the memory that the stream now holds.
     fn store_result(&mut self, json: Result<Vec<u8>, InvalidReply>) -> Result<(), BodyError> {
-        self.json = json.map_err(|problem| failed(&problem))?;
+        self.json = json.map_err(|problem| log_failure(&problem))?;
         self.reserve()
     }
 
@@ -416,7 +432,7 @@ impl JsonStream {
         // Release the old permit first, so that its bytes don't count twice.
         self.reserved = None;
         let Some(permit) = self.memory.charge(bytes) else {
-            return Err(failed(&"no memory is left"));
+            return Err(log_failure(&"no memory is left"));
         };
         self.reserved = Some(permit);
         Ok(())
@@ -433,10 +449,10 @@ impl Body for JsonStream {
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = self.get_mut();
         if this.json.is_empty() && this.reply.is_some() {
-            // The client has taken the last part.
+            // The client has taken the last part, so shrink the reservation.
             this.reserve()?;
         }
-        while this.json.is_empty() && !this.is_over {
+        while this.json.is_empty() && !this.has_ended {
             ready!(this.advance(cx))?;
         }
         let json = mem::take(&mut this.json);
@@ -444,7 +460,7 @@ impl Body for JsonStream {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.is_over && self.json.is_empty()
+        self.has_ended && self.json.is_empty()
     }
 }
 

@@ -8,11 +8,11 @@ use policy::{helper::Expensive, message::reading::Ambiguous, support::Shortage};
 #[derive(Debug, thiserror::Error)]
 pub(super) enum MappingError {
     #[error("the body has more than {0} bytes")]
-    Larger(usize),
+    TooLarge(usize),
     #[error("the memory for bodies is used up")]
     NoMemory,
     #[error("the body has a type that can't be changed")]
-    Type,
+    UnsupportedType,
     #[error("the body is incomplete")]
     Incomplete,
     #[error("the body can't be decompressed")]

@@ -84,7 +84,7 @@ pub(super) struct Converter {
     root: Option<String>,
     form: Form,
     /// True if XML and forms are read, too.
-    is_enabled: bool,
+    reads_xml_and_forms: bool,
     /// The output formats that clients can choose from.
     to: Vec<Format>,
     /// Set if bodies are wrapped in or unwrapped from SOAP envelopes.
@@ -93,7 +93,7 @@ pub(super) struct Converter {
 
 /// A parsed body.
 #[derive(Debug)]
-pub(super) struct ReadBody {
+pub(super) struct ParsedBody {
     pub(super) value: Value,
     /// The name of the root element, if the body is XML.
     root: Option<String>,
@@ -156,11 +156,11 @@ impl Format {
         ) {
             return Some(Self::Json);
         }
-        let kind = headers.get(header::CONTENT_TYPE)?.to_str().ok()?;
-        let kind = media_type::lowercase_essence(kind);
-        match &*kind {
+        let content_type = headers.get(header::CONTENT_TYPE)?.to_str().ok()?;
+        let content_type = media_type::lowercase_essence(content_type);
+        match &*content_type {
             "application/xml" | "text/xml" => Some(Self::Xml),
-            kind if kind.ends_with("+xml") => Some(Self::Xml),
+            content_type if content_type.ends_with("+xml") => Some(Self::Xml),
             "application/x-www-form-urlencoded" => Some(Self::Form),
             _ => None,
         }
@@ -170,7 +170,7 @@ impl Format {
 /// True if a body may be another format of a JSON document. That is anything except media, web
 /// pages, downloads and events.
 pub(super) fn is_data(headers: &HeaderMap) -> bool {
-    const TEXTS: [&str; 7] = [
+    const TEXT_SUBTYPES: [&str; 7] = [
         "css",
         "event-stream",
         "html",
@@ -179,7 +179,7 @@ pub(super) fn is_data(headers: &HeaderMap) -> bool {
         "plain",
         "vtt",
     ];
-    const FILES: [&str; 6] = [
+    const FILE_SUFFIXES: [&str; 6] = [
         "javascript",
         "octet-stream",
         "pdf",
@@ -187,25 +187,26 @@ pub(super) fn is_data(headers: &HeaderMap) -> bool {
         "xhtml+xml",
         "zip",
     ];
-    const STREAMS: [&str; 3] = ["dash+xml", "mpegurl", "ogg"];
+    const STREAM_SUFFIXES: [&str; 3] = ["dash+xml", "mpegurl", "ogg"];
 
-    let kind = headers
+    let content_type = headers
         .get(header::CONTENT_TYPE)
-        .and_then(|kind| kind.to_str().ok());
-    match media_type::lowercase_essence(kind.unwrap_or_default()).split_once('/') {
+        .and_then(|content_type| content_type.to_str().ok());
+    match media_type::lowercase_essence(content_type.unwrap_or_default()).split_once('/') {
         Some(("audio" | "font" | "image" | "video", _)) => false,
-        Some(("text", name)) => !TEXTS.contains(&name),
-        Some(("application", name)) if name.starts_with("grpc") => false,
-        Some(("application", name)) => !FILES
+        Some(("text", subtype)) => !TEXT_SUBTYPES.contains(&subtype),
+        Some(("application", subtype)) if subtype.starts_with("grpc") => false,
+        Some(("application", subtype)) => !FILE_SUFFIXES
             .iter()
-            .chain(&STREAMS)
-            .any(|suffix| name.ends_with(suffix)),
+            .chain(&STREAM_SUFFIXES)
+            .any(|suffix| subtype.ends_with(suffix)),
         _ => true,
     }
 }
 
 impl XmlSpec {
     fn compile(&self, path: &str, violations: &mut Violations) -> Xml {
+        // `Xml::new` is called only for its message about an empty name.
         if self.root.as_deref() == Some("")
             && let Err(problem) = Xml::new("")
         {
@@ -257,7 +258,7 @@ impl Converter {
         path: &str,
         violations: &mut Violations,
     ) -> Self {
-        let is_enabled = xml.is_some() || form.is_some() || !to.is_empty();
+        let reads_xml_and_forms = xml.is_some() || form.is_some() || !to.is_empty();
         let xml = xml.unwrap_or_default();
         Self {
             xml: xml.compile(&format!("{path}.xml"), violations),
@@ -265,7 +266,7 @@ impl Converter {
             form: form
                 .unwrap_or_default()
                 .compile(&format!("{path}.form"), violations),
-            is_enabled,
+            reads_xml_and_forms,
             to,
             soap,
         }
@@ -282,15 +283,16 @@ impl Converter {
     }
 
     /// Returns the format of a body if it can be read.
-    pub(super) fn readable(&self, headers: &HeaderMap) -> Option<Format> {
+    pub(super) fn readable_format(&self, headers: &HeaderMap) -> Option<Format> {
         let format = Format::from_headers(headers)?;
         if self.reads_envelopes() {
             return (format == Format::Xml).then_some(Format::Soap);
         }
-        (format == Format::Json || self.is_enabled).then_some(format)
+        (format == Format::Json || self.reads_xml_and_forms).then_some(format)
     }
 
-    /// True if all bodies are SOAP envelopes.
+    /// True if all input bodies are SOAP envelopes. That holds for the responses of a `soap`
+    /// policy, whereas its requests have envelopes as their output.
     pub(super) fn reads_envelopes(&self) -> bool {
         self.soap.is_some() && !self.to.contains(&Format::Soap)
     }
@@ -298,7 +300,7 @@ impl Converter {
     /// Negotiates the output format from these request headers. Returns `None` if it does not
     /// change.
     pub(super) fn choose(&self, headers: &HeaderMap) -> Option<Format> {
-        // Of equally good formats, the first one wins.
+        // `max_by_key` returns the last maximum, so reverse: the first of equal formats must win.
         self.to
             .iter()
             .copied()
@@ -314,13 +316,13 @@ impl Converter {
         body: Bytes,
         bytes_max: usize,
         budget: Option<&Budget>,
-    ) -> Result<ReadBody, MappingError> {
+    ) -> Result<ParsedBody, MappingError> {
         let decoded = match format {
             Format::Xml | Format::Soap => encoding.decode_xml(body, bytes_max),
             Format::Json | Format::Form => encoding.decode(body, bytes_max),
         };
         let decoded = decoded.map_err(|error| match error {
-            DecodeError::Larger => MappingError::Larger(bytes_max),
+            DecodeError::Larger => MappingError::TooLarge(bytes_max),
             DecodeError::Invalid => MappingError::Encoding,
         })?;
 
@@ -349,18 +351,18 @@ impl Converter {
         if let Some(budget) = budget {
             budget.reserve(2 * json.len() + Value::json_memory(&json))?;
         }
-        Ok(ReadBody {
+        Ok(ParsedBody {
             value: Value::from_json(json).map_err(MappingError::Json)?,
             root,
         })
     }
 
-    /// Serialises the transformed JSON in another format. `before` is the original parsed body.
+    /// Serialises the transformed JSON in another format. `original` is the parsed input body.
     pub(super) fn write(
         &self,
         format: Format,
         json: Vec<u8>,
-        before: Option<&ReadBody>,
+        original: Option<&ParsedBody>,
         bytes_max: usize,
         budget: Option<&Budget>,
     ) -> Result<Vec<u8>, MappingError> {
@@ -385,7 +387,7 @@ impl Converter {
             return written.map_err(|_| MappingError::LargeResult);
         }
 
-        let root = self.root.as_deref().or_else(|| before?.root.as_deref());
+        let root = self.root.as_deref().or_else(|| original?.root.as_deref());
         let written = match root {
             Some(root) => self.xml.write_named(root, &value, bytes_max),
             None => self.xml.write(&value, bytes_max),
@@ -449,9 +451,9 @@ mod tests {
             ("text/html", None),
         ] {
             let headers = headers(header::CONTENT_TYPE, kind);
-            assert_eq!(all.readable(&headers), format, "{kind}");
+            assert_eq!(all.readable_format(&headers), format, "{kind}");
             assert_eq!(
-                json.readable(&headers),
+                json.readable_format(&headers),
                 format.filter(|format| *format == Format::Json),
                 "{kind}"
             );

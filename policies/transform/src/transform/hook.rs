@@ -32,10 +32,11 @@ pub(super) struct TransformResponse {
     request: RequestCopy,
     /// The method that the target gets.
     method: Method,
-    /// Set if the mapping may depend on the body.
+    /// Marks the ETag of a changed response. Set if the mapping may depend on the body.
     version: Option<ChangeVersion>,
     /// The format that the client gets, or `None` if it does not change.
-    to: Option<Format>,
+    output_format: Option<Format>,
+    /// The result of `prepare`, which `respond` applies. `None` if the mapping has not run.
     outcome: Option<Result<Changes, MappingError>>,
 }
 
@@ -46,7 +47,7 @@ impl TransformResponse {
         request: RequestCopy,
         method: Method,
         version: Option<ChangeVersion>,
-        to: Option<Format>,
+        output_format: Option<Format>,
     ) -> Self {
         Self {
             policy: policy.name.clone(),
@@ -55,7 +56,7 @@ impl TransformResponse {
             request,
             method,
             version,
-            to,
+            output_format,
             outcome: None,
         }
     }
@@ -77,21 +78,25 @@ impl TransformResponse {
     }
 
     /// True if the response has a body that the mapping reads.
-    fn reads(&self, response: &Response<ResponseBody>) -> bool {
+    fn has_input_body(&self, response: &Response<ResponseBody>) -> bool {
         self.mapping.reads_body
             && changed_body::has_whole_body(&self.method, response)
-            && self.mapping.formats.readable(response.headers()).is_some()
+            && self
+                .mapping
+                .formats
+                .readable_format(response.headers())
+                .is_some()
             && self.may_apply(response)
     }
 
     /// Returns the body that the mapping reads, if the response has one.
     fn input_body(&self, response: &Response<ResponseBody>) -> Result<InputBody, MappingError> {
-        let body = if self.reads(response) {
+        let body = if self.has_input_body(response) {
             match response.body().content() {
                 Ok(body) if body.is_empty() => None,
                 Ok(body) => Some(body.clone()),
                 Err(Missing::Larger) if self.mapping.passes_larger => None,
-                Err(Missing::Larger) => return Err(MappingError::Larger(self.mapping.bytes_max)),
+                Err(Missing::Larger) => return Err(MappingError::TooLarge(self.mapping.bytes_max)),
                 Err(Missing::NoMemory) => return Err(MappingError::NoMemory),
                 // The truncated body may contain members that the mapping must remove.
                 Err(Missing::Broken) => return Err(MappingError::Incomplete),
@@ -100,15 +105,20 @@ impl TransformResponse {
             None
         };
 
-        let format = self.mapping.formats.readable(response.headers());
+        let format = self.mapping.formats.readable_format(response.headers());
         let has_body = changed_body::has_whole_body(&self.method, response);
         if has_body
             && !response.body().is_end_stream()
             && self.mapping.refuses_response(response.headers())
         {
-            return Err(MappingError::Type);
+            return Err(MappingError::UnsupportedType);
         }
-        Ok(InputBody::new(response.headers(), format, self.to, body))
+        Ok(InputBody::new(
+            response.headers(),
+            format,
+            self.output_format,
+            body,
+        ))
     }
 }
 
@@ -126,13 +136,14 @@ fn head_facts<'r>(
 
 impl ResponseHook for TransformResponse {
     fn reads_body(&self, response: &Response<ResponseBody>) -> Option<usize> {
-        self.reads(response).then_some(self.mapping.bytes_max)
+        self.has_input_body(response)
+            .then_some(self.mapping.bytes_max)
     }
 
     fn needs_whole_body(&self, partial: Option<&HeaderMap>) -> bool {
         let mapping = &self.mapping;
         let is_needed = |headers| {
-            mapping.formats.readable(headers).is_some() || mapping.refuses_response(headers)
+            mapping.formats.readable_format(headers).is_some() || mapping.refuses_response(headers)
         };
         mapping.reads_body && partial.is_none_or(is_needed)
     }
@@ -188,7 +199,8 @@ impl ResponseHook for TransformResponse {
         );
 
         // A response that can't be transformed is an error also in shadow mode.
-        self.stats.refuse(false);
+        let is_shadow = false;
+        self.stats.refuse(is_shadow);
         Some(match error {
             MappingError::NoMemory => {
                 let text =
@@ -216,7 +228,11 @@ impl ResponseHook for TransformResponse {
         if self.mapping.changes_body()
             && let Some(version) = self.version
         {
-            let is_readable = self.mapping.formats.readable(response.headers()).is_some();
+            let is_readable = self
+                .mapping
+                .formats
+                .readable_format(response.headers())
+                .is_some();
             match changes.body {
                 Some(body) => {
                     version.correct_response(response.headers_mut(), Some(body.len()));
@@ -225,11 +241,13 @@ impl ResponseHook for TransformResponse {
                     }
                     response.body_mut().replace(body.into());
                 }
+                // HEAD gets the headers that a transformed GET would have, except for the length.
                 None if self.method == Method::HEAD && is_readable && may_apply => {
                     version.correct_response(response.headers_mut(), None);
-                    // The server would announce the length of a body that the gateway has made.
+                    // Otherwise the server would announce the length of an unchanged body that the
+                    // gateway has generated.
                     *response.body_mut() = ResponseBody::omitted();
-                    if let Some(format) = self.to {
+                    if let Some(format) = self.output_format {
                         set_content_type(response, format);
                     }
                 }
@@ -241,6 +259,7 @@ impl ResponseHook for TransformResponse {
         if self.mapping.formats.is_negotiated() {
             vary::add(response.headers_mut(), &header::ACCEPT);
         }
+        // The result depends on more than the URL, so shared caches must not store it.
         if self.mapping.dependence != Dependence::None {
             changed_body::make_private(response);
         }

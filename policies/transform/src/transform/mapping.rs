@@ -1,4 +1,8 @@
 //! A compiled mapping of messages: pure functions, which also run on helper threads.
+//!
+//! A mapping is the `request` or `response` section of a `transform` policy. [`Mapping::decide`]
+//! checks its condition as far as the head allows. [`Mapping::run`] then parses the body, evaluates
+//! the expressions, and returns the [`Changes`], which the caller applies.
 
 mod compile;
 
@@ -23,7 +27,7 @@ use policy::{
 
 use super::{
     error::MappingError,
-    format::{Converter, Format, ReadBody, is_data},
+    format::{Converter, Format, ParsedBody, is_data},
     metrics::MappingCounts,
     spec::Otherwise,
 };
@@ -202,7 +206,7 @@ impl Mapping {
     /// refused, because a client can choose it by `Accept` to get the members that the mapping
     /// hides.
     pub(super) fn refuses_response(&self, headers: &HeaderMap) -> bool {
-        let format = self.formats.readable(headers);
+        let format = self.formats.readable_format(headers);
         let refuses_data = self.other.is_none() && !matches!(self.body, BodyChange::None);
         self.refuses(format) || (refuses_data && format.is_none() && is_data(headers))
     }
@@ -223,6 +227,7 @@ impl Mapping {
             return Applicability::MayApply;
         };
 
+        // The outer error is an ambiguous request, and the inner one a failed expression.
         match Decision::new(&when.program, facts.request).condition(facts, COST_ON_WORKER) {
             Ok(Ok(true)) => Applicability::MayApply,
             Ok(Ok(false)) => Applicability::Skipped,
@@ -262,7 +267,7 @@ impl Mapping {
         cost_max: u64,
     ) -> Result<Changes, MappingError> {
         let began = Instant::now();
-        let outcome = self.changes(input, facts, cost_max);
+        let outcome = self.compute_changes(input, facts, cost_max);
         let failures: &[Reason] = match &outcome {
             Ok(changes) => &changes.failures,
             // The mapping will be retried on a helper thread.
@@ -298,20 +303,20 @@ impl Mapping {
         }
     }
 
-    fn changes(
+    fn compute_changes(
         &self,
         input: &InputBody,
         facts: MessageFacts<'_>,
         cost_max: u64,
     ) -> Result<Changes, MappingError> {
-        let body = self.read(input, facts.budget)?;
+        let body = self.parse_body(input, facts.budget)?;
         let value = body.as_ref().map(|body| &body.value);
         let is_request = facts.response.is_none();
 
         // If the body can stay unchanged, the target must read it as the expressions do.
         let is_ambiguous = value.is_some() && input.is_type_ambiguous;
         if is_request && is_ambiguous && self.may_keep_body(input) {
-            return Err(MappingError::Type);
+            return Err(MappingError::UnsupportedType);
         }
 
         let facts = MessageFacts {
@@ -335,12 +340,8 @@ impl Mapping {
             }
         }
 
-        let new_format = match input.to {
-            Some(to) if to != input.format && (body.is_some() || input.needs_envelope()) => {
-                Some(to)
-            }
-            _ => None,
-        };
+        let has_output = body.is_some() || input.needs_envelope();
+        let new_format = input.to.filter(|to| has_output && *to != input.format);
         let new_body = self.new_body(input, body.as_ref(), new_format, &facts, cost_max)?;
 
         // A JSON string can smuggle form fields, so the target must not guess the type.
@@ -362,7 +363,7 @@ impl Mapping {
     fn new_body(
         &self,
         input: &InputBody,
-        original: Option<&ReadBody>,
+        original: Option<&ParsedBody>,
         new_format: Option<Format>,
         facts: &MessageFacts<'_>,
         cost_max: u64,
@@ -374,6 +375,8 @@ impl Mapping {
                 program.run_json(facts, cost_max)?
             }
             (BodyChange::Edit(edit), Some(document)) if is_request => {
+                // A client could spell a name differently, so edit all spellings that the target
+                // accepts.
                 let spelling = input.to.unwrap_or(input.format).spelling();
                 edit.apply_untrusted(document, spelling, facts, cost_max)?
             }
@@ -381,6 +384,7 @@ impl Mapping {
             _ if new_format.is_none() => return Ok(None),
             // Only the format changes.
             (_, Some(document)) => document.to_json(),
+            // An envelope for a request without a body.
             (_, None) => b"{}".to_vec(),
         };
 
@@ -407,6 +411,7 @@ impl Mapping {
         if let Some(Err(reason)) = status {
             failures.push(reason);
         }
+        // On a worker thread, this error makes the caller try again on a helper thread.
         if failures.contains(&Reason::Cost) && cost_max < COST_ON_HELPER {
             return Err(MappingError::TooMuchWork);
         }
@@ -422,22 +427,23 @@ impl Mapping {
 
     /// Parses the body. Returns `None` if there is none, or if it can't be read and may pass. The
     /// other changes still apply then, so that clients can't bypass them.
-    fn read(
+    fn parse_body(
         &self,
         input: &InputBody,
         budget: Option<&Budget>,
-    ) -> Result<Option<ReadBody>, MappingError> {
+    ) -> Result<Option<ParsedBody>, MappingError> {
         let Some(body) = input.body.clone() else {
             return Ok(None);
         };
 
-        let passes_invalid = self.passes_invalid || (input.is_assumed_json && !self.refuses(None));
+        let passes_other_types = !self.refuses(None);
+        let passes_invalid = self.passes_invalid || (input.is_assumed_json && passes_other_types);
         let parsed = self
             .formats
             .read(input.format, &input.encoding, body, self.bytes_max, budget);
         match parsed {
             Ok(body) => Ok(Some(body)),
-            Err(MappingError::Larger(_)) if self.passes_larger => Ok(None),
+            Err(MappingError::TooLarge(_)) if self.passes_larger => Ok(None),
             Err(MappingError::Encoding | MappingError::Json(_) | MappingError::Xml(_))
                 if passes_invalid =>
             {

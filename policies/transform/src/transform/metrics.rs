@@ -13,6 +13,7 @@ use policy::{
 };
 use prometheus::proto::{Metric, MetricType};
 
+// The name and help text of each metric.
 const FAILURES: (&str, &str) = (
     "phalanx_expression_failures_total",
     "Expressions of a `transform` or `soap` policy that have failed: a value is \
@@ -39,11 +40,13 @@ const BOUNDS: [Duration; 6] = [
 #[derive(Debug, Default)]
 pub(super) struct MappingCounts([Stripe; STRIPES]);
 
+/// One shard of the counters. It has its own cache line, so that threads rarely contend.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 struct Stripe {
-    /// Messages by [`BOUNDS`].
+    /// The number of messages in each bucket of [`BOUNDS`], and above the last bound.
     durations: [AtomicU64; BOUNDS.len() + 1],
+    /// The sum of all durations.
     duration_ns: AtomicU64,
     /// Failed expressions by [`REASONS`].
     failures: [AtomicU64; REASONS.len()],

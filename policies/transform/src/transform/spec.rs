@@ -191,6 +191,7 @@ impl EditSpec {
             .chain(self.rename.keys())
             .chain(self.set.keys());
         for member in members {
+            // A `*` is allowed in a quoted name such as `['*']`.
             let has_wildcard = member.contains('*') && !member.contains("['");
             let is_json_path = member.starts_with("$.") || member.starts_with("$[");
             let is_json_pointer = member.starts_with('/');

@@ -62,7 +62,7 @@ fn run_within(response: &Value, body: &str, cost_max: u64) -> Result<Changes, Ma
     };
     let headers = HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static(kind))]);
     let mapping = mapping.unwrap();
-    let format = mapping.formats.readable(&headers);
+    let format = mapping.formats.readable_format(&headers);
     let to = mapping.formats.choose(&headers);
     let input = InputBody::new(
         &headers,

@@ -54,6 +54,7 @@ fn run<T>(
     waiter: Option<&Waiter>,
     check: impl FnOnce(&Budget<'_>) -> T,
 ) -> Option<Result<T, Overloaded>> {
+    // An empty permit, which grows during the check.
     let Some(reserved) = memory.charge(0).map(RefCell::new) else {
         return Some(Err(Overloaded));
     };

@@ -36,7 +36,8 @@ impl CheckResponse {
         }
     }
 
-    fn reads(&self, response: &Response<ResponseBody>) -> bool {
+    /// True if the response has a body that the description constrains.
+    fn checks_body(&self, response: &Response<ResponseBody>) -> bool {
         changed_body::has_whole_body(&self.method, response)
             && self
                 .operation
@@ -58,11 +59,15 @@ fn overloaded(_: Overloaded) -> Option<String> {
 
 impl ResponseHook for CheckResponse {
     fn reads_body(&self, response: &Response<ResponseBody>) -> Option<usize> {
-        self.reads(response).then_some(self.policy.bytes_max)
+        self.checks_body(response).then_some(self.policy.bytes_max)
     }
 
     fn needs_whole_body(&self, partial: Option<&HeaderMap>) -> bool {
-        let is_read = |headers| self.operation.reads_response(206, content_type(headers));
+        let partial_status = StatusCode::PARTIAL_CONTENT.as_u16();
+        let is_read = |headers| {
+            self.operation
+                .reads_response(partial_status, content_type(headers))
+        };
         !self.policy.is_shadow
             && self.operation.needs_whole_response()
             && partial.is_none_or(is_read)
@@ -78,7 +83,7 @@ impl ResponseHook for CheckResponse {
             return None;
         }
 
-        let body = if self.reads(response) {
+        let body = if self.checks_body(response) {
             match response.body().content() {
                 Ok(body) => Some(body.clone()),
                 Err(missing) => {
@@ -141,5 +146,6 @@ impl ResponseHook for CheckResponse {
         ))
     }
 
+    /// A valid response passes unchanged.
     fn respond(self: Box<Self>, _: &mut Response<ResponseBody>, _: &ResponseFacts<'_>) {}
 }

@@ -48,6 +48,7 @@ impl Mapping {
                 let path = format!("{path}.query");
                 CompiledQuery::compile(&spec.query, scope, secrets, &path, violations)
             }
+            // This is the mapping of a response, which has no query.
             None => CompiledQuery::default(),
         };
 
@@ -99,7 +100,8 @@ fn is_body(variable: &Name) -> bool {
     variable.as_str() == "body"
 }
 
-/// Edits cover all spellings of a name, but an expression reads exactly one member.
+/// Returns how the mapping matches the names of body members. Edits cover all spellings of a name,
+/// but an expression reads exactly one member.
 fn field_names(variables: &[Name]) -> FieldNames {
     if variables.iter().any(is_body) {
         FieldNames::Exact
