@@ -1,5 +1,6 @@
-//! Operations that can only revoke access. They are allowed while the config is frozen, get no
-//! default guard, and wait briefly for all nodes.
+//! Recognizes config operations that can only revoke access. Such an operation may be urgent. So it
+//! is allowed while the config is frozen, gets no default guard (the automatic rollback after a
+//! rise in errors), and waits briefly until all nodes have installed it.
 
 use std::collections::BTreeSet;
 
@@ -18,8 +19,8 @@ impl Config {
             .is_some_and(|sso| sso.changed == login.sso_changed)
     }
 
-    /// True if this operation creates a consumer, or repeats that. Sign-ups get no default guard,
-    /// and don't wait for an open change.
+    /// True if this operation creates a consumer, or is a retry of such a creation. Sign-ups get no
+    /// default guard, and don't wait until another guarded change has ended.
     pub fn is_sign_up(&self, op: &Op) -> bool {
         let Op::Put {
             kind: Kind::Consumer,
@@ -87,7 +88,7 @@ impl Config {
             }
             Kind::Certificate if let Some(old) = self.certificates.get(name) => {
                 serde_json::from_slice::<Certificate>(doc)
-                    .is_ok_and(|new| only_sets_lists(&old.spec, new))
+                    .is_ok_and(|new| only_updates_crls(&old.spec, new))
             }
             _ => false,
         }
@@ -103,13 +104,15 @@ fn only_disables(old: &Consumer, new: &Consumer) -> bool {
 }
 
 /// True if the only change is additional entries in deny lists. A policy in shadow mode denies
-/// nothing. A new entry may not use a secret: its refusals would show the signature of any text,
-/// digit by digit.
+/// nothing. A new entry must not use a secret: by watching which requests are refused, its author
+/// could learn the signature of any text, digit by digit.
 fn only_denies_more(old: &Policy, new: &Policy, catalog: &dyn PolicyCatalog) -> bool {
     let Some(schema) = catalog.schema(&new.kind) else {
         return false;
     };
 
+    // Copy the extended deny lists into the old policy. Any difference that remains is another
+    // change.
     let mut extended = old.clone();
     for (field, list) in &new.body {
         let is_deny_list = schema.access_list(field, list) == Some(AccessList::Deny);
@@ -151,7 +154,7 @@ fn keeps_entries(old: &Value, new: &Value) -> bool {
 
 /// True if only the revocation lists change, and are not removed. The checks of the data plane
 /// refuse an older or missing list.
-fn only_sets_lists(old: &Certificate, mut new: Certificate) -> bool {
+fn only_updates_crls(old: &Certificate, mut new: Certificate) -> bool {
     let Some(before) = &old.client else {
         return false;
     };
@@ -159,9 +162,10 @@ fn only_sets_lists(old: &Certificate, mut new: Certificate) -> bool {
         return false;
     };
 
-    let has_lists = !after.crl.is_empty();
+    let has_crls = !after.crl.is_empty();
+    // With the old CRLs in place, the comparison covers all other fields.
     after.crl.clone_from(&before.crl);
-    has_lists && *old == new
+    has_crls && *old == new
 }
 
 fn is_subset<T: Ord>(part: &[T], whole: &[T]) -> bool {

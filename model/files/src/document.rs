@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
-use crate::{Error, Source, ValueOptions, folder, values::Values};
+use crate::{Error, STDIN_PATH, Source, ValueOptions, folder, values::Values};
 
 /// The maximum number of reported problems. Each one costs a search for its line.
 const PROBLEMS_MAX: usize = 1_000;
@@ -33,7 +33,8 @@ impl Origins {
 
     /// Returns `FILE:LINE` for a path. `None` if its object is not in the document.
     fn locate(&self, path: &str) -> Option<String> {
-        // Names may contain dots, so try each prefix that has a kind and a name.
+        // Names may contain dots, so try each prefix that has a kind and a name. For
+        // `routes.a.b.hosts`, these are `routes.a.b` and `routes.a`.
         let objects = path
             .rmatch_indices('.')
             .map(|(end, _)| &path[..end])
@@ -72,7 +73,7 @@ pub fn document(paths: &[String], options: &ValueOptions) -> Result<MergedDocume
     for path in paths {
         for file in folder::files(path, &mut merger.problems)? {
             let is_repeated = match std::fs::canonicalize(&file) {
-                Ok(real_path) if file != "-" => !seen.insert(real_path),
+                Ok(real_path) if file != STDIN_PATH => !seen.insert(real_path),
                 _ => false,
             };
             if is_repeated {
@@ -102,13 +103,14 @@ pub fn document(paths: &[String], options: &ValueOptions) -> Result<MergedDocume
 
     // A missing version is reported at the start of the first file.
     let mut origins = merger.origins;
-    origins.by_path.entry("version".to_owned()).or_default();
+    origins.by_path.entry("version".to_owned()).or_insert(0);
     Ok(MergedDocument {
         json: Some(Value::Object(merger.document).to_string()),
         origins,
     })
 }
 
+/// The merged document so far, and the problems found on the way.
 #[derive(Default)]
 struct Merger {
     values: Values,
@@ -120,7 +122,8 @@ struct Merger {
 impl Merger {
     fn add_file(&mut self, file: &Source) {
         let sources = file.split();
-        // A file may be empty because a script has failed. `--prune` would delete its objects.
+        // An empty file is an error: a script may have failed to write it, and `--prune` would then
+        // delete its objects.
         if sources.is_empty() {
             self.problems
                 .push(format!("{}: the document is empty", file.name));
@@ -152,6 +155,7 @@ impl Merger {
                     *field = value;
                 }
                 Err(problem) => {
+                    // Give up on this document if more messages would not help.
                     if self.values.is_over_budget() || self.problems.len() >= PROBLEMS_MAX {
                         return Err(located(&problem));
                     }
@@ -179,6 +183,7 @@ impl Merger {
         let mut conflicts = Vec::new();
         let merged = self.document.entry(field.clone()).or_insert(Value::Null);
         match (merged, value) {
+            // The first source with this field.
             (merged @ Value::Null, value) => {
                 for name in value.as_object().into_iter().flat_map(Map::keys) {
                     self.origins
@@ -200,12 +205,13 @@ impl Merger {
                     }
                 }
             }
+            // A scalar such as `version` may be repeated with the same value.
             (merged, value) if *merged == value => {}
             _ => conflicts.push((field, "has another value in")),
         }
 
-        let room = PROBLEMS_MAX.saturating_sub(self.problems.len());
-        for (path, conflict) in conflicts.into_iter().take(room) {
+        let problems_left = PROBLEMS_MAX.saturating_sub(self.problems.len());
+        for (path, conflict) in conflicts.into_iter().take(problems_left) {
             let earlier = self.origins.locate(&path).unwrap_or_default();
             let location = source.locate(&path);
             self.problems

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::Error;
+use crate::{Error, STDIN_PATH};
 
 /// The file name extensions of documents, in upper or lower case.
 const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
@@ -15,7 +15,7 @@ const DEPTH_MAX: usize = 16;
 /// # Errors
 /// The same as for [`list`].
 pub fn files(path: &str, problems: &mut Vec<String>) -> Result<Vec<String>, Error> {
-    if path == "-" || !Path::new(path).is_dir() {
+    if path == STDIN_PATH || !Path::new(path).is_dir() {
         return Ok(vec![path.to_owned()]);
     }
     let mut files = Vec::new();
@@ -53,7 +53,8 @@ pub fn list(
     for path in entries {
         let file_name = path.file_name().unwrap_or_default();
         let name = file_name.to_string_lossy().to_lowercase();
-        if name.starts_with(['.', '#']) || name.ends_with('~') || name == "lost+found" {
+        let is_hidden_or_backup = name.starts_with(['.', '#']) || name.ends_with('~');
+        if is_hidden_or_backup || name == "lost+found" {
             continue;
         }
 
@@ -68,6 +69,7 @@ pub fn list(
                 path.display()
             ));
         } else if suffixes.any(|suffix| name.contains(&suffix)) {
+            // A name such as `routes.yaml.new`.
             problems.push(format!(
                 "{}: is this a document? Rename it to end with .yaml, .yml or .json, or to begin \
                  with a dot if not",

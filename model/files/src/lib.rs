@@ -21,6 +21,9 @@ pub use self::{
     values::ValueOptions,
 };
 
+/// The path that stands for standard input.
+const STDIN_PATH: &str = "-";
+
 /// Why the files can't be used.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Error {
@@ -78,7 +81,7 @@ pub fn is_stdin_read() -> bool {
 /// # Errors
 /// Fails if the input is unreadable or not UTF-8, or if standard input was already read.
 pub fn read(path: &str) -> Result<String, Error> {
-    if path != "-" {
+    if path != STDIN_PATH {
         return std::fs::read_to_string(path).map_err(|error| Error::unreadable(path, &error));
     }
 

@@ -6,8 +6,9 @@ use model::document::DOCUMENT_BYTES_MAX;
 use serde_json::Value;
 use yaml::{Outline, Tagged};
 
-use crate::{Error, read};
+use crate::{Error, STDIN_PATH, read};
 
+const BYTE_ORDER_MARK: char = '\u{feff}';
 pub(crate) const VALUE_TAG: &str = "!value";
 /// The tags that refer to values.
 const TAGS: [&str; 2] = [VALUE_TAG, "!sub"];
@@ -17,7 +18,7 @@ pub struct Source {
     /// The name of the file for messages.
     pub name: String,
     /// The number of lines in the file before `text`.
-    offset: usize,
+    lines_before: usize,
     text: String,
     /// Only built when it is needed, such as for the line of an error.
     outline: OnceLock<Option<Outline>>,
@@ -29,15 +30,19 @@ impl Source {
     /// # Errors
     /// The same as for [`read`].
     pub fn read(path: &str) -> Result<Self, Error> {
-        let name = if path == "-" { "standard input" } else { path };
+        let name = if path == STDIN_PATH {
+            "standard input"
+        } else {
+            path
+        };
         let text = read(path)?;
-        Ok(Self::new(name, 0, text.trim_start_matches('\u{feff}')))
+        Ok(Self::new(name, 0, text.trim_start_matches(BYTE_ORDER_MARK)))
     }
 
-    fn new(name: &str, offset: usize, text: &str) -> Self {
+    fn new(name: &str, lines_before: usize, text: &str) -> Self {
         Self {
             name: name.to_owned(),
-            offset,
+            lines_before,
             text: text.to_owned(),
             outline: OnceLock::new(),
         }
@@ -61,7 +66,7 @@ impl Source {
         for (index, line) in self.text.split_inclusive('\n').enumerate() {
             let after_start = strip_marker(line, "---");
             if after_start.is_some() {
-                // A directive belongs to the document that this marker begins.
+                // A directive such as `%YAML 1.2` belongs to the document that this marker begins.
                 if !is_after_directive {
                     if has_content {
                         documents.push(current);
@@ -90,14 +95,15 @@ impl Source {
 
     /// Parses the text, and also returns the scalars that refer to values.
     pub(crate) fn parse_template(&self) -> Result<(Value, Vec<Tagged>), String> {
-        // With empty lines before the text, the parser's errors have the lines of the whole file.
-        let (value, mut tagged) = parse_template(&self.text).map_err(|error| {
-            let padded = "\n".repeat(self.offset) + self.text.as_str();
-            let error = parse_template(&padded).err().unwrap_or(error);
+        // After an error, parse again with empty lines before the text, so that the message has the
+        // line number in the whole file.
+        let (value, mut tagged) = parse_with_tags(&self.text).map_err(|error| {
+            let padded = "\n".repeat(self.lines_before) + self.text.as_str();
+            let error = parse_with_tags(&padded).err().unwrap_or(error);
             format!("{}: {error}", self.name)
         })?;
         for scalar in &mut tagged {
-            scalar.line += self.offset;
+            scalar.line += self.lines_before;
         }
         Ok((value, tagged))
     }
@@ -112,7 +118,7 @@ impl Source {
     /// Returns `FILE:LINE` for a path such as `routes.a.hosts[0]`.
     pub(crate) fn locate(&self, path: &str) -> String {
         let line = self.outline().map_or(1, |outline| outline.line(path));
-        format!("{}:{}", self.name, self.offset + line)
+        format!("{}:{}", self.name, self.lines_before + line)
     }
 
     /// Adds the file and line to a node's errors about the object at the path `object`, such as
@@ -138,7 +144,9 @@ fn strip_marker<'l>(line: &'l str, marker: &str) -> Option<&'l str> {
         .filter(|rest| rest.is_empty() || rest.starts_with([' ', '\t', '\r', '\n']))
 }
 
-fn parse_template(text: &str) -> Result<(Value, Vec<Tagged>), String> {
+/// Parses a document, and returns its tagged scalars too. The regular parser rejects tags, so a
+/// text with tags is parsed again without them.
+fn parse_with_tags(text: &str) -> Result<(Value, Vec<Tagged>), String> {
     let parse = |text: &str| model::document::parse(text).map_err(|violation| violation.message);
     match parse(text) {
         Err(_) if TAGS.iter().any(|tag| text.contains(*tag)) => {
@@ -164,7 +172,7 @@ mod tests {
         assert_eq!(
             documents
                 .iter()
-                .map(|document| document.offset)
+                .map(|document| document.lines_before)
                 .collect::<Vec<_>>(),
             [0, 7, 9]
         );

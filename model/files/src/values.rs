@@ -55,6 +55,7 @@ impl Values {
                 )));
             };
 
+            // This file overrides earlier values, so their spellings no longer apply.
             values
                 .spellings
                 .retain(|name, _| !by_name.contains_key(name));
@@ -83,7 +84,7 @@ impl Values {
     pub(crate) fn resolve(&mut self, scalar: &Tagged) -> Result<Value, String> {
         match scalar.tag {
             VALUE_TAG => {
-                let value = self.get(&scalar.text)?.clone();
+                let value = self.use_value(&scalar.text)?.clone();
                 self.charge(value.to_string().len())?;
                 Ok(value)
             }
@@ -105,7 +106,8 @@ impl Values {
         }
     }
 
-    fn get(&mut self, name: &str) -> Result<&Value, String> {
+    /// Returns a value, and marks it as used.
+    fn use_value(&mut self, name: &str) -> Result<&Value, String> {
         self.unused.remove(name);
         // Null would turn a field into its default, such as all hosts.
         let value = self.by_name.get(name).filter(|value| !value.is_null());
@@ -120,6 +122,7 @@ impl Values {
         while let Some((before, after)) = template.split_once("${") {
             result.push_str(before);
             if before.ends_with('$') {
+                // The first `$` of `$${` is already in the result.
                 result.push('{');
                 template = after;
                 continue;
@@ -128,8 +131,8 @@ impl Values {
             let (name, rest) = after
                 .split_once('}')
                 .ok_or("`${` has no `}`: write `$${` for this text")?;
-            let length = result.len();
-            match self.get(name)? {
+            let length_before = result.len();
+            match self.use_value(name)? {
                 Value::String(text) => result.push_str(text),
                 Value::Array(_) | Value::Object(_) => {
                     return Err(format!(
@@ -143,7 +146,7 @@ impl Values {
                     result.push_str(spelling);
                 }
             }
-            self.charge(result.len() - length)?;
+            self.charge(result.len() - length_before)?;
             template = rest;
         }
 
