@@ -1,4 +1,7 @@
 //! One attempt: sends a request to one target and waits for the head of the response.
+//!
+//! A *login* is connection-based authentication (NTLM, Negotiate): see [`crate::client::caller`].
+//! A *reservation* restricts a pooled connection to certain requests, such as those of a login.
 
 mod extended_connect;
 mod failure;
@@ -51,13 +54,13 @@ pub(crate) async fn attempt(
     } = to;
     let limits = timeouts.start_attempt(&upstream.spec.timeout);
     let pool = to.pool();
-    let login = caller.login(target.state.id, request.headers());
+    let login = caller.begin_or_continue_login(target.state.id, request.headers());
     let has_login = login.is_some();
     let reservation = upstream
         .transport
         .reservation(request.headers(), caller.connection, login);
 
-    let accept = websocket_accept(upstream.transport.protocols, &request)?;
+    let websocket_accept = websocket_accept_value(upstream.transport.protocols, &request)?;
     let descriptor = reserve_descriptor(to, caller)?;
 
     // The total timeout may expire before this attempt's timeout.
@@ -105,12 +108,21 @@ pub(crate) async fn attempt(
             connection: TargetConnection::Http2(slot),
             reused,
         })) => {
+            // A stream shares its connection, so it needs no file descriptor of its own.
             drop(descriptor);
             caller.add_attempt();
-            let sent = match accept {
+            let sent = match websocket_accept {
                 None => Box::pin(http2::send(to, caller, limits, slot, request)).await,
-                Some(accept) => {
-                    Box::pin(open_websocket(to, caller, limits, slot, request, accept)).await
+                Some(websocket_accept) => {
+                    Box::pin(open_websocket(
+                        to,
+                        caller,
+                        limits,
+                        slot,
+                        request,
+                        websocket_accept,
+                    ))
+                    .await
                 }
             };
             let mut failed = match sent {
@@ -136,7 +148,7 @@ fn is_upgrade(request: &Request<RequestBody>) -> bool {
 
 /// Returns the `Sec-WebSocket-Accept` for an upgrade that must go over HTTP/2, or `None` for any
 /// other request. Fails unless the upgrade is a WebSocket, the only kind that works over HTTP/2.
-fn websocket_accept(
+fn websocket_accept_value(
     protocols: Protocols,
     request: &Request<RequestBody>,
 ) -> Result<Option<HeaderValue>, FailedAttempt> {
@@ -158,8 +170,9 @@ fn can_fall_back_to_http1(
     is_requested && to.upstream.transport.protocols == Protocols::Both && caller.can_log_in()
 }
 
-/// Charges an HTTP/1.1 connection to the client's network, if the attempt may need one. That comes
-/// before the connection is opened, because many streams may open one at the same time.
+/// Charges the file descriptor of an HTTP/1.1 connection to the client's budget, if the attempt may
+/// need one. Only HTTP/2 clients are charged, because each of their streams can open a connection.
+/// The charge comes before the connection is opened, because many streams may do so at once.
 fn reserve_descriptor(
     to: Destination<'_>,
     caller: &Caller<'_>,

@@ -1,6 +1,10 @@
 //! Load balancing: chooses the endpoint for each attempt. A login or a sticky cookie of the client
 //! takes precedence. Otherwise the upstream's strategy chooses. Endpoints that are unavailable or
 //! were tried before are skipped.
+//!
+//! Endpoints are grouped into *levels* by priority and zone. Each level gets a share of the
+//! requests that depends on its health. A level with too few available endpoints is in *panic
+//! mode*, and ignores health. A *login* is connection-based authentication (NTLM, Negotiate).
 
 mod candidates;
 mod load;
@@ -134,6 +138,7 @@ impl<'u> Choice<'u> {
         affinity.cookie(self.affinity, self.upstream.endpoints.index_of(endpoint)?)
     }
 
+    /// Prefers an available endpoint, then any untried one, and then any at all.
     fn choose(&self) -> Option<usize> {
         self.choose_available()
             .or_else(|| self.draw(|index, _| self.is_untried(index)))
@@ -144,21 +149,22 @@ impl<'u> Choice<'u> {
     fn choose_available(&self) -> Option<usize> {
         self.refresh_shares();
 
-        let all = self.upstream.endpoints.all();
+        let endpoints = self.upstream.endpoints.all();
         for index in self.login.into_iter().chain(self.affinity.bound) {
-            if self.is_untried(index) && is_available(&all[index]) {
+            if self.is_untried(index) && is_available(&endpoints[index]) {
                 return Some(index);
             }
         }
 
         let is_eligible = |index: usize, in_panic: bool| {
-            self.is_untried(index) && (in_panic || is_available(&all[index]))
+            self.is_untried(index) && (in_panic || is_available(&endpoints[index]))
         };
         let window_ms = timer::millis(self.upstream.spec.slow_start);
         // Slow start does not apply to hashed requests: a key must always lead to the same target.
         if window_ms > 0 && self.affinity.hash.is_none() {
             let is_accepted = |index: usize, in_panic| {
-                is_eligible(index, in_panic) && slow_start::accepts(&all[index].state, window_ms)
+                is_eligible(index, in_panic)
+                    && slow_start::accepts(&endpoints[index].state, window_ms)
             };
             if let Some(index) = self.draw(is_accepted) {
                 return Some(index);
@@ -190,6 +196,8 @@ impl<'u> Choice<'u> {
         };
 
         let number = match self.affinity.hash {
+            // Draws within a level count from 0, so `u64::MAX` gives an unrelated number for the
+            // level.
             Some(hash) => maglev::next_choice(hash, u64::MAX),
             None => random::number(),
         };
@@ -216,6 +224,7 @@ impl<'u> Choice<'u> {
             (Balance::Maglev(_), Some(hash), Some(table)) => {
                 candidates.first_eligible(|draw| table.at(maglev::next_choice(hash, draw)))
             }
+            // Maglev falls back to round robin for a request without its hash key.
             (Balance::RoundRobin | Balance::Maglev(_), ..) => {
                 let rotation = &self.upstream.state.rotation;
                 candidates.first_eligible(|_| level.draw.in_rotation(rotation.next()))

@@ -117,12 +117,7 @@ impl Client {
             counts,
             traffic: Traffic::default(),
             has_title_case: false,
-            own_connection: Rc::new(Connection::new(
-                (Ipv4Addr::LOCALHOST, 0).into(),
-                false,
-                0,
-                false,
-            )),
+            own_connection: Rc::new(placeholder_connection()),
             descriptor_shortages: shared.descriptor_shortages.clone(),
         }
     }
@@ -138,6 +133,8 @@ impl Client {
     /// True if the gateway may keep this new socket. If it exceeds the file descriptor budget, an
     /// idle upstream connection is closed in exchange.
     pub fn has_descriptor(&self, socket: &impl AsRawFd) -> bool {
+        // The kernel assigns the lowest free number, so a high one means that all lower ones are in
+        // use.
         socket.as_raw_fd() < self.limits.descriptors_end || self.free_descriptor()
     }
 
@@ -156,4 +153,12 @@ impl Client {
     pub fn descriptor_shortages(&self) -> usize {
         self.descriptor_shortages.load(Relaxed)
     }
+}
+
+fn placeholder_connection() -> Connection {
+    let peer = (Ipv4Addr::LOCALHOST, 0).into();
+    let is_trusted = false;
+    let rate_min = 0;
+    let is_tls = false;
+    Connection::new(peer, is_trusted, rate_min, is_tls)
 }

@@ -51,7 +51,7 @@ pub struct CompiledUpstream {
     /// The addresses of its targets, without drained ones. Targets with weight 0 are included only
     /// if the upstream uses sticky cookies.
     pub endpoints: Endpoints,
-    /// The other addresses of its targets.
+    /// The addresses of its targets that get no new requests.
     pub(crate) drained: Drained,
     /// True if there are no endpoints yet, because a source has not answered.
     pub is_resolving: bool,
@@ -60,7 +60,7 @@ pub struct CompiledUpstream {
     /// When the endpoints last changed without a change of the config, in whole milliseconds.
     /// The epoch if they never did. The first answer of a source is no change.
     pub targets_changed_at: Timestamp,
-    /// Set while a source holds targets.
+    /// Set while the upstream keeps using the former targets of a source that has become empty.
     hold: Option<Box<Hold>>,
     /// How to read the session affinity of requests, if it is configured.
     pub affinity: Option<Box<AffinityRules>>,
@@ -163,7 +163,7 @@ impl CompiledUpstream {
         let affinity = AffinityRules::compile(name, spec, &endpoints, context.secret)?;
         let headers = UpstreamHeaders::compile(name, spec, &context.secrets)?;
         let token = token::compile(name, spec, old, context)?;
-        let connections = old.and_then(|old| old.connections.as_ref());
+        let old_connections = old.and_then(|old| old.connections.as_ref());
 
         Ok(Self {
             name: name.clone(),
@@ -181,7 +181,7 @@ impl CompiledUpstream {
             state,
             retry: RetryRule::new(&spec.retry),
             failures: FailureConditions::new(&spec.health.passive.on, &DEFAULT_FAILURES),
-            connections: Connections::new(spec.limits.connections, connections),
+            connections: Connections::new(spec.limits.connections, old_connections),
             headers,
             token,
             _interval_limits: names
@@ -212,8 +212,9 @@ impl CompiledUpstream {
     ) -> Timestamp {
         let old_ids = self.endpoints.all().iter().map(|old| old.state.id);
         let new_ids = endpoints.all().iter().map(|new| new.state.id);
-        let has_changed =
-            Arc::ptr_eq(&self.spec, spec) && !self.has_pending_source && old_ids.ne(new_ids);
+        // An upstream that is recompiled without a config change gets the same `Arc`.
+        let has_same_config = Arc::ptr_eq(&self.spec, spec);
+        let has_changed = has_same_config && !self.has_pending_source && old_ids.ne(new_ids);
         if has_changed {
             Timestamp::now().truncate_to_millis()
         } else {
@@ -241,7 +242,7 @@ pub struct CompileContext {
     /// Gets the access tokens of upstreams. Without it, upstreams that need a token refuse
     /// requests.
     pub tokens: Option<Arc<dyn TokenSource>>,
-    /// The way to outside servers, with the HTTP proxy of this node.
+    /// Connects to outside servers, through the HTTP proxy of this node if it has one.
     pub connector: Arc<Connector>,
     /// The upstreams that may connect through the HTTP proxy.
     pub proxied: BTreeSet<Name>,

@@ -11,6 +11,7 @@ use http::{HeaderValue, Request, Response, StatusCode};
 use super::{
     AttemptResult, FailedAttempt,
     http2::response_on_stream,
+    log_failure,
     timeouts::{AttemptLimits, next_check},
 };
 use crate::{
@@ -92,18 +93,14 @@ pub(crate) async fn open_websocket(
             let tunnel = RawBody::WebSocket(Box::new(body.into_tunnel(sender)));
             response_on_stream(slot, Response::from_parts(parts, tunnel), request)
         }
+        // An HTTP/2 client would mistake any 2xx for an established tunnel.
         Ok(response) if response.status().is_success() => Err(FailedAttempt::invalid_response()),
         Ok(response) => {
             sender.end();
             response_on_stream(slot, response.map(RawBody::Http2), request)
         }
         Err(error) => {
-            tracing::debug!(
-                upstream = %upstream.name,
-                target = %target.label,
-                %error,
-                "an attempt at a target failed"
-            );
+            log_failure(to, &error);
             Err(FailedAttempt {
                 unsent: http2::not_processed(&error).is_some(),
                 ..FailedAttempt::reset(request)

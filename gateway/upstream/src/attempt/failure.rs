@@ -92,6 +92,7 @@ impl FailedAttempt {
         upload: Option<&Progress>,
     ) -> Self {
         let exceeded = upload.and_then(Progress::exceeded);
+        // The metric counts only the node's limit, not the limits of policies.
         if exceeded.is_some() && exceeded == client.limits.body_bytes_max {
             client.metrics.count_limit(Limit::BodyBytes);
         }
@@ -113,6 +114,7 @@ impl FailedAttempt {
             caller.remove_attempt();
         }
         Self {
+            // Only a reset suggests that the target had closed the pooled connection.
             reused: reused && self.kind == FailureKind::Reset,
             ..self
         }

@@ -26,6 +26,7 @@ pub(crate) async fn wait_for(
         .await
         .flatten();
     match first {
+        // The wait is over, or the body has ended without a frame.
         None => Ok(answer),
         Some(Ok(first)) => {
             let status = first
@@ -37,9 +38,12 @@ pub(crate) async fn wait_for(
         }
         Some(Err(error)) => {
             if let Some(upload) = &answer.open_request.upload
-                && let Some(own_error) = upload.error()
+                && let Some(upload_error) = upload.error()
             {
-                return Err(FailedAttempt::final_failure(own_error, FailureKind::Client));
+                return Err(FailedAttempt::final_failure(
+                    upload_error,
+                    FailureKind::Client,
+                ));
             }
             if call.may_have_expired(&error) {
                 let timeout = ErrorResponse::from_target(Reason::RequestTimeout);

@@ -43,13 +43,16 @@ pub(super) async fn send(
         client, upstream, ..
     } = to;
     let AttemptLimits {
-        response: limit,
+        response: response_timeout,
         ends_at,
     } = limits;
     let upload = exchange.request().body().progress();
     let bytes_max = client.limits.head_bytes_max;
 
-    let mut wait = limit;
+    // Each round waits until the response timeout could have expired. During an upload that timeout
+    // has not started yet, so there may be more rounds. A target that stays silent is also checked
+    // for having left the DNS, in a boxed future.
+    let mut wait = response_timeout;
     let received = loop {
         // Interim responses do not extend the time limit.
         let mut reading_head = std::future::poll_fn(|cx| {
@@ -68,9 +71,11 @@ pub(super) async fn send(
 
         let remaining = match Box::pin(silence::wait(to, check_at, reading_head)).await {
             Waited::Response(received) => break received,
-            Waited::Deadline => remaining_time(limit, ends_at, upload.as_deref(), |_| {
-                exchange.blocked_since()
-            }),
+            Waited::Deadline => {
+                remaining_time(response_timeout, ends_at, upload.as_deref(), |_| {
+                    exchange.blocked_since()
+                })
+            }
             Waited::Gone => Err(FailureKind::Timeout),
         };
         match remaining {

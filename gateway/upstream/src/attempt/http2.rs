@@ -48,7 +48,7 @@ pub(super) async fn send(
         target,
     } = to;
     let AttemptLimits {
-        response: limit,
+        response: response_timeout,
         ends_at,
     } = limits;
     let upload = request.body().progress();
@@ -66,7 +66,7 @@ pub(super) async fn send(
     };
 
     let saved_body = save_body(to, &mut request);
-    // A retry may need the head.
+    // A retry may need the head, so only the body is handed to the stream.
     let body = std::mem::replace(request.body_mut(), RequestBody::Empty);
     let head = request;
     if let Some(upload) = &upload {
@@ -77,7 +77,9 @@ pub(super) async fn send(
     }
 
     let mut response = pin!(sent.response());
-    let mut wait = limit;
+    // Each round waits until the response timeout could have expired. During an upload that timeout
+    // has not started yet, so there may be more rounds.
+    let mut wait = response_timeout;
     let received = loop {
         let check_at = next_check(wait, ends_at);
         let silent_at = Some(upstream.silent_at(check_at));
@@ -87,9 +89,12 @@ pub(super) async fn send(
 
         let remaining = match Box::pin(silence::wait(to, check_at, response.as_mut())).await {
             Waited::Response(received) => break received,
-            Waited::Deadline => {
-                remaining_time(limit, ends_at, upload.as_deref(), Progress::unread_since)
-            }
+            Waited::Deadline => remaining_time(
+                response_timeout,
+                ends_at,
+                upload.as_deref(),
+                Progress::unread_since,
+            ),
             Waited::Gone => Err(FailureKind::Timeout),
         };
         match remaining {
@@ -135,6 +140,7 @@ fn stream_failure(
         _ => None,
     };
 
+    // The gateway itself resets a stream if the client's body fails.
     let is_own_reset = error.is_reset() && !error.is_remote() && !error.is_library();
     let is_client_fault = is_own_reset || upload.is_some_and(Progress::is_broken);
     if restored.is_none() && is_client_fault {
@@ -197,6 +203,7 @@ fn save_body(to: Destination<'_>, request: &mut Request<RequestBody>) -> Option<
         }
         body => Replay::new(body, bytes_max, &to.client.replay_memory),
     };
+    // From now on the body is read through the replay buffer, which keeps a copy.
     if let Some(body) = replay.clone().restart() {
         *request.body_mut() = body;
     }

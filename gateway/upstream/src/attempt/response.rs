@@ -20,7 +20,7 @@ use crate::{
 
 /// A discarded response is drained only up to this size and time, to reuse its connection.
 const DISCARD_BYTES_MAX: u64 = 64 * 1024;
-const DISCARD_WAIT: Duration = Duration::from_secs(2);
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Counts a request at its target until the response has ended.
 #[derive(Debug, Default)]
@@ -28,7 +28,7 @@ pub struct OpenRequest {
     /// The stream of an HTTP/2 connection.
     #[expect(dead_code, reason = "released when dropped")]
     pub(crate) stream: Option<StreamSlot>,
-    /// The charge for an HTTP/1.1 connection.
+    /// The file descriptor of an HTTP/1.1 connection, as charged to the client's budget.
     pub(crate) descriptor: Option<Permit>,
     /// The request's part of the target's load.
     pub(crate) load: Load,
@@ -70,7 +70,7 @@ impl TargetResponse {
         task::spawn(Operation::Background, async move {
             let reading = async { while let Some(Ok(_)) = body.frame().await {} };
             // If the time runs out, the connection is closed.
-            let _ = tokio::time::timeout(DISCARD_WAIT, reading).await;
+            let _ = tokio::time::timeout(DISCARD_TIMEOUT, reading).await;
             drop(open_request);
         });
     }

@@ -45,11 +45,14 @@ impl Timeouts {
         let attempt = non_zero(route.attempt.unwrap_or(upstream.attempt));
         let total = match route.request {
             Some(limit) => non_zero(limit),
+            // The upstream's total must leave time for the route's attempt timeout.
             None => {
                 non_zero(upstream.request).map(|limit| limit.max(route.attempt.unwrap_or_default()))
             }
         };
 
+        // The response timeout must not cut a longer timeout short. A timeout of the route
+        // overrides it in any case, but one of the upstream overrides only its default.
         let is_longer = |limit: Duration| limit.is_zero() || limit > upstream.response_or_default();
         let replaces_response = match route.attempt.or(route.request) {
             Some(limit) => is_longer(limit),
@@ -88,7 +91,8 @@ impl Timeouts {
     pub(super) fn start_attempt(&self, upstream: &Timeout) -> AttemptLimits {
         let mut ends_at = self.attempt.map(timer::after);
         if !self.has_response_limit && !self.is_from_client {
-            // Only an attempt that sees its own timeout retires a dead HTTP/2 connection.
+            // An HTTP/2 connection is only retired as dead if an attempt on it times out. Without a
+            // response timeout, the attempt must therefore watch the total timeout itself.
             ends_at = ends_at.or(self.ends_at);
         }
         AttemptLimits {
@@ -147,7 +151,7 @@ pub(super) fn remaining_time(
     upload: Option<&Progress>,
     unread_since: impl FnOnce(&Progress) -> CoarseInstant,
 ) -> Result<Duration, FailureKind> {
-    let is_over = has_passed(ends_at);
+    let is_past_deadline = has_passed(ends_at);
     let Some(upload) = upload else {
         return Err(FailureKind::Timeout);
     };
@@ -155,14 +159,14 @@ pub(super) fn remaining_time(
     let since = match (upload.ended_at(), unread_since(upload)) {
         // A buffered body counts as ended while its bytes are still being written.
         (Some(ended), _) => ended.max(upload.moved_at()),
-        (None, CoarseInstant::ZERO) if is_over => return Err(FailureKind::Client),
+        (None, CoarseInstant::ZERO) if is_past_deadline => return Err(FailureKind::Client),
         // The target is waiting for the client.
         (None, CoarseInstant::ZERO) => return Ok(limit),
         (None, since) => since,
     };
 
     let remaining = limit.saturating_sub(timer::now().since(since));
-    if is_over || remaining.is_zero() {
+    if is_past_deadline || remaining.is_zero() {
         return Err(FailureKind::Timeout);
     }
     Ok(remaining)

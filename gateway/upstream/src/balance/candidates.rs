@@ -25,6 +25,7 @@ impl<F: Fn(usize) -> bool> Candidates<'_, F> {
             }
         }
 
+        // Scan all endpoints, starting at the last draw.
         (drawn..self.level.draw.count())
             .chain(0..drawn)
             .find(|index| (self.is_eligible)(*index))

@@ -20,6 +20,7 @@ const UNKNOWN_COST: f32 = 1e15;
 /// Counts a request at its endpoint until it is dropped.
 #[derive(Debug, Default)]
 pub struct Load {
+    /// Counts the request among the target's open requests, for any strategy.
     _open: Option<Arc<Stripe>>,
     /// `None` if the strategy does not use the load.
     request: Option<InFlightRequest>,
@@ -102,20 +103,23 @@ fn micros_since(sent: Instant) -> u32 {
 /// their weights.
 pub(super) fn has_less_load(first: &Endpoint, second: &Endpoint) -> bool {
     let load = |endpoint: &Endpoint| u64::from(endpoint.state.load.in_flight.load(Relaxed));
+    // Cross-multiplication compares the two ratios without a division.
     load(first) * u64::from(second.weight) <= load(second) * u64::from(first.weight)
 }
 
 /// True if the first endpoint is expected to respond at least as fast as the other. The estimate is
 /// the recent response time, multiplied by the requests in flight relative to the endpoint's
-/// weight. `mean` is the average weight.
-pub(super) fn is_faster(first: &Endpoint, second: &Endpoint, mean: f32) -> bool {
+/// weight.
+pub(super) fn is_faster(first: &Endpoint, second: &Endpoint, mean_weight: f32) -> bool {
     let now_ms = timer::now().as_millis();
     let cost = |endpoint: &Endpoint| {
         let in_flight = endpoint.state.load.in_flight.load(Relaxed);
         match endpoint.state.load.latency.expected_us(now_ms) {
+            // An endpoint without a measurement gets one request, and is then avoided until it
+            // answers.
             None if in_flight == 0 => 0.0,
             None => UNKNOWN_COST * in_flight as f32,
-            Some(us) => us * (1.0 + in_flight as f32 * mean / endpoint.weight as f32),
+            Some(us) => us * (1.0 + in_flight as f32 * mean_weight / endpoint.weight as f32),
         }
     };
     cost(first) <= cost(second)

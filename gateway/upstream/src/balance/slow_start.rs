@@ -10,13 +10,13 @@ use crate::endpoint::state::TargetState;
 /// True if the target accepts this request. During the window, it accepts only a fraction.
 pub(super) fn accepts(target: &TargetState, window_ms: u64) -> bool {
     let now_ms = timer::now().as_millis();
-    let passed_ms = now_ms.saturating_sub(target.in_use_since_ms.load(Relaxed));
-    is_accepted(passed_ms, window_ms)
+    let elapsed_ms = now_ms.saturating_sub(target.in_use_since_ms.load(Relaxed));
+    is_accepted(elapsed_ms, window_ms)
 }
 
 /// The fraction grows linearly from a tenth (Envoy's "Slow start mode" with an aggression of 1).
-fn is_accepted(passed_ms: u64, window_ms: u64) -> bool {
-    passed_ms >= window_ms || random::below(window_ms) < passed_ms.max(window_ms / 10)
+fn is_accepted(elapsed_ms: u64, window_ms: u64) -> bool {
+    elapsed_ms >= window_ms || random::below(window_ms) < elapsed_ms.max(window_ms / 10)
 }
 
 #[cfg(test)]

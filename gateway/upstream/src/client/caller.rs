@@ -1,5 +1,11 @@
-//! The sender of a request to a target. It also receives interim responses, and owns authenticated
-//! connections.
+//! The party on whose behalf a request is sent to a target: a client, or the gateway itself.
+//!
+//! NTLM and Negotiate authenticate a connection instead of a request. This is called a *login*
+//! here. After a login, the connection to the target must carry only the requests of one client
+//! connection, its [`LoginOwner`], and these requests must keep going to that target.
+//!
+//! "Client" means the downstream client. The type [`Client`] is the worker's HTTP client for
+//! upstreams.
 
 use std::net::IpAddr;
 
@@ -68,22 +74,30 @@ impl<'a> Caller<'a> {
         Self { route, ..self }
     }
 
-    /// Counts the attempts of this caller that reach a target.
+    /// Sets the counter that tells a policy whether any attempt has reached a target.
     #[must_use]
     pub fn with_delivery(self, delivery: Option<&'a Delivery>) -> Self {
         Self { delivery, ..self }
     }
 
     /// Returns the account to which the request's buffers and descriptors are charged.
-    pub(crate) fn account(&self, client: &Client) -> Account {
-        let is_proxy = self.connection.trusted
+    pub(crate) fn account(&self, http_client: &Client) -> Account {
+        // A trusted proxy that reports no other address stands for many clients.
+        let is_proxy_address = self.connection.trusted
             && self.address.to_canonical() == self.connection.peer.ip().to_canonical();
-        let is_shared = is_proxy || std::ptr::eq(self.connection, &*client.own_connection);
-        let address = (!is_shared).then_some(self.address);
+        // Requests without any client all use the same placeholder connection.
+        let is_placeholder = std::ptr::eq(self.connection, &*http_client.own_connection);
+        let charged_address = if is_proxy_address || is_placeholder {
+            None
+        } else {
+            Some(self.address)
+        };
+
+        let is_only_request = !self.connection.is_multiplexing();
         Account::new(
-            &client.request_budget,
-            address,
-            !self.connection.is_multiplexing(),
+            &http_client.request_budget,
+            charged_address,
+            is_only_request,
         )
     }
 
@@ -94,21 +108,27 @@ impl<'a> Caller<'a> {
         }
     }
 
-    /// Records that the target has not worked on an attempt.
+    /// Undoes [`Self::add_attempt`], because the target has not worked on the attempt.
     pub(crate) fn remove_attempt(&self) {
         if let Some(delivery) = self.delivery {
             delivery.remove_attempt();
         }
     }
 
-    /// Returns the owner to which the upstream connection must be pinned, if the request begins a
-    /// login or its client connection is already logged in at this target.
-    pub(crate) fn login(&self, target: u64, request: &HeaderMap) -> Option<LoginOwner> {
-        if connection_auth::is_sent(request) {
-            return Some(self.begin_login(target));
+    /// Begins a login if the request has credentials for one, or else continues the client's
+    /// earlier login at this target. Returns the owner to which the upstream connection must be
+    /// pinned, or `None` without a login.
+    pub(crate) fn begin_or_continue_login(
+        &self,
+        target_id: u64,
+        request_headers: &HeaderMap,
+    ) -> Option<LoginOwner> {
+        if connection_auth::is_sent(request_headers) {
+            return Some(self.begin_login(target_id));
         }
         let logins = &self.connection.logins;
-        (self.is_client && logins.has(target)).then(|| logins.owner(self.address))
+        let is_logged_in = self.is_client && logins.has(target_id);
+        is_logged_in.then(|| logins.owner(self.address))
     }
 
     /// Returns the index of the endpoint to which connection-based authentication pins the client.
@@ -121,24 +141,25 @@ impl<'a> Caller<'a> {
         }
     }
 
-    /// True if the client's own connection can be logged in at targets.
+    /// True if a login lasts beyond this request, which holds only for clients.
     pub(crate) fn can_log_in(&self) -> bool {
         self.is_client
     }
 
     /// Records a login at this target, and returns the owner of the upstream connection. A request
-    /// of the gateway itself has no owner, so its connection is not reused.
-    pub(crate) fn begin_login(&self, target: u64) -> LoginOwner {
+    /// of the gateway itself gets the default owner, which stands for nobody, so its connection is
+    /// not reused.
+    pub(crate) fn begin_login(&self, target_id: u64) -> LoginOwner {
         if !self.is_client {
             return LoginOwner::default();
         }
-        self.connection.logins.add(target);
+        self.connection.logins.add(target_id);
         self.connection.logins.owner(self.address)
     }
 
     /// Forwards an interim response (RFC 9110, section 15.2) without its hop-by-hop headers. A `100
     /// Continue` is not forwarded, because the gateway sends its own.
-    pub(crate) fn forward_interim(&self, client: &Client, mut head: Parts) {
+    pub(crate) fn forward_interim(&self, http_client: &Client, mut head: Parts) {
         if !self.gets_interim_responses || head.status == StatusCode::CONTINUE {
             return;
         }
@@ -146,10 +167,10 @@ impl<'a> Caller<'a> {
         self.connection.interims.push(|out| {
             let start = out.len();
             encode::interim(out, head.status, &head.headers);
-            if client.has_title_case {
+            if http_client.has_title_case {
                 encode::to_title_case(&mut out[start..]);
             }
         });
-        client.counts.interims.add(1);
+        http_client.counts.interims.add(1);
     }
 }

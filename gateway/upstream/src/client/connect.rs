@@ -139,6 +139,7 @@ impl ConnectError {
         }
     }
 
+    /// Returns the error in the form that the target's health report shows.
     fn to_failure(&self) -> ConnectFailure {
         let is_expired = matches!(
             self,
@@ -191,7 +192,7 @@ pub(crate) async fn connect(
 /// Opens a TCP connection to this target within `timeout.connect`, and sends nothing on it.
 /// Failures are logged and counted here.
 pub(crate) async fn connect_tcp(to: Destination<'_>, pool: &Pool) -> Result<TcpStream, Reason> {
-    let stream = with_connect_timeout(to, pool, Box::pin(open(to))).await?;
+    let stream = with_connect_timeout(to, pool, Box::pin(open_tcp(to))).await?;
     to.client.counts.connections.add(1);
     Ok(stream)
 }
@@ -199,7 +200,7 @@ pub(crate) async fn connect_tcp(to: Destination<'_>, pool: &Pool) -> Result<TcpS
 /// Like [`connect_tcp`], but also does the TLS handshake if the upstream uses TLS.
 pub(crate) async fn connect_raw(to: Destination<'_>) -> Result<Io, Reason> {
     let connecting = async {
-        let stream = Socket::new(open(to).await?);
+        let stream = Socket::new(open_tcp(to).await?);
         let Some(tls) = &to.upstream.transport.tls else {
             return Ok(Io::Tcp(stream));
         };
@@ -208,6 +209,7 @@ pub(crate) async fn connect_raw(to: Destination<'_>) -> Result<Io, Reason> {
             Sni::Name(name) => Some(name.clone()),
             Sni::Target | Sni::Host => transport::server_name(&to.target.authority),
         };
+        // This connection does not carry HTTP, so it offers no protocol.
         let mut config = (*tls.config).clone();
         config.alpn_protocols.clear();
 
@@ -222,7 +224,7 @@ pub(crate) async fn connect_raw(to: Destination<'_>) -> Result<Io, Reason> {
 /// True if the target's host neither accepts nor refuses a connection within `timeout.connect`.
 pub(crate) async fn is_unreachable(to: Destination<'_>) -> bool {
     let timeout = to.upstream.spec.timeout.connect;
-    let opening = Box::pin(open(to));
+    let opening = Box::pin(open_tcp(to));
     match to.client.deadlines.within(timeout, opening).await {
         None => true,
         Some(Err(ConnectError::Refused(error))) => {
@@ -243,6 +245,8 @@ async fn with_connect_timeout<T>(
 ) -> Result<T, Reason> {
     let deadlines = &to.client.deadlines;
     let ends_at = timer::after(to.upstream.spec.timeout.connect);
+    // If the target stays silent, it may have moved. So its name is resolved again while the wait
+    // continues.
     let mut connected = deadlines
         .until(Some(to.upstream.silent_at(ends_at)), &mut connecting)
         .await;
@@ -297,7 +301,7 @@ async fn try_connect(
     let Destination {
         upstream, target, ..
     } = to;
-    let mut stream = open(to).await?;
+    let mut stream = open_tcp(to).await?;
     let addresses = reservation
         .as_ref()
         .and_then(|reservation| reservation.client);
@@ -363,7 +367,7 @@ fn is_exhausted(error: &io::Error) -> bool {
 
 /// Creates a socket for this address. If file descriptors run out, idle upstream connections are
 /// closed first.
-async fn socket(client: &Client, address: SocketAddr) -> io::Result<TcpSocket> {
+async fn create_socket(client: &Client, address: SocketAddr) -> io::Result<TcpSocket> {
     loop {
         let socket = if address.is_ipv4() {
             TcpSocket::new_v4()
@@ -383,11 +387,11 @@ async fn socket(client: &Client, address: SocketAddr) -> io::Result<TcpSocket> {
 }
 
 /// Opens a TCP connection to the target, directly or through the node's HTTP proxy.
-async fn open(to: Destination<'_>) -> Result<TcpStream, ConnectError> {
+async fn open_tcp(to: Destination<'_>) -> Result<TcpStream, ConnectError> {
     let opening = async {
         let stream = match &to.target.tunnel {
             None => {
-                let socket = socket(to.client, to.target.address).await?;
+                let socket = create_socket(to.client, to.target.address).await?;
                 socket.connect(to.target.address).await?
             }
             Some(connector) => Box::pin(connector.connect(&to.target.authority, true)).await?,
@@ -440,12 +444,12 @@ async fn begin_http2(
         h2.ping_pong()
             .map(|ping_pong| (ping_pong, spec.ping_interval))
     };
-    let announced = settings.clone();
+    let task_settings = settings.clone();
     let running = async move {
-        let _open = permit;
+        let _permit = permit;
         let serving = poll_fn(|cx| {
             let polled = transport.poll_turn(cx, |cx| Pin::new(&mut h2).poll(cx));
-            announced.update(h2.max_concurrent_send_streams());
+            task_settings.update(h2.max_concurrent_send_streams());
             polled
         });
         let ended = tokio::select! {
@@ -456,8 +460,8 @@ async fn begin_http2(
 
         tracing::trace!(?ended, "an HTTP/2 connection to a target has ended");
         drop(h2);
-        announced.end();
-        // If the target takes nothing, the socket is closed without the last frames.
+        task_settings.end();
+        // If the target stops reading, the socket is closed without the last frames.
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, poll_fn(|cx| transport.poll_close(cx))).await;
     };
 

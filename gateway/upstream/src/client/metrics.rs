@@ -31,9 +31,9 @@ impl ClientCounts {
 }
 
 /// Returns the metrics with the sums of all workers.
-pub fn families(all: &[Arc<ClientCounts>]) -> Vec<Family> {
+pub fn families(workers: &[Arc<ClientCounts>]) -> Vec<Family> {
     let total = |name, help, read: fn(&ClientCounts) -> &Count| {
-        Family::total(name, help, Count::sum(all, read))
+        Family::total(name, help, Count::sum(workers, read))
     };
     let mut connect_failures = Family::counter(
         "phalanx_upstream_connect_failures_total",
@@ -43,7 +43,7 @@ pub fn families(all: &[Arc<ClientCounts>]) -> Vec<Family> {
     for (index, reason) in ConnectError::REASONS.into_iter().enumerate() {
         connect_failures.add(
             &[reason.as_str()],
-            Count::sum(all, |counts| &counts.connect_failures[index]),
+            Count::sum(workers, |counts| &counts.connect_failures[index]),
         );
     }
 

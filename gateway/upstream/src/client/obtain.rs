@@ -55,12 +55,12 @@ pub(crate) async fn http1(
     let permit = match &to.upstream.connections {
         None => None,
         Some(connections) => {
-            let idle = if fresh {
-                None
+            let reuse = if fresh {
+                Reuse::Never
             } else {
-                Some(reservation.as_deref())
+                Reuse::Idle(reservation.as_deref())
             };
-            match Box::pin(acquire(to, connections, pool, idle, ends_at)).await? {
+            match Box::pin(acquire(to, connections, pool, reuse, ends_at)).await? {
                 Acquired::Idle(idle) => return Ok(Obtained::idle(idle)),
                 Acquired::Permit(permit) => Some(permit),
             }
@@ -81,14 +81,14 @@ pub(crate) async fn http2(
     ends_at: Option<CoarseInstant>,
 ) -> Result<Obtained, Reason> {
     let connections = &pool.http2;
-    let limit = to.upstream.transport.http2.streams_max as usize;
+    let streams_max = to.upstream.transport.http2.streams_max as usize;
     loop {
-        let has_permit = to
+        let has_spare_permits = to
             .upstream
             .connections
             .as_ref()
             .is_none_or(|limited| limited.has_spare_permits());
-        if let Some(slot) = connections.take(reservation.as_deref(), has_permit) {
+        if let Some(slot) = connections.take(reservation.as_deref(), has_spare_permits) {
             return Ok(Obtained {
                 connection: TargetConnection::Http2(slot),
                 reused: !fresh,
@@ -97,12 +97,14 @@ pub(crate) async fn http2(
         if !fresh && let Some(idle) = pool.take(reservation.as_deref()) {
             return Ok(Obtained::idle(idle));
         }
+        // HTTP/1.1 connections can't be shared, so there is no use in waiting for another
+        // request's.
         if connections.speaks_http1.get() {
             let connection = open(to, pool, reservation, ends_at).await?;
             return Ok(Obtained::opened(connection));
         }
 
-        let Some(opening) = connections.opening(reservation.as_deref(), limit) else {
+        let Some(opening) = connections.opening(reservation.as_deref(), streams_max) else {
             let guard = connections.open(reservation.as_deref());
             let opened = open(to, pool, reservation, ends_at).await;
             // If only this request has timed out, don't fail the other waiting requests.
@@ -140,9 +142,24 @@ pub(crate) async fn permit(
     let Some(connections) = &to.upstream.connections else {
         return Ok(None);
     };
-    match acquire(to, connections, pool, None, ends_at).await? {
+    match acquire(to, connections, pool, Reuse::Never, ends_at).await? {
         Acquired::Permit(permit) => Ok(Some(permit)),
+        // This can't happen with `Reuse::Never`.
         Acquired::Idle(_) => Err(Reason::Overflow),
+    }
+}
+
+/// Whether a request that waits for a permit may take an idle connection instead.
+#[derive(Clone, Copy)]
+enum Reuse<'r> {
+    Never,
+    /// It may take a connection with this reservation.
+    Idle(Option<&'r Reservation>),
+}
+
+impl Reuse<'_> {
+    fn is_allowed(self) -> bool {
+        matches!(self, Self::Idle(_))
     }
 }
 
@@ -152,13 +169,13 @@ enum Acquired {
     Permit(Rc<ConnectionPermit>),
 }
 
-/// Waits for a permit or, if `idle` is set, for an idle connection with this reservation. Running
+/// Waits for a permit or, if `reuse` allows it, for an idle connection. Running
 /// out of time is [`Reason::Overflow`], because no target is responsible for it.
 async fn acquire(
     to: Destination<'_>,
     connections: &Arc<Connections>,
     pool: &Pool,
-    idle: Option<Option<&Reservation>>,
+    reuse: Reuse<'_>,
     ends_at: Option<CoarseInstant>,
 ) -> Result<Acquired, Reason> {
     if let Some(permit) = connections.try_acquire() {
@@ -166,10 +183,10 @@ async fn acquire(
     }
 
     let spec = &to.upstream.spec;
-    let pool_waiters = idle.map(|_| &pool.waiting);
+    let pool_waiters = reuse.is_allowed().then_some(&pool.waiting);
     let _waiting = WaitingGuard::begin(connections, pool_waiters, spec.limits.pending)
         .ok_or(Reason::Overflow)?;
-    make_room(to);
+    close_idle_connection(to);
 
     let waiting = async {
         let mut acquiring = pin!(connections.acquire());
@@ -177,12 +194,14 @@ async fn acquire(
             tokio::select! {
                 biased;
                 permit = acquiring.as_mut() => return permit.map(Acquired::Permit),
-                () = pool.returned.notified(), if idle.is_some() => {
-                    if let Some(connection) = pool.take(idle.flatten()) {
+                () = pool.returned.notified(), if reuse.is_allowed() => {
+                    if let Reuse::Idle(reservation) = reuse
+                        && let Some(connection) = pool.take(reservation)
+                    {
                         return Some(Acquired::Idle(connection));
                     }
                     // The connection has a different reservation. Close it to free its permit.
-                    make_room(to);
+                    close_idle_connection(to);
                 }
             }
         }
@@ -196,7 +215,7 @@ async fn acquire(
 
 /// Closes an idle connection of this worker to any target of the upstream: preferably one without a
 /// reservation, else the reserved connection that has been idle for longest.
-fn make_room(to: Destination<'_>) {
+fn close_idle_connection(to: Destination<'_>) {
     let pools = || {
         to.upstream
             .endpoints

@@ -96,6 +96,7 @@ impl Key {
                     bytes.extend_from_slice(value.as_bytes());
                     bytes.push(b'\n');
                 }
+                // A single empty value leaves only its separator, and counts as missing.
                 (bytes.len() > 1).then(|| hash(&bytes))
             }
             Self::Cookie(name) => base::cookie::get(headers, name)
@@ -118,19 +119,22 @@ struct Cookie {
     /// The attributes of the cookie, with the separator before them.
     attributes: Box<str>,
     /// The cookie's value for each endpoint, with the index of the endpoint. Sorted by value.
-    values: Box<[(Value, usize)]>,
+    values: Box<[(CookieValue, usize)]>,
 }
 
+/// The length of a 128-bit digest in Base64 without padding.
+const COOKIE_VALUE_BYTES: usize = 22;
+
 /// A digest of an endpoint, in Base64.
-type Value = [u8; 22];
+type CookieValue = [u8; COOKIE_VALUE_BYTES];
 
 impl Cookie {
     fn new(sticky: &Sticky, upstream: &Name, endpoints: &Endpoints, secret: HashSecret) -> Self {
-        let mut values: Vec<(Value, usize)> = endpoints
+        let mut values: Vec<(CookieValue, usize)> = endpoints
             .all()
             .iter()
             .enumerate()
-            .map(|(index, endpoint)| (value(secret, upstream, &endpoint.label), index))
+            .map(|(index, endpoint)| (cookie_value(secret, upstream, &endpoint.label), index))
             .collect();
         values.sort_unstable();
         Self {
@@ -205,7 +209,7 @@ impl AffinityRules {
     /// Returns the index of the endpoint that the request's sticky cookie names.
     pub(crate) fn bound_endpoint(&self, headers: &HeaderMap) -> Option<usize> {
         let cookie = self.sticky.as_ref()?;
-        let value: Value = base::cookie::get(headers, &cookie.name)?.try_into().ok()?;
+        let value: CookieValue = base::cookie::get(headers, &cookie.name)?.try_into().ok()?;
         let position = cookie
             .values
             .binary_search_by_key(&value, |(value, _)| *value)
@@ -232,12 +236,12 @@ impl AffinityRules {
 }
 
 /// Returns the cookie's value for the endpoint with this label.
-fn value(secret: HashSecret, upstream: &Name, label: &str) -> Value {
+fn cookie_value(secret: HashSecret, upstream: &Name, label: &str) -> CookieValue {
     let text = format!("{upstream}\n{label}");
     let digest = SipHasher13::new_with_keys(secret.key0, secret.key1)
         .hash(text.as_bytes())
         .as_u128();
-    let mut value = [b'A'; 22];
+    let mut value = [b'A'; COOKIE_VALUE_BYTES];
     // Always fits: 16 bytes are 22 characters.
     let _ = URL_SAFE_NO_PAD.encode_slice(digest.to_be_bytes(), &mut value);
     value

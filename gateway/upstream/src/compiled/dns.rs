@@ -17,6 +17,8 @@ pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(500);
 impl CompiledUpstream {
     /// Returns the DNS name from which an endpoint has its address.
     fn dns_name(&self, endpoint: &Endpoint) -> Option<&WatchedSource> {
+        // The label is `orders:80/10.0.0.1:80` for a resolved name, and has no slash for a fixed
+        // address.
         let (target, _address) = endpoint.label.rsplit_once('/')?;
         let query = match TargetHost::parse(target)? {
             TargetHost::Address(_) => return None,

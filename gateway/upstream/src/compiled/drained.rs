@@ -25,9 +25,9 @@ pub(crate) struct Drained {
 }
 
 impl Drained {
-    /// Moves the endpoints that get no new requests out of `all`.
+    /// Moves the endpoints that get no new requests out of `active`.
     pub(super) fn take_from(
-        all: &mut Vec<Endpoint>,
+        active: &mut Vec<Endpoint>,
         spec: &Upstream,
         drains: BTreeSet<String>,
         old: Option<&CompiledUpstream>,
@@ -35,23 +35,26 @@ impl Drained {
         let mut drained = Self {
             drains,
             endpoints: Vec::new(),
-            departed: old.map(|old| find_departed(old, all)).unwrap_or_default(),
+            departed: old
+                .map(|old| find_departed(old, active))
+                .unwrap_or_default(),
         };
 
         let is_unused = |endpoint: &mut Endpoint| {
+            // With sticky sessions, an endpoint with weight 0 still serves its existing sessions.
             let has_no_share = endpoint.weight == 0 && spec.sticky.is_none();
             drained.has_drain(endpoint)
                 || endpoint.readiness() == Readiness::NotReady
                 || has_no_share
         };
-        let mut unused: Vec<_> = all.extract_if(.., is_unused).collect();
+        let mut unused: Vec<_> = active.extract_if(.., is_unused).collect();
 
         // Terminating instances get requests only as the last resort.
-        let has_ready = all
+        let has_ready = active
             .iter()
             .any(|endpoint| endpoint.weight > 0 && endpoint.readiness() == Readiness::Ready);
         if has_ready {
-            let terminating = all.extract_if(.., |endpoint| {
+            let terminating = active.extract_if(.., |endpoint| {
                 endpoint.readiness() == Readiness::Terminating
             });
             unused.extend(terminating);
@@ -110,7 +113,8 @@ impl CompiledUpstream {
             endpoint.state.is_drained.store(has_drain, Relaxed);
         }
 
-        // A host stops as soon as its deregistration has found no open request.
+        // A registered host shuts down as soon as its deregistration has found no open request, so
+        // it must get no further one.
         for endpoint in &self.drained.departed {
             if let Some(discovery) = &endpoint.discovery
                 && discovery.source == REGISTERED

@@ -62,13 +62,13 @@ pub(crate) fn gather(
     }
 
     let Collector {
-        mut all,
+        mut endpoints,
         names,
         services,
         has_pending_source,
         ..
     } = collector;
-    if all.len() == ENDPOINTS_MAX && spec.targets.len() < ENDPOINTS_MAX {
+    if endpoints.len() == ENDPOINTS_MAX && spec.targets.len() < ENDPOINTS_MAX {
         tracing::warn!(
             %upstream,
             limit = ENDPOINTS_MAX,
@@ -76,14 +76,15 @@ pub(crate) fn gather(
         );
     }
 
-    let hold = Hold::apply(&mut all, old, context);
+    let hold = Hold::apply(&mut endpoints, old, context);
     let drains = context.drains.get(upstream).cloned().unwrap_or_default();
-    let drained = Drained::take_from(&mut all, spec, drains, old);
+    let drained = Drained::take_from(&mut endpoints, spec, drains, old);
     let is_hashed = matches!(spec.balance, Balance::Maglev(_));
+    let has_panic_mode = spec.panic_percent > 0;
     let endpoints = Endpoints::new(
-        all,
+        endpoints,
         is_hashed,
-        spec.panic_percent > 0,
+        has_panic_mode,
         old.map(|old| &old.endpoints),
     );
     Ok(GatheredEndpoints {
@@ -104,7 +105,7 @@ struct Collector<'c> {
     previous: HashMap<&'c str, &'c Endpoint>,
     /// The labels of the endpoints from registries and leases.
     discovered: HashSet<Box<str>>,
-    all: Vec<Endpoint>,
+    endpoints: Vec<Endpoint>,
     names: Vec<Subscription>,
     services: Vec<Subscription>,
     has_pending_source: bool,
@@ -127,7 +128,7 @@ impl<'c> Collector<'c> {
             context,
             previous,
             discovered: HashSet::new(),
-            all: Vec::with_capacity(spec.targets.len()),
+            endpoints: Vec::with_capacity(spec.targets.len()),
             names: Vec::new(),
             services: Vec::new(),
             has_pending_source: false,
@@ -142,6 +143,7 @@ impl<'c> Collector<'c> {
             }
             TargetHost::Address(address) => self.add(self.endpoint(target, text, text, address)),
             TargetHost::Dns(host, port) => self.add_name(target, text, DnsQuery::Host(host), port),
+            // The port 0 is never used, because SRV records have their own ports.
             TargetHost::Service(name) => self.add_name(target, text, DnsQuery::Service(name), 0),
         }
     }
@@ -157,7 +159,8 @@ impl<'c> Collector<'c> {
     fn add_proxied(&mut self, target: &Target, authority: &str) {
         // A direct endpoint has another label, so a route never inherits these connections.
         let label = format!("{authority}/http_proxy");
-        let mut endpoint = self.endpoint(target, &label, authority, ([0; 4], 0).into());
+        let unused_address = ([0; 4], 0).into();
+        let mut endpoint = self.endpoint(target, &label, authority, unused_address);
         endpoint.tunnel = Some(self.context.connector.clone());
         self.add(endpoint);
     }
@@ -206,6 +209,7 @@ impl<'c> Collector<'c> {
         }
     }
 
+    /// Adds the hosts that have registered themselves, if they are in the target's networks.
     fn add_leases(&mut self, target: &Target) {
         let Some(leases) = self.context.leases.get(self.upstream).cloned() else {
             return;
@@ -248,6 +252,7 @@ impl<'c> Collector<'c> {
     fn subscribe(&mut self, target: &Target, source: Source) -> (Subscription, Resolution) {
         let subscription = self.context.sources.subscribe(source, self.upstream);
         let resolution = subscription.entry.resolution();
+        // Requests need not wait for a source that would get none of them.
         self.has_pending_source |= resolution == Resolution::Pending && target.weight > 0;
         (subscription, resolution)
     }
@@ -285,14 +290,15 @@ impl<'c> Collector<'c> {
     fn add(&mut self, mut endpoint: Endpoint) {
         if let Some(old) = self.previous.get(&*endpoint.label) {
             if old.readiness() == Readiness::NotReady && endpoint.readiness() == Readiness::Ready {
-                // The slow start begins now.
+                // The slow start begins now. The new state was just created, so it has the current
+                // time.
                 let now_ms = endpoint.state.in_use_since_ms.load(Relaxed);
                 old.state.in_use_since_ms.fetch_max(now_ms, Relaxed);
             }
             endpoint.state = Arc::clone(&old.state);
         }
-        if self.all.len() < ENDPOINTS_MAX {
-            self.all.push(endpoint);
+        if self.endpoints.len() < ENDPOINTS_MAX {
+            self.endpoints.push(endpoint);
         }
     }
 }

@@ -17,14 +17,13 @@ pub(crate) struct Hold {
 }
 
 impl Hold {
-    /// Removes the held endpoints from `all` that `old` has dropped. Returns `None` if no endpoint
-    /// is held.
+    /// Removes the held endpoints that `old` has dropped. Returns `None` if no endpoint is held.
     pub(super) fn apply(
-        all: &mut Vec<Endpoint>,
+        endpoints: &mut Vec<Endpoint>,
         old: Option<&CompiledUpstream>,
         context: &CompileContext,
     ) -> Option<Box<Self>> {
-        let held: BTreeSet<_> = all
+        let held: BTreeSet<_> = endpoints
             .iter()
             .filter(|endpoint| endpoint.is_held())
             .map(|endpoint| endpoint.address)
@@ -40,7 +39,7 @@ impl Hold {
             }
             None => BTreeSet::<SocketAddr>::new(),
         };
-        all.retain(|endpoint| !(endpoint.is_held() && dropped.contains(&endpoint.address)));
+        endpoints.retain(|endpoint| !(endpoint.is_held() && dropped.contains(&endpoint.address)));
         Some(Box::new(Self {
             sources: context.sources.clone(),
             dropped: Mutex::new(dropped),
@@ -49,8 +48,8 @@ impl Hold {
 }
 
 impl CompiledUpstream {
-    /// Drops an endpoint after a failed connection if it is held, because its address may be given
-    /// away.
+    /// Drops an endpoint after a failed connection if it is held, because its address may soon be
+    /// assigned to another service.
     pub(crate) fn drop_if_held(&self, endpoint: &Endpoint) {
         let Some(hold) = &self.hold else {
             return;

@@ -48,6 +48,7 @@ pub struct UpstreamStats {
 impl UpstreamStats {
     /// Counts a retry after a failure of this kind.
     pub(crate) fn retried(&self, kind: FailureKind) {
+        // The index in `REASONS`.
         let index = match kind {
             FailureKind::Connect | FailureKind::Exhausted => 0,
             FailureKind::Reset => 1,
@@ -74,10 +75,10 @@ impl<T> Default for ByWorker<T> {
 impl<T: Default> ByWorker<T> {
     /// Returns the counts of one worker. `workers` returns the number of workers.
     pub fn worker(&self, worker: usize, workers: impl FnOnce() -> usize) -> &T {
-        let all = self
+        let by_worker = self
             .0
             .get_or_init(|| (0..workers().max(1)).map(|_| T::default()).collect());
-        &all[worker % all.len()]
+        &by_worker[worker % by_worker.len()]
     }
 
     /// Reads the statistics of each worker.

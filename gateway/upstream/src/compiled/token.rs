@@ -20,12 +20,13 @@ use tokio::sync::watch;
 use super::{CompileContext, CompiledUpstream};
 
 /// How long a request waits for the first token.
-const WAIT_MAX: Duration = Duration::from_secs(5);
+const TOKEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The access token of an upstream.
 #[derive(Debug)]
 pub struct Token {
     request: TokenRequest,
+    /// The value for `Authorization`, or `None` while there is no valid token.
     header: watch::Receiver<Option<HeaderValue>>,
     /// Why renewals fail. `None` if the data plane has no source of tokens.
     error: Option<watch::Receiver<Option<String>>>,
@@ -165,7 +166,7 @@ pub(crate) async fn add<B>(token: &Token, request: &mut Request<B>) -> Result<()
     let current = token.header.borrow().clone();
     let value = match current {
         Some(value) => value,
-        None => Box::pin(wait(token))
+        None => Box::pin(wait_for_token(token))
             .await
             .ok_or(ErrorResponse::unavailable(Reason::KeysUnavailable))?,
     };
@@ -174,9 +175,9 @@ pub(crate) async fn add<B>(token: &Token, request: &mut Request<B>) -> Result<()
 }
 
 /// Waits for a token. Returns `None` if the provider does not issue one in time.
-async fn wait(token: &Token) -> Option<HeaderValue> {
+async fn wait_for_token(token: &Token) -> Option<HeaderValue> {
     let mut receiver = token.header.clone();
     let issued = receiver.wait_for(Option::is_some);
-    let received = tokio::time::timeout(WAIT_MAX, issued).await.ok()?;
+    let received = tokio::time::timeout(TOKEN_TIMEOUT, issued).await.ok()?;
     received.ok()?.clone()
 }

@@ -18,7 +18,7 @@ pub(crate) struct Connections {
     free: Arc<Semaphore>,
     /// Permits for protecting idle, authenticated connections from waiting requests. At most half
     /// of all connections are protected, so that other clients still get one.
-    unprotected: Arc<Semaphore>,
+    login_protections: Arc<Semaphore>,
     /// The number of requests on all workers that wait for a connection.
     waiting: AtomicU32,
 }
@@ -48,7 +48,7 @@ impl Connections {
         Some(Arc::new(Self {
             limit,
             free: semaphore(limit),
-            unprotected: semaphore(limit / 2),
+            login_protections: semaphore(limit / 2),
             waiting: AtomicU32::new(0),
         }))
     }
@@ -94,7 +94,7 @@ impl ConnectionPermit {
     /// Returns `None` if half of the connections are already protected.
     pub(crate) fn protect_login(&self) -> Option<OwnedSemaphorePermit> {
         self.connections
-            .unprotected
+            .login_protections
             .clone()
             .try_acquire_owned()
             .ok()

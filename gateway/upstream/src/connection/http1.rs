@@ -81,8 +81,10 @@ impl Http1Connection {
         self.is_used = true;
 
         if let Some(seconds) = keep_alive_seconds(response) {
-            let ms = u64::from(seconds) * 1_000;
-            self.idle_ms_max = self.idle_ms_max.min(ms - KEEP_ALIVE_MARGIN_MS.min(ms / 2));
+            let announced_ms = u64::from(seconds) * 1_000;
+            // The margin takes at most half of a short timeout.
+            let margin_ms = KEEP_ALIVE_MARGIN_MS.min(announced_ms / 2);
+            self.idle_ms_max = self.idle_ms_max.min(announced_ms - margin_ms);
         }
     }
 
@@ -173,12 +175,13 @@ pub(crate) struct Exchange {
     outbox: Option<Outbox>,
     /// Bytes that were received but not parsed.
     buf: BytesMut,
+    /// The parser's progress in an incomplete response head.
     lines: Lines,
     /// The number of interim responses, and their size.
     interims: u8,
     interim_bytes: usize,
     /// True if any byte of the request was sent.
-    sent: bool,
+    has_sent_bytes: bool,
     /// False if the request was aborted, so that the connection can't be reused.
     is_reusable: bool,
 }
@@ -215,7 +218,7 @@ impl Exchange {
             lines: Lines::default(),
             interims: 0,
             interim_bytes: 0,
-            sent: false,
+            has_sent_bytes: false,
             is_reusable: true,
         })
     }
@@ -246,7 +249,7 @@ impl Exchange {
 
     /// Returns the request, and `true` if nothing of it was sent or read from the client.
     pub(crate) fn into_request(self) -> (Box<Request<RequestBody>>, bool) {
-        let unsent = !self.sent && self.request.body().is_untouched();
+        let unsent = !self.has_sent_bytes && self.request.body().is_untouched();
         (self.request, unsent)
     }
 
@@ -271,10 +274,11 @@ impl Exchange {
         };
 
         let written_before = outbox.written_bytes();
+        let allows_trailers = true;
         let sent = outbox.poll_send(
             &self.connection.io,
             Pin::new(self.request.body_mut()),
-            true,
+            allows_trailers,
             cx,
         );
 
@@ -284,7 +288,7 @@ impl Exchange {
         {
             progress.record_movement();
         }
-        self.sent |= outbox.written_bytes() > 0;
+        self.has_sent_bytes |= outbox.written_bytes() > 0;
 
         let sent = ready!(sent);
         self.outbox = None;
@@ -298,7 +302,7 @@ impl Exchange {
                 }
                 Ok(())
             }
-            Err(SendError::Io(error)) if !self.sent => Err(ExchangeError::Io(error)),
+            Err(SendError::Io(error)) if !self.has_sent_bytes => Err(ExchangeError::Io(error)),
             Err(SendError::Io(_)) => {
                 // The target may have sent a response before it stopped reading.
                 self.is_reusable = false;
@@ -361,6 +365,7 @@ impl Exchange {
             .io
             .borrow_mut()
             .poll_read_into(cx, &mut self.buf);
+        // A waiting connection holds no buffer.
         if read.is_pending() && self.buf.is_empty() {
             buffers::recycle_read(std::mem::take(&mut self.buf));
         }
@@ -371,6 +376,7 @@ impl Exchange {
     fn finish(mut self: Box<Self>, keep_alive: bool, pool: &Pool) -> BytesMut {
         buffers::recycle_headers(self.request.headers_mut());
         let buf = std::mem::take(&mut self.buf);
+        // Bytes after the end of the response would be mistaken for the next response.
         let is_complete = self.outbox.is_none() && buf.is_empty();
         if keep_alive && self.is_reusable && is_complete {
             pool.put(self.connection);

@@ -1,9 +1,10 @@
 //! HTTP/2 connections to targets, which requests share up to the number of concurrent streams that
 //! the target permits.
 //!
-//! Sharing has two limits. A target may close a connection because of one request, by rules that
-//! the gateway can't know. And avoiding a connection with resets or a blocked upload costs a new
-//! connection, so that stops before one client could use up the connection limit.
+//! Requests on one connection can harm each other. A target may close the connection because of one
+//! request, by rules that the gateway can't know. A connection with many resets or a blocked upload
+//! is *strained*, and new requests avoid it. That costs a new connection, so it is done only while
+//! the upstream's limit has permits to spare: one client must not use them all up.
 
 use std::{
     cell::{Cell, RefCell},
@@ -34,8 +35,8 @@ const STREAMS_ASSUMED: usize = 128;
 /// for a stream.
 const CONNECTIONS_MAX: usize = 64;
 /// New requests avoid a connection with this many resets in [`RESETS_WINDOW`]. Targets end a
-/// connection with all its streams if they get too many: Netty after 200 in 30 s. The 128 open
-/// streams may still follow.
+/// connection with all its streams if they get too many: Netty after 200 in 30 s. The limit leaves
+/// room for 128 open streams that may be reset too.
 const RESETS_MAX: usize = 64;
 const RESETS_WINDOW: Duration = Duration::from_secs(30);
 /// An upload that has made no progress for this long may have filled the window of its connection.
@@ -90,8 +91,8 @@ impl Http2Connection {
         })
     }
 
-    /// Returns a handle for one request. A handle takes no further request while its last one
-    /// waits.
+    /// Returns a new handle for one request. In h2, a handle takes no further request while its
+    /// last one waits for a stream.
     pub(super) fn sender(&self) -> SendRequest<Chunk> {
         self.sender.borrow().clone()
     }
@@ -172,7 +173,7 @@ impl Http2Connection {
         self.streams.set(self.streams.get() + 1);
         StreamSlot {
             connection: self.clone(),
-            since: timer::now(),
+            reserved_at: timer::now(),
         }
     }
 }
@@ -181,7 +182,7 @@ impl Http2Connection {
 #[derive(Debug)]
 pub(crate) struct StreamSlot {
     connection: Rc<Http2Connection>,
-    since: CoarseInstant,
+    reserved_at: CoarseInstant,
 }
 
 impl StreamSlot {
@@ -208,7 +209,7 @@ impl StreamSlot {
     /// Records that the response did not arrive in time. If the target has answered nothing else
     /// since the request was sent, the connection may be dead and gets no more requests.
     pub(crate) fn timed_out(&self) {
-        if self.connection.answered_at.get() <= self.since {
+        if self.connection.answered_at.get() <= self.reserved_at {
             self.connection.retired.set(true);
         }
     }
@@ -309,13 +310,14 @@ impl Http2Connections {
 
     /// Reserves a stream on a connection with this reservation. If none has room and no more
     /// connections may be opened, uses the one with the fewest requests.
+    /// Returns `None` if the caller should open a connection.
     ///
-    /// If the upstream's limit has a connection to spare (`has_permit`), the request avoids
+    /// If the upstream's limit has connections to spare, the request avoids
     /// connections that other requests have strained.
     pub(crate) fn take(
         &self,
         reservation: Option<&Reservation>,
-        has_permit: bool,
+        has_spare_permits: bool,
     ) -> Option<StreamSlot> {
         let mut connections = self.connections.borrow_mut();
         connections.retain(|connection| {
@@ -325,7 +327,7 @@ impl Http2Connections {
         let available = connections
             .iter()
             .filter(|connection| connection.has_reservation(reservation) && connection.has_room())
-            .find(|connection| !has_permit || !connection.is_strained());
+            .find(|connection| !has_spare_permits || !connection.is_strained());
         if let Some(connection) = available {
             return Some(connection.slot());
         }
@@ -363,6 +365,7 @@ impl Http2Connections {
         openings
             .iter()
             .filter(|opening| opening.reservation.as_deref() == reservation)
+            // The request that opens the connection takes one stream itself.
             .find(|opening| opening.waiting.get() + 1 < streams_max)
             .cloned()
     }

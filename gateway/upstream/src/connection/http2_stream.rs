@@ -37,6 +37,7 @@ struct OpenStream {
 
 impl Drop for OpenStream {
     fn drop(&mut self) {
+        // h2 resets a stream that is dropped while it is open.
         if !self.is_closed {
             self.connection.count_reset();
         } else if let Some(upload) = self.upload.take() {
@@ -67,7 +68,8 @@ impl SentRequest {
     ) -> Result<(Self, Option<BodySender>), h2::Error> {
         let is_head = head.method() == Method::HEAD;
         let (response, stream) = connection.sender().send_request(head, is_last)?;
-        let sender = (!is_last).then(|| BodySender::new(stream, account.clone(), 0));
+        let no_rate_min = 0;
+        let sender = (!is_last).then(|| BodySender::new(stream, account.clone(), no_rate_min));
         let stream = OpenStream {
             connection: connection.clone(),
             is_closed: false,
@@ -161,6 +163,7 @@ async fn upload(
                 break;
             }
         }
+        // The upload has stalled, and dropping it resets the stream.
         connection.count_reset();
     });
 

@@ -15,10 +15,12 @@ const IDLE_MS_MIN: u64 = 1_000;
 /// such as a restart.
 const LIMIT_TTL_MS: u64 = 10 * 60 * 1_000;
 
+/// The value of `idle_ms_max` while no limit is known.
+const UNKNOWN: u64 = u64::MAX;
+
 /// The idle limit that one worker has learned for a target.
 #[derive(Debug)]
 pub(crate) struct IdleLimit {
-    /// `u64::MAX` if no limit is known.
     idle_ms_max: Cell<u64>,
     learned_at_ms: Cell<u64>,
 }
@@ -26,7 +28,7 @@ pub(crate) struct IdleLimit {
 impl Default for IdleLimit {
     fn default() -> Self {
         Self {
-            idle_ms_max: Cell::new(u64::MAX),
+            idle_ms_max: Cell::new(UNKNOWN),
             learned_at_ms: Cell::new(0),
         }
     }
@@ -40,13 +42,14 @@ impl IdleLimit {
 
     /// True if a limit was learned.
     pub(crate) fn is_known(&self) -> bool {
-        self.idle_ms_max.get() != u64::MAX
+        self.idle_ms_max.get() != UNKNOWN
     }
 
     /// Records that a connection was found closed after it had been idle for this long.
     pub(crate) fn record_close(&self, idle_ms: u64, now_ms: u64) {
-        if idle_ms >= IDLE_MS_MIN && idle_ms / SAFETY_DIVISOR < self.idle_ms_max.get() {
-            self.idle_ms_max.set(idle_ms / SAFETY_DIVISOR);
+        let limit_ms = idle_ms / SAFETY_DIVISOR;
+        if idle_ms >= IDLE_MS_MIN && limit_ms < self.idle_ms_max.get() {
+            self.idle_ms_max.set(limit_ms);
             self.learned_at_ms.set(now_ms);
         }
     }
@@ -54,7 +57,7 @@ impl IdleLimit {
     /// Forgets the limit if it was learned long ago.
     pub(crate) fn expire(&self, now_ms: u64) {
         if now_ms.saturating_sub(self.learned_at_ms.get()) > LIMIT_TTL_MS {
-            self.idle_ms_max.set(u64::MAX);
+            self.idle_ms_max.set(UNKNOWN);
         }
     }
 }

@@ -8,6 +8,8 @@ use tokio::sync::Notify;
 /// The stream limit that h2 starts with. As long as h2 reports exactly this number, the target's
 /// settings have not arrived. Requests are counted against the real limit by
 /// [`Http2Connections`](super::http2_pool::Http2Connections).
+///
+/// It is not `usize::MAX`, which h2 reports if the settings have no limit.
 pub(crate) const STREAMS_UNKNOWN: usize = usize::MAX - 1;
 
 /// The settings of the target on one connection. The task that runs the connection keeps them up to

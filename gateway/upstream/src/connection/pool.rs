@@ -1,4 +1,8 @@
 //! A worker's pools of reusable connections to targets.
+//!
+//! If an upstream limits its connections, each one holds a *permit*, even while it is idle. So an
+//! idle connection may have to be closed for a request that waits for another target or on another
+//! worker. An *authenticated* connection has a login by NTLM or Negotiate.
 
 use std::{
     cell::{Cell, RefCell},
@@ -71,6 +75,7 @@ impl Reservation {
 /// A worker's idle connections, by target and transport.
 #[derive(Debug)]
 pub struct Pools {
+    /// The key is the id of the target and the id of the transport.
     by_target: RefCell<HashMap<(u64, u64), Rc<Pool>, ahash::RandomState>>,
     idle_max: usize,
 }
@@ -234,6 +239,7 @@ impl Pool {
         match &idle.connection.reservation {
             None => idle.connection.is_needed_elsewhere(self.waiting.get()),
             Some(reservation) if reservation.is_obsolete() => true,
+            // None of the waiting requests is assumed to have this reservation.
             Some(_) => idle.can_be_closed(now_ms) && idle.connection.is_needed_elsewhere(0),
         }
     }
@@ -257,8 +263,8 @@ impl Pool {
         };
 
         // Requests that wait for this target usually take priority, so that connections are reused.
-        let is_wanted = protection.is_none() && connection.is_needed_elsewhere(waiting);
-        if is_wanted && (waiting == 0 || returned_count.is_multiple_of(YIELD_INTERVAL)) {
+        let is_permit_needed = protection.is_none() && connection.is_needed_elsewhere(waiting);
+        if is_permit_needed && (waiting == 0 || returned_count.is_multiple_of(YIELD_INTERVAL)) {
             return;
         }
 

@@ -11,6 +11,9 @@ const SIGNATURE: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
 const VERSION_2_PROXY: u8 = 0x21;
 const TCP4: u8 = 0x11;
 const TCP6: u8 = 0x21;
+/// The lengths of the address blocks: two addresses, and two ports of two bytes.
+const TCP4_LENGTH: u16 = 2 * 4 + 2 * 2;
+const TCP6_LENGTH: u16 = 2 * 16 + 2 * 2;
 
 /// Encodes the header for a client connection from address `from` to address `to`.
 pub(crate) fn header(version: ProxyProtocol, from: SocketAddr, to: SocketAddr) -> Vec<u8> {
@@ -35,8 +38,11 @@ pub(crate) fn header(version: ProxyProtocol, from: SocketAddr, to: SocketAddr) -
                 (IpAddr::V4(from), IpAddr::V4(to)) => (TCP4, [from.octets(), to.octets()].concat()),
                 (from, to) => (TCP6, [as_v6(from).octets(), as_v6(to).octets()].concat()),
             };
-            // The length counts the addresses and two ports of two bytes.
-            let length = if family == TCP4 { 12_u16 } else { 36 };
+            let length = if family == TCP4 {
+                TCP4_LENGTH
+            } else {
+                TCP6_LENGTH
+            };
             header.extend([VERSION_2_PROXY, family]);
             header.extend(length.to_be_bytes());
             header.extend(addresses);
@@ -47,6 +53,7 @@ pub(crate) fn header(version: ProxyProtocol, from: SocketAddr, to: SocketAddr) -
     }
 }
 
+/// Both addresses in a header must have the same family, so IPv4 is mapped if the other is IPv6.
 fn as_v6(address: IpAddr) -> std::net::Ipv6Addr {
     match address {
         IpAddr::V4(address) => address.to_ipv6_mapped(),
