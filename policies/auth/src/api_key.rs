@@ -23,7 +23,7 @@ use crate::{
     credential_source::{self, NotFound, SourceSpec},
     identity::{self, Allow, Identity, OwnFields, WithShared},
     reasons,
-    sentence::span,
+    sentence::format_duration,
 };
 
 /// The shared fields that don't apply, because an API key has no claims.
@@ -253,7 +253,7 @@ pub(super) fn explain(exchange: &Exchange<'_>, credential: &str, reason: Reason)
         && let Some(expired_at) = key.expires_at()
     {
         let id = key.id();
-        let elapsed = span(exchange.now.as_secs().saturating_sub(expired_at.as_secs()));
+        let elapsed = format_duration(exchange.now.as_secs().saturating_sub(expired_at.as_secs()));
         return Some(format!("the API key `{id}` has expired {elapsed} ago"));
     }
 

@@ -21,5 +21,5 @@ pub fn is_signed_token(keys: &[u8], token: &str) -> bool {
         token.message,
         &token.signature,
     );
-    signature == Signature::Valid && token.claims().is_ok()
+    signature == Signature::Valid && token.take_claims().is_ok()
 }

@@ -32,7 +32,7 @@ use crate::{
     identity::{Identity, WithShared},
     provider::{Provider, ProviderFailure, ProviderRequest, Providers, client::Credentials},
     reasons,
-    sentence::{list, quoted, span},
+    sentence::{format_duration, list, quoted},
     token::{self, Claims},
 };
 
@@ -423,7 +423,7 @@ impl Introspect {
         };
 
         if reason == reasons::TOKEN_EXPIRED {
-            let elapsed = span(exchange.now.as_secs().saturating_sub(*expires_s));
+            let elapsed = format_duration(exchange.now.as_secs().saturating_sub(*expires_s));
             return Some(format!("the token has expired {elapsed} ago"));
         }
         self.identity.explain(exchange, identity, reason)

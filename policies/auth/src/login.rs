@@ -238,14 +238,14 @@ impl Policy for LoginPolicy {
         if let Some(endpoint @ ("/callback" | "/logout" | "/backchannel-logout")) = endpoint {
             exchange.exempt_decision();
             return match endpoint {
-                "/callback" => login.finish(exchange),
+                "/callback" => login.handle_callback(exchange),
                 "/logout" => login.log_out(exchange),
                 _ => login.log_out_by_provider(exchange),
             };
         }
 
         login.identity.check_request(exchange, &login.sources)?;
-        match login.session(exchange) {
+        match login.read_session(exchange) {
             Ok(open) if open.session.needs_refresh(exchange.now.as_secs()) => {
                 login.refresh(exchange, open)
             }
@@ -260,7 +260,7 @@ impl Policy for LoginPolicy {
 
     fn explain(&self, exchange: &Exchange<'_>, refused: Option<Reason>) -> Option<String> {
         let Self(login) = self;
-        let caller = match login.session(exchange) {
+        let caller = match login.read_session(exchange) {
             Ok(open) => open.caller,
             Err(problem) => return Some(problem.sentence().to_owned()),
         };
@@ -302,7 +302,7 @@ impl Authenticator for Login {
 
 impl Login {
     /// Reads the session of a request.
-    fn session(&self, exchange: &Exchange<'_>) -> Result<OpenSession, SessionProblem> {
+    fn read_session(&self, exchange: &Exchange<'_>) -> Result<OpenSession, SessionProblem> {
         let sealed = self
             .cookies
             .session

@@ -172,7 +172,7 @@ pub(crate) struct Provider {
     pub(crate) source: KeySource,
     keys: ArcSwapOption<KeySet>,
     endpoints: ArcSwapOption<Endpoints>,
-    /// When the documents were last fetched, in seconds since the Unix epoch.
+    /// When the documents were last fetched, in seconds since the Unix epoch. 0 if they never were.
     fetched_s: AtomicU64,
     fetches: watch::Sender<Fetches>,
     pub(crate) failures: Arc<Failures>,
@@ -271,20 +271,23 @@ impl Provider {
         }
     }
 
-    /// Asks for a new key set. `seen` is the version of the keys with which the token was checked.
+    /// Asks for a new key set. `checked_version` is the version of the keys with which the token
+    /// was checked, or `None` if there were no keys.
     pub(crate) fn refresh(
         &self,
-        seen: Option<u64>,
+        checked_version: Option<u64>,
         client: Option<IpAddr>,
         waiting: &Arc<Budget>,
     ) -> Refresh<impl Future<Output = bool> + use<>> {
+        // Subscribe before comparing the versions, so that a fetch that ends in between is not
+        // missed.
         let mut receiver = self.fetches.subscribe();
         let state = *receiver.borrow_and_update();
-        if self.keys.load().as_ref().map(|keys| keys.version()) != seen {
+        if self.keys.load().as_ref().map(|keys| keys.version()) != checked_version {
             return Refresh::Changed;
         }
 
-        let interval = if seen.is_some() && !state.has_failed {
+        let interval = if checked_version.is_some() && !state.has_failed {
             REFETCH_INTERVAL_MIN
         } else {
             RETRY_INTERVAL_MIN

@@ -32,13 +32,20 @@ pub(crate) fn list(texts: impl IntoIterator<Item = impl Display>, word: &str) ->
     }
 }
 
-/// Formats a duration in its largest unit.
-pub(crate) fn span(seconds: u64) -> String {
-    match seconds {
-        0..120 => format!("{seconds} s"),
-        120..7_200 => format!("{} min", seconds / 60),
-        7_200..172_800 => format!("{} h", seconds / 3_600),
-        _ => format!("{} days", seconds / 86_400),
+/// Formats a duration in the largest unit of which it has at least two, such as `90 s` or `3 h`.
+pub(crate) fn format_duration(seconds: u64) -> String {
+    const MINUTE: u64 = 60;
+    const HOUR: u64 = 60 * MINUTE;
+    const DAY: u64 = 24 * HOUR;
+
+    if seconds < 2 * MINUTE {
+        format!("{seconds} s")
+    } else if seconds < 2 * HOUR {
+        format!("{} min", seconds / MINUTE)
+    } else if seconds < 2 * DAY {
+        format!("{} h", seconds / HOUR)
+    } else {
+        format!("{} days", seconds / DAY)
     }
 }
 
@@ -58,7 +65,7 @@ mod tests {
 
     #[test]
     fn times_have_their_largest_unit() {
-        let written = [119, 300, 7_200, 200_000].map(span);
+        let written = [119, 300, 7_200, 200_000].map(format_duration);
         assert_eq!(written, ["119 s", "5 min", "2 h", "2 days"]);
     }
 }

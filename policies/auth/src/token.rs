@@ -75,7 +75,7 @@ impl<'t> Token<'t> {
     /// # Errors
     /// Why the token must be refused.
     pub(crate) fn read(text: &'t str) -> Result<Self, Reason> {
-        Self::read_type(text, is_access_token)
+        Self::read_with_type(text, is_access_token)
     }
 
     /// Reads a token whose type (`typ`) is accepted by `is_accepted`. Tokens without a type are
@@ -83,7 +83,7 @@ impl<'t> Token<'t> {
     ///
     /// # Errors
     /// Why the token must be refused.
-    pub(crate) fn read_type(
+    pub(crate) fn read_with_type(
         text: &'t str,
         is_accepted: impl Fn(&str) -> bool,
     ) -> Result<Self, Reason> {
@@ -123,7 +123,7 @@ impl<'t> Token<'t> {
     ///
     /// # Errors
     /// If the payload is not a JSON object.
-    pub(crate) fn claims(&mut self) -> Result<Claims, Reason> {
+    pub(crate) fn take_claims(&mut self) -> Result<Claims, Reason> {
         if self.payload.trim_ascii_start().first() != Some(&b'{') {
             return Err(reasons::TOKEN_MALFORMED);
         }
@@ -161,7 +161,7 @@ impl Claims {
     /// # Errors
     /// If the token is malformed or not supported.
     pub(crate) fn read_unverified(text: &str) -> Result<Self, Reason> {
-        Token::read(text)?.claims()
+        Token::read(text)?.take_claims()
     }
 
     /// Like [`check`](Self::check), but also refuses refresh tokens and event tokens.
@@ -255,6 +255,7 @@ pub(crate) fn issuer(text: &str) -> Option<String> {
 
 /// True if a string looks like a JWT, even a malformed one: it starts with a base64 JSON object.
 pub(crate) fn looks_like_jwt(text: &str) -> bool {
+    // `eyJ` is the base64 encoding of `{"` followed by a letter.
     text.starts_with("eyJ") && text.contains('.')
 }
 

@@ -160,7 +160,7 @@ impl Policy for TokenIssuer {
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         if exchange.method != Method::POST {
-            let mut response = refusal(TokenError::Request("Send a POST request."));
+            let mut response = error_response(TokenError::Request("Send a POST request."));
             *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
             response
                 .headers_mut()
@@ -172,13 +172,13 @@ impl Policy for TokenIssuer {
             Content::Unread => return Ok(Verdict::ReadBody(FORM_BYTES_MAX)),
             Content::TooLarge(_) => {
                 let error = TokenError::Request("The body has more than 8 KiB.");
-                return Ok(Verdict::respond(refusal(error)));
+                return Ok(Verdict::respond(error_response(error)));
             }
             Content::Whole(form) => form,
         };
         match self.authorize(exchange, &form) {
             Ok(grant) => self.issue(grant, exchange.now.as_secs()),
-            Err(error) => Ok(Verdict::respond(refusal(error))),
+            Err(error) => Ok(Verdict::respond(error_response(error))),
         }
     }
 }
@@ -191,6 +191,7 @@ impl TokenIssuer {
         let (consumer, key) = credentials::check(exchange, form, self.allow.as_ref())?;
         match &*credentials::field(form, "grant_type")? {
             "client_credentials" => {}
+            // A missing field is read as empty.
             "" => {
                 return Err(TokenError::Request(
                     "The form needs grant_type=client_credentials.",
@@ -254,6 +255,7 @@ impl TokenIssuer {
 
     /// Returns the scopes and the token lifetime for this consumer.
     fn terms(&self, consumer: Option<&Consumer>) -> &Terms {
+        // The first of the consumer's groups that has an override decides.
         let mut groups = consumer.into_iter().flat_map(|consumer| &consumer.groups);
         let group_terms =
             groups.find_map(|group| self.terms.by_group.iter().find(|(name, _)| name == group));
@@ -271,7 +273,8 @@ struct Grant {
 }
 
 impl Grant {
-    /// Returns the response with the token (RFC 6749, section 5.1).
+    /// Returns the response with the token (RFC 6749, section 5.1). `None` means that signing
+    /// failed.
     fn response(&self, token: Option<String>) -> Response<ResponseBody> {
         let Some(token) = token else {
             return respond(
@@ -288,7 +291,7 @@ impl Grant {
     }
 }
 
-fn refusal(error: TokenError) -> Response<ResponseBody> {
+fn error_response(error: TokenError) -> Response<ResponseBody> {
     let (status, code, text) = match error {
         TokenError::Request(text) => (StatusCode::BAD_REQUEST, "invalid_request", text),
         TokenError::Client => {

@@ -9,7 +9,7 @@ use crate::{
     credential_source,
     identity::Binding,
     reasons,
-    sentence::{list, quoted, span},
+    sentence::{format_duration, list, quoted},
     token::{
         Claims, TOKEN_BYTES_MAX, is_access_token, is_refresh_or_event, key_set::parse_algorithm,
         verify::may_verify,
@@ -159,12 +159,18 @@ fn explain_times(claims: &Claims, now_s: u64) -> String {
         return "the token does not say when it expires (`exp`)".to_owned();
     };
     if expires_s <= now_s {
-        return format!("the token has expired {} ago", span(now_s - expires_s));
+        return format!(
+            "the token has expired {} ago",
+            format_duration(now_s - expires_s)
+        );
     }
 
     let valid_from_s = claims.time("nbf").ok().flatten().unwrap_or_default();
     let wait_s = valid_from_s.saturating_sub(now_s);
-    format!("the token becomes valid in {} (`nbf`)", span(wait_s))
+    format!(
+        "the token becomes valid in {} (`nbf`)",
+        format_duration(wait_s)
+    )
 }
 
 fn explain_signature(header: &Value, reason: Reason) -> String {

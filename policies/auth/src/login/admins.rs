@@ -54,7 +54,7 @@ pub(super) fn source(sso: &Sso) -> KeySource {
     }
 }
 
-fn expected(sso: &Sso, audience: &[String]) -> Expected {
+fn expected_claims(sso: &Sso, audience: &[String]) -> Expected {
     let audience = audience
         .iter()
         .map(|name| Box::from(name.as_str()))
@@ -117,7 +117,7 @@ fn select<'c>(
         .iter()
         .map(|(sso_name, entry)| (sso_name, &*entry.spec));
     let mut matching = providers.filter(|(sso_name, sso)| {
-        let expected = expected(sso, &sso.audience);
+        let expected = expected_claims(sso, &sso.audience);
         name.is_none_or(|name| name == *sso_name)
             && claims.is_from(&expected)
             && claims.is_for(&expected)
@@ -156,8 +156,9 @@ fn display_name(claims: &Value) -> Option<String> {
     text("email").or_else(|| text("sub"))
 }
 
-/// Returns the highest role of the true grants. They are compiled here, so only for a valid proof.
-fn role(sso: &Sso, claims: &Value) -> Option<Role> {
+/// Returns the highest role among the grants whose condition is true. The conditions are compiled
+/// on each call, which only a verified login can cause.
+fn highest_granted_role(sso: &Sso, claims: &Value) -> Option<Role> {
     let is_true = |grant: &&SsoGrant| {
         Program::compile(&grant.when, &claims_scope()).is_ok_and(|when| {
             when.run_condition(&ClaimFacts(claims), COST_ON_WORKER)
@@ -171,14 +172,15 @@ fn role(sso: &Sso, claims: &Value) -> Option<Role> {
         .max()
 }
 
-fn verified(name: &Name, sso: &Sso, claims: &Value) -> Result<Verified, LoginError> {
+/// Derives the admin's name and role from the claims of a verified token.
+fn identify_admin(name: &Name, sso: &Sso, claims: &Value) -> Result<Verified, LoginError> {
     let claims = &without_unverified(claims.clone());
     let who = display_name(claims)
         .ok_or_else(|| refused("the token has neither the claim email nor sub"))?;
     Ok(Verified {
         sso: name.clone(),
         who,
-        role: role(sso, claims),
+        role: highest_granted_role(sso, claims),
     })
 }
 
@@ -191,6 +193,7 @@ impl AdminLogins {
         }
     }
 
+    /// Returns a relying party that requests no scopes and never refreshes tokens.
     fn party<'a>(
         &'a self,
         name: &'a Name,
@@ -234,7 +237,7 @@ impl AdminLogins {
     ) -> Result<Verified, LoginError> {
         let (name, sso) = select(config, name, jwt)?;
         let provider = self.providers.watch(source(sso));
-        let expected = expected(sso, &sso.audience);
+        let expected = expected_claims(sso, &sso.audience);
 
         let check = |claims: &Claims| -> Result<(), Reason> {
             claims.check_access_token(&expected, Timestamp::now().as_secs())?;
@@ -245,7 +248,7 @@ impl AdminLogins {
             .verify(jwt, client, is_access_token, check)
             .await
             .map_err(token_failure)?;
-        verified(name, sso, &claims)
+        identify_admin(name, sso, &claims)
     }
 
     async fn verify_code(
@@ -267,7 +270,7 @@ impl AdminLogins {
         };
 
         let provider = self.providers.watch(source(sso));
-        let expected = expected(sso, std::slice::from_ref(&sso_client.id));
+        let expected = expected_claims(sso, std::slice::from_ref(&sso_client.id));
         let scopes = sso.scopes.join(" ");
         let party = RelyingParty {
             scopes: &scopes,
@@ -298,7 +301,7 @@ impl AdminLogins {
             .read_tokens(response.as_ref(), Some(nonce), client)
             .await
             .map_err(grant_failure)?;
-        verified(name, sso, &all_claims(&grant)?)
+        identify_admin(name, sso, &all_claims(&grant)?)
     }
 }
 
@@ -395,7 +398,7 @@ mod tests {
             (json!({"sub": "7", "email": ""}), Some("7")),
             (json!({"sub": ""}), None),
         ] {
-            let login = verified(&Name::new("corp").unwrap(), &sso, &claims(&given)).ok();
+            let login = identify_admin(&Name::new("corp").unwrap(), &sso, &claims(&given)).ok();
             assert_eq!(
                 login.as_ref().map(|login| login.who.as_str()),
                 name,
@@ -421,8 +424,9 @@ mod tests {
             json!("ex-platform"),
             json!(["a"]),
         ];
-        let granted =
-            groups.map(|groups| role(&sso, &claims(&json!({"groups": groups}))).is_some());
+        let granted = groups.map(|groups| {
+            highest_granted_role(&sso, &claims(&json!({"groups": groups}))).is_some()
+        });
         assert_eq!(granted, [true, true, false, false]);
     }
 
@@ -436,13 +440,16 @@ mod tests {
         let sso: Sso =
             serde_json::from_value(json!({"issuer": "https://idp", "grants": grants})).unwrap();
         assert_eq!(
-            role(&sso, &claims(&json!({"sub": "ana", "groups": []}))),
+            highest_granted_role(&sso, &claims(&json!({"sub": "ana", "groups": []}))),
             Some(Role::Admin)
         );
         assert_eq!(
-            role(&sso, &claims(&json!({"sub": "ana"}))),
+            highest_granted_role(&sso, &claims(&json!({"sub": "ana"}))),
             Some(Role::Viewer)
         );
-        assert_eq!(role(&sso, &claims(&json!({"sub": "eve"}))), None);
+        assert_eq!(
+            highest_granted_role(&sso, &claims(&json!({"sub": "eve"}))),
+            None
+        );
     }
 }

@@ -34,7 +34,7 @@ const KNOWN_ERRORS: [&str; 8] = [
 
 impl Login {
     /// Handles the callback of the provider (RFC 6749, section 4.1.2).
-    pub(super) fn finish(
+    pub(super) fn handle_callback(
         self: &Arc<Self>,
         exchange: &mut Exchange<'_>,
     ) -> Result<Verdict, Refusal> {
@@ -42,23 +42,23 @@ impl Login {
             return Err(page::wrong_method(&Method::GET));
         }
 
-        let field = |name| {
+        let query_parameter = |name| {
             let value = parameter(exchange.query.as_deref(), name)?;
             String::from_utf8(value.into_owned()).ok()
         };
-        let sealed = field("state");
-        let code = field("code");
-        let error = field("error");
-        let issuer = field("iss");
+        let sealed = query_parameter("state");
+        let code = query_parameter("code");
+        let error = query_parameter("error");
+        let issuer = query_parameter("iss");
 
         let Some(sealed) = sealed else {
             // Providers also redirect to this path after a logout.
             return Ok(Verdict::respond(page::logged_out()));
         };
-        let Some(state) = self.state(exchange, &sealed) else {
+        let Some(state) = self.open_state(exchange, &sealed) else {
             // Don't retry: without the state there is no attempt counter, so a retry could loop.
             let text = "This link is not valid, or too old.";
-            return if self.session(exchange).is_ok() {
+            return if self.read_session(exchange).is_ok() {
                 redirect("/", [])
             } else {
                 Err(page::failed(text, "/"))
@@ -66,9 +66,8 @@ impl Login {
         };
 
         // Keycloak sends this error if its login page was open for too long.
-        if !self.is_from_this_browser(exchange, &state)
-            || error.as_deref() == Some("temporarily_unavailable")
-        {
+        let has_timed_out = error.as_deref() == Some("temporarily_unavailable");
+        if !self.is_from_this_browser(exchange, &state) || has_timed_out {
             return self.resume(exchange, state);
         }
         if let Some(error) = error {
@@ -104,7 +103,7 @@ impl Login {
         let url = endpoints.token.clone().ok_or_else(page::unavailable)?;
         let proofs = self
             .sealer
-            .proofs(sealed_state)
+            .derive_secrets(sealed_state)
             .ok_or_else(page::unavailable)?;
         let site = Site::new(exchange).ok_or_else(page::unavailable)?;
 
@@ -138,7 +137,7 @@ impl Login {
             .read_tokens(response.as_ref().ok(), Some(&proofs.nonce), client)
             .await?;
         let session = Session::new(random_id(), grant, &self.rules, Timestamp::now().as_secs());
-        session.ok_or_else(|| self.party().invalid(reasons::TOKEN_MALFORMED))
+        session.ok_or_else(|| self.party().report_invalid(reasons::TOKEN_MALFORMED))
     }
 
     /// Sets the session cookies, and redirects the user back to the original page.

@@ -31,7 +31,8 @@ pub(super) struct Cookies {
     domain: Option<Box<str>>,
 }
 
-/// A value that is split across several cookies.
+/// A value that is split across the cookies `NAME.1`, `NAME.2` and so on. The first cookie begins
+/// with the number of parts: `abcdef` in two parts is `NAME.1=2abc; NAME.2=def`.
 #[derive(Debug)]
 pub(super) struct SplitCookie {
     names: [Box<str>; PARTS_MAX],
@@ -72,24 +73,26 @@ impl Cookies {
         let Some(domain) = self.domain.as_deref() else {
             return Some(host);
         };
-        (host.ends_with(domain) || domain.strip_prefix('.') == Some(host)).then_some(domain)
+        let is_subdomain = host.ends_with(domain);
+        let is_apex = domain.strip_prefix('.') == Some(host);
+        (is_subdomain || is_apex).then_some(domain)
     }
 
     /// Returns the encrypted cookie for logins in progress.
     pub(super) fn browser<'h>(&self, headers: &'h HeaderMap) -> Option<&'h str> {
-        value(headers, &self.browser)
+        read_cookie(headers, &self.browser)
     }
 
     /// Returns the `Set-Cookie` header for logins in progress.
     pub(super) fn store_browser(&self, sealed: &str, lifetime_s: u64) -> Option<HeaderValue> {
-        set(&self.browser, sealed, WHOLE_HOST, lifetime_s)
+        set_cookie(&self.browser, sealed, WHOLE_HOST, lifetime_s)
     }
 
     /// Returns the `Set-Cookie` headers for a logout.
     pub(super) fn remove(&self, headers: &HeaderMap) -> Vec<HeaderValue> {
         let mut cookies = self.session.remove(headers);
         if self.browser(headers).is_some() {
-            cookies.extend(self.store_browser("", 0));
+            cookies.extend(expire_cookie(&self.browser, WHOLE_HOST));
         }
         cookies
     }
@@ -107,11 +110,11 @@ impl SplitCookie {
     pub(super) fn read(&self, headers: &HeaderMap) -> Option<String> {
         // The first character is the number of parts. Extra cookies may be left from an older
         // value.
-        let (count, first) = value(headers, &self.names[0])?.split_at_checked(1)?;
+        let (count, first) = read_cookie(headers, &self.names[0])?.split_at_checked(1)?;
         let others = self.names.get(1..count.parse().ok()?)?;
         let mut text = first.to_owned();
         for name in others {
-            text.push_str(value(headers, name)?);
+            text.push_str(read_cookie(headers, name)?);
         }
         Some(text)
     }
@@ -136,6 +139,7 @@ impl SplitCookie {
             .chunks(part_bytes)
             .filter_map(|part| std::str::from_utf8(part).ok())
             .collect();
+        // Fails if there are more parts than names.
         let unused = self.names.get(parts.len()..)?;
 
         let mut cookies = Vec::with_capacity(PARTS_MAX);
@@ -145,7 +149,7 @@ impl SplitCookie {
             } else {
                 String::new()
             };
-            let cookie = set(name, &format!("{count}{part}"), &self.scope, lifetime_s)?;
+            let cookie = set_cookie(name, &format!("{count}{part}"), &self.scope, lifetime_s)?;
             cookies.push(cookie);
         }
         cookies.extend(self.removals(unused, headers));
@@ -161,19 +165,24 @@ impl SplitCookie {
     fn removals(&self, names: &[Box<str>], headers: &HeaderMap) -> Vec<HeaderValue> {
         names
             .iter()
-            .filter(|name| value(headers, name).is_some())
-            .filter_map(|name| set(name, "", &self.scope, 0))
+            .filter(|name| read_cookie(headers, name).is_some())
+            .filter_map(|name| expire_cookie(name, &self.scope))
             .collect()
     }
 }
 
-fn value<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
+fn read_cookie<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     let value = cookie::get(headers, name)?;
     std::str::from_utf8(value).ok()
 }
 
-/// Returns the value of a `Set-Cookie` header. A lifetime of 0 removes the cookie.
-fn set(name: &str, value: &str, scope: &str, lifetime_s: u64) -> Option<HeaderValue> {
+/// Returns the value of a `Set-Cookie` header that makes the browser delete the cookie.
+fn expire_cookie(name: &str, scope: &str) -> Option<HeaderValue> {
+    set_cookie(name, "", scope, 0)
+}
+
+/// Returns the value of a `Set-Cookie` header.
+fn set_cookie(name: &str, value: &str, scope: &str, lifetime_s: u64) -> Option<HeaderValue> {
     let cookie =
         format!("{name}={value}; {scope}; Secure; HttpOnly; SameSite=Lax; Max-Age={lifetime_s}");
     let mut cookie = HeaderValue::try_from(cookie).ok()?;

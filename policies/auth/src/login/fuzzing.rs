@@ -56,7 +56,7 @@ impl Logins {
     /// True if the gateway has encrypted this state of a login.
     #[must_use]
     pub fn is_state(&self, state: &str) -> bool {
-        self.sealer.proofs(state).is_some()
+        self.sealer.derive_secrets(state).is_some()
             && self.sealer.open(Purpose::State, HOST, state).is_some()
     }
 

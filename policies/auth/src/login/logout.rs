@@ -47,9 +47,10 @@ impl Login {
             return Err(page::confirm_logout());
         }
 
-        let Ok(open) = self.session(exchange) else {
-            // Without a session, there is no revocation to store.
-            return self.finish_logout(exchange, None, true);
+        let Ok(open) = self.read_session(exchange) else {
+            // Without a session, there is no revocation that could be lost.
+            let is_stored = true;
+            return self.finish_logout(exchange, None, is_stored);
         };
         let revocation = self.revocation(
             RevokedTokens::Token(open.session.id.to_string()),
@@ -164,6 +165,7 @@ impl Login {
         let party = self.party();
         let claims = party.verify(token, client, is_logout_token, check).await?;
 
+        // `verify` discards the result of its check, so the claims are read again.
         let logout = self.check_logout_claims(&Claims(claims), now_s)?;
         let revocation = self.revocation(logout.tokens, logout.issued_s);
         Ok(self.providers.revoke(revocation).await)
@@ -196,17 +198,18 @@ impl Login {
             .0
             .member("events")
             .and_then(|events| events.member(LOGOUT_EVENT));
+        // The specification forbids a nonce, so that an ID token can't pass for a logout token.
         if event.is_none() || claims.0.member("nonce").is_some() {
             return Err(reasons::TOKEN_UNSUPPORTED);
         }
 
-        let text = |name: &str| {
+        let text_claim = |name: &str| {
             let text = claims.0.member(name)?.as_text()?.into_owned();
             (1..=CLAIM_BYTES_MAX).contains(&text.len()).then_some(text)
         };
-        let tokens = text("sid")
+        let tokens = text_claim("sid")
             .map(RevokedTokens::Session)
-            .or_else(|| text("sub").map(RevokedTokens::Subject))
+            .or_else(|| text_claim("sub").map(RevokedTokens::Subject))
             .ok_or(reasons::TOKEN_MALFORMED)?;
         Ok(LogoutClaims { tokens, issued_s })
     }

@@ -6,6 +6,7 @@ use model::Name;
 use policy::support::metrics::counter;
 use prometheus::proto::Metric;
 
+/// The name and the help text of the metric.
 pub(super) const LOGINS: (&str, &str) = (
     "phalanx_logins_total",
     "Logins of people with a `login` policy: `success` or `failure`.",

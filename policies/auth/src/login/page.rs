@@ -35,7 +35,8 @@ fn html_with_markup(title: &str, text: &str, markup: &str) -> Bytes {
     ))
 }
 
-fn refusal(mut refusal: Refusal, page: Bytes) -> Refusal {
+/// Gives a refusal this HTML page as its body.
+fn with_page(mut refusal: Refusal, page: Bytes) -> Refusal {
     refusal.headers.push((header::CACHE_CONTROL, NO_STORE));
     refusal.form = Some(Box::new(Form {
         body: Some((HTML, page)),
@@ -45,7 +46,7 @@ fn refusal(mut refusal: Refusal, page: Bytes) -> Refusal {
 }
 
 fn denied(reason: Reason, title: &str, text: &str, retry_url: &str) -> Refusal {
-    refusal(
+    with_page(
         Refusal::new(Code::Denied, reason, "The login has failed."),
         html(title, text, retry_url),
     )
@@ -54,7 +55,7 @@ fn denied(reason: Reason, title: &str, text: &str, retry_url: &str) -> Refusal {
 /// The page for an unavailable provider or session key.
 pub(super) fn unavailable() -> Refusal {
     let text = "The identity provider can't be reached. Try again in a moment.";
-    refusal(
+    with_page(
         identity::unavailable(Reason::KeysUnavailable, text),
         html("Logging in is not possible now", text, "/"),
     )
@@ -121,7 +122,7 @@ pub(super) fn looping(problem: Option<SessionProblem>, retry_url: &str) -> Refus
 /// The page for a session that is too large for cookies.
 pub(super) fn too_large(session: &Session, retry_url: &str) -> Refusal {
     let sizes = session.sizes();
-    let total = sizes
+    let total_kib = sizes
         .iter()
         .map(|(_, size)| size)
         .sum::<usize>()
@@ -132,7 +133,7 @@ pub(super) fn too_large(session: &Session, retry_url: &str) -> Refusal {
         .map(|(name, size)| format!("{name} ({size} bytes)"))
         .collect();
     let text = format!(
-        "The identity provider says {total} KiB about you, and a browser can store some 8 KiB. \
+        "The identity provider says {total_kib} KiB about you, and a browser can store some 8 KiB. \
          The largest parts are: {}. The people who run this site can choose what is stored, with \
          session.claims of the policy, or let the provider send less.",
         largest.join(", ")
@@ -154,7 +155,7 @@ pub(super) fn confirm_logout() -> Refusal {
         "<form method=\"post\"><button>Log out</button></form>",
     );
     // The header prevents clickjacking.
-    refusal(Refusal::new(Code::Denied, Reason::OriginDenied, text), page)
+    with_page(Refusal::new(Code::Denied, Reason::OriginDenied, text), page)
         .with_header(header::X_FRAME_OPTIONS, HeaderValue::from_static("DENY"))
 }
 
@@ -166,7 +167,7 @@ pub(super) fn logout_not_stored(provider: Option<&str>) -> Refusal {
         .map(|url| link(url, "Log out at the identity provider"))
         .unwrap_or_default();
     let page = html_with_markup("The logout is not complete", text, &markup);
-    refusal(identity::unavailable(Reason::KeysUnavailable, text), page)
+    with_page(identity::unavailable(Reason::KeysUnavailable, text), page)
 }
 
 /// Returns a response that caches must not store.

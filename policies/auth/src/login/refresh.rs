@@ -87,8 +87,9 @@ impl Login {
         open: OpenSession,
     ) -> Result<Verdict, Refusal> {
         let tokens = open.session.tokens.as_ref();
-        let refresh = tokens.and_then(|tokens| Some((tokens.refresh.clone()?, tokens.expires_s)));
-        let Some((token, expires_s)) = refresh else {
+        let refreshable =
+            tokens.and_then(|tokens| Some((tokens.refresh.clone()?, tokens.expires_s)));
+        let Some((token, expires_s)) = refreshable else {
             return self.admit_without_provider(exchange, open);
         };
 
@@ -160,7 +161,7 @@ impl Login {
     }
 }
 
-fn is_same_person(before: &expression::Value, now: &expression::Value) -> bool {
+fn is_same_person(before: &expression::Value, after: &expression::Value) -> bool {
     let subject = |claims: &expression::Value| Some(claims.member("sub")?.to_text()?.into_owned());
-    subject(before) == subject(now)
+    subject(before) == subject(after)
 }

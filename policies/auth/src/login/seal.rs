@@ -1,5 +1,8 @@
 //! Encrypts the state that the gateway hands to browsers and providers: sessions, and logins in
 //! progress. The keys are in the config, so all nodes can decrypt it.
+//!
+//! A sealed value is the base64url form of: key id, nonce, ciphertext and tag. The host is
+//! authenticated as associated data.
 
 use std::fmt;
 
@@ -15,6 +18,8 @@ use model::{RotatingKey, rotating_key::KeyAlgorithm};
 /// The domain separation label for key derivation.
 const DOMAIN: &[u8] = b"phalanx logins 1";
 const KEY_ID_BYTES: usize = 4;
+/// The shortest unpadded base64 prefix of whole groups that contains the key id.
+const KEY_ID_BASE64_CHARS: usize = KEY_ID_BYTES.div_ceil(3) * 4;
 /// The maximum length of a ciphertext, in bytes.
 const SEALED_BYTES_MAX: usize = 16 * 1024;
 
@@ -129,10 +134,10 @@ impl Sealer {
     }
 
     /// Derives the secrets of the login with this encrypted state.
-    pub(super) fn proofs(&self, state: &str) -> Option<LoginSecrets> {
+    pub(super) fn derive_secrets(&self, state: &str) -> Option<LoginSecrets> {
         // The state begins with the id of its key, so only that part is decoded.
         let start = URL_SAFE_NO_PAD
-            .decode(state.get(..2 * KEY_ID_BYTES)?)
+            .decode(state.get(..KEY_ID_BASE64_CHARS)?)
             .ok()?;
         let key = &self.key(start.first_chunk()?)?.proofs;
         let proof = |label: &[u8]| {
@@ -159,15 +164,15 @@ impl Key {
         let secret = Salt::new(HKDF_SHA256, DOMAIN).extract(&bytes);
 
         // A change of the provider invalidates the old sessions.
-        let client = digest::digest(&digest::SHA256, format!("{issuer}\n{client}").as_bytes());
+        let binding = digest::digest(&digest::SHA256, format!("{issuer}\n{client}").as_bytes());
         let mut keys = Vec::new();
         for purpose in Purpose::ALL {
-            let info = [purpose, client.as_ref()];
+            let info = [purpose, binding.as_ref()];
             let material = secret.expand(&info, &AES_256_GCM_SIV).ok()?;
             keys.push(LessSafeKey::new(UnboundKey::from(material)));
         }
 
-        let info = [&b"proofs"[..], client.as_ref()];
+        let info = [&b"proofs"[..], binding.as_ref()];
         let proofs = hmac::Key::from(secret.expand(&info, hmac::HMAC_SHA256).ok()?);
         let id = *hmac::sign(&proofs, b"id").as_ref().first_chunk()?;
         Some(Self {

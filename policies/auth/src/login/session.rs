@@ -13,7 +13,7 @@ use serde_json::value::{RawValue, to_raw_value};
 
 /// Claims that are always stored. Revocations match on the first three. The others signal that the
 /// provider has omitted the groups, or has not verified a claim.
-pub(super) const KEPT_CLAIMS: [&str; 7] = [
+pub(super) const ALWAYS_STORED_CLAIMS: [&str; 7] = [
     "iss",
     "sub",
     "sid",
@@ -204,6 +204,8 @@ impl Session {
         let claims = Value::from_json(self.claims.get().to_owned()).ok()?;
         let mut token = AccessToken::new(claims, issuer);
 
+        // These are not user groups: a revocation applies to a "token group", such as all tokens of
+        // one session or client.
         let ids = [
             RevokedTokens::Token(self.id.to_string()),
             RevokedTokens::Client(client.to_owned()),
@@ -215,8 +217,9 @@ impl Session {
             .map(|tokens| token_group(issuer, &tokens));
         token.groups = token.groups.iter().copied().chain(session_groups).collect();
 
-        // Revocations allow for clock skew, but this time is from our own clock. Cancel that
-        // allowance, so that a new login is accepted at once.
+        // A revocation also covers tokens issued up to `CLOCK_DIFFERENCE` after it, to allow for
+        // the provider's clock. This time is from our own clock, so move it forward by almost as
+        // much. A login one second after a revocation is then accepted.
         let issued_s = self
             .started_s
             .saturating_add(CLOCK_DIFFERENCE.as_secs() - 1);
@@ -271,6 +274,8 @@ fn read_claims(grant: &Grant, rules: &Rules) -> Option<(Box<RawValue>, Option<To
     let (head, payload) = rest.split_once('.')?;
     let payload = String::from_utf8(URL_SAFE_NO_PAD.decode(payload).ok()?).ok()?;
 
+    // Filtered or merged claims no longer match the signature, so the token's other parts are
+    // useless.
     if rules.claims.is_some() || grant.other_claims.is_some() {
         let mut claims: BTreeMap<String, Box<RawValue>> = match &grant.other_claims {
             Some(json) => serde_json::from_slice(json).ok()?,
@@ -278,7 +283,8 @@ fn read_claims(grant: &Grant, rules: &Rules) -> Option<(Box<RawValue>, Option<To
         };
         claims.extend(serde_json::from_str::<BTreeMap<String, Box<RawValue>>>(&payload).ok()?);
         if let Some(names) = &rules.claims {
-            claims.retain(|name, _| names.contains(name) || KEPT_CLAIMS.contains(&&**name));
+            claims
+                .retain(|name, _| names.contains(name) || ALWAYS_STORED_CLAIMS.contains(&&**name));
         }
         return Some((to_raw_value(&claims).ok()?, None));
     }
@@ -286,6 +292,6 @@ fn read_claims(grant: &Grant, rules: &Rules) -> Option<(Box<RawValue>, Option<To
     let length = payload.len();
     let claims = RawValue::from_string(payload).ok()?;
     // Parsing trims surrounding whitespace, and then the token can't be rebuilt.
-    let is_whole = claims.get().len() == length;
-    Some((claims, is_whole.then(|| (head.into(), signature.into()))))
+    let is_verbatim = claims.get().len() == length;
+    Some((claims, is_verbatim.then(|| (head.into(), signature.into()))))
 }

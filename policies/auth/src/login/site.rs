@@ -36,17 +36,18 @@ impl Site {
     }
 }
 
-fn text<'e>(exchange: &'e Exchange<'_>, name: HeaderName) -> Option<&'e str> {
+fn header_text<'e>(exchange: &'e Exchange<'_>, name: HeaderName) -> Option<&'e str> {
     exchange.headers.get(name)?.to_str().ok()
 }
 
 /// True for a page navigation. False for requests from scripts, and for subresources.
 pub(super) fn is_navigation(exchange: &Exchange<'_>) -> bool {
-    match text(exchange, SEC_FETCH_MODE) {
+    match header_text(exchange, SEC_FETCH_MODE) {
         Some(mode) => mode == "navigate",
         None => {
             *exchange.method == Method::GET
-                && text(exchange, header::ACCEPT).is_some_and(|types| types.contains("text/html"))
+                && header_text(exchange, header::ACCEPT)
+                    .is_some_and(|types| types.contains("text/html"))
         }
     }
 }

@@ -18,7 +18,7 @@ use super::{
     cookies::Cookies,
     refresh::Refreshes,
     seal::Sealer,
-    session::{KEPT_CLAIMS, Rules},
+    session::{ALWAYS_STORED_CLAIMS, Rules},
 };
 use crate::{
     identity::{Identity, OwnFields},
@@ -144,8 +144,10 @@ fn check_domain(domain: &str) -> Result<(), &'static str> {
         );
     }
 
+    // A single label such as `com`, or a country's second level such as `co.uk`.
     let is_public = domain.split_once('.').is_none_or(|(first, rest)| {
-        rest.len() == 2 && ["ac", "co", "com", "edu", "gov", "net", "org"].contains(&first)
+        let is_country_code = rest.len() == 2;
+        is_country_code && ["ac", "co", "com", "edu", "gov", "net", "org"].contains(&first)
     });
     if is_public {
         Err("is a public suffix, for which browsers store no cookies: name your own domain")
@@ -165,7 +167,8 @@ impl Spec {
     /// A review sees only one policy, so it misses a dropped claim that another policy reads.
     pub(super) fn review(&self, used_claims: &[String], review: &mut Review) {
         let session = &self.session;
-        if session.idle > session.lifetime && session.idle != SessionSpec::default().idle {
+        let has_custom_idle = session.idle != SessionSpec::default().idle;
+        if has_custom_idle && session.idle > session.lifetime {
             let lifetime = duration::format(session.lifetime);
             let message =
                 format!("has no effect, because sessions end after {lifetime}: raise `lifetime`");
@@ -177,7 +180,7 @@ impl Spec {
         };
         review.refuse_wildcards("session.claims", stored);
         for claim in used_claims {
-            if !stored.contains(claim) && !KEPT_CLAIMS.contains(&claim.as_str()) {
+            if !stored.contains(claim) && !ALWAYS_STORED_CLAIMS.contains(&claim.as_str()) {
                 review.refuse(
                     "session.claims",
                     format!("lacks {claim}, which an expression reads: add it"),
@@ -277,6 +280,7 @@ impl Spec {
             cookies,
             sealer,
             newest_key: newest_key.map(|(id, _)| id.as_str().into()),
+            // A trial must not use up a refresh token, because no browser would get the new one.
             refreshes: Refreshes::new(context.is_trial()),
             warnings: Warnings::default(),
             providers,

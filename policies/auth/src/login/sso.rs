@@ -122,7 +122,8 @@ fn check_condition(sso: &Sso, when: &Program) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// True if only one customer passes the test. The prefix `acme` would also match `acme-evil/app`.
+/// True if only one customer passes the test. A prefix must include the slash after the owner:
+/// `acme` would also match `acme-evil/app`, but `acme/` would not.
 fn identifies_owner(test: MemberTest<'_>) -> bool {
     OWNER_CLAIMS.contains(&test.member) && test.prefix.is_none_or(|prefix| prefix.contains('/'))
 }

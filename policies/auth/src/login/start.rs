@@ -18,10 +18,11 @@ use super::{
 };
 use crate::{provider::Endpoints, reasons};
 
-/// The maximum number of attempts, and of successful logins of a browser, within [`ATTEMPTS_S`].
+const FIRST_ATTEMPT: u8 = 1;
+/// The maximum number of attempts, and of successful logins of a browser, within [`ATTEMPT_WINDOW_S`].
 const ATTEMPTS_MAX: u8 = 3;
 /// The window in which attempts and logins are counted, in seconds.
-const ATTEMPTS_S: u64 = 60;
+const ATTEMPT_WINDOW_S: u64 = 60;
 /// How long a login may take, in seconds.
 const LOGIN_S_MAX: u64 = 3_600;
 
@@ -64,7 +65,7 @@ impl Login {
         let to = return_url::requested(exchange);
         if let Some(browser) = self.browser(exchange)
             && browser.logins >= ATTEMPTS_MAX
-            && exchange.now.as_secs().saturating_sub(browser.since_s) < ATTEMPTS_S
+            && exchange.now.as_secs().saturating_sub(browser.since_s) < ATTEMPT_WINDOW_S
         {
             let policy = self.identity.name();
             tracing::warn!(
@@ -76,7 +77,7 @@ impl Login {
         }
 
         let (to, cookies) = ReturnUrl::new(to, &self.cookies.return_url, LOGIN_S_MAX);
-        self.start(exchange, to, cookies, 1)
+        self.start(exchange, to, cookies, FIRST_ATTEMPT)
     }
 
     /// Recovers from a callback that belongs to another browser or has a used code: continues with
@@ -86,17 +87,17 @@ impl Login {
         exchange: &mut Exchange<'_>,
         state: State,
     ) -> Result<Verdict, Refusal> {
-        if self.session(exchange).is_ok() {
+        if self.read_session(exchange).is_ok() {
             return state
                 .to
                 .follow(&self.cookies.return_url, exchange.headers, Vec::new());
         }
 
-        let is_recent = exchange.now.as_secs().saturating_sub(state.since_s) < ATTEMPTS_S;
+        let is_recent = exchange.now.as_secs().saturating_sub(state.since_s) < ATTEMPT_WINDOW_S;
         let attempt = if is_recent {
             state.attempt.saturating_add(1)
         } else {
-            1
+            FIRST_ATTEMPT
         };
         if attempt > ATTEMPTS_MAX {
             return Err(page::looping(None, &state.to.short));
@@ -153,7 +154,7 @@ impl Login {
         state: &State,
     ) -> Option<String> {
         let state = self.seal(Purpose::State, site, now_s, state)?;
-        let proofs = self.sealer.proofs(&state)?;
+        let proofs = self.sealer.derive_secrets(&state)?;
         let endpoint = endpoints.authorization.as_ref()?;
 
         let verifier_digest = digest::digest(&digest::SHA256, proofs.verifier.as_bytes());
@@ -177,7 +178,7 @@ impl Login {
     }
 
     /// Reads the state of a login.
-    pub(super) fn state(&self, exchange: &Exchange<'_>, sealed: &str) -> Option<State> {
+    pub(super) fn open_state(&self, exchange: &Exchange<'_>, sealed: &str) -> Option<State> {
         self.open(Purpose::State, exchange, sealed)
     }
 
@@ -194,7 +195,7 @@ impl Login {
         let now_s = exchange.now.as_secs();
         let site = Site::new(exchange)?;
         let mut browser = self.browser(exchange)?;
-        if now_s.saturating_sub(browser.since_s) >= ATTEMPTS_S {
+        if now_s.saturating_sub(browser.since_s) >= ATTEMPT_WINDOW_S {
             browser.since_s = now_s;
             browser.logins = 0;
         }

@@ -84,12 +84,12 @@ fn a_new_key_is_used_from_its_time_and_old_texts_stay_readable() {
     assert!(before.open(Purpose::State, "h", &new).is_none());
     assert!(after.open(Purpose::State, "h", &old).is_some());
     assert_eq!(
-        before.proofs(&old).unwrap().verifier,
-        after.proofs(&old).unwrap().verifier
+        before.derive_secrets(&old).unwrap().verifier,
+        after.derive_secrets(&old).unwrap().verifier
     );
     assert_ne!(
-        after.proofs(&old).unwrap().nonce,
-        after.proofs(&new).unwrap().nonce
+        after.derive_secrets(&old).unwrap().nonce,
+        after.derive_secrets(&new).unwrap().nonce
     );
     assert!(
         Sealer::default()

@@ -101,20 +101,28 @@ impl RelyingParty<'_> {
     ) -> Result<Value, Reason> {
         for _ in 0..CHECKS_MAX {
             let keys = self.provider.keys();
-            let unverified = Token::read_type(token, is_type)?;
-            let (seen, reason) = match unverified.verify(keys.as_deref(), &check) {
+            let unverified = Token::read_with_type(token, is_type)?;
+            let (keys_version, reason) = match unverified.verify(keys.as_deref(), &check) {
                 Ok((claims, ())) => return Ok(claims),
                 Err(Problem::Refused(reason)) => return Err(reason),
-                Err(Problem::UnknownKey(seen)) => (seen, reasons::TOKEN_KEY_UNKNOWN),
-                Err(Problem::WrongSignature(seen)) => (Some(seen), reasons::TOKEN_SIGNATURE),
+                Err(Problem::UnknownKey(keys_version)) => {
+                    (keys_version, reasons::TOKEN_KEY_UNKNOWN)
+                }
+                Err(Problem::WrongSignature(keys_version)) => {
+                    (Some(keys_version), reasons::TOKEN_SIGNATURE)
+                }
             };
 
-            let has_new_keys = match self.provider.refresh(seen, client, &self.providers.waiting) {
-                Refresh::Changed => true,
-                Refresh::Wait(fetched) => fetched.await,
-                Refresh::TooSoon => return Err(reason),
-                Refresh::Unavailable => false,
-            };
+            let has_new_keys =
+                match self
+                    .provider
+                    .refresh(keys_version, client, &self.providers.waiting)
+                {
+                    Refresh::Changed => true,
+                    Refresh::Wait(fetched) => fetched.await,
+                    Refresh::TooSoon => return Err(reason),
+                    Refresh::Unavailable => false,
+                };
             if !has_new_keys {
                 break;
             }
@@ -136,7 +144,7 @@ impl RelyingParty<'_> {
             return if is_refresh {
                 Ok(grant)
             } else {
-                Err(self.invalid(reasons::TOKEN_MISSING))
+                Err(self.report_invalid(reasons::TOKEN_MISSING))
             };
         };
 
@@ -172,8 +180,10 @@ impl RelyingParty<'_> {
         };
 
         // Some providers refuse a refresh token with another error, or with none.
-        let is_refused = is_refresh && response.status() == StatusCode::BAD_REQUEST;
-        if error == "invalid_grant" || (is_refused && !GENERAL_ERRORS.contains(&&*error)) {
+        let is_refresh_refused = is_refresh
+            && response.status() == StatusCode::BAD_REQUEST
+            && !GENERAL_ERRORS.contains(&&*error);
+        if error == "invalid_grant" || is_refresh_refused {
             return Err(GrantProblem::Ended);
         }
 
@@ -216,12 +226,12 @@ impl RelyingParty<'_> {
             .await
             .map_err(|reason| match reason {
                 Reason::KeysUnavailable => GrantProblem::Unavailable,
-                reason => self.invalid(reason),
+                reason => self.report_invalid(reason),
             })
     }
 
     /// Logs why an ID token can't be used, and returns the problem for it.
-    pub(super) fn invalid(&self, reason: Reason) -> GrantProblem {
+    pub(super) fn report_invalid(&self, reason: Reason) -> GrantProblem {
         let policy = self.name;
         let reason = reason.as_str();
         if self.warnings.admit() {
@@ -261,7 +271,8 @@ impl RelyingParty<'_> {
                 .map(|response| response.ok().map(Arc::new))
         };
 
-        // All requests with the old cookies get the same new token.
+        // Concurrent requests with the old cookies all get the same new token, so they share one
+        // query.
         let response = match self.refreshes {
             Some(refreshes) if is_refresh => refreshes.ask_once(token, ask).await?,
             _ => ask().await?,
@@ -277,7 +288,8 @@ impl RelyingParty<'_> {
             );
             return None;
         };
-        // After the merge, `email_verified` of the ID token would vouch for this address.
+        // Drop unverified values now. After the merge, `email_verified` of the ID token would
+        // wrongly vouch for an address from UserInfo.
         Some(without_unverified(userinfo).to_json().into())
     }
 }

@@ -83,7 +83,8 @@ impl Provider {
         let error = self.failures.fetch_error()?;
         let requested = self.fetches.borrow().requested;
         let is_awaited = requested.is_some_and(|time| time.elapsed() < FAILING_FOR);
-        Some(self.outage(error, is_awaited || self.keys().is_none()))
+        let fails_requests = is_awaited || self.keys().is_none();
+        Some(self.outage(error, fails_requests))
     }
 
     /// Returns the outage if the requests to this endpoint fail.
@@ -93,11 +94,13 @@ impl Provider {
             .endpoints
             .get(url)
             .filter(|streak| streak.count >= FAILURES_MIN)?;
-        Some(self.outage(streak.last_error.clone(), true))
+        let fails_requests = true;
+        Some(self.outage(streak.last_error.clone(), fails_requests))
     }
 
     fn outage(&self, error: String, fails_requests: bool) -> ProviderOutage {
-        let never_answered_for = (self.fetched_s() == 0).then(|| self.created.elapsed());
+        let has_never_answered = self.fetched_s() == 0;
+        let never_answered_for = has_never_answered.then(|| self.created.elapsed());
         ProviderOutage {
             issuer: self.source.issuer.to_string(),
             error,

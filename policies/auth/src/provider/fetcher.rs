@@ -197,6 +197,7 @@ async fn answer(
 #[derive(Default)]
 struct LastFetch {
     documents: Documents,
+    /// The number of consecutive failed fetches.
     failures: u32,
     /// The last write to the disk.
     saving: Option<JoinHandle<()>>,
@@ -205,25 +206,28 @@ struct LastFetch {
 /// Fetches the keys of a provider regularly, until no policy uses it.
 async fn refresh_periodically(fetcher: Rc<Fetcher>, provider: Weak<Provider>) {
     let mut last = LastFetch::default();
-    let Some(first) = provider.upgrade() else {
+    let Some(strong) = provider.upgrade() else {
         return;
     };
 
-    let source = first.source.clone();
-    let wake = first.wake.clone();
-    let age = fetcher.load(&first, &mut last);
-    drop(first);
-    if let Some(left) = age.and_then(|age| INTERVAL.checked_sub(age)) {
-        wait(&wake, jitter(left)).await;
+    let source = strong.source.clone();
+    let wake = strong.wake.clone();
+    let age = fetcher.load(&strong, &mut last);
+    drop(strong);
+
+    // Keys from the disk that are still fresh postpone the first fetch.
+    if let Some(remaining) = age.and_then(|age| INTERVAL.checked_sub(age)) {
+        sleep_or_wake(&wake, jitter(remaining)).await;
     }
 
     while let Some(provider) = provider.upgrade() {
         let delay = fetcher.refresh(&provider, &mut last).await;
         // Release the provider, so that it can be dropped during the delay.
         drop(provider);
-        wait(&wake, delay).await;
+        sleep_or_wake(&wake, delay).await;
     }
 
+    // Fails only if the keys were never fetched, so that the series does not exist.
     let _ = fetcher
         .metrics
         .fetched
@@ -231,7 +235,7 @@ async fn refresh_periodically(fetcher: Rc<Fetcher>, provider: Weak<Provider>) {
 }
 
 /// Waits for this time, or until a request needs new keys.
-async fn wait(wake: &Notify, delay: Duration) {
+async fn sleep_or_wake(wake: &Notify, delay: Duration) {
     let _ = tokio::time::timeout(delay, wake.notified()).await;
 }
 
@@ -350,8 +354,8 @@ impl Fetcher {
         Ok(())
     }
 
-    /// Stores fetched documents on another thread, because logins wait for this one. Does nothing
-    /// while the previous write hangs.
+    /// Writes fetched documents to the disk on a blocking thread, because the fetcher thread also
+    /// serves logins. Does nothing while the previous write hangs.
     async fn save(&self, provider: &Provider, last: &mut LastFetch) {
         if let Some(saving) = &last.saving
             && !saving.is_finished()

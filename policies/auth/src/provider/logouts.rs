@@ -86,7 +86,7 @@ pub(crate) async fn store_until_shutdown(
 async fn store(cluster: &dyn Cluster, logouts: &[Logout]) -> Option<Revision> {
     let ops: Vec<Op> = logouts
         .iter()
-        .map(|logout| operation(&logout.revocation))
+        .map(|logout| to_put_op(&logout.revocation))
         .collect::<Option<_>>()?;
     let count = ops.len();
 
@@ -134,7 +134,7 @@ fn is_transient(code: Code) -> bool {
 
 /// Returns the operation that stores a revocation. Its name depends only on the content, so that a
 /// logout that a provider reports twice is stored once.
-fn operation(revocation: &Revocation) -> Option<Op> {
+fn to_put_op(revocation: &Revocation) -> Option<Op> {
     let doc = document::canonical(&serde_json::to_value(revocation).ok()?);
     let digest = digest::digest(&digest::SHA256, &doc);
     let id = hex::encode(digest.as_ref().first_chunk::<8>()?);
@@ -160,7 +160,7 @@ mod tests {
             issued_before_s: 100,
             ends_at_s,
         };
-        let name = |revocation: Revocation| operation(&revocation).unwrap().name().clone();
+        let name = |revocation: Revocation| to_put_op(&revocation).unwrap().name().clone();
         assert_eq!(name(revocation("ann", 200)), name(revocation("ann", 200)));
         // A provider reports a logout to each policy. One with short sessions must not replace the
         // revocation for one with long sessions.

@@ -51,6 +51,8 @@ where
     F: Future<Output = Option<Arc<Response<Bytes>>>> + Send + 'static,
 {
     let entry = answers.entry(id).or_insert_with(|| ask().boxed().shared());
+    // "Fresh" means that this call has inserted the entry. A task then drives the future to its
+    // end.
     if entry.is_fresh() {
         tokio::spawn(panics::contain(
             panics::Operation::Background,
@@ -86,8 +88,8 @@ impl TokenRefresh {
         }
     }
 
-    /// Identifies the refresh, so that it is done once. Some providers don't change the refresh
-    /// token.
+    /// Identifies the refresh, so that it is done once. The expiry is part of the id, because some
+    /// providers keep the same refresh token for all refreshes.
     pub(crate) fn id(&self) -> [u8; 32] {
         let Self {
             provider,
@@ -129,9 +131,9 @@ pub(crate) enum Refreshed {
 pub(crate) type RefreshJob = (TokenRefresh, oneshot::Sender<Refreshed>);
 
 impl Providers {
-    /// Refreshes tokens through the node that is responsible for the session. If that fails, this
-    /// node waits until the current tokens expire, because the other node may have used the refresh
-    /// token.
+    /// Refreshes tokens through the node that is responsible for the session. If that node does not
+    /// answer, it may still have used the refresh token. So this node only tries itself once the
+    /// access token has expired.
     pub(crate) fn refresh(self: &Arc<Self>, refresh: TokenRefresh) -> Answer {
         let (sender, receiver) = oneshot::channel();
         let is_queued = match self.refreshes.get() {

@@ -81,6 +81,7 @@ impl RecentTokens {
 
     fn insert(&mut self, policy: u64, token: &str, checked: Arc<CheckedToken>) {
         let bytes = token.len() + checked.weight();
+        // A full cache is simply emptied. It refills from the shared cache.
         if self.bytes + bytes > RECENT_BYTES_MAX {
             *self = Self::default();
         }

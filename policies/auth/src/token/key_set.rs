@@ -26,6 +26,9 @@ const TRIED_KEYS_MAX: usize = 4;
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2_048..=8_192;
 /// The first byte of a curve point in uncompressed form (SEC 1, section 2.3.3).
 const UNCOMPRESSED_POINT: u8 = 4;
+/// The sizes of one coordinate of a point on each curve.
+const P256_COORDINATE_BYTES: usize = 32;
+const P384_COORDINATE_BYTES: usize = 48;
 /// The algorithms of RSA keys.
 const RSA: [Algorithm; 6] = [
     Algorithm::RS256,
@@ -225,8 +228,9 @@ impl KeySet {
         message: &[u8],
         signature: &[u8],
     ) -> Signature {
+        // `jsonwebtoken` takes the signature in its encoded form.
         let signature = URL_SAFE_NO_PAD.encode(signature);
-        let mut is_known = false;
+        let mut has_matching_id = false;
         let mut tried_keys = 0;
         for key in &self.keys {
             if let Some(id) = id
@@ -235,7 +239,7 @@ impl KeySet {
                 if key_id != id {
                     continue;
                 }
-                is_known = true;
+                has_matching_id = true;
             }
             let Some(verifier) = key.verifier(algorithm) else {
                 continue;
@@ -250,7 +254,7 @@ impl KeySet {
             }
         }
 
-        if is_known {
+        if has_matching_id {
             Signature::Invalid
         } else {
             Signature::UnknownKey
@@ -318,8 +322,8 @@ impl Jwk {
         match (&*self.kty, self.crv.as_deref()) {
             ("RSA", _) => self.rsa(),
             ("EC", Some("P-256")) => {
-                let point = self.point(32)?;
-                check(
+                let point = self.point(P256_COORDINATE_BYTES)?;
+                check_public_key(
                     &ECDSA_P256_SHA256_FIXED,
                     &point,
                     "is not a point of its curve",
@@ -327,8 +331,8 @@ impl Jwk {
                 Ok(vec![(Algorithm::ES256, DecodingKey::from_ec_der(&point))])
             }
             ("EC", Some("P-384")) => {
-                let point = self.point(48)?;
-                check(
+                let point = self.point(P384_COORDINATE_BYTES)?;
+                check_public_key(
                     &ECDSA_P384_SHA384_FIXED,
                     &point,
                     "is not a point of its curve",
@@ -337,7 +341,7 @@ impl Jwk {
             }
             ("OKP", Some("Ed25519")) => {
                 let key = decode_bytes(&self.x)?;
-                check(&ED25519, &key, "is not a key of Ed25519")?;
+                check_public_key(&ED25519, &key, "is not a key of Ed25519")?;
                 Ok(vec![(Algorithm::EdDSA, DecodingKey::from_ed_der(&key))])
             }
             ("EC" | "OKP", _) => Err("has a curve (`crv`) that is not supported"),
@@ -346,27 +350,30 @@ impl Jwk {
     }
 
     fn rsa(&self) -> Result<Vec<(Algorithm, DecodingKey)>, &'static str> {
-        let n = decode_number(&self.n)?;
-        let e = decode_number(&self.e)?;
-        let bits = n
-            .first()
-            .map_or(0, |first| 8 * n.len() - first.leading_zeros() as usize);
+        let modulus = decode_number(&self.n)?;
+        let exponent = decode_number(&self.e)?;
+        let bits = modulus.first().map_or(0, |first| {
+            8 * modulus.len() - first.leading_zeros() as usize
+        });
         if !RSA_BITS.contains(&bits) {
             return Err("is an RSA key with fewer than 2,048 or more than 8,192 bits");
         }
-        // With the exponent 1, everybody could sign.
-        if matches!(&*e, [] | [0..=2]) || e.last().is_some_and(|last| last % 2 == 0) {
+
+        // A valid exponent is odd and at least 3. With the exponent 1, everybody could sign.
+        let is_too_small = matches!(&*exponent, [] | [0..=2]);
+        let is_even = exponent.last().is_some_and(|last| last % 2 == 0);
+        if is_too_small || is_even {
             return Err("is an RSA key with an unsafe exponent (`e`)");
         }
-        let key = DecodingKey::from_rsa_raw_components(&n, &e);
+        let key = DecodingKey::from_rsa_raw_components(&modulus, &exponent);
         Ok(RSA.map(|algorithm| (algorithm, key.clone())).into())
     }
 
     /// Returns the point of a curve in its uncompressed form (SEC 1, section 2.3.3).
-    fn point(&self, size: usize) -> Result<Vec<u8>, &'static str> {
+    fn point(&self, coordinate_bytes: usize) -> Result<Vec<u8>, &'static str> {
         let mut point = vec![UNCOMPRESSED_POINT];
         for coordinate in [decode_number(&self.x)?, decode_number(&self.y)?] {
-            let zeros = size
+            let zeros = coordinate_bytes
                 .checked_sub(coordinate.len())
                 .ok_or("has coordinates of a wrong length")?;
             point.extend(std::iter::repeat_n(0, zeros).chain(coordinate));
@@ -376,7 +383,7 @@ impl Jwk {
 }
 
 /// Validates a key while its set is parsed, so that an invalid key is reported early.
-fn check(
+fn check_public_key(
     algorithm: &'static dyn VerificationAlgorithm,
     key: &[u8],
     reason: &'static str,

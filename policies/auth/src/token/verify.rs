@@ -50,7 +50,7 @@ impl Token<'_> {
         if !may_verify(keys, self.algorithm) {
             return Err(reasons::TOKEN_UNSUPPORTED.into());
         }
-        let claims = self.claims()?;
+        let claims = self.take_claims()?;
         let checked = check(&claims)?;
 
         let keys = keys.ok_or(Problem::UnknownKey(None))?;

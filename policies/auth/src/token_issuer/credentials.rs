@@ -21,7 +21,7 @@ pub(super) fn check(
 ) -> Result<(Name, Name), TokenError> {
     let form_client = field(form, "client_id")?;
     let form_secret = field(form, "client_secret")?;
-    let (client, secret) = match basic(exchange.headers)? {
+    let (client, secret) = match read_basic_credentials(exchange.headers)? {
         Some(_) if !form_secret.is_empty() => {
             return Err(TokenError::Request(
                 "Send the credentials once: in Authorization or in the form.",
@@ -54,7 +54,7 @@ pub(super) fn field(form: &str, name: &str) -> Result<String, TokenError> {
 
 /// Returns the credentials in `Authorization: Basic`. Both parts are encoded like fields of a form
 /// (RFC 6749, section 2.3.1).
-fn basic(headers: &HeaderMap) -> Result<Option<(String, String)>, TokenError> {
+fn read_basic_credentials(headers: &HeaderMap) -> Result<Option<(String, String)>, TokenError> {
     let Some(value) = headers.get(header::AUTHORIZATION) else {
         return Ok(None);
     };

@@ -128,7 +128,8 @@ impl SigningKey {
         let encode = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
         let mut key = match &self.pair {
             Pair::Es256(pair) => {
-                // An uncompressed point: 4, x and y.
+                // An uncompressed point: the marker byte 4, then x and y, which have the same
+                // length.
                 let point = pair.public_key().as_ref();
                 let (x, y) = point.get(1..).unwrap_or_default().split_at(point.len() / 2);
                 json!({"kty": "EC", "crv": "P-256", "x": encode(x), "y": encode(y)})

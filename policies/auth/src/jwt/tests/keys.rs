@@ -45,7 +45,7 @@ fn the_examples_of_the_standards_are_decided_as_expected() {
         let mut token = Token::read(&text).map_err(|reason| reason.as_str())?;
         assert_eq!(
             token
-                .claims()
+                .take_claims()
                 .unwrap()
                 .0
                 .member("iss")

@@ -65,7 +65,7 @@ pub(super) async fn fetch(
     // at the same time.
     let prefetched = OptionFuture::from(last.keys_url.as_ref().map(|url| client.get(url, source)));
     let (document, prefetched) = join(client.get(&url, source), prefetched).await;
-    let (keys_url, endpoints) = read(source, &document?)?;
+    let (keys_url, endpoints) = parse_discovery(source, &document?)?;
     let keys = match (&keys_url, prefetched) {
         (_, Some(keys)) if keys_url == last.keys_url => keys?,
         (Some(url), _) => client.get(url, source).await?,
@@ -80,7 +80,10 @@ pub(super) async fn fetch(
 }
 
 /// Returns the URL of the key set, and the other endpoints.
-fn read(source: &KeySource, document: &[u8]) -> Result<(Option<String>, Endpoints), FetchError> {
+fn parse_discovery(
+    source: &KeySource,
+    document: &[u8],
+) -> Result<(Option<String>, Endpoints), FetchError> {
     let Discovery {
         issuer,
         mut jwks_uri,
@@ -174,7 +177,7 @@ mod tests {
         };
         let document =
             br#"{"issuer": "https://idp.example/a", "authorization_endpoint": "http://idp:8080/a/auth"}"#;
-        let (_, endpoints) = read(&source, document).unwrap();
+        let (_, endpoints) = parse_discovery(&source, document).unwrap();
         assert_eq!(
             endpoints.authorization.as_deref(),
             Some("https://idp.example/a/auth")
@@ -186,7 +189,7 @@ mod tests {
         let source = KeySource::new("https://idp.example/a");
         let url = |issuer: &str, url: &str| {
             let document = format!(r#"{{"issuer": "{issuer}", "jwks_uri": "{url}", "more": 1}}"#);
-            read(&source, document.as_bytes())
+            parse_discovery(&source, document.as_bytes())
                 .map(|(url, _)| url.unwrap())
                 .map_err(|error| error.to_string())
         };
@@ -205,7 +208,7 @@ mod tests {
                 .contains("https://")
         );
         assert!(
-            read(&source, b"{}")
+            parse_discovery(&source, b"{}")
                 .unwrap_err()
                 .to_string()
                 .contains("issuer")

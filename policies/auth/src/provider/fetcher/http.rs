@@ -35,7 +35,7 @@ pub(super) enum FetchError {
     #[error("{0} answers with the status {1}")]
     Status(String, StatusCode),
     #[error("{0} has asked for a wait (Retry-After)")]
-    Wait(String),
+    RetryAfter(String),
     #[error("the document {0} has more than {VALUES_MAX} values")]
     Values(String),
     #[error("the discovery document is not valid: {0}")]
@@ -49,16 +49,16 @@ pub(super) enum FetchError {
     Keys(KeySetError),
 }
 
-/// The HTTP client, and the waits that providers have asked for.
+/// An HTTP client that honours the `Retry-After` of providers.
 #[derive(Default)]
 pub(super) struct Client {
     http: HttpClient,
-    /// The ends of the waits that providers have asked for, by the URL of a document.
-    waits: RefCell<HashMap<String, Instant>>,
+    /// When each document may be requested again, by its URL.
+    retry_times: RefCell<HashMap<String, Instant>>,
 }
 
-/// Returns the end of the wait that an overloaded provider asks for (RFC 9110, section 10.2.3).
-pub(super) fn wait_end(response: &Response<Bytes>) -> Option<Instant> {
+/// Returns the time at which an overloaded provider allows a retry (RFC 9110, section 10.2.3).
+pub(super) fn retry_time(response: &Response<Bytes>) -> Option<Instant> {
     let is_overloaded = matches!(
         response.status(),
         StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE
@@ -74,24 +74,28 @@ impl Client {
     pub(super) fn new(http: HttpClient) -> Self {
         Self {
             http,
-            waits: RefCell::default(),
+            retry_times: RefCell::default(),
         }
     }
 
-    /// Fetches a document. Redirects are not followed. Fails at once during a wait.
+    /// Fetches a document. Redirects are not followed. Fails at once until a `Retry-After` has
+    /// passed.
     pub(super) async fn get(&self, url: &str, source: &KeySource) -> Result<Bytes, FetchError> {
-        self.waits
+        self.retry_times
             .borrow_mut()
-            .retain(|_, end| *end > Instant::now());
-        if self.waits.borrow().contains_key(url) {
-            return Err(FetchError::Wait(url.to_owned()));
+            .retain(|_, retry_at| *retry_at > Instant::now());
+        if self.retry_times.borrow().contains_key(url) {
+            return Err(FetchError::RetryAfter(url.to_owned()));
         }
 
+        let is_repeatable = false;
         let response = self
-            .send(url, source, Request::default(), false, WAIT_MAX)
+            .send(url, source, Request::default(), is_repeatable, WAIT_MAX)
             .await?;
-        if let Some(end) = wait_end(&response) {
-            self.waits.borrow_mut().insert(url.to_owned(), end);
+        if let Some(retry_at) = retry_time(&response) {
+            self.retry_times
+                .borrow_mut()
+                .insert(url.to_owned(), retry_at);
         }
         match response.status() {
             StatusCode::OK => Ok(response.into_body()),
@@ -218,7 +222,7 @@ mod tests {
         ));
         assert!(matches!(
             client.get(&url, &KeySource::new(&url)).await,
-            Err(FetchError::Wait(_))
+            Err(FetchError::RetryAfter(_))
         ));
     }
 

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Response};
 use serde::Deserialize;
 
-use super::{Fetcher, http::wait_end};
+use super::{Fetcher, http::retry_time};
 use crate::provider::own_token::OwnToken;
 
 /// The backoff after a failure.
@@ -51,6 +51,8 @@ pub(super) async fn renew_periodically(fetcher: Rc<Fetcher>, token: Arc<OwnToken
                 jitter(lifetime * 4 / 5)
             }
             Err(error) => {
+                // A single failure is not reported. Without endpoints, the failed discovery is the
+                // real cause.
                 let reported = match token.provider.endpoints() {
                     Some(_) if failures == 0 => None,
                     Some(_) => Some(error.clone()),
@@ -77,6 +79,7 @@ pub(super) async fn renew_periodically(fetcher: Rc<Fetcher>, token: Arc<OwnToken
                 delay
             }
         };
+        // Sleeps, but wakes early when the last upstream stops using the token.
         let _ = tokio::time::timeout(wait.max(BACKOFF.base), token.header.closed()).await;
     }
 }
@@ -98,11 +101,11 @@ async fn fetch(
         .post(request)
         .await
         .map_err(|error| error.to_string())?;
-    *not_before = wait_end(&response);
-    read(&response)
+    *not_before = retry_time(&response);
+    parse_grant(&response)
 }
 
-fn read(response: &Response<Bytes>) -> Result<(HeaderValue, Duration), String> {
+fn parse_grant(response: &Response<Bytes>) -> Result<(HeaderValue, Duration), String> {
     let status = response.status();
     if !status.is_success() {
         // RFC 6749, section 5.2: the body describes the error.
@@ -140,15 +143,15 @@ mod tests {
 
     #[test]
     fn a_grant_becomes_a_header_and_errors_are_explained() {
-        let read = |status: u16, body: &'static str| {
-            read(
+        let parse_grant = |status: u16, body: &'static str| {
+            parse_grant(
                 &Response::builder()
                     .status(status)
                     .body(Bytes::from_static(body.as_bytes()))
                     .unwrap(),
             )
         };
-        let (value, lifetime) = read(
+        let (value, lifetime) = parse_grant(
             200,
             r#"{"access_token":"t","token_type":"Bearer","expires_in":60}"#,
         )
@@ -162,17 +165,17 @@ mod tests {
             let text = format!(r#"{{"access_token":"t","expires_in":{seconds}}}"#);
             let response = Response::new(Bytes::from(text));
             assert_eq!(
-                super::read(&response).unwrap().1,
+                super::parse_grant(&response).unwrap().1,
                 Duration::from_secs(60),
                 "{seconds}"
             );
         }
         assert!(
-            read(401, r#"{"error":"invalid_client"}"#)
+            parse_grant(401, r#"{"error":"invalid_client"}"#)
                 .unwrap_err()
                 .contains("invalid_client")
         );
-        assert!(read(200, r#"{"access_token":"a\nb"}"#).is_err());
-        assert!(read(200, "{}").is_err());
+        assert!(parse_grant(200, r#"{"access_token":"a\nb"}"#).is_err());
+        assert!(parse_grant(200, "{}").is_err());
     }
 }

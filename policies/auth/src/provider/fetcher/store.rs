@@ -85,6 +85,8 @@ impl Store {
         }
     }
 
+    /// Returns the file for a source. Its name is a digest of all fields, so that keys that were
+    /// fetched with other settings are never loaded.
     fn path(&self, source: &KeySource) -> Option<PathBuf> {
         let text = serde_json::to_vec(source).ok()?;
         let digest = digest(&SHA256, &text);
