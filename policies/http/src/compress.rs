@@ -164,12 +164,12 @@ impl Policy for Compress {
     }
 }
 
-/// The end of an ETag that was strong before the body was compressed. The proxy removes it from
-/// `If-Match`.
+/// The end of an ETag that was strong before the body was compressed: `"abc"` becomes
+/// `W/"abc;compressed"`. The proxy removes it from `If-Match`.
 const ETAG_END: &str = ";compressed\"";
 
-/// Restores the target's ETags in `If-None-Match`. Returns `true` if it had any of a compressed
-/// response.
+/// Restores the target's ETags in `If-None-Match`. Returns `true` if the header had the ETag of a
+/// compressed response.
 fn restore_etags(request: &mut HeaderMap) -> bool {
     let is_marked = |line: &HeaderValue| line.to_str().is_ok_and(|line| line.contains(ETAG_END));
     if !request.get_all(header::IF_NONE_MATCH).iter().any(is_marked) {
@@ -326,13 +326,13 @@ impl Settings {
 
         let content_type = headers.get(header::CONTENT_TYPE);
         content_type.is_some_and(|kind| self.types.matches(kind))
-            && length(response, is_head).is_none_or(|length| length >= self.min_size)
+            && body_length(response, is_head).is_none_or(|length| length >= self.min_size)
             && !forbids_transformation(headers)
     }
 }
 
 /// Returns the length of the body, if it is known.
-fn length(response: &Response<ResponseBody>, is_head: bool) -> Option<u64> {
+fn body_length(response: &Response<ResponseBody>, is_head: bool) -> Option<u64> {
     match response.headers().get(header::CONTENT_LENGTH) {
         Some(length) => length.to_str().ok()?.parse().ok(),
         // The empty body of a response to HEAD says nothing about the length.

@@ -269,11 +269,11 @@ impl Policy for Cors {
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let origin = exchange.headers.get(header::ORIGIN);
-        let allowed = origin
+        let allowed_origin = origin
             .filter(|origin| self.settings.origins.contains(origin))
             .cloned();
-        let is_unlisted = origin.is_some() && allowed.is_none();
-        if allowed.is_some() {
+        let is_unlisted = origin.is_some() && allowed_origin.is_none();
+        if allowed_origin.is_some() {
             let access = if self.settings.credentials {
                 OriginAccess::WithCredentials
             } else {
@@ -284,18 +284,18 @@ impl Policy for Cors {
 
         let preflight = Preflight::read(exchange);
         let is_preflight = preflight.is_some();
-        let mut written = Vec::new();
-        if allowed.is_some() && !is_preflight {
+        let mut policy_headers = Vec::new();
+        if allowed_origin.is_some() && !is_preflight {
             exchange.remaining.for_each_declaration(&mut |policy| {
-                written.extend_from_slice(&policy.response_headers)
+                policy_headers.extend_from_slice(&policy.response_headers)
             });
         }
 
         let hook = AddCorsHeaders {
             settings: self.settings.clone(),
-            origin: allowed,
+            origin: allowed_origin,
             preflight,
-            written,
+            policy_headers,
         };
         exchange.hooks.on_response(hook);
 
@@ -318,7 +318,7 @@ struct Preflight {
     method: HeaderValue,
     headers: Option<HeaderValue>,
     /// The headers that other policies of the route read, such as `x-api-key`.
-    read: Vec<HeaderName>,
+    policy_headers: Vec<HeaderName>,
 }
 
 impl Preflight {
@@ -331,16 +331,16 @@ impl Preflight {
         let method = request.get(header::ACCESS_CONTROL_REQUEST_METHOD)?.clone();
         let headers = request.get(header::ACCESS_CONTROL_REQUEST_HEADERS).cloned();
 
-        let mut read = Vec::new();
+        let mut policy_headers = Vec::new();
         exchange
             .remaining
-            .for_each_declaration(&mut |policy| read.extend(policy.read_headers()));
+            .for_each_declaration(&mut |policy| policy_headers.extend(policy.read_headers()));
         // Pages can't set these headers.
-        read.retain(|name| name != header::COOKIE && !name.as_str().starts_with("sec-"));
+        policy_headers.retain(|name| name != header::COOKIE && !name.as_str().starts_with("sec-"));
         Some(Self {
             method,
             headers,
-            read,
+            policy_headers,
         })
     }
 }
@@ -353,7 +353,7 @@ struct AddCorsHeaders {
     origin: Option<HeaderValue>,
     preflight: Option<Preflight>,
     /// The response headers that the policies of the route write.
-    written: Vec<HeaderName>,
+    policy_headers: Vec<HeaderName>,
 }
 
 impl ResponseHook for AddCorsHeaders {
@@ -367,7 +367,7 @@ impl ResponseHook for AddCorsHeaders {
             settings,
             origin,
             preflight,
-            mut written,
+            mut policy_headers,
         } = *self;
         if settings.origins.any {
             // The same for all clients, so that caches can serve everyone (Fetch standard, section
@@ -390,15 +390,23 @@ impl ResponseHook for AddCorsHeaders {
 
         match preflight {
             Some(preflight) => settings.answer_preflight(&preflight, headers),
+            // The wildcard already exposes all headers.
             None if settings.expose.as_ref().is_some_and(|names| names == "*") => {}
             None => {
-                written.retain(|name| !CORS_HEADERS.contains(name) && name != header::SET_COOKIE);
+                // Expose the headers that policies and the gateway add. Pages can never read
+                // `Set-Cookie`.
+                policy_headers
+                    .retain(|name| !CORS_HEADERS.contains(name) && name != header::SET_COOKIE);
                 for name in GATEWAY_HEADERS {
                     if headers.contains_key(&name) {
-                        written.push(name);
+                        policy_headers.push(name);
                     }
                 }
-                extend_list(headers, header::ACCESS_CONTROL_EXPOSE_HEADERS, &written);
+                extend_list(
+                    headers,
+                    header::ACCESS_CONTROL_EXPOSE_HEADERS,
+                    &policy_headers,
+                );
             }
         }
     }
@@ -452,7 +460,7 @@ impl CorsSettings {
             extend_list(
                 response,
                 header::ACCESS_CONTROL_ALLOW_HEADERS,
-                &preflight.read,
+                &preflight.policy_headers,
             );
         }
         response.insert(header::ACCESS_CONTROL_MAX_AGE, self.max_age.clone());

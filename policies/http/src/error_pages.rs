@@ -161,7 +161,9 @@ impl ResponseHook for ReplaceError {
             return;
         };
         let is_gateway_error = facts.problem.is_some();
-        if !is_gateway_error && (self.pages.of == Of::Gateway || has_configured_body(response)) {
+        let is_replaceable =
+            is_gateway_error || (self.pages.of == Of::All && !has_configured_body(response));
+        if !is_replaceable {
             return;
         }
         vary::add(response.headers_mut(), &header::ACCEPT);
@@ -178,14 +180,15 @@ impl ResponseHook for ReplaceError {
             code: facts.problem.unwrap_or(UPSTREAM_CODE),
             request_id: facts.id.to_str().unwrap_or_default(),
         };
-        let Some(text) = page.text(format, &values) else {
+        let Some(text) = page.render(format, &values) else {
             return;
         };
         replace(response, format, text);
     }
 }
 
-/// True if the body comes from the config, as the fixed response of a route.
+/// True if the body comes from the config, as the fixed response of a route. Such a body is in
+/// memory and not empty, while the body of a target is streamed.
 fn has_configured_body(response: &Response<ResponseBody>) -> bool {
     response.body().is_full() && !http_body::Body::is_end_stream(response.body())
 }

@@ -171,7 +171,8 @@ impl PolicyType for FaultInjection {
             query,
             ..Match::ANY
         };
-        let when = CompiledMatch::compile(&when, None, false, "match", &mut violations);
+        let is_raw_path = false;
+        let when = CompiledMatch::compile(&when, None, is_raw_path, "match", &mut violations);
         if spec.delay.is_none() && spec.abort.is_none() && spec.panic.is_none() {
             violations.add("", "needs delay, abort or panic".to_owned());
         }
@@ -236,7 +237,7 @@ impl AbortSpec {
 
 /// Returns `true` with this probability in percent.
 fn is_selected(percent: f64) -> bool {
-    // An `f64` represents integers with this many bits exactly.
+    // Builds a uniform fraction in [0, 1) from as many random bits as an `f64` represents exactly.
     const BITS: u32 = f64::MANTISSA_DIGITS;
     let fraction = (random::number() >> (u64::BITS - BITS)) as f64 / (1_u64 << BITS) as f64;
     fraction * 100.0 < percent

@@ -92,15 +92,15 @@ impl Policy for GrpcWeb {
         let Some(content_type) = exchange.headers.get(header::CONTENT_TYPE).cloned() else {
             return Ok(Verdict::Pass);
         };
-        let Some(kind) = content_type.to_str().ok().and_then(ContentType::parse) else {
+        let Some(request_type) = content_type.to_str().ok().and_then(ContentType::parse) else {
             return Ok(Verdict::Pass);
         };
 
-        let is_text = accepts_text(exchange.headers).unwrap_or(kind.is_text);
-        if let Ok(grpc) = HeaderValue::try_from(format!("{GRPC}{}", kind.rest)) {
+        let is_text = accepts_text(exchange.headers).unwrap_or(request_type.is_text);
+        if let Ok(grpc) = HeaderValue::try_from(format!("{GRPC}{}", request_type.rest)) {
             exchange.headers.insert(header::CONTENT_TYPE, grpc);
         }
-        if kind.is_text {
+        if request_type.is_text {
             exchange.headers.remove(header::CONTENT_LENGTH);
             if let Some(body) = exchange.body {
                 body.filter(Base64Decoder::default());
@@ -169,26 +169,30 @@ impl ToGrpcWeb {
 
 impl ResponseHook for ToGrpcWeb {
     fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
-        let kind = response
+        let content_type = response
             .headers()
             .get(header::CONTENT_TYPE)
-            .and_then(|kind| kind.to_str().ok());
+            .and_then(|content_type| content_type.to_str().ok());
 
         // Gateway errors and non-gRPC responses stay unchanged.
-        let Some(rest) = kind.and_then(|kind| kind.strip_prefix(GRPC)) else {
+        let Some(rest) = content_type.and_then(|content_type| content_type.strip_prefix(GRPC))
+        else {
             return;
         };
-        if !(rest.is_empty() || rest.starts_with(['+', ';'])) {
+        // Excludes other types with the same prefix, such as `application/grpc-web`.
+        let is_grpc = rest.is_empty() || rest.starts_with(['+', ';']);
+        if !is_grpc {
             return;
         }
 
         let media_type = if self.is_text { TEXT } else { WEB };
-        let kind = HeaderValue::try_from(format!("{media_type}{rest}"));
+        let content_type = HeaderValue::try_from(format!("{media_type}{rest}"));
         let headers = response.headers_mut();
-        if let Ok(kind) = kind {
-            headers.insert(header::CONTENT_TYPE, kind);
+        if let Ok(content_type) = content_type {
+            headers.insert(header::CONTENT_TYPE, content_type);
         }
 
+        // Without a body, the status is in the headers, where gRPC-Web clients read it too.
         let is_trailers_only = headers.contains_key(GRPC_STATUS) && response.body().is_end_stream();
         if is_trailers_only {
             return;

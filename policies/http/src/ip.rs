@@ -65,7 +65,8 @@ impl PolicyType for Ip {
             return;
         }
 
-        // Denying an allowed range, or a part of it, is a normal way to block a client.
+        // Only a strictly wider `deny` range is an error. Denying exactly an allowed range, or a
+        // part of it, is a normal way to block a client.
         let deny: Vec<Cidr> = spec
             .deny
             .iter()
@@ -104,7 +105,8 @@ impl Policy for Ip {
         };
 
         let is_within = |ranges: &[Cidr]| ranges.iter().any(|range| range.contains(client));
-        if is_within(&self.deny) || (!self.allow.is_empty() && !is_within(&self.allow)) {
+        let is_allowed = self.allow.is_empty() || is_within(&self.allow);
+        if !is_allowed || is_within(&self.deny) {
             let text = "Requests from this address are not allowed.";
             return Err(Refusal::new(Code::Denied, reasons::ADDRESS_DENIED, text));
         }
@@ -112,6 +114,7 @@ impl Policy for Ip {
     }
 
     fn explain(&self, exchange: &Exchange<'_>, refused: Option<Reason>) -> Option<String> {
+        // Only refusals need an explanation.
         refused?;
         Some(match exchange.client.exact() {
             Some(client) => format!("the client's address is {client}"),

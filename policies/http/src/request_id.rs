@@ -41,7 +41,9 @@ fn response_default() -> bool {
 #[derive(Debug)]
 pub(crate) struct RequestId {
     header: HeaderName,
+    /// True if an id that the client sends is kept.
     accept: bool,
+    /// True if the response gets the id.
     response: bool,
 }
 

@@ -38,6 +38,7 @@ pub(crate) struct Signatures {
     pub(crate) timestamp: Option<u64>,
     /// The signed text before the body.
     prefix: String,
+    /// The decoded HMAC values.
     tags: Vec<Vec<u8>>,
 }
 

@@ -123,7 +123,8 @@ impl Policy for Signature {
         }
 
         let body = exchange.raw_body().ok_or_else(|| refusal(reasons::WRONG))?;
-        if body.len() * self.keys.len() <= helper::DOCUMENT_BYTES_MAX {
+        let hashed_bytes = body.len() * self.keys.len();
+        if hashed_bytes <= helper::DOCUMENT_BYTES_MAX {
             return decide(signatures.is_valid(&self.keys, &body));
         }
 
@@ -147,6 +148,7 @@ impl Policy for Signature {
             reads: self.format.signed_headers(),
             credentials: vec![CredentialSource::Header(self.format.signature_header())],
             requires_credential: true,
+            // A signature proves the sender, but gives later policies no facts about a caller.
             gives: Some(Vec::new()),
             ..Declaration::complete()
         }

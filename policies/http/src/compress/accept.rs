@@ -31,6 +31,7 @@ pub(super) fn accepted_encodings(request: &HeaderMap, offered: &[Encoding]) -> A
     }
 
     let weight = |encoding: Encoding| named[encoding as usize].or(wildcard).unwrap_or(0);
+    // A weight of 0 means "not acceptable".
     let weight_min = identity.unwrap_or(0).max(1);
     let mut accepted: Accepted = offered
         .iter()

@@ -44,7 +44,8 @@ pub(super) struct CompressedBody {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Unflushed {
     Nothing,
-    Some,
+    /// There is unflushed data, and the source may be about to deliver more.
+    Fresh,
     /// There is unflushed data, and the source has already had a chance to deliver more.
     Waited,
 }
@@ -77,12 +78,12 @@ impl CompressedBody {
         encoder.write(&slice).map_err(BodyError::Encode)?;
         self.reservation.counts().bytes_in[self.encoding as usize].add(slice.len() as u64);
         self.worked_bytes += slice.len();
-        self.unflushed = Unflushed::Some;
+        self.unflushed = Unflushed::Fresh;
 
         if encoder.output().len() < OUTPUT_BYTES_MIN {
             return Ok(None);
         }
-        Ok(Some(take(encoder)))
+        Ok(Some(take_output(encoder)))
     }
 
     fn flush(&mut self) -> Result<Bytes, BodyError> {
@@ -91,7 +92,7 @@ impl CompressedBody {
             return Ok(Bytes::new());
         };
         encoder.flush().map_err(BodyError::Encode)?;
-        Ok(take(encoder))
+        Ok(take_output(encoder))
     }
 
     fn finish(&mut self) -> Result<Bytes, BodyError> {
@@ -120,7 +121,7 @@ impl CompressedBody {
 }
 
 /// Takes the output of the encoder.
-fn take(encoder: &mut Encoder) -> Bytes {
+fn take_output(encoder: &mut Encoder) -> Bytes {
     std::mem::take(encoder.output()).into()
 }
 
@@ -140,6 +141,7 @@ impl Body for CompressedBody {
 
             if !this.input.is_empty() {
                 if this.worked_bytes >= YIELD_BYTES {
+                    // Yield, so that a large body does not block the worker's other requests.
                     this.worked_bytes = 0;
                     cx.waker().wake_by_ref();
                     return Poll::Pending;
@@ -170,7 +172,7 @@ impl Body for CompressedBody {
                         Unflushed::Nothing => return Poll::Pending,
                         // An HTTP/2 connection reads a body in turns, so more may follow at once.
                         // Wait once for more input, because each flush costs bytes.
-                        Unflushed::Some => {
+                        Unflushed::Fresh => {
                             this.unflushed = Unflushed::Waited;
                             cx.waker().wake_by_ref();
                             return Poll::Pending;

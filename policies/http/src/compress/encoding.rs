@@ -12,6 +12,8 @@ pub(crate) const ENCODINGS: [Encoding; 3] = [Encoding::Gzip, Encoding::Br, Encod
 /// content, but need more memory in the gateway and the client.
 const WINDOW_BITS: u32 = 18;
 const KIB: usize = 1024;
+/// The size of the Brotli encoder's output buffer.
+const BROTLI_BUFFER_BYTES: usize = 4 * KIB;
 
 /// How a body is encoded (RFC 9110, section 8.4.1; RFC 7932; RFC 8878).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
@@ -110,7 +112,7 @@ impl Encoding {
             Self::Br => {
                 let encoder = brotli::CompressorWriter::new(
                     Vec::new(),
-                    4 * KIB,
+                    BROTLI_BUFFER_BYTES,
                     levels.br.into(),
                     WINDOW_BITS,
                 );

@@ -24,7 +24,8 @@ impl Default for Budgets {
     }
 }
 
-/// The budget of one worker. Only the thread of this worker may use it.
+/// The budget of one worker. Only the thread of this worker may use it. It is aligned to a cache
+/// line, to avoid false sharing.
 #[derive(Debug)]
 #[repr(align(64))]
 pub(super) struct Memory {

@@ -6,7 +6,7 @@ use policy::support::metrics::{Count, Family};
 
 use super::encoding::ENCODINGS;
 
-/// The counts of compressed responses of one worker.
+/// The counts of compressed responses of one worker, aligned to avoid false sharing.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub(super) struct CompressCounts {

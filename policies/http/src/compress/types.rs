@@ -61,8 +61,8 @@ impl Types {
     }
 
     /// True if a body with this `Content-Type` should be compressed.
-    pub(super) fn matches(&self, kind: &HeaderValue) -> bool {
-        let essence = media_type::essence(kind.as_bytes());
+    pub(super) fn matches(&self, content_type: &HeaderValue) -> bool {
+        let essence = media_type::essence(content_type.as_bytes());
         !starts_with_ignoring_case(essence, GRPC)
             && self.0.iter().any(|pattern| pattern.matches(essence))
     }

@@ -24,7 +24,8 @@ pub(super) enum OriginSpec {
 }
 
 impl OriginSpec {
-    /// False for the forms that may match a page of anybody.
+    /// True for a host or its subdomains. False for `*`, `null` and regexes, which may match
+    /// anyone's page.
     pub(super) fn is_named(&self) -> bool {
         matches!(self, Self::Text(text) if text != "*" && text != "null")
     }
@@ -136,6 +137,7 @@ fn parse(text: &str) -> Result<(String, String), &'static str> {
         return Err("must only have a scheme, a host and a port");
     }
 
+    // In an IPv6 address without a port, such as `[::1]`, the last colon is inside the brackets.
     let (host, port) = match authority.rsplit_once(':') {
         Some((host, port)) if !port.ends_with(']') => (host, Some(port)),
         _ => (authority, None),
@@ -145,12 +147,13 @@ fn parse(text: &str) -> Result<(String, String), &'static str> {
         .transpose()
         .map_err(|_| "has an invalid port")?;
 
-    let plain = host.strip_prefix("*.").unwrap_or(host);
-    let is_address = plain == host && host.starts_with('[') && host.ends_with(']');
-    if plain.contains('*') {
+    let domain = host.strip_prefix("*.").unwrap_or(host);
+    let is_ipv6_address = domain == host && host.starts_with('[') && host.ends_with(']');
+    if domain.contains('*') {
         return Err("can have an asterisk only as the first label");
     }
-    if plain.is_empty() || (!is_address && !plain.bytes().all(is_host_byte)) {
+    let has_valid_characters = is_ipv6_address || domain.bytes().all(is_host_byte);
+    if domain.is_empty() || !has_valid_characters {
         return Err("has no host");
     }
 

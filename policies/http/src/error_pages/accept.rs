@@ -30,6 +30,7 @@ pub(super) fn choose(
             .map(|media_type| accept::weight(accepted.iter(), *media_type))
             .max()
             .unwrap_or(0);
+        // On a tie, the earlier format wins. A weight of 0 means "not acceptable".
         if weight > best_weight {
             best = Some(format);
             best_weight = weight;

@@ -82,6 +82,7 @@ impl PageSpec {
                 None
             }
         };
+        // In the order of `Format`, which indexes the array.
         Some(Page([
             compile("json", self.json),
             compile("text", self.text),
@@ -137,7 +138,7 @@ impl Page {
     }
 
     /// Renders the page in this format, and escapes the placeholder values accordingly.
-    pub(super) fn text(&self, format: Format, values: &PlaceholderValues<'_>) -> Option<String> {
+    pub(super) fn render(&self, format: Format, values: &PlaceholderValues<'_>) -> Option<String> {
         let pieces = self.0[format as usize].as_deref()?;
         let mut text = String::new();
         for piece in pieces {
@@ -208,7 +209,7 @@ mod tests {
         )
         .unwrap();
         assert_eq!(
-            html.text(Format::Html, &EVIL).unwrap(),
+            html.render(Format::Html, &EVIL).unwrap(),
             "<h1>404 Not Found</h1>no_route<p id=\"&lt;a href=&#39;\\&quot;&#39;&gt;&amp;\">{{"
         );
 
@@ -217,13 +218,13 @@ mod tests {
             r#"{"a":{"b":{"id":"{{request_id}}","s":{{status}}}}}"#,
         )
         .unwrap();
-        let text = json.text(Format::Json, &EVIL).unwrap();
+        let text = json.render(Format::Json, &EVIL).unwrap();
         let read: serde_json::Value = serde_json::from_str(&text).unwrap();
         assert_eq!(
             read,
             serde_json::json!({"a": {"b": {"id": EVIL.request_id, "s": 404}}})
         );
-        assert!(json.text(Format::Html, &EVIL).is_none());
+        assert!(json.render(Format::Html, &EVIL).is_none());
     }
 
     #[test]

@@ -18,6 +18,9 @@ use policy::{
 const TRAILERS: u8 = 0x80;
 /// The size of a frame's header: the flags byte and the length.
 const FRAME_HEADER_BYTES: usize = 5;
+/// Base64 encodes each group of [`GROUP_BYTES`] as this many characters.
+const GROUP_CHARS: usize = 4;
+const GROUP_BYTES: usize = 3;
 
 /// A response body that ends with the trailers as a frame.
 #[derive(Debug)]
@@ -92,6 +95,7 @@ impl BodyStream for GrpcWebBody<grpc::WithStatus<ResponseBody>> {
 /// Encodes the trailers as HTTP/1.1 header lines in a frame.
 fn trailers_frame(trailers: &HeaderMap) -> Bytes {
     let mut frame = BytesMut::with_capacity(64);
+    // The length is filled in below.
     frame.put_slice(&[TRAILERS, 0, 0, 0, 0]);
     for (name, value) in trailers {
         frame.put_slice(name.as_str().as_bytes());
@@ -110,7 +114,7 @@ fn trailers_frame(trailers: &HeaderMap) -> Bytes {
 #[derive(Debug, Default)]
 pub(super) struct Base64Decoder {
     /// The beginning of an incomplete group of four characters.
-    left: Vec<u8>,
+    pending: Vec<u8>,
 }
 
 impl BodyFilter for Base64Decoder {
@@ -118,28 +122,31 @@ impl BodyFilter for Base64Decoder {
 
     /// Returns the bytes of all groups that this part completes.
     fn data(&mut self, text: Bytes) -> Result<Bytes, BodyError> {
-        self.left.extend_from_slice(&text);
-        let whole = self.left.len() / 4 * 4;
-        let mut bytes = BytesMut::with_capacity(whole / 4 * 3);
+        self.pending.extend_from_slice(&text);
+        let complete_groups = self.pending.len() / GROUP_CHARS;
+        let complete_chars = complete_groups * GROUP_CHARS;
+        let mut bytes = BytesMut::with_capacity(complete_groups * GROUP_BYTES);
 
-        let mut groups = &self.left[..whole];
+        let mut groups = &self.pending[..complete_chars];
         while !groups.is_empty() {
-            // Padding ends a part that was encoded separately.
+            // A group with padding ends a part that was encoded separately, as in `YQ==Yg==`.
             let end = groups
                 .iter()
                 .position(|byte| *byte == b'=')
-                .map_or(groups.len(), |padding| padding / 4 * 4 + 4);
+                .map_or(groups.len(), |padding| {
+                    (padding + 1).next_multiple_of(GROUP_CHARS)
+                });
             let (part, rest) = groups.split_at(end);
             bytes.extend_from_slice(&STANDARD.decode(part).map_err(|_| BodyError::Base64)?);
             groups = rest;
         }
-        self.left.drain(..whole);
+        self.pending.drain(..complete_chars);
         Ok(bytes.freeze())
     }
 
     /// Fails if a group is incomplete.
     fn check_end(&self) -> Result<(), BodyError> {
-        if self.left.is_empty() {
+        if self.pending.is_empty() {
             Ok(())
         } else {
             Err(BodyError::Base64)
