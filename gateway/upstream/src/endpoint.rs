@@ -214,6 +214,7 @@ impl Endpoints {
     }
 
     /// Returns the index of this endpoint in [`Self::all`].
+    /// `endpoint` must be borrowed from that slice, because it is found by its address in memory.
     pub(crate) fn index_of(&self, endpoint: &Endpoint) -> Option<usize> {
         self.all
             .iter()

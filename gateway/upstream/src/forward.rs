@@ -146,6 +146,7 @@ pub async fn forward(
 
     let upload = request.body().progress();
     let call = Call::from_request(request.method(), request.headers());
+    // A policy that converts a request to gRPC replaces its method, and leaves a `ClientMethod`.
     let is_grpc_client = call.is_some() && request.extensions().get::<ClientMethod>().is_none();
     let (repeat, saved_body) = repeat::prepare(client, upstream, &mut request, is_grpc_client);
     let start = timer::last();
@@ -199,6 +200,7 @@ struct Forwarding<'a> {
     call: Option<Call>,
     /// True if the client has made that call, and not a policy.
     is_grpc_client: bool,
+    /// When the request may be sent again after a target has received it.
     repeat: Repeat,
     saved_body: Option<SavedBody>,
     /// The target of the current attempt; with hedging, of the oldest attempt in progress.
@@ -247,6 +249,7 @@ impl<'a> Forwarding<'a> {
     ) -> Result<Box<TargetResponse>, ErrorResponse> {
         let mut choice = Choice::new(self.upstream, &request);
         choice.prefer(self.caller.login_endpoint(self.upstream));
+        // Set if the next attempt must go to the same target again, on a new connection.
         let mut same_target: Option<&Endpoint> = None;
         // Ids of targets at which an attempt has failed. A retry there uses a new connection,
         // because their idle connections may be broken too.
@@ -279,14 +282,16 @@ impl<'a> Forwarding<'a> {
 
             match attempted {
                 Ok(mut answer) => {
-                    let Some((wait, next)) = self.retry_after_response(&mut answer, &choice) else {
+                    let Some((wait, next_request)) =
+                        self.retry_after_response(&mut answer, &choice)
+                    else {
                         choice.bind(target, &mut answer.response);
                         return Ok(answer);
                     };
                     answer.discard();
                     self.caller.remove_attempt();
                     self.wait_before_retry(FailureKind::Status, wait).await;
-                    request = next;
+                    request = next_request;
                 }
                 Err(mut failed) if self.can_resend_on_new_connection(&failed) => {
                     // The target closed an idle connection, which is not a failure. Resend on a new
@@ -295,7 +300,8 @@ impl<'a> Forwarding<'a> {
                     self.client.counts.retries.add(1);
                     request = self.take_request(&mut failed).ok_or(failed.error)?;
                     if failed.unsent {
-                        // The target has not seen this attempt.
+                        // The target has not seen this attempt, so it does not count against
+                        // `retry.attempts`.
                         continue;
                     }
                 }
@@ -378,8 +384,9 @@ impl<'a> Forwarding<'a> {
         choice: &Choice<'_>,
     ) -> Option<Duration> {
         let has_untried_targets = choice.has_untried();
-        let is_last_chance = failed.kind == FailureKind::Connect && !has_untried_targets;
-        if is_last_chance && self.upstream.has_left_dns(target) {
+        let would_reconnect_to_same_target =
+            failed.kind == FailureKind::Connect && !has_untried_targets;
+        if would_reconnect_to_same_target && self.upstream.has_left_dns(target) {
             // A retry would only wait for the old address again.
             return None;
         }
@@ -410,6 +417,7 @@ impl<'a> Forwarding<'a> {
         answer: &mut TargetResponse,
         choice: &Choice<'_>,
     ) -> Option<(Duration, Box<Request<RequestBody>>)> {
+        // The response carries the request only if its status is retryable.
         let request = answer.request.take()?;
         let saved_body = self.saved_body.as_ref()?;
         if !self.has_retries_left() || !saved_body.is_complete() {

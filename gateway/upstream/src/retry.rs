@@ -30,17 +30,21 @@ pub(crate) struct FailureConditions {
 }
 
 impl FailureConditions {
-    /// Uses the conditions in `named`, or those in `default` if it is empty.
-    pub(crate) fn new(named: &[Condition], default: &[Condition]) -> Self {
-        let on = if named.is_empty() { default } else { named };
+    /// Uses the `configured` conditions, or the `default` ones if there are none.
+    pub(crate) fn new(configured: &[Condition], default: &[Condition]) -> Self {
+        let conditions = if configured.is_empty() {
+            default
+        } else {
+            configured
+        };
         let is_status = |condition: &Condition| {
             matches!(condition, Condition::GatewayError | Condition::Status(_))
         };
         Self {
-            connect: on.contains(&Condition::Connect),
-            reset: on.contains(&Condition::Reset),
-            timeout: on.contains(&Condition::Timeout),
-            statuses: on.iter().copied().filter(is_status).collect(),
+            connect: conditions.contains(&Condition::Connect),
+            reset: conditions.contains(&Condition::Reset),
+            timeout: conditions.contains(&Condition::Timeout),
+            statuses: conditions.iter().copied().filter(is_status).collect(),
         }
     }
 
@@ -195,6 +199,8 @@ impl SavedBody {
         self.put_into(request, Replay::additional_reader)
     }
 
+    /// Gives the request this body. `read` opens a reader for a body that is saved in a replay
+    /// buffer.
     fn put_into(
         &self,
         mut request: Box<Request<RequestBody>>,

@@ -63,7 +63,7 @@ model::declare_settings! {
 }
 
 impl Options {
-    /// Returns the way to outside servers.
+    /// Returns the connector for outside servers, with this node's name servers and HTTP proxy.
     pub fn connector(&self) -> Connector {
         let resolver = Resolver::new(self.dns_servers.clone());
         Connector {

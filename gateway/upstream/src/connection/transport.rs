@@ -40,13 +40,14 @@ const HTTP1: &[u8] = b"http/1.1";
 pub(crate) const HTTP2: &[u8] = b"h2";
 
 /// A placeholder for the gateway's address if it was not recorded for a client connection.
-const UNKNOWN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+const UNKNOWN_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+/// The id that all transports for unencrypted HTTP/1.1 without the PROXY protocol share.
+const PLAIN_ID: u64 = 0;
 
 /// The protocol and TLS settings for connections to an upstream.
 #[derive(Debug)]
 pub struct Transport {
-    /// Identifies the settings. Connections are only reused for the same id. 0 stands for
-    /// unencrypted HTTP/1.1.
+    /// Identifies the settings. Connections are only reused for the same id.
     pub id: u64,
     pub(crate) protocols: Protocols,
     /// Settings for HTTP/2 connections.
@@ -97,7 +98,8 @@ impl fmt::Debug for Tls {
 }
 
 impl Transport {
-    /// True if this is the client certificate in use.
+    /// True if this is the client certificate in use. A certificate keeps its `Arc` until it is
+    /// compiled again, so comparing pointers is enough.
     fn uses_certificate(&self, client_certificate: Option<&Arc<CertifiedKey>>) -> bool {
         let current = self
             .tls
@@ -114,18 +116,18 @@ impl Transport {
         connection: &Connection,
         login: Option<LoginOwner>,
     ) -> Option<Box<Reservation>> {
-        let by_host = matches!(&self.tls, Some(Tls { sni: Sni::Host, .. }));
-        if !by_host && self.proxy_protocol.is_none() && login.is_none() {
+        let is_sni_from_host = matches!(&self.tls, Some(Tls { sni: Sni::Host, .. }));
+        if !is_sni_from_host && self.proxy_protocol.is_none() && login.is_none() {
             return None;
         }
 
-        let host = by_host.then(|| {
+        let host = is_sni_from_host.then(|| {
             let host = headers
                 .get(header::HOST)
                 .and_then(|host| host.to_str().ok());
             host.unwrap_or_default().to_ascii_lowercase()
         });
-        let addresses = (connection.peer, connection.local.unwrap_or(UNKNOWN));
+        let addresses = (connection.peer, connection.local.unwrap_or(UNKNOWN_ADDRESS));
         let client = self.proxy_protocol.is_some().then_some(addresses);
         Some(Box::new(Reservation {
             host,
@@ -141,7 +143,7 @@ impl Transport {
         old: Option<(&Upstream, &Arc<Self>)>,
         certificates: impl Fn(&Name) -> Option<Arc<CertifiedKey>>,
     ) -> Result<Arc<Self>, Vec<Violation>> {
-        static NEXT_ID: AtomicU64 = AtomicU64::new(1);
+        static NEXT_ID: AtomicU64 = AtomicU64::new(PLAIN_ID + 1);
 
         let client_certificate = spec
             .tls
@@ -176,7 +178,7 @@ impl Transport {
         let is_plain =
             tls.is_none() && protocols == Protocols::Http1 && spec.proxy_protocol.is_none();
         let id = if is_plain {
-            0
+            PLAIN_ID
         } else {
             NEXT_ID.fetch_add(1, Relaxed)
         };
@@ -229,6 +231,7 @@ impl Tls {
             TlsVersion::V12 => builder.with_protocol_versions(&[&TLS13, &TLS12]),
             TlsVersion::V13 => builder.with_protocol_versions(&[&TLS13]),
         };
+        // rustls calls any custom verifier dangerous. Ours skips checks only with `verify: false`.
         let builder = with_versions
             .map_err(|error| InvalidField::new("min_version", error.to_string()))?
             .dangerous()

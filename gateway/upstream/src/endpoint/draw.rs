@@ -85,6 +85,7 @@ impl WeightedChoice {
             return (first, self.at_random());
         }
         let others = self.count as u64 - 1;
+        // A step from 1 to `count - 1` reaches each other item with the same probability.
         let step = usize::try_from(random::below(others)).unwrap_or(0) + 1;
         (first, (first + step) % self.count)
     }

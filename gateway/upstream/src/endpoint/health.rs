@@ -31,13 +31,13 @@ pub(crate) fn is_ejected(target: &TargetState) -> bool {
 }
 
 /// True if the limit `max_ejected` permits one more ejection among these endpoints.
-pub(crate) fn may_eject(all: &[Endpoint], rule: &Passive) -> bool {
-    let unavailable = all
+pub(crate) fn may_eject(endpoints: &[Endpoint], rule: &Passive) -> bool {
+    let unavailable = endpoints
         .iter()
         .filter(|endpoint| is_unavailable(&endpoint.state))
         .count();
     let percent = usize::try_from(rule.max_ejected).unwrap_or(100);
-    unavailable < (all.len() * percent).div_ceil(100)
+    unavailable < (endpoints.len() * percent).div_ceil(100)
 }
 
 /// Records a successful request.
@@ -52,7 +52,7 @@ pub(crate) fn record_success(target: &TargetState, rule: &Passive) {
         target.ejected_until_ms.store(0, Relaxed);
     }
     if rule.rate.percent > 0 {
-        count_in_window(target, &rule.rate, false);
+        count_in_window(target, &rule.rate, Outcome::Success);
     }
 }
 
@@ -65,12 +65,14 @@ pub(crate) fn record_failure(
     is_allowed: impl FnOnce() -> bool,
 ) -> bool {
     target.outcomes.record_failure();
+    // An unavailable target keeps the reason that made it so. An equal text is not allocated again.
     if !is_unavailable(target) && !has_problem(target, reason) {
         target.problem.store(Some(Arc::new(reason.to_owned())));
     }
 
     let failures = target.failures.fetch_add(1, Relaxed).saturating_add(1);
-    let is_rate_exceeded = rule.rate.percent > 0 && count_in_window(target, &rule.rate, true);
+    let is_rate_exceeded =
+        rule.rate.percent > 0 && count_in_window(target, &rule.rate, Outcome::Failure);
     let has_too_many_in_a_row = rule.failures > 0 && failures >= rule.failures;
     let is_failing = is_rate_exceeded || has_too_many_in_a_row;
     if !is_failing || is_ejected(target) || !is_allowed() {
@@ -92,12 +94,20 @@ fn eject(target: &TargetState, rule: &Passive, reason: &str) {
     let until_ms = timer::now().as_millis().saturating_add(eject_ms);
     target.problem.store(Some(Arc::new(reason.to_owned())));
     target.ejected_until_ms.store(until_ms, Relaxed);
+    // The slow start begins when the ejection ends.
     target.in_use_since_ms.store(until_ms, Relaxed);
 
     // After the ejection, a single failure ejects the target again, for longer.
     let failures = rule.failures.saturating_sub(1);
     target.failures.store(failures, Relaxed);
     target.failure_window.store(0, Relaxed);
+}
+
+/// The outcome of a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Success,
+    Failure,
 }
 
 /// The counts of one time window. They are packed into 64 bits, so that they change atomically.
@@ -122,7 +132,7 @@ impl FailureWindow {
     }
 
     /// Adds a request to the window with this number. A new window starts from zero.
-    fn with_request(self, number: u64, failed: bool) -> Self {
+    fn with_request(self, number: u64, outcome: Outcome) -> Self {
         let mut window = if self.number == number {
             self
         } else {
@@ -132,7 +142,7 @@ impl FailureWindow {
             }
         };
         window.requests = (window.requests + 1).min(COUNT_MAX);
-        if failed {
+        if outcome == Outcome::Failure {
             window.failures = (window.failures + 1).min(COUNT_MAX);
         }
         window
@@ -141,15 +151,16 @@ impl FailureWindow {
 
 /// Counts a request in the current window. Returns `true` if the share of failures has reached the
 /// limit.
-fn count_in_window(target: &TargetState, rule: &FailureRate, failed: bool) -> bool {
+fn count_in_window(target: &TargetState, rule: &FailureRate, outcome: Outcome) -> bool {
     let window_ms = timer::millis(rule.window).max(1);
     let number = (timer::now().as_millis() / window_ms) & WINDOW_NUMBER_MASK;
-    let add_request = |packed| FailureWindow::unpack(packed).with_request(number, failed);
+    let add_request = |packed| FailureWindow::unpack(packed).with_request(number, outcome);
     let previous = target
         .failure_window
         .fetch_update(Relaxed, Relaxed, |packed| Some(add_request(packed).pack()))
         .unwrap_or_default();
 
+    // `fetch_update` returns the old value, so the request is added once more to get the new one.
     let FailureWindow {
         failures, requests, ..
     } = add_request(previous);

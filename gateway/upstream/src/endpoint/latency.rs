@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 const DECAY_MS: f32 = 10_000.0;
 /// The minimum latency that is recorded for a failure, in microseconds.
 const FAILURE_US: u32 = 10_000;
+/// Selects the time in a packed [`Latency`]. It wraps around after 49 days.
+const TIME_MASK: u64 = u32::MAX as u64;
 
 /// The recent response time of a target. It rises to a worse value at once, and falls slowly (peak
 /// EWMA, like `PeakEwma` in Finagle and tower). All threads share it.
@@ -71,7 +73,7 @@ impl Latency {
         let _ = self.0.fetch_update(Relaxed, Relaxed, |packed| {
             // At least 1, because 0 means that nothing is recorded.
             let us = next(unpack(packed, now_ms)).max(1);
-            Some((u64::from(us) << 32) | (now_ms & u64::from(u32::MAX)))
+            Some((u64::from(us) << 32) | (now_ms & TIME_MASK))
         });
     }
 }
@@ -79,13 +81,13 @@ impl Latency {
 /// Returns `None` if nothing is recorded.
 fn unpack(packed: u64, now_ms: u64) -> Option<Average> {
     let us = u32::try_from(packed >> 32).unwrap_or(u32::MAX);
-    let seen_ms = packed & u64::from(u32::MAX);
-    let passed_ms = u32::try_from(now_ms.wrapping_sub(seen_ms) & u64::from(u32::MAX)).unwrap_or(0);
+    let recorded_ms = packed & TIME_MASK;
+    let elapsed_ms = u32::try_from(now_ms.wrapping_sub(recorded_ms) & TIME_MASK).unwrap_or(0);
     // The clocks of threads differ slightly, so the recorded time may be in the future.
-    let age_ms = if passed_ms > u32::MAX / 2 {
+    let age_ms = if elapsed_ms > u32::MAX / 2 {
         0
     } else {
-        passed_ms
+        elapsed_ms
     };
     (us != 0).then_some(Average { us, age_ms })
 }

@@ -33,6 +33,7 @@ pub(crate) struct Share {
 /// The shares of all levels. They are cached, and recomputed by the next request after they expire.
 #[derive(Debug)]
 pub(crate) struct LevelShares {
+    /// When the shares were last computed, or 0 if they never were.
     computed_ms: AtomicU64,
     /// For each level, the cumulative share shifted left by one bit. Bit 0 is set in panic mode.
     levels: Box<[AtomicU32]>,
@@ -59,7 +60,7 @@ impl LevelShares {
         let health: Vec<LevelHealth> = health.collect();
         for (level, share) in self.levels.iter().zip(split(&health, panic_percent)) {
             sum += share.part;
-            level.store(sum << 1 | u32::from(share.is_in_panic), Relaxed);
+            level.store((sum << 1) | u32::from(share.is_in_panic), Relaxed);
         }
     }
 
@@ -91,6 +92,8 @@ fn split(levels: &[LevelHealth], panic_percent: u32) -> Vec<Share> {
     let mut shares = Vec::with_capacity(levels.len());
     let mut remaining = TOTAL_SHARE;
     for (index, level) in levels.iter().enumerate() {
+        // If the levels can't handle all requests, their capacities are scaled up to 100 %. Without
+        // any capacity the division fails, and the weights decide.
         let wanted = (capacity(level) * TOTAL_SHARE)
             .checked_div(total_capacity)
             .unwrap_or_else(|| to_share(level.all, total_weight, 100));

@@ -66,18 +66,18 @@ impl FillState {
 
 impl Table {
     /// Builds the table for endpoints with these labels and weights, at most 65,536. Returns the
-    /// existing table from `before` if it is for the same endpoints. The order of the endpoints
+    /// existing table from `old_tables` if it is for the same endpoints. The order of the endpoints
     /// does not matter to the keys.
     pub(crate) fn build<'a>(
         endpoints: impl Iterator<Item = (&'a str, u32)> + Clone,
-        mut before: impl Iterator<Item = &'a Arc<Table>>,
+        mut old_tables: impl Iterator<Item = &'a Arc<Table>>,
     ) -> Arc<Self> {
         let fingerprint = fingerprint_of(endpoints.clone());
-        if let Some(table) = before.find(|table| table.fingerprint == fingerprint) {
+        if let Some(table) = old_tables.find(|table| table.fingerprint == fingerprint) {
             return table.clone();
         }
         Arc::new(Self {
-            entries: entries(endpoints),
+            entries: fill_entries(endpoints),
             fingerprint,
         })
     }
@@ -92,6 +92,7 @@ impl Table {
 /// Returns the hash for the next choice of a key whose endpoint is unavailable. It differs by key,
 /// so that the keys of one endpoint are spread over all others. All nodes must compute the same.
 pub(crate) fn next_choice(hash: u64, choice: u64) -> u64 {
+    // The factor is 2⁶⁴ divided by the golden ratio, which spreads small numbers over all bits.
     base::random::mix_bits(hash ^ choice.wrapping_mul(0x9E37_79B9_7F4A_7C15))
 }
 
@@ -108,11 +109,12 @@ fn fingerprint_of<'a>(endpoints: impl Iterator<Item = (&'a str, u32)>) -> u128 {
 }
 
 /// Fills the entries of a table. Returns no entries if all weights are 0.
-fn entries<'a>(endpoints: impl Iterator<Item = (&'a str, u32)>) -> Box<[u16]> {
+fn fill_entries<'a>(endpoints: impl Iterator<Item = (&'a str, u32)>) -> Box<[u16]> {
     let mut labelled: Vec<(&str, FillState)> = endpoints
         .zip(0_u16..)
         .map(|((label, weight), index)| (label, FillState::new(index, label, weight)))
         .collect();
+    // Sorting by label makes the table independent of the order of the endpoints.
     labelled.sort_unstable_by_key(|(label, _)| *label);
 
     let heaviest = labelled

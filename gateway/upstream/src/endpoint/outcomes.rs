@@ -1,4 +1,4 @@
-//! When a target last worked and failed, so that the doctor can find the cause of an outage.
+//! When a target last worked and failed, so that `gwctl doctor` can find the cause of an outage.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

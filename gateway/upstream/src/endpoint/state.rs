@@ -81,6 +81,7 @@ impl OpenRequests {
         self.0
             .iter()
             .filter_map(OnceLock::get)
+            // One reference is the array's own.
             .map(|stripe| Arc::strong_count(stripe) - 1)
             .sum()
     }
@@ -89,10 +90,10 @@ impl OpenRequests {
 impl TargetState {
     /// The state of a new target: healthy and idle.
     pub(crate) fn new() -> Self {
-        static NEXT: AtomicU64 = AtomicU64::new(1);
+        static NEXT_ID: AtomicU64 = AtomicU64::new(1);
         timer::refresh();
         Self {
-            id: NEXT.fetch_add(1, Ordering::Relaxed),
+            id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
             in_use_since_ms: AtomicU64::new(timer::now().as_millis()),
             ..Self::default()
         }

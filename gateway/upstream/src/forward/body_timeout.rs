@@ -30,16 +30,17 @@ impl BodyTimeout {
         }
     }
 
-    /// Returns `true` if a time limit has passed. Must be called after each poll of the body;
-    /// `pending` says whether the body had no data. `upload_moved_at` is when the request body last
-    /// moved, or zero: data in either direction resets the idle timeout.
-    pub(crate) fn has_expired(
+    /// Returns `true` if a time limit has passed, and otherwise schedules a wake-up. Must be called
+    /// after each poll of the body; `is_pending` says whether the body had no data.
+    /// `upload_moved_at` is when the request body last made progress, or zero: data in either
+    /// direction resets the idle timeout.
+    pub(crate) fn poll_expired(
         &mut self,
-        pending: bool,
+        is_pending: bool,
         upload_moved_at: CoarseInstant,
         cx: &Context<'_>,
     ) -> bool {
-        if !pending {
+        if !is_pending {
             self.waiting_since = CoarseInstant::ZERO;
             return self.ends_at != CoarseInstant::NEVER && timer::now() >= self.ends_at;
         }

@@ -23,7 +23,7 @@ use crate::{
 /// How long the head of a response to a gRPC client waits for the first message. A stream may have
 /// no message for a long time, and its client may need the head.
 const FIRST_MESSAGE_WAIT: Duration = Duration::from_millis(500);
-/// The same while the client still sends, because it may be waiting for the head.
+/// The shorter wait while the client is still sending, because it may be waiting for the head.
 const FIRST_MESSAGE_WAIT_IN_UPLOAD: Duration = Duration::from_millis(50);
 
 /// Counts an attempt on drop. If the client leaves first, the attempt counts as 408, like the
@@ -31,7 +31,7 @@ const FIRST_MESSAGE_WAIT_IN_UPLOAD: Duration = Duration::from_millis(50);
 struct CountedAttempt<'f, 'a> {
     forwarding: &'f Forwarding<'a>,
     target: &'f Endpoint,
-    sent: Instant,
+    sent_at: Instant,
     /// `None` if the attempt has failed without a response.
     status: Option<StatusCode>,
     /// False if the drop must not count the attempt.
@@ -41,7 +41,7 @@ struct CountedAttempt<'f, 'a> {
 impl CountedAttempt<'_, '_> {
     /// Returns the time since the request was sent, without the time of a slow upload.
     fn measure_latency(&self) -> Duration {
-        let total = timer::refresh().saturating_duration_since(self.sent);
+        let total = timer::refresh().saturating_duration_since(self.sent_at);
         self.forwarding
             .upload
             .as_ref()
@@ -90,11 +90,12 @@ impl<'a> Forwarding<'a> {
         self.stats.attempts.add(1);
 
         let mut load = Load::begin(&upstream.spec.balance, target);
+        // The exact clock is read only if slow responses count as failures.
         let began = (!upstream.spec.health.passive.slow.is_zero()).then(Instant::now);
         let mut counted = CountedAttempt {
             forwarding: self,
             target,
-            sent: timer::last(),
+            sent_at: timer::last(),
             status: Some(StatusCode::REQUEST_TIMEOUT),
             // A hedged request abandons its slower attempts on purpose.
             is_counted: upstream.spec.hedge.is_none(),
@@ -175,6 +176,8 @@ impl<'a> Forwarding<'a> {
             answer.status = status;
             return Ok(answer);
         }
+        // Waiting for the first message is only useful if an error in the trailers could be
+        // retried.
         if self.repeat == Repeat::Never || !matches!(answer.response.body(), RawBody::Http2(_)) {
             return Ok(answer);
         }
@@ -195,6 +198,7 @@ impl<'a> Forwarding<'a> {
         let target = counted.target;
         match &self.call {
             Some(call) if !answer.response.body().is_end_stream() => {
+                // `OpenCall` counts the attempt instead, once its status is known.
                 counted.is_counted = false;
                 answer.open_request.open_call = Some(Box::new(OpenCall {
                     client: self.client.clone(),

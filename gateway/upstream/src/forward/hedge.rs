@@ -72,7 +72,7 @@ pub(super) async fn race<'a>(
     let mut hedges_left = hedge
         .max
         .min(retries_max.saturating_sub(forwarding.retries.get()));
-    let mut due = pin!(tokio::time::sleep(hedge.after));
+    let mut next_hedge = pin!(tokio::time::sleep(hedge.after));
     loop {
         tokio::select! {
             biased;
@@ -82,7 +82,7 @@ pub(super) async fn race<'a>(
                     return finished;
                 }
             }
-            () = due.as_mut(), if hedges_left > 0 => {
+            () = next_hedge.as_mut(), if hedges_left > 0 => {
                 hedges_left = match race.hedge(record) {
                     HedgeOutcome::Sent => {
                         forwarding.retries.set(forwarding.retries.get() + 1);
@@ -91,7 +91,7 @@ pub(super) async fn race<'a>(
                     HedgeOutcome::NotYet => hedges_left,
                     HedgeOutcome::Impossible => 0,
                 };
-                due.as_mut().reset(tokio::time::Instant::now() + hedge.after);
+                next_hedge.as_mut().reset(tokio::time::Instant::now() + hedge.after);
             }
         }
     }

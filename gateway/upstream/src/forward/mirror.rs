@@ -72,7 +72,7 @@ impl Copies {
     /// them. Returns `None` if there is none. `change` gets each copy with the index of its mirror.
     pub fn prepare<'p>(
         client: &Client,
-        upstream: impl Fn(&Name) -> Option<&'p Arc<CompiledUpstream>>,
+        find_upstream: impl Fn(&Name) -> Option<&'p Arc<CompiledUpstream>>,
         mirrors: &[Mirror],
         request: &mut Request<RequestBody>,
         change: impl Fn(usize, &mut Request<RequestBody>),
@@ -80,7 +80,8 @@ impl Copies {
         if mirrors.is_empty() {
             return None;
         }
-        // A login belongs to one connection to one target, so it is useless in a copy.
+        // An upgrade can't be mirrored. A login (NTLM, Negotiate) belongs to one connection to one
+        // target, so it is useless in a copy.
         if request.headers().contains_key(header::UPGRADE)
             || connection_auth::is_sent(request.headers())
         {
@@ -90,7 +91,7 @@ impl Copies {
         let mut requests = SmallVec::<[MirroredRequest; 1]>::new();
         for (index, mirror) in mirrors.iter().enumerate() {
             if random::below(100) < u64::from(mirror.percent)
-                && let Some(upstream) = upstream(&mirror.upstream)
+                && let Some(upstream) = find_upstream(&mirror.upstream)
             {
                 let mut request = retry::without_body(request);
                 change(index, &mut request);
@@ -122,6 +123,7 @@ impl Copies {
             *copy.request.body_mut() = match &body {
                 None => RequestBody::Empty,
                 Some(Some(bytes)) => RequestBody::Full(Some(bytes.clone())),
+                // The request has a body, but it could not be saved.
                 Some(None) => {
                     stats.mirrors_dropped.add(1);
                     continue;

@@ -58,10 +58,11 @@ pub(super) fn prepare(
         return (Repeat::Never, None);
     };
 
+    // With the default of 0, bodies are not saved, with two exceptions.
     let bytes_max = match retry.body_bytes_max {
-        // Every call has a body, and each HTTP/2 attempt saves this much anyway.
+        // Every gRPC call has a body, and each HTTP/2 attempt saves this much anyway.
         0 if is_grpc_client => SAVED_BYTES_MAX,
-        // Otherwise naming POST would have no effect.
+        // Otherwise listing POST in `retry.methods` would have no effect.
         0 if !retry.methods.is_empty() => SAVED_BYTES_MAX,
         bytes_max => usize::try_from(bytes_max).unwrap_or(0),
     };

@@ -76,7 +76,7 @@ impl Body for TargetBody {
             .upload
             .as_ref()
             .map_or(CoarseInstant::ZERO, |upload| upload.moved_at());
-        if timeout.has_expired(frame.is_pending(), upload_moved_at, cx) {
+        if timeout.poll_expired(frame.is_pending(), upload_moved_at, cx) {
             return Poll::Ready(Some(Err(BodyError::Timeout)));
         }
 

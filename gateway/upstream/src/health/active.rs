@@ -34,15 +34,16 @@ struct CheckedTargets {
     by_digest: HashMap<u64, u64>,
 }
 
-/// Checks the targets of the upstreams that `checked` returns, until this future is dropped.
+/// Checks the targets of the upstreams that `checked_upstreams` returns, until this future is
+/// dropped.
 pub async fn run(
     client: Rc<Client>,
     checks: Arc<Checks>,
-    checked: impl Fn() -> Vec<Arc<CompiledUpstream>>,
+    checked_upstreams: impl Fn() -> Vec<Arc<CompiledUpstream>>,
 ) {
     let mut targets = CheckedTargets::default();
-    let running = Rc::new(Cell::new(0));
-    let _reported = checks.mark_running();
+    let in_flight = Rc::new(Cell::new(0));
+    let _running_guard = checks.mark_running();
     let mut listed_at = CoarseInstant::ZERO;
     loop {
         let interval = if targets.by_id.is_empty() {
@@ -56,7 +57,7 @@ pub async fn run(
         let now = timer::now();
         if targets.by_id.is_empty() || now.since(listed_at) >= LIST_INTERVAL {
             listed_at = now;
-            targets.list(&checked(), !checks.nodes().is_alone());
+            targets.sync_with(&checked_upstreams(), !checks.nodes().is_alone());
         }
         while let Some((from, result)) = checks.next_received() {
             if let Some(checked) = targets.find_by_digest(result.target) {
@@ -66,24 +67,24 @@ pub async fn run(
 
         let nodes = checks.nodes();
         for checked in targets.by_id.values() {
-            if running.get() >= RUNNING_MAX {
+            if in_flight.get() >= RUNNING_MAX {
                 break;
             }
             if !checked.begin(&nodes) {
                 continue;
             }
-            running.set(running.get() + 1);
+            in_flight.set(in_flight.get() + 1);
 
             let client = client.clone();
             let checked = checked.clone();
             let checks = checks.clone();
-            let running = running.clone();
+            let in_flight = in_flight.clone();
             tokio::task::spawn_local(async move {
                 if let Ok(Some(result)) = panics::catch_future(check(&client, &checked)).await {
                     checked.apply(&checks, result);
                 }
                 checked.end();
-                running.set(running.get() - 1);
+                in_flight.set(in_flight.get() - 1);
             });
         }
     }
@@ -94,8 +95,9 @@ impl CheckedTargets {
         self.by_id.get(self.by_digest.get(&digest)?)
     }
 
-    /// Updates the list from the upstreams of the current config.
-    fn list(&mut self, upstreams: &[Arc<CompiledUpstream>], is_shared: bool) {
+    /// Updates the list from the upstreams of the current config. `is_shared` is true if other
+    /// nodes take part in the checks.
+    fn sync_with(&mut self, upstreams: &[Arc<CompiledUpstream>], is_shared: bool) {
         let mut current = HashSet::new();
         for upstream in upstreams {
             let Some(active) = &upstream.spec.health.active else {
@@ -115,6 +117,7 @@ impl CheckedTargets {
         for (_, removed) in self.by_id.extract_if(|id, _| !current.contains(id)) {
             removed.reset();
         }
+        // A target gets a new digest when its settings change, which leaves the old entry stale.
         self.by_digest.retain(|digest, id| {
             let checked = self.by_id.get(&*id);
             checked.is_some_and(|checked| checked.digest() == *digest)

@@ -31,8 +31,9 @@ pub enum DefaultCheck {
     },
 }
 
-/// True if no target of an upstream passes its health check, or else `default`. `compile` returns
-/// the upstream with the current answers of its sources, or `None` if it is invalid.
+/// True if no target of an upstream passes its health check. Without one, `default` is used.
+/// `compile` returns the upstream with the current answers of its sources, or `None` if it is
+/// invalid.
 pub async fn is_down(
     client: &Rc<Client>,
     compile: impl Fn() -> Option<CompiledUpstream>,

@@ -15,6 +15,8 @@ use crate::endpoint::state::NodeResult;
 
 /// The maximum number of other nodes whose results are kept for a target.
 const RESULTS_MAX: usize = 16;
+/// The time allowed for a result to travel between nodes.
+const TRANSIT_MARGIN: Duration = Duration::from_millis(500);
 
 /// The combined results of the other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,7 +56,7 @@ impl Streak {
 
 /// Returns how long another node's result is valid: long enough to tolerate one lost message.
 pub(crate) fn result_ttl(active: &Active) -> Duration {
-    active.interval * 5 / 2 + active.timeout + Duration::from_millis(500)
+    active.interval * 5 / 2 + active.timeout + TRANSIT_MARGIN
 }
 
 impl CheckHistory {
@@ -91,28 +93,35 @@ impl CheckHistory {
     pub(super) fn record_own(
         &mut self,
         active: &Active,
-        unhealthy: bool,
+        was_unhealthy: bool,
         has_passed: bool,
     ) -> bool {
         let count = self.streak.count_of(has_passed).saturating_add(1);
         self.streak = Streak { has_passed, count };
+        // `active.healthy` and `active.unhealthy` are the numbers of checks in a row that change
+        // the status.
         if has_passed {
-            unhealthy && count < active.healthy
+            was_unhealthy && count < active.healthy
         } else {
-            unhealthy || count >= active.unhealthy
+            was_unhealthy || count >= active.unhealthy
         }
     }
 
     /// Records a result of another node. Returns `true` if this node should check the target soon,
     /// because the result contradicts its current state.
-    pub(super) fn receive(&mut self, active: &Active, unhealthy: bool, result: NodeResult) -> bool {
+    pub(super) fn receive(
+        &mut self,
+        active: &Active,
+        is_unhealthy_here: bool,
+        result: NodeResult,
+    ) -> bool {
         let result_ttl = result_ttl(active);
         let is_valid = |old: &NodeResult| result.at.since(old.at) <= result_ttl;
-        let was_healthy = match self.results.iter_mut().find(|old| old.by == result.by) {
+        let previous_report = match self.results.iter_mut().find(|old| old.by == result.by) {
             Some(old) => {
-                let was_healthy = is_valid(old).then_some(old.is_healthy);
+                let previous_report = is_valid(old).then_some(old.is_healthy);
                 *old = result;
-                was_healthy
+                previous_report
             }
             None => {
                 self.results.retain(|old| is_valid(old));
@@ -126,8 +135,8 @@ impl CheckHistory {
 
         // Only a changed result counts. Otherwise, while two nodes disagree about a target, the
         // repeated reports would let every single local failure flip its status.
-        let contradicts_own_status = result.is_healthy == unhealthy;
-        if !contradicts_own_status || was_healthy == Some(result.is_healthy) {
+        let contradicts_own_status = result.is_healthy == is_unhealthy_here;
+        if !contradicts_own_status || previous_report == Some(result.is_healthy) {
             return false;
         }
 

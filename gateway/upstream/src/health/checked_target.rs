@@ -48,7 +48,8 @@ pub(super) struct CheckedTarget {
 }
 
 impl CheckedTarget {
-    /// Starts the health checks of the endpoint at this index.
+    /// Starts the health checks of the endpoint at this index. `is_shared` is true if other nodes
+    /// take part in the checks.
     pub(super) fn new(
         upstream: &Arc<CompiledUpstream>,
         index: usize,
@@ -57,7 +58,7 @@ impl CheckedTarget {
     ) -> Self {
         let interval_ms = timer::millis(active.interval);
         let now = timer::now();
-        let new = Self {
+        let checked = Self {
             upstream: RefCell::new(upstream.clone()),
             index: Cell::new(index),
             digest: Cell::new(0),
@@ -74,8 +75,8 @@ impl CheckedTarget {
             own_checks_until: Cell::new(CoarseInstant::ZERO),
             seen_failures: Cell::new(0),
         };
-        new.digest.set(new.compute_digest(active));
-        new
+        checked.digest.set(checked.compute_digest(active));
+        checked
     }
 
     /// Returns a digest of the target and its health check settings.
@@ -110,6 +111,7 @@ impl CheckedTarget {
         let digest = self.compute_digest(active);
         let old_digest = self.digest.replace(digest);
         if old_digest != digest {
+            // The other nodes' results were for the old settings.
             self.history.borrow_mut().forget_others();
             self.waits_until.set(timer::after(result_ttl(active)));
         }
@@ -143,8 +145,8 @@ impl CheckedTarget {
         Some((active, target))
     }
 
-    /// Starts a check if it is due and this node must run it. The check is then in progress until
-    /// [`Self::end`].
+    /// Starts a check if it is due and this node must run it, and returns `true` then. The check is
+    /// in progress until [`Self::end`].
     pub(super) fn begin(&self, nodes: &CheckingNodes) -> bool {
         if self.due_at.get() > timer::now() || self.is_running.get() {
             return false;
@@ -272,6 +274,7 @@ impl CheckedTarget {
             }
             Ok(()) if was_unhealthy && !is_unhealthy => {
                 let now_ms = timer::now().as_millis();
+                // The slow start begins now.
                 state.in_use_since_ms.store(now_ms, Relaxed);
                 tracing::info!(
                     %upstream,
@@ -300,6 +303,7 @@ impl CheckedTarget {
         };
         let unhealthy = target.state.unhealthy.load(Relaxed);
         let needs_check = self.history.borrow_mut().receive(active, unhealthy, result);
+        // With 0 checkers, nothing is shared: each node checks the target itself.
         if active.checkers == 0 {
             return;
         }

@@ -50,7 +50,8 @@ impl CheckingNodes {
 
     /// True if this node belongs to the `checkers` nodes that check this target.
     pub(crate) fn is_responsible(&self, target: u64, checkers: u32) -> bool {
-        // The nodes with the highest scores check the target.
+        // The nodes with the highest scores check the target, and the node id breaks a tie. The
+        // function from `maglev` serves only as a hash that all nodes compute alike.
         let score = |node: u64| maglev::next_choice(target, node);
         let own_score = score(self.me);
         let higher = self

@@ -163,6 +163,7 @@ fn diagnose(label: &str, state: &TargetState, is_last_resort: bool) -> Option<Fa
         |limit| elapsed(&outcomes.request_failed_ms).is_some_and(|ago| ago <= limit);
     let is_unhealthy = state.unhealthy.load(Relaxed);
     let is_failing = if is_ejected(state) {
+        // An ejected target gets no requests, so it can only show a recovery as the last resort.
         !is_last_resort || failures > 0 || has_failed_within(RECOVERED_AFTER)
     } else {
         failures >= FAILURES_MIN && has_failed_within(FAILING_FOR)
@@ -172,12 +173,15 @@ fn diagnose(label: &str, state: &TargetState, is_last_resort: bool) -> Option<Fa
     }
 
     let (fault, error) = find_fault(state);
-    let served = elapsed(&outcomes.request_succeeded_ms);
-    let passed = elapsed(&outcomes.check_passed_ms);
+    let request_succeeded_ago = elapsed(&outcomes.request_succeeded_ms);
+    let check_passed_ago = elapsed(&outcomes.check_passed_ms);
     let worked_ago = match fault {
-        TargetFault::Response if is_unhealthy => passed,
-        TargetFault::Response => served,
-        _ => served.into_iter().chain(passed).min(),
+        TargetFault::Response if is_unhealthy => check_passed_ago,
+        TargetFault::Response => request_succeeded_ago,
+        _ => request_succeeded_ago
+            .into_iter()
+            .chain(check_passed_ago)
+            .min(),
     };
     Some(FailingTarget {
         label: label.to_owned(),

@@ -87,7 +87,8 @@ pub(super) async fn responds(to: Destination<'_>, host: &str) -> bool {
     }
 
     let caller = Caller::gateway(&to.client.own_connection);
-    match attempt(to, &caller, Timeouts::default(), request, true).await {
+    let fresh = true;
+    match attempt(to, &caller, Timeouts::default(), request, fresh).await {
         Ok(answer) => !matches!(answer.response.status().as_u16(), 502..=504),
         // A gRPC server may reset a request that is no call.
         Err(failed) if failed.kind == FailureKind::Reset => {
@@ -108,11 +109,13 @@ async fn check_response(
     evaluate: impl AsyncFnOnce(Response<RawBody>) -> Result<(), CheckFailure>,
 ) -> Result<(), Option<CheckFailure>> {
     let caller = Caller::gateway(&to.client.own_connection);
-    let attempted = attempt(to, &caller, Timeouts::default(), request, true).await;
-    let answer = attempted.map_err(|failed| target_failure(failed.kind))?;
-    let evaluated = evaluate(answer.response).await;
     // Each check uses a new connection, because it must also find out whether the target accepts
     // one.
+    let fresh = true;
+    let attempted = attempt(to, &caller, Timeouts::default(), request, fresh).await;
+    let answer = attempted.map_err(|failed| target_failure(failed.kind))?;
+    let evaluated = evaluate(answer.response).await;
+    // The check's connection has returned to the pool. Close it, or each check would add one.
     to.pool().clear();
     evaluated.map_err(Some)
 }

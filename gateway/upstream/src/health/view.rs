@@ -161,6 +161,8 @@ impl<'u> Row<'u> {
         self.endpoint?.discovery.as_deref()
     }
 
+    /// Returns `None` without an endpoint, or behind the HTTP proxy, which resolves the name
+    /// itself.
     fn address(&self) -> Option<SocketAddr> {
         self.endpoint
             .filter(|endpoint| endpoint.tunnel.is_none())
@@ -337,7 +339,8 @@ impl<'u> Row<'u> {
 fn last_failure(target: &TargetState) -> Option<Arc<String>> {
     let outcomes = &target.outcomes;
     let failed_ms = outcomes.request_failed_ms.load(Relaxed);
-    // An ejection can reset the count of failures, and the time of a success is not exact.
+    // An ejection can reset the count of failures. Only then are the times compared, because the
+    // time of a success is not exact.
     let has_failed = target.failures.load(Relaxed) > 0
         || (target.ejections.load(Relaxed) > 0
             && failed_ms > outcomes.request_succeeded_ms.load(Relaxed));
