@@ -132,7 +132,7 @@ impl Client {
 
     /// True if the gateway may keep this new socket. If it exceeds the file descriptor budget, an
     /// idle upstream connection is closed in exchange.
-    pub fn has_descriptor(&self, socket: &impl AsRawFd) -> bool {
+    pub fn admit_socket(&self, socket: &impl AsRawFd) -> bool {
         // The kernel assigns the lowest free number, so a high one means that all lower ones are in
         // use.
         socket.as_raw_fd() < self.limits.descriptors_end || self.free_descriptor()

@@ -474,7 +474,7 @@ impl<'a> Forwarding<'a> {
     /// Counts a retry, and waits for its backoff.
     async fn wait_before_retry(&self, kind: FailureKind, wait: Duration) {
         self.client.counts.retries.add(1);
-        self.stats.retried(kind);
+        self.stats.count_retry(kind);
         if !wait.is_zero() {
             // If the total timeout expires during the backoff, no target is to blame.
             self.current_target.set(None);

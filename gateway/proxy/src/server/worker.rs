@@ -148,7 +148,7 @@ impl Worker {
         self.services.metrics.connections_total.add(1);
         let limits = &self.services.settings.limits;
         let open = self.shared.connections.fetch_add(1, Relaxed);
-        if open >= limits.connections_max || !self.services.client.has_descriptor(&stream) {
+        if open >= limits.connections_max || !self.services.client.admit_socket(&stream) {
             self.shared.connections.fetch_sub(1, Relaxed);
             self.services.metrics.connections_refused.add(1);
             self.services.metrics.count_limit(Limit::Connections);

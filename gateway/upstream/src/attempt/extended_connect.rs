@@ -55,7 +55,7 @@ pub(crate) async fn open_websocket(
         // The connection was closed before the settings arrived.
         Some(None) => return Err(FailedAttempt::reset_unsent(request)),
         None => {
-            slot.timed_out();
+            slot.record_timeout();
             return Err(FailedAttempt::no_connection(
                 Reason::ConnectTimeout,
                 request,
@@ -78,7 +78,7 @@ pub(crate) async fn open_websocket(
 
     let ends_at = Some(next_check(limits.response, limits.ends_at));
     let Some(received) = client.deadlines.until(ends_at, pin!(sent.response())).await else {
-        slot.timed_out();
+        slot.record_timeout();
         return Err(FailedAttempt::after_sending(
             Reason::ResponseTimeout,
             FailureKind::Timeout,

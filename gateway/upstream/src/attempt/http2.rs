@@ -100,7 +100,7 @@ pub(super) async fn send(
         match remaining {
             Ok(left) => wait = left,
             Err(kind) => {
-                slot.timed_out();
+                slot.record_timeout();
                 let reason = timeout_reason(ends_at);
                 return Err(FailedAttempt::after_sending(reason, kind, head));
             }

@@ -272,7 +272,7 @@ pub(crate) fn report(to: Destination<'_>, pool: &Pool, error: &ConnectError) {
         upstream,
         target,
     } = to;
-    client.counts.connect_failed(error);
+    client.counts.count_connect_failure(error);
     if !matches!(error, ConnectError::Exhausted(_)) {
         upstream.suspect_address(target);
         upstream.drop_if_held(target);
@@ -375,7 +375,7 @@ async fn create_socket(client: &Client, address: SocketAddr) -> io::Result<TcpSo
             TcpSocket::new_v6()
         };
         match socket {
-            Ok(socket) if client.has_descriptor(&socket) => return Ok(socket),
+            Ok(socket) if client.admit_socket(&socket) => return Ok(socket),
             Ok(_) => return Err(Errno::MFILE.into()),
             Err(error) if is_exhausted(&error) && client.free_descriptor() => {
                 // An HTTP/2 connection is closed by its own task.
@@ -468,5 +468,5 @@ async fn begin_http2(
     // Requests that wait for the settings must also wake up after a panic or a failed ping.
     let task = panics::contain(Operation::Connection, running).map(move |()| settings.end());
     tokio::task::spawn_local(task);
-    Ok(TargetConnection::Http2(connection.slot()))
+    Ok(TargetConnection::Http2(connection.reserve_stream()))
 }

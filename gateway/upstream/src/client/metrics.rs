@@ -20,7 +20,7 @@ pub struct ClientCounts {
 
 impl ClientCounts {
     /// Counts a connection to a target that could not be opened.
-    pub(crate) fn connect_failed(&self, error: &ConnectError) {
+    pub(crate) fn count_connect_failure(&self, error: &ConnectError) {
         let index = ConnectError::REASONS
             .iter()
             .position(|reason| *reason == error.reason());

@@ -104,8 +104,8 @@ pub(crate) async fn http2(
             return Ok(Obtained::opened(connection));
         }
 
-        let Some(opening) = connections.opening(reservation.as_deref(), streams_max) else {
-            let guard = connections.open(reservation.as_deref());
+        let Some(opening) = connections.find_pending(reservation.as_deref(), streams_max) else {
+            let guard = connections.begin_opening(reservation.as_deref());
             let opened = open(to, pool, reservation, ends_at).await;
             // If only this request has timed out, don't fail the other waiting requests.
             let is_late = ends_at.is_some_and(|ends_at| timer::now() >= ends_at);

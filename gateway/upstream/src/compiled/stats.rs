@@ -47,7 +47,7 @@ pub struct UpstreamStats {
 
 impl UpstreamStats {
     /// Counts a retry after a failure of this kind.
-    pub(crate) fn retried(&self, kind: FailureKind) {
+    pub(crate) fn count_retry(&self, kind: FailureKind) {
         // The index in `REASONS`.
         let index = match kind {
             FailureKind::Connect | FailureKind::Exhausted => 0,

@@ -169,7 +169,7 @@ impl Http2Connection {
     }
 
     /// Reserves a stream for one request.
-    pub(crate) fn slot(self: &Rc<Self>) -> StreamSlot {
+    pub(crate) fn reserve_stream(self: &Rc<Self>) -> StreamSlot {
         self.streams.set(self.streams.get() + 1);
         StreamSlot {
             connection: self.clone(),
@@ -193,7 +193,7 @@ impl StreamSlot {
     /// True if the target accepts WebSockets on this connection. Waits for its settings. Returns
     /// `None` if the connection ends before that.
     pub(crate) async fn supports_websockets(&self) -> Option<bool> {
-        let has_settings = self.connection.settings.arrival().await;
+        let has_settings = self.connection.settings.wait_for_arrival().await;
         if !has_settings {
             return None;
         }
@@ -208,7 +208,7 @@ impl StreamSlot {
 
     /// Records that the response did not arrive in time. If the target has answered nothing else
     /// since the request was sent, the connection may be dead and gets no more requests.
-    pub(crate) fn timed_out(&self) {
+    pub(crate) fn record_timeout(&self) {
         if self.connection.answered_at.get() <= self.reserved_at {
             self.connection.retired.set(true);
         }
@@ -329,7 +329,7 @@ impl Http2Connections {
             .filter(|connection| connection.has_reservation(reservation) && connection.has_room())
             .find(|connection| !has_spare_permits || !connection.is_strained());
         if let Some(connection) = available {
-            return Some(connection.slot());
+            return Some(connection.reserve_stream());
         }
         if self.may_open_another(connections.len()) {
             return None;
@@ -346,7 +346,7 @@ impl Http2Connections {
             .iter()
             .filter(|connection| connection.has_reservation(reservation))
             .min_by_key(|connection| connection.streams.get())
-            .map(Http2Connection::slot)
+            .map(Http2Connection::reserve_stream)
     }
 
     fn may_open_another(&self, open_count: usize) -> bool {
@@ -355,7 +355,7 @@ impl Http2Connections {
 
     /// Returns a connection that is being opened with this reservation, unless it already has as
     /// many waiting requests as it can take.
-    pub(crate) fn opening(
+    pub(crate) fn find_pending(
         &self,
         reservation: Option<&Reservation>,
         limit: usize,
@@ -380,7 +380,10 @@ impl Http2Connections {
     }
 
     /// Announces that a connection is being opened, until the guard is dropped.
-    pub(crate) fn open(&self, reservation: Option<&Reservation>) -> PendingConnectionGuard<'_> {
+    pub(crate) fn begin_opening(
+        &self,
+        reservation: Option<&Reservation>,
+    ) -> PendingConnectionGuard<'_> {
         let reservation = reservation.cloned().map(Box::new);
         let opening = Rc::new(PendingConnection {
             reservation,

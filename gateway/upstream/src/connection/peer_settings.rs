@@ -68,7 +68,7 @@ impl PeerSettings {
     }
 
     /// Waits until the settings arrive. Returns `false` if the connection ends before that.
-    pub(crate) async fn arrival(&self) -> bool {
+    pub(crate) async fn wait_for_arrival(&self) -> bool {
         while !self.ended.get() && !self.has_arrived.get() {
             self.changed.notified().await;
         }
@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn settings_are_unknown_until_the_target_sends_them() {
         let settings = settings();
-        let mut waiting = Box::pin(settings.arrival());
+        let mut waiting = Box::pin(settings.wait_for_arrival());
         settings.update(STREAMS_UNKNOWN);
         assert_eq!(
             (waiting.as_mut().now_or_never(), settings.streams_max()),
@@ -106,7 +106,10 @@ mod tests {
         assert_eq!(settings.streams_max(), 20);
         settings.update(0);
         assert_eq!(
-            (settings.arrival().now_or_never(), settings.streams_max()),
+            (
+                settings.wait_for_arrival().now_or_never(),
+                settings.streams_max()
+            ),
             (Some(true), 1)
         );
     }
@@ -114,7 +117,7 @@ mod tests {
     #[test]
     fn the_end_of_the_connection_ends_the_waiting() {
         let settings = settings();
-        let mut waiting = Box::pin(settings.arrival());
+        let mut waiting = Box::pin(settings.wait_for_arrival());
         assert_eq!(waiting.as_mut().now_or_never(), None);
         settings.end();
         assert_eq!(waiting.now_or_never(), Some(false));

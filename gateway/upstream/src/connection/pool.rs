@@ -174,7 +174,7 @@ impl Pool {
                 .iter()
                 .rposition(|idle| idle.connection.reservation.as_deref() == reservation)?;
             let taken = idle.remove(index);
-            if !self.is_expired(&taken, now_ms) && self.is_open(&taken, now_ms) {
+            if !self.is_expired(&taken, now_ms) && self.check_open(&taken, now_ms) {
                 return Some(taken.connection);
             }
         }
@@ -201,7 +201,7 @@ impl Pool {
     fn sweep(&self, now_ms: u64) {
         self.idle_limit.expire(now_ms);
         let mut idle = self.idle.borrow_mut();
-        idle.retain(|idle| self.is_open(idle, now_ms) && !self.should_close(idle, now_ms));
+        idle.retain(|idle| self.check_open(idle, now_ms) && !self.should_close(idle, now_ms));
         self.http2.sweep();
     }
 
@@ -222,7 +222,7 @@ impl Pool {
     }
 
     /// True if the target has not closed this idle connection. Otherwise, learns its idle limit.
-    fn is_open(&self, idle: &Idle, now_ms: u64) -> bool {
+    fn check_open(&self, idle: &Idle, now_ms: u64) -> bool {
         let is_open = idle.connection.is_quiet();
         if !is_open {
             self.idle_limit

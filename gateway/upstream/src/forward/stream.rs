@@ -107,7 +107,7 @@ pub async fn open(
             return Err(kind);
         }
         client.counts.retries.add(1);
-        stats.retried(kind);
+        stats.count_retry(kind);
 
         // Another target can be tried at once. The same target needs a backoff.
         if !choice.has_untried() {

@@ -69,7 +69,7 @@ pub struct Checks {
     outgoing: ArrayQueue<CheckResult>,
     /// The results of other nodes, each with the id of its node.
     received: ArrayQueue<(u64, CheckResult)>,
-    is_urgent: Notify,
+    urgent: Notify,
     is_running: AtomicBool,
 }
 
@@ -79,7 +79,7 @@ impl Default for Checks {
             nodes: ArcSwap::default(),
             outgoing: ArrayQueue::new(WAITING_MAX),
             received: ArrayQueue::new(WAITING_MAX),
-            is_urgent: Notify::new(),
+            urgent: Notify::new(),
             is_running: AtomicBool::new(false),
         }
     }
@@ -107,8 +107,8 @@ impl Checks {
     }
 
     /// Waits until there is a result that should be sent at once.
-    pub async fn is_urgent(&self) {
-        self.is_urgent.notified().await;
+    pub async fn wait_for_urgent(&self) {
+        self.urgent.notified().await;
     }
 
     /// Takes a result from another node.
@@ -136,7 +136,7 @@ impl Checks {
         // If the queue is full, the next check replaces this result.
         let _ = self.outgoing.push(result);
         if has_changed {
-            self.is_urgent.notify_one();
+            self.urgent.notify_one();
         }
     }
 }

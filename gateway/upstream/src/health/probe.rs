@@ -115,7 +115,7 @@ async fn check_response(
     let attempted = attempt(to, &caller, Timeouts::default(), request, fresh).await;
     let answer = attempted.map_err(|failed| target_failure(failed.kind))?;
     let evaluated = evaluate(answer.response).await;
-    // The check's connection has returned to the pool. Close it, or each check would add one.
+    // Close the idle connections, or each check would leave one more in the pool.
     to.pool().clear();
     evaluated.map_err(Some)
 }

@@ -116,7 +116,7 @@ impl Reader {
                 received = self.port.socket.recv_from(&mut self.buffer) => first_datagram = Some(received),
                 (node, session) = self.confirmations.next() => self.opener.confirm(node, session),
                 () = rates.due() => self.counters.make_due(),
-                () = checks.is_urgent() => self.health.make_due(),
+                () = checks.wait_for_urgent() => self.health.make_due(),
                 () = self.floating.heartbeat_due.notified() => {
                     self.heartbeats_due_at = Instant::now();
                 }
