@@ -78,6 +78,7 @@ impl Body {
     pub(crate) fn json() -> Self {
         let json = MediaType {
             range: "*/*".into(),
+            // There is only one schema, so it needs no name.
             schema: Some(String::new()),
             shape: Shape::default(),
         };
@@ -122,6 +123,7 @@ impl Body {
 
     /// True if the content of at least one allowed type is validated.
     pub(crate) fn checks_any_content(&self) -> bool {
+        // A range such as `*/*` validates content only for a concrete type, so JSON is tried too.
         let types = self
             .types
             .iter()
@@ -176,18 +178,19 @@ impl Body {
 /// Returns the fields of a form as an object.
 fn read_form(body: &[u8], shape: &Shape, meter: &Meter<'_>) -> Result<Value, Violation> {
     let form = String::from_utf8_lossy(body);
-    let count = form.split('&').filter(|field| !field.is_empty()).count();
-    if count > FIELDS_MAX {
+    let field_count = form.split('&').filter(|field| !field.is_empty()).count();
+    if field_count > FIELDS_MAX {
         return Err(Violation::new(
             "body",
             format!("must have at most {FIELDS_MAX} fields"),
         ));
     }
 
-    // `%5B` and `%5b` are encoded brackets.
+    // `%5B` and `%5b` are encoded brackets. Counting every `%5` gives an upper bound.
     let brackets =
         (form.matches('[').count() + form.matches("%5").count()).min(fields::BRACKETS_MAX);
-    let bytes = count * FIELD_BYTES + brackets * BRACKET_BYTES;
+    let bytes = field_count * FIELD_BYTES + brackets * BRACKET_BYTES;
+    // Building the value takes about one step for every eight bytes that it allocates.
     meter.spend(bytes / 8);
     // Decoding copies each string.
     meter.reserve(bytes + 3 * form.len());

@@ -12,8 +12,8 @@ use std::{
 };
 
 /// The base step limit of a check. Each byte of the message raises it.
-const STEPS_MAX: usize = 2_000_000;
-const STEPS_FOR_EACH_BYTE: usize = 32;
+const BASE_STEPS_MAX: usize = 2_000_000;
+const STEPS_PER_BYTE: usize = 32;
 /// The number of steps between two calls of `Budget::may_continue`.
 const STEPS_BETWEEN_QUERIES: usize = 4_096;
 /// The maximum stack that a check may use, in bytes.
@@ -50,7 +50,9 @@ pub(crate) struct Meter<'b> {
     /// The size of the checked part of the message.
     pub(crate) message_bytes: usize,
     steps: Cell<usize>,
+    /// The step count at which the budget is queried next.
     next_query: Cell<usize>,
+    /// The stack address at which the check began.
     stack_start: usize,
 }
 
@@ -80,7 +82,7 @@ impl<'b> Meter<'b> {
     #[cold]
     fn query_budget(&self) {
         let steps = self.steps.get();
-        let steps_max = STEPS_MAX + STEPS_FOR_EACH_BYTE * self.message_bytes;
+        let steps_max = BASE_STEPS_MAX + STEPS_PER_BYTE * self.message_bytes;
         if steps > steps_max || !self.budget.may_continue(steps) {
             stop();
         }

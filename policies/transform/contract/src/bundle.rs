@@ -76,7 +76,7 @@ pub(crate) struct Bundle<'d> {
     /// Limits the copies of schemas, parameters and responses that several operations refer to.
     pub(crate) memory: MemoryBudget,
     /// The index of each reference. The schema with index 7 is at `#/$defs/7`.
-    numbers: HashMap<String, usize>,
+    indexes: HashMap<String, usize>,
     /// The references, by index.
     references: Vec<String>,
     /// The problems of the references that lead nowhere, by index.
@@ -89,7 +89,7 @@ impl<'d> Bundle<'d> {
             document,
             direction,
             memory: MemoryBudget::default(),
-            numbers: HashMap::new(),
+            indexes: HashMap::new(),
             references: Vec::new(),
             missing: HashMap::new(),
         }
@@ -98,25 +98,27 @@ impl<'d> Bundle<'d> {
     /// Converts a schema.
     pub(crate) fn convert(&mut self, schema: &Value) -> Value {
         if self.memory.is_exceeded() || !self.memory.spend(value_bytes(schema)) {
+            // This placeholder is never used: the exceeded budget fails the compilation.
             return Value::Bool(true);
         }
-        self.convert_inner(schema)
+        self.convert_subschema(schema)
     }
 
     /// Converts a subschema.
-    fn convert_inner(&mut self, schema: &Value) -> Value {
+    fn convert_subschema(&mut self, schema: &Value) -> Value {
         self.convert_part(schema, schema)
     }
 
-    /// Converts a schema that is `whole` itself, or a part of its `allOf`.
-    fn convert_part(&mut self, schema: &Value, whole: &Value) -> Value {
+    /// Converts `enclosing` itself, or a part of its `allOf`. One part can require a member that
+    /// another part marks as `readOnly`, so `required` is judged by the enclosing schema.
+    fn convert_part(&mut self, schema: &Value, enclosing: &Value) -> Value {
         let Some(schema) = schema.as_object() else {
             return schema.clone();
         };
 
         let mut converted = Map::new();
         if let Some(reference) = schema.get("$ref").and_then(Value::as_str) {
-            converted.insert("$ref".to_owned(), self.refer(reference));
+            converted.insert("$ref".to_owned(), self.intern_reference(reference));
             // OpenAPI 3.0 ignores all keywords next to `$ref`.
             if self.document.is_3_0 {
                 return converted.into();
@@ -125,26 +127,28 @@ impl<'d> Bundle<'d> {
 
         for (keyword, value) in schema {
             let value = match (&**keyword, value) {
-                ("required", _) => self.required_members(whole, value),
+                ("required", _) => self.required_members(enclosing, value),
                 ("allOf", Value::Array(parts)) => parts
                     .iter()
-                    .map(|part| self.convert_part(part, whole))
+                    .map(|part| self.convert_part(part, enclosing))
                     .collect(),
                 (keyword, _) if COPIED_KEYWORDS.contains(&keyword) => value.clone(),
                 (keyword, Value::Object(schemas)) if SCHEMA_MAP_KEYWORDS.contains(&keyword) => {
                     schemas
                         .iter()
-                        .map(|(name, schema)| (name.clone(), self.convert_inner(schema)))
+                        .map(|(name, schema)| (name.clone(), self.convert_subschema(schema)))
                         .collect()
                 }
                 (keyword, _) if SCHEMA_MAP_KEYWORDS.contains(&keyword) => value.clone(),
                 (keyword, Value::Array(schemas)) if SUBSCHEMA_KEYWORDS.contains(&keyword) => {
                     schemas
                         .iter()
-                        .map(|schema| self.convert_inner(schema))
+                        .map(|schema| self.convert_subschema(schema))
                         .collect()
                 }
-                (keyword, _) if SUBSCHEMA_KEYWORDS.contains(&keyword) => self.convert_inner(value),
+                (keyword, _) if SUBSCHEMA_KEYWORDS.contains(&keyword) => {
+                    self.convert_subschema(value)
+                }
                 _ => continue,
             };
             converted.insert(keyword.clone(), value);
@@ -154,15 +158,15 @@ impl<'d> Bundle<'d> {
         convert_limit(&mut converted, "minimum", "exclusiveMinimum");
         convert_limit(&mut converted, "maximum", "exclusiveMaximum");
         if schema.get("nullable") == Some(&Value::Bool(true)) {
-            return nullable(converted);
+            return allow_null(converted);
         }
         converted.into()
     }
 
     /// Returns a reference to the converted schema.
-    fn refer(&mut self, reference: &str) -> Value {
+    fn intern_reference(&mut self, reference: &str) -> Value {
         let next = self.references.len();
-        let index = *self.numbers.entry(reference.to_owned()).or_insert(next);
+        let index = *self.indexes.entry(reference.to_owned()).or_insert(next);
         if index == next {
             self.references.push(reference.to_owned());
         }
@@ -250,19 +254,21 @@ impl<'d> Bundle<'d> {
         json!({ "properties": members, "$defs": definitions })
     }
 
-    /// Maps a JSON pointer into the result of `finish` to a location in the document.
+    /// Maps a JSON pointer into the result of `finish` to a location in the document. For example,
+    /// `/$defs/7/type` becomes `#/components/schemas/Order/type`.
     pub(crate) fn locate(&self, pointer: &str) -> String {
         let mut parts = pointer.splitn(4, '/').skip(1);
-        let kind = parts.next();
+        let section = parts.next();
         let name = parts.next().unwrap_or_default();
         let rest = parts.next();
 
-        let schema = if kind == Some("$defs")
+        let schema = if section == Some("$defs")
             && let Ok(index) = name.parse::<usize>()
             && let Some(reference) = self.references.get(index)
         {
             reference.clone()
         } else {
+            // Undo the escapes of a JSON pointer (RFC 6901).
             name.replace("~1", "/").replace("~0", "~")
         };
         match rest {
@@ -289,13 +295,14 @@ fn convert_limit(schema: &mut Map<String, Value>, limit: &str, exclusive: &str) 
 }
 
 /// Returns a schema that also allows null.
-fn nullable(mut schema: Map<String, Value>) -> Value {
+fn allow_null(mut schema: Map<String, Value>) -> Value {
     match schema.get("type") {
         Some(Value::String(type_name)) if !schema.contains_key("enum") => {
             let types = json!([type_name, "null"]);
             schema.insert("type".to_owned(), types);
             schema.into()
         }
+        // `enum` or a subschema could still reject null, so null becomes an alternative.
         _ => json!({ "anyOf": [schema, { "type": "null" }] }),
     }
 }
@@ -312,12 +319,12 @@ mod tests {
         let document = Document::parse(document.to_string().as_bytes()).unwrap();
         let mut bundle = Bundle::new(&document, direction);
         let schema = bundle.convert(&serde_json::from_str(schema).unwrap());
-        let mut whole = bundle.finish(Map::from_iter([("s".to_owned(), schema)]));
+        let mut enclosing = bundle.finish(Map::from_iter([("s".to_owned(), schema)]));
         assert!(bundle.missing.is_empty());
-        if whole["$defs"] == json!({}) {
-            whole["properties"]["s"].take()
+        if enclosing["$defs"] == json!({}) {
+            enclosing["properties"]["s"].take()
         } else {
-            whole
+            enclosing
         }
     }
 
@@ -374,7 +381,7 @@ mod tests {
 
     #[test]
     fn references_can_form_circles() {
-        let whole = convert(
+        let enclosing = convert(
             "3.0.0",
             Direction::Request,
             r##"{"$ref": "#/components/schemas/Node", "type": "string"}"##,
@@ -383,6 +390,6 @@ mod tests {
             "properties": {"s": {"$ref": "#/$defs/0"}},
             "$defs": {"0": {"properties": {"next": {"$ref": "#/$defs/0"}}}},
         });
-        assert_eq!(whole, expected);
+        assert_eq!(enclosing, expected);
     }
 }

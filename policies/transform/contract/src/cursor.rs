@@ -1,4 +1,7 @@
 //! The validator's view of a [`Tree`]. Each access is charged to the check's budget.
+//!
+//! The tree is a flat list of items, addressed by index. The children of a container follow it, and
+//! the value of a member follows its name, at `name + 1`.
 
 use std::{borrow::Cow, cell::Cell, cmp::Ordering, ops::ControlFlow};
 
@@ -20,15 +23,18 @@ pub(crate) const ERRORS_BYTES_MAX: usize = 2 << 20;
 /// The memory of an error per path segment, and per member name that it lists, in bytes.
 const NAME_BYTES: u32 = 64;
 /// Comparing or copying this many bytes is one step.
-const BYTES_IN_STEP: usize = 32;
+const BYTES_PER_STEP: usize = 32;
 /// The validator caches results for large lists and objects if a schema is recursive. A message may
 /// have this many of them, and one more for each 12 bytes.
-const CACHED_MAX: usize = 10_000;
-const BYTES_FOR_EACH_CACHED: usize = 12;
+const CACHED_RESULTS_MAX: usize = 10_000;
+const MESSAGE_BYTES_PER_CACHED_RESULT: usize = 12;
 /// The memory of a cached result while its table grows, in bytes.
-const CACHED_BYTES: usize = 100;
+const CACHED_RESULT_BYTES: usize = 100;
 /// Sorting a longer list reserves its memory first.
 const UNRESERVED_ELEMENTS_MAX: usize = 1_000;
+/// Whole floats below this magnitude are compared as integers. It covers all 64-bit integers, and
+/// fits into an `i128`.
+const INTEGRAL_FLOAT_MAX: f64 = 1e30;
 
 /// One check of a tree.
 pub(crate) struct Check<'c> {
@@ -41,7 +47,7 @@ pub(crate) struct Check<'c> {
     /// The memory of an error without its path, in bytes.
     error_bytes: usize,
     pub(crate) errors_bytes_left: Cell<usize>,
-    has_cache: Cell<bool>,
+    is_cache_reserved: Cell<bool>,
 }
 
 impl<'c> Check<'c> {
@@ -58,7 +64,7 @@ impl<'c> Check<'c> {
             has_variants: Cell::new(false),
             error_bytes,
             errors_bytes_left: Cell::new(ERRORS_BYTES_MAX),
-            has_cache: Cell::new(false),
+            is_cache_reserved: Cell::new(false),
         }
     }
 
@@ -74,7 +80,7 @@ impl<'c> Check<'c> {
     /// Returns the text at an index, for a comparison.
     fn text(&self, index: u32) -> &'c str {
         let text = self.tree.text(index);
-        self.meter.spend(1 + text.len() / BYTES_IN_STEP);
+        self.meter.spend(1 + text.len() / BYTES_PER_STEP);
         text
     }
 
@@ -134,7 +140,7 @@ fn sort_key(item: &Item) -> SortKey {
             clippy::cast_possible_truncation,
             reason = "the number is whole, and fits"
         )]
-        Item::Float(number) if number.fract() == 0.0 && number.abs() < 1e30 => {
+        Item::Float(number) if number.fract() == 0.0 && number.abs() < INTEGRAL_FLOAT_MAX => {
             SortKey::Integer(number as i128)
         }
         Item::Float(number) => SortKey::Float(number.to_bits()),
@@ -172,7 +178,10 @@ impl Json for Metered {
         let mut tree = Tree::default();
         let meter = Meter::new(&Unlimited, text.len());
         tree.add_value(text, &Value::Null);
-        f(Check::new(&tree, &meter, Spelling::Json, 0).root(1))
+        // The text was stored as a member name, which directly follows the root.
+        let name_index = 1;
+        let error_bytes = 0;
+        f(Check::new(&tree, &meter, Spelling::Json, error_bytes).root(name_index))
     }
 }
 
@@ -193,7 +202,7 @@ impl<'c> Cursor<'c> {
     }
 
     /// Returns the value at an index, which is a member or element of this one.
-    fn inner(self, index: u32, name: &str) -> Self {
+    fn child(self, index: u32, name: &str) -> Self {
         // A JSON pointer escapes `~` and `/` with two bytes each.
         let name_bytes = u32::try_from(2 * name.len()).unwrap_or(u32::MAX);
         Self {
@@ -208,11 +217,11 @@ impl<'c> Cursor<'c> {
 
     fn member(self, name: &str) -> Option<Self> {
         let names = self.check.tree.names(self.index);
-        self.check.meter.spend(2 + name.len() / BYTES_IN_STEP);
+        self.check.meter.spend(2 + name.len() / BYTES_PER_STEP);
         let position = names
             .binary_search_by_key(&name, |index| self.check.tree.text(*index))
             .ok()?;
-        Some(self.inner(names[position] + 1, name))
+        Some(self.child(names[position] + 1, name))
     }
 }
 
@@ -339,15 +348,17 @@ impl<'c> Node<'c, Metered> for Cursor<'c> {
         let Check {
             tree,
             meter,
-            has_cache,
+            is_cache_reserved,
             ..
         } = self.check;
-        if !has_cache.get() {
-            has_cache.set(true);
-            if tree.large_count > CACHED_MAX + meter.message_bytes / BYTES_FOR_EACH_CACHED {
+        if !is_cache_reserved.get() {
+            is_cache_reserved.set(true);
+            if tree.large_count
+                > CACHED_RESULTS_MAX + meter.message_bytes / MESSAGE_BYTES_PER_CACHED_RESULT
+            {
                 budget::stop();
             }
-            meter.reserve(tree.large_count * CACHED_BYTES);
+            meter.reserve(tree.large_count * CACHED_RESULT_BYTES);
         }
 
         let identity = self.identity()?;
@@ -384,7 +395,7 @@ impl<'c> Object<'c, Metered> for Cursor<'c> {
         let tree = self.check.tree;
         tree.names(self.index)
             .iter()
-            .try_for_each(|name| f(self.inner(*name, tree.text(*name))))
+            .try_for_each(|name| f(self.child(*name, tree.text(*name))))
     }
 }
 
@@ -402,7 +413,7 @@ impl<'c> Iterator for Members<'c> {
         let name = self.object.check.tree.text(index);
         // Patterns may read the name, but most names are only compared.
         self.object.check.meter.spend(1 + name.len() / 4);
-        Some((name, self.object.inner(index + 1, name)))
+        Some((name, self.object.child(index + 1, name)))
     }
 }
 
@@ -420,7 +431,7 @@ impl<'c> Array<'c, Metered> for Cursor<'c> {
 
     fn elements(&self) -> Elements<'c> {
         Elements {
-            next: self.inner(self.index + 1, ""),
+            next: self.child(self.index + 1, ""),
             end: self.check.tree.after(self.index),
         }
     }

@@ -21,11 +21,12 @@ impl Document {
     /// Reads JSON or YAML.
     pub(crate) fn parse(document: &[u8]) -> Result<Self, String> {
         let root = crate::source::parse(document)?;
-        let text = |name: &str| {
+        // In YAML, an unquoted version such as `3.0` is a number.
+        let version_text = |name: &str| {
             root.get(name)
                 .map(|version| version.to_string().replace('"', ""))
         };
-        let is_3_0 = match text("openapi") {
+        let is_3_0 = match version_text("openapi") {
             Some(version) if version.starts_with("3.0") => true,
             Some(version) if version.starts_with("3.1") => false,
             Some(version) => {
@@ -33,11 +34,12 @@ impl Document {
                     "OpenAPI {version} is not supported: use 3.0 or 3.1"
                 ));
             }
-            None if text("swagger").is_some() => {
+            None if version_text("swagger").is_some() => {
                 return Err(
                     "Swagger 2.0 is not supported: convert the document to OpenAPI 3".to_owned(),
                 );
             }
+            // A plain JSON Schema.
             None if root.is_object() => false,
             None => return Err("The document must be an object".to_owned()),
         };
@@ -94,12 +96,16 @@ pub(crate) fn members<'v>(
 /// Returns the paths of the `servers` of a document, a path item or an operation. Returns `None` if
 /// it names none.
 pub(crate) fn bases(owner: &Value) -> Option<BTreeSet<String>> {
-    let bases: BTreeSet<String> = elements(owner, "servers").iter().filter_map(base).collect();
+    let bases: BTreeSet<String> = elements(owner, "servers")
+        .iter()
+        .filter_map(base_path)
+        .collect();
     (!bases.is_empty()).then_some(bases)
 }
 
-/// Returns the path of a server URL, with its variables set to their defaults.
-fn base(server: &Value) -> Option<String> {
+/// Returns the path of a server URL, with its variables set to their defaults. For example,
+/// `https://example.com/{version}/` can give `/v1`.
+fn base_path(server: &Value) -> Option<String> {
     let mut parts = server.get("url")?.as_str()?.split('{');
     let mut url = parts.next()?.to_owned();
     for part in parts {

@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::{VIOLATIONS_MAX, Violation};
 
 /// The maximum length of a name or constant in a description, in characters.
-const TEXT_MAX: usize = 100;
+const TEXT_CHARS_MAX: usize = 100;
 /// The maximum length of a path, in bytes.
 const LOCATION_BYTES_MAX: usize = 500;
 /// The maximum number of `enum` values that a description lists.
@@ -43,9 +43,9 @@ fn push_name(name: &str, path: &mut String) {
         |character: char| character.is_alphanumeric() || matches!(character, '_' | '-' | '@' | '$');
     if !name.is_empty() && name.chars().all(is_plain) {
         path.push('.');
-        path.push_str(&shorten(name, TEXT_MAX));
+        path.push_str(&shorten(name, TEXT_CHARS_MAX));
     } else {
-        path.push_str(&format!("['{}']", shorten(name, TEXT_MAX)));
+        path.push_str(&format!("['{}']", shorten(name, TEXT_CHARS_MAX)));
     }
 }
 
@@ -67,8 +67,8 @@ pub(crate) fn add(
         }
         ValidationErrorKind::AdditionalProperties { unexpected }
         | ValidationErrorKind::UnevaluatedProperties { unexpected } => {
-            let room = VIOLATIONS_MAX - violations.len();
-            for name in unexpected.iter().take(room) {
+            let remaining = VIOLATIONS_MAX - violations.len();
+            for name in unexpected.iter().take(remaining) {
                 violations.push(member_violation(&path, name, "is not allowed"));
             }
         }
@@ -115,7 +115,7 @@ fn intended_alternative<'e>(
 
 /// Describes what the schema expects, such as `must be an integer`.
 fn describe(kind: &ValidationErrorKind) -> String {
-    let constant = |value: &Value| shorten(&value.to_string(), TEXT_MAX);
+    let format_constant = |value: &Value| shorten(&value.to_string(), TEXT_CHARS_MAX);
     match kind {
         ValidationErrorKind::Type { kind } => {
             let types: Vec<&str> = match kind {
@@ -129,17 +129,17 @@ fn describe(kind: &ValidationErrorKind) -> String {
             let shown: Vec<String> = options
                 .iter()
                 .take(LISTED_OPTIONS_MAX)
-                .map(constant)
+                .map(format_constant)
                 .collect();
-            let more = if options.len() > shown.len() {
+            let ellipsis = if options.len() > shown.len() {
                 ", …"
             } else {
                 ""
             };
-            format!("must be one of {}{more}", shown.join(", "))
+            format!("must be one of {}{ellipsis}", shown.join(", "))
         }
         ValidationErrorKind::Constant { expected_value } => {
-            format!("must be {}", constant(expected_value))
+            format!("must be {}", format_constant(expected_value))
         }
         ValidationErrorKind::Minimum { limit } => format!("must be at least {limit}"),
         ValidationErrorKind::Maximum { limit } => format!("must be at most {limit}"),
@@ -153,7 +153,10 @@ fn describe(kind: &ValidationErrorKind) -> String {
         }
         ValidationErrorKind::MaxLength { limit } => format!("must have at most {limit} characters"),
         ValidationErrorKind::Pattern { pattern } => {
-            format!("must match the pattern {}", shorten(pattern, TEXT_MAX))
+            format!(
+                "must match the pattern {}",
+                shorten(pattern, TEXT_CHARS_MAX)
+            )
         }
         ValidationErrorKind::Format { format } => format!("must have the format {format}"),
         ValidationErrorKind::MinItems { limit } => format!("must have at least {limit} elements"),

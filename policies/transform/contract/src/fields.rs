@@ -8,16 +8,17 @@ use serde_json::{Map, Value};
 
 use crate::{Violation, expected, shape::Shape, table::decode};
 
-/// The maximum number of brackets in a name, and in all names together.
+/// The maximum number of brackets in one name.
 const LEVELS_MAX: usize = 16;
+/// The maximum number of brackets in all names together.
 pub(crate) const BRACKETS_MAX: usize = 10_000;
 
 /// A field with its values or its nested fields.
 #[derive(Debug, Default)]
 struct Field<'t> {
     /// The values, still percent-encoded.
-    texts: Vec<&'t str>,
-    inner: BTreeMap<&'t str, Field<'t>>,
+    values: Vec<&'t str>,
+    children: BTreeMap<&'t str, Field<'t>>,
 }
 
 /// Builds an object from fields with decoded names and percent-encoded values.
@@ -38,7 +39,7 @@ pub(crate) fn object<'t>(
             tree.add(Some(name), std::iter::empty(), text, location)?;
         }
     }
-    tree.root.members(Some(shape), location)
+    tree.root.into_object(Some(shape), location)
 }
 
 /// Returns the value of a parameter in the style `deepObject`, or `None` if the query lacks it.
@@ -54,14 +55,14 @@ pub(crate) fn parameter<'t>(
             continue;
         };
         if brackets.is_empty() {
-            tree.root.texts.push(text);
+            tree.root.values.push(text);
         } else if let Some(keys) = keys(brackets) {
             tree.add(None, keys, text, location)?;
         }
     }
 
     let field = tree.root;
-    if field.texts.is_empty() && field.inner.is_empty() {
+    if field.values.is_empty() && field.children.is_empty() {
         return Ok(None);
     }
     field.value(Some(shape), location).map(Some)
@@ -90,7 +91,7 @@ impl<'t> FieldTree<'t> {
         location: &str,
     ) -> Result<(), Violation> {
         let mut field = match member {
-            Some(name) => self.root.inner.entry(name).or_default(),
+            Some(name) => self.root.children.entry(name).or_default(),
             None => &mut self.root,
         };
         for (level, key) in keys.enumerate() {
@@ -101,55 +102,60 @@ impl<'t> FieldTree<'t> {
                     "has too many brackets in its names",
                 ));
             }
-            field = field.inner.entry(key).or_default();
+            field = field.children.entry(key).or_default();
         }
-        field.texts.push(text);
+        field.values.push(text);
         Ok(())
     }
 }
 
 impl Field<'_> {
+    /// Converts the field to a list, an object or a scalar, as its shape requires.
     fn value(self, shape: Option<&Shape>, location: &str) -> Result<Value, Violation> {
-        let list = shape.filter(|shape| shape.is_list);
-        let element = list.and_then(|list| list.element.as_deref());
-        if self.texts.is_empty() {
-            if list.is_some() && self.has_only_indexes() {
-                return self.elements(element, location);
+        let list_shape = shape.filter(|shape| shape.is_list);
+        let element_shape = list_shape.and_then(|list_shape| list_shape.element.as_deref());
+        if self.values.is_empty() {
+            if list_shape.is_some() && self.has_only_indexes() {
+                return self.into_list(element_shape, location);
             }
-            return self.members(shape, location);
+            return self.into_object(shape, location);
         }
 
         // Upstream targets disagree on which duplicate wins.
-        let is_repeated_scalar = list.is_none() && self.texts.len() > 1;
-        if is_repeated_scalar || !self.inner.is_empty() {
+        let is_repeated_scalar = list_shape.is_none() && self.values.len() > 1;
+        if is_repeated_scalar || !self.children.is_empty() {
             return Err(Violation::new(location, "may occur only once"));
         }
 
-        Ok(match self.texts.as_slice() {
+        Ok(match self.values.as_slice() {
             // Some APIs take an empty string in place of a list.
-            [""] if list.is_some_and(Shape::allows_scalar) => scalar(shape, ""),
-            [text] if list.is_none() => scalar(shape, text),
-            texts => texts.iter().map(|text| scalar(element, text)).collect(),
+            [""] if list_shape.is_some_and(Shape::allows_scalar) => decode_scalar(shape, ""),
+            [text] if list_shape.is_none() => decode_scalar(shape, text),
+            values => values
+                .iter()
+                .map(|text| decode_scalar(element_shape, text))
+                .collect(),
         })
     }
 
     /// True if all nested fields have the form `[7]` or `[]`.
     fn has_only_indexes(&self) -> bool {
-        self.inner
+        self.children
             .keys()
             .all(|key| key.bytes().all(|byte| byte.is_ascii_digit()))
     }
 
     /// Returns the nested fields as a list whose elements have this shape.
-    fn elements(self, shape: Option<&Shape>, location: &str) -> Result<Value, Violation> {
+    fn into_list(self, shape: Option<&Shape>, location: &str) -> Result<Value, Violation> {
         // The keys are in alphabetical order, so a stable sort by length gives numeric order.
-        let mut fields: Vec<_> = self.inner.into_iter().collect();
+        let mut fields: Vec<_> = self.children.into_iter().collect();
         fields.sort_by_key(|(key, _)| key.len());
 
         let mut elements = Vec::new();
         for (key, field) in fields {
-            if key.is_empty() && field.inner.is_empty() {
-                elements.extend(field.texts.iter().map(|text| scalar(shape, text)));
+            if key.is_empty() && field.children.is_empty() {
+                // Each `tags[]=a` appends one element.
+                elements.extend(field.values.iter().map(|text| decode_scalar(shape, text)));
             } else {
                 let location = format!("{location}[{}]", elements.len());
                 elements.push(field.value(shape, &location)?);
@@ -159,9 +165,9 @@ impl Field<'_> {
     }
 
     /// Returns the nested fields as an object.
-    fn members(self, shape: Option<&Shape>, location: &str) -> Result<Value, Violation> {
+    fn into_object(self, shape: Option<&Shape>, location: &str) -> Result<Value, Violation> {
         let mut members = Map::new();
-        for (name, field) in self.inner {
+        for (name, field) in self.children {
             let segment = LocationSegment::Property(name.into());
             let location = expected::format_path(location, std::iter::once(segment));
             let member_shape = shape.and_then(|shape| shape.member(name));
@@ -172,7 +178,7 @@ impl Field<'_> {
 }
 
 /// Decodes a value, and coerces it to a type that its shape allows.
-fn scalar(shape: Option<&Shape>, encoded: &str) -> Value {
+fn decode_scalar(shape: Option<&Shape>, encoded: &str) -> Value {
     let text = form_decode(encoded);
     match shape {
         Some(shape) => shape.value(&text),

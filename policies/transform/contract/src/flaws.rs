@@ -1,5 +1,5 @@
-//! Finds the schemas of a bundle that can't be compiled, so that they cost only the operations that
-//! use them.
+//! Finds the schemas of a bundle that can't be compiled (*flaws*), so that only the operations that
+//! use them are disabled. A *bundle* is one JSON Schema that holds all schemas of a document.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -8,14 +8,14 @@ use serde_json::{Map, Value, json};
 use crate::document::members;
 
 /// The section of a bundle with the schemas of operations.
-const NAMED: &str = "properties";
+const OPERATION_SCHEMAS: &str = "properties";
 /// The section of a bundle with the targets of references.
-const REFERRED: &str = "$defs";
+const DEFINITIONS: &str = "$defs";
 
 /// Identifies a schema in a bundle.
 #[derive(Clone)]
 struct SchemaId {
-    /// [`NAMED`] or [`REFERRED`].
+    /// [`OPERATION_SCHEMAS`] or [`DEFINITIONS`].
     section: &'static str,
     name: String,
 }
@@ -41,14 +41,14 @@ pub(crate) fn remove(
     // For each target of a reference, the schemas that refer to it.
     let mut referrers = HashMap::<String, Vec<SchemaId>>::new();
     let mut flawed = Vec::new();
-    for section in [NAMED, REFERRED] {
+    for section in [OPERATION_SCHEMAS, DEFINITIONS] {
         for (name, schema) in members(bundle, section) {
             let id = SchemaId {
                 section,
                 name: name.clone(),
             };
             let mut targets = Map::new();
-            add_targets(schema, &mut targets);
+            add_reference_stubs(schema, &mut targets);
             for target in targets.keys() {
                 referrers
                     .entry(target.clone())
@@ -56,7 +56,7 @@ pub(crate) fn remove(
                     .push(id.clone());
             }
 
-            if section == REFERRED
+            if section == DEFINITIONS
                 && let Some(problem) = missing.get(name)
             {
                 let flaw = Flaw {
@@ -70,10 +70,11 @@ pub(crate) fn remove(
         }
     }
 
+    // Spread each flaw to the schemas that refer to it. Removing the referrers ends cycles.
     let mut flaws = Flaws::new();
     while let Some((id, flaw)) = flawed.pop() {
         bundle[id.section][&id.name] = Value::Bool(false);
-        if id.section == NAMED {
+        if id.section == OPERATION_SCHEMAS {
             flaws.insert(id.name, flaw);
             continue;
         }
@@ -91,27 +92,29 @@ fn check_alone(
     targets: &Map<String, Value>,
     check: impl Fn(&Value) -> Result<(), Flaw>,
 ) -> Result<(), Flaw> {
-    let Err(flaw) = check(&json!({NAMED: {"one": schema}, REFERRED: targets})) else {
+    let Err(flaw) = check(&json!({OPERATION_SCHEMAS: {"one": schema}, DEFINITIONS: targets}))
+    else {
         return Ok(());
     };
 
-    let inner = flaw
+    let relative_pointer = flaw
         .pointer
         .strip_prefix("/properties/one")
         .unwrap_or_default();
+    // The escapes of a JSON pointer (RFC 6901).
     let name = id.name.replace('~', "~0").replace('/', "~1");
     Err(Flaw {
-        pointer: format!("/{}/{name}{inner}", id.section),
+        pointer: format!("/{}/{name}{relative_pointer}", id.section),
         problem: flaw.problem,
     })
 }
 
 /// Adds the schema `true` for each index that a schema refers to.
-fn add_targets(schema: &Value, targets: &mut Map<String, Value>) {
+fn add_reference_stubs(schema: &Value, targets: &mut Map<String, Value>) {
     match schema {
         Value::Array(elements) => {
             for element in elements {
-                add_targets(element, targets);
+                add_reference_stubs(element, targets);
             }
         }
         Value::Object(members) => {
@@ -121,7 +124,7 @@ fn add_targets(schema: &Value, targets: &mut Map<String, Value>) {
                 targets.insert(target.to_owned(), Value::Bool(true));
             }
             for member in members.values() {
-                add_targets(member, targets);
+                add_reference_stubs(member, targets);
             }
         }
         _ => {}

@@ -38,9 +38,9 @@ impl MemoryBudget {
         if !self.is_exceeded() {
             return Ok(());
         }
-        let size = BYTES_MAX >> 20;
+        let limit_mib = BYTES_MAX >> 20;
         Err(format!(
-            "with all its aliases and references, the document needs more than {size} MiB: split it"
+            "with all its aliases and references, the document needs more than {limit_mib} MiB: split it"
         ))
     }
 }

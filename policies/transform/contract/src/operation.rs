@@ -26,17 +26,19 @@ use crate::{
 const PROTOCOL_STATUSES: [u16; 17] = [
     304, 401, 407, 408, 411, 412, 413, 414, 416, 421, 425, 426, 429, 431, 502, 503, 504,
 ];
-/// 206 Partial Content.
-const PARTIAL: u16 = 206;
+const OK: u16 = 200;
+const PARTIAL_CONTENT: u16 = 206;
 
 /// The rules for an operation.
 #[derive(Debug)]
 pub(crate) struct Rules {
     parameters: Vec<Parameter>,
     body: Option<Body>,
+    /// The compiled request schemas, which all operations of the document share.
     requests: Arc<Validators>,
     /// The rules for responses, if they are checked.
     responses: Option<Responses>,
+    /// See [`Operation::is_left_out`].
     is_left_out: bool,
 }
 
@@ -48,6 +50,7 @@ pub(crate) struct Responses {
     validators: Arc<Validators>,
 }
 
+/// The rules for the responses with one status.
 #[derive(Debug, Default)]
 pub(crate) struct Response {
     headers: Vec<Parameter>,
@@ -61,7 +64,7 @@ pub struct Operation {
     /// The path variables, still percent-encoded.
     path: Vec<String>,
     /// True if the request should have a body.
-    has_body: bool,
+    expects_body: bool,
 }
 
 impl Rules {
@@ -90,7 +93,7 @@ impl Operation {
         Self {
             rules: rules.clone(),
             path,
-            has_body: matches!(method, "POST" | "PUT" | "PATCH"),
+            expects_body: matches!(method, "POST" | "PUT" | "PATCH"),
         }
     }
 
@@ -171,7 +174,7 @@ impl Operation {
         };
         let validators = &self.rules.requests;
         check_metered("body", body.len(), budget, |meter| {
-            rules.check(content_type, body, validators, self.has_body, meter)
+            rules.check(content_type, body, validators, self.expects_body, meter)
         })
     }
 
@@ -184,7 +187,7 @@ impl Operation {
     /// True if the target must not answer with a byte range, because only a whole body can be
     /// checked.
     pub fn needs_whole_response(&self) -> bool {
-        self.response_body(PARTIAL)
+        self.response_body(PARTIAL_CONTENT)
             .is_some_and(Body::checks_any_content)
     }
 
@@ -217,14 +220,21 @@ impl Operation {
 
         let head = Head::new(&[], "", headers);
         let mut violations = check_parameters(&rules.headers, &head, &responses.validators, budget);
-        if let Some(rules) = responses.body(status)
+        if let Some(body_rules) = responses.body(status)
             && let Some(body) = body
         {
             let content_type = headers
                 .get(CONTENT_TYPE)
                 .and_then(|value| value.to_str().ok());
             violations.extend(check_metered("body", body.len(), budget, |meter| {
-                rules.check(content_type, body, &responses.validators, false, meter)
+                let is_expected = false;
+                body_rules.check(
+                    content_type,
+                    body,
+                    &responses.validators,
+                    is_expected,
+                    meter,
+                )
             }));
             violations.truncate(VIOLATIONS_MAX);
         }
@@ -233,10 +243,11 @@ impl Operation {
 }
 
 impl Responses {
+    /// Returns the most specific rules for a status: `404`, then `4XX`, then `default`.
     fn find(&self, status: u16) -> Option<&Response> {
         let exact = self.statuses.get(&status.to_string());
-        if status == PARTIAL {
-            return exact.or_else(|| self.find(200));
+        if status == PARTIAL_CONTENT {
+            return exact.or_else(|| self.find(OK));
         }
         if PROTOCOL_STATUSES.contains(&status) {
             return exact;
@@ -250,8 +261,8 @@ impl Responses {
     /// body of 200.
     fn body(&self, status: u16) -> Option<&Body> {
         let body = self.find(status)?.body.as_ref();
-        if status == PARTIAL {
-            body.or_else(|| self.body(200))
+        if status == PARTIAL_CONTENT {
+            body.or_else(|| self.body(OK))
         } else {
             body
         }
@@ -283,9 +294,10 @@ fn check_parameters(
     let value_bytes: usize = head.query.iter().map(|(_, value)| value.len()).sum();
     check_metered("a parameter", name_bytes + value_bytes, budget, |meter| {
         // Each name in the query is compared with each name in the document.
-        let names = parameters.len() + parameters.iter().flat_map(Parameter::query_names).count();
+        let declared_name_count =
+            parameters.len() + parameters.iter().flat_map(Parameter::query_names).count();
         let steps_per_name = head.query.len() + head.hidden_names.len() + name_bytes / 16;
-        meter.spend(names * steps_per_name + value_bytes);
+        meter.spend(declared_name_count * steps_per_name + value_bytes);
 
         let mut values = Values::default();
         let mut violations = Vec::new();
@@ -305,10 +317,12 @@ fn check_parameters(
 /// Reports names in the query that bypass validation, although a target could read them as a
 /// parameter.
 fn check_query_names(parameters: &[Parameter], head: &Head<'_>, violations: &mut Vec<Violation>) {
-    for (sent, _) in &head.query {
-        let is_checked = parameters.iter().any(|parameter| parameter.checks(sent));
-        if !is_checked && resembles_any(parameters, sent) {
-            let name: &str = sent;
+    for (sent_name, _) in &head.query {
+        let is_checked = parameters
+            .iter()
+            .any(|parameter| parameter.checks(sent_name));
+        if !is_checked && resembles_any(parameters, sent_name) {
+            let name: &str = sent_name;
             let segments = std::iter::once(LocationSegment::Property(name.into()));
             let location = expected::format_path("query", segments);
             violations.push(Violation::misspelled(location));
@@ -319,13 +333,15 @@ fn check_query_names(parameters: &[Parameter], head: &Head<'_>, violations: &mut
     let has_hidden_parameter = head
         .hidden_names
         .iter()
-        .any(|sent| resembles_any(parameters, sent));
+        .any(|sent_name| resembles_any(parameters, sent_name));
     if has_hidden_parameter {
         let expected = "must have `&` before each parameter, and `%3B` for `;` in a value";
         violations.push(Violation::new("query", expected));
     }
 }
 
-fn resembles_any(parameters: &[Parameter], sent: &str) -> bool {
-    parameters.iter().any(|parameter| parameter.resembles(sent))
+fn resembles_any(parameters: &[Parameter], sent_name: &str) -> bool {
+    parameters
+        .iter()
+        .any(|parameter| parameter.resembles(sent_name))
 }

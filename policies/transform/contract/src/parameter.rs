@@ -102,7 +102,7 @@ impl Parameter {
         meter: &Meter<'_>,
     ) -> Result<(), Violation> {
         if self.style == Style::Json
-            && let [json] = *self.texts(head)
+            && let [json] = *self.raw_values(head)
         {
             let json = self.decode(json);
             return values.add_json(&self.schema, &self.label, json.as_bytes(), meter);
@@ -132,22 +132,22 @@ impl Parameter {
     }
 
     /// True if this parameter validates the query field with this name.
-    pub(crate) fn checks(&self, sent: &str) -> bool {
-        self.query_names().any(|name| name == sent) || self.has_part(sent)
+    pub(crate) fn checks(&self, sent_name: &str) -> bool {
+        self.query_names().any(|name| name == sent_name) || self.is_bracketed_part(sent_name)
     }
 
     /// True if a target could confuse this query name with the parameter.
-    pub(crate) fn resembles(&self, sent: &str) -> bool {
+    pub(crate) fn resembles(&self, sent_name: &str) -> bool {
         self.query_names()
-            .any(|name| Spelling::Parameter.matches(sent, name))
+            .any(|name| Spelling::Parameter.matches(sent_name, name))
     }
 
     /// True if a name in a query is for an element or member, such as `ids[]` or `filter[min]`.
-    fn has_part(&self, sent: &str) -> bool {
+    fn is_bracketed_part(&self, sent_name: &str) -> bool {
         if self.location != Location::Query {
             return false;
         }
-        let key = sent
+        let key = sent_name
             .strip_prefix(&*self.name)
             .and_then(|rest| rest.strip_prefix('[')?.strip_suffix(']'));
         let Some(key) = key else {
@@ -198,18 +198,22 @@ impl Parameter {
 
     /// Parses the raw values sent under the parameter's name. The error is the unmet expectation.
     fn read(&self, head: &Head<'_>) -> Result<Option<Value>, String> {
-        let texts = self.texts(head);
-        let Some(first) = texts.first() else {
+        let raw_values = self.raw_values(head);
+        let Some(first) = raw_values.first() else {
             return Ok(None);
         };
 
         let parts = self.split(first);
-        let has_several_values = texts.len() > 1 || parts.len() > 1;
+        let has_several_values = raw_values.len() > 1 || parts.len() > 1;
+        // If the schema allows a list or a scalar, a single value is a scalar.
         let is_list = self.shape.is_list && (has_several_values || !self.shape.allows_scalar());
         if is_list && self.style != Style::Json {
             let parts: Vec<&str> = match self.location {
-                Location::Query | Location::Cookie if self.is_exploded => texts,
-                _ => texts.iter().flat_map(|text| self.split(text)).collect(),
+                Location::Query | Location::Cookie if self.is_exploded => raw_values,
+                _ => raw_values
+                    .iter()
+                    .flat_map(|text| self.split(text))
+                    .collect(),
             };
             let elements = parts
                 .into_iter()
@@ -217,18 +221,18 @@ impl Parameter {
             return Ok(Some(elements.collect()));
         }
 
-        if texts.len() > 1 {
+        if raw_values.len() > 1 {
             return Err("may occur only once".to_owned());
         }
         if self.shape.is_object && !self.shape.allows_scalar() {
-            return self.object(&parts).map(Some);
+            return self.parse_object(&parts).map(Some);
         }
         let text = self.decode(self.strip_style_prefix(first));
         Ok(Some(self.shape.value(&text)))
     }
 
     /// Returns the values that a request has for the parameter, still encoded.
-    fn texts<'h>(&self, head: &Head<'h>) -> Vec<&'h str> {
+    fn raw_values<'h>(&self, head: &Head<'h>) -> Vec<&'h str> {
         match self.location {
             Location::Path(index) => match head.path.get(index) {
                 Some(variable) => vec![variable.as_str()],
@@ -241,7 +245,7 @@ impl Parameter {
                 }
                 head.query
                     .iter()
-                    .filter(|(name, _)| *name == self.name || self.has_part(name))
+                    .filter(|(name, _)| *name == self.name || self.is_bracketed_part(name))
                     .map(|(_, value)| *value)
                     .collect()
             }
@@ -278,26 +282,32 @@ impl Parameter {
 
     /// Splits a serialized list into its elements.
     fn split<'t>(&self, text: &'t str) -> Vec<&'t str> {
-        let bare = self.strip_style_prefix(text);
-        if bare.is_empty() {
+        let unprefixed = self.strip_style_prefix(text);
+        if unprefixed.is_empty() {
             return Vec::new();
         }
 
         match self.style {
-            Style::Separated(' ') => bare
+            Style::Separated(' ') => unprefixed
                 .split("%20")
                 .flat_map(|part| part.split(['+', ' ']))
                 .collect(),
-            Style::Separated('|') => bare.split("%7C").flat_map(|part| part.split('|')).collect(),
+            Style::Separated('|') => unprefixed
+                .split("%7C")
+                .flat_map(|part| part.split('|'))
+                .collect(),
             // Many clients percent-encode the separator. Only strings can contain a literal comma.
             Style::Separated(',')
                 if self.location == Location::Query && self.shape.has_non_string_elements() =>
             {
-                bare.split("%2C").flat_map(|part| part.split(',')).collect()
+                unprefixed
+                    .split("%2C")
+                    .flat_map(|part| part.split(','))
+                    .collect()
             }
-            Style::Separated(character) => bare.split(character).map(str::trim).collect(),
-            Style::Label if self.is_exploded => bare.split('.').collect(),
-            Style::Matrix if self.is_exploded => bare
+            Style::Separated(character) => unprefixed.split(character).map(str::trim).collect(),
+            Style::Label if self.is_exploded => unprefixed.split('.').collect(),
+            Style::Matrix if self.is_exploded => unprefixed
                 .split(';')
                 .map(|part| {
                     part.strip_prefix(&*self.name)
@@ -305,13 +315,13 @@ impl Parameter {
                         .unwrap_or(part)
                 })
                 .collect(),
-            Style::Label | Style::Matrix => bare.split(',').collect(),
-            Style::DeepObject | Style::Json => vec![bare],
+            Style::Label | Style::Matrix => unprefixed.split(',').collect(),
+            Style::DeepObject | Style::Json => vec![unprefixed],
         }
     }
 
     /// Returns an object from `a=1,b=2` or `a,1,b,2`.
-    fn object(&self, parts: &[&str]) -> Result<Value, String> {
+    fn parse_object(&self, parts: &[&str]) -> Result<Value, String> {
         let pairs: Vec<(&str, &str)> = if self.is_exploded {
             parts
                 .iter()

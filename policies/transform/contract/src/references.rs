@@ -25,14 +25,14 @@ struct Graph {
 
 /// Returns the schemas within a schema that apply to the same value.
 pub(crate) fn parts(schema: &Value) -> impl Iterator<Item = &Value> {
-    let named = |keywords: &'static [&'static str]| {
+    let values_of = |keywords: &'static [&'static str]| {
         keywords.iter().filter_map(|keyword| schema.get(keyword))
     };
-    let lists = named(&["allOf", "anyOf", "oneOf"])
+    let lists = values_of(&["allOf", "anyOf", "oneOf"])
         .filter_map(Value::as_array)
         .flatten();
-    let objects = named(&["dependentSchemas", "dependencies"]).filter_map(Value::as_object);
-    named(&["not", "if", "then", "else"])
+    let objects = values_of(&["dependentSchemas", "dependencies"]).filter_map(Value::as_object);
+    values_of(&["not", "if", "then", "else"])
         .chain(lists)
         .chain(objects.flat_map(|schemas| schemas.values()))
 }
@@ -74,23 +74,23 @@ fn build_graph(root: &Value, draft: Draft) -> Result<Graph, String> {
         };
         order.push(ptr::from_ref(schema));
 
-        let next = entry.insert(parts(schema).map(ptr::from_ref).collect());
-        for inner in draft.subresources_of(schema).chain(parts(schema)) {
-            let draft = draft.detect(inner);
-            if let Ok(resolver) = resolver.in_subresource(draft.create_resource_ref(inner)) {
-                pending.push((inner, resolver, draft));
+        let successors = entry.insert(parts(schema).map(ptr::from_ref).collect());
+        for subschema in draft.subresources_of(schema).chain(parts(schema)) {
+            let draft = draft.detect(subschema);
+            if let Ok(resolver) = resolver.in_subresource(draft.create_resource_ref(subschema)) {
+                pending.push((subschema, resolver, draft));
             }
         }
 
-        let text = |keyword: &str| schema.get(keyword).and_then(Value::as_str);
+        let reference_in = |keyword: &str| schema.get(keyword).and_then(Value::as_str);
         let targets = [
-            text("$ref").map(|reference| resolver.lookup(reference)),
-            text("$dynamicRef").map(|reference| resolver.lookup_dynamic_ref(reference)),
-            text("$recursiveRef").map(|_| resolver.lookup_recursive_ref()),
+            reference_in("$ref").map(|reference| resolver.lookup(reference)),
+            reference_in("$dynamicRef").map(|reference| resolver.lookup_dynamic_ref(reference)),
+            reference_in("$recursiveRef").map(|_| resolver.lookup_recursive_ref()),
         ];
         // A broken reference can only be in an unused schema, or compiling would have failed.
         for target in targets.into_iter().flatten().flatten() {
-            next.push(ptr::from_ref(target.contents()));
+            successors.push(ptr::from_ref(target.contents()));
             pending.push(target.into_inner());
         }
     }

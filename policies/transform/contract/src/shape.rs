@@ -11,7 +11,7 @@ use crate::document::{elements, members};
 const SCHEMAS_MAX: usize = 5_000;
 const DEPTH_MAX: usize = 64;
 /// The nesting depths to try, in order. If one needs too many schemas, the next one is used.
-const LEVELS: [usize; 3] = [8, 4, 2];
+const NESTING_LIMITS: [usize; 3] = [8, 4, 2];
 
 /// The types that a schema allows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub(crate) struct Shape {
     pub(crate) element: Option<Box<Shape>>,
     pub(crate) members: HashMap<String, Shape>,
     /// The shape of all other members.
-    other: Option<Box<Shape>>,
+    additional_members: Option<Box<Shape>>,
 }
 
 /// Reads schemas into a shape. References can form cycles, so the work is bounded.
@@ -37,53 +37,70 @@ struct SchemaReader<'b> {
 }
 
 impl SchemaReader<'_> {
-    /// Adds a schema to a shape. `levels` limits the nesting of values, and `depth` the recursion.
-    fn read(&mut self, shape: &mut Shape, schema: &Value, levels: usize, depth: usize) {
-        if depth == 0 || self.schemas_left == 0 {
+    /// Adds a schema to a shape. `nesting_left` limits the nesting of values, and `recursion_left` the recursion.
+    fn read(
+        &mut self,
+        shape: &mut Shape,
+        schema: &Value,
+        nesting_left: usize,
+        recursion_left: usize,
+    ) {
+        if recursion_left == 0 || self.schemas_left == 0 {
             return;
         }
         self.schemas_left -= 1;
-        let depth = depth - 1;
+        let recursion_left = recursion_left - 1;
 
         if let Some(reference) = schema["$ref"].as_str()
             && let Some(pointer) = reference.strip_prefix('#')
             && let Some(target) = self.bundle.pointer(pointer)
         {
-            self.read(shape, target, levels, depth);
+            self.read(shape, target, nesting_left, recursion_left);
         }
         shape.add_types(schema);
 
         for keyword in ["allOf", "anyOf", "oneOf"] {
             for part in elements(schema, keyword) {
-                self.read(shape, part, levels, depth);
+                self.read(shape, part, nesting_left, recursion_left);
             }
         }
         for keyword in ["then", "else"] {
             if let Some(branch) = schema.get(keyword) {
-                self.read(shape, branch, levels, depth);
+                self.read(shape, branch, nesting_left, recursion_left);
             }
         }
 
-        if levels > 0 {
-            self.read_children(shape, schema, levels - 1, depth);
+        if nesting_left > 0 {
+            self.read_children(shape, schema, nesting_left - 1, recursion_left);
         }
     }
 
     /// Adds the schemas of elements and members.
-    fn read_children(&mut self, shape: &mut Shape, schema: &Value, levels: usize, depth: usize) {
+    fn read_children(
+        &mut self,
+        shape: &mut Shape,
+        schema: &Value,
+        nesting_left: usize,
+        recursion_left: usize,
+    ) {
         if let Some(items) = schema.get("items") {
-            self.read(shape.element.get_or_insert_default(), items, levels, depth);
+            self.read(
+                shape.element.get_or_insert_default(),
+                items,
+                nesting_left,
+                recursion_left,
+            );
         }
 
         let additional = &schema["additionalProperties"];
         if additional.is_object() {
-            let other_members = shape.other.get_or_insert_default();
-            self.read(other_members, additional, levels, depth);
+            let other_members = shape.additional_members.get_or_insert_default();
+            self.read(other_members, additional, nesting_left, recursion_left);
         }
 
         for (name, property) in members(schema, "properties") {
             let member = shape.members.entry(name.clone()).or_default();
-            self.read(member, property, levels, depth);
+            self.read(member, property, nesting_left, recursion_left);
         }
     }
 }
@@ -92,13 +109,13 @@ impl Shape {
     /// Returns the shape of a schema in a bundle.
     pub(crate) fn new(schema: &Value, bundle: &Value) -> Self {
         let mut shape = Self::default();
-        for levels in LEVELS {
+        for nesting_left in NESTING_LIMITS {
             let mut reader = SchemaReader {
                 bundle,
                 schemas_left: SCHEMAS_MAX,
             };
             shape = Self::default();
-            reader.read(&mut shape, schema, levels, DEPTH_MAX);
+            reader.read(&mut shape, schema, nesting_left, DEPTH_MAX);
             if reader.schemas_left > 0 {
                 break;
             }
@@ -145,12 +162,12 @@ impl Shape {
             .members
             .iter()
             .map(|(name, member)| name.len() + member.bytes());
-        let inner = self
+        let nested = self
             .element
             .iter()
-            .chain(&self.other)
+            .chain(&self.additional_members)
             .map(|shape| shape.bytes());
-        2 * size_of::<Self>() + members.chain(inner).sum::<usize>()
+        2 * size_of::<Self>() + members.chain(nested).sum::<usize>()
     }
 
     /// True if the value may be a scalar: a number, a boolean or a string.
@@ -167,7 +184,9 @@ impl Shape {
 
     /// Returns the shape of a member of an object.
     pub(crate) fn member(&self, name: &str) -> Option<&Self> {
-        self.members.get(name).or(self.other.as_deref())
+        self.members
+            .get(name)
+            .or(self.additional_members.as_deref())
     }
 
     /// Coerces a string to an allowed type. If none fits, it stays a string and fails validation.

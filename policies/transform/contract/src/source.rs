@@ -10,6 +10,7 @@ use crate::memory::{MemoryBudget, OBJECT_BYTES, VALUE_BYTES};
 pub(crate) fn parse(text: &[u8]) -> Result<Value, String> {
     let is_json = text.trim_ascii_start().starts_with(b"{");
     let memory = MemoryBudget::default();
+    // The first key of an object pays for the allocation of its map.
     let charge = |length: usize, is_first_key: bool| -> Result<(), BudgetExceeded> {
         let overhead = if is_first_key {
             OBJECT_BYTES
@@ -46,22 +47,22 @@ pub(crate) fn parse(text: &[u8]) -> Result<Value, String> {
     memory.check()?;
     let mut value = value?;
     if !is_json {
-        merge(&mut value);
+        expand_merge_keys(&mut value);
     }
     Ok(value)
 }
 
 /// Expands YAML merge keys (`<<: *name`).
-fn merge(value: &mut Value) {
+fn expand_merge_keys(value: &mut Value) {
     match value {
         Value::Array(elements) => {
             for element in elements {
-                merge(element);
+                expand_merge_keys(element);
             }
         }
         Value::Object(members) => {
             for member in members.values_mut() {
-                merge(member);
+                expand_merge_keys(member);
             }
 
             let sources = match members.remove("<<") {
@@ -73,6 +74,7 @@ fn merge(value: &mut Value) {
                     continue;
                 };
                 for (name, member) in source {
+                    // The object's own members win, and then earlier sources.
                     members.entry(name).or_insert(member);
                 }
             }

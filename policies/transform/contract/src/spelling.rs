@@ -20,9 +20,9 @@ pub(crate) const KEYWORD: &str = "phalanx:names";
 
 /// Adds the keyword to a schema that declares members and allows additional ones.
 pub(crate) fn add_keyword(schema: &mut Map<String, Value>) {
-    if schema.get("additionalProperties") == Some(&Value::Bool(false))
-        && !schema.contains_key("patternProperties")
-    {
+    let is_closed = schema.get("additionalProperties") == Some(&Value::Bool(false))
+        && !schema.contains_key("patternProperties");
+    if is_closed {
         return;
     }
 
@@ -82,28 +82,36 @@ impl<'i> Keyword<'i, Metered> for Names {
         Ok(())
     }
 
+    /// Marks each member name of the object as declared or as a variant. Always returns `true`.
     fn is_valid(&self, Cursor { check, index, .. }: Cursor<'i>) -> bool {
         for name in check.tree.names(index) {
             let Item::Text { mark, .. } = check.tree.item(*name) else {
                 continue;
             };
-            let sent = check.tree.text(*name);
+            let sent_name = check.tree.text(*name);
             check.meter.spend(1);
             if mark.get() == Mark::Declared
-                || self.0.binary_search_by_key(&sent, String::as_str).is_ok()
+                || self
+                    .0
+                    .binary_search_by_key(&sent_name, String::as_str)
+                    .is_ok()
             {
                 mark.set(Mark::Declared);
                 continue;
             }
 
             // Most comparisons end at the first character. Only separators make them long.
-            let separators = sent
+            let separators = sent_name
                 .bytes()
                 .filter(|byte| !byte.is_ascii_alphanumeric())
                 .count();
-            let steps = sent.len() / 8 + self.0.len() * (1 + separators / 8);
+            let steps = sent_name.len() / 8 + self.0.len() * (1 + separators / 8);
             check.meter.spend(steps);
-            if self.0.iter().any(|name| check.spelling.matches(sent, name)) {
+            if self
+                .0
+                .iter()
+                .any(|name| check.spelling.matches(sent_name, name))
+            {
                 mark.set(Mark::Variant);
                 check.has_variants.set(true);
             }
@@ -131,6 +139,7 @@ pub(crate) fn find_variant(tree: &Tree, index: u32) -> Option<Vec<LocationSegmen
         {
             return Some(vec![segment]);
         }
+        // The value of a member follows its name.
         if let Some(mut path) = find_variant(tree, name + 1) {
             path.push(segment);
             return Some(path);

@@ -10,7 +10,8 @@ pub(crate) const SEGMENTS_MAX: usize = 64;
 /// A trie of the path templates, by segment.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
-    texts: HashMap<Box<str>, Table>,
+    /// The children for segments without variables.
+    literals: HashMap<Box<str>, Table>,
     /// Segments with variables, sorted by the length of their literal text, descending.
     patterns: Vec<(Pattern, Table)>,
     /// The templates that continue with a variable for one or more segments.
@@ -19,7 +20,8 @@ pub(crate) struct Table {
     operations_by_method: HashMap<Box<str>, usize>,
 }
 
-/// A segment with variables, such as `{name}.{type}`, stored as the literals around them.
+/// A segment with variables, stored as the literals around them: `{name}.{type}` is
+/// `["", ".", ""]`.
 #[derive(Debug, PartialEq, Eq)]
 struct Pattern(Vec<Box<str>>);
 
@@ -46,7 +48,7 @@ impl Table {
                 has_multi_segment = true;
                 table = table.multi_segment.get_or_insert_default();
             } else if pattern.is_literal() {
-                table = table.texts.entry(segment.into()).or_default();
+                table = table.literals.entry(segment.into()).or_default();
             } else {
                 table = table.pattern_child(pattern);
             }
@@ -60,8 +62,8 @@ impl Table {
         let index = match patterns.iter().position(|(key, _)| *key == pattern) {
             Some(index) => index,
             None => {
-                let length = pattern.length();
-                let index = patterns.partition_point(|(key, _)| key.length() >= length);
+                let length = pattern.literal_len();
+                let index = patterns.partition_point(|(key, _)| key.literal_len() >= length);
                 patterns.insert(index, (pattern, Self::default()));
                 index
             }
@@ -78,30 +80,31 @@ impl Table {
         Some((operation, values))
     }
 
+    /// Searches depth-first, with backtracking. Appends the variables of the match to `values`.
     fn search(&self, method: &str, path: &[&str], values: &mut Vec<String>) -> Option<usize> {
         let Some((segment, after)) = path.split_first() else {
             return self.operations_by_method.get(method).copied();
         };
-        if let Some(table) = self.texts.get(&*decode(segment))
+        if let Some(table) = self.literals.get(&*decode(segment))
             && let Some(operation) = table.search(method, after, values)
         {
             return Some(operation);
         }
 
-        let count = values.len();
+        let captured_before = values.len();
         for (pattern, table) in &self.patterns {
-            let is_match = pattern.read(segment, values) && !segment.is_empty();
+            let is_match = pattern.capture(segment, values) && !segment.is_empty();
             if is_match && let Some(operation) = table.search(method, after, values) {
                 return Some(operation);
             }
-            values.truncate(count);
+            values.truncate(captured_before);
         }
 
         // The shortest value wins, so `/branches/{name+}/lock` comes before `/branches/{name+}`.
         let table = self.multi_segment.as_ref()?;
         for length in 1..=path.len() {
             if let Some(operation) = table.search(method, &path[length..], values) {
-                values.insert(count, path[..length].join("/"));
+                values.insert(captured_before, path[..length].join("/"));
                 return Some(operation);
             }
         }
@@ -111,16 +114,16 @@ impl Table {
 
 impl Pattern {
     fn parse(segment: &str) -> Self {
-        let mut texts = Vec::new();
+        let mut literals = Vec::new();
         let mut rest = segment;
         while let Some((text, variable)) = rest.split_once('{')
             && let Some((_, after)) = variable.split_once('}')
         {
-            texts.push(text.into());
+            literals.push(text.into());
             rest = after;
         }
-        texts.push(rest.into());
-        Self(texts)
+        literals.push(rest.into());
+        Self(literals)
     }
 
     fn is_literal(&self) -> bool {
@@ -129,16 +132,16 @@ impl Pattern {
 
     /// True for a segment such as `{id}`.
     fn is_sole_variable(&self) -> bool {
-        self.0.len() == 2 && self.length() == 0
+        self.0.len() == 2 && self.literal_len() == 0
     }
 
     /// Returns the total length of the literals.
-    fn length(&self) -> usize {
+    fn literal_len(&self) -> usize {
         self.0.iter().map(|text| text.len()).sum()
     }
 
     /// Appends the values of the variables. Returns `false` if the segment doesn't match.
-    fn read(&self, segment: &str, values: &mut Vec<String>) -> bool {
+    fn capture(&self, segment: &str, values: &mut Vec<String>) -> bool {
         let [first, between @ .., last] = &*self.0 else {
             return false;
         };

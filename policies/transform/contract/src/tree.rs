@@ -65,6 +65,7 @@ pub(crate) struct Tree {
 impl Default for Tree {
     fn default() -> Self {
         Self {
+            // A placeholder for the root object, until `finish`.
             items: vec![Item::Null],
             texts: String::new(),
             names: Vec::new(),
@@ -82,7 +83,8 @@ impl Tree {
         meter: &Meter<'_>,
     ) -> Result<(), String> {
         let size = JsonSize::measure(json);
-        // Each item but the last is followed by a comma, colon or bracket.
+        // Each item but the last is followed by a comma, colon or bracket, which bounds the count
+        // even for invalid JSON. One more item is for `name`.
         let items = (size.values + size.members).min(json.len() / 2 + 1) + 1;
         let members = size.members.min(items);
         let text_bytes = size.text_bytes + name.len();
@@ -155,22 +157,22 @@ impl Tree {
 
     fn push(&mut self, item: Item) -> u32 {
         self.items.push(item);
-        position(self.items.len() - 1)
+        to_u32(self.items.len() - 1)
     }
 
     fn push_text(&mut self, text: &str) {
-        let start = position(self.texts.len());
+        let start = to_u32(self.texts.len());
         self.texts.push_str(text);
         self.push(Item::Text {
             start,
-            end: position(self.texts.len()),
+            end: to_u32(self.texts.len()),
             mark: Cell::default(),
         });
     }
 
     /// Closes the list or object at `index` around all later items, and returns its end.
     fn close(&mut self, index: u32) -> u32 {
-        let end = position(self.items.len());
+        let end = to_u32(self.items.len());
         if end - index >= LARGE_ITEMS {
             self.large_count += 1;
         }
@@ -194,9 +196,9 @@ impl Tree {
             .windows(2)
             .all(|pair| self.text(pair[0]) != self.text(pair[1]));
         self.items[index as usize] = Item::Object {
-            length: position(names.len()),
+            length: to_u32(names.len()),
             end,
-            names: position(first),
+            names: to_u32(first),
         };
         self.names = all_names;
         is_unique
@@ -214,7 +216,7 @@ fn describe_parse_error(error: &serde_json::Error) -> String {
     }
 }
 
-fn position(index: usize) -> u32 {
+fn to_u32(index: usize) -> u32 {
     u32::try_from(index).expect("messages are far smaller than 4 GiB")
 }
 
@@ -269,6 +271,7 @@ impl<'de> Visitor<'de> for Builder<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<(), A::Error> {
+        // A placeholder, until the length and the end are known.
         let index = self.0.push(Item::Null);
         let mut length = 0;
         while list.next_element_seed(Builder(self.0))?.is_some() {

@@ -1,4 +1,7 @@
 //! The compiled schemas of a document.
+//!
+//! All schemas of an OpenAPI document are properties of one object schema. So the values to check
+//! become the members of one object, each named after its schema.
 
 use expression::Spelling;
 use jsonschema::{
@@ -25,11 +28,15 @@ use crate::{
 /// thousands that refer to each other. So both happen on a thread with this stack, and with more
 /// for each schema. Only the used part takes memory.
 const STACK_BYTES: usize = 64 << 20;
-const STACK_BYTES_FOR_EACH_SCHEMA: usize = 2 << 10;
+const STACK_BYTES_PER_SCHEMA: usize = 2 << 10;
 /// Up to this number of schemas, dropping them is safe on any thread.
-const FEW_SCHEMAS: usize = 200;
+const INLINE_DROP_SCHEMAS_MAX: usize = 200;
 /// The memory of an error without its path and its copies from the schema, in bytes.
 const ERROR_BYTES: usize = 400;
+/// The index of the root object in a [`Tree`].
+const ROOT_INDEX: u32 = 0;
+/// The index of the first added value, after the root object and the value's name.
+const FIRST_VALUE_INDEX: u32 = 2;
 
 /// Keywords whose value is a map of schemas, and keywords whose value is plain data.
 const SCHEMA_MAP_KEYWORDS: [&str; 6] = [
@@ -49,7 +56,7 @@ pub(crate) struct Validators {
     validator: Option<Validator<Metered>>,
     size: SchemaSize,
     /// True for a single schema that applies to whole bodies.
-    is_whole: bool,
+    is_single_schema: bool,
 }
 
 /// The cost of schemas.
@@ -59,7 +66,7 @@ struct SchemaSize {
     /// The size of the largest schema fragment that an error copies, in bytes.
     copied_bytes: usize,
     /// The estimated memory of the compiled schemas, in bytes.
-    allowance_bytes: usize,
+    compiled_bytes: usize,
 }
 
 /// Values to validate, each against a named schema.
@@ -114,7 +121,7 @@ impl Validators {
         Ok(Self {
             validator: Some(validator),
             size,
-            is_whole: true,
+            is_single_schema: true,
         })
     }
 
@@ -128,6 +135,7 @@ impl Validators {
         let compile = |schema: &Value| build(schema, options().with_draft(Draft::Draft202012));
         let missing = &bundle.missing;
         let (validator, flaws) = size.with_stack(|| {
+            // Most documents compile as they are. Only otherwise is each schema tried on its own.
             if missing.is_empty()
                 && let Ok(validator) = compile(schema)
             {
@@ -141,7 +149,7 @@ impl Validators {
         let validators = Self {
             validator: Some(validator),
             size,
-            is_whole: false,
+            is_single_schema: false,
         };
         Ok((validators, flaws))
     }
@@ -173,8 +181,11 @@ impl Validators {
         };
         let check = Check::new(&tree, meter, spelling, ERROR_BYTES + self.size.copied_bytes);
 
-        // A whole body is item 2, after the root object and the member name.
-        let root = check.root(if self.is_whole { 2 } else { 0 });
+        let root = check.root(if self.is_single_schema {
+            FIRST_VALUE_INDEX
+        } else {
+            ROOT_INDEX
+        });
         if validator.is_valid(root) {
             if check.has_variants.get()
                 && let Some(path) = spelling::find_variant(&tree, root.index)
@@ -217,7 +228,12 @@ impl Validators {
         sources: &[ValueSource<'_>],
         mut path: impl Iterator<Item = LocationSegment<'s>>,
     ) -> String {
-        let schema = if self.is_whole { None } else { path.next() };
+        // With several schemas, the first segment is the name of the schema.
+        let schema = if self.is_single_schema {
+            None
+        } else {
+            path.next()
+        };
         let name = schema.as_ref().map(ToString::to_string).unwrap_or_default();
         let source = sources
             .iter()
@@ -245,7 +261,7 @@ fn collect_errors<'c>(
 
 impl Drop for Validators {
     fn drop(&mut self) {
-        if self.size.schemas > FEW_SCHEMAS {
+        if self.size.schemas > INLINE_DROP_SCHEMAS_MAX {
             let validator = self.validator.take();
             self.size.with_stack(|| {
                 drop(validator);
@@ -261,14 +277,14 @@ impl SchemaSize {
         size.add(schema, direction, 0);
 
         let memory = MemoryBudget::default();
-        memory.spend(size.allowance_bytes);
+        memory.spend(size.compiled_bytes);
         memory.check()?;
         Ok(size)
     }
 
     /// Adds a schema or a list of schemas. Counts `path_bytes`, as the validator stores each path.
     fn add(&mut self, schema: &mut Value, direction: Direction, path_bytes: usize) {
-        self.allowance_bytes += path_bytes;
+        self.compiled_bytes += path_bytes;
         let keywords = match schema {
             Value::Array(schemas) => {
                 for schema in schemas {
@@ -281,7 +297,7 @@ impl SchemaSize {
         };
 
         self.schemas += 1;
-        self.allowance_bytes += OBJECT_BYTES;
+        self.compiled_bytes += OBJECT_BYTES;
         for (keyword, value) in keywords.iter_mut() {
             let path_bytes = path_bytes + keyword.len() + 1;
             if matches!(&**keyword, "not" | "const" | "pattern") {
@@ -307,7 +323,7 @@ impl SchemaSize {
     fn with_stack<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         panics::with_stack(
             "schemas",
-            STACK_BYTES + self.schemas * STACK_BYTES_FOR_EACH_SCHEMA,
+            STACK_BYTES + self.schemas * STACK_BYTES_PER_SCHEMA,
             work,
         )
     }

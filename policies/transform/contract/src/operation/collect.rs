@@ -45,7 +45,7 @@ pub(super) struct Collector<'d> {
 pub(super) struct Schemas<'d> {
     bundle: Bundle<'d>,
     /// The bundled schemas, which supply the value types of parameters and form fields.
-    whole: Value,
+    root: Value,
     pub(super) validators: Arc<Validators>,
     flaws: Flaws,
 }
@@ -67,7 +67,7 @@ impl Schemas<'_> {
     }
 
     /// Adds the value types to the parameters and form fields of a message.
-    pub(super) fn complete(
+    pub(super) fn assign_shapes(
         &self,
         parameters: &mut [Parameter],
         body: Option<&mut Body>,
@@ -94,7 +94,7 @@ impl Schemas<'_> {
         if memory.is_exceeded() {
             return Shape::default();
         }
-        let shape = Shape::new(&self.whole["properties"][name], &self.whole);
+        let shape = Shape::new(&self.root["properties"][name], &self.root);
         if memory.spend(shape.bytes()) {
             shape
         } else {
@@ -131,12 +131,12 @@ impl<'d> Collector<'d> {
             schemas,
             ..
         } = self;
-        let mut whole = bundle.finish(schemas);
+        let mut root = bundle.finish(schemas);
         bundle.memory.check()?;
-        let (validators, flaws) = Validators::for_bundle(&bundle, &mut whole)?;
+        let (validators, flaws) = Validators::for_bundle(&bundle, &mut root)?;
         Ok(Schemas {
             bundle,
-            whole,
+            root,
             validators: Arc::new(validators),
             flaws,
         })
@@ -170,8 +170,9 @@ impl<'d> Collector<'d> {
         bases(owner)
     }
 
-    /// Returns an operation's parameters. They override the same parameters of the path item.
-    pub(super) fn parameters(
+    /// Returns an operation's parameters. `owners` are the path item and then the operation, whose
+    /// parameters override those of the path item.
+    pub(super) fn collect_parameters(
         &mut self,
         operation: &str,
         path: &str,
@@ -186,17 +187,18 @@ impl<'d> Collector<'d> {
                 };
                 let name = definition["name"].as_str().unwrap_or_default();
                 let part = definition["in"].as_str().unwrap_or_default();
-                // The parameter is also compared with all earlier ones.
+                // The name is stored three times, and the parameter is compared with all earlier
+                // ones.
                 self.spend(3 * name.len() + part.len() + parameters.len());
 
-                let Some(location) = self.location(operation, path, name, part) else {
+                let Some(location) = self.parse_location(operation, path, name, part) else {
                     continue;
                 };
                 if matches!(location, Location::Path(_)) && definition["x-multi-segment"] == true {
                     multi_segment = Some(name);
                 }
 
-                let parameter = self.parameter(operation, name, location, definition);
+                let parameter = self.collect_parameter(operation, name, location, definition);
                 parameters.retain(|earlier| earlier.label != parameter.label);
                 parameters.push(parameter);
             }
@@ -208,7 +210,7 @@ impl<'d> Collector<'d> {
     }
 
     /// Returns the location for a parameter whose `in` is `part`, or `None` if it is not checked.
-    fn location(
+    fn parse_location(
         &mut self,
         operation: &str,
         path: &str,
@@ -232,7 +234,8 @@ impl<'d> Collector<'d> {
         }
     }
 
-    fn parameter(
+    /// Reads the definition of a parameter or response header, and collects its schema.
+    fn collect_parameter(
         &mut self,
         owner: &str,
         name: &str,
@@ -282,7 +285,9 @@ impl<'d> Collector<'d> {
         }
     }
 
-    pub(super) fn body(&mut self, name: &str, body: &'d Value) -> Option<Body> {
+    /// Reads a request body or a response, and collects its schemas. Returns `None` without
+    /// content.
+    pub(super) fn collect_body(&mut self, name: &str, body: &'d Value) -> Option<Body> {
         let body = self.follow(name, body)?;
         let mut types = Vec::new();
         for (range, content) in members(body, "content") {
@@ -314,7 +319,8 @@ impl<'d> Collector<'d> {
         })
     }
 
-    pub(super) fn responses(
+    /// Reads the responses of an operation, by status.
+    pub(super) fn collect_responses(
         &mut self,
         name: &str,
         operation: &'d Value,
@@ -333,11 +339,12 @@ impl<'d> Collector<'d> {
                 };
                 self.spend(3 * header.len());
                 if !header.eq_ignore_ascii_case("content-type") {
-                    headers.push(self.parameter(&name, header, Location::Header, rules));
+                    headers.push(self.collect_parameter(&name, header, Location::Header, rules));
                 }
             }
 
-            let body = self.body(&name, response);
+            let body = self.collect_body(&name, response);
+            // Normalizes the case of keys such as `2xx` and `Default`.
             let status = status.to_ascii_uppercase().replace("DEFAULT", "default");
             statuses.insert(status, Response { headers, body });
         }

@@ -29,7 +29,8 @@ const METHODS: [&str; 8] = [
 /// The compiled operations of a document.
 #[derive(Debug)]
 pub(crate) struct Compiled {
-    /// The operations below each base path. A base comes after the bases that it begins with.
+    /// The operations below each base path. `/v1` sorts before `/v1/admin`, so the reverse order
+    /// tries longer bases first.
     tables: BTreeMap<String, Table>,
     pub(crate) operations: Vec<Arc<Rules>>,
     /// The problem of each operation or path that is left out.
@@ -76,7 +77,8 @@ pub(crate) fn compile(document: &Document, options: &Options) -> Result<Compiled
     let mut items: Vec<_> = members(&document.root, "paths")
         .filter(|(path, _)| path.starts_with('/'))
         .collect();
-    // Vendors describe a path twice by adding a suffix. The path without one comes last, and wins.
+    // Vendors describe a path several times by adding suffixes, as in `/labels#add`. Sort paths
+    // without a suffix last (`false` < `true`), because the last one added wins.
     items.sort_by_key(|(path, _)| !path.contains(SUFFIX_STARTS));
 
     let mut compiler = Compiler::new(document, options);
@@ -114,6 +116,7 @@ impl<'d> Compiler<'d> {
             requests: Collector::new(document, Direction::Request),
             responses,
             fixed_base,
+            // Without `servers`, the base path is empty.
             root_bases: bases(&document.root).unwrap_or_else(|| BTreeSet::from([String::new()])),
             tables: BTreeMap::new(),
             drafts: Vec::new(),
@@ -168,12 +171,12 @@ impl<'d> Compiler<'d> {
         let name = format!("{method} {path}");
         let template = variants::strip_suffix(path);
         let requests = &mut self.requests;
-        let declared = requests.parameters(&name, template, [item, operation]);
+        let declared = requests.collect_parameters(&name, template, [item, operation]);
         let body = operation
             .get("requestBody")
-            .and_then(|body| requests.body(&name, body));
+            .and_then(|body| requests.collect_body(&name, body));
         let statuses = match &mut self.responses {
-            Some(collector) => collector.responses(&name, operation),
+            Some(collector) => collector.collect_responses(&name, operation),
             None => HashMap::new(),
         };
 
@@ -218,7 +221,7 @@ impl<'d> Compiler<'d> {
         let mut operations = Vec::with_capacity(self.drafts.len());
         let mut unsupported = Vec::new();
         for mut draft in self.drafts {
-            if let Some(problem) = draft.find_problem(&requests, responses.as_ref()) {
+            if let Some(problem) = draft.record_problem(&requests, responses.as_ref()) {
                 unsupported.push(problem);
             }
             let rules = draft.finish(&requests, responses.as_ref(), &memory);
@@ -272,7 +275,7 @@ impl Draft {
 
     /// Records the first problem of the operation, also in its schemas. Returns the problem with
     /// the name of the operation.
-    fn find_problem(
+    fn record_problem(
         &mut self,
         requests: &Schemas<'_>,
         responses: Option<&Schemas<'_>>,
@@ -305,11 +308,11 @@ impl Draft {
             problem,
             ..
         } = self;
-        requests.complete(&mut parameters, body.as_mut(), memory);
+        requests.assign_shapes(&mut parameters, body.as_mut(), memory);
 
         let responses = responses.map(|schemas| {
             for response in statuses.values_mut() {
-                schemas.complete(&mut response.headers, response.body.as_mut(), memory);
+                schemas.assign_shapes(&mut response.headers, response.body.as_mut(), memory);
             }
             Responses {
                 statuses,

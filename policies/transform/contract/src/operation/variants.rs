@@ -46,9 +46,11 @@ pub(super) fn merge<'b>(
         };
         let variants = others.iter().filter_map(|name| schemas.get(*name));
         let last_schema = schemas.get(*last);
-        let merged = if status.is_none() && !last.contains(SUFFIX_STARTS) {
-            // Variants of a general operation describe only a few members. The others need checks
-            // too.
+        let is_request = status.is_none();
+        let is_last_general = !last.contains(SUFFIX_STARTS);
+        let merged = if is_request && is_last_general {
+            // A variant describes only a few members. It accepts a body only if that has no other
+            // members, which would go unchecked. Any other body must match the general schema.
             let closed =
                 variants.map(|variant| json!({"allOf": [variant], "unevaluatedProperties": false}));
             json!({"if": {"anyOf": Vec::from_iter(closed)}, "else": last_schema})
