@@ -187,7 +187,8 @@ impl Rule {
         request: &Message,
         types: &Types,
     ) -> Result<Vec<usize>, String> {
-        match types.resolve(request, &variable.field, false) {
+        let has_strict_names = false;
+        match types.resolve(request, &variable.field, has_strict_names) {
             Some((indexes, field)) if field.shape == Shape::Single => Ok(indexes),
             _ => Err(format!(
                 "the path `{}` needs a field `{}` with a plain value",

@@ -50,7 +50,7 @@ pub(crate) struct Output<'b> {
     budget: Budget<'b>,
     work: usize,
     /// The work at which the meter is called next.
-    meter_at: usize,
+    next_meter_work: usize,
 }
 
 impl<'b> Output<'b> {
@@ -59,7 +59,7 @@ impl<'b> Output<'b> {
             bytes: Vec::new(),
             budget,
             work: 0,
-            meter_at: METER_INTERVAL,
+            next_meter_work: METER_INTERVAL,
         }
     }
 
@@ -69,8 +69,8 @@ impl<'b> Output<'b> {
         if self.work > self.budget.work {
             return Err(Exceeded::Work);
         }
-        if self.work >= self.meter_at {
-            self.meter_at = self.work.saturating_add(METER_INTERVAL);
+        if self.work >= self.next_meter_work {
+            self.next_meter_work = self.work.saturating_add(METER_INTERVAL);
             self.meter(0)?;
         }
         Ok(())
@@ -86,12 +86,12 @@ impl<'b> Output<'b> {
             return Err(Exceeded::Size);
         }
         if length > capacity {
-            let larger = length
+            let new_capacity = length
                 .max(2 * capacity)
                 .max(CAPACITY_MIN)
                 .min(self.budget.bytes);
-            self.meter(larger - capacity)?;
-            self.bytes.reserve_exact(larger - self.bytes.len());
+            self.meter(new_capacity - capacity)?;
+            self.bytes.reserve_exact(new_capacity - self.bytes.len());
         }
 
         self.bytes.extend_from_slice(bytes);
@@ -101,6 +101,7 @@ impl<'b> Output<'b> {
     /// Appends a number or a string as JSON.
     pub(crate) fn push_json(&mut self, value: impl Serialize) -> Result<(), Exceeded> {
         let written = serde_json::to_writer(Writer(self), &value);
+        // Recover the limit that `Writer` has wrapped in an I/O error.
         written.map_err(|error| io::Error::from(error).downcast().unwrap_or(Exceeded::Size))
     }
 

@@ -7,7 +7,7 @@ use crate::{
     binding::{Binding, Body},
     budget::{Budget, Output, VALUE_WORK},
     frame,
-    from_json::{Encoder, NONE, Parameters, Source, Token, Tokens, shorten},
+    from_json::{Encoder, NO_PARAMETERS, Parameters, Source, Token, Tokens, shorten},
     types::Shape,
 };
 
@@ -61,7 +61,7 @@ impl Call {
         let binding = &*self.binding;
         let mut output = Output::new(budget);
         output.spend(body.len())?;
-        let parameters = self.parameters(query, options, &mut output)?;
+        let parameters = self.parse_parameters(query, options, &mut output)?;
 
         if binding.body == Body::None {
             self.write_frame(Source::None, &parameters, options, &mut output)?;
@@ -87,6 +87,7 @@ impl Call {
     ) -> Result<(), InvalidRequest> {
         let is_stream = self.binding.method.is_client_streaming();
         let is_list = is_stream && body.trim_ascii_start().starts_with(b"[");
+        // A sequence is any number of top-level values, as in JSON lines.
         let is_sequence = body.trim_ascii().is_empty() || (is_stream && !is_list);
         let mut json = Tokens::new(body, is_sequence)?;
         if is_list {
@@ -104,7 +105,12 @@ impl Call {
         // The path and the query belong to the first message of a stream.
         self.write_frame(Source::Json(first, &mut json), parameters, options, output)?;
         while let Some(token) = json.next() {
-            self.write_frame(Source::Json(token, &mut json), &NONE, options, output)?;
+            self.write_frame(
+                Source::Json(token, &mut json),
+                &NO_PARAMETERS,
+                options,
+                output,
+            )?;
         }
         Ok(())
     }
@@ -118,7 +124,7 @@ impl Call {
         output: &mut Output<'_>,
     ) -> Result<(), InvalidRequest> {
         let binding = &*self.binding;
-        let part = binding.body.field();
+        let body_field = binding.body.field();
         // The object of a PATCH request is read a second time, for its field mask.
         let patch = match &source {
             Source::Json(Token::Object, json) if binding.http_method == "PATCH" => {
@@ -129,17 +135,17 @@ impl Call {
 
         let start = output.len();
         let mut encoder = Encoder::new(&binding.types, output, options);
-        encoder.write(binding.input(), part, source, parameters)?;
-        if let Some(part) = part
+        encoder.write(binding.input(), body_field, source, parameters)?;
+        if let Some(body_field) = body_field
             && let Some(patch) = patch
         {
-            encoder.update_mask(binding.input(), part, patch, parameters)?;
+            encoder.append_update_mask(binding.input(), body_field, patch, parameters)?;
         }
         Ok(frame::insert_header(output, start)?)
     }
 
     /// Returns the values in the path and the query.
-    fn parameters(
+    fn parse_parameters(
         &self,
         query: &str,
         options: Options,
@@ -148,9 +154,9 @@ impl Call {
         let binding = &*self.binding;
         let mut parameters = Parameters::default();
         let variables = binding.variables.iter().zip(&binding.template.variables);
-        for ((path, variable), value) in variables.zip(&self.values) {
+        for ((field_path, variable), value) in variables.zip(&self.values) {
             let subject = format!("`{}` in the path", variable.field);
-            parameters.add(path, Shape::Single, value.clone(), &subject)?;
+            parameters.add(field_path, Shape::Single, value.clone(), &subject)?;
         }
 
         // Each two bytes of a dotted name can add a nested message.
@@ -161,8 +167,8 @@ impl Call {
                 .types
                 .resolve(binding.input(), &name, options.has_strict_names);
             match resolved {
-                Some((path, field)) if self.is_in_query(&path) => {
-                    parameters.add(&path, field.shape, value.into_owned(), &subject)?;
+                Some((field_path, field)) if self.is_in_query(&field_path) => {
+                    parameters.add(&field_path, field.shape, value.into_owned(), &subject)?;
                 }
                 // Google's clients send system parameters such as `$alt`. No field has such a name.
                 _ if options.unknown_query == UnknownNames::Ignore || name.starts_with('$') => {}
@@ -173,13 +179,13 @@ impl Call {
     }
 
     /// True for a field that neither the path nor the body contains.
-    fn is_in_query(&self, path: &[usize]) -> bool {
+    fn is_in_query(&self, field_path: &[usize]) -> bool {
         let is_in_body = match &self.binding.body {
             Body::None => false,
             Body::Whole => true,
-            Body::Field(index) => path.first() == Some(index),
+            Body::Field(index) => field_path.first() == Some(index),
         };
         let variables = &self.binding.variables;
-        !is_in_body && !variables.iter().any(|variable| variable == path)
+        !is_in_body && !variables.iter().any(|variable| variable == field_path)
     }
 }

@@ -26,7 +26,7 @@ pub(crate) struct Rewriter<'s> {
     /// True if the file begins with `edition`.
     pub(crate) is_edition: bool,
     /// The number of tokens so far.
-    count: usize,
+    token_count: usize,
     previous: &'s str,
     /// True within the list of names after `reserved`.
     is_in_reserved: bool,
@@ -40,11 +40,11 @@ impl<'s> Rewriter<'s> {
         }
 
         let previous = std::mem::replace(&mut self.previous, token);
-        self.count += 1;
-        self.is_edition |= self.count == 1 && token == "edition";
+        self.token_count += 1;
+        self.is_edition |= self.token_count == 1 && token == "edition";
 
-        let is_name =
-            token.starts_with(|letter: char| letter.is_ascii_alphabetic() || letter == '_');
+        let is_name = token
+            .starts_with(|character: char| character.is_ascii_alphabetic() || character == '_');
         let is_reserved_name = self.is_in_reserved && is_name;
         let continues_reserved = self.is_in_reserved && (is_name || token == ",");
         let begins_reserved = token == "reserved" && matches!(previous, ";" | "{" | "}");
@@ -54,7 +54,7 @@ impl<'s> Rewriter<'s> {
         }
 
         // The first three tokens are `edition = "2023"`.
-        Ok(match (self.count, token) {
+        Ok(match (self.token_count, token) {
             (1, _) => "syntax ".into(),
             (3, "\"2023\"" | "'2023'") => "'proto3'".into(),
             (3, _) => {
@@ -62,6 +62,7 @@ impl<'s> Rewriter<'s> {
                     "edition {token:.20} is not supported: use 2023, or proto3"
                 ));
             }
+            // Editions write `reserved foo;`, where proto3 needs `reserved 'foo';`.
             _ if is_reserved_name => format!("'{token}'").into(),
             // A default value never appears in a message or in JSON, so it is dropped with the
             // features.
@@ -100,7 +101,7 @@ impl Features {
         }
 
         // The other form is `features = {field_presence: IMPLICIT}`.
-        let is_separator = |letter: char| !letter.is_ascii_alphanumeric() && letter != '_';
+        let is_separator = |character: char| !character.is_ascii_alphanumeric() && character != '_';
         let words = option
             .aggregate_value()
             .split(is_separator)
@@ -140,6 +141,7 @@ macro_rules! options {
 /// Turns a file that was parsed after a [`Rewriter`] into proto2.
 pub(crate) fn lower(mut file: FileDescriptorProto) -> FileDescriptorProto {
     let features = Features::default().take(options!(file));
+    // A file without `syntax` is proto2.
     file.syntax = None;
 
     for message in &mut file.message_type {
@@ -191,10 +193,12 @@ fn lower_field(field: &mut FieldDescriptorProto, inherited: Features) {
     if field.label() == Label::Repeated {
         field.options.get_or_insert_default().packed = Some(!features.is_expanded);
     } else if features.is_implicit && field.oneof_index.is_none() && field.extendee.is_none() {
+        // The marker that `is_implicit` reads.
         field.proto3_optional = Some(false);
     }
 
-    // Only named types are still unknown. The compiler ignores this type for an enum.
+    // The parser leaves the type unset for messages and enums, which it can't tell apart yet. For
+    // an enum, the compiler ignores `Group`.
     if features.is_delimited && field.r#type.is_none() {
         field.set_type(Type::Group);
     }

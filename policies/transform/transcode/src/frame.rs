@@ -23,15 +23,15 @@ pub(crate) fn insert_header(output: &mut Output<'_>, start: usize) -> Result<(),
 #[derive(Debug)]
 pub(crate) struct Frames {
     pending: BytesMut,
-    message_max: usize,
+    message_bytes_max: usize,
 }
 
 impl Frames {
-    /// Returns a reader for messages with at most `message_max` bytes.
-    pub(crate) fn new(message_max: usize) -> Self {
+    /// Returns a reader for messages with at most `message_bytes_max` bytes.
+    pub(crate) fn new(message_bytes_max: usize) -> Self {
         Self {
             pending: BytesMut::new(),
-            message_max,
+            message_bytes_max,
         }
     }
 
@@ -50,7 +50,7 @@ impl Frames {
         if flag != UNCOMPRESSED {
             return Err(InvalidReply::Frame);
         }
-        if length > self.message_max {
+        if length > self.message_bytes_max {
             return Err(InvalidReply::TooLarge);
         }
         Ok(self.beginning().get(..length))

@@ -14,7 +14,7 @@ use std::borrow::Cow;
 
 use self::violation::{Violation, wrong_form};
 pub(crate) use self::{
-    parameters::{NONE, Parameters},
+    parameters::{NO_PARAMETERS, Parameters},
     tokens::{Token, Tokens},
     violation::shorten,
 };
@@ -67,36 +67,40 @@ impl<'e, 'b> Encoder<'e, 'b> {
         }
     }
 
-    /// Appends a message. With `part`, the source is the value of the field with this index.
+    /// Appends a message. With `body_field`, the source is the value of the field with this index.
     pub(crate) fn write(
         &mut self,
         message: &Message,
-        part: Option<usize>,
+        body_field: Option<usize>,
         source: Source<'_, '_>,
         parameters: &Parameters,
     ) -> Result {
         self.output.spend(VALUE_WORK)?;
 
         let mut seen = SeenFields::new();
-        match (source, part) {
+        match (source, body_field) {
             (Source::None, _) => {}
             (Source::Json(token, json), None) => {
-                return self.content(message, token, json, parameters);
+                return self.append_content(message, token, json, parameters);
             }
             (Source::Json(token, json), Some(index)) => {
-                let written = self.member(message, index, token, json, parameters, &mut seen);
-                written.map_err(|error| error.in_member(&message.fields[index].json_name))?;
+                let result = self.append_member(message, index, token, json, parameters, &mut seen);
+                result.map_err(|error| error.in_member(&message.fields[index].json_name))?;
             }
-            (Source::Raw { content_type, data }, None) => self.raw(content_type, data)?,
+            (Source::Raw { content_type, data }, None) => {
+                self.append_http_body(content_type, data)?
+            }
             (Source::Raw { content_type, data }, Some(index)) => {
-                self.nested(&message.fields[index], |this| this.raw(content_type, data))?;
+                self.append_nested(&message.fields[index], |this| {
+                    this.append_http_body(content_type, data)
+                })?;
             }
         }
-        self.unseen_parameters(message, parameters, &mut seen)
+        self.append_unseen_parameters(message, parameters, &mut seen)
     }
 
     /// Appends the content of a `google.api.HttpBody`.
-    fn raw(&mut self, content_type: &str, data: &[u8]) -> Result {
+    fn append_http_body(&mut self, content_type: &str, data: &[u8]) -> Result {
         if !content_type.is_empty() {
             wire::write_bytes(
                 self.output,
@@ -111,7 +115,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
     }
 
     /// Appends the records of the message that begins with this token.
-    fn content(
+    fn append_content(
         &mut self,
         message: &Message,
         token: Token<'_>,
@@ -120,39 +124,44 @@ impl<'e, 'b> Encoder<'e, 'b> {
     ) -> Result {
         match (message.form, token) {
             (Form::Object | Form::Empty, Token::Object) => {
-                self.members(message, json, parameters, false)
+                let skips_type = false;
+                self.append_members(message, json, parameters, skips_type)
             }
             (Form::Object | Form::Empty, _) => Err(wrong_form(message)),
             _ if !parameters.is_empty() => Err(Violation::new("also has a value in the path")),
             (Form::Wrapper, token) => {
                 let field = message.wrapped_field().ok_or_else(|| wrong_form(message))?;
-                self.field(field, token, json, &NONE)
+                self.append_field(field, token, json, &NO_PARAMETERS)
             }
-            (Form::Any, Token::Object) => self.any(message, json),
-            (Form::Value, token) => self.value(message, token, json),
-            (Form::Timestamp | Form::Duration, Token::Text(text)) => self.time(message, &text),
-            (Form::FieldMask, Token::Text(text)) => self.field_mask(message, &text),
+            (Form::Any, Token::Object) => self.append_any(message, json),
+            (Form::Value, token) => self.append_json_value(message, token, json),
+            (Form::Timestamp | Form::Duration, Token::Text(text)) => {
+                self.append_time(message, &text)
+            }
+            (Form::FieldMask, Token::Text(text)) => self.append_field_mask(message, &text),
             _ => Err(wrong_form(message)),
         }
     }
 
-    /// Appends the members of an opened object. With `has_type`, skips the `@type` of an `Any`.
-    fn members(
+    /// Appends the members of an opened object. With `skips_type`, skips the `@type` of an `Any`.
+    fn append_members(
         &mut self,
         message: &Message,
         json: &mut Tokens<'_>,
         parameters: &Parameters,
-        mut has_type: bool,
+        mut skips_type: bool,
     ) -> Result {
         let mut seen = SeenFields::new();
         while let Some((name, token)) = self.next_member(json)? {
-            if has_type && name == well_known::TYPE && matches!(token, Token::Text(_)) {
-                has_type = false;
+            if skips_type && name == well_known::TYPE && matches!(token, Token::Text(_)) {
+                skips_type = false;
                 continue;
             }
 
-            let written = match message.find(&name, self.options.has_strict_names) {
-                Some(index) => self.member(message, index, token, json, parameters, &mut seen),
+            let result = match message.find(&name, self.options.has_strict_names) {
+                Some(index) => {
+                    self.append_member(message, index, token, json, parameters, &mut seen)
+                }
                 None if self.options.unknown_members == UnknownNames::Ignore => {
                     let skipped = json.skip_value(&token);
                     self.output.spend(skipped * SKIPPED_TOKEN_WORK)?;
@@ -160,9 +169,9 @@ impl<'e, 'b> Encoder<'e, 'b> {
                 }
                 None => Err(Violation::new("is unknown")),
             };
-            written.map_err(|error| error.in_member(&name))?;
+            result.map_err(|error| error.in_member(&name))?;
         }
-        self.unseen_parameters(message, parameters, &mut seen)
+        self.append_unseen_parameters(message, parameters, &mut seen)
     }
 
     /// Returns the name of the next member and the first token of its value, or `None` at the end.
@@ -184,7 +193,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
     }
 
     /// Appends the field with this index. `parameters` belong to its message.
-    fn member(
+    fn append_member(
         &mut self,
         message: &Message,
         index: usize,
@@ -200,11 +209,11 @@ impl<'e, 'b> Encoder<'e, 'b> {
 
         match parameter {
             None if !has_value => Ok(()),
-            Some(parameter) if !has_value => self.parameter(field, parameter),
+            Some(parameter) if !has_value => self.append_parameter(field, parameter),
             Some(parameter) if !parameter.texts.is_empty() => {
                 self.append_from_both(field, token, json, parameter)
             }
-            _ => self.field(field, token, json, parameter.unwrap_or(&NONE)),
+            _ => self.append_field(field, token, json, parameter.unwrap_or(&NO_PARAMETERS)),
         }
     }
 
@@ -228,10 +237,11 @@ impl<'e, 'b> Encoder<'e, 'b> {
         json: &mut Tokens<'_>,
         parameter: &Parameters,
     ) -> Result {
+        // Encode both values, compare their bytes, and keep only the first.
         let start = self.output.len();
-        self.parameter(field, parameter)?;
+        self.append_parameter(field, parameter)?;
         let end = self.output.len();
-        self.field(field, token, json, &NONE)?;
+        self.append_field(field, token, json, &NO_PARAMETERS)?;
 
         let in_path = &self.output[start..end];
         let in_body = &self.output[end..];
@@ -270,7 +280,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
     }
 
     /// Appends the parameters for the fields that the body has not named.
-    fn unseen_parameters(
+    fn append_unseen_parameters(
         &mut self,
         message: &Message,
         parameters: &Parameters,
@@ -278,37 +288,42 @@ impl<'e, 'b> Encoder<'e, 'b> {
     ) -> Result {
         for (&index, parameter) in &parameters.fields {
             if seen.iter().all(|field| field.index != index) {
-                self.mark_seen(message, index, true, seen)
+                let has_value = true;
+                self.mark_seen(message, index, has_value, seen)
                     .map_err(|error| error.about(&parameter.subject))?;
-                self.parameter(&message.fields[index], parameter)?;
+                self.append_parameter(&message.fields[index], parameter)?;
             }
         }
         Ok(())
     }
 
     /// Appends a field that is set only by the path or the query.
-    fn parameter(&mut self, field: &Field, parameter: &Parameters) -> Result {
+    fn append_parameter(&mut self, field: &Field, parameter: &Parameters) -> Result {
         let json = &mut Tokens::default();
-        let written = match (&*parameter.texts, self.types.message_type(field)) {
-            ([], Some(message)) => self.nested(field, |this| {
-                this.unseen_parameters(message, parameter, &mut SeenFields::new())
+        let result = match (&*parameter.texts, self.types.message_type(field)) {
+            // Only fields within this message have values, as in `?book.id=1`.
+            ([], Some(message)) => self.append_nested(field, |this| {
+                this.append_unseen_parameters(message, parameter, &mut SeenFields::new())
             }),
-            ([text], _) if field.shape == Shape::Single => {
-                self.append_value(field, self.token_for_text(field, text), json, &NONE)
-            }
+            ([text], _) if field.shape == Shape::Single => self.append_value(
+                field,
+                self.token_for_text(field, text),
+                json,
+                &NO_PARAMETERS,
+            ),
             (texts, _) => {
                 let mut tokens = texts
                     .iter()
                     .map(|text| self.token_for_text(field, text))
                     .collect::<Vec<_>>()
                     .into_iter();
-                self.list(field, json, |_| tokens.next())
+                self.append_list(field, json, |_| tokens.next())
             }
         };
-        written.map_err(|error| error.about(&parameter.subject))
+        result.map_err(|error| error.about(&parameter.subject))
     }
 
-    fn field(
+    fn append_field(
         &mut self,
         field: &Field,
         token: Token<'_>,
@@ -317,9 +332,9 @@ impl<'e, 'b> Encoder<'e, 'b> {
     ) -> Result {
         match (field.shape, token) {
             (Shape::Single, token) => self.append_value(field, token, json, parameters),
-            (Shape::List, Token::List) => self.list(field, json, Tokens::next),
+            (Shape::List, Token::List) => self.append_list(field, json, Tokens::next),
             (Shape::List, _) => Err(Violation::must_be("a list")),
-            (Shape::Map, Token::Object) => self.map(field, json),
+            (Shape::Map, Token::Object) => self.append_map(field, json),
             (Shape::Map, _) => Err(Violation::must_be("an object")),
         }
     }
@@ -333,12 +348,15 @@ impl<'e, 'b> Encoder<'e, 'b> {
         parameters: &Parameters,
     ) -> Result {
         if let Some(message) = self.types.message_type(field) {
-            return self.nested(field, |this| this.content(message, token, json, parameters));
+            return self.append_nested(field, |this| {
+                this.append_content(message, token, json, parameters)
+            });
         }
 
         let start = self.output.len();
         wire::write_key(self.output, field.number, field.kind.wire_type())?;
-        let is_default = self.scalar(field, &token)?;
+        let is_default = self.append_scalar(field, &token)?;
+        // Without presence tracking, the wire format omits default values.
         if is_default && !field.has_presence && field.shape == Shape::Single {
             self.output.truncate(start);
         }
@@ -346,7 +364,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
     }
 
     /// Appends the elements of a list. `next` returns the first token of each.
-    fn list<'j>(
+    fn append_list<'j>(
         &mut self,
         field: &Field,
         json: &mut Tokens<'j>,
@@ -361,11 +379,11 @@ impl<'e, 'b> Encoder<'e, 'b> {
                 packed_start = Some(self.output.len());
             }
 
-            let written = match packed_start {
-                Some(_) => self.scalar(field, &token).map(drop),
-                None => self.append_value(field, token, json, &NONE),
+            let result = match packed_start {
+                Some(_) => self.append_scalar(field, &token).map(drop),
+                None => self.append_value(field, token, json, &NO_PARAMETERS),
             };
-            written.map_err(|error| error.in_element(index))?;
+            result.map_err(|error| error.in_element(index))?;
             index += 1;
         }
 
@@ -377,26 +395,26 @@ impl<'e, 'b> Encoder<'e, 'b> {
 
     /// Appends map entries from an opened object. For a repeated key, the service takes the last
     /// value, as JSON parsers do.
-    fn map(&mut self, field: &Field, json: &mut Tokens<'_>) -> Result {
+    fn append_map(&mut self, field: &Field, json: &mut Tokens<'_>) -> Result {
         let entry = self.types.message_type(field);
         let Some((key, value)) = entry.and_then(Message::map_key_and_value) else {
             return Err(Violation::new("is not a valid map in the schema"));
         };
 
         while let Some((name, token)) = self.next_member(json)? {
-            let written = self.nested(field, |this| {
+            let result = self.append_nested(field, |this| {
                 let key_token = this.token_for_text(key, &name);
-                this.append_value(key, key_token, &mut Tokens::default(), &NONE)
+                this.append_value(key, key_token, &mut Tokens::default(), &NO_PARAMETERS)
                     .map_err(Violation::in_key)?;
-                this.append_value(value, token, json, &NONE)
+                this.append_value(value, token, json, &NO_PARAMETERS)
             });
-            written.map_err(|error| error.in_member(&name))?;
+            result.map_err(|error| error.in_member(&name))?;
         }
         Ok(())
     }
 
     /// Appends a record with a message, whose content `write` appends.
-    fn nested(&mut self, field: &Field, write: impl FnOnce(&mut Self) -> Result) -> Result {
+    fn append_nested(&mut self, field: &Field, write: impl FnOnce(&mut Self) -> Result) -> Result {
         wire::write_key(self.output, field.number, field.message_wire_type())?;
         let start = self.output.len();
         self.descend(write)?;
@@ -417,8 +435,8 @@ impl<'e, 'b> Encoder<'e, 'b> {
 
         self.output.spend(VALUE_WORK)?;
         self.depth += 1;
-        let written = write(self);
+        let result = write(self);
         self.depth -= 1;
-        written
+        result
     }
 }

@@ -15,7 +15,7 @@ use crate::{
 /// [`Reply::convert`] starts no further message once its output has this many bytes.
 const PART_BYTES: usize = 32 << 10;
 /// The default content type of a `google.api.HttpBody`.
-const UNKNOWN_TYPE: &str = "application/octet-stream";
+const DEFAULT_CONTENT_TYPE: &str = "application/octet-stream";
 
 /// The form of a stream of messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub struct Reply {
     style: Style,
     frames: Frames,
     /// The number of converted messages.
-    count: u64,
+    converted_count: u64,
     /// The content type of a `google.api.HttpBody`.
     content_type: Option<String>,
 }
@@ -52,7 +52,7 @@ impl Call {
             format,
             style,
             frames: Frames::new(message_max),
-            count: 0,
+            converted_count: 0,
             content_type: None,
         }
     }
@@ -82,11 +82,11 @@ impl Reply {
     /// tried.
     pub fn convert(&mut self, budget: Budget<'_>) -> Result<Vec<u8>, InvalidReply> {
         let mut output = Output::new(budget);
-        let count_before = self.count;
+        let count_before = self.converted_count;
         while self.is_ready() && output.len() < PART_BYTES {
             let start = output.len();
             if let Err(error) = self.convert_next(&mut output) {
-                if self.count == count_before {
+                if self.converted_count == count_before {
                     return Err(error);
                 }
                 // The earlier messages are returned. The next call tries this one again.
@@ -104,22 +104,22 @@ impl Reply {
         let binding = &*self.binding;
         let length = message.len();
         let is_stream = binding.method.is_server_streaming();
-        if self.count > 0 && !is_stream {
+        if self.converted_count > 0 && !is_stream {
             return Err(InvalidReply::Count);
         }
 
         output.spend(length)?;
-        if self.is_raw() {
+        if self.is_http_body() {
             let mut decoder = Decoder::new(&binding.types, output, self.style);
             let mut content_type = decoder.write_raw(binding.output(), binding.reply, message)?;
             if content_type.is_empty() {
-                content_type.push_str(UNKNOWN_TYPE);
+                content_type.push_str(DEFAULT_CONTENT_TYPE);
             }
             self.content_type.get_or_insert(content_type);
         } else {
             let (prefix, suffix): (&[u8], &[u8]) = match self.format {
                 _ if !is_stream => (b"", b""),
-                Format::List if self.count == 0 => (b"[", b""),
+                Format::List if self.converted_count == 0 => (b"[", b""),
                 Format::List => (b",", b""),
                 Format::Lines => (b"", b"\n"),
                 Format::Events => (b"data: ", b"\n\n"),
@@ -131,7 +131,7 @@ impl Reply {
         }
 
         self.frames.remove(length);
-        self.count += 1;
+        self.converted_count += 1;
         Ok(())
     }
 
@@ -147,14 +147,18 @@ impl Reply {
         if self.pending_bytes() > 0 {
             return Err(InvalidReply::Frame);
         }
-        if self.count == 0 && !self.binding.method.is_server_streaming() {
+        if self.converted_count == 0 && !self.binding.method.is_server_streaming() {
             return Err(InvalidReply::Count);
         }
 
         if !self.has_format() || self.format != Format::List {
             return Ok(b"");
         }
-        Ok(if self.count == 0 { b"[]" } else { b"]" })
+        Ok(if self.converted_count == 0 {
+            b"[]"
+        } else {
+            b"]"
+        })
     }
 
     /// Returns the `Content-Type` of the converted response. It is known once the first message has
@@ -163,8 +167,8 @@ impl Reply {
         if let Some(content_type) = &self.content_type {
             return content_type;
         }
-        if self.is_raw() {
-            return self.pending_content_type().unwrap_or(UNKNOWN_TYPE);
+        if self.is_http_body() {
+            return self.pending_content_type().unwrap_or(DEFAULT_CONTENT_TYPE);
         }
 
         let is_stream = self.binding.method.is_server_streaming();
@@ -177,11 +181,11 @@ impl Reply {
 
     /// True if the response depends on the [`Format`].
     pub fn has_format(&self) -> bool {
-        self.binding.method.is_server_streaming() && !self.is_raw()
+        self.binding.method.is_server_streaming() && !self.is_http_body()
     }
 
     /// True if each message, or its field that is the response, is a `google.api.HttpBody`.
-    fn is_raw(&self) -> bool {
+    fn is_http_body(&self) -> bool {
         self.binding
             .is_http_body(self.binding.output(), self.binding.reply)
     }

@@ -23,8 +23,8 @@ use crate::{
 const PROBLEMS_MAX: usize = 20;
 /// The maximum number of paths of all methods. Adding a path compares it with similar ones.
 const BINDINGS_MAX: usize = 5_000;
-/// The index in the table for a path that was left out.
-const LEFT_OUT: usize = usize::MAX;
+/// Stands in for the binding index of an unsupported rule. Its path matches no method.
+const UNSUPPORTED_INDEX: usize = usize::MAX;
 
 /// Files that most services import, with their names.
 macro_rules! shipped {
@@ -147,7 +147,7 @@ impl Schema {
             unsupported: Vec::new(),
         };
 
-        let mut left_out = Vec::new();
+        let mut unsupported_rules = Vec::new();
         let methods = pool
             .services()
             .flat_map(|service| service.methods().collect::<Vec<_>>());
@@ -161,16 +161,16 @@ impl Schema {
                 if let Err(problem) = schema.add_rule(&rule, &method) {
                     let name = method.full_name();
                     schema.unsupported.push(format!("{name}: {problem}"));
-                    left_out.push(rule);
+                    unsupported_rules.push(rule);
                 }
             }
         }
 
         // The requests for these paths must not reach a method with a less specific path.
-        for rule in left_out {
+        for rule in unsupported_rules {
             if let Ok(template) = Template::parse(&rule.path) {
                 // If the path is taken, its method keeps it.
-                let _ = schema.table.add(&rule.method, &template, LEFT_OUT);
+                let _ = schema.table.add(&rule.method, &template, UNSUPPORTED_INDEX);
             }
         }
 
@@ -226,7 +226,7 @@ impl Schema {
     /// Returns the gRPC method that is offered for an HTTP method and a path, without the query.
     pub fn find<'s>(&'s self, method: &'s str, path: &'s str) -> Match<'s> {
         match self.table.find(method, path) {
-            Ok((LEFT_OUT, _)) => Match::None,
+            Ok((UNSUPPORTED_INDEX, _)) => Match::None,
             Ok((index, segments)) => Match::Call(Call::new(&self.bindings[index], &segments)),
             Err(methods) if methods.is_empty() => Match::None,
             Err(methods) => Match::OtherMethods(methods),

@@ -119,7 +119,9 @@ impl Scanner<'_> {
 
             let length = match first {
                 '"' | '\'' => string_length(rest.as_bytes())?,
-                _ if is_word(first) => rest.find(|letter| !is_word(letter)).unwrap_or(rest.len()),
+                _ if is_word(first) => rest
+                    .find(|character| !is_word(character))
+                    .unwrap_or(rest.len()),
                 _ => first.len_utf8(),
             };
             self.count_token(first)?;
@@ -155,6 +157,7 @@ impl Scanner<'_> {
 
         match first {
             '.' => self.dots += 1,
+            // These tokens end a dotted name.
             '=' | ';' | ',' | ':' | '}' => self.dots = 0,
             _ => {}
         }
@@ -191,17 +194,17 @@ impl Scanner<'_> {
     }
 }
 
-fn is_word(letter: char) -> bool {
-    letter.is_ascii_alphanumeric() || letter == '_'
+fn is_word(character: char) -> bool {
+    character.is_ascii_alphanumeric() || character == '_'
 }
 
 /// Appends a string literal, with escapes for the characters outside ASCII.
 fn push_as_ascii(literal: &str, text: &mut String) {
-    for letter in literal.chars() {
-        if letter.is_ascii() {
-            text.push(letter);
+    for character in literal.chars() {
+        if character.is_ascii() {
+            text.push(character);
         } else {
-            text.push_str(&format!("\\U{:08x}", u32::from(letter)));
+            text.push_str(&format!("\\U{:08x}", u32::from(character)));
         }
     }
 }
@@ -226,13 +229,14 @@ fn string_length(rest: &[u8]) -> Result<usize, String> {
             rest.get(end + 2..end + 2 + count)
                 .is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
         };
+        // An escape skips its backslash and letter. Its digits are then read as ordinary bytes.
         end += match &rest[end..] {
             [] | [b'\n' | 0, ..] => return Err("a string has no end".to_owned()),
             [quote, ..] if *quote == rest[0] => return Ok(end + 1),
             [b'\\', b'x' | b'X', ..] if has_digits(1) => 2,
             [b'\\', b'u', ..] if has_digits(4) => 2,
             [b'\\', b'U', ..] if has_digits(8) => 2,
-            [b'\\', letter, ..] if b"abfnrtv?\\'\"01234567".contains(letter) => 2,
+            [b'\\', character, ..] if b"abfnrtv?\\'\"01234567".contains(character) => 2,
             [b'\\', ..] => return Err("a string has an invalid escape".to_owned()),
             _ => 1,
         };
@@ -268,7 +272,7 @@ fn longest_type_name(messages: &[DescriptorProto], enums: &[EnumDescriptorProto]
 fn check_imports(files: &HashMap<String, File>) -> Result<(), String> {
     // For each file whose depth is known: the steps for following its public imports.
     let mut steps = HashMap::<&str, usize>::new();
-    let mut waiting: Vec<_> = files
+    let mut unresolved: Vec<_> = files
         .iter()
         .map(|(name, file)| (&**name, file.file_descriptor_proto()))
         .collect();
@@ -276,12 +280,12 @@ fn check_imports(files: &HashMap<String, File>) -> Result<(), String> {
 
     // Each round handles the files whose imports are all handled, which is one level.
     for _ in 0..DEPTH_MAX {
-        let is_known =
+        let is_resolved =
             |import: &String| steps.contains_key(&**import) || !files.contains_key(import);
-        let (ready, later): (Vec<_>, Vec<_>) = waiting
+        let (ready, later): (Vec<_>, Vec<_>) = unresolved
             .into_iter()
-            .partition(|(_, file)| file.dependency.iter().all(is_known));
-        waiting = later;
+            .partition(|(_, file)| file.dependency.iter().all(is_resolved));
+        unresolved = later;
 
         for (name, file) in ready {
             for import in &file.dependency {
@@ -293,7 +297,7 @@ fn check_imports(files: &HashMap<String, File>) -> Result<(), String> {
         }
     }
 
-    if let Some(name) = waiting.iter().map(|(name, _)| name).min() {
+    if let Some(name) = unresolved.iter().map(|(name, _)| name).min() {
         return Err(format!(
             "{name}: its imports form a cycle, or are more than {DEPTH_MAX} levels deep"
         ));
@@ -308,6 +312,7 @@ fn check_imports(files: &HashMap<String, File>) -> Result<(), String> {
 
 /// Returns the steps for following the public imports of a file, given those of its imports.
 fn public_import_steps(file: &FileDescriptorProto, steps: &HashMap<&str, usize>) -> usize {
+    // An estimate: one step for each import, and more if the list of public imports is long.
     let mut total = file.dependency.len() * (1 + file.public_dependency.len() / 64);
     for &index in &file.public_dependency {
         if let Ok(index) = usize::try_from(index)

@@ -57,12 +57,12 @@ impl Schema {
             http,
             name,
             message: message.to_owned(),
-            details: self.details(details.unwrap_or_default(), style),
+            details: self.convert_details(details.unwrap_or_default(), style),
         }
     }
 
     /// Converts the details in an encoded `google.rpc.Status`. They share one budget.
-    fn details(&self, mut status: &[u8], style: Style) -> Vec<serde_json::Value> {
+    fn convert_details(&self, mut status: &[u8], style: Style) -> Vec<serde_json::Value> {
         let mut meter = |_: usize| true;
         let mut output = Output::new(Budget {
             work: DETAILS_WORK_MAX,
@@ -75,7 +75,7 @@ impl Schema {
 
         let mut details = Vec::new();
         for record in records {
-            if let Some(detail) = self.detail(record.bytes, &mut output, style) {
+            if let Some(detail) = self.convert_detail(record.bytes, &mut output, style) {
                 details.push(detail);
             } else {
                 let any = Any::decode(record.bytes).unwrap_or_default();
@@ -85,13 +85,14 @@ impl Schema {
         details
     }
 
-    fn detail(
+    fn convert_detail(
         &self,
         bytes: &[u8],
         output: &mut Output<'_>,
         style: Style,
     ) -> Option<serde_json::Value> {
         let any = &self.types.messages[self.types.index("google.protobuf.Any")?];
+        // The buffer is reused, so that its work budget covers all details.
         output.truncate(0);
         Decoder::new(&self.types, output, style)
             .write(any, None, bytes)

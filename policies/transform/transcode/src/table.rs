@@ -29,6 +29,7 @@ struct Tail {
 struct Leaf {
     /// `*` means any method.
     method: Box<str>,
+    /// The custom verb, such as `copy` in `/books/1:copy`.
     verb: Option<Box<str>>,
     /// The index of the template.
     index: usize,
@@ -183,7 +184,9 @@ impl Tail {
             .iter()
             .filter(|segment| matches!(segment, Segment::Literal(_)))
             .count();
-        let unpaired = (self.wildcards_before + segments - self.suffix.len()) % 2;
+        // The wildcards before the suffix should match whole pairs of a collection and an id.
+        let wildcard_segments = self.wildcards_before + segments - self.suffix.len();
+        let unpaired = wildcard_segments % 2;
         (Reverse(literals), unpaired, Reverse(self.suffix.len()))
     }
 }
@@ -195,7 +198,8 @@ impl Leaf {
 }
 
 impl<'s> Search<'s> {
-    /// Returns the first template with the verb and method of the request.
+    /// Returns the first template with the verb and method of the request. Records the methods of
+    /// the templates that it skips.
     fn choose(&mut self, leaves: impl Iterator<Item = &'s Leaf>) -> Option<usize> {
         for leaf in leaves.filter(|leaf| leaf.verb.as_deref() == self.verb) {
             if *leaf.method == *self.method || *leaf.method == *"*" {

@@ -59,7 +59,7 @@ impl Template {
                 }
                 None => {
                     let end = rest.find(['/', ':', '{']).unwrap_or(rest.len());
-                    template.add(&rest[..end])?;
+                    template.add_segment(&rest[..end])?;
                     &rest[end..]
                 }
             };
@@ -81,7 +81,7 @@ impl Template {
         let (field, segments) = variable.split_once('=').unwrap_or((variable, "*"));
         let start = self.segments.len();
         for segment in segments.split('/') {
-            self.add(segment)?;
+            self.add_segment(segment)?;
         }
 
         self.variables.push(Variable {
@@ -92,7 +92,7 @@ impl Template {
         Ok(())
     }
 
-    fn add(&mut self, segment: &str) -> Result<(), &'static str> {
+    fn add_segment(&mut self, segment: &str) -> Result<(), &'static str> {
         let segment = match segment {
             "*" => Segment::One,
             "**" => Segment::Rest,
@@ -128,21 +128,24 @@ impl Template {
 
     /// Extracts a variable's value from a path that matches the template.
     pub(crate) fn value(&self, variable: &Variable, path: &[&str]) -> String {
-        let rest = self
+        let rest_index = self
             .segments
             .iter()
             .position(|segment| *segment == Segment::Rest);
 
         // Segments after `**` are counted from the end.
-        let position = |index: usize| match rest {
-            Some(rest) if index > rest => (path.len() + index).saturating_sub(self.segments.len()),
+        let path_index = |index: usize| match rest_index {
+            Some(rest_index) if index > rest_index => {
+                (path.len() + index).saturating_sub(self.segments.len())
+            }
             _ => index,
         };
-        let start = position(variable.start);
-        let end = position(variable.end);
+        let start = path_index(variable.start);
+        let end = path_index(variable.end);
         let parts = path.get(start..end).unwrap_or_default();
 
-        let is_single_segment = variable.end - variable.start == 1 && rest != Some(variable.start);
+        let is_single_segment =
+            variable.end - variable.start == 1 && rest_index != Some(variable.start);
         if is_single_segment {
             return parts
                 .first()

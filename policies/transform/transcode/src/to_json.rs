@@ -1,8 +1,8 @@
 //! Writes a message in the wire format as JSON.
 //!
-//! The records of a field can be anywhere in a message, and a nested message can come in several
-//! parts. So the [`Decoder`] first finds the records of each field, and then writes the fields in
-//! order.
+//! A *record* is one key and value on the wire, and a *run* is a series of consecutive records of
+//! one field. The records of a field can be anywhere in a message, and a nested message can come in
+//! several parts. So the [`Decoder`] first finds the runs, and then writes the fields in order.
 
 mod scalar;
 mod well_known;
@@ -19,6 +19,8 @@ use crate::{
 
 /// The maximum number of runs of a message and its parents. Encoders write one run for each field.
 const RUNS_MAX: usize = 1 << 16;
+/// The work for each byte of a group, which must be parsed to find its end.
+const GROUP_BYTE_WORK: usize = 4;
 
 type Result<T = ()> = std::result::Result<T, InvalidReply>;
 
@@ -51,40 +53,49 @@ impl<'d, 'b> Decoder<'d, 'b> {
         }
     }
 
-    /// Appends a message, or only its field with the index `part`.
-    pub(crate) fn write(&mut self, message: &Message, part: Option<usize>, bytes: &[u8]) -> Result {
+    /// Appends a message, or only its field with the index `body_field`.
+    pub(crate) fn write(
+        &mut self,
+        message: &Message,
+        body_field: Option<usize>,
+        bytes: &[u8],
+    ) -> Result {
         self.read(message, bytes, |this, runs| {
-            let Some(index) = part else {
-                return this.message(message, runs);
+            let Some(index) = body_field else {
+                return this.append_message(message, runs);
             };
             match (&message.fields[index], runs_of(runs, Some(index))) {
                 (field, []) if field.has_presence => this.push(b"{}"),
-                (field, runs) => this.field(field, runs).map(drop),
+                (field, runs) => this.append_field(field, runs).map(drop),
             }
         })
     }
 
-    /// Appends the data of a `google.api.HttpBody`, and returns its content type. With `part`, the
-    /// body is the field with this index.
+    /// Appends the data of a `google.api.HttpBody`, and returns its content type. With
+    /// `body_field`, the body is the field with this index.
     pub(crate) fn write_raw(
         &mut self,
         message: &Message,
-        part: Option<usize>,
+        body_field: Option<usize>,
         bytes: &[u8],
     ) -> Result<String> {
-        self.read(message, bytes, |this, runs| match part {
-            None => this.raw(message, runs),
-            Some(index) => this.read_field(&message.fields[index], runs_of(runs, part), Self::raw),
+        self.read(message, bytes, |this, runs| match body_field {
+            None => this.append_http_body(message, runs),
+            Some(index) => this.read_field(
+                &message.fields[index],
+                runs_of(runs, body_field),
+                Self::append_http_body,
+            ),
         })
     }
 
-    fn raw(&mut self, message: &Message, runs: &[Run<'_>]) -> Result<String> {
-        let data = self.bytes(message, runs, field_number::HTTP_BODY_DATA)?;
+    fn append_http_body(&mut self, message: &Message, runs: &[Run<'_>]) -> Result<String> {
+        let data = self.read_bytes(message, runs, field_number::HTTP_BODY_DATA)?;
         self.push(data)?;
 
-        let content_type = self.bytes(message, runs, field_number::HTTP_BODY_CONTENT_TYPE)?;
+        let content_type = self.read_bytes(message, runs, field_number::HTTP_BODY_CONTENT_TYPE)?;
         self.output.spend(content_type.len())?;
-        Ok(text(content_type)?.to_owned())
+        Ok(decode_utf8(content_type)?.to_owned())
     }
 
     /// Calls `visit` with the runs of a message.
@@ -95,7 +106,7 @@ impl<'d, 'b> Decoder<'d, 'b> {
         visit: impl FnOnce(&mut Self, &[Run<'m>]) -> Result<T>,
     ) -> Result<T> {
         let mut runs = Vec::new();
-        self.collect(message, bytes, &mut runs)?;
+        self.collect_runs(message, bytes, &mut runs)?;
         self.descend(message, runs, visit)
     }
 
@@ -117,15 +128,15 @@ impl<'d, 'b> Decoder<'d, 'b> {
         for part in parts {
             let mut rest = part.bytes;
             while !rest.is_empty() {
-                let record = expect(self.record(&mut rest)?, wire_type)?;
-                self.collect(message, record.bytes, &mut runs)?;
+                let record = check_wire_type(self.read_record(&mut rest)?, wire_type)?;
+                self.collect_runs(message, record.bytes, &mut runs)?;
             }
         }
         self.descend(message, runs, |this, runs| visit(this, message, runs))
     }
 
     /// Adds the runs in a part of a message. Skips unknown fields.
-    fn collect<'m>(
+    fn collect_runs<'m>(
         &mut self,
         message: &Message,
         part: &'m [u8],
@@ -137,7 +148,7 @@ impl<'d, 'b> Decoder<'d, 'b> {
         let mut run_start = part;
         while !rest.is_empty() {
             let start = rest;
-            let number = self.record(&mut rest)?.number;
+            let number = self.read_record(&mut rest)?.number;
             if run_number == Some(number)
                 && let Some(run) = runs.last_mut()
             {
@@ -175,6 +186,7 @@ impl<'d, 'b> Decoder<'d, 'b> {
         let count = runs.len();
         if count > 1 {
             remove_overridden_oneofs(message, &mut runs);
+            // The sort is stable, so the runs of one field keep their order.
             runs.sort_by_key(|run| run.field);
         }
 
@@ -185,20 +197,24 @@ impl<'d, 'b> Decoder<'d, 'b> {
         result
     }
 
-    fn record<'m>(&mut self, rest: &mut &'m [u8]) -> Result<Record<'m>> {
+    fn read_record<'m>(&mut self, rest: &mut &'m [u8]) -> Result<Record<'m>> {
         let record = wire::read(rest).ok_or(InvalidReply::Message)?;
         // A group has no length, so all its records were read.
-        let inner = if record.wire_type == WireType::StartGroup {
-            4 * record.bytes.len()
+        let group_work = if record.wire_type == WireType::StartGroup {
+            GROUP_BYTE_WORK * record.bytes.len()
         } else {
             0
         };
-        self.output.spend(VALUE_WORK + inner)?;
+        self.output.spend(VALUE_WORK + group_work)?;
         Ok(record)
     }
 
     /// Returns the last record of a field, or its default value.
-    fn last<'m>(&mut self, runs: &[Run<'m>], wire_type: WireType) -> Result<Record<'m>> {
+    fn read_last_record<'m>(
+        &mut self,
+        runs: &[Run<'m>],
+        wire_type: WireType,
+    ) -> Result<Record<'m>> {
         let mut last = Record {
             number: 0,
             wire_type,
@@ -207,38 +223,45 @@ impl<'d, 'b> Decoder<'d, 'b> {
         };
         let mut rest = runs.last().map_or(&[][..], |run| run.bytes);
         while !rest.is_empty() {
-            last = self.record(&mut rest)?;
+            last = self.read_record(&mut rest)?;
         }
-        expect(last, wire_type)
+        check_wire_type(last, wire_type)
     }
 
     /// Returns the text or bytes in the field with this number.
-    fn bytes<'m>(&mut self, message: &Message, runs: &[Run<'m>], number: u32) -> Result<&'m [u8]> {
+    fn read_bytes<'m>(
+        &mut self,
+        message: &Message,
+        runs: &[Run<'m>],
+        number: u32,
+    ) -> Result<&'m [u8]> {
         let runs = runs_of(runs, message.index(number));
-        Ok(self.last(runs, WireType::LengthDelimited)?.bytes)
+        Ok(self
+            .read_last_record(runs, WireType::LengthDelimited)?
+            .bytes)
     }
 
-    fn message(&mut self, message: &Message, runs: &[Run<'_>]) -> Result {
+    fn append_message(&mut self, message: &Message, runs: &[Run<'_>]) -> Result {
         match message.form {
             Form::Object | Form::Empty => {
                 self.push(b"{")?;
-                self.members(message, runs)?;
+                self.append_members(message, runs)?;
                 self.close(b"}")
             }
             Form::Wrapper => {
                 let field = message.wrapped_field().ok_or(InvalidReply::Message)?;
                 let runs = runs_of(runs, message.index(field.number));
-                self.field(field, runs).map(drop)
+                self.append_field(field, runs).map(drop)
             }
-            Form::Any => self.any(message, runs),
-            Form::Value => self.value(message, runs),
-            Form::Timestamp | Form::Duration => self.time(message, runs),
-            Form::FieldMask => self.field_mask(runs),
+            Form::Any => self.append_any(message, runs),
+            Form::Value => self.append_json_value(message, runs),
+            Form::Timestamp | Form::Duration => self.append_time(message, runs),
+            Form::FieldMask => self.append_field_mask(runs),
         }
     }
 
     /// Appends the members of a message, each with a comma.
-    fn members(&mut self, message: &Message, mut runs: &[Run<'_>]) -> Result {
+    fn append_members(&mut self, message: &Message, mut runs: &[Run<'_>]) -> Result {
         for (index, field) in message.fields.iter().enumerate() {
             let count = runs.iter().take_while(|run| run.field == index).count();
             let (field_runs, later_runs) = runs.split_at(count);
@@ -256,7 +279,7 @@ impl<'d, 'b> Decoder<'d, 'b> {
             self.output.push_json(name)?;
             self.push(b":")?;
 
-            let is_default = self.field(field, field_runs)?;
+            let is_default = self.append_field(field, field_runs)?;
             if is_default && !field.has_presence && !self.style.has_defaults {
                 self.output.truncate(start);
             } else {
@@ -272,7 +295,7 @@ impl<'d, 'b> Decoder<'d, 'b> {
     }
 
     /// Appends the value of a field. Returns true if it is the default value.
-    fn field(&mut self, field: &Field, runs: &[Run<'_>]) -> Result<bool> {
+    fn append_field(&mut self, field: &Field, runs: &[Run<'_>]) -> Result<bool> {
         let (open, close) = match field.shape {
             Shape::Single => return self.append_value(field, runs),
             Shape::List => (b"[", b"]"),
@@ -285,9 +308,9 @@ impl<'d, 'b> Decoder<'d, 'b> {
             let mut rest = run.bytes;
             while !rest.is_empty() {
                 let before = rest;
-                let record = self.record(&mut rest)?;
+                let record = self.read_record(&mut rest)?;
                 if field.message.is_none() {
-                    self.scalars(field, record)?;
+                    self.append_scalars(field, record)?;
                     continue;
                 }
 
@@ -296,9 +319,9 @@ impl<'d, 'b> Decoder<'d, 'b> {
                     ..*run
                 };
                 let write = if field.shape == Shape::Map {
-                    Self::entry
+                    Self::append_map_entry
                 } else {
-                    Self::message
+                    Self::append_message
                 };
                 self.read_field(field, &[element], write)?;
                 self.push(b",")?;
@@ -313,19 +336,22 @@ impl<'d, 'b> Decoder<'d, 'b> {
     /// Appends a single value. Returns true if it is the default value.
     fn append_value(&mut self, field: &Field, runs: &[Run<'_>]) -> Result<bool> {
         if field.message.is_some() {
-            return self.read_field(field, runs, Self::message).map(|()| false);
+            return self
+                .read_field(field, runs, Self::append_message)
+                .map(|()| false);
         }
-        let record = self.last(runs, field.kind.wire_type())?;
-        self.scalar(field, record)
+        let record = self.read_last_record(runs, field.kind.wire_type())?;
+        self.append_scalar(field, record)
     }
 
     /// Appends an entry of a map.
-    fn entry(&mut self, entry: &Message, runs: &[Run<'_>]) -> Result {
+    fn append_map_entry(&mut self, entry: &Message, runs: &[Run<'_>]) -> Result {
         let (key, value) = entry.map_key_and_value().ok_or(InvalidReply::Message)?;
 
         let start = self.output.len();
-        let record = self.last(runs_of(runs, entry.index(key.number)), key.kind.wire_type())?;
-        self.scalar(key, record)?;
+        let record =
+            self.read_last_record(runs_of(runs, entry.index(key.number)), key.kind.wire_type())?;
+        self.append_scalar(key, record)?;
         // Numbers and booleans need quotes as names in JSON.
         if self.output.get(start) != Some(&b'"') {
             self.output.insert(start, b"\"")?;
@@ -369,16 +395,16 @@ fn remove_overridden_oneofs(message: &Message, runs: &mut Vec<Run<'_>>) {
         return;
     }
 
-    let mut kept = 0;
+    let mut kept_len = 0;
     for position in 0..runs.len() {
         let oneof = message.fields[runs[position].field].oneof;
         let winner = oneof.and_then(|oneof| winners.get(&oneof));
         if winner.is_none_or(|&(_, since)| position >= since) {
-            runs.swap(kept, position);
-            kept += 1;
+            runs.swap(kept_len, position);
+            kept_len += 1;
         }
     }
-    runs.truncate(kept);
+    runs.truncate(kept_len);
 }
 
 /// Returns the runs of the field with this index. `runs` is sorted.
@@ -389,7 +415,7 @@ fn runs_of<'r, 'm>(runs: &'r [Run<'m>], field: Option<usize>) -> &'r [Run<'m>] {
     &runs[start..end]
 }
 
-fn expect(record: Record<'_>, wire_type: WireType) -> Result<Record<'_>> {
+fn check_wire_type(record: Record<'_>, wire_type: WireType) -> Result<Record<'_>> {
     if record.wire_type == wire_type {
         Ok(record)
     } else {
@@ -397,6 +423,6 @@ fn expect(record: Record<'_>, wire_type: WireType) -> Result<Record<'_>> {
     }
 }
 
-fn text(bytes: &[u8]) -> Result<&str> {
+fn decode_utf8(bytes: &[u8]) -> Result<&str> {
     std::str::from_utf8(bytes).map_err(|_| InvalidReply::Message)
 }

@@ -187,6 +187,7 @@ impl Message {
                     } else {
                         Shape::Single
                     },
+                    // Message fields have presence even with `field_presence = IMPLICIT`.
                     has_presence: $field.supports_presence()
                         && ($field.kind().as_message().is_some()
                             || !editions::is_implicit($field.field_descriptor_proto())),
@@ -197,6 +198,7 @@ impl Message {
             };
         }
 
+        // An extension is known only by its name in brackets, such as `[package.name]`.
         let extensions = descriptor.extensions().map(|extension| Field {
             name: extension.json_name().into(),
             ..field!(extension)
@@ -208,7 +210,7 @@ impl Message {
             .collect();
         fields.sort_by_key(|field| field.number);
 
-        // If two fields have the same name, the name in JSON wins.
+        // Later entries replace earlier ones, so a JSON name wins over another field's proto name.
         let names = fields.iter().map(|field| field.name.clone()).zip(0..);
         let json_names = fields.iter().map(|field| field.json_name.clone()).zip(0..);
         let indexes = names.chain(json_names).collect();

@@ -66,10 +66,12 @@ fn read_group<'m>(number: u32, rest: &mut &'m [u8]) -> Option<&'m [u8]> {
         let content = consumed(start, rest);
         match decode_key(rest).ok()? {
             (_, WireType::StartGroup) => depth += 1,
-            (end, WireType::EndGroup) if depth == 1 => return (end == number).then_some(content),
+            (end_number, WireType::EndGroup) if depth == 1 => {
+                return (end_number == number).then_some(content);
+            }
             (_, WireType::EndGroup) => depth -= 1,
-            (inner, wire_type) => {
-                read_value(inner, wire_type, rest)?;
+            (nested_number, wire_type) => {
+                read_value(nested_number, wire_type, rest)?;
             }
         }
     }
@@ -81,7 +83,7 @@ pub(crate) fn consumed<'m>(start: &'m [u8], rest: &[u8]) -> &'m [u8] {
     &start[..start.len() - rest.len()]
 }
 
-/// Appends the key of a record.
+/// Appends the key of a record: the field number, with the wire type in the low three bits.
 pub(crate) fn write_key(
     output: &mut Output<'_>,
     number: u32,

@@ -16,7 +16,7 @@ pub(crate) struct Parameters {
 }
 
 /// No values.
-pub(crate) static NONE: Parameters = Parameters {
+pub(crate) static NO_PARAMETERS: Parameters = Parameters {
     texts: Vec::new(),
     subject: String::new(),
     fields: BTreeMap::new(),
@@ -38,6 +38,7 @@ impl Parameters {
         let repeated = || InvalidRequest::Content(format!("{subject} may occur only once."));
         let mut field = self;
         for index in path {
+            // An enclosing field already has a value, as in `?mask=a&mask.paths=b`.
             if !field.texts.is_empty() {
                 return Err(repeated());
             }

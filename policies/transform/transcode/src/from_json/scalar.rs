@@ -28,17 +28,17 @@ const BASE64: [GeneralPurpose; 2] = [
 
 impl Encoder<'_, '_> {
     /// Appends a value without its key. Returns true if it is the default value.
-    pub(super) fn scalar(&mut self, field: &Field, token: &Token<'_>) -> Result<bool> {
+    pub(super) fn append_scalar(&mut self, field: &Field, token: &Token<'_>) -> Result<bool> {
         let wrong_type = || Violation::must_be(&expected(&field.kind));
         let wire_type = field.kind.wire_type();
         if wire_type == WireType::LengthDelimited {
-            let bytes = bytes(&field.kind, token).ok_or_else(wrong_type)?;
+            let bytes = parse_bytes(&field.kind, token).ok_or_else(wrong_type)?;
             wire::write_varint(self.output, bytes.len() as u64)?;
             self.output.push(&bytes)?;
             return Ok(bytes.is_empty());
         }
 
-        let bits = bits(field, token).ok_or_else(wrong_type)?;
+        let bits = parse_bits(field, token).ok_or_else(wrong_type)?;
         match wire_type {
             WireType::ThirtyTwoBit => self.output.push(&bits.to_le_bytes()[..4])?,
             WireType::SixtyFourBit => self.output.push(&bits.to_le_bytes())?,
@@ -65,7 +65,7 @@ impl Encoder<'_, '_> {
 }
 
 /// Returns the content of a `string` or `bytes` field. Returns `None` if the token doesn't fit.
-fn bytes<'t>(kind: &Kind, token: &'t Token<'_>) -> Option<Cow<'t, [u8]>> {
+fn parse_bytes<'t>(kind: &Kind, token: &'t Token<'_>) -> Option<Cow<'t, [u8]>> {
     match (kind, token) {
         (Kind::String, Token::Text(text)) => Some(Cow::Borrowed(text.as_bytes())),
         (Kind::Bytes, Token::Text(text)) => BASE64
@@ -78,23 +78,23 @@ fn bytes<'t>(kind: &Kind, token: &'t Token<'_>) -> Option<Cow<'t, [u8]>> {
 
 /// Returns the bits of a number, a boolean or an enum. Returns `None` if the token has another
 /// type.
-fn bits(field: &Field, token: &Token<'_>) -> Option<u64> {
+fn parse_bits(field: &Field, token: &Token<'_>) -> Option<u64> {
     Some(match (&field.kind, token) {
-        (Kind::Double, _) => float(token, f64::is_finite)?.to_bits(),
-        (Kind::Float, _) => float(token, f32::is_finite)?.to_bits().into(),
+        (Kind::Double, _) => parse_float(token, f64::is_finite)?.to_bits(),
+        (Kind::Float, _) => parse_float(token, f32::is_finite)?.to_bits().into(),
         (Kind::Bool, Token::Bool(value)) => (*value).into(),
         (Kind::Enum(_), Token::Null) if field.is_null_value() => 0,
         (Kind::Enum(values), Token::Text(name)) => {
             i64::from(values.get_value_by_name(name)?.number()).cast_unsigned()
         }
         (Kind::Int32 | Kind::Sfixed32 | Kind::Enum(_), _) => {
-            i64::from(integer::<i32>(token)?).cast_unsigned()
+            i64::from(parse_integer::<i32>(token)?).cast_unsigned()
         }
-        (Kind::Int64 | Kind::Sfixed64, _) => integer::<i64>(token)?.cast_unsigned(),
-        (Kind::Uint32 | Kind::Fixed32, _) => integer::<u32>(token)?.into(),
-        (Kind::Uint64 | Kind::Fixed64, _) => integer(token)?,
-        (Kind::Sint32, _) => zigzag(integer::<i32>(token)?.into()),
-        (Kind::Sint64, _) => zigzag(integer(token)?),
+        (Kind::Int64 | Kind::Sfixed64, _) => parse_integer::<i64>(token)?.cast_unsigned(),
+        (Kind::Uint32 | Kind::Fixed32, _) => parse_integer::<u32>(token)?.into(),
+        (Kind::Uint64 | Kind::Fixed64, _) => parse_integer(token)?,
+        (Kind::Sint32, _) => zigzag(parse_integer::<i32>(token)?.into()),
+        (Kind::Sint64, _) => zigzag(parse_integer(token)?),
         _ => return None,
     })
 }
@@ -105,7 +105,7 @@ fn zigzag(number: i64) -> u64 {
 }
 
 /// Reads a floating-point number. Only strings can be infinite or NaN.
-fn float<F: FromStr + Copy>(token: &Token<'_>, is_finite: fn(F) -> bool) -> Option<F> {
+fn parse_float<F: FromStr + Copy>(token: &Token<'_>, is_finite: fn(F) -> bool) -> Option<F> {
     match token {
         Token::Number(number) => number.parse().ok().filter(|number| is_finite(*number)),
         Token::Text(text) => text.parse().ok(),
@@ -114,7 +114,7 @@ fn float<F: FromStr + Copy>(token: &Token<'_>, is_finite: fn(F) -> bool) -> Opti
 }
 
 /// Reads an integer. JSON can also write it as `1.0` or `1e3`.
-fn integer<I: TryFrom<i128>>(token: &Token<'_>) -> Option<I> {
+fn parse_integer<I: TryFrom<i128>>(token: &Token<'_>) -> Option<I> {
     let number: i128 = match token {
         Token::Number(number) => number.parse().ok().or_else(|| parse_whole_float(number))?,
         Token::Text(text) => text.parse().ok()?,

@@ -78,7 +78,7 @@ impl<'j> Tokens<'j> {
         taken
     }
 
-    fn text(&mut self) -> Token<'j> {
+    fn take_string(&mut self) -> Token<'j> {
         let bytes = self.0.as_bytes();
         let mut end = 1;
         let mut has_escapes = false;
@@ -121,7 +121,7 @@ impl<'j> Iterator for Tokens<'j> {
         self.take_bytes(self.0.bytes().take_while(is_separator).count());
 
         let (token, length) = match self.0.as_bytes().first()? {
-            b'"' => return Some(self.text()),
+            b'"' => return Some(self.take_string()),
             b']' | b'}' => (None, 1),
             b'[' => (Some(Token::List), 1),
             b'{' => (Some(Token::Object), 1),

@@ -9,27 +9,29 @@ use crate::{
 };
 
 impl Encoder<'_, '_> {
-    /// Appends the request's only `FieldMask`, unless the path or the query sets it. `body` is the
-    /// opened object for the field with the index `part`. It must have been converted before, which
-    /// limits its depth and its repeated members.
-    pub(crate) fn update_mask(
+    /// Appends the request's only `FieldMask`, unless the path or the query sets it.
+    ///
+    /// `body` is positioned after the `{` of the object for the field `body_field`. That object
+    /// must already have been converted, which has checked its depth and rejected duplicate
+    /// members.
+    pub(crate) fn append_update_mask(
         &mut self,
         request: &Message,
-        part: usize,
+        body_field: usize,
         body: Tokens<'_>,
         parameters: &Parameters,
     ) -> Result {
-        let Some(mask) = sole_mask_index(self.types, request) else {
+        let Some(mask_index) = sole_mask_index(self.types, request) else {
             return Ok(());
         };
-        if parameters.fields.contains_key(&mask) {
+        if parameters.fields.contains_key(&mask_index) {
             return Ok(());
         }
-        let Some(resource) = maskable_type(self.types, &request.fields[part]) else {
+        let Some(resource) = maskable_type(self.types, &request.fields[body_field]) else {
             return Ok(());
         };
 
-        self.nested(&request.fields[mask], |this| {
+        self.append_nested(&request.fields[mask_index], |this| {
             this.append_paths(resource, body, "")
         })
     }
@@ -38,6 +40,7 @@ impl Encoder<'_, '_> {
     /// `prefix`.
     fn append_paths(&mut self, message: &Message, mut json: Tokens<'_>, prefix: &str) -> Result {
         let types = self.types;
+        // Each named field, with the tokens of its value if that is a non-empty object.
         let mut members = Vec::new();
         while let Some((name, token)) = self.next_member(&mut json)? {
             let value = json.clone();
@@ -56,9 +59,9 @@ impl Encoder<'_, '_> {
         for (field, object) in members {
             let path = format!("{prefix}{}", field.name);
             if let Some(object) = object
-                && let Some(inner) = maskable_type(types, field)
+                && let Some(nested_type) = maskable_type(types, field)
             {
-                self.append_paths(inner, object, &format!("{path}."))?;
+                self.append_paths(nested_type, object, &format!("{path}."))?;
             } else {
                 wire::write_bytes(self.output, field_number::FIELD_MASK_PATHS, path.as_bytes())?;
             }

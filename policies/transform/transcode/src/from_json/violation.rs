@@ -8,7 +8,7 @@ use crate::{
 };
 
 /// The maximum length of a location in an error, in characters.
-const LOCATION_MAX: usize = 100;
+const LOCATION_CHARS_MAX: usize = 100;
 /// The maximum number of values of an enum that an error lists.
 const LISTED_VALUES_MAX: usize = 20;
 
@@ -40,12 +40,12 @@ impl Violation {
 
     /// Prepends a member name to the location.
     pub(super) fn in_member(self, name: &str) -> Self {
-        self.inside(&format!(".{}", shorten(name)))
+        self.prepend_location(&format!(".{}", shorten(name)))
     }
 
     /// Prepends a list index to the location.
     pub(super) fn in_element(self, index: usize) -> Self {
-        self.inside(&format!("[{index}]"))
+        self.prepend_location(&format!("[{index}]"))
     }
 
     /// Turns the violation of a key into a violation of its entry in a map.
@@ -64,7 +64,7 @@ impl Violation {
         Self::Other(InvalidRequest::Content(format!("{subject} {predicate}.")))
     }
 
-    fn inside(mut self, step: &str) -> Self {
+    fn prepend_location(mut self, step: &str) -> Self {
         if let Self::Value { location, .. } = &mut self {
             location.insert_str(0, step);
         }
@@ -98,7 +98,7 @@ impl From<Violation> for InvalidRequest {
 
 /// Shortens a name from a client so that it fits in an error.
 pub(crate) fn shorten(name: &str) -> String {
-    match name.char_indices().nth(LOCATION_MAX) {
+    match name.char_indices().nth(LOCATION_CHARS_MAX) {
         Some((end, _)) => format!("{}…", &name[..end]),
         None => name.to_owned(),
     }

@@ -6,7 +6,7 @@ use prost_reflect::{DynamicMessage, prost::Message as _};
 use serde::de::value::{self, StrDeserializer};
 
 use super::{
-    Encoder, NONE, Result, Token, Tokens,
+    Encoder, NO_PARAMETERS, Result, Token, Tokens,
     violation::{Violation, wrong_form},
 };
 use crate::{
@@ -18,10 +18,12 @@ use crate::{
 
 /// The member of a `google.protobuf.Any` that names its type.
 pub(super) const TYPE: &str = "@type";
+/// The work for parsing a `Timestamp` or a `Duration`.
+const TIME_WORK: usize = 16 * VALUE_WORK;
 
 impl Encoder<'_, '_> {
     /// Appends the content of a `google.protobuf.Any`, whose object has begun.
-    pub(super) fn any(&mut self, any: &Message, json: &mut Tokens<'_>) -> Result {
+    pub(super) fn append_any(&mut self, any: &Message, json: &mut Tokens<'_>) -> Result {
         let is_empty = json.clone().next().is_none();
         if is_empty {
             // Skips the closing brace.
@@ -42,7 +44,10 @@ impl Encoder<'_, '_> {
 
         let start = self.output.len();
         self.descend(|this| match message.form {
-            Form::Object => this.members(message, json, &NONE, true),
+            Form::Object => {
+                let skips_type = true;
+                this.append_members(message, json, &NO_PARAMETERS, skips_type)
+            }
             _ => this.append_wrapped(message, json),
         })?;
         Ok(wire::insert_length(self.output, start)?)
@@ -59,6 +64,7 @@ impl Encoder<'_, '_> {
                 return Ok(None);
             };
 
+            // The name and the first token of the value count too.
             let tokens = 2 + json.skip_value(&value);
             let bytes = unread - json.unread();
             self.output.spend(bytes + tokens * SKIPPED_TOKEN_WORK)?;
@@ -80,7 +86,7 @@ impl Encoder<'_, '_> {
                 TYPE if !has_type && matches!(token, Token::Text(_)) => has_type = true,
                 "value" if !has_value => {
                     has_value = true;
-                    self.content(message, token, json, &NONE)
+                    self.append_content(message, token, json, &NO_PARAMETERS)
                         .map_err(|error| error.in_member(&name))?;
                 }
                 TYPE | "value" => {
@@ -98,7 +104,7 @@ impl Encoder<'_, '_> {
     }
 
     /// Appends the content of a `google.protobuf.Value`.
-    pub(super) fn value(
+    pub(super) fn append_json_value(
         &mut self,
         value: &Message,
         token: Token<'_>,
@@ -113,12 +119,12 @@ impl Encoder<'_, '_> {
             Token::List => field_number::LIST_VALUE,
         };
         let field = value.field(number).ok_or_else(|| wrong_form(value))?;
-        self.append_value(field, token, json, &NONE)
+        self.append_value(field, token, json, &NO_PARAMETERS)
     }
 
     /// Appends the content of a `Timestamp` or a `Duration`.
-    pub(super) fn time(&mut self, message: &Message, text: &str) -> Result {
-        self.output.spend(16 * VALUE_WORK)?;
+    pub(super) fn append_time(&mut self, message: &Message, text: &str) -> Result {
+        self.output.spend(TIME_WORK)?;
         let text = StrDeserializer::<value::Error>::new(text);
         let time = DynamicMessage::deserialize(message.descriptor.clone(), text)
             .map_err(|_| wrong_form(message))?;
@@ -126,7 +132,8 @@ impl Encoder<'_, '_> {
     }
 
     /// Appends the content of a `FieldMask`. `aB,c` has the paths `a_b` and `c`.
-    pub(super) fn field_mask(&mut self, mask: &Message, text: &str) -> Result {
+    pub(super) fn append_field_mask(&mut self, mask: &Message, text: &str) -> Result {
+        // In JSON, the paths must be in camelCase.
         if text.contains('_') {
             return Err(wrong_form(mask));
         }

@@ -6,7 +6,7 @@ use base64::{display::Base64Display, engine::general_purpose::STANDARD};
 use prost_reflect::Kind;
 use serde::Serialize;
 
-use super::{Decoder, Result, expect, text};
+use super::{Decoder, Result, check_wire_type, decode_utf8};
 use crate::{
     InvalidReply,
     budget::VALUE_WORK,
@@ -16,25 +16,26 @@ use crate::{
 
 impl Decoder<'_, '_> {
     /// Appends the list elements in one record, each followed by a comma.
-    pub(super) fn scalars(&mut self, field: &Field, record: Record<'_>) -> Result {
+    pub(super) fn append_scalars(&mut self, field: &Field, record: Record<'_>) -> Result {
         let wire_type = field.kind.wire_type();
         if record.wire_type == wire_type {
-            self.scalar(field, record)?;
+            self.append_scalar(field, record)?;
             return self.push(b",");
         }
 
-        let mut packed = expect(record, WireType::LengthDelimited)?.bytes;
+        // Any other wire type must be a packed list.
+        let mut packed = check_wire_type(record, WireType::LengthDelimited)?.bytes;
         while !packed.is_empty() {
             self.output.spend(VALUE_WORK)?;
             let element = wire::read_value(field.number, wire_type, &mut packed);
-            self.scalar(field, element.ok_or(InvalidReply::Message)?)?;
+            self.append_scalar(field, element.ok_or(InvalidReply::Message)?)?;
             self.push(b",")?;
         }
         Ok(())
     }
 
     /// Appends a value. Returns true if it is the default value.
-    pub(super) fn scalar(&mut self, field: &Field, record: Record<'_>) -> Result<bool> {
+    pub(super) fn append_scalar(&mut self, field: &Field, record: Record<'_>) -> Result<bool> {
         let bits = record.bits;
         let low = low_bits(bits);
         match &field.kind {
@@ -48,7 +49,7 @@ impl Decoder<'_, '_> {
             Kind::Uint64 | Kind::Fixed64 => self.push_quoted(bits)?,
             Kind::Sint64 => self.push_quoted(from_zigzag(bits))?,
             Kind::Bool => self.output.push_json(bits != 0)?,
-            Kind::String => self.output.push_json(text(record.bytes)?)?,
+            Kind::String => self.output.push_json(decode_utf8(record.bytes)?)?,
             Kind::Bytes => self.push_quoted(Base64Display::new(record.bytes, &STANDARD))?,
             Kind::Enum(_) if field.is_null_value() => self.push(b"null")?,
             Kind::Enum(values) => match values.get_value(low.cast_signed()) {
@@ -101,6 +102,7 @@ fn low_bits(bits: u64) -> u32 {
     bits as u32
 }
 
+/// Decodes ZigZag encoding: 0, 1, 2, 3 become 0, -1, 1, -2.
 fn from_zigzag(bits: u64) -> i64 {
     (bits >> 1).cast_signed() ^ -(bits & 1).cast_signed()
 }

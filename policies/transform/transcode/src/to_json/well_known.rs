@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use prost_reflect::prost_types::{Duration, Timestamp};
 
-use super::{Decoder, Result, Run, expect, runs_of, text};
+use super::{Decoder, Result, Run, check_wire_type, decode_utf8, runs_of};
 use crate::{
     InvalidReply,
     budget::VALUE_WORK,
@@ -18,11 +18,14 @@ const TIMESTAMP_SECONDS: RangeInclusive<i64> = -62_135_596_800..=253_402_300_799
 /// The seconds of 10,000 years (google/protobuf/duration.proto).
 const DURATION_SECONDS_MAX: u64 = 315_576_000_000;
 const NANOS_MAX: u32 = 999_999_999;
+/// The work for formatting a `Timestamp` or a `Duration`.
+const TIME_WORK: usize = 4 * VALUE_WORK;
 
 impl Decoder<'_, '_> {
-    pub(super) fn any(&mut self, any: &Message, runs: &[Run<'_>]) -> Result {
-        let url = text(self.bytes(any, runs, field_number::ANY_TYPE_URL)?)?;
-        let bytes = self.bytes(any, runs, field_number::ANY_VALUE)?;
+    /// Appends an `Any`. An ordinary message is inlined, and a well-known type goes into `value`.
+    pub(super) fn append_any(&mut self, any: &Message, runs: &[Run<'_>]) -> Result {
+        let url = decode_utf8(self.read_bytes(any, runs, field_number::ANY_TYPE_URL)?)?;
+        let bytes = self.read_bytes(any, runs, field_number::ANY_VALUE)?;
         if url.is_empty() && bytes.is_empty() {
             return self.push(b"{}");
         }
@@ -33,15 +36,16 @@ impl Decoder<'_, '_> {
         self.push(b",")?;
         self.read(message, bytes, |this, runs| {
             if message.form == Form::Object {
-                return this.members(message, runs);
+                return this.append_members(message, runs);
             }
             this.push(b"\"value\":")?;
-            this.message(message, runs)
+            this.append_message(message, runs)
         })?;
         self.close(b"}")
     }
 
-    pub(super) fn value(&mut self, value: &Message, runs: &[Run<'_>]) -> Result {
+    /// Appends a `google.protobuf.Value`. Its fields form a `oneof`, so at most one has runs.
+    pub(super) fn append_json_value(&mut self, value: &Message, runs: &[Run<'_>]) -> Result {
         let Some(run) = runs.first() else {
             return self.push(b"null");
         };
@@ -58,37 +62,42 @@ impl Decoder<'_, '_> {
     }
 
     /// Appends a `Timestamp` or a `Duration`.
-    pub(super) fn time(&mut self, message: &Message, runs: &[Run<'_>]) -> Result {
-        self.output.spend(4 * VALUE_WORK)?;
-        let seconds = self.integer(message, runs, field_number::SECONDS)?;
-        let nanos = self.integer(message, runs, field_number::NANOS)?;
+    pub(super) fn append_time(&mut self, message: &Message, runs: &[Run<'_>]) -> Result {
+        self.output.spend(TIME_WORK)?;
+        let seconds = self.read_integer(message, runs, field_number::SECONDS)?;
+        let nanos = self.read_integer(message, runs, field_number::NANOS)?;
         let nanos = i32::try_from(nanos).map_err(|_| InvalidReply::Message)?;
 
-        let is_duration =
+        let is_valid_duration =
             seconds.unsigned_abs() <= DURATION_SECONDS_MAX && nanos.unsigned_abs() <= NANOS_MAX;
         match message.form {
             Form::Timestamp if TIMESTAMP_SECONDS.contains(&seconds) => {
                 self.push_quoted(Timestamp { seconds, nanos })
             }
-            Form::Duration if is_duration => self.push_quoted(Duration { seconds, nanos }),
+            Form::Duration if is_valid_duration => self.push_quoted(Duration { seconds, nanos }),
             _ => Err(InvalidReply::Message),
         }
     }
 
     /// Returns the signed integer in the field with this number.
-    fn integer(&mut self, message: &Message, runs: &[Run<'_>], number: u32) -> Result<i64> {
+    fn read_integer(&mut self, message: &Message, runs: &[Run<'_>], number: u32) -> Result<i64> {
         let runs = runs_of(runs, message.index(number));
-        Ok(self.last(runs, WireType::Varint)?.bits.cast_signed())
+        Ok(self
+            .read_last_record(runs, WireType::Varint)?
+            .bits
+            .cast_signed())
     }
 
-    pub(super) fn field_mask(&mut self, runs: &[Run<'_>]) -> Result {
+    /// Appends a `FieldMask` as one string, such as `"aB,c"`.
+    pub(super) fn append_field_mask(&mut self, runs: &[Run<'_>]) -> Result {
         // This buffer needs no budget, because the text is shorter than its message.
         let mut paths = String::new();
         for run in runs {
             let mut rest = run.bytes;
             while !rest.is_empty() {
-                let record = expect(self.record(&mut rest)?, WireType::LengthDelimited)?;
-                let path = text(record.bytes)?;
+                let record =
+                    check_wire_type(self.read_record(&mut rest)?, WireType::LengthDelimited)?;
+                let path = decode_utf8(record.bytes)?;
                 self.output.spend(path.len())?;
                 if !paths.is_empty() {
                     paths.push(',');
