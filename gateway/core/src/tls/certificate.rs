@@ -129,6 +129,7 @@ pub struct ServerCertificate {
     pub name: Name,
     /// The hosts for which the certificate is used, in lower case.
     pub(crate) hosts: Vec<String>,
+    /// True if clients get this certificate when no host matches.
     pub(crate) default: bool,
     /// The end of the validity, in seconds since the Unix epoch.
     pub(crate) not_after_s: u64,
@@ -139,20 +140,22 @@ pub struct ServerCertificate {
     /// True if a handshake without a client certificate fails.
     pub(crate) requires_client: bool,
     /// The revocation lists, if the server requests a client certificate.
-    pub(crate) lists: Option<Arc<RevocationLists>>,
+    pub(crate) crls: Option<Arc<RevocationLists>>,
     /// True if targets get the complete certificate of the client.
     pub forwards_certificate: bool,
     /// The TLS configuration for handshakes with this certificate.
     pub config: Arc<ServerConfig>,
     /// The results of these handshakes.
     pub handshakes: HandshakeCounts,
+    /// The properties of the chain, for warnings. `None` if ACME manages the certificate.
     pub(crate) chain: Option<ChainInfo>,
 }
 
 impl ServerCertificate {
     /// Says why clients refuse the chain at this time, apart from its expiry.
     pub fn find_fault(&self, now: Timestamp) -> Option<String> {
-        // A listener of Kubernetes gives its certificate all its hosts, also unused hosts.
+        // The Kubernetes controller assigns all hosts of a listener to its certificate, even unused
+        // ones. So a host that the certificate does not cover is no fault there.
         let hosts: &[String] = if self.name.belongs_to_controller() {
             &[]
         } else {
@@ -223,7 +226,7 @@ pub fn compile(
         key,
         context: client.map_or(ClientAuthContext::NO_CLIENT, |client| client.context),
         requires_client,
-        lists: client.map(|client| client.verifier.lists.clone()),
+        crls: client.map(|client| client.verifier.crls.clone()),
         forwards_certificate: client.is_some_and(|client| client.forwards_certificate),
         config: Arc::new(config),
         handshakes: HandshakeCounts::default(),
@@ -264,7 +267,7 @@ fn read_certified_key(
 fn read_chain(
     pem: &str,
 ) -> Result<(CertificateInfo, Vec<CertificateDer<'static>>), ReadCertificateError> {
-    let chain = certificates(pem, CHAIN_MAX)?;
+    let chain = read_certificates(pem, CHAIN_MAX)?;
     let leaf = chain.first().ok_or(ReadCertificateError::Empty)?;
     Ok((CertificateInfo::from_der(leaf)?, chain))
 }
@@ -280,7 +283,7 @@ fn read_private_key(pem: &str) -> Result<Arc<dyn SigningKey>, &'static str> {
 }
 
 /// Reads up to `max` certificates in PEM format.
-pub(super) fn certificates(
+pub(super) fn read_certificates(
     pem: &str,
     max: usize,
 ) -> Result<Vec<CertificateDer<'static>>, ReadCertificateError> {
@@ -298,7 +301,7 @@ fn server_config(
     key: Arc<CertifiedKey>,
     min_version: TlsVersion,
     client: Option<&ClientVerification>,
-    tickets: Ticketer,
+    ticketer: Ticketer,
 ) -> Result<ServerConfig, rustls::Error> {
     let config = ServerConfig::builder_with_provider(PROVIDER.clone());
     let config = match min_version {
@@ -315,7 +318,7 @@ fn server_config(
     // Tickets contain the complete session, so any node can resume it and clients can't fill the
     // memory of the gateway. Early data (0-RTT) is disabled because an attacker can replay it.
     config.session_storage = Arc::new(NoServerSessionStorage {});
-    config.ticketer = Arc::new(tickets);
+    config.ticketer = Arc::new(ticketer);
     config.send_tls13_tickets = TICKETS_PER_HANDSHAKE;
     Ok(config)
 }

@@ -1,8 +1,21 @@
-//! All server certificates of a Plan, and the selection for a client.
+//! The server certificates of the compiled config, and the selection of one for a client.
+//!
+//! A host is matched by its exact name, then by a wildcard, and last by the default certificate.
+//! Several certificates may match equally well, for example one with RSA and one with ECDSA. They
+//! are the *candidates* for that host.
+//!
+//! A certificate is either *generated* by the Kubernetes controller, or *user-managed* with
+//! `gwctl`. Among the candidates for a host, the user-managed ones hide the generated ones.
+//!
+//! A host is *lost* when its last certificate is removed. Lost hosts are remembered, so that
+//! operators can be warned if clients still ask for them.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering::Relaxed},
+use std::{
+    cmp::Reverse,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
 };
 
 use ahash::RandomState;
@@ -13,7 +26,7 @@ use rustls::{SignatureScheme, server::ClientHello, sign::CertifiedKey};
 
 use super::{
     certificate::ServerCertificate,
-    crl::{AllLists, ClientChain, CrlInfo},
+    crl::{ClientChain, CrlIndex, CrlInfo},
     tickets::{ClientAuthContext, Tickets},
 };
 use crate::support::Map;
@@ -24,9 +37,13 @@ pub type Specificity = usize;
 
 /// The value for an exact name.
 pub const EXACT: Specificity = Specificity::MAX;
+/// The value for the default certificate, which any matching name beats.
+const DEFAULT_SPECIFICITY: Specificity = 0;
+/// The request time of a lost host that no client has asked for.
+const NEVER_REQUESTED: u64 = 0;
 
-/// The certificates for one host, sorted by latest expiry and then by name. Those from Kubernetes
-/// come last.
+/// The certificates for one host; never empty. The user-managed ones come before the generated
+/// ones. Each of these groups is sorted by latest expiry, and then by name.
 type Candidates = Arc<[Arc<ServerCertificate>]>;
 
 /// A host, or a wildcard, whose last certificate was replaced or removed while this process ran.
@@ -34,7 +51,8 @@ type Candidates = Arc<[Arc<ServerCertificate>]>;
 pub struct LostHost {
     /// The certificate that had the host.
     pub certificate: Name,
-    /// When a client last asked for the host, in seconds since the Unix epoch, or 0.
+    /// When a client last asked for the host, in seconds since the Unix epoch, or
+    /// [`NEVER_REQUESTED`].
     requested_s: AtomicU64,
 }
 
@@ -47,7 +65,7 @@ pub struct CertificateMatch {
     pub is_generated: bool,
 }
 
-/// All server certificates of a Plan. Clones share their data.
+/// All server certificates of the compiled config. Clones share their data.
 #[derive(Clone)]
 pub struct Certificates {
     /// The session tickets, which all certificates share.
@@ -57,10 +75,12 @@ pub struct Certificates {
     /// Wildcard certificates, keyed by the suffix after `*.`.
     wildcard: Map<Box<str>, Candidates>,
     default: Option<Candidates>,
+    /// The lost hosts. A wildcard keeps its `*.` here.
     lost: OrdMap<String, Arc<LostHost>>,
     /// The number of certificates that request a client certificate.
-    requesting: usize,
-    lists: AllLists,
+    mtls_count: usize,
+    /// The certificate revocation lists (CRLs) of all certificates.
+    crls: CrlIndex,
 }
 
 impl Certificates {
@@ -73,63 +93,70 @@ impl Certificates {
             wildcard: Map::with_hasher(hasher),
             default: None,
             lost: OrdMap::new(),
-            requesting: 0,
-            lists: AllLists::default(),
+            mtls_count: 0,
+            crls: CrlIndex::default(),
         }
     }
 
     /// Adds a certificate. Replaces the one with the same name.
-    pub fn insert(&mut self, served: Arc<ServerCertificate>) {
-        let rivals = served
-            .hosts
-            .iter()
-            .filter_map(|host| self.for_host(host)?.first());
-        for earlier in rivals.chain(self.by_name.get(&served.name)) {
-            served.handshakes.follow(&earlier.handshakes);
-        }
+    pub fn insert(&mut self, certificate: Arc<ServerCertificate>) {
+        self.inherit_handshake_history(&certificate);
 
-        self.remove(&served.name);
-        for host in &served.hosts {
-            let (map, key) = self.map_for(host);
-            let candidates = add(map.get(key), &served);
+        self.remove(&certificate.name);
+        for host in &certificate.hosts {
+            let (map, key) = self.map_and_key_mut(host);
+            let candidates = with_candidate(map.get(key), &certificate);
             map.insert(key.into(), candidates);
             self.lost.remove(host);
         }
-        if served.default {
-            self.default = Some(add(self.default.as_ref(), &served));
+        if certificate.default {
+            self.default = Some(with_candidate(self.default.as_ref(), &certificate));
         }
-        if served.requests_client_certificate() {
-            self.requesting += 1;
+        if certificate.requests_client_certificate() {
+            self.mtls_count += 1;
         }
-        if let Some(lists) = &served.lists {
-            self.lists.insert(lists);
+        if let Some(crls) = &certificate.crls {
+            self.crls.insert(crls);
         }
-        self.by_name.insert(served.name.clone(), served);
+        self.by_name.insert(certificate.name.clone(), certificate);
+    }
+
+    /// Tells a new certificate whether handshakes worked with the certificates whose clients it may
+    /// take over: those that serve its hosts now, and its own previous version.
+    fn inherit_handshake_history(&self, certificate: &ServerCertificate) {
+        let serving_now = certificate
+            .hosts
+            .iter()
+            .filter_map(|host| self.for_host(host)?.first());
+        let previous_version = self.by_name.get(&certificate.name);
+        for predecessor in serving_now.chain(previous_version) {
+            certificate.handshakes.inherit_from(&predecessor.handshakes);
+        }
     }
 
     /// Removes the certificate with this name.
     pub fn remove(&mut self, name: &Name) {
-        let Some(served) = self.by_name.remove(name) else {
+        let Some(certificate) = self.by_name.remove(name) else {
             return;
         };
-        if served.requests_client_certificate() {
-            self.requesting -= 1;
+        if certificate.requests_client_certificate() {
+            self.mtls_count -= 1;
         }
-        if let Some(lists) = &served.lists {
-            self.lists.remove(lists);
+        if let Some(crls) = &certificate.crls {
+            self.crls.remove(crls);
         }
 
-        for host in &served.hosts {
-            let (map, key) = self.map_for(host);
+        for host in &certificate.hosts {
+            let (map, key) = self.map_and_key_mut(host);
             if let Some(candidates) = map.get(key)
-                && let Some(remaining) = without(candidates, name)
+                && let Some(remaining) = without_candidate(candidates, name)
             {
                 map.insert(key.into(), remaining);
             } else {
                 map.remove(key);
                 let lost = LostHost {
                     certificate: name.clone(),
-                    requested_s: AtomicU64::new(0),
+                    requested_s: AtomicU64::new(NEVER_REQUESTED),
                 };
                 self.lost.insert(host.clone(), Arc::new(lost));
             }
@@ -138,11 +165,11 @@ impl Certificates {
         self.default = self
             .default
             .take()
-            .and_then(|candidates| without(&candidates, name));
+            .and_then(|candidates| without_candidate(&candidates, name));
     }
 
     /// Returns the map for a host or wildcard, and its key in that map.
-    fn map_for<'h>(&mut self, host: &'h str) -> (&mut Map<Box<str>, Candidates>, &'h str) {
+    fn map_and_key_mut<'h>(&mut self, host: &'h str) -> (&mut Map<Box<str>, Candidates>, &'h str) {
         match host.strip_prefix("*.") {
             Some(suffix) => (&mut self.wildcard, suffix),
             None => (&mut self.exact, host),
@@ -152,15 +179,17 @@ impl Certificates {
     /// Returns the certificate for a client: the one for the exact host in its ClientHello,
     /// otherwise the one for a matching wildcard (RFC 9525, section 6.3), otherwise the default. If
     /// there are several, it returns one with a signature algorithm that the client supports.
+    ///
+    /// If the host is lost, this also records that a client has asked for it.
     pub fn for_client(&self, hello: &ClientHello<'_>) -> Option<&Arc<ServerCertificate>> {
         let candidates = hello
             .server_name()
-            .and_then(|name| self.for_request(&name.to_ascii_lowercase()));
-        choose(candidates.or(self.defaults())?, hello.signature_schemes())
+            .and_then(|name| self.find_or_record_miss(&name.to_ascii_lowercase()));
+        choose_by_signature_scheme(candidates.or(self.defaults())?, hello.signature_schemes())
     }
 
     /// Returns the certificates for the host of a handshake. Records the time if the host is lost.
-    fn for_request(&self, host: &str) -> Option<&[Arc<ServerCertificate>]> {
+    fn find_or_record_miss(&self, host: &str) -> Option<&[Arc<ServerCertificate>]> {
         let candidates = self.for_host(host);
         if candidates.is_none()
             && let Some(lost) = self.find_lost(host)
@@ -180,10 +209,12 @@ impl Certificates {
     }
 
     /// Returns the lost hosts that no certificate covers, and that a client has asked for since
-    /// this time. With the epoch, it also returns the hosts that nobody has asked for.
+    /// this time. Pass [`Timestamp::EPOCH`] to include the hosts that nobody has asked for.
     pub fn lost(&self, since: Timestamp) -> impl Iterator<Item = (&String, &Arc<LostHost>)> {
         self.lost.iter().filter(move |(host, lost)| {
-            lost.requested_s.load(Relaxed) >= since.as_secs() && self.for_host(host).is_none()
+            let was_requested = lost.requested_s.load(Relaxed) >= since.as_secs();
+            // A wildcard may cover a host that has lost its exact certificate.
+            was_requested && self.for_host(host).is_none()
         })
     }
 
@@ -193,42 +224,47 @@ impl Certificates {
     pub(crate) fn may_serve(&self, host: &str, context: ClientAuthContext) -> bool {
         let candidates = self.mtls_candidates(host);
         !requests_client_certificate(candidates)
-            || candidates.iter().any(|served| served.context == context)
+            || candidates
+                .iter()
+                .any(|certificate| certificate.context == context)
     }
 
     /// True if this host verifies client certificates with these requirements.
     pub(crate) fn verifies_with(&self, host: &str, context: ClientAuthContext) -> bool {
         self.mtls_candidates(host)
             .iter()
-            .any(|served| served.context == context)
+            .any(|certificate| certificate.context == context)
     }
 
     /// True if every handshake for this host needs a client certificate.
     pub fn requires_client(&self, host: &str) -> bool {
         let candidates = self.mtls_candidates(host);
-        !candidates.is_empty() && candidates.iter().all(|served| served.requires_client)
+        !candidates.is_empty()
+            && candidates
+                .iter()
+                .all(|certificate| certificate.requires_client)
     }
 
-    /// Returns the certificates of a host. If no host has mTLS, it saves the lookup and returns
-    /// none.
+    /// Returns the candidates for a host, for the mTLS checks of each request. If no certificate
+    /// uses mTLS, there is nothing to check, so this skips the lookup and returns no candidates.
     fn mtls_candidates(&self, host: &str) -> &[Arc<ServerCertificate>] {
-        if self.requesting == 0 {
+        if self.mtls_count == 0 {
             return &[];
         }
         self.for_host(host).or(self.defaults()).unwrap_or_default()
     }
 
-    /// True if a list of any server certificate revokes the client's certificate, or any of its
+    /// True if a CRL of any server certificate revokes the client's certificate, or any of its
     /// issuers. The host does not matter, because a revocation is a statement of the CA.
     pub fn is_revoked(&self, chain: &ClientChain) -> bool {
-        self.lists.revokes(chain)
+        self.crls.revokes(chain)
     }
 
     /// Returns the revocation lists of each certificate that requests client certificates.
     pub fn crls(&self) -> impl Iterator<Item = (&Name, &[CrlInfo])> {
-        self.by_name
-            .iter()
-            .filter_map(|(name, served)| Some((name, served.lists.as_ref()?.info.as_slice())))
+        self.by_name.iter().filter_map(|(name, certificate)| {
+            Some((name, certificate.crls.as_ref()?.info.as_slice()))
+        })
     }
 
     /// Returns how specifically a certificate matches this host, or `None` if only the default
@@ -263,38 +299,40 @@ impl Certificates {
             });
         }
         Some(CertificateMatch {
-            specificity: 0,
+            specificity: DEFAULT_SPECIFICITY,
             is_generated: is_generated(self.defaults()?),
         })
     }
 
-    /// True if a certificate from `gwctl` has this host, also if one from Kubernetes is more
+    /// True if a user-managed certificate covers this host, even if a generated one is more
     /// specific.
-    pub fn has_own_for(&self, host: &str) -> bool {
-        let is_own = |candidates: &Candidates| !is_generated(candidates);
-        self.exact.get(host).is_some_and(is_own) || self.wildcard_for(host).is_some_and(is_own)
+    pub fn has_user_managed_for(&self, host: &str) -> bool {
+        let is_user_managed = |candidates: &Candidates| !is_generated(candidates);
+        self.exact.get(host).is_some_and(is_user_managed)
+            || self.wildcard_for(host).is_some_and(is_user_managed)
     }
 
     /// Returns the certificates for a host, or `None` if neither a name nor a wildcard matches.
     fn for_host(&self, host: &str) -> Option<&[Arc<ServerCertificate>]> {
         let closest = preferred(self.exact.get(host).or_else(|| self.wildcard_for(host))?);
-        if self.requesting == 0 || !is_generated(closest) {
+        if self.mtls_count == 0 || !is_generated(closest) {
             return Some(closest);
         }
 
-        // A certificate from Kubernetes must not turn off mTLS for a host.
-        match self.own_fallback(host) {
+        // A generated certificate must not turn off the mTLS that a less specific user-managed
+        // certificate sets up for this host.
+        match self.user_managed_fallback(host) {
             Some(fallback) if requests_client_certificate(fallback) => Some(fallback),
             _ => Some(closest),
         }
     }
 
-    /// Returns the certificates from `gwctl` that cover a host by a wildcard, or else as the
+    /// Returns the user-managed certificates that cover a host by a wildcard, or else as the
     /// default.
-    fn own_fallback(&self, host: &str) -> Option<&[Arc<ServerCertificate>]> {
+    fn user_managed_fallback(&self, host: &str) -> Option<&[Arc<ServerCertificate>]> {
         let mut fallbacks = self.wildcard_for(host).into_iter().chain(&self.default);
-        let own = fallbacks.find(|candidates| !is_generated(candidates))?;
-        Some(preferred(own))
+        let user_managed = fallbacks.find(|candidates| !is_generated(candidates))?;
+        Some(preferred(user_managed))
     }
 
     fn wildcard_for(&self, host: &str) -> Option<&Candidates> {
@@ -308,7 +346,9 @@ impl Certificates {
 
     /// Returns the chain and key of the certificate with this name.
     pub fn key(&self, name: &Name) -> Option<Arc<CertifiedKey>> {
-        self.by_name.get(name).map(|served| served.key.clone())
+        self.by_name
+            .get(name)
+            .map(|certificate| certificate.key.clone())
     }
 
     /// Returns all certificates, sorted by name.
@@ -317,10 +357,10 @@ impl Certificates {
     }
 
     /// Returns when each certificate expires.
-    pub fn ends(&self) -> impl Iterator<Item = (&Name, Timestamp)> {
+    pub fn expiry_times(&self) -> impl Iterator<Item = (&Name, Timestamp)> {
         self.by_name
             .iter()
-            .map(|(name, served)| (name, Timestamp::from_secs(served.not_after_s)))
+            .map(|(name, certificate)| (name, Timestamp::from_secs(certificate.not_after_s)))
     }
 
     /// True if there are no certificates.
@@ -333,30 +373,32 @@ impl Certificates {
 fn requests_client_certificate(candidates: &[Arc<ServerCertificate>]) -> bool {
     candidates
         .iter()
-        .any(|served| served.requests_client_certificate())
+        .any(|certificate| certificate.requests_client_certificate())
 }
 
-/// True if all these candidates are from Kubernetes.
+/// True if all these candidates are generated. They sort last, so the first candidate decides.
 fn is_generated(candidates: &[Arc<ServerCertificate>]) -> bool {
     candidates
         .first()
         .is_some_and(|first| first.name.belongs_to_controller())
 }
 
-/// Leaves out the certificates from Kubernetes, unless there are no others.
+/// Leaves out the generated certificates, unless there are no others.
 fn preferred(candidates: &[Arc<ServerCertificate>]) -> &[Arc<ServerCertificate>] {
-    match candidates.partition_point(|served| !served.name.belongs_to_controller()) {
+    match candidates.partition_point(|certificate| !certificate.name.belongs_to_controller()) {
         0 => candidates,
-        count => &candidates[..count],
+        user_managed => &candidates[..user_managed],
     }
 }
 
 /// Returns the first candidate whose key fits the client's signature schemes, or else the first.
-fn choose<'c>(
+fn choose_by_signature_scheme<'c>(
     candidates: &'c [Arc<ServerCertificate>],
     schemes: &[SignatureScheme],
 ) -> Option<&'c Arc<ServerCertificate>> {
-    let fits = |served: &&Arc<ServerCertificate>| served.key.key.choose_scheme(schemes).is_some();
+    let fits = |certificate: &&Arc<ServerCertificate>| {
+        certificate.key.key.choose_scheme(schemes).is_some()
+    };
     match candidates {
         [only] => Some(only),
         several => several.iter().find(fits).or(several.first()),
@@ -364,32 +406,37 @@ fn choose<'c>(
 }
 
 /// Returns the candidates with one more certificate, in the order of [`Candidates`].
-fn add(candidates: Option<&Candidates>, served: &Arc<ServerCertificate>) -> Candidates {
-    let mut all: Vec<_> = candidates
+fn with_candidate(
+    candidates: Option<&Candidates>,
+    certificate: &Arc<ServerCertificate>,
+) -> Candidates {
+    let mut sorted: Vec<_> = candidates
         .into_iter()
         .flat_map(|candidates| candidates.iter().cloned())
         .collect();
     // A certificate may contain a host twice.
-    all.retain(|other| other.name != served.name);
-    all.push(served.clone());
+    sorted.retain(|other| other.name != certificate.name);
+    sorted.push(certificate.clone());
 
-    all.sort_by(|a, b| {
-        b.not_after_s
-            .cmp(&a.not_after_s)
-            .then_with(|| a.name.cmp(&b.name))
+    sorted.sort_by_key(|candidate| {
+        let is_generated = candidate.name.belongs_to_controller();
+        (
+            is_generated,
+            Reverse(candidate.not_after_s),
+            candidate.name.clone(),
+        )
     });
-    all.sort_by_key(|served| served.name.belongs_to_controller());
-    all.into()
+    sorted.into()
 }
 
 /// Returns the candidates without this certificate, or `None` if none is left.
-fn without(candidates: &Candidates, name: &Name) -> Option<Candidates> {
-    let left: Candidates = candidates
+fn without_candidate(candidates: &Candidates, name: &Name) -> Option<Candidates> {
+    let remaining: Candidates = candidates
         .iter()
-        .filter(|served| served.name != *name)
+        .filter(|certificate| certificate.name != *name)
         .cloned()
         .collect();
-    (!left.is_empty()).then_some(left)
+    (!remaining.is_empty()).then_some(remaining)
 }
 
 #[cfg(test)]
@@ -402,7 +449,7 @@ mod tests {
             .and_then(|host| certificates.for_host(host))
             .or(certificates.defaults());
         Some(
-            choose(candidates?, &[SignatureScheme::ECDSA_NISTP256_SHA256])?
+            choose_by_signature_scheme(candidates?, &[SignatureScheme::ECDSA_NISTP256_SHA256])?
                 .name
                 .to_string(),
         )
@@ -456,12 +503,12 @@ mod tests {
     fn a_host_is_lost_until_a_certificate_covers_it_again() {
         let mut all = Certificates::new(Tickets::off(), RandomState::new());
         let put = |all: &mut Certificates, hosts: &[&str]| {
-            let served = compile(
+            let certificate = compile(
                 &Name::new("shop").unwrap(),
                 &self_signed(hosts, true),
                 &Tickets::off(),
             );
-            all.insert(Arc::new(served.unwrap()));
+            all.insert(Arc::new(certificate.unwrap()));
         };
         let lost = |all: &Certificates, since_s: u64| -> Vec<String> {
             all.lost(Timestamp::from_secs(since_s))
@@ -471,12 +518,12 @@ mod tests {
         put(&mut all, &["a.example", "*.shop.example"]);
         put(&mut all, &["b.example"]);
         assert_eq!(lost(&all, 0), ["*.shop.example", "a.example"]);
-        assert!(all.for_request("scanned.example").is_none());
+        assert!(all.find_or_record_miss("scanned.example").is_none());
         assert!(
             lost(&all, 1).is_empty(),
             "no client has asked for a lost host"
         );
-        assert!(all.for_request("eu.shop.example").is_none());
+        assert!(all.find_or_record_miss("eu.shop.example").is_none());
         assert_eq!(lost(&all, 1), ["*.shop.example"]);
         put(&mut all, &["*.example", "*.shop.example"]);
         assert!(lost(&all, 0).is_empty());
@@ -487,11 +534,11 @@ mod tests {
         let mut all = Certificates::new(Tickets::off(), RandomState::new());
         for (name, not_after_s) in [("k8s.p.a", 9), ("own", 5)] {
             let name = Name::new(name).unwrap();
-            let served =
+            let certificate =
                 compile(&name, &self_signed(&["a.example"], true), &Tickets::off()).unwrap();
             all.insert(Arc::new(ServerCertificate {
                 not_after_s,
-                ..served
+                ..certificate
             }));
         }
         assert_eq!(all.for_host("a.example").unwrap().len(), 1);
@@ -532,11 +579,11 @@ mod tests {
         let mut all = Certificates::new(Tickets::off(), RandomState::new());
         for (name, not_after_s) in [("a", 5), ("b", 7), ("c", 6)] {
             let name = Name::new(name).unwrap();
-            let served =
+            let certificate =
                 compile(&name, &self_signed(&["a.example"], false), &Tickets::off()).unwrap();
             all.insert(Arc::new(ServerCertificate {
                 not_after_s,
-                ..served
+                ..certificate
             }));
         }
         assert_eq!(name_for(&all, Some("a.example")).as_deref(), Some("b"));

@@ -8,14 +8,15 @@ use x509_parser::{
     prelude::{FromDer, X509Certificate},
 };
 
-use super::certificate::{CHAIN_MAX, CertificateInfo, certificates};
+use super::certificate::{CHAIN_MAX, CertificateInfo, read_certificates};
 
 /// The properties of a chain that decide whether clients accept it.
 #[derive(Debug)]
 pub struct ChainInfo {
     leaf: CertificateInfo,
-    others: Vec<CertificateInfo>,
-    /// True if the leaf has links to its CA, as all leaves of public CAs have.
+    intermediates: Vec<CertificateInfo>,
+    /// True if the leaf has the extension Authority Information Access, as all leaves of public CAs
+    /// do.
     links_to_issuer: bool,
     /// False if the leaf is only for other purposes, such as for clients.
     is_for_servers: bool,
@@ -28,13 +29,13 @@ impl ChainInfo {
             return None;
         }
 
-        let chain = certificates(&spec.chain, CHAIN_MAX).ok()?;
-        let (leaf, others) = chain.split_first()?;
+        let chain = read_certificates(&spec.chain, CHAIN_MAX).ok()?;
+        let (leaf, intermediates) = chain.split_first()?;
         let (_, parsed) = X509Certificate::from_der(leaf).ok()?;
         let usage = parsed.extended_key_usage().ok()?;
         Some(Self {
             leaf: CertificateInfo::from_der(leaf).ok()?,
-            others: others
+            intermediates: intermediates
                 .iter()
                 .filter_map(|der| CertificateInfo::from_der(der).ok())
                 .collect(),
@@ -56,7 +57,9 @@ impl ChainInfo {
         let is_issuer = |other: &CertificateInfo| {
             other.subject == self.leaf.issuer && other.not_after_s >= now.as_secs()
         };
-        if !self.others.is_empty() && !self.is_self_signed() && !self.others.iter().any(is_issuer) {
+        // A chain without any intermediates may be correct, so only `find_risk` mentions it.
+        let should_have_issuer = !self.intermediates.is_empty() && !self.is_self_signed();
+        if should_have_issuer && !self.intermediates.iter().any(is_issuer) {
             return Some(format!(
                 "its issuer {} is missing from the chain, or has expired",
                 self.leaf.issuer
@@ -74,7 +77,9 @@ impl ChainInfo {
     /// Says why clients may refuse a new chain at this time. `old` is the chain that it
     /// replaces.
     pub fn find_risk(&self, old: Option<&Self>, now: Timestamp) -> Option<&'static str> {
-        let needs_issuer = old.map_or(self.links_to_issuer, |old| !old.others.is_empty());
+        // Intermediates are expected if the old chain had some, or else if the CA seems to be
+        // public.
+        let needs_issuer = old.map_or(self.links_to_issuer, |old| !old.intermediates.is_empty());
         if self.leaf.not_after_s < now.as_secs() {
             Some("it has expired")
         } else if !self.is_for_servers && old.is_some_and(|old| old.is_for_servers) {
@@ -82,7 +87,7 @@ impl ChainInfo {
         } else if self.is_self_signed() {
             let was_issued_by_ca = old.is_some_and(|old| !old.is_self_signed());
             was_issued_by_ca.then_some("it is self-signed, unlike the one before")
-        } else if self.others.is_empty() && needs_issuer {
+        } else if self.intermediates.is_empty() && needs_issuer {
             Some("its chain has no intermediate certificate. Use fullchain.pem, not cert.pem")
         } else {
             None

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::certificate::PROVIDER;
 
 /// The path prefix of HTTP-01 challenges.
-const PATH: &str = "/.well-known/acme-challenge/";
+const PATH_PREFIX: &str = "/.well-known/acme-challenge/";
 /// The ALPN protocol of TLS-ALPN-01 challenges.
 const PROTOCOL: &[u8] = b"acme-tls/1";
 /// How long an answer is stored. A CA validates it within seconds.
@@ -76,7 +76,7 @@ impl Challenges {
         answers.retain(|_, stored| stored.is_fresh());
 
         let name = match &answer {
-            ChallengeAnswer::Http { token, .. } => format!("{PATH}{token}"),
+            ChallengeAnswer::Http { token, .. } => format!("{PATH_PREFIX}{token}"),
             ChallengeAnswer::Tls { host, .. } => host.clone(),
         };
         if answers.len() < ANSWERS_MAX {
@@ -94,7 +94,7 @@ impl Challenges {
 
     /// Returns the content for this path, if it is the path of a challenge.
     pub fn content(&self, path: &str) -> Option<String> {
-        if !self.has_answers.load(Relaxed) || !path.starts_with(PATH) {
+        if !self.has_answers.load(Relaxed) || !path.starts_with(PATH_PREFIX) {
             return None;
         }
         match self.find(path)? {

@@ -19,7 +19,7 @@ use x509_parser::{
 };
 
 use super::{
-    certificate::{CertificateInfo, PROVIDER, certificates},
+    certificate::{CertificateInfo, PROVIDER, read_certificates},
     crl::{CrlInfo, RevocationLists},
     distinguished_name,
     tickets::ClientAuthContext,
@@ -48,10 +48,11 @@ type FieldError = (&'static str, String);
 /// How client certificates are requested and verified.
 pub(super) struct ClientVerification {
     pub(super) verifier: Arc<ClientVerifier>,
-    /// Identifies these requirements, without the revocation lists. So a new list ends no
-    /// connection of other clients.
+    /// A hash of the mode and the CAs, which each request compares with that of its connection. It
+    /// leaves out the CRLs, so that a new CRL does not end the connections of all clients.
     pub(super) context: ClientAuthContext,
-    /// Identifies these requirements with the lists. A session can be resumed only under the same.
+    /// Like `context`, but with the CRLs. A session can be resumed only while this hash is the
+    /// same.
     pub(super) ticket_context: ClientAuthContext,
     /// True if targets get the complete certificate of the client.
     pub(super) forwards_certificate: bool,
@@ -68,11 +69,11 @@ impl ClientVerification {
             ClientMode::Required => b"required ",
             ClientMode::Optional => b"optional ",
         };
-        let context = hash(mode, &spec.ca);
+        let context = hash_context(mode, &spec.ca);
         let (ticket_context, verifier) = if spec.crl.is_empty() {
             (context, Arc::new(build_verifier(spec)?))
         } else {
-            let ticket_context = hash(&context.0, &spec.crl);
+            let ticket_context = hash_context(&context.0, &spec.crl);
             (ticket_context, shared_verifier(spec, ticket_context)?)
         };
         Ok(Self {
@@ -88,7 +89,7 @@ impl ClientVerification {
 /// invalid.
 pub fn describe_crls(spec: &ClientAuth) -> Vec<CrlInfo> {
     ClientVerification::compile(spec)
-        .map(|client| client.verifier.lists.info.clone())
+        .map(|client| client.verifier.crls.info.clone())
         .unwrap_or_default()
 }
 
@@ -101,29 +102,29 @@ pub fn find_lost_crl(old: &ClientAuth, remaining: &[&ClientAuth]) -> Option<CrlI
         .filter_map(|spec| ClientVerification::compile(spec).ok())
         .collect();
 
-    let lists: Vec<_> = remaining
+    let crls: Vec<_> = remaining
         .iter()
-        .map(|client| &*client.verifier.lists)
+        .map(|client| &*client.verifier.crls)
         .collect();
     let trusted: Vec<_> = remaining
         .iter()
-        .flat_map(|client| client.verifier.trusted.single.iter())
+        .flat_map(|client| client.verifier.trusted.pinned.iter())
         .collect();
-    old.verifier.lists.find_lost(&lists, &trusted).cloned()
+    old.verifier.crls.find_lost(&crls, &trusted).cloned()
 }
 
 /// Returns the CAs of these settings in DER format, or nothing if they are invalid.
 pub fn authorities(spec: &ClientAuth) -> BTreeSet<Vec<u8>> {
-    let authorities = certificates(&spec.ca, ROOTS_MAX).unwrap_or_default();
+    let authorities = read_certificates(&spec.ca, ROOTS_MAX).unwrap_or_default();
     authorities.iter().map(|der| der.to_vec()).collect()
 }
 
-fn hash(prefix: &[u8], text: &str) -> ClientAuthContext {
-    let mut hash = digest::Context::new(&digest::SHA256);
-    hash.update(prefix);
-    hash.update(text.as_bytes());
+fn hash_context(prefix: &[u8], text: &str) -> ClientAuthContext {
+    let mut sha256 = digest::Context::new(&digest::SHA256);
+    sha256.update(prefix);
+    sha256.update(text.as_bytes());
     let mut context = [0; 32];
-    context.copy_from_slice(hash.finish().as_ref());
+    context.copy_from_slice(sha256.finish().as_ref());
     ClientAuthContext(context)
 }
 
@@ -154,7 +155,7 @@ fn find_verifier(id: ClientAuthContext) -> Option<Arc<ClientVerifier>> {
 
 fn build_verifier(spec: &ClientAuth) -> Result<ClientVerifier, FieldError> {
     let authorities =
-        certificates(&spec.ca, ROOTS_MAX).map_err(|error| ("client.ca", error.to_string()))?;
+        read_certificates(&spec.ca, ROOTS_MAX).map_err(|error| ("client.ca", error.to_string()))?;
     let mut roots = RootCertStore::empty();
     for authority in &authorities {
         if let Err(error) = roots.add(authority.clone()) {
@@ -165,9 +166,9 @@ fn build_verifier(spec: &ClientAuth) -> Result<ClientVerifier, FieldError> {
 
     let trusted = Trusted {
         roots: Arc::new(roots),
-        single: authorities.into(),
+        pinned: authorities.into(),
     };
-    let lists = RevocationLists::read(&spec.crl, &trusted.single, &trusted.roots)
+    let crls = RevocationLists::read(&spec.crl, &trusted.pinned, &trusted.roots)
         .map_err(|error| ("client.crl", error))?;
 
     let mut builder =
@@ -175,13 +176,13 @@ fn build_verifier(spec: &ClientAuth) -> Result<ClientVerifier, FieldError> {
     if spec.mode == ClientMode::Optional {
         builder = builder.allow_unauthenticated();
     }
-    let signed = builder
+    let ca_verifier = builder
         .build()
         .map_err(|error| ("client.ca", error.to_string()))?;
     Ok(ClientVerifier {
         trusted,
-        signed,
-        lists: Arc::new(lists),
+        ca_verifier,
+        crls: Arc::new(crls),
     })
 }
 
@@ -211,8 +212,9 @@ impl ClientCertificate {
             .and_then(|name| name.as_str().ok());
         let names = alternative_names(&parsed);
 
-        let encoded_names: Vec<String> = names.iter().map(|name| list_item(name)).collect();
+        let encoded_names: Vec<String> = names.iter().map(|name| encode_list_item(name)).collect();
         let encoded_certificate = if forwards_certificate {
+            // A byte sequence in a structured field: Base64 between colons.
             format!(":{}:", STANDARD.encode(der))
         } else {
             String::new()
@@ -267,7 +269,7 @@ fn alternative_names(certificate: &X509Certificate<'_>) -> Vec<String> {
 
 /// Encodes a name for a comma-separated list: `%`, `,` and all bytes that are not printable ASCII
 /// become `%XX`.
-fn list_item(name: &str) -> String {
+fn encode_list_item(name: &str) -> String {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b',');
     utf8_percent_encode(name, ESCAPED).to_string()
 }

@@ -33,7 +33,7 @@ use super::{
 /// The maximum number of lists of a server certificate.
 const LISTS_MAX: usize = 100;
 
-/// The next value for [`AllLists::version`].
+/// The next value for [`CrlIndex::version`].
 static NEXT_VERSION: AtomicU64 = AtomicU64::new(1);
 
 /// The properties of a revocation list, in readable form.
@@ -57,13 +57,22 @@ pub(crate) struct RevocationLists {
     pub(crate) info: Vec<CrlInfo>,
 }
 
-/// The revocation lists of all server certificates of a Plan. Clones share their data.
+/// The revocation lists of all server certificates of the compiled config. Clones share their data.
 #[derive(Clone, Default)]
-pub(super) struct AllLists {
-    /// The lists by their address, each with the number of certificates that share it.
-    shared: OrdMap<usize, (Arc<RevocationLists>, usize)>,
-    /// Identifies the contents within this process. It is 0 before the first list.
+pub(super) struct CrlIndex {
+    /// Keyed by the address of the `Arc`. Certificates with the same settings share one `Arc`, so
+    /// their lists are searched only once.
+    shared: OrdMap<usize, SharedLists>,
+    /// Identifies the contents within this process. It is 0 before the first list, which matches
+    /// the default [`RevocationCheck`]: nothing is revoked.
     version: u64,
+}
+
+#[derive(Clone)]
+struct SharedLists {
+    lists: Arc<RevocationLists>,
+    /// The number of server certificates with these lists.
+    users: usize,
 }
 
 /// A trusted CA, and the certificates that it has revoked.
@@ -77,6 +86,7 @@ struct Authority {
     lists: Vec<ListVersion>,
     /// True if the CA itself is revoked, and with it all its certificates.
     is_revoked: bool,
+    /// The serial numbers of the revoked certificates.
     serials: HashSet<Box<[u8]>>,
 }
 
@@ -119,6 +129,7 @@ impl ListVersion {
 
     /// True if this list covers the certificates of `old`, and is not older.
     fn supersedes(&self, old: &Self) -> bool {
+        // A partial list replaces only a list of the same partition.
         if self.scope.is_some() && self.scope != old.scope {
             return false;
         }
@@ -136,7 +147,7 @@ impl ListVersion {
 
 /// A certificate, with the fields by which a list names it.
 #[derive(Debug)]
-struct Issued {
+struct IssuedCertificate {
     issuer: Box<[u8]>,
     serial: Box<[u8]>,
     der: Box<[u8]>,
@@ -145,14 +156,14 @@ struct Issued {
 /// The certificates that a client has presented, so that an open connection can check them again.
 #[derive(Debug)]
 pub struct ClientChain {
-    presented: Vec<Issued>,
+    presented: Vec<IssuedCertificate>,
     last_check: Cell<RevocationCheck>,
 }
 
 /// The cached result of a search in the revocation lists.
 #[derive(Debug, Clone, Copy, Default)]
 struct RevocationCheck {
-    /// The [`AllLists::version`] for which the result holds.
+    /// The [`CrlIndex::version`] for which the result holds.
     version: u64,
     is_revoked: bool,
 }
@@ -162,7 +173,7 @@ impl ClientChain {
     pub fn new(presented: &[CertificateDer<'_>]) -> Self {
         let presented = presented
             .iter()
-            .filter_map(|der| Issued::read(der))
+            .filter_map(|der| IssuedCertificate::read(der))
             .collect();
         Self {
             presented,
@@ -171,26 +182,31 @@ impl ClientChain {
     }
 }
 
-impl AllLists {
+impl CrlIndex {
     /// Adds the lists of a server certificate.
     pub(super) fn insert(&mut self, lists: &Arc<RevocationLists>) {
         if lists.info.is_empty() {
             return;
         }
         let address = Arc::as_ptr(lists).addr();
-        let users = self.shared.get(&address).map_or(0, |(_, users)| *users);
-        self.shared.insert(address, (lists.clone(), users + 1));
+        let users = self.shared.get(&address).map_or(0, |entry| entry.users);
+        let entry = SharedLists {
+            lists: lists.clone(),
+            users: users + 1,
+        };
+        self.shared.insert(address, entry);
         self.version = NEXT_VERSION.fetch_add(1, Relaxed);
     }
 
     /// Removes the lists of a server certificate, unless another one shares them.
     pub(super) fn remove(&mut self, lists: &Arc<RevocationLists>) {
         let address = Arc::as_ptr(lists).addr();
-        let Some((lists, users)) = self.shared.remove(&address) else {
+        let Some(mut entry) = self.shared.remove(&address) else {
             return;
         };
-        if users > 1 {
-            self.shared.insert(address, (lists, users - 1));
+        if entry.users > 1 {
+            entry.users -= 1;
+            self.shared.insert(address, entry);
         }
         self.version = NEXT_VERSION.fetch_add(1, Relaxed);
     }
@@ -211,14 +227,14 @@ impl AllLists {
         is_revoked
     }
 
-    fn contains(&self, issued: &Issued) -> bool {
+    fn contains(&self, issued: &IssuedCertificate) -> bool {
         self.shared
             .values()
-            .any(|(lists, _)| lists.contains(issued))
+            .any(|entry| entry.lists.contains(issued))
     }
 }
 
-impl Issued {
+impl IssuedCertificate {
     fn read(der: &[u8]) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(der).ok()?;
         Some(Self {
@@ -249,7 +265,9 @@ impl Authority {
         })
     }
 
-    fn revokes(&self, issued: &Issued) -> bool {
+    /// True if this CA has issued the certificate, and either of them is revoked. In case of doubt,
+    /// the certificate counts as revoked.
+    fn revokes(&self, issued: &IssuedCertificate) -> bool {
         if *self.name != *issued.issuer {
             return false;
         }
@@ -260,7 +278,8 @@ impl Authority {
         let Ok((_, parsed)) = X509Certificate::from_der(&issued.der) else {
             return true;
         };
-        // A CA often has the same serial number as the first certificate that it has issued.
+        // A self-signed CA often has the same serial number as the first certificate that it has
+        // issued. Revoking that certificate must not revoke the CA.
         let is_itself = *parsed.public_key().subject_public_key.data == *self.key;
         if is_itself {
             return false;
@@ -295,11 +314,11 @@ impl RevocationLists {
             return Ok(lists);
         }
 
-        let all: Vec<_> = CertificateRevocationListDer::pem_slice_iter(pem.as_bytes())
+        let encoded_lists: Vec<_> = CertificateRevocationListDer::pem_slice_iter(pem.as_bytes())
             .take(LISTS_MAX + 1)
             .collect::<Result<_, _>>()
             .map_err(|error| format!("is not valid PEM: {error}"))?;
-        if all.is_empty() || all.len() > LISTS_MAX {
+        if encoded_lists.is_empty() || encoded_lists.len() > LISTS_MAX {
             return Err(format!(
                 "must have 1 to {LISTS_MAX} lists that begin with -----BEGIN X509 CRL-----"
             ));
@@ -313,7 +332,7 @@ impl RevocationLists {
         for certificate in &trusted {
             lists.add_authority(certificate);
         }
-        for (index, der) in all.iter().enumerate() {
+        for (index, der) in encoded_lists.iter().enumerate() {
             lists
                 .add_list(der, roots)
                 .map_err(|error| format!("list {} {error}", index + 1))?;
@@ -377,13 +396,14 @@ impl RevocationLists {
         check_extensions(der, roots)
     }
 
-    /// Marks the trusted CAs that a list revokes, and the trusted CAs below them. Their clients
-    /// need not present them.
+    /// Marks the trusted CAs that a list revokes, and the trusted CAs below them. This is needed
+    /// because a client does not have to present a trusted CA in its chain.
     fn mark_revoked_authorities(&mut self, trusted: &[X509Certificate<'_>]) {
         let mut valid: Vec<_> = trusted
             .iter()
-            .filter_map(|parsed| Some((parsed, Issued::read(parsed.as_raw())?)))
+            .filter_map(|parsed| Some((parsed, IssuedCertificate::read(parsed.as_raw())?)))
             .collect();
+        // Each revoked CA may revoke further ones, so the search starts again until it finds none.
         while let Some(index) = valid.iter().position(|(_, issued)| self.contains(issued)) {
             let (revoked, _) = valid.swap_remove(index);
             if let Some(authority) = self.authority_of(revoked) {
@@ -399,7 +419,7 @@ impl RevocationLists {
         trusted: &[&CertificateDer<'_>],
     ) -> Option<&CrlInfo> {
         for authority in &self.authorities {
-            let kept: Vec<&ListVersion> = remaining
+            let successors: Vec<&ListVersion> = remaining
                 .iter()
                 .flat_map(|lists| &lists.authorities)
                 .filter(|other| other.name == authority.name && other.key == authority.key)
@@ -409,7 +429,7 @@ impl RevocationLists {
             let lost = authority
                 .lists
                 .iter()
-                .find(|old| !kept.iter().any(|new| new.supersedes(old)));
+                .find(|old| !successors.iter().any(|new| new.supersedes(old)));
             if let Some(lost) = lost
                 && trusted.iter().any(|der| authority.chains_to(der))
             {
@@ -419,7 +439,7 @@ impl RevocationLists {
         None
     }
 
-    fn contains(&self, issued: &Issued) -> bool {
+    fn contains(&self, issued: &IssuedCertificate) -> bool {
         self.authorities
             .iter()
             .any(|authority| authority.revokes(issued))
@@ -428,7 +448,7 @@ impl RevocationLists {
     /// True if the lists revoke this certificate, or a trusted CA that has issued it.
     pub(super) fn revokes(&self, der: &[u8]) -> bool {
         !self.authorities.is_empty()
-            && Issued::read(der).is_some_and(|issued| self.contains(&issued))
+            && IssuedCertificate::read(der).is_some_and(|issued| self.contains(&issued))
     }
 }
 

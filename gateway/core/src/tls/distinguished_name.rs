@@ -1,5 +1,8 @@
 //! Distinguished names in the string format of RFC 4514: `CN=api,O=Acme`. Each name has one
 //! canonical string, so names can be compared as strings.
+//!
+//! A name is a sequence of relative distinguished names (RDNs), separated by `,`. An RDN usually
+//! has one attribute, but can have several, joined by `+`.
 
 use std::{fmt::Write, str::Chars};
 
@@ -32,36 +35,36 @@ const SEPARATORS: [char; 2] = [',', '+'];
 
 /// Formats a certificate's subject or issuer.
 pub(super) fn to_text(name: &X509Name<'_>) -> String {
-    let mut parts: Vec<String> = name
+    let mut rdns: Vec<String> = name
         .iter_rdn()
-        .map(|part| join(part.iter().map(format_attribute).collect()))
+        .map(|rdn| join_rdn(rdn.iter().map(format_attribute).collect()))
         .collect();
     // The string begins with the last RDN of the name (section 2.1).
-    parts.reverse();
-    parts.join(",")
+    rdns.reverse();
+    rdns.join(",")
 }
 
 /// Converts a user-written name to its canonical string. Spaces around separators, the style of
 /// escapes and the case of attribute types are ignored. Returns `None` for an invalid name.
 pub fn canonical(text: &str) -> Option<String> {
     let mut rest = text;
-    let mut parts = Vec::new();
+    let mut rdns = Vec::new();
     let mut attributes = Vec::new();
     loop {
         let (attribute, tail) = read_attribute(rest)?;
         attributes.push(attribute);
         if !tail.starts_with('+') {
-            parts.push(join(std::mem::take(&mut attributes)));
+            rdns.push(join_rdn(std::mem::take(&mut attributes)));
         }
         match tail.strip_prefix(SEPARATORS) {
             Some(next) => rest = next,
-            None => return Some(parts.join(",")),
+            None => return Some(rdns.join(",")),
         }
     }
 }
 
 /// Joins the attributes of one RDN. They are sorted, because their order has no meaning.
-fn join(mut attributes: Vec<String>) -> String {
+fn join_rdn(mut attributes: Vec<String>) -> String {
     attributes.sort_unstable();
     attributes.join("+")
 }
@@ -75,6 +78,8 @@ fn format_attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     match (short, attribute.as_str()) {
         (Some(name), Ok(value)) => format!("{name}={}", escape(value)),
         (name, _) => {
+            // Any other attribute is written as `#` and its DER encoding in hexadecimal (section
+            // 2.4).
             let der = attribute.attr_value().to_der_vec().unwrap_or_default();
             format!("{}=#{}", name.unwrap_or(&oid), base::hex::encode(&der))
         }
@@ -90,7 +95,7 @@ fn escape(value: &str) -> String {
             '"' | '+' | ',' | ';' | '<' | '>' | '\\' => text.extend(['\\', character]),
             '#' if offset == 0 => text.push_str("\\#"),
             ' ' if offset == 0 || is_last => text.push_str("\\ "),
-            _ if character.is_control() => push_pairs(&mut text, character),
+            _ if character.is_control() => push_hex_escapes(&mut text, character),
             _ => text.push(character),
         }
     }
@@ -104,13 +109,13 @@ pub(super) fn to_ascii(text: &str) -> String {
         if character.is_ascii() {
             ascii.push(character)
         } else {
-            push_pairs(&mut ascii, character)
+            push_hex_escapes(&mut ascii, character)
         }
     }
     ascii
 }
 
-fn push_pairs(text: &mut String, character: char) {
+fn push_hex_escapes(text: &mut String, character: char) {
     for byte in character.encode_utf8(&mut [0; 4]).bytes() {
         // Writing to a String never fails.
         let _ = write!(text, "\\{byte:02X}");
@@ -187,7 +192,7 @@ fn read_escape(characters: &mut Chars<'_>) -> Option<u8> {
         _ => {
             let high = first.to_digit(16)?;
             let low = characters.next()?.to_digit(16)?;
-            u8::try_from(high << 4 | low).ok()
+            u8::try_from((high << 4) | low).ok()
         }
     }
 }

@@ -23,8 +23,8 @@ pub struct HandshakeCounts {
 }
 
 impl HandshakeCounts {
-    /// Records the counts of a certificate whose clients this one takes over.
-    pub(super) fn follow(&self, earlier: &Self) {
+    /// Remembers whether handshakes worked with a certificate whose clients this one takes over.
+    pub(super) fn inherit_from(&self, earlier: &Self) {
         let has_mostly_succeeded = earlier.succeeded.load(Relaxed) > earlier.failed.load(Relaxed);
         if earlier.worked_before() || has_mostly_succeeded {
             self.worked_before.store(true, Relaxed);

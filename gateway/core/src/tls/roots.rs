@@ -32,14 +32,14 @@ pub enum ReadTrustedError {
 /// Fails if the text has no certificate, or an invalid one.
 pub fn read_trusted(pem: &str) -> Result<Trusted, ReadTrustedError> {
     let mut roots = RootCertStore::empty();
-    let mut single = Vec::new();
+    let mut pinned = Vec::new();
     for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
         let certificate = certificate.map_err(ReadTrustedError::Pem)?;
-        single.push(certificate.clone());
+        pinned.push(certificate.clone());
         roots
             .add(certificate)
             .map_err(|error| ReadTrustedError::Certificate {
-                number: single.len(),
+                number: pinned.len(),
                 error,
             })?;
     }
@@ -49,7 +49,7 @@ pub fn read_trusted(pem: &str) -> Result<Trusted, ReadTrustedError> {
     }
     Ok(Trusted {
         roots: Arc::new(roots),
-        single: single.into(),
+        pinned: pinned.into(),
     })
 }
 
@@ -57,7 +57,7 @@ pub fn read_trusted(pem: &str) -> Result<Trusted, ReadTrustedError> {
 pub fn trusted_by_system() -> Trusted {
     Trusted {
         roots: system_roots().clone(),
-        single: Arc::from([]),
+        pinned: Arc::from([]),
     }
 }
 

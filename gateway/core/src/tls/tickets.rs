@@ -5,6 +5,8 @@
 //! cluster's secret, the current period, the requirements for client certificates, and a random
 //! salt at the beginning of the ticket. So keys change automatically, and a key never encrypts two
 //! tickets.
+//!
+//! The layout of a ticket is: period, salt, encrypted session, authentication tag.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -19,6 +21,7 @@ use rustls::server::ProducesTickets;
 /// Tickets are created with the key of the current period. They are accepted until the end of the
 /// next period.
 const PERIOD: Duration = Duration::from_secs(6 * 3_600);
+/// Separates these keys from others that are derived from the cluster's secret.
 const DOMAIN: &[u8] = b"phalanx tls tickets 1";
 const PERIOD_BYTES: usize = 4;
 const SALT_BYTES: usize = 16;
@@ -32,14 +35,14 @@ const TICKET_BYTES_MAX: usize = 32 * 1024;
 /// The secret never changes, so a handshake uses one secret from start to end. Otherwise a
 /// handshake that spans a rotation would exchange an old ticket for a new one.
 pub struct Tickets {
-    on: bool,
+    is_enabled: bool,
     secret: Option<Prk>,
 }
 
 impl fmt::Debug for Tickets {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Tickets")
-            .field("on", &self.on)
+            .field("on", &self.is_enabled)
             .finish_non_exhaustive()
     }
 }
@@ -56,8 +59,11 @@ impl ClientAuthContext {
 
 impl Tickets {
     /// Creates the tickets without a secret. They issue nothing: see [`Self::with_secret`].
-    pub fn new(on: bool) -> Arc<Self> {
-        Arc::new(Self { on, secret: None })
+    pub fn new(is_enabled: bool) -> Arc<Self> {
+        Arc::new(Self {
+            is_enabled,
+            secret: None,
+        })
     }
 
     /// Never issues tickets.
@@ -69,7 +75,7 @@ impl Tickets {
     pub fn with_secret(&self, secret: Option<&[u8; 32]>) -> Arc<Self> {
         let secret = secret.map(|secret| Salt::new(HKDF_SHA256, DOMAIN).extract(secret));
         Arc::new(Self {
-            on: self.on,
+            is_enabled: self.is_enabled,
             secret,
         })
     }
@@ -83,7 +89,7 @@ impl Tickets {
     }
 
     /// Derives the key for the ticket with this salt.
-    fn key(
+    fn derive_key(
         &self,
         context: ClientAuthContext,
         period: [u8; PERIOD_BYTES],
@@ -112,7 +118,7 @@ impl Ticketer {
         let period = period.to_be_bytes();
         let mut salt = [0; SALT_BYTES];
         rand::fill(&mut salt).ok()?;
-        let key = self.tickets.key(self.context, period, &salt)?;
+        let key = self.tickets.derive_key(self.context, period, &salt)?;
 
         let mut ticket = Vec::with_capacity(PERIOD_BYTES + SALT_BYTES + session.len() + TAG_BYTES);
         ticket.extend_from_slice(&period);
@@ -134,14 +140,16 @@ impl Ticketer {
             return None;
         }
 
-        let (created, rest) = ticket.split_first_chunk::<PERIOD_BYTES>()?;
+        let (ticket_period, rest) = ticket.split_first_chunk::<PERIOD_BYTES>()?;
         // Accepts the next period too, because the clock of another node can be ahead.
-        if u32::from_be_bytes(*created).abs_diff(period) > 1 {
+        if u32::from_be_bytes(*ticket_period).abs_diff(period) > 1 {
             return None;
         }
 
         let (salt, sealed) = rest.split_at_checked(SALT_BYTES)?;
-        let key = self.tickets.key(self.context, *created, salt)?;
+        let key = self
+            .tickets
+            .derive_key(self.context, *ticket_period, salt)?;
         let mut session = sealed.to_vec();
         let nonce = Nonce::assume_unique_for_key([0; NONCE_LEN]);
         let length = key
@@ -155,7 +163,7 @@ impl Ticketer {
 
 impl ProducesTickets for Ticketer {
     fn enabled(&self) -> bool {
-        self.tickets.on && self.tickets.secret.is_some()
+        self.tickets.is_enabled && self.tickets.secret.is_some()
     }
 
     fn lifetime(&self) -> u32 {

@@ -32,7 +32,7 @@ pub struct Trusted {
     /// The certificates as trust anchors, which may sign other certificates.
     pub(crate) roots: Arc<RootCertStore>,
     /// The certificates as pinned end-entity certificates of servers or clients.
-    pub(crate) single: Arc<[CertificateDer<'static>]>,
+    pub(crate) pinned: Arc<[CertificateDer<'static>]>,
 }
 
 impl Trusted {
@@ -42,7 +42,7 @@ impl Trusted {
         certificate: &CertificateDer<'_>,
         now: UnixTime,
     ) -> Option<Result<(), Error>> {
-        let is_pinned = self.single.iter().any(|pinned| pinned == certificate);
+        let is_pinned = self.pinned.iter().any(|pinned| pinned == certificate);
         if !is_pinned {
             return None;
         }
@@ -131,9 +131,9 @@ impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
-        sent_name: &ServerName<'_>,
-        _: &[u8],
+        intermediates: &[CertificateDer<'_>],
+        sni_name: &ServerName<'_>,
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let Some(trusted) = &self.trusted else {
@@ -147,7 +147,7 @@ impl ServerCertVerifier for ServerVerifier {
                 verify_server_cert_signed_by_trust_anchor(
                     &parsed,
                     &trusted.roots,
-                    others,
+                    intermediates,
                     now,
                     algorithms,
                 )?;
@@ -156,7 +156,7 @@ impl ServerCertVerifier for ServerVerifier {
 
         let is_in_certificate = |name: &ExpectedName| name.is_in(certificate, &parsed);
         if self.names.is_empty() {
-            verify_server_name(&parsed, sent_name)?;
+            verify_server_name(&parsed, sni_name)?;
         } else if !self.names.iter().any(is_in_certificate) {
             return Err(CertificateError::NotValidForName.into());
         }
@@ -167,12 +167,12 @@ impl ServerCertVerifier for ServerVerifier {
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         verify_tls12_signature(
             message,
             certificate,
-            signed,
+            signature,
             &PROVIDER.signature_verification_algorithms,
         )
     }
@@ -181,12 +181,12 @@ impl ServerCertVerifier for ServerVerifier {
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         verify_tls13_signature(
             message,
             certificate,
-            signed,
+            signature,
             &PROVIDER.signature_verification_algorithms,
         )
     }
@@ -206,30 +206,30 @@ const CLIENT_CHAIN_MAX: usize = 10;
 pub(super) struct ClientVerifier {
     pub(super) trusted: Trusted,
     /// Verifies certificates that an authority has signed.
-    pub(super) signed: Arc<dyn ClientCertVerifier>,
-    pub(super) lists: Arc<RevocationLists>,
+    pub(super) ca_verifier: Arc<dyn ClientCertVerifier>,
+    pub(super) crls: Arc<RevocationLists>,
 }
 
 impl ClientCertVerifier for ClientVerifier {
     fn offer_client_auth(&self) -> bool {
-        self.signed.offer_client_auth()
+        self.ca_verifier.offer_client_auth()
     }
 
     fn client_auth_mandatory(&self) -> bool {
-        self.signed.client_auth_mandatory()
+        self.ca_verifier.client_auth_mandatory()
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.signed.root_hint_subjects()
+        self.ca_verifier.root_hint_subjects()
     }
 
     fn verify_client_cert(
         &self,
         certificate: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        if others.len() >= CLIENT_CHAIN_MAX {
+        if intermediates.len() >= CLIENT_CHAIN_MAX {
             return Err(Error::General(format!(
                 "the client sent more than {CLIENT_CHAIN_MAX} certificates"
             )));
@@ -237,9 +237,13 @@ impl ClientCertVerifier for ClientVerifier {
 
         let verified = match self.trusted.check_pinned(certificate, now) {
             Some(checked) => checked.map(|()| ClientCertVerified::assertion())?,
-            None => self.signed.verify_client_cert(certificate, others, now)?,
+            None => self
+                .ca_verifier
+                .verify_client_cert(certificate, intermediates, now)?,
         };
-        if self.lists.revokes(certificate) || others.iter().any(|other| self.lists.revokes(other)) {
+        if self.crls.revokes(certificate)
+            || intermediates.iter().any(|other| self.crls.revokes(other))
+        {
             return Err(CertificateError::Revoked.into());
         }
         Ok(verified)
@@ -249,24 +253,24 @@ impl ClientCertVerifier for ClientVerifier {
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signed
-            .verify_tls12_signature(message, certificate, signed)
+        self.ca_verifier
+            .verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signed
-            .verify_tls13_signature(message, certificate, signed)
+        self.ca_verifier
+            .verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.signed.supported_verify_schemes()
+        self.ca_verifier.supported_verify_schemes()
     }
 }
 

@@ -82,7 +82,7 @@ fn collect_certificates(plan: &Plan) -> Vec<Family> {
 
     let mut by_expiry: Vec<_> = plan
         .certificates
-        .ends()
+        .expiry_times()
         .map(|(name, expires_at)| (expires_at, name))
         .collect();
     by_expiry.sort_unstable();

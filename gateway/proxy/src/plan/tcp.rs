@@ -207,8 +207,9 @@ impl TcpRoutes {
     ) -> Option<&Arc<CompiledTcpRoute>> {
         let (route, specificity) = self.for_listener(PROXY_TLS)?.best_match(host)?;
         let is_generated = route.spec.kubernetes.is_some();
-        let is_served_by_user =
-            |host: &str| certificates.has_own_for(host) && router.has_user_route(host, specificity);
+        let is_served_by_user = |host: &str| {
+            certificates.has_user_managed_for(host) && router.has_user_route(host, specificity)
+        };
         let wins = match certificates.best_match(host) {
             _ if is_generated && host.is_some_and(is_served_by_user) => false,
             None => true,

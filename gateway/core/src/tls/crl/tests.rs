@@ -141,11 +141,11 @@ fn the_lists_of_all_certificates_apply_to_the_clients_of_their_ca() {
         .unwrap()
         .verifier;
     let [lost, other] = [&ca, &namesake].map(|ca| ClientChain::new(&[ca.client(7).der().clone()]));
-    let mut all = AllLists::default();
+    let mut all = CrlIndex::default();
     assert!(!all.revokes(&lost));
 
-    all.insert(&verifier.lists);
-    all.insert(&verifier.lists);
+    all.insert(&verifier.crls);
+    all.insert(&verifier.crls);
     assert!(all.revokes(&lost) && !all.revokes(&other));
     other.last_check.set(RevocationCheck {
         version: all.version,
@@ -156,12 +156,12 @@ fn the_lists_of_all_certificates_apply_to_the_clients_of_their_ca() {
         "the same version is not searched again"
     );
 
-    all.remove(&verifier.lists);
+    all.remove(&verifier.crls);
     assert!(
         all.revokes(&lost) && !all.revokes(&other),
         "one certificate still has the lists"
     );
-    all.remove(&verifier.lists);
+    all.remove(&verifier.crls);
     assert!(!all.revokes(&lost));
 }
 
