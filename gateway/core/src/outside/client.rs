@@ -157,6 +157,8 @@ impl HttpClient {
 
     fn put_idle(&self, server: &Server, sender: Sender) {
         let mut idle = self.idle.lock();
+        // Forget the servers whose connections are all closed, so that the map does not grow
+        // forever.
         idle.retain(|_, senders| senders.iter().any(|sender| !sender.is_closed()));
         let senders = idle.entry(server.clone()).or_default();
         if senders.len() < IDLE_MAX {
@@ -164,6 +166,8 @@ impl HttpClient {
         }
     }
 
+    /// Sends a request on a connection, and reads the whole response. The connection of a
+    /// repeatable request then goes back to the pool.
     async fn exchange(
         &self,
         server: &Server,
@@ -231,6 +235,7 @@ fn tls_config(ca: Option<&str>) -> io::Result<Arc<ClientConfig>> {
         }
         None => roots::trusted_by_system(),
     };
+    // `dangerous` below only permits this verifier, which also accepts pinned certificates.
     let verifier = Arc::new(ServerVerifier::new(trusted, Vec::new()));
 
     let mut config = ClientConfig::builder_with_provider(roots::provider())

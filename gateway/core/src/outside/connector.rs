@@ -15,6 +15,8 @@ use crate::message::oauth::is_loopback;
 
 /// The maximum size of a proxy's response to CONNECT, in bytes.
 const HEAD_BYTES_MAX: usize = 8 << 10;
+/// The port of a proxy whose URL has none.
+const DEFAULT_HTTP_PORT: u16 = 80;
 
 /// The way to outside servers: the settings `dns_servers`, `http_proxy` and `no_proxy`.
 #[derive(Debug, Clone, Default)]
@@ -89,10 +91,13 @@ impl HttpProxy {
             None => (None, authority.as_str()),
         };
         let host = authority.host();
-        let port = if address == host {
-            80
-        } else {
+        // `port_u16` returns `None` for a missing and for an invalid port. Only the latter is an
+        // error.
+        let has_port = address != host;
+        let port = if has_port {
             authority.port_u16()?
+        } else {
+            DEFAULT_HTTP_PORT
         };
         Some(Self {
             address: format!("{host}:{port}"),
@@ -114,6 +119,7 @@ impl HttpProxy {
         stream.write_all(request.as_bytes()).await?;
         let head = read_head(&mut stream).await?;
 
+        // The status is the second word of `HTTP/1.1 200 Connection established`.
         let status = String::from_utf8_lossy(&head)
             .split_whitespace()
             .nth(1)

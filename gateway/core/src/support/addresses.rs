@@ -43,6 +43,7 @@ impl ConnectionsByAddress {
     /// Counts one more connection of this address. Returns `None` if the address has reached its
     /// limit.
     pub fn acquire(self: &Arc<Self>, address: IpAddr) -> Option<ConnectionSlot> {
+        // An IPv6 client can choose any address in its /64 network, so the network is counted.
         let address = network(address);
         let mut shard = self.lock_shard(address);
         let count = shard.entry(address).or_insert(0);

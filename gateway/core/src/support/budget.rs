@@ -91,6 +91,7 @@ impl Budget {
         }
     }
 
+    /// Remembers the shortage for [`Self::shortage`], and returns it.
     fn fail(&self, shortage: Shortage) -> Shortage {
         self.shortage.set(Some(shortage));
         shortage

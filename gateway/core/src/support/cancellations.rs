@@ -1,6 +1,9 @@
 //! Limits how many HTTP/2 requests a client may cancel (rapid reset, CVE-2023-44487). Cancellations
 //! are counted for each connection and for each address, because a client can open a new connection
 //! at any time.
+//!
+//! Each connection has a token bucket, its [`Allowance`]. An address is *busy* if it has recently
+//! opened many connections or cancelled many requests. Its new connections start with fewer tokens.
 
 use std::{
     cell::Cell,
@@ -39,7 +42,7 @@ pub struct Allowance {
     left: Cell<u64>,
     max: Cell<u64>,
     /// When the allowance was last refilled.
-    as_of_ms: Cell<u64>,
+    refilled_at_ms: Cell<u64>,
     may_be_cancelled: Cell<bool>,
 }
 
@@ -53,7 +56,7 @@ impl Allowance {
         };
         self.left.set(max.div_ceil(divisor));
         self.max.set(max);
-        self.as_of_ms.set(now.as_millis());
+        self.refilled_at_ms.set(now.as_millis());
         self.may_be_cancelled.set(is_busy);
     }
 
@@ -66,9 +69,10 @@ impl Allowance {
     pub fn spend(&self, now: CoarseInstant) -> bool {
         self.may_be_cancelled.set(true);
 
-        let earned = now.as_millis().saturating_sub(self.as_of_ms.get()) / REFILL_INTERVAL_MS;
-        self.as_of_ms
-            .set(self.as_of_ms.get() + earned * REFILL_INTERVAL_MS);
+        let earned = now.as_millis().saturating_sub(self.refilled_at_ms.get()) / REFILL_INTERVAL_MS;
+        // Advance by whole intervals only, so that the remainder counts towards the next token.
+        self.refilled_at_ms
+            .set(self.refilled_at_ms.get() + earned * REFILL_INTERVAL_MS);
 
         let left = self.max.get().min(self.left.get().saturating_add(earned));
         self.left.set(left.saturating_sub(1));
@@ -95,7 +99,7 @@ pub struct CancellationsByAddress {
     cells: Box<[AtomicU64]>,
     hasher: RandomState,
     /// An address is busy if its count exceeds this number.
-    busy: u64,
+    busy_threshold: u64,
 }
 
 impl CancellationsByAddress {
@@ -105,33 +109,34 @@ impl CancellationsByAddress {
         Self {
             cells,
             hasher: RandomState::new(),
-            busy: max.saturating_mul(BUSY_FACTOR).min(u32::MAX.into()),
+            busy_threshold: max.saturating_mul(BUSY_FACTOR).min(u32::MAX.into()),
         }
     }
 
     /// Adds to the count of an address. Returns `true` if the address is busy.
     pub fn add(&self, address: IpAddr, count: u64, now: CoarseInstant) -> bool {
         // Only 32 bits of the time fit into a cell. They wrap around after 497 days.
-        let now = (now.as_millis() / DECAY_INTERVAL_MS) & u64::from(u32::MAX);
+        let tick = (now.as_millis() / DECAY_INTERVAL_MS) & u64::from(u32::MAX);
         let hash = self.hasher.hash_one(network(address));
 
         let mut lowest = u64::MAX;
         for row in 0..ROWS {
+            // Each of the two rows uses one half of the hash.
             let index = row * CELLS + (hash >> (row * 32)) % CELLS;
             let cell = &self.cells[usize::try_from(index).unwrap_or(0)];
-            let update = |old| Some(now << 32 | self.next_count(old, count, now));
+            let update = |old| Some((tick << 32) | self.next_count(old, count, tick));
             let (Ok(old) | Err(old)) = cell.fetch_update(AcqRel, Relaxed, update);
-            lowest = lowest.min(self.next_count(old, count, now));
+            lowest = lowest.min(self.next_count(old, count, tick));
         }
-        lowest > self.busy
+        lowest > self.busy_threshold
     }
 
-    /// Returns the count of a cell after its decay until `now`, plus `added`.
-    fn next_count(&self, cell: u64, added: u64, now: u64) -> u64 {
-        let decay = now.saturating_sub(cell >> 32);
+    /// Returns the count of a cell after its decay until `tick`, plus `added`.
+    fn next_count(&self, cell: u64, added: u64, tick: u64) -> u64 {
+        let decay = tick.saturating_sub(cell >> 32);
         let count = (cell & u64::from(u32::MAX)).saturating_sub(decay);
         // The count is capped near the limit, so that an address recovers soon after an attack.
-        (count + added).min(self.busy + 1)
+        (count + added).min(self.busy_threshold + 1)
     }
 }
 

@@ -4,12 +4,15 @@ use std::cell::Cell;
 
 use super::limits::Limit;
 
+/// The value of `since_ms` while the gateway does not wait. The coarse clock is never 0.
+const NOT_WAITING: u64 = 0;
+
 /// Measures how far a client is behind the lowest allowed rate, in milliseconds. Only the time in
 /// which the gateway waits for the client counts, so a slow target has no effect.
 /// `now_ms` is always [`crate::support::timer::now_ms`].
 #[derive(Debug, Default)]
 pub(crate) struct ClientLag {
-    /// The time at which the gateway began to wait for the client, or 0 if it does not wait.
+    /// The time at which the gateway began to wait for the client, or [`NOT_WAITING`].
     since_ms: Cell<u64>,
     /// The lag before the current wait.
     behind_ms: Cell<u64>,
@@ -18,7 +21,7 @@ pub(crate) struct ClientLag {
 impl ClientLag {
     /// Records that the gateway begins to wait for the client.
     pub(crate) fn start_waiting(&self, now_ms: u64) {
-        if self.since_ms.get() == 0 {
+        if self.since_ms.get() == NOT_WAITING {
             self.since_ms.set(now_ms);
         }
     }
@@ -26,17 +29,18 @@ impl ClientLag {
     /// Records bytes that the client has sent or read. `rate_min` is the lowest allowed rate in
     /// bytes per second. If it is 0, any progress resets the lag.
     pub(crate) fn record_bytes(&self, now_ms: u64, bytes: usize, rate_min: u64) {
-        if self.since_ms.get() == 0 && self.behind_ms.get() == 0 {
+        if self.since_ms.get() == NOT_WAITING && self.behind_ms.get() == 0 {
             return;
         }
 
         let lag_ms = self.lag_ms(now_ms);
+        // The time that these bytes may take at the lowest allowed rate.
         let earned_ms = (bytes as u64)
             .saturating_mul(1_000)
             .checked_div(rate_min)
             .unwrap_or(u64::MAX);
         self.behind_ms.set(lag_ms.saturating_sub(earned_ms));
-        self.since_ms.set(0);
+        self.since_ms.set(NOT_WAITING);
     }
 
     /// Returns the limit that the client has exceeded, if it is behind by more than `stall_ms`.
@@ -53,7 +57,7 @@ impl ClientLag {
     /// Returns the length of the current wait, or 0 if the gateway does not wait.
     fn waiting_ms(&self, now_ms: u64) -> u64 {
         match self.since_ms.get() {
-            0 => 0,
+            NOT_WAITING => 0,
             since_ms => now_ms.saturating_sub(since_ms),
         }
     }

@@ -68,6 +68,7 @@ pub fn unpack(set: &FileSet) -> Result<BTreeMap<String, String>, UnpackError> {
     let unpacking = zstd::stream::read::Decoder::new(&*packed)?;
     let mut json = Vec::new();
     let bytes_max = UNPACKED_BYTES_MAX as u64;
+    // One byte more than allowed reveals an excess, without decompressing all of it.
     unpacking.take(bytes_max + 1).read_to_end(&mut json)?;
     if json.len() > UNPACKED_BYTES_MAX {
         return Err(UnpackError::TooLarge);

@@ -27,9 +27,11 @@ impl RequestBudget {
     /// Creates the budget from `request_memory` and the descriptors of the data plane.
     pub fn new(limits: &Limits) -> Self {
         let descriptors = usize::try_from(limits.descriptors_end).unwrap_or(0);
+        // There is no fixed limit per network: `grow_fairly` shares the budgets.
+        let per_network_max = usize::MAX;
         Self {
-            memory: Budget::new(limits.request_memory, usize::MAX),
-            descriptors: Budget::new(descriptors, usize::MAX),
+            memory: Budget::new(limits.request_memory, per_network_max),
+            descriptors: Budget::new(descriptors, per_network_max),
         }
     }
 
@@ -86,7 +88,8 @@ impl Account {
             return Ok(None);
         }
 
-        // New requests are refused earlier than buffers, so that the open requests can go on.
+        // Once half of the budget is used, only networks that hold little get more. Buffers have a
+        // higher threshold, so that the open requests can go on.
         let threshold = budget.max() / 2;
         let mut permit = budget.empty_permit(self.client);
         if permit.grow_fairly(amount, threshold) {
@@ -115,19 +118,20 @@ impl BufferCharge {
     /// Raises the charge to cover a buffer of this size.
     pub(crate) fn cover(&mut self, bytes: usize) -> Result<(), OverBudget> {
         let account = &self.account;
-        let free = if account.is_alone {
+        let exempt_bytes = if account.is_alone {
             CONNECTION_BUFFER_BYTES
         } else {
             SMALL_BUFFER_BYTES
         };
         let charged = self.permit.as_ref().map_or(0, Permit::amount);
-        let missing = bytes.saturating_sub(free + charged);
+        let missing = bytes.saturating_sub(exempt_bytes + charged);
         if missing == 0 {
             return Ok(());
         }
 
         let memory = &account.budget.memory;
-        // Higher than the threshold for new requests, so that the open requests can go on.
+        // Five eighths: higher than the threshold for new requests, so that open requests can go
+        // on.
         let threshold = memory.max() / 8 * 5;
         let permit = self
             .permit

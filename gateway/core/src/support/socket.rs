@@ -109,7 +109,7 @@ fn report_failure(error: &io::Error) {
 pub struct Socket {
     shared: Rc<Shared>,
     /// The number of bytes written since the peer last sent data.
-    unanswered_bytes: usize,
+    bytes_since_read: usize,
 }
 
 /// The part of a [`Socket`] that the batch and the backlog task need.
@@ -131,6 +131,7 @@ enum LastWrite {
         sender: AbortHandle,
         next_write: Waker,
     },
+    /// The write has failed. The next write reports the error.
     Failed(io::ErrorKind),
 }
 
@@ -143,6 +144,8 @@ impl AsRawFd for Shared {
 impl Shared {
     /// Takes the result of a batched write.
     fn finish_send(self: Rc<Self>, unsent: io::Result<&[u8]>) {
+        // If the batch holds the last reference, the `Socket` is gone, and unsent data is
+        // discarded.
         let is_dropped = Rc::strong_count(&self) == 1;
         let state = match unsent {
             Ok(rest) if rest.is_empty() || is_dropped => LastWrite::Sent,
@@ -192,7 +195,7 @@ impl Socket {
         };
         Self {
             shared: Rc::new(shared),
-            unanswered_bytes: 0,
+            bytes_since_read: 0,
         }
     }
 
@@ -242,6 +245,7 @@ impl Socket {
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_sent(cx))?;
         let stream = &*self.shared.stream.borrow();
+        // `MORE` holds the data back until the shutdown below adds the FIN.
         let flags = SendFlags::MORE | SendFlags::NOSIGNAL;
         let written = loop {
             ready!(stream.poll_write_ready(cx))?;
@@ -306,11 +310,12 @@ impl AsyncRead for Socket {
         let before = buf.filled().len();
         ready!(Pin::new(&mut *self.shared.stream.borrow_mut()).poll_read(cx, buf))?;
         if buf.filled().len() > before {
-            self.unanswered_bytes = 0;
+            self.bytes_since_read = 0;
         } else if let LastWrite::Failed(io::ErrorKind::ConnectionReset) =
             *self.shared.last_write.borrow()
         {
-            // The kernel reports a reset only once, and the write has got it.
+            // The kernel reports a reset only once, and a write has consumed it. Without this, the
+            // reset would look like a clean end of the stream.
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
         Poll::Ready(Ok(()))
@@ -336,8 +341,8 @@ impl AsyncWrite for Socket {
         // A task that only writes must also yield from time to time.
         let budget = ready!(coop::poll_proceed(cx));
         let length = slices.iter().map(|slice| slice.len()).sum();
-        self.unanswered_bytes = self.unanswered_bytes.saturating_add(length);
-        let is_small = length > 0 && self.unanswered_bytes <= BATCHED_BYTES_MAX;
+        self.bytes_since_read = self.bytes_since_read.saturating_add(length);
+        let is_small = length > 0 && self.bytes_since_read <= BATCHED_BYTES_MAX;
         let is_batched = is_small && self.add_to_batch(slices);
         if is_batched {
             budget.made_progress();

@@ -54,8 +54,9 @@ pub fn cpu_time() -> Duration {
 /// Reads the clock and updates the coarse time.
 pub fn refresh() -> Instant {
     let now = Instant::now();
-    let passed = now.saturating_duration_since(*START);
-    NOW_MS.set(millis(passed).saturating_add(1));
+    let elapsed = now.saturating_duration_since(*START);
+    // The clock starts at 1, so that 0 can stand for an event that has not happened.
+    NOW_MS.set(millis(elapsed).saturating_add(1));
     LAST.set(Some(now));
     now
 }
@@ -96,7 +97,8 @@ impl Deadlines {
         }
     }
 
-    /// Wakes the task at this time. Replaces the earlier deadline of this slot.
+    /// Wakes the task at this time. `slot` is the caller's handle for its deadline: `None` at
+    /// first, and then filled in. An earlier deadline of the slot is replaced.
     pub fn set(&self, slot: &mut Option<usize>, expires_at: CoarseInstant, waker: &Waker) {
         let mut waiting = self.waiting.borrow_mut();
         if let Some(entry) = slot.and_then(|slot| waiting.get_mut(slot)) {

@@ -64,7 +64,7 @@ fn with_connection(has_io_uring: bool, test: impl AsyncFnOnce(Socket, TcpStream)
 async fn fill(socket: &mut Socket) -> Vec<u8> {
     let mut written = Vec::new();
     for byte in 0.. {
-        socket.unanswered_bytes = 0;
+        socket.bytes_since_read = 0;
         socket
             .write_all(&vec![byte; BATCHED_BYTES_MAX])
             .await
@@ -138,7 +138,7 @@ fn a_backlog_blocks_writes_and_is_sent_without_its_owner(has_io_uring: bool) {
 
 fn a_stream_is_not_batched_until_the_peer_answers(has_io_uring: bool) {
     with_connection(has_io_uring, async |mut socket, mut peer| {
-        socket.unanswered_bytes = BATCHED_BYTES_MAX;
+        socket.bytes_since_read = BATCHED_BYTES_MAX;
         socket.write_all(b"more").await.unwrap();
         assert!(!is_batched(&socket.shared));
         peer.write_all(b"?").await.unwrap();
