@@ -40,8 +40,9 @@ impl Outcome {
     #[inline]
     fn fault(&self) -> Option<Fault> {
         match self.reason? {
-            // The response had begun, so its status counts. Clients often don't read the body of a
-            // 5xx.
+            // A client that leaves before the response is recorded with the status 408. With any
+            // other status the response had begun, so that status counts: clients often don't read
+            // the body of a 5xx.
             Reason::ClientGone if self.status != StatusCode::REQUEST_TIMEOUT => None,
             reason => Some(reason.fault()),
         }

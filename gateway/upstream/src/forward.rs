@@ -264,7 +264,7 @@ impl<'a> Forwarding<'a> {
                 None => NextTarget::pick(&mut choice, &suspect_targets)?,
             };
             let mut target = next.endpoint;
-            record.attempt(&target.label, request.headers_mut());
+            record.begin_attempt(&target.label, request.headers_mut());
 
             let attempted = match hedge::rule_for(self, &request, &choice) {
                 None => {

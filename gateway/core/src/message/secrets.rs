@@ -62,7 +62,7 @@ pub fn header_value(
     violations: &mut Violations,
 ) -> Option<HeaderValue> {
     let text = text(spec, secrets, path, violations)?;
-    // RFC 9110, section 5.5.
+    // Receivers strip white space at both ends of a value (RFC 9110, section 5.5).
     let is_trimmed = text.trim_matches([' ', '\t']).len() == text.len();
     if is_trimmed && let Ok(mut value) = HeaderValue::from_str(&text) {
         value.set_sensitive(true);
@@ -200,26 +200,27 @@ impl AddedSecrets {
                 continue;
             }
             let text = String::from_utf8_lossy(value.as_bytes());
-            let kept: String = text
+            // A query ends at a fragment, or at the `>` in `</a?key=1>; rel=next, </b?key=1>`.
+            let redacted: String = text
                 .split_inclusive(['>', '#'])
                 .map(|url| self.without_parameters(url))
                 .collect();
-            if kept != text {
-                *value = HeaderValue::try_from(kept).unwrap_or(HeaderValue::from_static(""));
+            if redacted != text {
+                *value = HeaderValue::try_from(redacted).unwrap_or(HeaderValue::from_static(""));
             }
         }
     }
 
-    /// Removes the parameters with secrets from a text that ends with a query, and maybe a
-    /// delimiter.
+    /// Removes the parameters with secrets from a text that ends with a query, and maybe with `>`
+    /// or `#`. If `key` has a secret, `</a?key=1&page=2>` becomes `</a?page=2>`.
     fn without_parameters(&self, text: &str) -> String {
-        let Some((start, rest)) = text.split_once('?') else {
+        let Some((before_query, rest)) = text.split_once('?') else {
             return text.to_owned();
         };
-        let (query, end) = rest.split_at(rest.trim_end_matches(['>', '#']).len());
-        let kept = self.visible_query(query);
-        let mark = if kept.is_empty() { "" } else { "?" };
-        format!("{start}{mark}{kept}{end}")
+        let (query, delimiter) = rest.split_at(rest.trim_end_matches(['>', '#']).len());
+        let visible = self.visible_query(query);
+        let question_mark = if visible.is_empty() { "" } else { "?" };
+        format!("{before_query}{question_mark}{visible}{delimiter}")
     }
 }
 

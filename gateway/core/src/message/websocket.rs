@@ -58,10 +58,10 @@ impl Key {
 
 /// Returns the `Sec-WebSocket-Accept` for a key.
 fn accept_value(key: &HeaderValue) -> String {
-    let mut digested = digest::Context::new(&digest::SHA1_FOR_LEGACY_USE_ONLY);
-    digested.update(key.as_bytes());
-    digested.update(GUID);
-    STANDARD.encode(digested.finish())
+    let mut sha1 = digest::Context::new(&digest::SHA1_FOR_LEGACY_USE_ONLY);
+    sha1.update(key.as_bytes());
+    sha1.update(GUID);
+    STANDARD.encode(sha1.finish())
 }
 
 /// Returns the `Sec-WebSocket-Accept` for an HTTP/1.1 client whose target speaks HTTP/2.

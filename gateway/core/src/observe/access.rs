@@ -81,14 +81,15 @@ impl Log {
             return;
         }
         if let Some(condition) = &line.details.condition
-            && !condition.takes(line)
+            && !condition.matches(line)
         {
             return;
         }
 
         self.append(|buffer| {
             if self.json {
-                line.write_json(Fields::ACCESS_LOG, &[], usize::MAX, buffer);
+                let no_truncation = usize::MAX;
+                line.write_json(Fields::ACCESS_LOG, &[], no_truncation, buffer);
             } else {
                 line.write_text(buffer);
             }

@@ -18,13 +18,13 @@ use parking_lot::Mutex;
 use self::store::{Failure, FailureStore};
 use super::{Outcome, record::Trail};
 
-/// A worker stores this many failures per tick at once, so that a script finds the id that it has
-/// just got. Further failures are stored in batches.
+/// The first failures of each tick are stored immediately, so that a client can look up the request
+/// id that it has just received. After this many, failures are stored in batches.
 const UNBATCHED_MAX: usize = 8;
 /// The number of failures in a batch.
-const BATCH: usize = 256;
+const BATCH_LEN: usize = 256;
 /// The maximum number of failures that a worker holds while the store is busy.
-const PENDING_MAX: usize = 16 * BATCH;
+const PENDING_MAX: usize = 16 * BATCH_LEN;
 
 /// The recent failed requests of all workers.
 #[derive(Default)]
@@ -55,16 +55,16 @@ pub struct FailureRecorder {
     pending: RefCell<Vec<Arc<Failure>>>,
     /// The number of failures since the last tick.
     count: Cell<usize>,
-    to: Arc<Failures>,
+    shared: Arc<Failures>,
 }
 
 impl FailureRecorder {
-    /// Creates a recorder that adds its failures to `to`.
-    pub fn new(to: Arc<Failures>) -> Self {
+    /// Creates a recorder that adds its failures to `shared`.
+    pub fn new(shared: Arc<Failures>) -> Self {
         Self {
             pending: RefCell::default(),
             count: Cell::new(0),
-            to,
+            shared,
         }
     }
 
@@ -75,7 +75,7 @@ impl FailureRecorder {
             pending.push(Arc::new(Failure::new(trail.clone(), *outcome)));
         }
         self.count.set(self.count.get() + 1);
-        if self.count.get() <= UNBATCHED_MAX || pending.len() >= BATCH {
+        if self.count.get() <= UNBATCHED_MAX || pending.len() >= BATCH_LEN {
             self.try_store(&mut pending);
         }
     }
@@ -91,7 +91,7 @@ impl FailureRecorder {
 
     /// Leaves the failures pending if the store is busy, because a worker must not wait.
     fn try_store(&self, pending: &mut Vec<Arc<Failure>>) {
-        let Some(mut store) = self.to.0.try_lock() else {
+        let Some(mut store) = self.shared.0.try_lock() else {
             return;
         };
         for failure in pending.drain(..) {
@@ -166,7 +166,7 @@ mod tests {
     /// Returns the sorted ids of the requests that match a filter in JSON.
     fn ids(recorder: &FailureRecorder, filter: &str) -> String {
         recorder.flush();
-        let found = recorder.to.list(&serde_json::from_str(filter).unwrap());
+        let found = recorder.shared.list(&serde_json::from_str(filter).unwrap());
         let mut ids: Vec<String> = found
             .into_iter()
             .map(|request| request.request_id)
@@ -232,7 +232,7 @@ mod tests {
     #[test]
     fn each_hedge_is_an_attempt_with_its_own_result() {
         let request = fail(|record| {
-            record.attempt("a", &mut HeaderMap::new());
+            record.begin_attempt("a", &mut HeaderMap::new());
             let trail = &mut record.trail;
             trail.add_hedge("b");
             trail.add_hedge("c");
@@ -271,7 +271,7 @@ mod tests {
     #[test]
     fn a_worker_does_not_wait_for_a_reader() {
         let recorder = FailureRecorder::new(Arc::default());
-        let reading = recorder.to.0.lock();
+        let reading = recorder.shared.0.lock();
         for _ in 0..2 * PENDING_MAX {
             send(&recorder, ["a", "", ""], (500, None, 0));
         }

@@ -50,15 +50,15 @@ pub struct Count(AtomicU64);
 
 impl Count {
     /// Adds to the counter. Only one thread writes, so this needs no atomic addition.
-    pub fn add(&self, more: u64) {
+    pub fn add(&self, amount: u64) {
         self.0
-            .store(self.0.load(Relaxed).wrapping_add(more), Relaxed);
+            .store(self.0.load(Relaxed).wrapping_add(amount), Relaxed);
     }
 
     /// Subtracts from a counter that is used as a gauge.
-    pub fn sub(&self, less: u64) {
+    pub fn sub(&self, amount: u64) {
         self.0
-            .store(self.0.load(Relaxed).wrapping_sub(less), Relaxed);
+            .store(self.0.load(Relaxed).wrapping_sub(amount), Relaxed);
     }
 
     /// Returns the current value.
@@ -89,6 +89,7 @@ impl Default for Refusals {
 #[repr(align(64))]
 pub struct Metrics {
     requests: [Count; CLASSES.len()],
+    /// The duration histogram. The last bucket is for durations above all bounds.
     buckets: [Count; BOUNDS.len() + 1],
     duration_us: Count,
     refusals: Refusals,
@@ -125,10 +126,10 @@ impl Metrics {
     /// Counts a response with this status and duration.
     pub fn count_response(&self, status: http::StatusCode, duration: Duration) {
         self.requests[class(status)].add(1);
-        let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-        let bucket = BOUNDS.partition_point(|bound| *bound < Duration::from_micros(us));
+        let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
+        let bucket = BOUNDS.partition_point(|bound| *bound < Duration::from_micros(micros));
         self.buckets[bucket].add(1);
-        self.duration_us.add(us);
+        self.duration_us.add(micros);
     }
 
     /// Counts a response to an invalid request head, which has no duration.
@@ -249,39 +250,42 @@ pub fn histogram(bounds: &[Duration], counts: impl Fn(usize) -> u64, sum: Durati
 }
 
 /// Returns the metrics with the sums of all workers.
-pub fn families(all: &[Arc<Metrics>]) -> Vec<Family> {
+pub fn families(workers: &[Arc<Metrics>]) -> Vec<Family> {
     let mut connections = Family::gauge("phalanx_connections", &[], "Open client connections.");
-    connections.add(&[], Count::sum(all, |worker| &worker.connections));
+    connections.add(&[], Count::sum(workers, |worker| &worker.connections));
 
     let mut families = vec![
         connections,
-        request_family(all),
-        refusal_family(all),
-        limit_family(all),
+        request_family(workers),
+        refusal_family(workers),
+        limit_family(workers),
         panic_family(),
-        duration_family(all),
+        duration_family(workers),
     ];
     for counter in COUNTERS {
-        let total = Count::sum(all, counter.read);
+        let total = Count::sum(workers, counter.read);
         families.push(Family::total(counter.name, counter.help, total));
     }
-    families.extend(tcp::families(all));
+    families.extend(tcp::families(workers));
     families
 }
 
-fn request_family(all: &[Arc<Metrics>]) -> Family {
+fn request_family(workers: &[Arc<Metrics>]) -> Family {
     let mut requests = Family::counter(
         "phalanx_requests_total",
         &["class"],
         "Responses, by status class (`2xx`).",
     );
     for (index, class) in CLASSES.into_iter().enumerate() {
-        requests.add(&[class], Count::sum(all, |worker| &worker.requests[index]));
+        requests.add(
+            &[class],
+            Count::sum(workers, |worker| &worker.requests[index]),
+        );
     }
     requests
 }
 
-fn refusal_family(all: &[Arc<Metrics>]) -> Family {
+fn refusal_family(workers: &[Arc<Metrics>]) -> Family {
     let mut refusals = Family::counter(
         "phalanx_refusals_total",
         &["reason", "code"],
@@ -289,20 +293,23 @@ fn refusal_family(all: &[Arc<Metrics>]) -> Family {
          in the response.",
     );
     for reason in Reason::all() {
-        let count = Count::sum(all, |worker| &worker.refusals.0[reason.index()]);
+        let count = Count::sum(workers, |worker| &worker.refusals.0[reason.index()]);
         refusals.add(&[reason.as_str(), reason.code()], count);
     }
     refusals
 }
 
-fn limit_family(all: &[Arc<Metrics>]) -> Family {
+fn limit_family(workers: &[Arc<Metrics>]) -> Family {
     let mut limits = Family::counter(
         "phalanx_client_limits_total",
         &["limit"],
         "Clients that exceeded a limit of this node, by the name of its setting.",
     );
     for (limit, name) in Limit::ALL {
-        limits.add(&[name], Count::sum(all, |worker| worker.limit_count(limit)));
+        limits.add(
+            &[name],
+            Count::sum(workers, |worker| worker.limit_count(limit)),
+        );
     }
     limits
 }
@@ -320,14 +327,14 @@ fn panic_family() -> Family {
     panics
 }
 
-fn duration_family(all: &[Arc<Metrics>]) -> Family {
+fn duration_family(workers: &[Arc<Metrics>]) -> Family {
     let mut duration = Family::histogram(
         "phalanx_request_duration_seconds",
         &[],
         "Histogram of the time from the request head to the end of the response body.",
     );
-    let counts = |index: usize| Count::sum(all, |worker| &worker.buckets[index]);
-    let sum = Duration::from_micros(Count::sum(all, |worker| &worker.duration_us));
+    let counts = |index: usize| Count::sum(workers, |worker| &worker.buckets[index]);
+    let sum = Duration::from_micros(Count::sum(workers, |worker| &worker.duration_us));
     duration.push(&[], histogram(&BOUNDS, counts, sum));
     duration
 }

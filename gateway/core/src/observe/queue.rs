@@ -1,4 +1,5 @@
-//! The send queue and the counters of a sink.
+//! The send queue and the counters of a sink, which is an external receiver of logs or traces. A
+//! sink may also have a *spool*: a queue on disk for data that could not be delivered yet.
 
 use std::{
     sync::{
@@ -17,6 +18,8 @@ use crate::support::memory::Memory;
 
 /// The memory that a chunk needs besides its bytes.
 const CHUNK_OVERHEAD_BYTES: usize = 2 * size_of::<Chunk>();
+/// Stands for `None` in the atomic timestamps of a [`Queue`].
+const NO_TIME: u64 = 0;
 
 /// The kind of data in a chunk. The discriminants are persisted in spools.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,7 +89,7 @@ impl Chunk {
         }
     }
 
-    /// Returns the record for a spool.
+    /// Encodes the chunk for a spool: the content type, the count, the time, and the bytes.
     pub fn to_record(&self) -> Vec<u8> {
         [
             &[self.content as u8][..],
@@ -120,13 +123,13 @@ pub struct Queue {
     dropped: AtomicU64,
     failures: AtomicU64,
     spool_bytes: AtomicU64,
-    /// The time of the oldest data that is being sent, in milliseconds since 1970. 0 if nothing
-    /// waits.
+    /// The time of the oldest data that is being sent, in milliseconds since 1970, or [`NO_TIME`].
     oldest_ms: AtomicU64,
     /// The same for audit records.
     oldest_audit_ms: AtomicU64,
-    /// When data was last dropped, in milliseconds since 1970, or 0.
+    /// When data was last dropped, in milliseconds since 1970, or [`NO_TIME`].
     dropped_at_ms: AtomicU64,
+    /// Why the last request has failed. `None` after a success.
     failure: Mutex<Option<String>>,
 }
 
@@ -180,12 +183,12 @@ impl Queue {
     /// Records the time of the chunks being sent, which are the oldest undelivered data.
     pub fn set_oldest(&self, chunks: &[Chunk]) {
         let oldest_ms = chunks.iter().map(|chunk| chunk.at_ms).min();
-        self.oldest_ms.store(oldest_ms.unwrap_or(0), Relaxed);
+        self.oldest_ms.store(oldest_ms.unwrap_or(NO_TIME), Relaxed);
     }
 
     /// Records the time of the oldest audit record that could not be delivered, if there is one.
     pub fn set_oldest_audit_record(&self, at: Option<Timestamp>) {
-        let at_ms = at.map_or(0, Timestamp::as_millis);
+        let at_ms = at.map_or(NO_TIME, Timestamp::as_millis);
         self.oldest_audit_ms.store(at_ms, Relaxed);
     }
 
@@ -198,7 +201,7 @@ impl Queue {
     pub fn state(&self, name: &Name) -> SinkState {
         let now_ms = Timestamp::now().as_millis();
         let age = |time: &AtomicU64| match time.load(Relaxed) {
-            0 => None,
+            NO_TIME => None,
             at_ms => Some(Duration::from_millis(now_ms.saturating_sub(at_ms))),
         };
         SinkState {

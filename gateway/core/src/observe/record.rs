@@ -76,7 +76,7 @@ impl Details {
 impl ExchangeRecord {
     /// Records the headers of the response, and takes the fields that policies have set.
     #[inline]
-    pub fn respond(&mut self, headers: &HeaderMap, fields: &mut PolicyFields) {
+    pub fn record_response_head(&mut self, headers: &HeaderMap, fields: &mut PolicyFields) {
         self.take_policy_fields(fields);
         if let Some(details) = &mut self.details
             && let Some(capture) = &mut details.capture
@@ -87,7 +87,7 @@ impl ExchangeRecord {
 
     /// Records a part of the response body.
     #[inline]
-    pub fn send(&self, part: &[u8]) {
+    pub fn record_response_chunk(&self, part: &[u8]) {
         if let Some(details) = &self.details
             && let Some(capture) = &details.capture
         {
@@ -105,16 +105,18 @@ impl ExchangeRecord {
 
     /// Records a new attempt at this target, and propagates its span id in `headers`.
     #[inline]
-    pub fn attempt(&mut self, target: &str, headers: &mut HeaderMap) {
+    pub fn begin_attempt(&mut self, target: &str, headers: &mut HeaderMap) {
         let is_first = self.trail.attempts.is_empty();
-        // A plain request does not read the clock.
+        // The first attempt of a request that is not logged reuses the last reading of the clock.
         let began = if is_first && self.details.is_none() {
             timer::last()
         } else {
             timer::refresh()
         };
-        self.trail.add_attempt(target, false, began);
+        let is_hedge = false;
+        self.trail.add_attempt(target, is_hedge, began);
 
+        // The headers already name the span of the first attempt.
         if !is_first
             && let Some(details) = &self.details
             && let Some(trace) = &details.trace

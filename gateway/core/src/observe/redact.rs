@@ -9,10 +9,10 @@ use model::credential;
 /// The placeholder for a redacted credential.
 const HIDDEN: &str = "<hidden>";
 
-/// True if the header holds a credential, judging by its name. `of_policies` are the headers from
-/// which policies read keys and tokens.
-pub fn is_credential(name: &HeaderName, of_policies: &[HeaderName]) -> bool {
-    of_policies.contains(name) || credential::is_credential(name.as_str())
+/// True if the header holds a credential, judging by its name. `policy_headers` are the headers
+/// from which policies read keys and tokens.
+pub fn is_credential(name: &HeaderName, policy_headers: &[HeaderName]) -> bool {
+    policy_headers.contains(name) || credential::is_credential(name.as_str())
 }
 
 /// True for an invalid host with user information, which may include a password.
@@ -22,6 +22,7 @@ pub(super) fn has_user(host: &str) -> bool {
 
 /// Returns a path without the values of its parameters, such as `;jsessionid=…`.
 pub(super) fn path(path: &str) -> Cow<'_, str> {
+    // `%3` covers the encoded semicolon in both cases: `%3B` and `%3b`.
     if !path.contains(';') && !path.contains("%3") {
         return path.into();
     }
@@ -75,26 +76,30 @@ pub(super) fn header<'v>(name: &HeaderName, value: &'v str, is_credential: bool)
 pub fn urls(value: &str) -> String {
     // The fragment is left out like the query, because OAuth sends tokens in it.
     let (urls, query) = value.split_at(value.find(['?', '#']).unwrap_or(value.len()));
-    let mut shown = urls.split(' ').map(url).collect::<Vec<_>>().join(" ");
+    let mut redacted = urls
+        .split(' ')
+        .map(redact_url)
+        .collect::<Vec<_>>()
+        .join(" ");
     if let Some(delimiter) = query.get(..1) {
-        shown.extend([delimiter, HIDDEN]);
+        redacted.extend([delimiter, HIDDEN]);
     }
-    shown
+    redacted
 }
 
-/// Returns a URL without the values of its path parameters, and without user information, also that
-/// of URLs in its path.
-fn url(url: &str) -> String {
+/// Redacts the user information and the values of path parameters in one URL. This includes URLs
+/// that are nested in its path, as in `https://proxy/https://user:password@host`.
+fn redact_url(url: &str) -> String {
     let mut parts = url.split("://");
-    let mut shown = parts.next().unwrap_or_default().to_owned();
+    let mut redacted = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let (authority, rest) = part.split_at(part.find('/').unwrap_or(part.len()));
         match authority.rsplit_once('@') {
-            Some((_user, host)) => shown.extend(["://", HIDDEN, "@", host, rest]),
-            None => shown.extend(["://", part]),
+            Some((_user, host)) => redacted.extend(["://", HIDDEN, "@", host, rest]),
+            None => redacted.extend(["://", part]),
         }
     }
-    path(&shown).into_owned()
+    path(&redacted).into_owned()
 }
 
 #[cfg(test)]
@@ -116,7 +121,7 @@ mod tests {
 
     #[test]
     fn credentials_are_hidden_in_any_header() {
-        let of_policies = [HeaderName::from_static("x-badge")];
+        let policy_headers = [HeaderName::from_static("x-badge")];
         for (name, value, shown) in [
             ("authorization", "anything", HIDDEN),
             ("set-cookie", "a=b", HIDDEN),
@@ -158,7 +163,7 @@ mod tests {
         ] {
             let name = HeaderName::from_static(name);
             assert_eq!(
-                header(&name, value, is_credential(&name, &of_policies)),
+                header(&name, value, is_credential(&name, &policy_headers)),
                 shown
             );
         }

@@ -25,7 +25,7 @@ use self::{groups::PendingGroups, rate::SamplingRate, recent::RecentRequests};
 use crate::{message::matcher::Head, support::timer};
 
 /// The maximum number of samples per second that are also copied.
-const COPIES_MAX: u32 = 20;
+const COPIES_PER_S_MAX: u32 = 20;
 /// The target number of requests per second that are counted for their group. Such a count needs no
 /// allocation, so the rate can be high enough for exact shares of a short burst.
 const GROUP_COUNTS_PER_S: u32 = 1_000;
@@ -58,7 +58,7 @@ impl Samples {
         let requests = self.store.lock().recent.list(Timestamp::now().as_secs());
         requests
             .iter()
-            .map(|(request, weight)| request.only(names, *weight))
+            .map(|(request, weight)| request.filtered(names, *weight))
             .collect()
     }
 }
@@ -79,9 +79,9 @@ pub struct Sampler {
     /// The rate at which all requests are counted for their group of similar requests.
     pub grouped: SamplingRate,
     groups: RefCell<PendingGroups>,
-    taken: RefCell<Vec<Sample>>,
+    pending: RefCell<Vec<Sample>>,
     adjusted_at_ms: Cell<u64>,
-    to: Arc<Samples>,
+    shared: Arc<Samples>,
 }
 
 struct Sample {
@@ -93,16 +93,16 @@ struct Sample {
 }
 
 impl Sampler {
-    /// Creates a sampler that adds its samples to `to` at each flush.
-    pub fn new(to: Arc<Samples>) -> Self {
+    /// Creates a sampler that adds its samples to `shared` at each flush.
+    pub fn new(shared: Arc<Samples>) -> Self {
         Self {
             routed: SamplingRate::default(),
             unrouted: SamplingRate::default(),
             grouped: SamplingRate::new(GROUP_COUNTS_PER_S),
-            groups: RefCell::new(PendingGroups::new(to.hasher.clone())),
-            taken: RefCell::default(),
+            groups: RefCell::new(PendingGroups::new(shared.hasher.clone())),
+            pending: RefCell::default(),
             adjusted_at_ms: Cell::new(timer::now_ms()),
-            to,
+            shared,
         }
     }
 
@@ -113,7 +113,7 @@ impl Sampler {
         } else {
             &self.unrouted
         };
-        if rate.samples() < COPIES_MAX {
+        if rate.samples() < COPIES_PER_S_MAX {
             self.groups.borrow_mut().copy(head, route);
         }
 
@@ -122,7 +122,7 @@ impl Sampler {
             client,
             unrouted_path: route.is_none().then(|| path_shape(head.path)),
         };
-        self.taken.borrow_mut().push(sample);
+        self.pending.borrow_mut().push(sample);
     }
 
     /// Counts a request for its group. Call this when `grouped` reports that a sample is due, and
@@ -135,12 +135,12 @@ impl Sampler {
 
     /// Moves the samples to the shared collection, and adjusts the rates once a second.
     pub fn flush(&self) {
-        let taken = self.taken.take();
+        let pending = self.pending.take();
         let mut groups = self.groups.borrow_mut();
-        if !taken.is_empty() || !groups.is_empty() {
-            let mut store = self.to.store.lock();
+        if !pending.is_empty() || !groups.is_empty() {
+            let mut store = self.shared.store.lock();
             let SampleStore { counts, recent } = &mut *store;
-            for sample in taken {
+            for sample in pending {
                 let client = client_key(sample.client);
                 counts.addresses.add(&client, sample.requests);
                 if let Some(path) = sample.unrouted_path {
@@ -202,10 +202,10 @@ mod tests {
                     headers: &headers,
                     arrival,
                 };
-                if sampler.routed.is_due() {
+                if sampler.routed.count_request() {
                     sampler.take(&head, IpAddr::from([10, 0, 0, 1]), Some(&route));
                 }
-                if sampler.grouped.is_due() {
+                if sampler.grouped.count_request() {
                     sampler.count(&head, Some(&route));
                 }
             }

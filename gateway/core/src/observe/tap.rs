@@ -34,7 +34,7 @@ const TAPS_MAX: usize = 4;
 /// taps for the bodies of running requests.
 const MEMORY_BYTES: usize = 16 << 20;
 /// A tap is closed if it is not read for this time.
-const UNREAD_MAX: Duration = Duration::from_secs(10);
+const UNREAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// One read returns no further requests after this many bytes.
 const READ_BYTES_MAX: usize = 2 << 20;
 /// The cost limit of a condition per request, about 40 µs, so that viewers can't slow a node down.
@@ -73,11 +73,11 @@ pub struct TapBatch {
 /// All taps of a node.
 #[derive(Debug)]
 pub struct Taps {
-    all: ArcSwap<Vec<Arc<Tap>>>,
-    /// Held while `all` is changed.
-    changing: Mutex<()>,
+    open_taps: ArcSwap<Vec<Arc<Tap>>>,
+    /// Held while `open_taps` is changed.
+    update_lock: Mutex<()>,
     /// Held while a condition is compiled.
-    compiling: Arc<Semaphore>,
+    compile_permit: Arc<Semaphore>,
     is_active: AtomicBool,
     has_access_log: bool,
     /// The fields of policies, which conditions can read.
@@ -96,7 +96,8 @@ pub struct Tap {
     queue: SegQueue<QueuedRequest>,
     memory: Arc<Memory>,
     skipped: AtomicU64,
-    /// The current second of [`timer::now_ms`] in the high bits, its request count in the low bits.
+    /// The state of the rate limit: the current second of [`timer::now_ms`] in the high 32 bits,
+    /// and its request count in the low 32 bits. One atomic operation updates both.
     rate: AtomicU64,
     /// When the tap was last read ([`timer::now_ms`]).
     read_at_ms: AtomicU64,
@@ -115,9 +116,9 @@ impl Taps {
     /// Creates an empty list of taps. Their conditions can read `policy_fields`.
     pub fn new(has_access_log: bool, policy_fields: Vec<LogField>) -> Self {
         Self {
-            all: ArcSwap::default(),
-            changing: Mutex::default(),
-            compiling: Arc::new(Semaphore::new(1)),
+            open_taps: ArcSwap::default(),
+            update_lock: Mutex::default(),
+            compile_permit: Arc::new(Semaphore::new(1)),
             is_active: AtomicBool::new(false),
             has_access_log,
             policy_fields,
@@ -152,21 +153,29 @@ impl Taps {
             return Ok(tap);
         }
 
-        let turn = self
-            .compiling
+        let permit = self
+            .compile_permit
             .clone()
             .acquire_owned()
             .await
             .map_err(|_| TapError::Stopping)?;
-        let beginning = panics::spawn_blocking(move || {
-            let _turn = turn;
+        let task = panics::spawn_blocking(move || {
+            // The thread holds the permit, because it keeps running if this future is dropped.
+            let _permit = permit;
             self.begin(&id, &filter)
         });
-        beginning.await.map_err(|_| TapError::Stopping)?
+        task.await.map_err(|_| TapError::Stopping)?
     }
 
+    /// Returns the tap with this id, and postpones its expiry.
     fn keep_alive(&self, id: &str) -> Option<Arc<Tap>> {
-        let tap = self.all.load().iter().find(|tap| tap.id == id)?.clone();
+        let tap = self
+            .open_taps
+            .load()
+            .iter()
+            .find(|tap| tap.id == id)?
+            .clone();
+        // This is not a worker thread, so its cached time may be old.
         timer::refresh();
         tap.read_at_ms.store(timer::now_ms(), Relaxed);
         Some(tap)
@@ -174,41 +183,43 @@ impl Taps {
 
     /// Begins a tap, unless it exists. Only one thread at a time may call this.
     fn begin(&self, id: &str, filter: &TapFilter) -> Result<Arc<Tap>, TapError> {
+        // Another call may have created the tap while this one waited for its turn.
         if let Some(tap) = self.keep_alive(id) {
             return Ok(tap);
         }
         let tap = Arc::new(Tap::new(id, filter, &self.policy_fields)?);
-        self.change(|all| {
-            if all.len() >= TAPS_MAX {
+        self.update(|open_taps| {
+            if open_taps.len() >= TAPS_MAX {
                 return Err(TapError::TooMany);
             }
-            all.push(tap.clone());
+            open_taps.push(tap.clone());
             Ok(tap)
         })
     }
 
     /// Ends the tap with this id.
     pub fn close(&self, id: &str) {
-        self.change(|all| all.retain(|tap| tap.id != id));
+        self.update(|open_taps| open_taps.retain(|tap| tap.id != id));
     }
 
     /// Closes abandoned taps.
     pub fn close_unread(&self, now: CoarseInstant) {
         let is_unread = |tap: &Arc<Tap>| {
-            tap.read_at_ms.load(Relaxed) + timer::millis(UNREAD_MAX) < now.as_millis()
+            tap.read_at_ms.load(Relaxed) + timer::millis(UNREAD_TIMEOUT) < now.as_millis()
         };
-        if self.is_active() && self.all.load().iter().any(is_unread) {
-            self.change(|all| all.retain(|tap| !is_unread(tap)));
+        if self.is_active() && self.open_taps.load().iter().any(is_unread) {
+            self.update(|open_taps| open_taps.retain(|tap| !is_unread(tap)));
         }
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut Vec<Arc<Tap>>) -> T) -> T {
-        let _changing = self.changing.lock();
-        let mut all = Vec::clone(&self.all.load_full());
-        let result = change(&mut all);
+    /// Changes a copy of the list of taps, and publishes it. Workers read the list without a lock.
+    fn update<T>(&self, update: impl FnOnce(&mut Vec<Arc<Tap>>) -> T) -> T {
+        let _changing = self.update_lock.lock();
+        let mut open_taps = Vec::clone(&self.open_taps.load_full());
+        let result = update(&mut open_taps);
 
-        let is_active = !all.is_empty();
-        self.all.store(Arc::new(all));
+        let is_active = !open_taps.is_empty();
+        self.open_taps.store(Arc::new(open_taps));
         self.is_active.store(is_active, Relaxed);
         self.records_all_requests
             .store(is_active || self.has_access_log, Relaxed);
@@ -218,8 +229,8 @@ impl Taps {
     /// Begins to copy the headers and bodies of a request, if a tap wants them. Bodies are left out
     /// unless `may_show_bodies`.
     pub fn capture(&self, headers: &HeaderMap, may_show_bodies: bool) -> Option<Box<Capture>> {
-        let all = self.all.load();
-        let wanted_bytes = all
+        let open_taps = self.open_taps.load();
+        let wanted_bytes = open_taps
             .iter()
             .filter(|tap| tap.filter.shows_content())
             .map(|tap| tap.filter.body_bytes)
@@ -232,7 +243,7 @@ impl Taps {
     /// Gives a finished request to the taps that want it.
     pub fn record(&self, line: &Line<'_>) {
         if self.is_active() {
-            for tap in self.all.load().iter() {
+            for tap in self.open_taps.load().iter() {
                 tap.record(line);
             }
         }
@@ -240,6 +251,8 @@ impl Taps {
 }
 
 fn compile_condition(text: &str, policy_fields: &[LogField]) -> Result<Condition, TapError> {
+    // Each regular expression is an argument of the function `matches`. Counting this word in the
+    // text limits them before any is compiled.
     if text.matches("matches").count() > PATTERNS_MAX {
         let message = format!("a tap may use `matches` at most {PATTERNS_MAX} times");
         return Err(TapError::Invalid(message));
@@ -274,7 +287,7 @@ impl Tap {
     }
 
     fn record(&self, line: &Line<'_>) {
-        if self.when.as_ref().is_some_and(|when| !when.takes(line)) {
+        if self.when.as_ref().is_some_and(|when| !when.matches(line)) {
             return;
         }
 
@@ -372,7 +385,7 @@ mod tests {
             .unwrap();
         let mut record = ExchangeRecord::example();
         record.details_mut().capture = taps.capture(&HeaderMap::new(), true);
-        record.send(&vec![b'a'; 1 << 20]);
+        record.record_response_chunk(&vec![b'a'; 1 << 20]);
 
         let status = StatusCode::OK;
         let duration = Duration::ZERO;
@@ -397,7 +410,7 @@ mod tests {
 
         let batch = tap.read(&[]);
         assert!(batch.skipped == 1_000 - waiting as u64 && batch.requests.len() < 40);
-        let end_ms = tap.read_at_ms.load(Relaxed) + timer::millis(UNREAD_MAX);
+        let end_ms = tap.read_at_ms.load(Relaxed) + timer::millis(UNREAD_TIMEOUT);
         taps.close_unread(CoarseInstant::from_millis(end_ms));
         assert!(taps.records_all_requests());
         taps.close_unread(CoarseInstant::from_millis(end_ms + 1));
@@ -408,11 +421,14 @@ mod tests {
     fn a_node_has_few_taps_and_each_takes_100_requests_a_second() {
         let taps = Taps::new(false, Vec::new());
         let filter = TapFilter::default();
-        let all = ["a", "b", "c", "d", "a"].map(|id| taps.begin(id, &filter).unwrap());
+        let open_taps = ["a", "b", "c", "d", "a"].map(|id| taps.begin(id, &filter).unwrap());
         assert_eq!(taps.begin("e", &filter).unwrap_err(), TapError::TooMany);
         // The clock of another worker can be a little behind.
         for (second, taken) in [(7, 100), (7, 0), (6, 0), (8, 100)] {
-            assert_eq!((0..150).filter(|_| all[0].admit(second)).count(), taken);
+            assert_eq!(
+                (0..150).filter(|_| open_taps[0].admit(second)).count(),
+                taken
+            );
         }
     }
 
@@ -435,7 +451,7 @@ mod tests {
             Err(TapError::Invalid(_))
         ));
 
-        let _compiling = taps.compiling.acquire().await.unwrap();
+        let _compiling = taps.compile_permit.acquire().await.unwrap();
         assert!(
             open("running", 1).now_or_never().is_some() && open("new", 1).now_or_never().is_none()
         );

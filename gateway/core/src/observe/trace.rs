@@ -34,7 +34,7 @@ pub struct Trace {
     /// The span of the request at this gateway.
     pub(crate) request: SpanId,
     /// The span of the first attempt at a target, which is the parent of the target's spans.
-    target: SpanId,
+    first_attempt: SpanId,
     /// The span of the trusted proxy that sent the request.
     pub(crate) parent: Option<RemoteSpan>,
     /// The span of an untrusted client, which belongs to a different trace.
@@ -55,6 +55,7 @@ impl Trace {
         let state = if parent.is_some() {
             headers.get(TRACESTATE)
         } else {
+            // The state belongs to a trace that is not continued.
             headers.remove(TRACESTATE);
             None
         };
@@ -62,7 +63,7 @@ impl Trace {
         let mut trace = Self {
             id: parent.map_or_else(new_trace_id, |parent| parent.trace),
             request: new_span_id(),
-            target: new_span_id(),
+            first_attempt: new_span_id(),
             parent,
             link,
             state: state
@@ -71,7 +72,7 @@ impl Trace {
             is_recorded: false,
         };
         trace.is_recorded = trace.is_sampled(percent);
-        trace.set_parent(trace.target, headers);
+        trace.set_parent(trace.first_attempt, headers);
         trace
     }
 
@@ -108,15 +109,20 @@ impl Trace {
     }
 
     /// Returns the span of an attempt at a target. The first one has the number 0.
+    ///
+    /// The id is derived from a random id, so that it need not be stored. The last bit stays set,
+    /// so the id is never zero.
     pub(crate) fn span_of_attempt(&self, number: usize) -> SpanId {
-        (u64::from_be_bytes(self.target) ^ ((number as u64) << 1)).to_be_bytes()
+        (u64::from_be_bytes(self.first_attempt) ^ ((number as u64) << 1)).to_be_bytes()
     }
 
     /// Returns the span of a step of a composition, or of a request of that step.
     pub(crate) fn span_of_step(&self, step: usize, request: Option<usize>) -> SpanId {
         let request = request.map_or(0, |number| number as u64 + 1);
-        // The last bit stays set, so the id is never zero.
-        (u64::from_be_bytes(self.target) ^ ((step as u64) << 32) ^ (request << 1)).to_be_bytes()
+        // The step changes the upper half of the id, and the request the lower half. The last bit
+        // stays set, so the id is never zero.
+        (u64::from_be_bytes(self.first_attempt) ^ ((step as u64) << 32) ^ (request << 1))
+            .to_be_bytes()
     }
 
     /// True if the trace is recorded. A trusted proxy decides about its traces. Otherwise all nodes
@@ -125,8 +131,8 @@ impl Trace {
         if let Some(parent) = &self.parent {
             return parent.is_sampled;
         }
-        let [_, _, _, _, _, _, _, _, last @ ..] = self.id;
-        let random = u64::from_be_bytes(last) & ((1 << RANDOM_BITS) - 1);
+        let [_, _, _, _, _, _, _, _, low_half @ ..] = self.id;
+        let random = u64::from_be_bytes(low_half) & ((1 << RANDOM_BITS) - 1);
         (random as f64) < percent / 100.0 * (1_u64 << RANDOM_BITS) as f64
     }
 }
@@ -155,7 +161,7 @@ fn hex_digit(nibble: u8) -> u8 {
 fn new_trace_id() -> TraceId {
     let high = u128::from(random::number());
     let low = u128::from(random::number() | 1);
-    (high << 64 | low).to_be_bytes()
+    ((high << 64) | low).to_be_bytes()
 }
 
 /// Returns a random id. Its last bit is set, because zero is invalid.
@@ -163,7 +169,8 @@ fn new_span_id() -> SpanId {
     (random::number() | 1).to_be_bytes()
 }
 
-/// Reads `traceparent`. Returns `None` if there is no valid one.
+/// Reads `traceparent`, which is `VERSION-TRACE-SPAN-FLAGS`. Returns `None` if there is no valid
+/// one.
 fn read_traceparent(headers: &HeaderMap) -> Option<RemoteSpan> {
     let mut values = headers.get_all(TRACEPARENT).iter();
     let text = values.next()?.to_str().ok()?;
@@ -179,6 +186,7 @@ fn read_traceparent(headers: &HeaderMap) -> Option<RemoteSpan> {
 
     let is_valid_version = match version {
         0 => parts.next().is_none(),
+        // The specification forbids this version.
         0xff => false,
         // Later versions may add parts.
         _ => true,
@@ -220,12 +228,12 @@ mod tests {
         let mut sent = headers(SENT);
         let trace = Trace::begin(&mut sent, true, 0.0);
         assert!(trace.is_sampled(0.0) && trace.link.is_none());
-        let target = format!(
+        let first_attempt = format!(
             "00-4bf92f3577b34da6a3ce929d0e0e4736-{}-01",
-            base::hex::encode(&trace.target)
+            base::hex::encode(&trace.first_attempt)
         );
         assert!(
-            sent[TRACEPARENT] == target && sent[TRACESTATE] == "a=b",
+            sent[TRACEPARENT] == first_attempt && sent[TRACESTATE] == "a=b",
             "{sent:?}"
         );
 

@@ -21,14 +21,21 @@ pub use traffic::Verdict;
 
 /// The maximum time that a worker keeps a batch, in milliseconds.
 const INTERVAL_MS: u64 = 1_000;
-/// The [`Record::code`] of [`RESPOND`]. The reasons follow it.
+/// The id in a [`Record`] for a missing consumer, upstream or policy.
+const NO_ID: u32 = 0;
+/// The [`Record::revision`] of a request whose targets have changed since the revision was
+/// installed.
+const NO_REVISION: u64 = 0;
+/// The [`Record::code`] of a request that the gateway itself has not answered with an error.
+const NO_CODE: u8 = 0;
+/// The [`Record::code`] of [`RESPOND`], a route's fixed error response. The reasons follow it.
 const RESPOND_CODE: u8 = 1;
 const _: () = assert!(
     Reason::COUNT_MAX + 1 < u8::MAX as usize,
     "the number of a reason must fit into a record"
 );
 
-/// The records of one worker.
+/// The records of one worker. `None` if traffic is not counted.
 #[derive(Debug, Default)]
 pub struct Traffic(Option<WorkerRecorder>);
 
@@ -36,28 +43,29 @@ pub struct Traffic(Option<WorkerRecorder>);
 struct WorkerRecorder {
     recorder: RefCell<Recorder>,
     route_ids: RefCell<NameIds>,
-    /// The ids of upstreams.
-    key_ids: RefCell<NameIds>,
-    to: SyncSender<Batch>,
+    upstream_ids: RefCell<NameIds>,
+    sender: SyncSender<Batch>,
     /// When the worker last tried to send a batch.
     sent_at_ms: Cell<u64>,
     /// The time, updated on each tick of the worker.
     now: Cell<Timestamp>,
 }
 
-/// Ids, keyed by the pointer to their name. With many routes, reading the name itself would
-/// usually miss the CPU cache.
+/// A cache of the ids that the [`Recorder`] has given to names, keyed by the pointer to the name.
+/// With many routes, reading the name itself would usually miss the CPU cache.
 #[derive(Debug, Default)]
 struct NameIds {
     /// Holding the name keeps its address from being reused.
     by_address: HashMap<usize, (Name, u32)>,
+    /// The highest id, as an estimate of the number of distinct names.
     id_max: u32,
+    /// The ids are valid only while the recorder has this epoch.
     epoch: Epoch,
 }
 
 impl NameIds {
     /// Returns the id of a name. `intern` returns it for a name that is not cached.
-    fn get(
+    fn get_or_intern(
         &mut self,
         name: &Name,
         recorder: &mut Recorder,
@@ -71,7 +79,8 @@ impl NameIds {
         }
 
         // Config changes reallocate names, so stale entries accumulate.
-        if self.epoch != recorder.epoch() || self.by_address.len() > 2 * self.id_max as usize {
+        let is_mostly_stale = self.by_address.len() > 2 * self.id_max as usize;
+        if self.epoch != recorder.epoch() || is_mostly_stale {
             *self = Self {
                 epoch: recorder.epoch(),
                 ..Self::default()
@@ -93,17 +102,17 @@ pub struct RouteLabel {
 }
 
 impl Traffic {
-    /// Creates a recorder that sends its batches to `to`. With `None`, nothing is counted.
-    pub fn new(to: Option<SyncSender<Batch>>) -> Self {
+    /// Creates a recorder that sends its batches to `sender`. With `None`, nothing is counted.
+    pub fn new(sender: Option<SyncSender<Batch>>) -> Self {
         let codes: Vec<&str> = [RESPOND]
             .into_iter()
             .chain(Reason::all().map(Reason::as_str))
             .collect();
-        Self(to.map(|to| WorkerRecorder {
+        Self(sender.map(|sender| WorkerRecorder {
             recorder: RefCell::new(Recorder::new(&codes)),
             route_ids: RefCell::default(),
-            key_ids: RefCell::default(),
-            to,
+            upstream_ids: RefCell::default(),
+            sender,
             sent_at_ms: Cell::default(),
             now: Cell::new(Timestamp::now()),
         }))
@@ -116,7 +125,7 @@ impl Traffic {
         };
         let mut recorder = worker.recorder.borrow_mut();
         let mut route_ids = worker.route_ids.borrow_mut();
-        let id = route_ids.get(route, &mut recorder, Recorder::route_id);
+        let id = route_ids.get_or_intern(route, &mut recorder, Recorder::route_id);
         RouteLabel {
             epoch: recorder.epoch(),
             id,
@@ -128,7 +137,7 @@ impl Traffic {
     pub fn count(&self, trail: &Trail, outcome: &Outcome, latency: Duration) {
         let Some(worker) = &self.0 else { return };
         let revision = if trail.has_new_targets {
-            0
+            NO_REVISION
         } else {
             trail.revision.0
         };
@@ -145,9 +154,9 @@ impl Traffic {
                 cost: outcome.cost.unwrap_or_default(),
                 revision,
                 route: trail.route_label.id,
-                consumer: consumer.map_or(0, |name| recorder.consumer_id(name)),
-                upstream: upstream.map_or(0, |name| recorder.key_id(name)),
-                policy: policy.map_or(0, |name| recorder.key_id(name)),
+                consumer: consumer.map_or(NO_ID, |name| recorder.consumer_id(name)),
+                upstream: upstream.map_or(NO_ID, |name| recorder.key_id(name)),
+                policy: policy.map_or(NO_ID, |name| recorder.key_id(name)),
                 address: trail.client.map(address::network),
                 fault: outcome.fault(),
                 is_preflight: trail.text(&trail.method) == "OPTIONS",
@@ -178,8 +187,8 @@ impl Traffic {
         let Some(worker) = &self.0 else { return };
         let response = status.map(|status| (status.as_u16(), latency));
         worker.record(|recorder| {
-            let mut key_ids = worker.key_ids.borrow_mut();
-            let upstream = key_ids.get(upstream, recorder, Recorder::key_id);
+            let mut upstream_ids = worker.upstream_ids.borrow_mut();
+            let upstream = upstream_ids.get_or_intern(upstream, recorder, Recorder::key_id);
             recorder.record_attempt((route.epoch, route.id), upstream, target, response);
         });
     }
@@ -195,13 +204,14 @@ impl Traffic {
     }
 }
 
-/// Returns the [`Record::code`] of a request, or 0 if the gateway itself has not answered it with
-/// an error.
+/// Returns the [`Record::code`] of a request.
 fn record_code(trail: &Trail, outcome: &Outcome) -> u8 {
     match outcome.reason {
-        Some(reason) => u8::try_from(reason.index() + 1).map_or(0, |number| RESPOND_CODE + number),
+        Some(reason) => {
+            u8::try_from(reason.index() + 1).map_or(NO_CODE, |number| RESPOND_CODE + number)
+        }
         None if trail.is_fixed_response && outcome.status.as_u16() >= 400 => RESPOND_CODE,
-        None => 0,
+        None => NO_CODE,
     }
 }
 
@@ -221,7 +231,7 @@ impl WorkerRecorder {
             return;
         }
         let batch = recorder.take();
-        if let Err(TrySendError::Full(batch)) = self.to.try_send(batch) {
+        if let Err(TrySendError::Full(batch)) = self.sender.try_send(batch) {
             recorder.put_back(batch);
         }
     }

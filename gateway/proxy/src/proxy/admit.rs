@@ -108,10 +108,10 @@ impl<'a> Flow<'a> {
     #[inline]
     fn record_route(&mut self, head: &Head<'_>, route: &'a Arc<CompiledRoute>) {
         let services = self.services;
-        if services.sampler.routed.is_due() {
+        if services.sampler.routed.count_request() {
             self.sample(head, Some(&route.name));
         }
-        if services.sampler.grouped.is_due() {
+        if services.sampler.grouped.count_request() {
             services.sampler.count(head, Some(&route.name));
         }
 
@@ -150,10 +150,10 @@ impl<'a> Flow<'a> {
     /// Returns the error response for a request that could not be routed.
     fn unrouted_error(&mut self, head: &Head<'_>, why: Unrouted) -> ErrorResponse {
         self.record_client(head.headers);
-        if self.services.sampler.unrouted.is_due() {
+        if self.services.sampler.unrouted.count_request() {
             self.sample(head, None);
         }
-        if self.services.sampler.grouped.is_due() {
+        if self.services.sampler.grouped.count_request() {
             self.services.sampler.count(head, None);
         }
 

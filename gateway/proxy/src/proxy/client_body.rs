@@ -162,7 +162,7 @@ impl Ending {
             }
         } else if let Some(data) = frame.data_ref() {
             self.bytes_out += data.len() as u64;
-            self.record.send(data);
+            self.record.record_response_chunk(data);
             // gRPC-Web sends its trailers as a part of the body.
             if self.call.is_some()
                 && let Some(trailers) = body.embedded_trailers()

@@ -123,7 +123,7 @@ impl Flow<'_> {
     ) -> Response<ClientBody> {
         self.ending
             .record
-            .respond(response.headers(), &mut self.hooks.log_fields);
+            .record_response_head(response.headers(), &mut self.hooks.log_fields);
         // An error may carry the target's own request id, which the client is likely to report.
         if response.status().as_u16() >= 400
             && let Some(id) = response.headers().get(X_REQUEST_ID)

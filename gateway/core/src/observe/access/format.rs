@@ -20,170 +20,171 @@ impl Line<'_> {
         fields: Fields<'_>,
         headers: &[HeaderName],
         text_bytes_max: usize,
-        to: &mut Vec<u8>,
+        out: &mut Vec<u8>,
     ) {
-        let start = to.len();
+        let start = out.len();
         self.for_each_field(
             fields,
             #[inline(always)]
-            |name, item| write_member(name, item, text_bytes_max, to),
+            |name, item| write_member(name, item, text_bytes_max, out),
         );
-        self.write_json_headers(headers, text_bytes_max, to);
-        end_object(start, to);
+        self.write_json_headers(headers, text_bytes_max, out);
+        end_object(start, out);
     }
 
     /// Writes the member `headers`, if the request has any of the `wanted` headers.
-    fn write_json_headers(&self, wanted: &[HeaderName], text_bytes_max: usize, to: &mut Vec<u8>) {
+    fn write_json_headers(&self, wanted: &[HeaderName], text_bytes_max: usize, out: &mut Vec<u8>) {
         let mut headers = self.headers(wanted).peekable();
         if headers.peek().is_none() {
             return;
         }
 
-        to.extend_from_slice(b",\"headers\":");
-        let start = to.len();
+        out.extend_from_slice(b",\"headers\":");
+        let start = out.len();
         for (name, value) in headers {
-            to.push(b',');
-            write_json_string(name, to);
-            to.push(b':');
-            write_json_string(truncate(value, text_bytes_max), to);
+            out.push(b',');
+            write_json_string(name, out);
+            out.push(b':');
+            write_json_string(truncate(value, text_bytes_max), out);
         }
-        end_object(start, to);
+        end_object(start, out);
     }
 
-    /// Writes the line as text.
-    pub(super) fn write_text(&self, to: &mut Vec<u8>) {
+    /// Writes the line as text: six values in fixed positions, and then pairs such as
+    /// `route=orders`.
+    pub(super) fn write_text(&self, out: &mut Vec<u8>) {
         use Field::{
             Auth, BytesIn, BytesOut, Client, Consumer, Cost, DurationMs, Hedges, Host, Method,
             Path, Policy, Reason, RequestId, Retries, Route, Status, Target, TargetMs, TraceId,
             Upstream,
         };
 
-        write_plain(Item::Time(self.time()), to);
+        write_plain(Item::Time(self.time()), out);
         for field in [Client, Method, Host, Path, Status] {
-            to.push(b' ');
-            write_plain(self.get(field).unwrap_or(Item::Text("")), to);
+            out.push(b' ');
+            write_plain(self.get(field).unwrap_or(Item::Text("")), out);
         }
 
         for (name, field) in [("in", BytesIn), ("out", BytesOut), ("ms", DurationMs)] {
-            self.write_field(name, field, to);
+            self.write_field(name, field, out);
         }
         for field in [Reason, Policy, Route, Consumer, Auth, Upstream, Target] {
-            self.write_field(field.name(), field, to);
+            self.write_field(field.name(), field, out);
         }
         for (name, item) in self.details.policy_fields.texts() {
-            write_pair(name, item, to);
+            write_pair(name, item, out);
         }
         for field in [TargetMs, Retries, Hedges] {
-            self.write_field(field.name(), field, to);
+            self.write_field(field.name(), field, out);
         }
         if self.trail.hedges() > 0 {
             // Writing to a Vec never fails.
-            let _ = write!(to, " hedge_won={}", self.trail.hedge_won);
+            let _ = write!(out, " hedge_won={}", self.trail.hedge_won);
         }
-        self.write_field(Cost.name(), Cost, to);
+        self.write_field(Cost.name(), Cost, out);
         for (name, item) in self.details.policy_fields.numbers() {
-            write_pair(name, item, to);
+            write_pair(name, item, out);
         }
-        self.write_steps(to);
-        self.write_field(TraceId.name(), TraceId, to);
-        self.write_field("id", RequestId, to);
+        self.write_steps(out);
+        self.write_field(TraceId.name(), TraceId, out);
+        self.write_field("id", RequestId, out);
     }
 
     /// Writes the steps of a composition as `steps=NAME:RESULT:TIME,…`.
-    fn write_steps(&self, to: &mut Vec<u8>) {
+    fn write_steps(&self, out: &mut Vec<u8>) {
         for (index, step) in self.trail.steps.iter().enumerate() {
             let status = step.status.map(|status| status.to_string());
             let result = step.reason.or(status.as_deref()).unwrap_or(step.outcome);
             let separator = if index == 0 { " steps=" } else { "," };
-            let _ = write!(to, "{separator}{}:{result}:{}ms", step.step, step.ms);
+            let _ = write!(out, "{separator}{}:{result}:{}ms", step.step, step.ms);
         }
     }
 
-    fn write_field(&self, name: &str, field: Field, to: &mut Vec<u8>) {
+    fn write_field(&self, name: &str, field: Field, out: &mut Vec<u8>) {
         if let Some(item) = self.get(field) {
-            write_pair(name, item, to);
+            write_pair(name, item, out);
         }
     }
 }
 
 /// Writes a comma and a member of a JSON object. Truncates a string at `text_bytes_max`.
 #[inline(always)]
-pub(super) fn write_member(name: &str, item: Item<'_>, text_bytes_max: usize, to: &mut Vec<u8>) {
-    to.extend_from_slice(b",\"");
-    to.extend_from_slice(name.as_bytes());
-    to.extend_from_slice(b"\":");
+pub(super) fn write_member(name: &str, item: Item<'_>, text_bytes_max: usize, out: &mut Vec<u8>) {
+    out.extend_from_slice(b",\"");
+    out.extend_from_slice(name.as_bytes());
+    out.extend_from_slice(b"\":");
     match item {
-        Item::Text(text) => write_json_string(truncate(text, text_bytes_max), to),
-        Item::Number(_) | Item::Millis(_) | Item::True | Item::Steps(_) => write_plain(item, to),
+        Item::Text(text) => write_json_string(truncate(text, text_bytes_max), out),
+        Item::Number(_) | Item::Millis(_) | Item::True | Item::Steps(_) => write_plain(item, out),
         Item::Address(_) | Item::Time(_) | Item::Trace(_) => {
-            to.push(b'"');
-            write_plain(item, to);
-            to.push(b'"');
+            out.push(b'"');
+            write_plain(item, out);
+            out.push(b'"');
         }
     }
 }
 
 /// Puts braces around the members from `start` on. The opening brace overwrites the first comma.
 #[inline]
-pub(super) fn end_object(start: usize, to: &mut Vec<u8>) {
-    match to.get_mut(start) {
+pub(super) fn end_object(start: usize, out: &mut Vec<u8>) {
+    match out.get_mut(start) {
         Some(first) => *first = b'{',
-        None => to.push(b'{'),
+        None => out.push(b'{'),
     }
-    to.push(b'}');
+    out.push(b'}');
 }
 
 /// Writes a space and `NAME=VALUE`.
-pub(super) fn write_pair(name: &str, item: Item<'_>, to: &mut Vec<u8>) {
-    to.push(b' ');
-    to.extend_from_slice(name.as_bytes());
-    to.push(b'=');
-    write_plain(item, to);
+pub(super) fn write_pair(name: &str, item: Item<'_>, out: &mut Vec<u8>) {
+    out.push(b' ');
+    out.extend_from_slice(name.as_bytes());
+    out.push(b'=');
+    write_plain(item, out);
 }
 
 /// Writes a value without quotes.
 #[inline]
-pub(super) fn write_plain(item: Item<'_>, to: &mut Vec<u8>) {
+pub(super) fn write_plain(item: Item<'_>, out: &mut Vec<u8>) {
     match item {
-        Item::Text(text) => write_word(text, to),
-        Item::Number(value) => write_number(value, to),
-        Item::Millis(duration) => write_millis(duration, to),
-        Item::True => to.extend_from_slice(b"true"),
-        Item::Address(ip) => write_address(ip, to),
-        Item::Time(time) => write_timestamp(time, to),
-        Item::Trace(id) => to.extend_from_slice(&trace::hex::<32>(id)),
-        Item::Steps(steps) => write_json(&steps, to),
+        Item::Text(text) => write_word(text, out),
+        Item::Number(value) => write_number(value, out),
+        Item::Millis(duration) => write_millis(duration, out),
+        Item::True => out.extend_from_slice(b"true"),
+        Item::Address(ip) => write_address(ip, out),
+        Item::Time(time) => write_timestamp(time, out),
+        Item::Trace(id) => out.extend_from_slice(&trace::hex::<32>(id)),
+        Item::Steps(steps) => write_json(&steps, out),
     }
 }
 
 /// Writes a value as JSON.
-pub(super) fn write_json(value: &impl serde::Serialize, to: &mut Vec<u8>) {
+pub(super) fn write_json(value: &impl serde::Serialize, out: &mut Vec<u8>) {
     // This never fails for strings and numbers.
     for character in serde_json::to_string(value).unwrap_or_default().chars() {
-        write_ascii(character, to);
+        write_ascii(character, out);
     }
 }
 
 /// Writes a string as JSON.
-fn write_json_string(text: &str, to: &mut Vec<u8>) {
+fn write_json_string(text: &str, out: &mut Vec<u8>) {
     let is_plain = |byte: u8| (b' '..=b'~').contains(&byte) & (byte != b'"') & (byte != b'\\');
     // Unlike `all`, `fold` has no early exit, so the loop can be vectorized.
     if text.bytes().fold(true, |all, byte| all & is_plain(byte)) {
-        to.push(b'"');
-        to.extend_from_slice(text.as_bytes());
-        to.push(b'"');
+        out.push(b'"');
+        out.extend_from_slice(text.as_bytes());
+        out.push(b'"');
     } else {
-        write_json(&text, to);
+        write_json(&text, out);
     }
 }
 
 /// Writes a character of JSON as printable ASCII. Some readers end a line at U+0085 or U+2028.
-fn write_ascii(character: char, to: &mut Vec<u8>) {
+fn write_ascii(character: char, out: &mut Vec<u8>) {
     match u8::try_from(character) {
-        Ok(byte @ b' '..=b'~') => to.push(byte),
+        Ok(byte @ b' '..=b'~') => out.push(byte),
         _ => {
             for unit in character.encode_utf16(&mut [0; 2]) {
-                let _ = write!(to, "\\u{unit:04x}");
+                let _ = write!(out, "\\u{unit:04x}");
             }
         }
     }
@@ -191,18 +192,18 @@ fn write_ascii(character: char, to: &mut Vec<u8>) {
 
 /// Writes a string as one word, or `-` if it is empty. Escapes the bytes with which a client could
 /// inject a line, word or field.
-fn write_word(text: &str, to: &mut Vec<u8>) {
+fn write_word(text: &str, out: &mut Vec<u8>) {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'=').add(b'"');
     if text.is_empty() {
-        to.push(b'-');
+        out.push(b'-');
     }
     for part in utf8_percent_encode(text, ESCAPED) {
-        to.extend_from_slice(part.as_bytes());
+        out.extend_from_slice(part.as_bytes());
     }
 }
 
-fn write_number(value: u64, to: &mut Vec<u8>) {
-    to.extend_from_slice(itoa::Buffer::new().format(value).as_bytes());
+fn write_number(value: u64, out: &mut Vec<u8>) {
+    out.extend_from_slice(itoa::Buffer::new().format(value).as_bytes());
 }
 
 /// Returns the last `N` decimal digits of a number.
@@ -216,35 +217,37 @@ fn digits<const N: usize>(mut value: u64) -> [u8; N] {
 }
 
 /// Writes a duration in milliseconds, with one to three decimals.
-fn write_millis(duration: Duration, to: &mut Vec<u8>) {
-    write_number(crate::support::timer::millis(duration), to);
-    to.push(b'.');
+fn write_millis(duration: Duration, out: &mut Vec<u8>) {
+    write_number(crate::support::timer::millis(duration), out);
+    out.push(b'.');
     let decimals = digits::<3>(duration.subsec_micros().into());
+    // Drop trailing zeros, but keep one digit.
     let last = decimals
         .iter()
         .rposition(|digit| *digit != b'0')
         .unwrap_or(0);
-    to.extend_from_slice(&decimals[..=last]);
+    out.extend_from_slice(&decimals[..=last]);
 }
 
-fn write_address(ip: IpAddr, to: &mut Vec<u8>) {
+fn write_address(ip: IpAddr, out: &mut Vec<u8>) {
     match ip {
         // This is several times faster than `Display`.
         IpAddr::V4(ip) => {
             for part in ip.octets() {
-                write_number(part.into(), to);
-                to.push(b'.');
+                write_number(part.into(), out);
+                out.push(b'.');
             }
-            to.pop();
+            // Remove the dot after the last octet.
+            out.pop();
         }
         IpAddr::V6(ip) => {
-            let _ = write!(to, "{ip}");
+            let _ = write!(out, "{ip}");
         }
     }
 }
 
 /// Writes a time as in RFC 3339, in UTC, with milliseconds.
-fn write_timestamp(time: Timestamp, to: &mut Vec<u8>) {
+fn write_timestamp(time: Timestamp, out: &mut Vec<u8>) {
     let seconds = time.as_secs();
     let (year, month, day) = date(seconds / 86_400);
 
@@ -256,11 +259,12 @@ fn write_timestamp(time: Timestamp, to: &mut Vec<u8>) {
     text[14..16].copy_from_slice(&digits::<2>(seconds / 60 % 60));
     text[17..19].copy_from_slice(&digits::<2>(seconds % 60));
     text[20..23].copy_from_slice(&digits::<3>(time.as_millis()));
-    to.extend_from_slice(&text);
+    out.extend_from_slice(&text);
 }
 
-/// Returns year, month and day for a number of days since the Unix epoch. Years begin in March, so
-/// that a leap day is the last day of its year. Eras of 400 years all have the same length.
+/// Returns year, month and day for a number of days since the Unix epoch. This is Howard Hinnant's
+/// `civil_from_days`: years begin in March, so that a leap day is the last day of its year, and
+/// eras of 400 years all have the same length.
 fn date(days: u64) -> (u64, u64, u64) {
     const DAYS_TO_EPOCH: u64 = 719_468; // from the 1st of March of the year 0
     const DAYS_PER_ERA: u64 = 146_097;
@@ -268,6 +272,7 @@ fn date(days: u64) -> (u64, u64, u64) {
     let days = days + DAYS_TO_EPOCH;
     let era = days / DAYS_PER_ERA;
     let day_of_era = days % DAYS_PER_ERA;
+    // A leap day every 4 years, except every 100 years, but again every 400 years.
     let leap_days = day_of_era / 1_460 - day_of_era / 36_524 + day_of_era / (DAYS_PER_ERA - 1);
     let year_of_era = (day_of_era - leap_days) / 365;
     let day_of_year = day_of_era - (year_of_era * 365 + year_of_era / 4 - year_of_era / 100);

@@ -102,6 +102,7 @@ fields! {
 /// A set of fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fields<'a> {
+    /// One bit for each [`Field`], at the position of its discriminant.
     bits: u64,
     /// The fields of policies that are not in the set.
     omitted: &'a [&'static str],
@@ -146,6 +147,7 @@ pub(super) enum Item<'e> {
     Number(u64),
     /// A duration, which is written in milliseconds.
     Millis(Duration),
+    /// A flag that is set. A flag that is not set has no value, and is left out of the line.
     True,
     Address(IpAddr),
     /// A point in time.
@@ -206,6 +208,7 @@ impl<'e> Line<'e> {
             Field::Client => trail.client.map(Item::Address),
             Field::Method => trail.get(&trail.method).map(Item::Text),
             Field::Host => trail.get(&trail.host).map(Item::Text),
+            // Only an invalid head has no method. A valid head has a path, even if it is empty.
             Field::Path => (!trail.method.is_empty()).then(|| Item::Text(trail.text(&trail.path))),
             Field::Status => Some(Item::Number(outcome.status.as_u16().into())),
             Field::Reason => outcome.reason.map(Reason::as_str).map(Item::Text),

@@ -33,37 +33,38 @@ pub fn export(node: &str, buffers: &[&[u8]]) -> Vec<u8> {
 
 /// Appends the spans for a request, for its attempts at targets, and for the steps of a
 /// composition. Returns their number.
-pub(super) fn write_spans(line: &Line<'_>, trace: &Trace, to: &mut Vec<u8>) -> usize {
-    let now = Now {
+pub(super) fn write_spans(line: &Line<'_>, trace: &Trace, out: &mut Vec<u8>) -> usize {
+    let end_time = EndTime {
         instant: timer::last(),
         unix_ns: line.time().as_micros().saturating_mul(1_000),
     };
-    write_request(line, trace, &now, to);
+    write_request(line, trace, &end_time, out);
     let mut count = 1;
     for (number, round) in line.trail.rounds().enumerate() {
-        write_attempt(line, number, &round, trace, &now, to);
+        write_attempt(line, number, &round, trace, &end_time, out);
         count += 1;
     }
-    count + steps::write_spans(line, trace, &now, to)
+    count + steps::write_spans(line, trace, &end_time, out)
 }
 
 /// The request's end, in monotonic and wall-clock time.
-struct Now {
+struct EndTime {
     instant: Instant,
     unix_ns: u64,
 }
 
-impl Now {
+impl EndTime {
     /// Returns the Unix time in nanoseconds, this long before the end of the request.
-    fn ago(&self, passed: Duration) -> u64 {
+    fn unix_ns_before(&self, duration: Duration) -> u64 {
         self.unix_ns
-            .saturating_sub(u64::try_from(passed.as_nanos()).unwrap_or(u64::MAX))
+            .saturating_sub(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX))
     }
 
     /// Returns a span of a trace with these times. Work that was dropped has no end, so its span
     /// ends with the request.
     fn span<'t>(&self, trace: &'t Trace, began: Instant, ended: Option<Instant>) -> Span<'t> {
-        let unix_ns = |instant| self.ago(self.instant.saturating_duration_since(instant));
+        let unix_ns =
+            |instant| self.unix_ns_before(self.instant.saturating_duration_since(instant));
         let start_ns = unix_ns(began);
         let end_ns = ended.map_or(self.unix_ns, unix_ns);
         Span {
@@ -76,15 +77,28 @@ impl Now {
     }
 }
 
-/// Returns the method for the span name and for `http.request.method`. Unknown methods share one
-/// name, because clients could otherwise inflate the cardinality of a receiver's statistics.
-fn method_names(method: Option<&str>) -> (&str, &str) {
+/// How a method appears in a span.
+struct MethodNames<'m> {
+    span_name: &'m str,
+    /// The value of `http.request.method`.
+    attribute: &'m str,
+}
+
+/// Returns the names for a method. Unknown methods share one name, because clients could otherwise
+/// inflate the cardinality of a receiver's statistics.
+fn method_names(method: Option<&str>) -> MethodNames<'_> {
     match method {
         Some(
-            known @ ("GET" | "HEAD" | "POST" | "PUT" | "PATCH" | "DELETE" | "OPTIONS" | "QUERY"
+            standard @ ("GET" | "HEAD" | "POST" | "PUT" | "PATCH" | "DELETE" | "OPTIONS" | "QUERY"
             | "TRACE" | "CONNECT"),
-        ) => (known, known),
-        _ => ("HTTP", "_OTHER"),
+        ) => MethodNames {
+            span_name: standard,
+            attribute: standard,
+        },
+        _ => MethodNames {
+            span_name: "HTTP",
+            attribute: "_OTHER",
+        },
     }
 }
 
@@ -107,11 +121,12 @@ fn add_plain(attributes: &mut Attributes<'_>, key: &str, item: Item<'_>) {
     attributes.optional(key, std::str::from_utf8(&text).ok());
 }
 
-fn write_request(line: &Line<'_>, trace: &Trace, now: &Now, to: &mut Vec<u8>) {
+/// Appends the server span, which covers the whole request. Its name is `METHOD ROUTE`.
+fn write_request(line: &Line<'_>, trace: &Trace, end_time: &EndTime, out: &mut Vec<u8>) {
     let outcome = line.outcome;
-    let (name, method) = method_names(line.text(Field::Method));
+    let method = method_names(line.text(Field::Method));
     let route = line.text(Field::Route);
-    let words = [name, route.unwrap_or_default()];
+    let words = [method.span_name, route.unwrap_or_default()];
     let span = Span {
         trace_id: trace.id,
         span_id: trace.request,
@@ -119,14 +134,14 @@ fn write_request(line: &Line<'_>, trace: &Trace, now: &Now, to: &mut Vec<u8>) {
         parent: trace.parent.map(|parent| parent.span),
         name: if route.is_some() { &words } else { &words[..1] },
         kind: SpanKind::Server,
-        start_ns: now.ago(outcome.duration),
-        end_ns: now.unix_ns,
+        start_ns: end_time.unix_ns_before(outcome.duration),
+        end_ns: end_time.unix_ns,
         link: trace.link.map(|link| (link.trace, link.span)),
         is_error: line.is_error(),
     };
 
-    span.write(to, |attributes| {
-        attributes.text("http.request.method", method);
+    span.write(out, |attributes| {
+        attributes.text("http.request.method", method.attribute);
         attributes.optional("url.scheme", line.trail.scheme());
         attributes.optional("url.path", line.text(Field::Path));
         if let Some(host) = line.text(Field::Host) {
@@ -164,13 +179,14 @@ fn write_attempt(
     number: usize,
     round: &Round<'_>,
     trace: &Trace,
-    now: &Now,
-    to: &mut Vec<u8>,
+    end_time: &EndTime,
+    out: &mut Vec<u8>,
 ) {
-    let (name, method) = method_names(line.text(Field::Method));
+    let method = method_names(line.text(Field::Method));
     let attempt = round.deciding;
-    let ending = line.outcome.reason.unwrap_or(Reason::ClientGone);
-    let outcome = attempt.outcome.unwrap_or(Err(ending));
+    // An attempt without an outcome was cut short by the end of the request.
+    let abort_reason = line.outcome.reason.unwrap_or(Reason::ClientGone);
+    let outcome = attempt.outcome.unwrap_or(Err(abort_reason));
     let error = match &outcome {
         Ok(status) if status.as_u16() >= 500 => Some(status.as_str()),
         Ok(_) => None,
@@ -180,14 +196,14 @@ fn write_attempt(
     let span = Span {
         span_id: trace.span_of_attempt(number),
         parent: Some(trace.request),
-        name: &[name],
+        name: &[method.span_name],
         kind: SpanKind::Client,
         is_error: error.is_some(),
-        ..now.span(trace, round.began, attempt.ended)
+        ..end_time.span(trace, round.began, attempt.ended)
     };
 
-    span.write(to, |attributes| {
-        attributes.text("http.request.method", method);
+    span.write(out, |attributes| {
+        attributes.text("http.request.method", method.attribute);
         add_server(attributes, line.trail.text(&attempt.target));
         if let Ok(status) = outcome {
             attributes.integer("http.response.status_code", status.as_u16().into());
@@ -205,9 +221,9 @@ pub(super) fn write_line(
     line: &Line<'_>,
     fields: Fields<'_>,
     headers: &[HeaderName],
-    to: &mut Vec<u8>,
+    out: &mut Vec<u8>,
 ) {
-    let word = |field| match line.text(field) {
+    let text_or_dash = |field| match line.text(field) {
         Some(text) if fields.has(field) => text,
         _ => "-",
     };
@@ -224,12 +240,16 @@ pub(super) fn write_line(
     let record = LogRecord {
         time_ns: line.time().as_micros().saturating_mul(1_000),
         is_error: line.is_error(),
-        body: &[word(Field::Method), word(Field::Path), status],
+        body: &[
+            text_or_dash(Field::Method),
+            text_or_dash(Field::Path),
+            status,
+        ],
         span,
         event: "",
     };
 
-    record.write(to, |attributes| {
+    record.write(out, |attributes| {
         // The record itself has the time and the trace.
         let fields = fields.without(Field::Timestamp).without(Field::TraceId);
         line.for_each_field(fields, |name, item| add_item(attributes, name, item));
@@ -251,7 +271,7 @@ fn add_item(attributes: &mut Attributes<'_>, name: &str, item: Item<'_>) {
 }
 
 /// Appends a record of the audit log, with its fields as attributes.
-pub(super) fn write_event(event: &Event, to: &mut Vec<u8>) {
+pub(super) fn write_event(event: &Event, out: &mut Vec<u8>) {
     let record = LogRecord {
         time_ns: event.at_ms.saturating_mul(1_000_000),
         body: &[event.author.as_str(), event.action.request.as_str()],
@@ -259,7 +279,7 @@ pub(super) fn write_event(event: &Event, to: &mut Vec<u8>) {
         ..LogRecord::default()
     };
     let fields = serde_json::to_value(event).unwrap_or_default();
-    record.write(to, |attributes| {
+    record.write(out, |attributes| {
         for (name, value) in fields.as_object().into_iter().flatten() {
             if let Value::String(text) = value {
                 attributes.text(name, text);

@@ -20,7 +20,10 @@ use crate::support::violations::Violations;
 
 /// Results are cached for status codes below this number.
 const STATUS_END: usize = 600;
-/// Marks a status whose result is not cached yet.
+
+// The states of a cached result.
+const NOT_MET: u8 = 0;
+const MET: u8 = 1;
 const UNKNOWN: u8 = 2;
 
 /// Which requests of a route appear in the access log.
@@ -50,8 +53,8 @@ pub struct Condition {
     program: Program,
     cost_max: u64,
     policy_fields: Box<[LogField]>,
-    /// The cached result for each status (0, 1 or [`UNKNOWN`]) if the expression reads only the
-    /// status. Otherwise empty.
+    /// The cached result for each status ([`MET`], [`NOT_MET`] or [`UNKNOWN`]) if the expression
+    /// reads only the status. Otherwise empty.
     by_status: Box<[AtomicU8]>,
 }
 
@@ -74,11 +77,11 @@ impl Condition {
         }
         let program = Program::compile(text, &scope)?;
 
-        let is_by_status = program
+        let reads_only_status = program
             .names()
             .iter()
             .all(|name| name.as_str() == Field::Status.name());
-        let statuses = if is_by_status { STATUS_END } else { 0 };
+        let statuses = if reads_only_status { STATUS_END } else { 0 };
         let by_status = (0..statuses).map(|_| AtomicU8::new(UNKNOWN)).collect();
         Ok(Self {
             program,
@@ -105,7 +108,7 @@ impl Condition {
     }
 
     /// True if a line meets the condition. An evaluation error counts as false.
-    pub(crate) fn takes(&self, line: &Line<'_>) -> bool {
+    pub(crate) fn matches(&self, line: &Line<'_>) -> bool {
         let status = usize::from(line.outcome.status.as_u16());
         let Some(cached) = self.by_status.get(status) else {
             return self.evaluate(line);
@@ -113,10 +116,10 @@ impl Condition {
         match cached.load(Relaxed) {
             UNKNOWN => {
                 let is_met = self.evaluate(line);
-                cached.store(is_met.into(), Relaxed);
+                cached.store(if is_met { MET } else { NOT_MET }, Relaxed);
                 is_met
             }
-            result => result == 1,
+            result => result == MET,
         }
     }
 
@@ -204,7 +207,7 @@ mod tests {
     use super::*;
     use crate::observe::{Outcome, record::ExchangeRecord};
 
-    fn takes(condition: &Condition, status: u16, bytes_in: u64) -> bool {
+    fn matches(condition: &Condition, status: u16, bytes_in: u64) -> bool {
         let status = StatusCode::from_u16(status).unwrap();
         let outcome = Outcome {
             status,
@@ -214,7 +217,7 @@ mod tests {
             duration: Default::default(),
             cost: None,
         };
-        condition.takes(&Line::at_epoch(&ExchangeRecord::example(), &outcome))
+        condition.matches(&Line::at_epoch(&ExchangeRecord::example(), &outcome))
     }
 
     #[test]
@@ -222,9 +225,9 @@ mod tests {
         let errors = Condition::new("status >= 500", &[], 100).unwrap();
         let uploads = Condition::new("status >= 500 && bytes_in > 0", &[], 100).unwrap();
         for (status, bytes_in) in [(200, 0), (502, 0), (502, 1), (200, 1), (999, 1), (502, 0)] {
-            assert_eq!(takes(&errors, status, bytes_in), status >= 500);
+            assert_eq!(matches(&errors, status, bytes_in), status >= 500);
             assert_eq!(
-                takes(&uploads, status, bytes_in),
+                matches(&uploads, status, bytes_in),
                 status >= 500 && bytes_in > 0
             );
         }
@@ -235,6 +238,10 @@ mod tests {
         let text = "code == '' && trace_id == '' && cache == '' && waf == 0 && target_ms == 0 && \
                     !hedge_won && cost == 0 && revision == 7";
         let fields = [LogField::Text("cache"), LogField::Number("waf")];
-        assert!(takes(&Condition::new(text, &fields, 100).unwrap(), 200, 0));
+        assert!(matches(
+            &Condition::new(text, &fields, 100).unwrap(),
+            200,
+            0
+        ));
     }
 }

@@ -1,4 +1,4 @@
-//! Which requests a sink gets, and in which form.
+//! Which requests a sink gets, and in which form. A sink is an external receiver of logs or traces.
 
 use http::HeaderName;
 use model::{event::Event, sink::SinkType};
@@ -44,41 +44,41 @@ pub struct LineRule {
 
 impl SinkRules {
     /// Appends the spans of a request if the sink wants them. Returns their number.
-    pub fn write_spans(&self, line: &Line<'_>, to: &mut Vec<u8>) -> usize {
+    pub fn write_spans(&self, line: &Line<'_>, out: &mut Vec<u8>) -> usize {
         if let Some(rule) = &self.traces
             && let Some(trace) = &line.details.trace
-            && (trace.is_sampled(rule.percent) || rule.always.takes(line))
+            && (trace.is_sampled(rule.percent) || rule.always.matches(line))
         {
-            otlp::write_spans(line, trace, to)
+            otlp::write_spans(line, trace, out)
         } else {
             0
         }
     }
 
-    /// Appends the log line of a request of this node if the sink wants it. Returns 1 in that case,
-    /// and 0 otherwise.
-    pub fn write_line(&self, node: &str, line: &Line<'_>, to: &mut Vec<u8>) -> usize {
+    /// Appends the log line of a request of this node if the sink wants it. Returns the number of
+    /// lines written, which is 0 or 1.
+    pub fn write_line(&self, node: &str, line: &Line<'_>, out: &mut Vec<u8>) -> usize {
         let Some(rule) = &self.logs else {
             return 0;
         };
-        if rule.when.as_ref().is_some_and(|when| !when.takes(line)) {
+        if rule.when.as_ref().is_some_and(|when| !when.matches(line)) {
             return 0;
         }
 
         let fields = rule.fields.omitting(&rule.omitted);
         match self.kind {
-            SinkType::Otlp => otlp::write_line(line, fields, &rule.headers, to),
-            SinkType::Syslog => syslog::write_line(node, line, fields, &rule.headers, to),
+            SinkType::Otlp => otlp::write_line(line, fields, &rule.headers, out),
+            SinkType::Syslog => syslog::write_line(node, line, fields, &rule.headers, out),
             SinkType::Webhook => return 0,
         }
         1
     }
 
     /// Appends a record of the audit log, which this node sends.
-    pub fn write_event(&self, node: &str, event: &Event, to: &mut Vec<u8>) {
+    pub fn write_event(&self, node: &str, event: &Event, out: &mut Vec<u8>) {
         match self.kind {
-            SinkType::Otlp => otlp::write_event(event, to),
-            SinkType::Syslog => syslog::write_event(node, event, to),
+            SinkType::Otlp => otlp::write_event(event, out),
+            SinkType::Syslog => syslog::write_event(node, event, out),
             SinkType::Webhook => {}
         }
     }

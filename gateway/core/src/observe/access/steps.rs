@@ -103,6 +103,7 @@ impl ExchangeRecord {
             .count();
 
         let has_span = count < SPANS_MAX;
+        // Beyond the limit, the target gets the span of the whole step as its parent.
         let span = trace.span_of_step(step, has_span.then_some(count));
         trace.replace_parent(span, headers);
         if !has_span {
@@ -119,24 +120,24 @@ impl ExchangeRecord {
         Some(requests.len() - 1)
     }
 
-    /// Ends the span of a request of a step. `sent` is the trail of that request.
+    /// Ends the span of a request of a step. `trail` is the trail of that request.
     pub fn end_step_request(
         &self,
         number: usize,
-        sent: &Trail,
+        trail: &Trail,
         outcome: Result<u16, &'static str>,
     ) {
         let Some(details) = &self.details else { return };
         let mut requests = details.step_requests.borrow_mut();
         if let Some(request) = requests.get_mut(number) {
-            let target = sent
+            let target = trail
                 .last_attempt()
-                .map(|attempt| sent.text(&attempt.target).into());
+                .map(|attempt| trail.text(&attempt.target).into());
             request.end = Some(RequestEnd {
                 at: Instant::now(),
                 outcome,
                 target,
-                retries: sent.retries(),
+                retries: trail.retries(),
             });
         }
     }

@@ -17,7 +17,8 @@ const SHORT_TEXT_BYTES: [usize; 2] = [512, 32];
 const HOST_BYTES_MAX: usize = 255;
 /// The space reserved for the length prefix and its blank. Most lengths have three digits.
 const LENGTH_BYTES: usize = 4;
-/// Message prefixes for these severities, with the facility `local0` (for local use).
+
+// The priority (8 × facility + severity, with the facility `local0`) and the syslog version.
 const ERROR: &str = "<131>1 ";
 const NOTICE: &str = "<133>1 ";
 const INFO: &str = "<134>1 ";
@@ -28,85 +29,94 @@ pub(super) fn write_line(
     line: &Line<'_>,
     fields: Fields<'_>,
     headers: &[HeaderName],
-    to: &mut Vec<u8>,
+    out: &mut Vec<u8>,
 ) {
     let priority = if line.is_error() { ERROR } else { INFO };
-    let mut message = Message::begin(priority, line.time(), node, "access", to);
-    line.write_json(fields, headers, usize::MAX, message.to);
+    let mut message = Message::begin(priority, line.time(), node, "access", out);
+    line.write_json(fields, headers, usize::MAX, message.out);
 
     let fewer_fields = fields.without(Field::Steps);
     for text_bytes_max in SHORT_TEXT_BYTES {
         if message.is_too_long() {
             message.clear();
-            line.write_json(fewer_fields, headers, text_bytes_max, message.to);
+            line.write_json(fewer_fields, headers, text_bytes_max, message.out);
         }
     }
     message.end();
 }
 
 /// Appends the message for an audit record. If it is too long, fewer objects are listed.
-pub(super) fn write_event(node: &str, event: &Event, to: &mut Vec<u8>) {
+pub(super) fn write_event(node: &str, event: &Event, out: &mut Vec<u8>) {
     let time = Timestamp::from_millis(event.at_ms);
-    let mut message = Message::begin(NOTICE, time, node, "audit", to);
+    let mut message = Message::begin(NOTICE, time, node, "audit", out);
     let mut event = event.clone();
-    format::write_json(&event, message.to);
+    format::write_json(&event, message.out);
     while !event.objects.is_empty() && message.is_too_long() {
         message.clear();
         event.objects.truncate(event.objects.len() / 2);
-        format::write_json(&event, message.to);
+        format::write_json(&event, message.out);
     }
     message.end();
 }
 
 /// A message at the end of a buffer.
 struct Message<'b> {
-    to: &'b mut Vec<u8>,
+    out: &'b mut Vec<u8>,
     /// The position after the length.
     start: usize,
     /// The position after the header.
-    content: usize,
+    content_start: usize,
 }
 
 impl<'b> Message<'b> {
-    fn begin(priority: &str, time: Timestamp, node: &str, kind: &str, to: &'b mut Vec<u8>) -> Self {
-        to.extend_from_slice(&[b' '; LENGTH_BYTES]);
-        let start = to.len();
-        to.extend_from_slice(priority.as_bytes());
-        format::write_plain(Item::Time(time), to);
-        to.push(b' ');
+    /// Reserves space for the length, and writes the header:
+    /// `<134>1 TIME HOST phalanx - KIND - `. A `-` stands for a missing field.
+    fn begin(
+        priority: &str,
+        time: Timestamp,
+        node: &str,
+        kind: &str,
+        out: &'b mut Vec<u8>,
+    ) -> Self {
+        out.extend_from_slice(&[b' '; LENGTH_BYTES]);
+        let start = out.len();
+        out.extend_from_slice(priority.as_bytes());
+        format::write_plain(Item::Time(time), out);
+        out.push(b' ');
 
-        let host_start = to.len();
+        let host_start = out.len();
         let host = node.bytes().filter(u8::is_ascii_graphic);
-        to.extend(host.take(HOST_BYTES_MAX));
-        if to.len() == host_start {
-            to.push(b'-');
+        out.extend(host.take(HOST_BYTES_MAX));
+        if out.len() == host_start {
+            out.push(b'-');
         }
 
         for part in [" phalanx - ", kind, " - "] {
-            to.extend_from_slice(part.as_bytes());
+            out.extend_from_slice(part.as_bytes());
         }
         Self {
             start,
-            content: to.len(),
-            to,
+            content_start: out.len(),
+            out,
         }
     }
 
     fn is_too_long(&self) -> bool {
-        self.to.len() - self.start > BYTES_MAX
+        self.out.len() - self.start > BYTES_MAX
     }
 
     /// Removes the content, and keeps the header.
     fn clear(&mut self) {
-        self.to.truncate(self.content);
+        self.out.truncate(self.content_start);
     }
 
     /// Writes the length before the message.
     fn end(self) {
         let mut length = itoa::Buffer::new();
-        let length = length.format(self.to.len() - self.start);
-        self.to
-            .splice(self.start - LENGTH_BYTES..self.start - 1, length.bytes());
+        let length = length.format(self.out.len() - self.start);
+        // The digits replace the reserved space, except for the blank that follows them.
+        let placeholder = self.start - LENGTH_BYTES..self.start - 1;
+        self.out.splice(placeholder, length.bytes());
     }
 }
 

@@ -37,8 +37,8 @@ pub struct TcpLine<'p> {
 
 impl TcpLine<'_> {
     /// Writes the line as a JSON object.
-    pub(super) fn write_json(&self, now: Timestamp, to: &mut Vec<u8>) {
-        let start = to.len();
+    pub(super) fn write_json(&self, now: Timestamp, out: &mut Vec<u8>) {
+        let start = out.len();
         let first = [
             ("timestamp", Some(Item::Time(now))),
             ("client", Some(Item::Address(self.client))),
@@ -49,23 +49,23 @@ impl TcpLine<'_> {
         let rest = self.fields("bytes_in", "bytes_out", "duration_ms");
         for (name, item) in first.into_iter().chain(rest) {
             if let Some(item) = item {
-                format::write_member(name, item, usize::MAX, to);
+                format::write_member(name, item, usize::MAX, out);
             }
         }
-        format::end_object(start, to);
+        format::end_object(start, out);
     }
 
     /// Writes the line as text.
-    pub(super) fn write_text(&self, now: Timestamp, to: &mut Vec<u8>) {
-        format::write_plain(Item::Time(now), to);
+    pub(super) fn write_text(&self, now: Timestamp, out: &mut Vec<u8>) {
+        format::write_plain(Item::Time(now), out);
         let words = ["TCP", self.listener, self.sni.unwrap_or_default(), self.end].map(Item::Text);
         for word in std::iter::once(Item::Address(self.client)).chain(words) {
-            to.push(b' ');
-            format::write_plain(word, to);
+            out.push(b' ');
+            format::write_plain(word, out);
         }
         for (name, item) in self.fields("in", "out", "ms") {
             if let Some(item) = item {
-                format::write_pair(name, item, to);
+                format::write_pair(name, item, out);
             }
         }
     }
@@ -73,15 +73,15 @@ impl TcpLine<'_> {
     /// Returns the named fields of both formats. Three of the names depend on the format.
     fn fields(
         &self,
-        bytes_in: &'static str,
-        bytes_out: &'static str,
-        took: &'static str,
+        bytes_in_name: &'static str,
+        bytes_out_name: &'static str,
+        duration_name: &'static str,
     ) -> [(&'static str, Option<Item<'_>>); 8] {
         let retries = self.attempts.saturating_sub(1);
         [
-            (bytes_in, Some(Item::Number(self.bytes_in))),
-            (bytes_out, Some(Item::Number(self.bytes_out))),
-            (took, Some(Item::Millis(self.took))),
+            (bytes_in_name, Some(Item::Number(self.bytes_in))),
+            (bytes_out_name, Some(Item::Number(self.bytes_out))),
+            (duration_name, Some(Item::Millis(self.took))),
             ("tcp_route", self.route.map(Item::Text)),
             ("upstream", self.upstream.map(Item::Text)),
             ("target", self.target.map(Item::Text)),

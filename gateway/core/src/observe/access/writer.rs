@@ -37,16 +37,16 @@ impl LogFile {
         });
 
         let opening = file.clone();
-        let (done, result) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         std::thread::Builder::new()
             .name("access-log-open".into())
             .spawn(move || {
                 // After the timeout, nobody receives the result.
-                let _ = done.send(opening.reopen());
+                let _ = sender.send(opening.reopen());
             })
             .map_err(Error::Worker)?;
 
-        match result.recv_timeout(OPEN_TIMEOUT) {
+        match receiver.recv_timeout(OPEN_TIMEOUT) {
             Ok(opened) => opened?,
             Err(_) => {
                 let path = file.path.display();
@@ -97,9 +97,9 @@ pub fn start(log: &AccessLog) -> Result<(LogWriter, Option<Arc<LogFile>>), Error
         Destination::Stdout | Destination::Stderr => None,
     };
 
-    let written = file.clone();
+    let writer_file = file.clone();
     let is_stdout = log.to == Destination::Stdout;
-    let write = move |bytes: &[u8]| match &written {
+    let write = move |bytes: &[u8]| match &writer_file {
         Some(file) => file.write(bytes),
         None if is_stdout => io::stdout()
             .write_all(bytes)

@@ -85,7 +85,8 @@ impl Failure {
         has_names && status.is_none_or(|pattern| self.has_status(pattern))
     }
 
-    /// True if the status matches a pattern. A failed gRPC call counts as `4xx` or `5xx`.
+    /// True if the status matches a pattern. A failed gRPC call usually has the HTTP status 200, so
+    /// its gRPC status decides whether it counts as `4xx` or `5xx`.
     fn has_status(&self, pattern: &str) -> bool {
         let status = self.outcome.status.as_u16();
         let grpc_status = self.trail.grpc_status;
@@ -287,6 +288,8 @@ impl FailureStore {
     pub(super) fn find(&self, filter: &ListFailedRequests) -> Vec<Arc<Failure>> {
         let mut selected = Vec::new();
         for Group { failures, .. } in self.groups.values() {
+            // The requests of a group differ only in their ids here, so any of them can stand for
+            // all.
             if let Some(oldest) = failures.front()
                 && oldest.is_selected(filter)
             {

@@ -20,25 +20,25 @@ pub const BOUNDS: [Duration; 7] = [
     Duration::from_secs(10),
 ];
 
-/// The indexes in [`ResponseCounts`]: responses by class, responses by duration, and the sum of the
-/// durations.
-const BUCKETS: usize = CLASSES.len();
-const DURATION_US: usize = BUCKETS + BOUNDS.len() + 1;
-const COUNTS: usize = DURATION_US + 1;
+// The layout of the counters: one for each status class, then one for each bucket of durations,
+// and last the sum of the durations.
+const FIRST_BUCKET_INDEX: usize = CLASSES.len();
+const DURATION_US_INDEX: usize = FIRST_BUCKET_INDEX + BOUNDS.len() + 1;
+const COUNTERS_LEN: usize = DURATION_US_INDEX + 1;
 
 /// The responses of a route or upstream, counted by one worker.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-pub struct ResponseCounts([Count; COUNTS]);
+pub struct ResponseCounts([Count; COUNTERS_LEN]);
 
 impl ResponseCounts {
     /// Counts a response with this status. `duration` is the time until its head was available.
     pub fn add(&self, status: StatusCode, duration: Duration) {
-        let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
+        let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         self.0[class(status)].add(1);
-        let bucket = BOUNDS.partition_point(|bound| *bound < Duration::from_micros(us));
-        self.0[BUCKETS + bucket].add(1);
-        self.0[DURATION_US].add(us);
+        let bucket = BOUNDS.partition_point(|bound| *bound < Duration::from_micros(micros));
+        self.0[FIRST_BUCKET_INDEX + bucket].add(1);
+        self.0[DURATION_US_INDEX].add(micros);
     }
 }
 
@@ -76,7 +76,7 @@ impl Drop for CountedResponse<'_> {
 
 /// The sum of several [`ResponseCounts`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Responses([u64; COUNTS]);
+pub struct Responses([u64; COUNTERS_LEN]);
 
 impl Responses {
     /// Adds the current counts of one worker.
@@ -101,8 +101,8 @@ impl Responses {
 
     /// Returns the histogram of the durations.
     pub fn durations(&self) -> Metric {
-        let sum = Duration::from_micros(self.0[DURATION_US]);
-        histogram(&BOUNDS, |bucket| self.0[BUCKETS + bucket], sum)
+        let sum = Duration::from_micros(self.0[DURATION_US_INDEX]);
+        histogram(&BOUNDS, |bucket| self.0[FIRST_BUCKET_INDEX + bucket], sum)
     }
 }
 

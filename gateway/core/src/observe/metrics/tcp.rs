@@ -80,38 +80,41 @@ impl Counts {
     /// Counts a connection that has ended. `took` is its duration.
     pub fn count_end(&self, end: End, took: Duration) {
         self.ends[end as usize].add(1);
-        let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        let bucket = BOUNDS.partition_point(|bound| *bound < Duration::from_micros(us));
+        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        let bucket = BOUNDS.partition_point(|bound| *bound < Duration::from_micros(micros));
         self.buckets[bucket].add(1);
-        self.duration_us.add(us);
+        self.duration_us.add(micros);
     }
 }
 
 /// Returns the metrics with the sums of all workers.
-pub(super) fn families(all: &[Arc<Metrics>]) -> [Family; 4] {
+pub(super) fn families(workers: &[Arc<Metrics>]) -> [Family; 4] {
     let mut open = Family::gauge(
         "phalanx_tcp_connections",
         &[],
         "Open connections to TCP routes.",
     );
-    open.add(&[], Count::sum(all, |worker| &worker.tcp.open));
+    open.add(&[], Count::sum(workers, |worker| &worker.tcp.open));
 
     let help = "Ended connections to TCP routes, by how they ended.";
     let mut ends = Family::counter("phalanx_tcp_connections_closed_total", &["end"], help);
     for end in End::VARIANTS {
-        let count = Count::sum(all, |worker| &worker.tcp.ends[*end as usize]);
+        let count = Count::sum(workers, |worker| &worker.tcp.ends[*end as usize]);
         ends.add(&[end.as_str()], count);
     }
 
     let help = "Bytes from clients (`in`) and from targets (`out`) on connections to TCP routes.";
     let mut bytes = Family::counter("phalanx_tcp_bytes_total", &["direction"], help);
-    bytes.add(&["in"], Count::sum(all, |worker| &worker.tcp.bytes_in));
-    bytes.add(&["out"], Count::sum(all, |worker| &worker.tcp.bytes_out));
+    bytes.add(&["in"], Count::sum(workers, |worker| &worker.tcp.bytes_in));
+    bytes.add(
+        &["out"],
+        Count::sum(workers, |worker| &worker.tcp.bytes_out),
+    );
 
     let help = "Histogram of the duration of connections to TCP routes.";
     let mut duration = Family::histogram("phalanx_tcp_duration_seconds", &[], help);
-    let counts = |index: usize| Count::sum(all, |worker| &worker.tcp.buckets[index]);
-    let sum = Duration::from_micros(Count::sum(all, |worker| &worker.tcp.duration_us));
+    let counts = |index: usize| Count::sum(workers, |worker| &worker.tcp.buckets[index]);
+    let sum = Duration::from_micros(Count::sum(workers, |worker| &worker.tcp.duration_us));
     duration.push(&[], histogram(&BOUNDS, counts, sum));
 
     [open, ends, bytes, duration]

@@ -1,5 +1,8 @@
-//! The facts that every running request records. A trail has no query, no bodies and no headers
-//! except ids, so viewers may read it.
+//! The [`Trail`]: the facts that every running request records. It has no query, no bodies and no
+//! headers except ids, so admins with the role `viewer` may read it.
+//!
+//! An *attempt* is one try at a target. A *hedge* is an attempt that starts while an earlier one is
+//! still running, and races against it.
 
 use std::{
     cell::RefCell,
@@ -74,6 +77,7 @@ pub struct Trail {
     pub is_fixed_response: bool,
     /// True for a gRPC call that has lasted until the client's deadline.
     pub is_past_deadline: bool,
+    /// The gRPC status of the response. 0 (OK) also for requests that are not gRPC calls.
     pub(crate) grpc_status: u8,
 }
 
@@ -102,7 +106,7 @@ impl Attempt {
 
     fn end(&mut self, outcome: Result<StatusCode, Reason>) {
         self.outcome = Some(outcome);
-        // The statistics of the target have just read the clock.
+        // A success reuses the time that the statistics of the target have just read.
         let is_success = outcome.is_ok_and(|status| status.as_u16() < 400);
         self.ended = Some(if is_success {
             timer::last()
@@ -191,14 +195,14 @@ impl Trail {
 
     /// Erases the credentials in the URL. Call this before the trail is shown or stored.
     pub fn redact(&mut self) {
-        // A truncated host may have lost its `@`.
+        // A host of the maximum length may be `user:password@host`, truncated before its `@`.
         if redact::has_user(self.text(&self.host)) || self.host.len() == HOST_BYTES_MAX {
             self.host = self.overwrite(self.host.clone(), "");
         }
         let path = redact::path(self.text(&self.path));
         if path.len() < self.path.len() {
-            let kept = path.into_owned();
-            self.path = self.overwrite(self.path.clone(), &kept);
+            let redacted = path.into_owned();
+            self.path = self.overwrite(self.path.clone(), &redacted);
         }
     }
 
@@ -267,6 +271,7 @@ impl Trail {
     /// Records an id from the client or the target, by which a failed request can be found.
     pub fn add_id(&mut self, id: &HeaderValue) {
         if forwarded::is_id(id) && !self.has_id(as_text(id)) {
+            // A span must be contiguous, so the earlier ids are copied to the end of the buffer.
             let start = self.texts.len();
             self.texts.extend_from_within(self.other_ids.clone());
             self.texts.extend([as_text(id), " "]);
@@ -349,7 +354,8 @@ impl Trail {
 
     /// Records an additional attempt that began while another one was running.
     pub fn add_hedge(&mut self, target: &str) {
-        self.add_attempt(target, true, timer::refresh());
+        let is_hedge = true;
+        self.add_attempt(target, is_hedge, timer::refresh());
     }
 
     /// Ends the last attempt with the status of the response, or the reason why there is none. Does

@@ -13,7 +13,7 @@ use traffic::shape_segments;
 use super::recent::{RecentRequest, RecentRequests};
 use crate::message::matcher::Head;
 
-/// A count copies its request only while fewer groups have a copy from this second.
+/// [`PendingGroups::count`] copies requests of at most this many groups per second.
 const COPIED_GROUPS_MAX: usize = 50;
 
 /// The copies and counts that a worker has not flushed yet. The sampling rates limit their number.
@@ -71,7 +71,7 @@ impl PendingGroups {
     }
 
     /// Counts a sample that stands for this number of requests. Also copies the first request of a
-    /// group, because a plan can't route a count without a copy.
+    /// group, because `gwctl plan` needs a copy to find out how a change would route the group.
     pub(super) fn count(&mut self, head: &Head<'_>, route: Option<&Name>, requests: u64) {
         let key = self.key(head, route);
         let count = self.counts.entry(key).or_insert_with(|| PendingCount {
@@ -90,12 +90,12 @@ impl PendingGroups {
     }
 
     /// Moves the copies and counts to the node's collection.
-    pub(super) fn flush(&mut self, to: &mut RecentRequests, now_s: u64) {
+    pub(super) fn flush(&mut self, recent: &mut RecentRequests, now_s: u64) {
         for copy in std::mem::take(&mut self.copies) {
-            to.add(copy.route, copy.key, copy.request, now_s);
+            recent.add(copy.route, copy.key, copy.request, now_s);
         }
         for (key, count) in self.counts.drain() {
-            to.count(&count.route, key, count.requests, now_s);
+            recent.count(&count.route, key, count.requests, now_s);
         }
     }
 

@@ -14,7 +14,7 @@ pub struct SamplingRate {
     /// The target number of samples per second.
     samples_per_s: u32,
     /// The number of requests until the next sample, that one included.
-    left: Cell<u64>,
+    countdown: Cell<u64>,
     stride: Cell<u64>,
     /// The samples since the last adjustment.
     samples: Cell<u32>,
@@ -32,7 +32,7 @@ impl SamplingRate {
     pub(super) fn new(samples_per_s: u32) -> Self {
         Self {
             samples_per_s,
-            left: Cell::new(1),
+            countdown: Cell::new(1),
             stride: Cell::new(1),
             samples: Cell::new(0),
             requests: Cell::new(0),
@@ -41,10 +41,10 @@ impl SamplingRate {
 
     /// Counts a request. If this returns `true`, the caller must take the request as a sample.
     #[inline]
-    pub fn is_due(&self) -> bool {
-        let left = self.left.get().wrapping_sub(1);
-        self.left.set(left);
-        left == 0
+    pub fn count_request(&self) -> bool {
+        let countdown = self.countdown.get().wrapping_sub(1);
+        self.countdown.set(countdown);
+        countdown == 0
     }
 
     /// The number of samples in this second.
@@ -59,7 +59,8 @@ impl SamplingRate {
         self.requests
             .set(self.requests.get().saturating_add(stride));
 
-        // A sudden flood must not be sampled at the rate of the quiet second before.
+        // Halve the rate whenever twice the target was sampled. A sudden flood must not be sampled
+        // at the rate of the quiet second before.
         let is_flooded = self.samples.get().is_multiple_of(2 * self.samples_per_s);
         let factor = if is_flooded { 2 } else { 1 };
         self.set_stride(stride.saturating_mul(factor));
@@ -79,13 +80,14 @@ impl SamplingRate {
         self.stride.set(stride);
 
         // A uniform number in (0, 1], with the 53 bits of precision that an `f64` has.
-        let chance = ((random::number() >> 11) + 1) as f64 / (1_u64 << 53) as f64;
+        let uniform = ((random::number() >> 11) + 1) as f64 / (1_u64 << 53) as f64;
+        // Inverse transform sampling: ln(uniform) / ln(1 - p), with p = 1 / stride.
         #[expect(
             clippy::cast_possible_truncation,
             reason = "the distance is rounded down"
         )]
-        let skipped = (chance.ln() / (-1.0 / stride as f64).ln_1p()) as u64;
-        self.left.set(skipped.saturating_add(1));
+        let skipped = (uniform.ln() / (-1.0 / stride as f64).ln_1p()) as u64;
+        self.countdown.set(skipped.saturating_add(1));
     }
 }
 
@@ -99,7 +101,7 @@ mod tests {
     fn second(rate: &SamplingRate, requests: u64) -> (u32, u64, u64) {
         let mut all = 0;
         let mut client = 0;
-        for number in (0..requests).filter(|_| rate.is_due()) {
+        for number in (0..requests).filter(|_| rate.count_request()) {
             let stands_for = rate.take();
             all += stands_for;
             client += if number % 10 == 0 { stands_for } else { 0 };

@@ -1,4 +1,8 @@
 //! Copies of recent requests, with which `gwctl plan` shows the effect of a route change.
+//!
+//! Requests with the same route, method, host and shape of the path form a *group*. Only a few
+//! requests of a group are copied, and the others are counted. The *weight* of a copy is the number
+//! of requests that it stands for.
 
 use std::{
     cmp::Reverse,
@@ -24,7 +28,7 @@ const SIMILAR_MAX: usize = 8;
 /// Larger requests are not kept.
 const REQUEST_BYTES_MAX: usize = 4 << 10;
 /// The memory that a header needs besides its name and value.
-const HEADER_BYTES: usize = 64;
+const HEADER_OVERHEAD_BYTES: usize = 64;
 /// How long a request counts as recent, in seconds.
 const RECENT_S: u64 = 24 * HOUR_S;
 const HOUR_S: u64 = 3_600;
@@ -85,7 +89,8 @@ impl RecentRequest {
     pub(super) fn new(head: &Head<'_>) -> Option<Self> {
         let query = head.query.unwrap_or_default();
         let url_bytes = head.host.len() + head.path.len() + query.len();
-        let mut room = REQUEST_BYTES_MAX.checked_sub(head.method.as_str().len() + url_bytes)?;
+        let mut bytes_left =
+            REQUEST_BYTES_MAX.checked_sub(head.method.as_str().len() + url_bytes)?;
 
         let mut headers = Vec::new();
         for (name, value) in head.headers {
@@ -94,7 +99,8 @@ impl RecentRequest {
             } else {
                 value.as_bytes()
             };
-            room = room.checked_sub(HEADER_BYTES + name.as_str().len() + value.len())?;
+            bytes_left = bytes_left
+                .checked_sub(HEADER_OVERHEAD_BYTES + name.as_str().len() + value.len())?;
             headers.push(copy_header(name, value));
         }
 
@@ -150,7 +156,7 @@ impl RecentRequest {
     }
 
     /// Returns the request with only these headers and query parameters, and with this weight.
-    pub(super) fn only(&self, names: &MatchedNames, weight: f64) -> Self {
+    pub(super) fn filtered(&self, names: &MatchedNames, weight: f64) -> Self {
         let mut request = Self {
             weight,
             ..self.clone()
@@ -246,8 +252,8 @@ struct RouteRequests {
     copies: VecDeque<StoredRequest>,
     /// A counter for each group that has a copy.
     groups: BTreeMap<u64, HourlyCounter>,
-    /// Also counts the groups without a copy.
-    all: HourlyCounter,
+    /// All requests of the route, including those of groups without a copy.
+    requests: HourlyCounter,
 }
 
 impl RouteRequests {
@@ -260,7 +266,7 @@ impl RouteRequests {
 
     /// Removes the oldest copy among the groups with the fewest requests.
     fn remove_rarest(&mut self, now_s: u64) -> Option<StoredRequest> {
-        // The newest copy has not been counted yet.
+        // Spare the newest copy, unless it is the only one: its group may not be counted yet.
         let candidates = (self.copies.len() - 1).max(1);
         let index = (0..candidates)
             .min_by_key(|index| self.group_requests(self.copies[*index].group, now_s))?;
@@ -275,18 +281,20 @@ impl RouteRequests {
             .iter()
             .filter(|copy| copy.at_s + RECENT_S > now_s)
             .collect();
-        let mut sizes = BTreeMap::<u64, u32>::new();
+        let mut copies_per_group = BTreeMap::<u64, u32>::new();
         for copy in &recent {
-            *sizes.entry(copy.group).or_default() += 1;
+            *copies_per_group.entry(copy.group).or_default() += 1;
         }
 
-        let represented = sizes.keys().map(|group| self.group_requests(*group, now_s));
-        let rest = self.all.total(now_s).saturating_sub(represented.sum());
+        let represented = copies_per_group
+            .keys()
+            .map(|group| self.group_requests(*group, now_s));
+        let rest = self.requests.total(now_s).saturating_sub(represented.sum());
 
         let mut weighted = Vec::with_capacity(recent.len());
         for copy in &recent {
             let requests = self.group_requests(copy.group, now_s);
-            let share_of_group = requests as f64 / f64::from(sizes[&copy.group]);
+            let share_of_group = requests as f64 / f64::from(copies_per_group[&copy.group]);
             let share_of_rest = rest as f64 / recent.len() as f64;
             weighted.push((copy.request.clone(), share_of_group + share_of_rest));
         }
@@ -298,10 +306,12 @@ impl RouteRequests {
 /// and a frequent request does not displace the other requests of its route.
 #[derive(Default)]
 pub(super) struct RecentRequests {
+    /// The key `None` is for requests that matched no route.
     by_route: BTreeMap<Option<Name>, RouteRequests>,
+    /// The number of copies of all routes.
     copies: usize,
-    /// Also counts the routes without a copy.
-    all: HourlyCounter,
+    /// All requests, including those of routes without a copy.
+    requests: HourlyCounter,
 }
 
 impl RecentRequests {
@@ -335,24 +345,24 @@ impl RecentRequests {
 
     /// Counts requests of a group.
     pub(super) fn count(&mut self, route: &Option<Name>, group: u64, requests: u64, now_s: u64) {
-        self.all.add(requests, now_s);
+        self.requests.add(requests, now_s);
         let Some(route) = self.by_route.get_mut(route) else {
             return;
         };
-        route.all.add(requests, now_s);
+        route.requests.add(requests, now_s);
         if let Some(counter) = route.groups.get_mut(&group) {
             counter.add(requests, now_s);
         }
     }
 
-    /// Evicts a copy of a rare request from the route that has the highest number of copies. So
-    /// invented paths don't displace real traffic.
+    /// Evicts a copy of a rare request from the route that has the highest number of copies. So a
+    /// scanner that tries random paths doesn't displace real traffic.
     fn evict_one(&mut self, now_s: u64) {
-        let longest = self.by_route.iter_mut().max_by_key(|(_, route)| {
+        let fullest = self.by_route.iter_mut().max_by_key(|(_, route)| {
             let oldest_s = route.copies.front().map(|copy| copy.at_s);
             (route.copies.len(), Reverse(oldest_s))
         });
-        let Some((name, route)) = longest else { return };
+        let Some((name, route)) = fullest else { return };
         let Some(evicted) = route.remove_rarest(now_s) else {
             return;
         };
@@ -374,7 +384,7 @@ impl RecentRequests {
             .flat_map(|route| route.weigh(now_s))
             .collect();
         let represented: f64 = list.iter().map(|(_, weight)| weight).sum();
-        let rest = self.all.total(now_s) as f64 - represented;
+        let rest = self.requests.total(now_s) as f64 - represented;
         // A smaller rest is a rounding error.
         if rest > 0.5 {
             list.push((Arc::new(RecentRequest::placeholder()), rest));
@@ -429,7 +439,7 @@ mod tests {
             headers: ["x-beta".into()].into(),
             parameters: ["v".into()].into(),
         };
-        let request = request.only(&names, 1.0);
+        let request = request.filtered(&names, 1.0);
         assert_eq!(request.query, "v=2");
         assert_eq!(request.headers, [("x-beta".to_owned(), "1".to_owned())]);
         assert!(copy("/", &[("x-long", &"x".repeat(REQUEST_BYTES_MAX))]).is_none());

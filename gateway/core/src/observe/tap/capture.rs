@@ -47,7 +47,7 @@ pub(super) struct CapturedMessage {
     headers: Vec<(HeaderName, String)>,
     encoding: BodyEncoding,
     body: Vec<u8>,
-    is_cut: bool,
+    is_truncated: bool,
 }
 
 impl Capture {
@@ -92,7 +92,7 @@ impl Capture {
 
 impl CapturedMessage {
     fn new(headers: &HeaderMap, body: Option<&BodyCopy>, filter: &TapFilter) -> Self {
-        let (body, is_cut) = match body {
+        let (body, is_truncated) = match body {
             Some(body) if filter.body_bytes > 0 => body.beginning(filter.body_bytes),
             _ => (Vec::new(), false),
         };
@@ -109,7 +109,7 @@ impl CapturedMessage {
             headers: shown_headers,
             encoding: BodyEncoding::from_headers(headers),
             body,
-            is_cut,
+            is_truncated,
         }
     }
 
@@ -126,7 +126,7 @@ impl CapturedMessage {
     /// Redacts credentials, including the `credentials` headers, and decodes up to `body_bytes`.
     pub(super) fn show(self, body_bytes: usize, credentials: &[HeaderName]) -> TappedMessage {
         let mut shown = TappedMessage {
-            body_cut: self.is_cut,
+            body_cut: self.is_truncated,
             ..TappedMessage::default()
         };
         for (name, value) in self.headers {
@@ -156,6 +156,7 @@ impl CapturedMessage {
 fn as_text(bytes: &[u8]) -> Option<&str> {
     let text = match std::str::from_utf8(bytes) {
         Ok(text) => text,
+        // The body was cut in the middle of a character.
         Err(error) if error.error_len().is_none() => {
             std::str::from_utf8(&bytes[..error.valid_up_to()]).ok()?
         }

@@ -138,8 +138,8 @@ fn a_reported_cost_is_logged_even_if_it_is_zero() {
 #[test]
 fn hedges_and_attacks_are_logged_and_hedges_are_not_retries() {
     let mut record = ExchangeRecord::example();
-    record.attempt("a", &mut HeaderMap::new());
-    record.attempt("b", &mut HeaderMap::new());
+    record.begin_attempt("a", &mut HeaderMap::new());
+    record.begin_attempt("b", &mut HeaderMap::new());
     record.trail.add_hedge("c");
     record.trail.end_race("c", true);
     record
@@ -160,14 +160,14 @@ fn hedges_and_attacks_are_logged_and_hedges_are_not_retries() {
 #[test]
 fn a_line_has_the_last_attempt_even_if_it_is_still_running() {
     let mut record = ExchangeRecord::example();
-    record.attempt("first", &mut HeaderMap::new());
+    record.begin_attempt("first", &mut HeaderMap::new());
     record.trail.add_hedge("hedge");
     record.trail.add_hedge("slow");
     let hedge = &mut record.trail.attempts[1];
     hedge.ended = Some(hedge.began + Duration::from_secs(3_600));
     record.trail.end_race("hedge", true);
     assert!(as_text(&record).contains(" target=hedge target_ms=3600000.0 "));
-    record.attempt("second", &mut HeaderMap::new());
+    record.begin_attempt("second", &mut HeaderMap::new());
     let text = as_text(&record);
     assert!(
         text.contains(" target=second target_ms=") && !text.contains("3600000"),

@@ -2,24 +2,29 @@
 
 use traffic::otlp::{Span, SpanKind};
 
-use super::{Now, add_server, method_names};
+use super::{EndTime, add_server, method_names};
 use crate::observe::{
     access::{Line, StepLine, StepRequest, StepTrace},
     trace::Trace,
 };
 
 /// Appends the spans, and returns their number.
-pub(super) fn write_spans(line: &Line<'_>, trace: &Trace, now: &Now, to: &mut Vec<u8>) -> usize {
+pub(super) fn write_spans(
+    line: &Line<'_>,
+    trace: &Trace,
+    end_time: &EndTime,
+    out: &mut Vec<u8>,
+) -> usize {
     let requests = line.details.step_requests.borrow();
     let mut count = requests.len();
     for (index, step) in line.trail.steps.iter().enumerate() {
-        if let Some(traced) = &step.trace {
-            write_step(index, step, traced, trace, now, to);
+        if let Some(step_trace) = &step.trace {
+            write_step(index, step, step_trace, trace, end_time, out);
             count += 1;
         }
     }
     for request in &*requests {
-        write_request(request, line, trace, now, to);
+        write_request(request, line, trace, end_time, out);
     }
     count
 }
@@ -27,10 +32,10 @@ pub(super) fn write_spans(line: &Line<'_>, trace: &Trace, now: &Now, to: &mut Ve
 fn write_step(
     index: usize,
     step: &StepLine,
-    traced: &StepTrace,
+    step_trace: &StepTrace,
     trace: &Trace,
-    now: &Now,
-    to: &mut Vec<u8>,
+    end_time: &EndTime,
+    out: &mut Vec<u8>,
 ) {
     let span = Span {
         span_id: trace.span_of_step(index, None),
@@ -38,12 +43,12 @@ fn write_step(
         name: &["step", &*step.step],
         kind: SpanKind::Internal,
         is_error: step.reason.is_some(),
-        ..now.span(trace, traced.began, traced.ended)
+        ..end_time.span(trace, step_trace.began, step_trace.ended)
     };
-    span.write(to, |attributes| {
+    span.write(out, |attributes| {
         attributes.text("phalanx.step", &step.step);
         attributes.text("phalanx.step.outcome", step.outcome);
-        attributes.optional("phalanx.step.failure", traced.failure.as_deref());
+        attributes.optional("phalanx.step.failure", step_trace.failure.as_deref());
         attributes.integer("phalanx.step.requests", step.requests.into());
         attributes.text("phalanx.upstream", step.upstream.as_str());
         attributes.optional("error.type", step.reason);
@@ -54,8 +59,8 @@ fn write_request(
     request: &StepRequest,
     line: &Line<'_>,
     trace: &Trace,
-    now: &Now,
-    to: &mut Vec<u8>,
+    end_time: &EndTime,
+    out: &mut Vec<u8>,
 ) {
     let end = request.end.as_ref();
     let error = end.and_then(|end| match end.outcome {
@@ -69,17 +74,17 @@ fn write_request(
     } else {
         trace.span_of_step(request.step, None)
     };
-    let (name, method) = method_names(Some(request.method.as_str()));
+    let method = method_names(Some(request.method.as_str()));
     let span = Span {
         span_id: request.span,
         parent: Some(parent),
-        name: &[name],
+        name: &[method.span_name],
         kind: SpanKind::Client,
         is_error: error.is_some(),
-        ..now.span(trace, request.began, end.map(|end| end.at))
+        ..end_time.span(trace, request.began, end.map(|end| end.at))
     };
-    span.write(to, |attributes| {
-        attributes.text("http.request.method", method);
+    span.write(out, |attributes| {
+        attributes.text("http.request.method", method.attribute);
         let Some(end) = end else { return };
         if let Some(target) = &end.target {
             add_server(attributes, target);
@@ -133,14 +138,14 @@ mod tests {
         let outcome = Outcome::default();
         let line = Line::at_epoch(&record, &outcome);
         let mut spans = Vec::new();
-        let now = Now {
+        let end_time = EndTime {
             instant: Instant::now(),
             unix_ns: 1 << 60,
         };
         let count = write_spans(
             &line,
             line.details.trace.as_ref().unwrap(),
-            &now,
+            &end_time,
             &mut spans,
         );
         (count, hex(&spans), parents)
