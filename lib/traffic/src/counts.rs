@@ -1,9 +1,7 @@
 //! Adds up requests and summaries.
 
-use std::time::Duration;
-
 use ahash::HashMap;
-use base::clock::{self, Timestamp};
+use base::clock::Timestamp;
 
 use crate::{
     ROWS_MAX, Record, RequestStats, Sampled, Tally, Totals,
@@ -74,20 +72,15 @@ impl Counts {
             .translate(route, &self.routes.names.list, &mut self.keys)
     }
 
-    /// Counts an attempt at a target. `route` is an id as in [`Record::route`]. `response` is the
-    /// status and the time until the response began. With retries, one client
-    /// request causes several attempts.
+    /// Counts an attempt at a target. `route` is an id as in [`Record::route`]. `response` is `None`
+    /// if there was none. With retries, one client request causes several attempts.
     pub fn count_attempt(
         &mut self,
         route: u32,
         upstream: &str,
         target: &str,
-        response: Option<(u16, Duration)>,
+        response: Option<TargetResponse>,
     ) {
-        let response = response.map(|(status, latency)| TargetResponse {
-            status,
-            latency_us: clock::micros(latency),
-        });
         let ids = [route, self.keys.intern(upstream), self.keys.intern(target)];
         self.count_attempt_by_ids(ids, response);
     }

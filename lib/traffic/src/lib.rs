@@ -58,7 +58,7 @@ pub use names::{NONE, OTHERS, RESPOND, TARGET_ERROR};
 pub use query::{Answer, Busiest, By, Columns, Quantiles, Query, QueryError, QueryTotal, Row, Sum};
 pub use record::{Fault, Record, Variant, Verdict};
 pub use recorder::{Batch, Recorder};
-pub use stats::{RequestStats, Tally, Totals};
+pub use stats::{RequestStats, Tally, TargetResponse, Totals};
 pub use summary::{InvalidSummary, Parts, Summary};
 
 /// The maximum number of rows of one kind that [`Counts`] adds up, such as pairs of route and

@@ -4,10 +4,6 @@
 //! are in the CPU cache. Recording only appends to a list, and a whole list is added up in one
 //! loop.
 
-use std::time::Duration;
-
-use base::clock;
-
 use crate::{
     Counts, Record,
     epoch::{ByKind, Epoch},
@@ -118,21 +114,20 @@ impl Recorder {
         (epoch, route): (Epoch, u32),
         upstream: u32,
         target: &str,
-        response: Option<(u16, Duration)>,
+        response: Option<TargetResponse>,
     ) {
         let route = if epoch == self.epoch || route == NONE_ID {
             route
         } else {
             OTHERS_ID
         };
-        let (status, latency) = response.unwrap_or_default();
         let target = self.names.keys.intern(target);
         self.records.attempts.push(Attempt {
-            response_us: clock::micros(latency),
+            response_us: response.map_or(0, |response| response.latency_us),
             route,
             upstream,
             target,
-            status,
+            status: response.map_or(0, |response| response.status),
         });
     }
 

@@ -203,10 +203,21 @@ impl Mergeable for ConsumerStats {
 
 /// The response of a target to one attempt.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct TargetResponse {
+pub struct TargetResponse {
     pub(crate) status: u16,
     /// The time until the response began, in microseconds.
     pub(crate) latency_us: u64,
+}
+
+impl TargetResponse {
+    /// A response with this HTTP status. `latency` is the time until it began.
+    #[must_use]
+    pub fn new(status: u16, latency: Duration) -> Self {
+        Self {
+            status,
+            latency_us: clock::micros(latency),
+        }
+    }
 }
 
 /// Request counters with a latency histogram, for example of an upstream or a target.

@@ -12,7 +12,7 @@ use ahash::HashMap;
 use base::{address, clock::Timestamp};
 use http::StatusCode;
 use model::Name;
-use traffic::{Batch, Epoch, RESPOND, Record, Recorder};
+use traffic::{Batch, Epoch, RESPOND, Record, Recorder, TargetResponse};
 
 use super::{Outcome, record::Trail};
 use crate::{message::reason::Reason, support::timer};
@@ -185,7 +185,7 @@ impl Traffic {
         latency: Duration,
     ) {
         let Some(worker) = &self.0 else { return };
-        let response = status.map(|status| (status.as_u16(), latency));
+        let response = status.map(|status| TargetResponse::new(status.as_u16(), latency));
         worker.record(|recorder| {
             let mut upstream_ids = worker.upstream_ids.borrow_mut();
             let upstream = upstream_ids.get_or_intern(upstream, recorder, Recorder::key_id);
@@ -375,7 +375,7 @@ mod tests {
         let mut recorder = Recorder::new(&[]);
         for _ in 0..1_000 {
             for route in ["orders", "search"] {
-                let id = ids.get(
+                let id = ids.get_or_intern(
                     &Name::new(route).unwrap(),
                     &mut recorder,
                     Recorder::route_id,

@@ -3,7 +3,7 @@ use std::time::Duration;
 use base::clock::Timestamp;
 
 use super::*;
-use crate::{NONE, Record, TARGET_ERROR, Verdict};
+use crate::{NONE, Record, TARGET_ERROR, TargetResponse, Verdict};
 
 /// Two nodes with requests of two consumers on three routes.
 fn sum() -> Sum {
@@ -51,7 +51,7 @@ fn sum() -> Sum {
                         route,
                         "u",
                         target,
-                        Some((status, Duration::from_millis(2))),
+                        Some(TargetResponse::new(status, Duration::from_millis(2))),
                     );
                 }
             }
@@ -267,7 +267,7 @@ fn split() -> Sum {
                     route,
                     upstream,
                     "a:80",
-                    Some((status, Duration::from_micros(1))),
+                    Some(TargetResponse::new(status, Duration::from_micros(1))),
                 );
             }
         }

@@ -4,7 +4,7 @@ use base::clock::Timestamp;
 use proptest::prelude::*;
 
 use super::*;
-use crate::{By, Counts, Query, Record, Sum};
+use crate::{By, Counts, Query, Record, Sum, TargetResponse};
 
 fn counts() -> Counts {
     let mut counts = Counts::new(&["timeout"]);
@@ -27,7 +27,8 @@ fn counts() -> Counts {
             route,
             "shop",
             "a:80",
-            (number % 7 != 0).then_some((200, Duration::from_micros(50 * number))),
+            (number % 7 != 0)
+                .then_some(TargetResponse::new(200, Duration::from_micros(50 * number))),
         );
     }
 

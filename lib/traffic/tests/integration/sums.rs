@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use base::clock::Timestamp;
 use proptest::{collection::vec, prelude::*, sample::select};
-use traffic::{Counts, OTHERS, Parts, Record, Recorder, SUMMARY_ROWS_MAX, Summary};
+use traffic::{Counts, OTHERS, Parts, Record, Recorder, SUMMARY_ROWS_MAX, Summary, TargetResponse};
 
 const CODES: &[&str] = &["timeout", "exhausted"];
 
@@ -59,7 +59,7 @@ fn count(counts: &mut Counts, (_, record, [route, consumer, target]): &Request) 
             record.route,
             "shop",
             target,
-            Some((record.status, record.duration / 2)),
+            Some(TargetResponse::new(record.status, record.duration / 2)),
         );
     }
     counts.count(&record);
@@ -77,7 +77,7 @@ fn record(recorder: &mut Recorder, (_, record, [route, consumer, target]): &Requ
         record.policy = recorder.key_id("plan");
     } else {
         record.upstream = recorder.key_id("shop");
-        let response = Some((record.status, record.duration / 2));
+        let response = Some(TargetResponse::new(record.status, record.duration / 2));
         recorder.record_attempt(
             (recorder.epoch(), record.route),
             record.upstream,

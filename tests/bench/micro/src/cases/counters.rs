@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use base::clock::Timestamp;
 use phalanx_tests::rng::Rng;
-use traffic::{By, Counts, Parts, Query, Record, Sum, Summary};
+use traffic::{By, Counts, Parts, Query, Record, Sum, Summary, TargetResponse};
 
 use crate::harness::{Bench, print_bytes, print_time, resident_bytes, time_fastest};
 
@@ -72,7 +72,7 @@ fn count_minute(load: &Load, minute: u64) -> (Counts, Duration) {
                 record.route,
                 "services",
                 target,
-                Some((200, record.duration * 9 / 10)),
+                Some(TargetResponse::new(200, record.duration * 9 / 10)),
             );
         }
     });
