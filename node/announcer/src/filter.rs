@@ -15,6 +15,7 @@ const INTERFACE: u32 = 0xffff_f008;
 /// The type of a packet for another machine, or for an unknown VLAN (`PACKET_OTHERHOST`).
 const OTHER_HOST: u32 = 3;
 
+// The opcodes.
 const LOAD_WORD: u16 = 0x20;
 const LOAD_BYTE: u16 = 0x30;
 const AND: u16 = 0x54;
@@ -27,6 +28,13 @@ const ACCEPT: SockFilter = SockFilter::new(RETURN, 0, 0, u32::MAX);
 const IPV6_HOP_LIMIT: u32 = 7;
 /// The bits of the IP header's first byte that hold the version.
 const IP_VERSION_MASK: u32 = 0xf0;
+const IP_VERSION_4: u32 = 0x40;
+const IP_VERSION_6: u32 = 0x60;
+/// The offsets of the destination address in the IP header.
+const IPV4_DESTINATION: u32 = 16;
+const IPV6_DESTINATION: u32 = 24;
+/// The offset of the message type in the ICMPv6 header.
+const ICMPV6_TYPE: u32 = 0;
 /// The offset of the flags in the TCP header.
 const TCP_FLAGS: u32 = 13;
 const SYN: u32 = 0x02;
@@ -36,7 +44,12 @@ fn statement(code: u16, operand: u32) -> SockFilter {
     SockFilter::new(code, 0, 0, operand)
 }
 
-/// Skips this many instructions unless the accumulator has this value.
+/// Skips `count` instructions if the accumulator equals `value`.
+fn skip_if(value: u32, count: u8) -> SockFilter {
+    SockFilter::new(JUMP_IF_EQUAL, count, 0, value)
+}
+
+/// Skips `count` instructions unless the accumulator equals `value`.
 fn skip_unless(value: u32, count: u8) -> SockFilter {
     SockFilter::new(JUMP_IF_EQUAL, 0, count, value)
 }
@@ -46,29 +59,30 @@ pub(crate) fn drop_syns(addresses: impl Iterator<Item = IpAddr>) -> Vec<SockFilt
     let mut program = vec![
         statement(LOAD_BYTE, TCP_FLAGS),
         statement(AND, SYN | ACK),
-        SockFilter::new(JUMP_IF_EQUAL, 1, 0, SYN),
+        skip_if(SYN, 1),
         ACCEPT,
     ];
     for address in addresses {
         let (version, destination_offset, octets) = match address {
-            IpAddr::V4(address) => (0x40, 16, address.octets().to_vec()),
-            IpAddr::V6(address) => (0x60, 24, address.octets().to_vec()),
+            IpAddr::V4(address) => (IP_VERSION_4, IPV4_DESTINATION, address.octets().to_vec()),
+            IpAddr::V6(address) => (IP_VERSION_6, IPV6_DESTINATION, address.octets().to_vec()),
         };
 
-        // The instructions that are left for this address: two for each word, and the drop.
-        let mut left = if address.is_ipv4() { 3 } else { 9 };
+        // A mismatch skips to the next address, past two instructions for each remaining 32-bit
+        // word, and past the drop.
+        let mut to_skip = if address.is_ipv4() { 3 } else { 9 };
         program.extend([
             statement(LOAD_BYTE, IP_HEADER),
             statement(AND, IP_VERSION_MASK),
-            skip_unless(version, left),
+            skip_unless(version, to_skip),
         ]);
 
         let (words, _) = octets.as_chunks::<4>();
         for (word, offset) in words.iter().zip((destination_offset..).step_by(4)) {
-            left -= 2;
+            to_skip -= 2;
             program.extend([
                 statement(LOAD_WORD, IP_HEADER + offset),
-                skip_unless(u32::from_be_bytes(*word), left),
+                skip_unless(u32::from_be_bytes(*word), to_skip),
             ]);
         }
         program.push(DROP);
@@ -81,7 +95,7 @@ pub(crate) fn drop_syns(addresses: impl Iterator<Item = IpAddr>) -> Vec<SockFilt
 /// link.
 pub(crate) fn advertisements() -> [SockFilter; 6] {
     [
-        statement(LOAD_BYTE, 0),
+        statement(LOAD_BYTE, ICMPV6_TYPE),
         skip_unless(ADVERTISEMENT.into(), 3),
         statement(LOAD_BYTE, IP_HEADER + IPV6_HOP_LIMIT),
         skip_unless(HOP_LIMIT, 1),
@@ -95,7 +109,7 @@ pub(crate) fn advertisements() -> [SockFilter; 6] {
 pub(crate) fn own_network(index: u32) -> [SockFilter; 6] {
     [
         statement(LOAD_WORD, PACKET_TYPE),
-        SockFilter::new(JUMP_IF_EQUAL, 3, 0, OTHER_HOST),
+        skip_if(OTHER_HOST, 3),
         statement(LOAD_WORD, INTERFACE),
         skip_unless(index, 1),
         ACCEPT,

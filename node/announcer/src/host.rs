@@ -31,15 +31,15 @@ const FAILURE_BACKOFF: Duration = Duration::from_secs(3);
 const CONFLICT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// An address that this process has added.
-struct Added {
+struct AddedAddress {
     interface: Interface,
     renewed_at: Instant,
 }
 
-/// The state of a watched address.
+/// The state of a floating IP. The node watches all of them, whether or not it holds them.
 #[derive(Default)]
-struct Watched {
-    added: Option<Added>,
+struct WatchedAddress {
+    added: Option<AddedAddress>,
     failed_at: Option<Instant>,
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct Host<'a> {
     allowed: &'a [Cidr],
     interfaces: Interfaces,
     links: Vec<Link>,
-    watched: BTreeMap<IpAddr, Watched>,
+    watched: BTreeMap<IpAddr, WatchedAddress>,
     /// The conflicts that the node does not know yet, and when it may get them.
     conflicts: BTreeMap<IpAddr, Mac>,
     conflicts_due_at: Instant,
@@ -74,17 +74,17 @@ impl<'a> Host<'a> {
             .watched
             .extract_if(.., |ip, _| !update.watch.contains(ip));
         for (ip, mut watched) in unwatched {
-            watched.remove(ip);
+            watched.release(ip);
         }
         self.interfaces = Interfaces::read()?;
 
         let mut status = BTreeMap::new();
-        let mut used = Vec::new();
+        let mut links_in_use = Vec::new();
         for ip in update.watch.iter().copied() {
             let mut watched = self.watched.remove(&ip).unwrap_or_default();
             let obstacle = match self.find_interface(ip, &watched) {
                 Ok(interface) => {
-                    used.push((interface.clone(), ip));
+                    links_in_use.push((interface.clone(), ip));
                     match self.apply(ip, interface, &mut watched, update) {
                         Ok(()) => None,
                         Err(error) => {
@@ -96,36 +96,39 @@ impl<'a> Host<'a> {
                 Err(obstacle) => Some(obstacle),
             };
             if obstacle.is_some() || !update.hold.contains(&ip) {
-                watched.remove(ip);
+                watched.release(ip);
             }
             self.watched.insert(ip, watched);
             status.insert(ip, obstacle);
         }
 
         self.links.retain(|link| {
-            used.iter()
+            links_in_use
+                .iter()
                 .any(|(interface, ip)| link.serves(interface, *ip))
         });
         Ok(Event::Status(status))
     }
 
-    fn record_failure(&mut self, ip: IpAddr, watched: &mut Watched, error: &io::Error) {
+    fn record_failure(&mut self, ip: IpAddr, watched: &mut WatchedAddress, error: &io::Error) {
         if self.log_limit.admit() {
             tracing::error!(%ip, %error, "can't add, probe or announce a floating IP");
         }
         watched.failed_at = Some(Instant::now());
     }
 
+    /// True if `ip` is in an allowed network, and is not an IPv4-mapped IPv6 address.
     fn is_allowed(&self, ip: IpAddr) -> bool {
         ip == ip.to_canonical() && self.allowed.iter().any(|network| network.contains(ip))
     }
 
-    fn find_interface(&self, ip: IpAddr, watched: &Watched) -> Result<Interface, Obstacle> {
+    /// Returns the interface that can hold `ip`, or the reason why this machine can't hold it.
+    fn find_interface(&self, ip: IpAddr, watched: &WatchedAddress) -> Result<Interface, Obstacle> {
         if !self.is_allowed(ip) {
             return Err(Obstacle::NotAllowed);
         }
-        // This machine would not answer its own probe, and adding the address would shorten its
-        // life.
+        // The address was configured by other means. A probe would not reveal that, and adding it
+        // again would replace its lifetime with our short one.
         if watched.added.is_none() && self.interfaces.has_ip(ip) {
             return Err(Obstacle::Configured);
         }
@@ -135,8 +138,9 @@ impl<'a> Host<'a> {
             return Err(Obstacle::Failed);
         }
 
-        // The route of a held address is local. On any interface but the route's, reverse
-        // path filtering would drop the clients' packets.
+        // Use the interface of the route to `ip`: on any other, reverse path filtering would drop
+        // the clients' packets. Once the address is added, its route is local, so the lookup
+        // can't be repeated.
         let index = match &watched.added {
             Some(added) => Some(added.interface.index),
             None => netlink::on_link_interface(ip),
@@ -166,7 +170,7 @@ impl<'a> Host<'a> {
         &mut self,
         ip: IpAddr,
         interface: Interface,
-        watched: &mut Watched,
+        watched: &mut WatchedAddress,
         update: &Update,
     ) -> io::Result<()> {
         let link_index = self.find_or_open_link(&interface, ip)?;
@@ -187,7 +191,7 @@ impl<'a> Host<'a> {
             if is_new {
                 tracing::info!(%ip, interface = interface.name, "added a floating IP");
             }
-            watched.added = Some(Added {
+            watched.added = Some(AddedAddress {
                 interface,
                 renewed_at: Instant::now(),
             });
@@ -244,9 +248,10 @@ impl<'a> Host<'a> {
     }
 }
 
-impl Watched {
-    fn remove(&mut self, ip: IpAddr) {
-        let Some(Added { interface, .. }) = self.added.take() else {
+impl WatchedAddress {
+    /// Removes the address from its interface, if this process has added it.
+    fn release(&mut self, ip: IpAddr) {
+        let Some(AddedAddress { interface, .. }) = self.added.take() else {
             return;
         };
         match netlink::remove(interface.index, ip) {
@@ -261,7 +266,7 @@ impl Watched {
 impl Drop for Host<'_> {
     fn drop(&mut self) {
         for (ip, watched) in &mut self.watched {
-            watched.remove(*ip);
+            watched.release(*ip);
         }
     }
 }

@@ -33,7 +33,7 @@ pub(crate) struct Interfaces {
 
 impl Interfaces {
     pub(crate) fn read() -> io::Result<Self> {
-        let mut all = Self::default();
+        let mut interfaces = Self::default();
         for entry in getifaddrs()? {
             let Some(address) = entry.address else {
                 continue;
@@ -43,9 +43,9 @@ impl Interfaces {
                 && let Some(mac) = link.addr()
                 && let Ok(index) = u32::try_from(link.ifindex())
             {
-                all.macs.push(mac);
+                interfaces.macs.push(mac);
                 if is_usable(entry.flags) {
-                    all.usable.push(Interface {
+                    interfaces.usable.push(Interface {
                         name: entry.interface_name,
                         index,
                         mac,
@@ -53,9 +53,9 @@ impl Interfaces {
                     });
                 }
             }
-            all.ips.extend(ip_of(&address));
+            interfaces.ips.extend(ip_of(&address));
         }
-        Ok(all)
+        Ok(interfaces)
     }
 
     /// True if an interface of this machine has the MAC address.

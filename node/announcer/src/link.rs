@@ -103,7 +103,8 @@ impl Link {
     /// Waits for a packet. Returns the address that its sender claims, if any.
     pub(crate) async fn receive(&self) -> Option<(IpAddr, Mac)> {
         let mut buffer = [0; ETHERNET_MTU];
-        // The socket reports once that its interface is down.
+        // An error means that the interface went down. It is reported only once, so ignoring it
+        // does not cause a busy loop.
         let length = self.socket.recv(&mut buffer).await.ok()?;
         let received = &buffer[..length];
         if self.is_ipv6 {

@@ -21,7 +21,7 @@ const LIFETIME_S: u32 = 3;
 
 /// Adds an address to the interface with this index, or renews its lifetime.
 pub(crate) fn add(index: u32, ip: IpAddr) -> io::Result<()> {
-    let mut message = address(index, ip);
+    let mut message = address_message(index, ip);
     let mut lifetimes = CacheInfo::default();
     lifetimes.ifa_valid = LIFETIME_S;
     // Linux would start connections from a preferred IPv6 address. They would break when it moves.
@@ -46,7 +46,10 @@ pub(crate) fn add(index: u32, ip: IpAddr) -> io::Result<()> {
 
 /// Removes an address. It is no error if the address or the interface does not exist.
 pub(crate) fn remove(index: u32, ip: IpAddr) -> io::Result<()> {
-    let Err(error) = request(RouteNetlinkMessage::DelAddress(address(index, ip)), 0) else {
+    let Err(error) = request(
+        RouteNetlinkMessage::DelAddress(address_message(index, ip)),
+        0,
+    ) else {
         return Ok(());
     };
     match Errno::from_io_error(&error) {
@@ -94,7 +97,7 @@ fn length_in_bits(ip: IpAddr) -> u8 {
     if ip.is_ipv4() { 32 } else { 128 }
 }
 
-fn address(index: u32, ip: IpAddr) -> AddressMessage {
+fn address_message(index: u32, ip: IpAddr) -> AddressMessage {
     let mut message = AddressMessage::default();
     message.header.family = family(ip);
     message.header.prefix_len = length_in_bits(ip);

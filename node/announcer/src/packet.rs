@@ -15,7 +15,7 @@ pub(crate) const HOP_LIMIT: u32 = 255;
 /// The multicast group of all nodes on a link.
 pub(crate) const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 /// The EtherType, and then ARP for Ethernet and IPv4 with their address lengths.
-const ARP_HEAD: [u8; 8] = [0x08, 0x06, 0, 1, 0x08, 0x00, 6, 4];
+const ARP_HEADER: [u8; 8] = [0x08, 0x06, 0, 1, 0x08, 0x00, 6, 4];
 /// The offset of the EtherType in a frame, after the two MAC addresses.
 const ETHERTYPE_OFFSET: usize = 12;
 /// The last 24 bits of an address complete this prefix to its solicited-node multicast group.
@@ -25,7 +25,10 @@ const OPTION_UNIT_BYTES: usize = 8;
 const ARP_REQUEST: u8 = 1;
 const ARP_REPLY: u8 = 2;
 const SOLICITATION: u8 = 135;
-const OVERRIDE: u8 = 0x20;
+/// Makes the receivers of an advertisement replace the MAC address in their caches.
+const OVERRIDE_FLAG: u8 = 0x20;
+const BROADCAST_MAC: Mac = [0xff; 6];
+const UNKNOWN_MAC: Mac = [0; 6];
 const SOURCE_ADDRESS_OPTION: u8 = 1;
 const TARGET_ADDRESS_OPTION: u8 = 2;
 
@@ -33,13 +36,13 @@ const TARGET_ADDRESS_OPTION: u8 = 2;
 /// `sender` is `target` (RFC 5227, sections 2.1.1 and 2.3).
 pub fn arp_request(mac: Mac, sender: Ipv4Addr, target: Ipv4Addr) -> Vec<u8> {
     [
-        &[0xff; 6][..],
+        &BROADCAST_MAC[..],
         &mac,
-        &ARP_HEAD,
+        &ARP_HEADER,
         &[0, ARP_REQUEST],
         &mac,
         &sender.octets(),
-        &[0; 6],
+        &UNKNOWN_MAC,
         &target.octets(),
     ]
     .concat()
@@ -47,7 +50,7 @@ pub fn arp_request(mac: Mac, sender: Ipv4Addr, target: Ipv4Addr) -> Vec<u8> {
 
 /// Returns the address that the sender of an ARP packet uses, and its MAC address.
 pub fn read_arp(frame: &[u8]) -> Option<(IpAddr, Mac)> {
-    let body = frame.get(ETHERTYPE_OFFSET..)?.strip_prefix(&ARP_HEAD)?;
+    let body = frame.get(ETHERTYPE_OFFSET..)?.strip_prefix(&ARP_HEADER)?;
     let [0, ARP_REQUEST | ARP_REPLY, rest @ ..] = body else {
         return None;
     };
@@ -60,9 +63,9 @@ pub fn read_arp(frame: &[u8]) -> Option<(IpAddr, Mac)> {
 /// RFC 4291, section 2.7.1).
 pub(crate) fn solicitation(mac: Mac, target: Ipv6Addr) -> (Vec<u8>, Ipv6Addr) {
     let group = SOLICITED_NODE_PREFIX.to_bits() | (target.to_bits() & 0xff_ffff);
-    let head = [SOLICITATION, 0, 0, 0, 0, 0, 0, 0];
+    let header = [SOLICITATION, 0, 0, 0, 0, 0, 0, 0];
     let message = [
-        &head[..],
+        &header[..],
         &target.octets(),
         &[SOURCE_ADDRESS_OPTION, 1],
         &mac,
@@ -73,9 +76,10 @@ pub(crate) fn solicitation(mac: Mac, target: Ipv6Addr) -> (Vec<u8>, Ipv6Addr) {
 
 /// Returns an unsolicited neighbour advertisement (RFC 4861, sections 4.4 and 7.2.6).
 pub fn advertisement(mac: Mac, target: Ipv6Addr) -> Vec<u8> {
-    let head = [ADVERTISEMENT, 0, 0, 0, OVERRIDE, 0, 0, 0];
+    // Type, code, two bytes of checksum, flags, and three reserved bytes.
+    let header = [ADVERTISEMENT, 0, 0, 0, OVERRIDE_FLAG, 0, 0, 0];
     [
-        &head[..],
+        &header[..],
         &target.octets(),
         &[TARGET_ADDRESS_OPTION, 1],
         &mac,
@@ -91,7 +95,7 @@ pub fn read_advertisement(message: &[u8]) -> Option<(IpAddr, Mac)> {
     };
     let (target, mut options) = rest.split_first_chunk::<16>()?;
 
-    let mut mac = Mac::default();
+    let mut mac = UNKNOWN_MAC;
     while !options.is_empty() {
         let units = usize::from(*options.get(1)?);
         if units == 0 {

@@ -48,7 +48,7 @@ pub struct Update {
     pub probe: BTreeSet<IpAddr>,
     /// The held addresses for which to send one announcement.
     pub announce: BTreeSet<IpAddr>,
-    /// The timeout from now on. The announcer limits it to [`TIMEOUT`] to [`TIMEOUT_MAX`].
+    /// The timeout from now on. The announcer clamps it between [`TIMEOUT`] and [`TIMEOUT_MAX`].
     pub timeout: Duration,
 }
 
@@ -120,7 +120,7 @@ impl Channel {
     /// Sends a message with at most [`DESCRIPTORS_MAX`] descriptors, without waiting.
     ///
     /// # Errors
-    /// Fails if the other side has closed the connection, or has not read many messages.
+    /// Fails if the other side has closed the connection, or its receive queue is full.
     pub fn send(&self, message: &impl Serialize, descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
         let mut control = SendAncillaryBuffer::new(&mut space);
@@ -147,8 +147,8 @@ impl Channel {
             let parts = &mut [IoSliceMut::new(&mut self.buffer)];
             let received = recvmsg(&self.socket, parts, &mut control, RecvFlags::CMSG_CLOEXEC)?;
             for message in control.drain() {
-                if let RecvAncillaryMessage::ScmRights(received) = message {
-                    descriptors.extend(received);
+                if let RecvAncillaryMessage::ScmRights(attached) = message {
+                    descriptors.extend(attached);
                 }
             }
             Ok(received.bytes)

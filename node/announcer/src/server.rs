@@ -35,7 +35,8 @@ pub enum Error {
     /// The socket for the node does not work.
     #[error("can't listen on {0}: {1}")]
     Listen(PathBuf, io::Error),
-    /// A restarted container has a new network namespace. The restart of the announcer joins it.
+    /// The node's container was restarted, and has a new network namespace. The announcer exits,
+    /// so that it is restarted in that namespace.
     #[error(
         "the node runs in another network namespace. Start the announcer in the namespace of the \
          node"
@@ -50,7 +51,8 @@ pub enum Error {
 /// Only returns with an error.
 pub async fn run(path: &Path, allowed: &[Cidr]) -> Result<Infallible, Error> {
     link::arp_socket().map_err(|error| Error::Capability("CAP_NET_RAW", error))?;
-    // No interface has the index 0, and the kernel checks the capability first.
+    // This removes nothing, because no interface has the index 0. But the kernel checks the
+    // capability before the index.
     netlink::remove(0, Ipv4Addr::UNSPECIFIED.into())
         .map_err(|error| Error::Capability("CAP_NET_ADMIN", error))?;
 
@@ -79,25 +81,33 @@ fn listen(path: &Path) -> io::Result<Socket> {
         fs::set_permissions(folder, Permissions::from_mode(0o755))?;
     }
 
-    let new_socket = || Socket::new(Domain::UNIX, Type::SEQPACKET.nonblocking(), None);
     let address = SockAddr::unix(path)?;
-    match fs::symlink_metadata(path) {
-        Err(_) => {}
-        Ok(file) if !file.file_type().is_socket() => {
-            return Err(io::Error::other("it exists, and is no socket"));
-        }
-        Ok(_) => match new_socket()?.connect(&address) {
-            Err(error) if error.kind() == ErrorKind::ConnectionRefused => fs::remove_file(path)?,
-            Err(error) if error.kind() == ErrorKind::PermissionDenied => return Err(error),
-            _ => return Err(io::Error::other("another process listens there")),
-        },
-    }
+    remove_stale_socket(path, &address)?;
 
     let socket = new_socket()?;
     socket.bind(&address)?;
     fs::set_permissions(path, Permissions::from_mode(0o660))?;
     socket.listen(1)?;
     Ok(socket)
+}
+
+fn new_socket() -> io::Result<Socket> {
+    Socket::new(Domain::UNIX, Type::SEQPACKET.nonblocking(), None)
+}
+
+/// Removes the socket file at `path` if no process listens on it. Fails if the path is in use.
+fn remove_stale_socket(path: &Path, address: &SockAddr) -> io::Result<()> {
+    let Ok(file) = fs::symlink_metadata(path) else {
+        return Ok(());
+    };
+    if !file.file_type().is_socket() {
+        return Err(io::Error::other("it exists, and is no socket"));
+    }
+    match new_socket()?.connect(address) {
+        Err(error) if error.kind() == ErrorKind::ConnectionRefused => fs::remove_file(path),
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => Err(error),
+        _ => Err(io::Error::other("another process listens there")),
+    }
 }
 
 /// Serves a node until its connection fails or is silent. Returns `Ok` with an error that must end
