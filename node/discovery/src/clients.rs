@@ -50,6 +50,7 @@ struct Settings {
 impl Settings {
     fn read(config: &Config, name: &Name) -> Option<Self> {
         let registry = Registry {
+            // Only the Gateway API controller reads this, so a change must not restart the client.
             gateway_api: None,
             ..Registry::clone(&config.registries.get(name)?.spec)
         };
@@ -61,30 +62,41 @@ impl Settings {
     }
 }
 
+struct StartedClient {
+    settings: Settings,
+    abort_handle: AbortHandle,
+}
+
 impl Clients {
     /// Runs until it is dropped. A change of a registry or of its secret restarts its client; the
     /// last targets stay meanwhile. Each client has a thread, so without a registry there is none.
     pub async fn run(mut self) {
-        let mut started = BTreeMap::<Name, (Settings, AbortHandle)>::new();
+        let mut started = BTreeMap::<Name, StartedClient>::new();
         let mut running = FuturesUnordered::new();
         let mut agents = HashMap::new();
         loop {
             let config = self.config.borrow_and_update().clone();
-            let outdated = started.extract_if(.., |name, (settings, _)| {
-                Settings::read(&config, name).as_ref() != Some(&*settings)
+            let outdated = started.extract_if(.., |name, client| {
+                Settings::read(&config, name).as_ref() != Some(&client.settings)
             });
-            for (_, (_, client)) in outdated {
-                client.abort();
+            for (_, client) in outdated {
+                client.abort_handle.abort();
             }
 
             for name in config.registries.keys() {
                 if !started.contains_key(name)
                     && let Some(settings) = Settings::read(&config, name)
                 {
-                    let (client, handle) =
+                    let (task, abort_handle) =
                         abortable(self.start(name, &settings, &config, &mut agents));
-                    running.push(client);
-                    started.insert(name.clone(), (settings, handle));
+                    running.push(task);
+                    started.insert(
+                        name.clone(),
+                        StartedClient {
+                            settings,
+                            abort_handle,
+                        },
+                    );
                 }
             }
 
@@ -113,10 +125,11 @@ impl Clients {
         };
         let client: BoxFuture<'static, ()> = match context.registry.kind {
             RegistryKind::Kubernetes => {
-                // The client keeps this for long, so it must not keep all routes alive.
-                let mut secrets = Config::default();
-                secrets.secrets = config.secrets.clone();
-                Box::pin(slices::follow(context, secrets))
+                // The client is long-lived. With the full config, it would keep old routes in
+                // memory.
+                let mut secrets_only = Config::default();
+                secrets_only.secrets = config.secrets.clone();
+                Box::pin(slices::follow(context, secrets_only))
             }
             RegistryKind::Consul => {
                 let agent = self.share_agent(&context.registry, agents);

@@ -28,12 +28,14 @@ const BACKOFF: Backoff = Backoff {
 /// How often the queries for services that are no longer used are ended.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The instances of a service, or the reason why its query has failed.
 type Answer = Result<Vec<TaggedInstance>, String>;
 /// The answers for one service, each with its name.
 type Answers = BoxStream<'static, (String, Answer)>;
 
 /// A service that upstreams use.
 struct PolledService {
+    /// One entry for each set of tags with which upstreams use the service.
     queries: Vec<UsedService>,
     /// `None` before the first response.
     answer: Option<Answer>,
@@ -48,6 +50,7 @@ impl Drop for PolledService {
 }
 
 impl PolledService {
+    /// Publishes the matching instances for each query, and reports whether the service fails.
     fn publish(&self, context: &Context) {
         let Some(answer) = &self.answer else { return };
         let mut failure = None;
@@ -92,12 +95,13 @@ pub(crate) async fn follow(context: Context, agent: Arc<Agent>, token: Option<St
         tokio::select! {
             _ = timeout_at(cleanup_at, new_services.changed()) => {}
             Some((name, answer)) = answers.next() => {
-                record(&context, &mut services, name, answer);
+                record_answer(&context, &mut services, name, answer);
                 continue;
             }
         }
         cleanup_at = Instant::now() + CLEANUP_INTERVAL;
 
+        // Stop polling unused services, and start polling new ones.
         let used = context.queries();
         services.retain(|name, _| used.contains_key(name));
         for (name, queries) in used {
@@ -123,7 +127,7 @@ pub(crate) async fn follow(context: Context, agent: Arc<Agent>, token: Option<St
 }
 
 /// Stores and publishes an answer, if its service is still used.
-fn record(
+fn record_answer(
     context: &Context,
     services: &mut HashMap<String, PolledService>,
     name: String,

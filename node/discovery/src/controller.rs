@@ -54,8 +54,8 @@ pub fn has_work(config: &Config) -> bool {
 fn controlled_registries(config: &Config) -> Vec<Name> {
     let mut names = Vec::new();
     for (name, entry) in &config.registries {
-        if entry.spec.gateway_api.is_some() || changes::owned_objects(config, name).next().is_some()
-        {
+        let has_objects = || changes::owned_objects(config, name).next().is_some();
+        if entry.spec.gateway_api.is_some() || has_objects() {
             names.push(name.clone());
         }
     }
@@ -79,19 +79,19 @@ impl Controllers {
     /// future when the node no longer leads.
     pub async fn run(&self) {
         let mut configs = self.cluster.configs();
-        let mut names = BTreeSet::new();
+        let mut running_names = BTreeSet::new();
         let mut running = FuturesUnordered::new();
         loop {
             let wanted = controlled_registries(&configs.borrow_and_update());
             for name in wanted {
-                if names.insert(name.clone()) {
+                if running_names.insert(name.clone()) {
                     running.push(self.clone().control_on_own_thread(name));
                 }
             }
             tokio::select! {
                 ended = running.next() => {
                     let Some(name) = ended else { return };
-                    names.remove(&name);
+                    running_names.remove(&name);
                 }
                 Ok(()) = configs.changed() => {}
             }
@@ -122,12 +122,15 @@ impl Controllers {
                     Err(reason) => reporter.fail(reason),
                 }
             } else {
+                // Proposing an empty set deletes all objects of the registry.
                 let no_objects = BTreeMap::new();
                 match proposer.propose(&config, &no_objects).await {
                     Ok(_) => match proposer.refusal() {
                         Some(reason) => reporter.fail(reason),
                         None => return,
                     },
+                    // The cluster is unavailable or has a newer config. The registry is not at
+                    // fault.
                     Err(_) => reporter.recover(),
                 }
             }
@@ -143,13 +146,18 @@ impl Controllers {
         config: Arc<Config>,
         client: kube::Client,
     ) {
-        let (store, stored) = watch::channel(Store::default());
-        let (proposed, received) = watch::channel(Statuses::default());
-        let (marked, writable) = watch::channel(Statuses::default());
+        // The data flows from the watcher to the reconciler, to `mark_served`, and to the writer.
+        let (store_tx, store_rx) = watch::channel(Store::default());
+        let (proposed_tx, proposed_rx) = watch::channel(Statuses::default());
+        let (served_tx, served_rx) = watch::channel(Statuses::default());
 
         let reporter = |part: &str| self.failures.reporter(name, part);
-        let writer = Writer::new(status::sender(client.clone()), writable, reporter("status"));
-        let watching = watcher::run(&client, registry, &self.failures, name, store, writer);
+        let writer = Writer::new(
+            status::sender(client.clone()),
+            served_rx,
+            reporter("status"),
+        );
+        let watching = watcher::run(&client, registry, &self.failures, name, store_tx, writer);
         let reconciler = Reconciler::new(
             &*self.cluster,
             name,
@@ -162,8 +170,8 @@ impl Controllers {
             // The watcher comes first, so that events that arrive together share a revision.
             biased;
             () = watching => {}
-            () = reconciler.run(stored, proposed) => {}
-            () = reconcile::mark_served(&*self.cluster, received, marked) => {}
+            () = reconciler.run(store_rx, proposed_tx) => {}
+            () = reconcile::mark_served(&*self.cluster, proposed_rx, served_tx) => {}
         }
     }
 }

@@ -32,6 +32,7 @@ pub struct Failure {
     pub duration: Duration,
 }
 
+/// A part of a registry's client that can fail by itself, such as one watch.
 #[derive(Debug)]
 struct Part {
     registry: Name,

@@ -25,6 +25,7 @@ const BATCH_MAX: usize = 256;
 /// Publishes the instances of the registry's services. Never returns.
 pub(crate) async fn follow(context: Context, secrets: Config) {
     let client = connect(&context, &secrets).await;
+    // `None` stands for all namespaces.
     let mut namespaces: BTreeSet<_> = context.registry.namespaces.iter().map(Some).collect();
     if namespaces.is_empty() {
         namespaces.insert(None);
@@ -50,6 +51,7 @@ async fn connect(context: &Context, secrets: &Config) -> kube::Client {
             context.sources.publish(query, Err(error));
         }
         reporter.fail(reason);
+        // A new service ends the wait, so that it gets the error at once.
         let _ = timeout(CREDENTIALS_INTERVAL, new_services.changed()).await;
     }
 }
@@ -97,13 +99,14 @@ impl<'c> Follower<'c> {
             .ready_chunks(BATCH_MAX);
 
         let mut new_services = self.context.sources.new_services();
+        // Makes the first iteration read the queries.
         new_services.mark_changed();
         loop {
             let changed = tokio::select! {
-                Ok(()) = new_services.changed() => self.read_queries(),
-                Some(batch) = batches.next() => self.apply_batch(batch, &reporter),
-                else => return,
-            };
+            Ok(()) = new_services.changed() => self.reload_queries(),
+                            Some(batch) = batches.next() => self.apply_batch(batch, &reporter),
+                            else => return,
+                        };
             for service in &changed {
                 self.publish(service);
             }
@@ -111,16 +114,17 @@ impl<'c> Follower<'c> {
     }
 
     /// Reads the queries again. Returns the services that have a query without an answer.
-    fn read_queries(&mut self) -> BTreeSet<String> {
+    fn reload_queries(&mut self) -> BTreeSet<String> {
         let mut queries = self.context.queries();
         if let Some(namespace) = self.namespace {
+            // Services are named `NAMESPACE/NAME`.
             queries.retain(|service, _| service.split('/').next() == Some(namespace.as_str()));
         }
         self.queries = queries;
 
         let mut unanswered = BTreeSet::new();
         for (service, queries) in &self.queries {
-            // An answer can be from a previous client, but then the first list replaces it.
+            // A query may have a stale answer from a previous client. The first list replaces it.
             if queries.iter().any(|query| !query.is_answered) {
                 unanswered.insert(service.clone());
             }
@@ -152,7 +156,9 @@ impl<'c> Follower<'c> {
             (Event::Listed(slices), table) => *table = Some(Ok(Table::new(&slices))),
             (Event::Failed(reason), table) => *table = Some(Err(reason)),
         }
-        self.read_queries();
+
+        // The table was replaced, so all services are affected.
+        self.reload_queries();
         self.queries.keys().cloned().collect()
     }
 

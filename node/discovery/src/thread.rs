@@ -5,7 +5,7 @@ use tokio::{runtime::Handle, sync::oneshot};
 /// Polls `task` on a thread of its own, with the timers and sockets of the current runtime.
 /// Dropping the result cancels the task. A panic continues in the caller.
 pub(crate) async fn on_own_thread(task: impl Future<Output = ()> + Send + 'static) {
-    let (_running, cancelled) = oneshot::channel::<()>();
+    let (_cancel_on_drop, cancelled) = oneshot::channel::<()>();
     let runtime = Handle::current();
     let task = Box::pin(task);
     let until_cancelled = async move {

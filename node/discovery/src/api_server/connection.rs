@@ -36,14 +36,14 @@ use tower::{BoxError, Service, ServiceBuilder, ServiceExt, service_fn};
 pub(super) const CHART_ADVICE: &str =
     "set the Helm chart's `discovery.enabled`, or `gatewayApi.enabled` for the controller";
 /// The time after which the server must end a watch, in seconds.
-pub(super) const WATCH_S: u32 = 30;
+pub(super) const WATCH_TIMEOUT_S: u32 = 30;
 /// The time limit from the lookup of the server's name to the head of its response.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(15);
-/// The time limit for the body of a response. After `WATCH_S` and 5 s more, `kube` would connect
-/// again without reporting an error.
-const BODY_TIMEOUT: Duration = Duration::from_secs(WATCH_S as u64 + 4);
+/// The time limit for the body of a response. It must expire before the idle timeout of `kube`,
+/// which is 5 s longer than a watch, and which reconnects without reporting an error.
+const BODY_TIMEOUT: Duration = Duration::from_secs(WATCH_TIMEOUT_S as u64 + 4);
 /// A watch that ends sooner has failed. `kube` would start the next one without a backoff.
-const WATCH_MIN: Duration = Duration::from_secs(1);
+const WATCH_DURATION_MIN: Duration = Duration::from_secs(1);
 /// The maximum size of one page of a list, or of all events of one watch.
 const BODY_BYTES_MAX: usize = 256 << 20;
 
@@ -75,6 +75,7 @@ pub(crate) fn connect(
         .map_err(|error| format!("the credentials are unusable: {error}"))
 }
 
+/// Parses a kubeconfig, and removes all settings that would read files or run programs.
 pub(super) fn read_kubeconfig(text: &str) -> Result<kube::Config, String> {
     model::kubeconfig::check(text).map_err(|error| error.to_string())?;
     // The parser's error would quote the text.
@@ -97,15 +98,16 @@ pub(super) fn read_kubeconfig(text: &str) -> Result<kube::Config, String> {
             continue;
         };
         cluster.certificate_authority = None;
-        // Never used. Without it, `kube` reads `HTTPS_PROXY`.
+        // Our connector ignores this proxy. The dummy keeps `kube` from reading `HTTPS_PROXY`.
         cluster.proxy_url = Some("http://unused.invalid".to_owned());
     }
     kube::Config::try_from(file).map_err(|error| error.to_string())
 }
 
-/// rustls needs no default provider here, because `aws-lc-rs` is its only one (deny.toml).
+/// Builds the client. rustls needs no default crypto provider here, because `aws-lc-rs` is the only
+/// one in the build (deny.toml).
 fn build_client(settings: &kube::Config, connector: Connector) -> Result<kube::Client, BoxError> {
-    let tcp = service_fn(move |uri: Uri| Box::pin(open(connector.clone(), uri)));
+    let tcp = service_fn(move |uri: Uri| Box::pin(connect_tcp(connector.clone(), uri)));
     let pool: legacy::Client<_, Body> = legacy::Client::builder(TokioExecutor::new())
         // After a break in the network, each idle connection would cost one more timeout.
         .pool_idle_timeout(HEAD_TIMEOUT)
@@ -121,7 +123,7 @@ fn build_client(settings: &kube::Config, connector: Connector) -> Result<kube::C
     Ok(kube::Client::new(service, "default"))
 }
 
-async fn open(connector: Connector, uri: Uri) -> io::Result<TokioIo<TcpStream>> {
+async fn connect_tcp(connector: Connector, uri: Uri) -> io::Result<TokioIo<TcpStream>> {
     let is_tls = uri.scheme_str() == Some("https");
     let port = uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
     let address = format!("{}:{port}", uri.host().unwrap_or_default());
@@ -159,7 +161,7 @@ where
             .map_err(|_| format!("no response within {HEAD_TIMEOUT:?}"))?;
         let response = response.map_err(Into::<BoxError>::into)?;
         let duration_min = if is_watch && response.status().is_success() {
-            WATCH_MIN
+            WATCH_DURATION_MIN
         } else {
             Duration::ZERO
         };
@@ -181,7 +183,7 @@ fn limit_time(
             Ok(Some(Ok(chunk))) => return Ok(Some((chunk, chunks))),
             Ok(None) if began.elapsed() >= duration_min => return Ok(None),
             Ok(None) => "the server has ended the watch at once".to_owned(),
-            // Only the text, because `kube` ignores an unexpected end of file among the sources.
+            // Keep only the text: `kube` ignores an error whose source is an unexpected EOF.
             Ok(Some(Err(error))) => format!("the response is incomplete: {error}"),
             Err(_) => format!("the response did not end within {BODY_TIMEOUT:?}"),
         };

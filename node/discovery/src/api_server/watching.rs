@@ -18,7 +18,7 @@ use kube::{
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::connection::{CHART_ADVICE, WATCH_S};
+use super::connection::{CHART_ADVICE, WATCH_TIMEOUT_S};
 
 const BACKOFF: Backoff = Backoff {
     base: Duration::from_millis(200),
@@ -83,7 +83,7 @@ pub(crate) fn watch(
     let field_selector = collection.field_selector.map(str::to_owned);
     let settings = watcher::Config {
         field_selector,
-        timeout: Some(WATCH_S),
+        timeout: Some(WATCH_TIMEOUT_S),
         ..watcher::Config::default()
     };
     let watch = Watch {
@@ -105,6 +105,7 @@ pub(crate) fn watch(
     events.boxed()
 }
 
+/// A watcher of `kube`, and the state that is needed to restart it.
 struct Watch {
     api: Api<DynamicObject>,
     older_api: Option<Api<DynamicObject>>,
@@ -129,7 +130,7 @@ impl Watch {
             };
             match event {
                 Ok(watcher::Event::Init) => list.clear(),
-                // The readers would skip such an object, so a list of them would count as empty.
+                // Consumers skip objects without a name, so a list of those would look empty.
                 Ok(watcher::Event::InitApply(object) | watcher::Event::Apply(object))
                     if object.metadata.name.as_deref().is_none_or(str::is_empty) =>
                 {
@@ -150,7 +151,7 @@ impl Watch {
                 // The server has compacted its history. That is routine, unless it happens each
                 // time.
                 Err(watcher::Error::WatchError(status))
-                    if status.code == 410 && self.is_stable() =>
+                    if status.code == http::StatusCode::GONE.as_u16() && self.is_stable() =>
                 {
                     self.restart(Duration::ZERO);
                 }
@@ -175,6 +176,7 @@ impl Watch {
             .is_some_and(|listed_at| listed_at.elapsed() >= STABLE_AFTER)
     }
 
+    /// Restarts the watcher after a backoff, and returns the event that reports the failure.
     fn fail(&mut self, reason: &str) -> Event {
         self.retry = if self.is_stable() {
             0
@@ -196,6 +198,7 @@ impl Watch {
         self.listed_at = None;
     }
 
+    /// Converts an object to JSON, in the form that [`Event`] describes.
     fn convert(&self, object: DynamicObject) -> Value {
         let DynamicObject {
             mut metadata, data, ..

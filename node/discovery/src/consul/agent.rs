@@ -1,4 +1,8 @@
 //! Sends blocking queries to a Consul agent, on a limited number of connections.
+//!
+//! A blocking query carries the index of the previous response. The agent holds it until the data
+//! changes, or until its `wait` has passed, so each service occupies one connection. If there are
+//! more services than connections, `wait` is short, and the services take turns.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,8 +18,8 @@ use tokio::{
 
 use super::health::{self, TaggedInstance};
 
-/// By default, Consul allows a client 200 connections. We use at most 100, and leave room for
-/// connections that are just closing.
+/// By default, Consul allows 200 connections per client. This limit keeps the node within half of
+/// that, with a margin for connections that are closing.
 const CONNECTIONS_MAX: usize = 96;
 /// The time after which the agent must end a blocking query.
 const WAIT: Duration = Duration::from_secs(30);
@@ -28,6 +32,8 @@ const GRACE: Duration = Duration::from_secs(10);
 /// The minimum time between two queries for a service, which keeps them below 10 a second.
 const QUERY_INTERVAL: Duration = Duration::from_millis(120);
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// The index with which a query returns at once.
+const NON_BLOCKING: u64 = 0;
 const HEALTH_PATH: &str = "/v1/health/service/";
 /// Answers 403 if the client may not read a service, where [`HEALTH_PATH`] returns an empty list.
 const PERMISSION_PATH: &str = "/v1/agent/health/service/name/";
@@ -72,7 +78,7 @@ impl Agent {
             agent: self.clone(),
             access: access.clone(),
             service,
-            index: 0,
+            index: NON_BLOCKING,
             wait: WAIT,
             not_before: Instant::now(),
         }
@@ -90,9 +96,11 @@ pub(super) struct Subscription {
     agent: Arc<Agent>,
     access: Arc<Access>,
     pub(super) service: String,
-    /// The index of the last answer. With 0, the next query does not block.
+    /// The index of the last answer, or [`NON_BLOCKING`].
     index: u64,
+    /// How long the agent may hold the next query.
     wait: Duration,
+    /// The earliest start of the next query.
     not_before: Instant,
 }
 
@@ -105,14 +113,14 @@ impl Drop for Subscription {
 impl Subscription {
     /// Returns the instances when they have changed, or when the agent ends the query.
     pub(super) async fn next_answer(&mut self) -> Result<Vec<TaggedInstance>, String> {
-        // After a failure the index stays 0, so that a recovery shows at once.
-        let previous = std::mem::take(&mut self.index);
-        let response = self.query(HEALTH_PATH, previous).await?;
+        // After a failure, the next query does not block, so that a recovery shows at once.
+        let previous_index = std::mem::replace(&mut self.index, NON_BLOCKING);
+        let response = self.query(HEALTH_PATH, previous_index).await?;
         let (index, entries) = health::read(&response)?;
         // The body can be large, and the next steps may wait.
         drop(response);
         if entries.is_empty()
-            && self.query(PERMISSION_PATH, 0).await?.status() == StatusCode::FORBIDDEN
+            && self.query(PERMISSION_PATH, NON_BLOCKING).await?.status() == StatusCode::FORBIDDEN
         {
             return Err(health::HIDDEN.to_owned());
         }
@@ -124,13 +132,18 @@ impl Subscription {
             WAIT_FOR_DNS
         };
         // Consul requires a reset if the index goes backwards.
-        self.index = if index < previous { 0 } else { index };
+        self.index = if index < previous_index {
+            NON_BLOCKING
+        } else {
+            index
+        };
         Ok(instances)
     }
 
-    /// Sends a query, which blocks unless `index` is 0.
+    /// Sends a query, which blocks unless `index` is [`NON_BLOCKING`].
     async fn query(&mut self, path: &str, index: u64) -> Result<Response<Bytes>, String> {
         let agent = self.agent.clone();
+        let is_blocking = index != NON_BLOCKING;
         loop {
             sleep_until(self.not_before).await;
             let _permit = agent.connections.acquire().await;
@@ -144,25 +157,26 @@ impl Subscription {
             };
             let options = RequestOptions {
                 ca: self.access.ca.as_deref(),
-                timeout: if index == 0 { GRACE } else { wait + GRACE },
+                timeout: if is_blocking { wait + GRACE } else { GRACE },
                 bytes_max: RESPONSE_BYTES_MAX,
                 is_repeatable: true,
             };
 
             let request = self.request(path, index, wait)?;
             tokio::select! {
-                response = agent.client.send(request, options) => {
-                    return response.map_err(|error| error.to_string());
-                }
-                // A long query gives up its connection, or a new service would wait for its end.
-                () = agent.until_crowded(), if !takes_turns && index > 0 => {}
-            }
+                            response = agent.client.send(request, options) => {
+                                return response.map_err(|error| error.to_string());
+                            }
+            // Start again with a short wait. Otherwise a new service would get no connection
+            // until a long query ends.
+            () = agent.until_crowded(), if !takes_turns && is_blocking => {}
+                        }
         }
     }
 
     fn request(&self, path: &str, index: u64, wait: Duration) -> Result<Request<Bytes>, String> {
         let mut parameters = Vec::new();
-        if index > 0 {
+        if index != NON_BLOCKING {
             parameters.push(format!("index={index}&wait={}s", wait.as_secs()));
         }
         if let Some(datacenter) = self.access.datacenter.as_deref() {

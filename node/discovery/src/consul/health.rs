@@ -71,8 +71,11 @@ pub(super) struct TaggedInstance {
 
 impl TaggedInstance {
     fn has_tags(&self, tags: &[String]) -> bool {
-        tags.iter()
-            .all(|tag| self.tags.iter().any(|own| own.eq_ignore_ascii_case(tag)))
+        tags.iter().all(|tag| {
+            self.tags
+                .iter()
+                .any(|present| present.eq_ignore_ascii_case(tag))
+        })
     }
 }
 
@@ -108,7 +111,7 @@ pub(super) fn read(response: &Response<Bytes>) -> Result<(u64, Vec<Entry>), Stri
 /// Returns the instances of the entries that have a port.
 ///
 /// # Errors
-/// Fails if there are entries, but none is usable. That is no empty answer.
+/// Fails if there are entries, but none is usable. That must not look like an empty service.
 pub(super) async fn resolve(
     entries: Vec<Entry>,
     resolver: &Resolver,
@@ -213,11 +216,12 @@ pub(super) fn select(
         }
     }
 
-    // The DNS must not take the last ready instance from a service, nor make it look empty.
-    if let Some((readiness, host)) = unresolved.into_iter().min()
+    // A DNS failure must not take the last ready instance from a service, nor make it look empty.
+    // So fail if the best unresolved instance is readier than all others. `Ready` sorts first.
+    if let Some((best_unresolved, host)) = unresolved.into_iter().min()
         && selected
             .iter()
-            .all(|instance| instance.readiness > readiness)
+            .all(|instance| instance.readiness > best_unresolved)
     {
         return Err(ServiceError::new(
             NoInstance::Failure,

@@ -44,7 +44,8 @@ pub(super) fn owned_objects(
     config: &Config,
     registry: &Name,
 ) -> impl Iterator<Item = (Kind, Name)> {
-    // A registry `a.b` has no controller, and must not get the objects of `a` in the namespace `b`.
+    // Names have the form `k8s.REGISTRY.NAMESPACE.NAME`, so the prefix of a registry `a.b` also
+    // matches the objects of the registry `a` in the namespace `b`. Exclude those.
     objects_with_prefix(config, format!("{NAME_PREFIX}{registry}."))
         .take_while(move |(_, name)| name.controller() == Some(registry.as_str()))
 }
@@ -63,16 +64,16 @@ pub(super) fn registries_of_routes(config: &Config) -> Vec<Name> {
             {
                 registries.push(registry);
             }
-            // `/` follows `.`, so this skips the other routes of the registry.
+            // `/` follows `.` in ASCII, so this skips the other routes of the registry.
             after = format!("{NAME_PREFIX}{registry}/");
         }
     }
     registries
 }
 
-/// The order of the steps of a change. If the change is split, a route that restricts access comes
-/// before other routes, and leaves after them, so that its requests never reach a less specific
-/// route.
+/// The order of the steps of a change. It matters if the change is split: a route that restricts
+/// access is added before other routes, and deleted after them, so that its requests never reach a
+/// less specific route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
     PutDependency,
@@ -83,7 +84,8 @@ enum Phase {
 }
 
 /// Operations that are never split: those for one upstream, policy or certificate, or for all
-/// routes of one object in Kubernetes, whose rules may have changed their numbers.
+/// routes of one object in Kubernetes. Such routes belong together because an edit of the object
+/// can renumber its rules.
 struct Step {
     phase: Phase,
     /// The object, such as `HTTPRoute shop/orders` or `upstream k8s.prod.shop.orders`.
@@ -186,7 +188,11 @@ fn describe(steps: &[Step]) -> String {
     if sources.is_empty() {
         sources.extend(steps.iter().map(|step| &step.subject));
     }
-    sources.sort_by_key(|source| (!source.contains("Route "), *source));
+    sources.sort_by_key(|source| {
+        // A source begins with its kind, as in `HTTPRoute shop/orders`.
+        let is_route = source.contains("Route ");
+        (!is_route, *source)
+    });
     sources.dedup();
 
     let mut message = String::new();
@@ -238,10 +244,11 @@ impl<'a> Proposer<'a> {
         wanted: &WantedObjects,
     ) -> Result<Revision, Rejection> {
         // A step that was refused before goes alone, so that the others need only one proposal.
-        let (suspects, others): (Vec<Step>, Vec<Step>) = find_steps(config, &self.registry, wanted)
-            .into_iter()
-            .partition(|step| self.refused.contains_key(&step.subject));
-        let mut batches: VecDeque<&[Step]> = suspects.chunks(1).collect();
+        let (refused_before, others): (Vec<Step>, Vec<Step>) =
+            find_steps(config, &self.registry, wanted)
+                .into_iter()
+                .partition(|step| self.refused.contains_key(&step.subject));
+        let mut batches: VecDeque<&[Step]> = refused_before.chunks(1).collect();
         if !others.is_empty() {
             batches.push_front(&others);
         }

@@ -1,4 +1,7 @@
 //! Keeps the config equal to the translation, and finds out when the members serve that config.
+//!
+//! The translation is the set of config objects that the Gateway API objects generate. Each round
+//! translates the watcher's store, proposes the difference to the cluster, and emits the statuses.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -23,7 +26,7 @@ const SERVED_TIMEOUT: Duration = Duration::from_secs(1);
 /// The backoff before late members are asked again.
 const LATE_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Checks generated objects against the objects from gwctl.
+/// The config without generated objects. Each translation is validated against it.
 struct Baseline<'a> {
     cluster: &'a dyn Cluster,
     /// Has no object of a controller, so that a result does not depend on earlier translations.
@@ -31,9 +34,9 @@ struct Baseline<'a> {
 }
 
 impl<'a> Baseline<'a> {
-    fn new(cluster: &'a dyn Cluster, full: &Config) -> Self {
-        let mut config = full.clone();
-        for (kind, name) in objects_with_prefix(full, NAME_PREFIX.to_owned()) {
+    fn new(cluster: &'a dyn Cluster, full_config: &Config) -> Self {
+        let mut config = full_config.clone();
+        for (kind, name) in objects_with_prefix(full_config, NAME_PREFIX.to_owned()) {
             config.remove(kind, &name);
         }
         Self { cluster, config }
@@ -127,7 +130,7 @@ impl<'a> Reconciler<'a> {
                 },
             };
 
-            let is_newer = async {
+            let newer_config = async {
                 configs
                     .wait_for(|config| config.revision > revision)
                     .await
@@ -135,7 +138,7 @@ impl<'a> Reconciler<'a> {
             };
             tokio::select! {
                 Ok(()) = store.changed() => {}
-                true = is_newer => {}
+                true = newer_config => {}
                 () = sleep(backoff.unwrap_or_default()), if backoff.is_some() => {}
                 // The node stops.
                 else => std::future::pending::<()>().await,
@@ -143,6 +146,7 @@ impl<'a> Reconciler<'a> {
         }
     }
 
+    /// True if the registry or its kubeconfig has changed in `config`.
     fn has_new_settings(&self, config: &Config) -> bool {
         let entry = config.registries.get(self.name);
         if entry.is_none_or(|entry| *entry.spec != *self.registry) {
@@ -221,7 +225,7 @@ impl<'a> Reconciler<'a> {
             None => self.reporter.recover(),
         }
 
-        // After a conflict, the next round begins at once.
+        // An outdated proposal gets no statuses, because the next round begins at once.
         if result != Err(Rejection::Outdated) {
             proposed.send_replace(Statuses {
                 version,
@@ -235,30 +239,32 @@ impl<'a> Reconciler<'a> {
     }
 }
 
-/// Passes statuses on when the members serve their revision. If a member is late, the statuses are
-/// passed on without `is_served` first. Adds the warnings that only the served router can give.
+/// Forwards statuses from `proposed` to `marked`, with `is_served` set once all members serve their
+/// revision. If a member is late, the statuses are first forwarded without it. Also adds warnings
+/// about routes that lose requests, which are only known once the router is built.
 pub(super) async fn mark_served(
     cluster: &dyn Cluster,
     mut proposed: watch::Receiver<Statuses>,
     marked: watch::Sender<Statuses>,
 ) {
-    let mut served: Option<Revision> = None;
+    let mut served_revision: Option<Revision> = None;
     let mut lost_requests = BTreeMap::new();
     while proposed.changed().await.is_ok() {
         let mut statuses = proposed.borrow_and_update().clone();
         if let Some(revision) = statuses.revision
-            && served.is_none_or(|served| revision > served)
+            && served_revision.is_none_or(|served_revision| revision > served_revision)
         {
             if cluster.wait_until_served(revision, SERVED_TIMEOUT).await {
-                served = Some(revision);
+                served_revision = Some(revision);
                 lost_requests = cluster.lost_requests().await;
             } else {
                 sleep(LATE_BACKOFF).await;
+                // Repeat the loop, even if no new statuses arrive.
                 proposed.mark_changed();
             }
         }
 
-        let is_served = statuses.revision.is_some() && statuses.revision <= served;
+        let is_served = statuses.revision.is_some() && statuses.revision <= served_revision;
         if is_served && !lost_requests.is_empty() {
             Arc::make_mut(&mut statuses.translation).add_lost_requests(&lost_requests);
         }

@@ -7,6 +7,9 @@ use model::{Name, Registry};
 
 use crate::api_server::Collection;
 
+/// The API group of the built-in kinds has no name.
+const CORE_GROUP: &str = "";
+
 /// Returns the collection of a kind in one namespace, or in all namespaces.
 pub(super) fn collection(kind: ResourceKind, namespace: Option<String>) -> Collection {
     let (group, version, plural) = match kind {
@@ -18,10 +21,10 @@ pub(super) fn collection(kind: ResourceKind, namespace: Option<String>) -> Colle
         // Older CRDs have no `v1`, and newer ones serve both versions.
         ResourceKind::ReferenceGrant => (GATEWAY_GROUP, "v1beta1", "referencegrants"),
         ResourceKind::BackendTlsPolicy => (GATEWAY_GROUP, "v1", "backendtlspolicies"),
-        ResourceKind::Service => ("", "v1", "services"),
-        ResourceKind::Secret => ("", "v1", "secrets"),
-        ResourceKind::ConfigMap => ("", "v1", "configmaps"),
-        ResourceKind::Namespace => ("", "v1", "namespaces"),
+        ResourceKind::Service => (CORE_GROUP, "v1", "services"),
+        ResourceKind::Secret => (CORE_GROUP, "v1", "secrets"),
+        ResourceKind::ConfigMap => (CORE_GROUP, "v1", "configmaps"),
+        ResourceKind::Namespace => (CORE_GROUP, "v1", "namespaces"),
     };
     let field_selector = (kind == ResourceKind::Secret).then_some("type=kubernetes.io/tls");
     let is_optional = group == GATEWAY_GROUP;
@@ -42,15 +45,16 @@ pub(super) fn collection(kind: ResourceKind, namespace: Option<String>) -> Colle
 
 /// Returns the collections that the controller of a registry watches.
 pub(super) fn collections(registry: &Registry) -> Vec<(ResourceKind, Collection)> {
+    // The gateway's own Service, as `NAMESPACE/NAME`. It may be outside the listed namespaces.
     let load_balancer = registry
         .gateway_api
         .as_ref()
         .and_then(|api| api.service.as_ref()?.split_once('/'));
     let mut collections = Vec::new();
     for kind in ResourceKind::ALL {
-        if registry.namespaces.is_empty()
-            || matches!(kind, ResourceKind::GatewayClass | ResourceKind::Namespace)
-        {
+        let is_cluster_scoped =
+            matches!(kind, ResourceKind::GatewayClass | ResourceKind::Namespace);
+        if registry.namespaces.is_empty() || is_cluster_scoped {
             collections.push((kind, collection(kind, None)));
             continue;
         }

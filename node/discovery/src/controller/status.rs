@@ -92,6 +92,7 @@ async fn put(client: kube::Client, path: String, body: Value) -> WriteResult {
         Ok(Ok(text)) => serde_json::from_str(&text)
             .map(Some)
             .map_err(|error| error.to_string()),
+        // Not Found or Conflict: the object was deleted or changed in the meantime.
         Ok(Err(kube::Error::Api(status))) if matches!(status.code, 404 | 409) => Ok(None),
         Ok(Err(kube::Error::Api(status))) => Err(format!("{} {}", status.code, status.message)),
         Ok(Err(error)) => Err(error.to_string()),
@@ -104,11 +105,16 @@ async fn put(client: kube::Client, path: String, body: Value) -> WriteResult {
 struct ObservedObject {
     resource_version: String,
     status: Value,
-    /// The version of the store in which the object last changed. Older translations are not about
-    /// this object.
+    /// The version of the store in which the object last changed. Older translations describe a
+    /// previous state of the object, so their status must not be written.
     changed_in: u64,
-    /// The wanted status with which `status` was last compared, and whether it was served.
-    compared: Option<(Arc<Status>, bool)>,
+    compared: Option<Comparison>,
+}
+
+/// The wanted status with which an object's status was last compared.
+struct Comparison {
+    wanted: Arc<Status>,
+    was_served: bool,
 }
 
 impl ObservedObject {
@@ -123,9 +129,12 @@ impl ObservedObject {
         is_new
     }
 
+    /// True if no new comparison is needed. Pointer identity is enough: if it misses an equal
+    /// status, that only costs one more comparison.
     fn was_compared_with(&self, wanted: &Arc<Status>, is_served: bool) -> bool {
-        self.compared.as_ref().is_some_and(|(old, was_served)| {
-            Arc::ptr_eq(old, wanted) && (*was_served || !is_served)
+        self.compared.as_ref().is_some_and(|last| {
+            let is_newly_served = is_served && !last.was_served;
+            Arc::ptr_eq(&last.wanted, wanted) && !is_newly_served
         })
     }
 }
@@ -172,7 +181,8 @@ impl Writer {
     pub(super) fn observe(&mut self, key: &ObjectKey, object: &Value, changed_in: Option<u64>) {
         let observed = self.observed.entry(key.clone()).or_default();
         observed.changed_in = changed_in.unwrap_or(observed.changed_in);
-        if observed.update(object) {
+        let is_new = observed.update(object);
+        if is_new {
             observed.compared = None;
             self.pending.insert(key.clone());
         }
@@ -190,7 +200,8 @@ impl Writer {
             && let Some(key) = self.next_pending()
         {
             self.pending.remove(&key);
-            if self.start_write(&key).is_none() {
+            let has_started = self.start_write(&key).is_some();
+            if !has_started {
                 self.failed.remove(&key);
             }
         }
@@ -200,15 +211,15 @@ impl Writer {
         }
 
         tokio::select! {
-            Ok(()) = self.wanted.changed() => self.find_pending(),
-            Some((key, result)) = self.writes.next() => self.finish_write(key, result),
-            () = sleep_until(self.retry_at), if !self.failed.is_empty() => {
-                self.pending.extend(self.failed.iter().cloned());
-                self.retries = self.retries.saturating_add(1);
-                self.retry_at = Instant::now() + BACKOFF.jittered_delay(self.retries);
-            }
-            else => std::future::pending::<()>().await,
-        }
+        Ok(()) = self.wanted.changed() => self.mark_pending(),
+                    Some((key, result)) = self.writes.next() => self.finish_write(key, result),
+                    () = sleep_until(self.retry_at), if !self.failed.is_empty() => {
+                        self.pending.extend(self.failed.iter().cloned());
+                        self.retries = self.retries.saturating_add(1);
+                        self.retry_at = Instant::now() + BACKOFF.jittered_delay(self.retries);
+                    }
+                    else => std::future::pending::<()>().await,
+                }
     }
 
     /// Returns the first pending object that has no write in flight.
@@ -220,7 +231,7 @@ impl Writer {
     }
 
     /// Marks the objects whose wanted status has changed as pending.
-    fn find_pending(&mut self) {
+    fn mark_pending(&mut self) {
         let wanted = self.wanted.borrow();
         for (key, status) in &wanted.translation.statuses {
             if let Some(observed) = self.observed.get(key)
@@ -240,7 +251,10 @@ impl Writer {
             .filter(|observed| observed.changed_in <= wanted.version)?;
         let status = wanted.translation.statuses.get(key)?;
         let is_served = wanted.is_served && !wanted.refused.contains(&key.to_string());
-        observed.compared = Some((status.clone(), is_served));
+        observed.compared = Some(Comparison {
+            wanted: status.clone(),
+            was_served: is_served,
+        });
 
         let now_s = i64::try_from(Timestamp::now().as_secs()).ok()?;
         let now = jiff::Timestamp::from_second(now_s).ok()?;
@@ -260,7 +274,7 @@ impl Writer {
         match result {
             Ok(written) => {
                 self.failed.remove(&key);
-                // The watch brings any other state of the object, and may have done so already.
+                // Use the response only if the watch has not delivered a newer state meanwhile.
                 if let Some(object) = written
                     && let Some(observed) = self.observed.get_mut(&key)
                     && written_version.as_ref() == Some(&observed.resource_version)

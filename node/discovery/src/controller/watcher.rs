@@ -62,11 +62,11 @@ impl WatchState {
                 }
             }
             Event::Listed(objects) => {
-                let old = std::mem::take(&mut self.keys);
+                let old_keys = std::mem::take(&mut self.keys);
                 for object in &objects {
                     self.put(object, store, writer);
                 }
-                for key in &old - &self.keys {
+                for key in &old_keys - &self.keys {
                     self.remove(&key, store, writer);
                 }
                 self.is_current = true;

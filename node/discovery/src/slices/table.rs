@@ -24,7 +24,7 @@ struct Slice {
 
 #[derive(Deserialize)]
 struct Endpoint {
-    /// Only the first address has a meaning.
+    /// Kubernetes defines no meaning for any address but the first.
     addresses: Vec<String>,
     conditions: Option<Conditions>,
     zone: Option<String>,
@@ -45,6 +45,7 @@ struct Port {
 }
 
 impl Slice {
+    /// Returns the endpoints with IP addresses. A slice of host names counts as empty.
     fn endpoints(&self) -> &[Endpoint] {
         if self.address_type == "FQDN" {
             return &[];
@@ -104,7 +105,7 @@ impl Endpoint {
     }
 }
 
-/// Services and slices are both named `NAMESPACE/NAME`.
+/// The slices by Service. The keys of both maps have the form `NAMESPACE/NAME`.
 #[derive(Default)]
 pub(super) struct Table {
     /// The slices of each Service. `None` for a slice that can't be read.
@@ -113,6 +114,7 @@ pub(super) struct Table {
     owners: HashMap<String, String>,
 }
 
+/// Returns `NAMESPACE/NAME`, with the namespace of `slice`.
 fn qualified_name(slice: &Value, name: &Value) -> Option<String> {
     let namespace = slice["metadata"]["namespace"].as_str()?;
     let name = name.as_str()?;
@@ -183,12 +185,12 @@ impl Table {
 
     /// Returns the instances of the query's Service and port.
     pub(super) fn answer(&self, query: &ServiceQuery) -> ServiceAnswer {
-        let Some(all) = self.services.get(&query.service) else {
+        let Some(all_slices) = self.services.get(&query.service) else {
             let reason = "no EndpointSlice belongs to this Service; check its namespace and name";
             return Err(ServiceError::new(NoInstance::Empty, reason.to_owned()));
         };
 
-        let slices: Vec<&Slice> = all
+        let slices: Vec<&Slice> = all_slices
             .values()
             .flatten()
             .filter(|slice| !slice.endpoints().is_empty())
@@ -198,13 +200,14 @@ impl Table {
             .flat_map(|slice| slice.ports())
             .map(|(name, _)| name)
             .collect();
+        // A query may omit the port if the Service has only one.
         let wanted_port = match query.port.as_deref() {
             None if port_names.len() == 1 => port_names.first().copied(),
             port => port,
         };
 
         let mut instances = Vec::new();
-        let mut has_unreadable = all.values().any(Option::is_none);
+        let mut has_unreadable = all_slices.values().any(Option::is_none);
         for slice in &slices {
             let Some((_, port)) = slice.ports().find(|(name, _)| Some(*name) == wanted_port) else {
                 continue;
