@@ -1,5 +1,9 @@
 //! Drives the state machine of the floating IPs: gives it its inputs, and passes its decisions to
 //! the announcer and the data plane (ADR 0121).
+//!
+//! The announcer is a privileged helper that adds addresses to the interface. In a handover, the
+//! node first asks clients to close their connections (`Notify`), then drops new SYNs (`Drain`),
+//! and releases the address once no connection is left, or after a timeout.
 
 mod announcer_client;
 mod connections;
@@ -101,6 +105,7 @@ pub(crate) async fn run(outputs: Arc<Outputs>, node: Arc<Node>, member: Arc<Memb
 #[derive(Default)]
 struct Listeners {
     ports: Vec<u16>,
+    /// Whether a listener is bound to the wildcard address, which a floating IP needs.
     accepts_any_ipv4: bool,
     accepts_any_ipv6: bool,
 }
@@ -139,6 +144,13 @@ struct TickResult {
     steps: Handovers,
 }
 
+/// The result of a search for open connections.
+struct DrainSearch {
+    started_at: Duration,
+    /// The addresses without open connections.
+    drained: BTreeSet<IpAddr>,
+}
+
 /// Returns the addresses for which a packet of this kind is due.
 fn addresses_with(packets: &[(IpAddr, Packet)], kind: Packet) -> impl Iterator<Item = IpAddr> {
     packets
@@ -153,11 +165,11 @@ struct Driver<'a> {
     outputs: &'a Outputs,
     announcer: AnnouncerClient,
     listeners: Listeners,
-    /// The running search for open connections. It returns its start, and the addresses without
-    /// any.
-    search: JoinSet<(Duration, BTreeSet<IpAddr>)>,
-    /// The running search for long requests. It returns the addresses that have any.
-    long_search: JoinSet<(Ages, BTreeSet<IpAddr>)>,
+    /// The running search for open connections, if any.
+    drain_search: JoinSet<DrainSearch>,
+    /// The running search for long requests, if any. It returns the connection ages for the next
+    /// search, and the addresses that have long requests.
+    long_request_search: JoinSet<(Ages, BTreeSet<IpAddr>)>,
 }
 
 impl<'a> Driver<'a> {
@@ -170,8 +182,8 @@ impl<'a> Driver<'a> {
             outputs,
             announcer: AnnouncerClient::new(node.settings.announcer.clone()),
             listeners,
-            search: JoinSet::new(),
-            long_search: JoinSet::new(),
+            drain_search: JoinSet::new(),
+            long_request_search: JoinSet::new(),
         }
     }
 
@@ -227,7 +239,7 @@ impl<'a> Driver<'a> {
         let is_handed_over = hold.is_empty() || (is_draining && !is_leaving);
         self.outputs.is_handed_over.send_replace(is_handed_over);
 
-        self.wait_for_long_requests(&steps);
+        self.track_long_requests(&steps);
         self.follow_steps(steps, &hold);
         self.announcer.update(Update {
             watch,
@@ -276,9 +288,9 @@ impl<'a> Driver<'a> {
         let machine = machine.get_or_insert_with(|| {
             Machine::new(me.0, now).with_timeout(self.node.settings.takeover_after)
         });
-        if let Some(Ok((searched_at, drained))) = self.search.try_join_next() {
-            for ip in drained {
-                machine.record_drained(ip, searched_at);
+        if let Some(Ok(search)) = self.drain_search.try_join_next() {
+            for ip in search.drained {
+                machine.record_drained(ip, search.started_at);
             }
         }
 
@@ -294,27 +306,27 @@ impl<'a> Driver<'a> {
 
     /// Reports long requests to the state machine while a handover is in its first step. Each
     /// response closes its connection then, so an old connection is idle or has a long request.
-    fn wait_for_long_requests(&mut self, steps: &Handovers) {
+    fn track_long_requests(&mut self, steps: &Handovers) {
         let is_notifying = steps.values().any(|step| *step == HandoverStep::Notify);
         let now = self.node.floating.now();
-        let finished = self.long_search.try_join_next();
-        if !is_notifying || !self.long_search.is_empty() {
+        let finished = self.long_request_search.try_join_next();
+        if !is_notifying || !self.long_request_search.is_empty() {
             return;
         }
 
-        let (mut ages, long) = finished.and_then(Result::ok).unwrap_or_default();
+        let (mut ages, busy_addresses) = finished.and_then(Result::ok).unwrap_or_default();
         if let Some(machine) = &mut *self.node.floating.machine.lock() {
-            for ip in long {
+            for ip in busy_addresses {
                 machine.record_long_request(ip, now);
             }
         }
 
         let ports = self.listeners.ports.clone();
-        self.long_search.spawn(async move {
+        self.long_request_search.spawn(async move {
             tokio::time::sleep(LONG_SEARCH_INTERVAL).await;
             let search = move || {
-                let long = ages.find_long(&ports, clock::millis(now));
-                (ages, long)
+                let busy_addresses = ages.find_long(&ports, clock::millis(now));
+                (ages, busy_addresses)
             };
             tokio::task::spawn_blocking(search)
                 .await
@@ -340,11 +352,13 @@ impl<'a> Driver<'a> {
             .collect();
         self.drop_syns(filtered);
 
-        if !draining.is_empty() && self.search.is_empty() {
+        if !draining.is_empty() && self.drain_search.is_empty() {
             let now = self.node.floating.now();
             let ports = self.listeners.ports.clone();
-            self.search
-                .spawn_blocking(move || (now, connections::without_connections(draining, &ports)));
+            self.drain_search.spawn_blocking(move || DrainSearch {
+                started_at: now,
+                drained: connections::without_connections(draining, &ports),
+            });
         }
 
         self.outputs.handovers.send_if_modified(|sent| {
@@ -363,7 +377,7 @@ impl<'a> Driver<'a> {
 
     /// Logs the changes of roles, and updates the metric.
     fn record_changes(&self, before: &Report, after: &Report) {
-        let mut before: BTreeMap<IpAddr, Role> = before
+        let mut old_roles: BTreeMap<IpAddr, Role> = before
             .entries
             .iter()
             .map(|(ip, entry)| (*ip, entry.role))
@@ -374,7 +388,7 @@ impl<'a> Driver<'a> {
                 .with_label_values(&[ip.to_string()])
                 .set(entry.role.holds().into());
 
-            match (before.remove(ip).unwrap_or(Role::Idle), entry.role) {
+            match (old_roles.remove(ip).unwrap_or(Role::Idle), entry.role) {
                 (old, new) if old == new => {}
                 (_, Role::Holder) => {
                     tracing::info!(%ip, claim = entry.claim, "holding a floating IP")
@@ -390,7 +404,8 @@ impl<'a> Driver<'a> {
             }
         }
 
-        for ip in before.keys() {
+        // The remaining addresses were removed from the config.
+        for ip in old_roles.keys() {
             let _ = self.outputs.held.remove_label_values(&[ip.to_string()]);
         }
     }

@@ -1,4 +1,13 @@
 //! The rules for one address on one node.
+//!
+//! Each tick first calls `observe`, which follows the other nodes' reports, and then `act`, which
+//! probes, takes or gives up the address. All times are milliseconds of a monotonic clock.
+//!
+//! - The *holder* has the address on its interface. In a handover, it names a *successor*.
+//! - An *obstacle* is a reason why a node can't hold the address. A node without one is *able*.
+//! - The *claim number* decides between two holders: the higher one wins. Only a node with a stable
+//!   majority may increment it.
+//! - A *witness* reports that it hears a holder, for the nodes that don't hear the holder.
 
 mod hold;
 
@@ -13,14 +22,17 @@ use crate::{
     report::{Entry, NodeId, Obstacle, Role},
 };
 
+/// The claim number of a node that has taken a free address without a stable majority.
+const PROVISIONAL_CLAIM: u32 = 0;
 /// A node listens to the reports for this long before it takes an address that is new to it.
 const LISTEN_MS: u64 = 1_000;
-/// Each candidate waits this much longer than the one before it, which may not get its turn.
+/// Each candidate waits this much longer than the next better one, and so steps in if that fails.
 const FALLBACK_MS: u64 = 700;
 /// An address is free if nobody answers probes for this long.
 const PROBE_MS: u64 = 300;
 /// The time between the probes of one attempt.
 const PROBE_INTERVAL_MS: u64 = 100;
+const PROBES_PER_ATTEMPT: u64 = PROBE_MS / PROBE_INTERVAL_MS;
 /// The backoff after another machine has answered a probe.
 const RETRY_MS: u64 = 1_000;
 /// The kernel of a former holder may answer for this long. Until then, there is no backoff.
@@ -97,6 +109,7 @@ impl State {
 /// A running attempt to find another machine with the address.
 #[derive(Debug, Clone, Copy)]
 struct Probe {
+    /// The number of probes so far.
     sent: u64,
     next_at: u64,
 }
@@ -117,6 +130,7 @@ pub(crate) struct Address {
     obstacle: Option<Obstacle>,
     /// Since when this node can hold the address.
     pub(crate) able_since: Option<u64>,
+    /// Until then, the node only collects reports, and does not take the address.
     listens_until: u64,
     /// The highest claim number that this node has heard or used.
     highest_claim: u32,
@@ -202,8 +216,8 @@ impl Address {
         };
 
         // The higher claim wins, and then the lower id.
-        if let Some((id, rival)) = peers.holder(self.ip)
-            && (rival.claim, Reverse(id)) > (hold.claim, Reverse(me))
+        if let Some((id, other_holder)) = peers.holder(self.ip)
+            && (other_holder.claim, Reverse(id)) > (hold.claim, Reverse(me))
         {
             return false;
         }
@@ -212,7 +226,7 @@ impl Address {
             .is_none_or(|claim| claim <= hold.claim)
     }
 
-    /// Watches for rivals, and replaces a provisional claim once the majority is stable.
+    /// Watches for other holders, and replaces a provisional claim once the majority is stable.
     fn keep_holding(&mut self, peers: &Peers) {
         let State::Held(hold) = &mut self.state else {
             return;
@@ -220,7 +234,7 @@ impl Address {
 
         let has_rival = peers.entries(self.ip).any(|(_, entry)| entry.role.holds());
         hold.track_rival(has_rival || peers.has_new_arrival());
-        if hold.claim == 0 && peers.has_stable_majority() {
+        if hold.claim == PROVISIONAL_CLAIM && peers.has_stable_majority() {
             self.highest_claim = self.highest_claim.saturating_add(1);
             hold.claim = self.highest_claim;
         }
@@ -235,7 +249,8 @@ impl Address {
             return;
         }
 
-        // A node that has released the address again must not follow the older report.
+        // This node has just released the address. It must not take it back because an older
+        // release, which names it as the successor, is still being reported.
         if let State::Released {
             successor, until, ..
         } = self.state
@@ -291,13 +306,15 @@ impl Address {
         }
         hold.set_successor(successor, now);
 
+        // With these obstacles, the address still works, so it stays until the handover has ended.
         let can_serve = match self.obstacle {
             None | Some(Obstacle::Stopping | Obstacle::NoTargets) => true,
             Some(Obstacle::NotReady) => successor.is_some(),
             Some(_) => false,
         };
         if can_serve && !hold.is_handed_over(now) {
-            return hold.send_due(self.conflict.is_some(), now, send);
+            hold.send_due(self.conflict.is_some(), now, send);
+            return;
         }
 
         self.conflict = None;
@@ -311,7 +328,8 @@ impl Address {
         };
     }
 
-    /// `rank` is the number of better candidates, or `None` if this node can't hold the address.
+    /// Waits for this node's turn, probes, and takes the address if no machine answers. `rank` is
+    /// the number of better candidates, or `None` if this node can't hold the address.
     fn try_to_take(
         &mut self,
         rank: Option<u64>,
@@ -331,17 +349,18 @@ impl Address {
             return;
         };
 
-        let delay = rank * FALLBACK_MS;
-        if probe.is_none() && now < able_since.max(*since) + delay {
+        let rank_delay = rank * FALLBACK_MS;
+        if probe.is_none() && now < able_since.max(*since) + rank_delay {
             return;
         }
 
-        // An isolated holder would answer a probe.
+        // Skip the probes: an isolated holder would answer them, and block the failover.
         if peers.has_stable_majority() && self.last_holder.is_some_and(|id| peers.is_isolated(id)) {
             return self.take(None, context);
         }
 
-        // The jitter separates nodes that don't hear each other.
+        // Back off after a conflict, but only briefly while the former holder's kernel may be the
+        // cause. The jitter separates nodes that don't hear each other.
         let jitter = placement::hash(self.ip, me) % PROBE_MS;
         let backoff = if now < *since + LINGER_MS {
             jitter / 3
@@ -350,7 +369,7 @@ impl Address {
         };
         if probe.is_none()
             && let Some(conflict) = self.conflict
-            && now < conflict.last_at + backoff + delay.min(RETRY_MS)
+            && now < conflict.last_at + backoff + rank_delay.min(RETRY_MS)
         {
             return;
         }
@@ -362,7 +381,7 @@ impl Address {
         if now < probe.next_at {
             return;
         }
-        if probe.sent == PROBE_MS / PROBE_INTERVAL_MS {
+        if probe.sent == PROBES_PER_ATTEMPT {
             return self.take(None, context);
         }
         *probe = Probe {
@@ -378,7 +397,7 @@ impl Address {
         let claim = if has_majority {
             self.highest_claim.saturating_add(1)
         } else {
-            inherited.unwrap_or(0)
+            inherited.unwrap_or(PROVISIONAL_CLAIM)
         };
         self.highest_claim = self.highest_claim.max(claim);
         self.last_holder = None;

@@ -35,6 +35,7 @@ pub struct Machine {
     peers: Peers,
     addresses: BTreeMap<IpAddr, Address>,
     report: Report,
+    /// The time of the last tick, in milliseconds.
     ticked_at: u64,
 }
 
@@ -79,7 +80,8 @@ impl Machine {
         }
     }
 
-    /// Records that a handover of `ip` would cut a request. Spreading waits for up to a minute.
+    /// Records that a handover of `ip` would abort a request. A handover that only rebalances the
+    /// addresses is then postponed, for up to a minute.
     pub fn record_long_request(&mut self, ip: IpAddr, now: Duration) {
         if let Some(address) = self.addresses.get_mut(&ip) {
             address.record_long_request(clock::millis(now));
@@ -107,6 +109,7 @@ impl Machine {
         let is_paused = self.is_paused(now);
         let now = clock::millis(now);
         if is_paused {
+            // The other nodes have taken over meanwhile, so all that this node knows is stale.
             self.peers = Peers::new(self.peers.timeout_ms);
             for address in self.addresses.values_mut() {
                 address.restart(now);
@@ -143,7 +146,7 @@ impl Machine {
                 packets.push((*ip, packet))
             });
         }
-        self.spread();
+        self.rebalance();
 
         let entries = self
             .addresses
@@ -156,8 +159,9 @@ impl Machine {
         packets
     }
 
-    /// Starts the next handover that evens out the nodes, if it is this node's turn.
-    fn spread(&mut self) {
+    /// Starts the next handover that evens out the number of addresses per node, if this node
+    /// holds the address that must move.
+    fn rebalance(&mut self) {
         let context = self.context();
         let mut owners = Vec::new();
         let mut held = Vec::new();

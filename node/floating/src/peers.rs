@@ -1,4 +1,7 @@
 //! The latest reports of the other nodes, and whether these nodes are a majority.
+//!
+//! A node is *heard* while its last report is younger than the timeout. All times are milliseconds
+//! of a monotonic clock.
 
 use std::{cmp::Reverse, collections::BTreeMap, net::IpAddr};
 
@@ -47,9 +50,11 @@ pub(crate) struct Peers {
     pub(crate) better: Vec<NodeId>,
     /// A node that was silent for this long is forgotten.
     pub(crate) timeout_ms: u64,
+    /// Since when this node hears a majority of the voters. `None` while it does not.
     majority_since: Option<u64>,
     /// When a silent node was last heard again.
     arrival_at: u64,
+    /// The time of the last [`Self::update`].
     now: u64,
 }
 
@@ -81,6 +86,7 @@ impl Peers {
             return false;
         }
 
+        // An address that the node could already hold keeps its time.
         peer.able_since = report
             .entries
             .iter()
@@ -101,10 +107,10 @@ impl Peers {
         self.heard
             .retain(|_, peer| now < peer.heard_at + self.timeout_ms);
 
-        let heard = voters
+        let heard_voters = voters
             .iter()
             .filter(|id| **id == me || self.was_heard_recently(**id, now));
-        let has_majority = 2 * heard.count() > voters.len();
+        let has_majority = 2 * heard_voters.count() > voters.len();
         self.majority_since = has_majority.then(|| self.majority_since.unwrap_or(now));
     }
 
@@ -119,7 +125,7 @@ impl Peers {
         self.majority_since.is_some()
     }
 
-    /// True if this node has heard a majority for a second. Then it may count up claim numbers.
+    /// True if this node has heard a majority for a second. Then it may increment claim numbers.
     pub(crate) fn has_stable_majority(&self) -> bool {
         self.majority_since
             .is_some_and(|since| self.now >= since + STABLE_AFTER_MS)
@@ -145,7 +151,8 @@ impl Peers {
             .filter_map(move |(id, peer)| Some((*id, *peer.report.entries.get(&ip)?)))
     }
 
-    /// Returns the holder that wins against all other holders, without the isolated ones.
+    /// Returns the holder with the highest claim number, and then the lowest id. Ignores isolated
+    /// nodes.
     pub(crate) fn holder(&self, ip: IpAddr) -> Option<(NodeId, Entry)> {
         let holders = self
             .entries(ip)

@@ -1,4 +1,7 @@
 //! Decides which node should get an address. Nodes with the same reports come to the same result.
+//!
+//! The *load* of a node is its number of addresses. All times are milliseconds of a monotonic
+//! clock.
 
 use std::{cmp::Reverse, collections::BTreeMap, hash::Hasher, net::IpAddr};
 
@@ -66,7 +69,7 @@ impl<'a> Placement<'a> {
     /// Returns the nodes that can hold the address, the best first. `able_since` says whether and
     /// since when this node can.
     fn candidates(&self, ip: IpAddr, able_since: Option<u64>) -> Vec<Candidate> {
-        let own = able_since.map(|able_since| Candidate {
+        let this_node = able_since.map(|able_since| Candidate {
             id: self.me,
             has_majority: self.peers.has_majority(),
             able_since,
@@ -79,13 +82,14 @@ impl<'a> Placement<'a> {
                 able_since,
             })
         });
-        let mut all: Vec<Candidate> = others.chain(own).collect();
-        all.sort_by_key(|node| (!node.has_majority, self.load(node.id), hash(ip, node.id)));
-        all
+        let mut candidates: Vec<Candidate> = others.chain(this_node).collect();
+        // Prefer nodes that hear a majority, and then those with the lowest load.
+        candidates.sort_by_key(|node| (!node.has_majority, self.load(node.id), hash(ip, node.id)));
+        candidates
     }
 
     /// Counts a free address for its best candidate. Returns how many candidates come before this
-    /// node, or `None` if this node is none.
+    /// node, or `None` if this node is not a candidate.
     pub(crate) fn assign_free(&mut self, ip: IpAddr, able_since: Option<u64>) -> Option<u64> {
         let candidates = self.candidates(ip, able_since);
         self.add(candidates.first()?.id);
@@ -97,6 +101,7 @@ impl<'a> Placement<'a> {
     /// for that node.
     pub(crate) fn assign_successor(&mut self, ip: IpAddr) -> Option<NodeId> {
         let candidates = self.candidates(ip, None);
+        // Prefer a node that reaches more targets than this node.
         let better = candidates
             .iter()
             .find(|node| self.peers.better.contains(&node.id));

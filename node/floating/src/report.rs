@@ -24,6 +24,13 @@ const IS_IPV6: u8 = 0x80;
 const ROLE_MASK: u8 = 0x70;
 const ROLE_SHIFT: u8 = 4;
 const OBSTACLE_MASK: u8 = 0x0f;
+const NO_OBSTACLE: u8 = 0;
+
+const ROLE_IDLE: u8 = 0;
+const ROLE_WITNESS: u8 = 1;
+const ROLE_HOLDER: u8 = 2;
+const ROLE_LEAVING: u8 = 3;
+const ROLE_RELEASED: u8 = 4;
 
 /// Why a node can't hold an address. The discriminant is sent in reports.
 #[derive(
@@ -56,7 +63,7 @@ pub enum Obstacle {
     Failed = 9,
 }
 
-/// What a node has to do with an address.
+/// A node's relation to an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     /// The node hears no holder.
@@ -83,7 +90,7 @@ impl Role {
 pub struct Entry {
     /// `None` if the node can hold the address.
     pub obstacle: Option<Obstacle>,
-    /// What the node has to do with the address.
+    /// The node's relation to the address.
     pub role: Role,
     /// The claim number of the holder, or of the node that has released the address. 0 is a
     /// provisional claim. An idle node reports the highest number that it knows.
@@ -112,14 +119,16 @@ impl Report {
         out.push(if self.has_majority { HAS_MAJORITY } else { 0 });
         for (ip, entry) in &self.entries {
             let (role, successor) = match entry.role {
-                Role::Idle => (0, None),
-                Role::Witness => (1, None),
-                Role::Holder => (2, None),
-                Role::Leaving(successor) => (3, Some(successor)),
-                Role::Released(successor) => (4, Some(successor)),
+                Role::Idle => (ROLE_IDLE, None),
+                Role::Witness => (ROLE_WITNESS, None),
+                Role::Holder => (ROLE_HOLDER, None),
+                Role::Leaving(successor) => (ROLE_LEAVING, Some(successor)),
+                Role::Released(successor) => (ROLE_RELEASED, Some(successor)),
             };
             let family = if ip.is_ipv6() { IS_IPV6 } else { 0 };
-            let obstacle = entry.obstacle.map_or(0, |obstacle| obstacle as u8);
+            let obstacle = entry
+                .obstacle
+                .map_or(NO_OBSTACLE, |obstacle| obstacle as u8);
 
             out.push(family | (role << ROLE_SHIFT) | obstacle);
             match ip {
@@ -149,22 +158,22 @@ impl Report {
             has_majority: flags & HAS_MAJORITY != 0,
             entries: BTreeMap::new(),
         };
-        while let Some(head) = bytes.split_off_first() {
-            let ip = match head & IS_IPV6 {
+        while let Some(header) = bytes.split_off_first() {
+            let ip = match header & IS_IPV6 {
                 0 => IpAddr::from(take::<4>(&mut bytes)?),
                 _ => IpAddr::from(take::<16>(&mut bytes)?),
             };
             let claim = u32::from_be_bytes(take(&mut bytes)?);
-            let role = match (head & ROLE_MASK) >> ROLE_SHIFT {
-                0 => Role::Idle,
-                1 => Role::Witness,
-                2 => Role::Holder,
-                3 => Role::Leaving(NodeId::from_be_bytes(take(&mut bytes)?)),
-                4 => Role::Released(NodeId::from_be_bytes(take(&mut bytes)?)),
+            let role = match (header & ROLE_MASK) >> ROLE_SHIFT {
+                ROLE_IDLE => Role::Idle,
+                ROLE_WITNESS => Role::Witness,
+                ROLE_HOLDER => Role::Holder,
+                ROLE_LEAVING => Role::Leaving(NodeId::from_be_bytes(take(&mut bytes)?)),
+                ROLE_RELEASED => Role::Released(NodeId::from_be_bytes(take(&mut bytes)?)),
                 _ => return Err(Malformed),
             };
-            let obstacle = match head & OBSTACLE_MASK {
-                0 => None,
+            let obstacle = match header & OBSTACLE_MASK {
+                NO_OBSTACLE => None,
                 code => Some(Obstacle::from_repr(code).unwrap_or(Obstacle::Failed)),
             };
             let entry = Entry {

@@ -1,4 +1,5 @@
-//! The node's connection to its announcer. It never waits, and reconnects by itself.
+//! The node's connection to its announcer, the privileged helper that adds floating IPs to the
+//! interface. Sending never blocks, and the client reconnects by itself.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -23,7 +24,8 @@ pub(super) struct AnnouncerClient {
     last: Option<(Update, Instant)>,
     /// The addresses whose SYNs the listeners drop.
     filtered: BTreeSet<IpAddr>,
-    /// When the last request for a filter may have been sent, also by an earlier client.
+    /// When a filter was last requested. It starts at the creation of this client, because a
+    /// previous client may have just sent a request.
     filter_sent_at: Instant,
     /// True if the log says that the announcer does not answer.
     has_logged_failure: bool,
@@ -34,8 +36,13 @@ struct Session {
     status: BTreeMap<IpAddr, Option<Obstacle>>,
     /// The addresses that the announcer has confirmed to hold.
     held: BTreeSet<IpAddr>,
-    /// The updates without an answer: when each was sent, and its addresses to hold.
-    unanswered: VecDeque<(Instant, BTreeSet<IpAddr>)>,
+    /// The oldest first. The announcer answers each update with one status, in order.
+    unanswered: VecDeque<PendingUpdate>,
+}
+
+struct PendingUpdate {
+    sent_at: Instant,
+    hold: BTreeSet<IpAddr>,
 }
 
 impl AnnouncerClient {
@@ -70,7 +77,7 @@ impl AnnouncerClient {
             .flat_map(|session| session.held.intersection(&self.filtered))
     }
 
-    /// Sends the update if it has news, or the last one is too old.
+    /// Sends the update if it changes anything or requests packets, or else as a heartbeat.
     pub(super) fn update(&mut self, update: Update) {
         let Some(path) = &self.path else { return };
         if !self.is_due(&update) {
@@ -146,7 +153,7 @@ impl AnnouncerClient {
                     session.held = session
                         .unanswered
                         .pop_front()
-                        .map(|(_, hold)| hold)
+                        .map(|answered| answered.hold)
                         .unwrap_or_default();
                     if self.has_logged_failure {
                         self.has_logged_failure = false;
@@ -183,14 +190,16 @@ impl Session {
     }
 
     fn send(&mut self, update: &Update) -> io::Result<()> {
-        if let Some((sent_at, _)) = self.unanswered.front()
-            && sent_at.elapsed() >= update.timeout
+        if let Some(oldest) = self.unanswered.front()
+            && oldest.sent_at.elapsed() >= update.timeout
         {
             return Err(io::ErrorKind::TimedOut.into());
         }
 
-        self.unanswered
-            .push_back((Instant::now(), update.hold.clone()));
+        self.unanswered.push_back(PendingUpdate {
+            sent_at: Instant::now(),
+            hold: update.hold.clone(),
+        });
         self.channel.send(&Request::Update(update.clone()), &[])
     }
 }

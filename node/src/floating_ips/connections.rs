@@ -14,7 +14,7 @@ use base::hex;
 /// The states in which the client still needs this machine: `ESTABLISHED`, `SYN_RECV`, `FIN_WAIT1`,
 /// `CLOSE_WAIT`, `LAST_ACK` and `CLOSING` (`include/net/tcp_states.h` of Linux).
 const OPEN_STATES: [&str; 6] = ["01", "03", "04", "08", "09", "0B"];
-/// A handover may cut a request that takes longer.
+/// A connection counts as long from this age on. A handover could abort its request.
 const LONG_MS: u64 = 2_000;
 const LOCAL_COLUMN: usize = 1;
 const REMOTE_COLUMN: usize = 2;
@@ -61,7 +61,8 @@ pub(super) fn answering_peers() -> BTreeSet<SocketAddr> {
     &healthy - &stalled
 }
 
-/// When each open connection starts to count as long, by its local and remote address.
+/// When each open connection starts to count as long, in milliseconds, by its local and remote
+/// address. `None` before the first scan.
 #[derive(Default)]
 pub(super) struct Ages(Option<HashMap<(SocketAddr, SocketAddr), u64>>);
 
@@ -132,6 +133,7 @@ fn parse_open(line: &str) -> Option<Connection> {
     }
 
     let mut unanswered = UNANSWERED_COLUMNS.into_iter().filter_map(column);
+    // Tests for a count above 1. One column is zero-padded hexadecimal, and the other decimal.
     let is_stalled = unanswered.any(|count| !matches!(count.trim_start_matches('0'), "" | "1"));
     Some(Connection {
         local: parse_address(column(LOCAL_COLUMN)?)?,
@@ -142,7 +144,8 @@ fn parse_open(line: &str) -> Option<Connection> {
 
 fn parse_address(text: &str) -> Option<SocketAddr> {
     let (ip, port) = text.split_once(':')?;
-    // The kernel prints each four bytes as a number in the byte order of the machine.
+    // The kernel prints each four bytes as a number in the byte order of the machine. On a
+    // little-endian machine, `0100007F:0050` is 127.0.0.1:80.
     let words = hex::decode(&ip.to_ascii_lowercase())?;
     let octets: Vec<u8> = words
         .as_chunks()

@@ -1,9 +1,10 @@
 //! Judges whether other nodes would serve clients better, because they reach more targets (ADR
 //! 0121).
 //!
-//! Failed requests and health checks only start a comparison. The nodes' own TCP connections decide
-//! it. Clients can overload a target, so failed connections count only while no request succeeds,
-//! and the target answers on no open connection.
+//! If all targets of an upstream fail, this node and some peers each try a TCP connection to them,
+//! once per round. A peer that repeatedly connects where this node can't is *better*, and gets this
+//! node's floating IPs. Clients can overload a target, so failed connections count only while no
+//! request succeeds, and the target answers on no open connection.
 //!
 //! The probe tests the network path, also for upstreams without a health check. So it does not use
 //! the client of the health checks, and misses faults of TLS or DNS. A target that bans the holder
@@ -54,6 +55,8 @@ const HOLD_ROUNDS: u32 = 30;
 
 /// Whether a node can connect to a target of an upstream. `None` if the node can't tell.
 type Reach = Option<bool>;
+const REACHED: Reach = Some(true);
+const UNREACHED: Reach = Some(false);
 
 /// Asks a node to connect to these upstreams. The answer has the same order.
 #[derive(Serialize, Deserialize)]
@@ -88,8 +91,10 @@ async fn probe(node: Arc<Node>, question: Probe) -> Result<Vec<Reach>, String> {
     Ok(join_all(attempts).await)
 }
 
-/// `served_ago` is the time since the last successful request to the upstream.
+/// Tests whether any address accepts a connection. `served_ago` is the time since the last
+/// successful request to the upstream.
 async fn reach_any(addresses: Vec<SocketAddr>, served_ago: Option<Duration>) -> Reach {
+    // `true` is greater than `false`, so one reached address is enough.
     let reach = join_all(addresses.into_iter().map(connect))
         .await
         .into_iter()
@@ -108,20 +113,21 @@ async fn connect(address: SocketAddr) -> Reach {
     };
     let connected = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
     match connected.map(|result| result.map_err(|error| error.kind())) {
-        Ok(Ok(_)) => Some(true),
+        Ok(Ok(_)) => REACHED,
         // Linux gives the last two errors for blackhole and prohibit routes.
         Err(_)
         | Ok(Err(
             ConnectionRefused | HostUnreachable | NetworkUnreachable | NetworkDown | InvalidInput
             | PermissionDenied,
-        )) => Some(false),
-        // Clients can use up descriptors and ports.
+        )) => UNREACHED,
+        // Other errors say nothing about the path: clients can use up descriptors and ports.
         Ok(Err(_)) => None,
     }
 }
 
 /// Compares this node with the others while all targets of an upstream fail. Never returns.
 pub(crate) async fn watch(node: Arc<Node>, member: Arc<Member>) {
+    // By node id. See `next_score`.
     let mut scores: BTreeMap<u64, u32> = BTreeMap::new();
     let mut unreached = Vec::new();
     loop {
@@ -132,26 +138,26 @@ pub(crate) async fn watch(node: Arc<Node>, member: Arc<Member>) {
         } else {
             choose_upstreams(&node, &unreached)
         };
-        let (mut own, answers) = ask(&node, &member, &peers, &names).await;
+        let (mut ours, answers) = ask(&node, &member, &peers, &names).await;
 
         // The kernel's table can be large, so it is read only if it can change the result.
-        if answers.iter().any(|theirs| wins(theirs, &own)) {
-            excuse_connected(&node, &names, &mut own).await;
+        if answers.iter().any(|theirs| wins(theirs, &ours)) {
+            discard_failures_if_connected(&node, &names, &mut ours).await;
         }
 
         let previous = std::mem::take(&mut scores);
         for (id, theirs) in peers.into_iter().zip(answers) {
             let score = previous.get(&id).copied().unwrap_or(0);
-            scores.insert(id, next_score(score, &own, &theirs));
+            scores.insert(id, next_score(score, &ours, &theirs));
         }
 
         if scores.values().all(|score| *score == 0) {
             unreached.clear();
-        } else if own.contains(&Some(false)) {
+        } else if ours.contains(&UNREACHED) {
             unreached = names
                 .into_iter()
-                .zip(own)
-                .filter(|(_, reach)| *reach == Some(false))
+                .zip(ours)
+                .filter(|(_, reach)| *reach == UNREACHED)
                 .map(|(name, _)| name)
                 .collect();
         }
@@ -191,9 +197,11 @@ fn has_only_failing_targets(plan: &Plan, name: &Name) -> bool {
     upstream.failing_targets().len() >= total.max(1)
 }
 
-/// Returns the upstreams of routes whose targets all fail. `unreached` has the upstreams by which
-/// another node leads. They stay in the list, because a node without addresses gets no requests.
-/// The remaining upstreams follow then, because that node must be worse at none.
+/// Returns the upstreams to probe: those that a route uses, and whose targets all fail.
+///
+/// `unreached` are the upstreams that this node missed while a peer was ahead. They stay in the
+/// list, because a node that has lost its addresses gets no requests that could fail. In that case
+/// the healthy upstreams are probed too, because the peer must not be worse at any of them.
 fn choose_upstreams(node: &Node, unreached: &[Name]) -> Vec<Name> {
     let Ok(plan) = node.with_gateway(Gateway::plan) else {
         return Vec::new();
@@ -246,16 +254,17 @@ async fn ask(
         asking.push(member.ask_one(NodeId(*id), &question, ANSWER_TIMEOUT));
     }
 
-    let (own, answers) = tokio::join!(probe(node.clone(), Probe(names.to_vec())), join_all(asking));
+    let (ours, answers) =
+        tokio::join!(probe(node.clone(), Probe(names.to_vec())), join_all(asking));
     (
-        own.unwrap_or_default(),
+        ours.unwrap_or_default(),
         answers.into_iter().map(Result::unwrap_or_default).collect(),
     )
 }
 
 /// Discards the failures of upstreams that still answer on open connections. One client can fill a
 /// target's limit for each source, and the target then refuses or drops only this node's probe.
-async fn excuse_connected(node: &Node, names: &[Name], own: &mut [Reach]) {
+async fn discard_failures_if_connected(node: &Node, names: &[Name], ours: &mut [Reach]) {
     let answering = tokio::task::spawn_blocking(answering_peers)
         .await
         .unwrap_or_default();
@@ -263,13 +272,12 @@ async fn excuse_connected(node: &Node, names: &[Name], own: &mut [Reach]) {
         return;
     };
 
-    for (name, reach) in names.iter().zip(own) {
+    for (name, reach) in names.iter().zip(ours) {
         let mut endpoints = plan
             .upstream(name)
             .into_iter()
             .flat_map(|upstream| upstream.endpoints.all());
-        if *reach == Some(false) && endpoints.any(|endpoint| answering.contains(&endpoint.address))
-        {
+        if *reach == UNREACHED && endpoints.any(|endpoint| answering.contains(&endpoint.address)) {
             *reach = None;
         }
     }
@@ -280,15 +288,16 @@ fn wins(challenger: &[Reach], rival: &[Reach]) -> bool {
     challenger
         .iter()
         .zip(rival)
-        .any(|pair| pair == (&Some(true), &Some(false)))
+        .any(|pair| pair == (&REACHED, &UNREACHED))
 }
 
-/// Returns the score of another node after a round. The node is better from [`WINS_MIN`] on.
-fn next_score(score: u32, own: &[Reach], theirs: &[Reach]) -> u32 {
-    if wins(own, theirs) {
+/// Returns the score of a peer after a round. Below [`WINS_MIN`], the score counts consecutive
+/// wins. From there on, the peer is better, and the excess counts down the [`HOLD_ROUNDS`].
+fn next_score(score: u32, ours: &[Reach], theirs: &[Reach]) -> u32 {
+    if wins(ours, theirs) {
         return 0;
     }
-    if !wins(theirs, own) {
+    if !wins(theirs, ours) {
         // A draw uses up the lead of a better node, and ends any shorter series of wins.
         return if score > WINS_MIN { score - 1 } else { 0 };
     }

@@ -1,4 +1,5 @@
-//! The state of a holder: when it announces the address, and how far a handover has come.
+//! The state of the node that holds an address: when it announces the address, and how far a
+//! handover has come. All times are milliseconds of a monotonic clock.
 
 use base::handover::HandoverStep;
 
@@ -8,7 +9,7 @@ use crate::report::{NodeId, Role};
 /// The minimum time between two announcements.
 const FAST_INTERVAL_MS: u64 = 1_000;
 /// How long a new holder announces the address each second.
-const FAST_MS: u64 = 5_000;
+const FAST_PHASE_MS: u64 = 5_000;
 /// The time between later announcements.
 const SLOW_INTERVAL_MS: u64 = 10_000;
 /// When [`HandoverStep::Drain`] begins, from the start of the handover.
@@ -38,10 +39,12 @@ pub(super) struct Hold {
     pub(super) claim: u32,
     /// Until then, the node keeps the address in a conflict also without a majority.
     pub(super) defends_until: u64,
+    /// When this node took the address.
     since: u64,
     announced_at: Option<u64>,
     /// True if the neighbours may have heard another machine since the last announcement.
     must_defend: bool,
+    /// True if another node may have held the address too at the last tick.
     has_rival: bool,
     handover: Option<Handover>,
 }
@@ -64,8 +67,8 @@ impl Hold {
         self.must_defend = true;
     }
 
-    /// Records whether another node may hold the address too. A rival may have announced the
-    /// address before it was heard, and until it has yielded.
+    /// Records whether another node may hold the address too. That rival may announce the address
+    /// until it yields, so this node also announces once more after the rival is gone.
     pub(super) fn track_rival(&mut self, has_rival: bool) {
         if self.has_rival || has_rival {
             self.defend();
@@ -75,8 +78,9 @@ impl Hold {
 
     /// Calls `send` for each packet that is due.
     pub(super) fn send_due(&mut self, has_conflict: bool, now: u64, mut send: impl FnMut(Packet)) {
-        let is_urgent =
-            self.must_defend || has_conflict || now < self.since + FAST_MS + FAST_INTERVAL_MS;
+        // One more interval, so that the announcement at the end of the phase is included.
+        let is_new_holder = now < self.since + FAST_PHASE_MS + FAST_INTERVAL_MS;
+        let is_urgent = self.must_defend || has_conflict || is_new_holder;
         let interval = if is_urgent {
             FAST_INTERVAL_MS
         } else {
@@ -128,6 +132,7 @@ impl Hold {
         }
     }
 
+    /// Records that no connection is open. That does not count before `END_MIN_MS`.
     pub(super) fn record_drained(&mut self, now: u64) {
         if let Some(handover) = &mut self.handover {
             handover.is_drained |= now >= handover.since + END_MIN_MS;
