@@ -1,5 +1,8 @@
-//! Runs diagnostic checks on this node once a minute, on demand, and every 3 s while traffic is
-//! worse. Each check has its own file.
+//! Runs diagnostic checks on this node: once a minute, on demand, and after each slice while an
+//! incident is open. Each check has its own file.
+//!
+//! A *slice* is the 3 s interval in which traffic is counted. An *incident* is a rise of errors or
+//! latency on a route.
 //!
 //! A new check needs a row in `ProblemKind` and in [`CHECKS`]. Only `settings` compares the answers
 //! of several nodes.
@@ -69,7 +72,7 @@ use crate::{
 /// How long after the end of a slice the node judges it. All nodes must have counted it by then.
 pub(crate) const JUDGE_DELAY_MS: u64 = 400;
 /// The number of slices between two complete checks.
-const TICKS: u32 = 20;
+const SLICES_PER_FULL_CHECK: u32 = 20;
 /// Time limit for fetching the follower status from the leader.
 const FOLLOWERS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time limit for reading from the disk.
@@ -145,7 +148,7 @@ impl Question for Examine {
     type Answer = CheckReport;
 }
 
-/// Adds the responder for [`Examine`].
+/// Adds the responders for [`Examine`], [`Accept`] and the queries for recent traffic.
 pub(crate) fn add_responders(responders: &mut Responders, doctor: &Arc<Doctor>, node: &Arc<Node>) {
     responders.add(&(doctor.clone(), node.clone()), respond);
     responders.add(&node.traffic, routes::respond);
@@ -168,7 +171,7 @@ pub(crate) struct Doctor {
     outages: Mutex<Outages>,
     open_regexes: Mutex<regexes::OpenRegexes>,
     recent_clients: Mutex<RecentClients>,
-    /// When each current problem was first seen, in milliseconds since the Unix epoch.
+    /// When each current problem was first seen, by kind and subject, in Unix milliseconds.
     since_ms: Mutex<BTreeMap<(ProblemKind, String), u64>>,
     expiries: Mutex<Expiries>,
     lag: Mutex<Lag>,
@@ -177,7 +180,7 @@ pub(crate) struct Doctor {
     /// When the node started after an unclean end, in milliseconds since the Unix epoch.
     pub(crate) recovered_ms: OnceLock<u64>,
     pub(crate) webhooks: FailingWebhooks,
-    /// The overdue steps that this node found when it last judged as the leader.
+    /// The canaries with an overdue step, as this node last found them while it was the leader.
     pub(crate) waiting_canaries: Mutex<Vec<FoundProblem>>,
 }
 
@@ -286,17 +289,17 @@ impl Doctor {
 
     fn update_metrics(&self, problems: &[FoundProblem]) {
         for kind in ProblemKind::ALL {
-            let severity = problems
+            let worst_severity = problems
                 .iter()
                 .filter(|problem| problem.problem == *kind && problem.ended_ms.is_none())
                 .map(|problem| problem.severity)
                 .min();
             self.gauge
                 .with_label_values(&[kind.as_str()])
-                .set(severity.is_some().into());
+                .set(worst_severity.is_some().into());
             self.critical_gauge
                 .with_label_values(&[kind.as_str()])
-                .set((severity == Some(Severity::Critical)).into());
+                .set((worst_severity == Some(Severity::Critical)).into());
         }
     }
 }
@@ -317,8 +320,8 @@ fn list_names(names: &[String]) -> String {
     }
 }
 
-/// Awaits a read, unless the disk hangs. The report is needed most then, and each read would hold
-/// one more thread.
+/// Awaits a read, or returns `None` if the disk hangs. The report must not hang with it. A disk
+/// that is known to be stalled is not read at all, because each read would block another thread.
 async fn read_disk<T>(member: &Member, reading: impl Future<Output = T>) -> Option<T> {
     let fault = member.consensus.fault(member.identity.node_id);
     if matches!(fault, Some(Fault::Stalled(_))) {
@@ -330,23 +333,26 @@ async fn read_disk<T>(member: &Member, reading: impl Future<Output = T>) -> Opti
 /// Returns the time until all nodes have counted the current slice.
 fn until_next_slice() -> Duration {
     const SLICE_MS: u64 = SLICE.as_secs() * 1_000;
-    let wait_ms = SLICE_MS - (Timestamp::now().as_millis() + SLICE_MS - JUDGE_DELAY_MS) % SLICE_MS;
-    // A timer can fire just before that time.
-    Duration::from_millis(wait_ms + 50)
+    // A timer can fire just before the wall clock has reached its time.
+    const TIMER_SLACK_MS: u64 = 50;
+
+    // A check is due `JUDGE_DELAY_MS` after each multiple of `SLICE_MS`.
+    let since_due_ms = (Timestamp::now().as_millis() + SLICE_MS - JUDGE_DELAY_MS) % SLICE_MS;
+    Duration::from_millis(SLICE_MS - since_due_ms + TIMER_SLACK_MS)
 }
 
 /// Examines the node at intervals.
 pub(crate) async fn watch(doctor: Arc<Doctor>, node: Arc<Node>, member: Arc<Member>) {
     let member = &*member;
-    let mut ticks = 0;
+    let mut slices = 0;
     loop {
         tokio::time::sleep(until_next_slice()).await;
         config::track_lag(&doctor, &node, member);
         outages::track(&doctor, &node, member);
         refusals::track(&doctor, &node);
 
-        ticks += 1;
-        let is_full_check_due = ticks % TICKS == 0;
+        slices += 1;
+        let is_full_check_due = slices % SLICES_PER_FULL_CHECK == 0;
         if is_full_check_due {
             disk::advance_window(&doctor, member);
         }

@@ -46,7 +46,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const STORE_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for another node to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The number of other nodes that repeat a request without a response.
+/// If a webhook does not respond to this node, this many other nodes try the request.
 const RELAYS_MAX: usize = 2;
 /// How many members are asked at once whether they can send. Usually the first one can.
 const ASKED_AT_ONCE: usize = 3;
@@ -174,20 +174,21 @@ pub(crate) async fn run(notifier: Arc<Notifier>, node: Arc<Node>, member: Arc<Me
         deliveries: JoinSet::new(),
     };
     loop {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let webhooks = node.with_gateway(Gateway::webhooks).unwrap_or_default();
-        let mut has_finished = false;
+        let mut has_run_round = false;
         if !webhooks.is_empty() && !member.consensus.was_removed_itself() {
-            let round = Box::pin(sender.round(&member, &webhooks));
-            has_finished = member.draining.run_until_cancelled(round).await.is_some();
+            let round = Box::pin(sender.run_round(&member, &webhooks));
+            has_run_round = member.draining.run_until_cancelled(round).await.is_some();
         }
 
-        if has_finished {
-            tokio::time::sleep_until(begun + INTERVAL).await;
+        if has_run_round {
+            tokio::time::sleep_until(started_at + INTERVAL).await;
         } else {
+            // There is no webhook, or this node is leaving.
             sender.tracker = Tracker::default();
-            sender.notifier.doctor.webhooks.retain(|_| false);
-            tokio::time::sleep_until(begun + IDLE_INTERVAL).await;
+            sender.notifier.doctor.webhooks.clear();
+            tokio::time::sleep_until(started_at + IDLE_INTERVAL).await;
         }
     }
 }
@@ -198,7 +199,8 @@ pub(crate) async fn keep_stored(notifier: Arc<Notifier>, node: Arc<Node>) {
     loop {
         tokio::time::sleep(STORE_INTERVAL).await;
         let ledger = notifier.ledger.lock().clone();
-        if !FILE.update_json(&node.data, ledger, &mut written).await {
+        let is_stored = FILE.update_json(&node.data, ledger, &mut written).await;
+        if !is_stored {
             tokio::time::sleep(INTERVAL).await;
         }
     }
@@ -216,10 +218,11 @@ struct Sender {
 }
 
 impl Sender {
-    async fn round(&mut self, member: &Arc<Member>, webhooks: &[Webhook]) {
+    /// Collects the problems of the cluster, and starts to deliver the notifications that are due.
+    async fn run_round(&mut self, member: &Arc<Member>, webhooks: &[Webhook]) {
         if !is_sender(member).await {
             self.tracker.stand_by();
-            self.notifier.doctor.webhooks.retain(|_| false);
+            self.notifier.doctor.webhooks.clear();
             return;
         }
 
@@ -231,7 +234,8 @@ impl Sender {
                 .retain(|problem| !message::is_about_receiver(problem, &webhook.spec.upstream));
         }
 
-        // A finished delivery is in the ledger, so this must happen before the ledger is read.
+        // Collect finished deliveries before reading the ledger. In the other order, a delivery
+        // could finish in between, and its notifications would be sent twice.
         while let Some(Ok(sink)) = self.deliveries.try_join_next() {
             self.busy.remove(&sink);
         }
@@ -292,8 +296,8 @@ async fn is_sender(member: &Member) -> bool {
             .await
             .unwrap_or_else(|_| is_heard(member, id))
     };
-    let lower: Vec<NodeId> = others.into_iter().filter(|id| *id < me).collect();
-    for ids in lower.chunks(ASKED_AT_ONCE) {
+    let lower_ids: Vec<NodeId> = others.into_iter().filter(|id| *id < me).collect();
+    for ids in lower_ids.chunks(ASKED_AT_ONCE) {
         let answers = join_all(ids.iter().copied().map(can_send)).await;
         if answers.contains(&true) {
             return false;
@@ -302,13 +306,14 @@ async fn is_sender(member: &Member) -> bool {
     true
 }
 
+/// True if gossip from the member has arrived recently.
 fn is_heard(member: &Member, id: NodeId) -> bool {
     let peers = member.gossip.peers();
     let contact = peers
         .iter()
         .find(|peer| peer.node_id == id)
         .and_then(|peer| peer.last_contact);
-    contact.is_some_and(|at| at.elapsed() <= SILENCE_MAX)
+    contact.is_some_and(|heard_at| heard_at.elapsed() <= SILENCE_MAX)
 }
 
 async fn observe(node: &Node, member: &Member) -> Observation {
@@ -419,7 +424,7 @@ async fn post_or_relay(
     request: &Relay,
 ) -> Result<(), WebhookFailure> {
     // A failure has `retry_after` only if the receiver has responded.
-    let own = match post(node, request).await {
+    let local_failure = match post(node, request).await {
         Err(failure) if failure.retry_after.is_none() => failure,
         answered => return answered,
     };
@@ -428,6 +433,7 @@ async fn post_or_relay(
         &member.consensus.cluster().borrow(),
         member.identity.node_id,
     );
+    // Try the nodes that are known to be alive first.
     relays.sort_by_cached_key(|id| !is_heard(member, *id));
     for id in relays.into_iter().take(RELAYS_MAX) {
         let asking = Box::pin(member.ask_one(id, request, WEBHOOK_TIMEOUT + ANSWER_TIMEOUT));
@@ -436,7 +442,7 @@ async fn post_or_relay(
             Some(Ok(Err(failure))) if failure.retry_after.is_some() => {
                 let reason = format!(
                     "{}; from node {}, {}",
-                    own.reason,
+                    local_failure.reason,
                     member.name_of(id),
                     failure.reason
                 );
@@ -445,5 +451,5 @@ async fn post_or_relay(
             _ => {}
         }
     }
-    Err(own)
+    Err(local_failure)
 }

@@ -29,7 +29,7 @@ fn describe_failure(
     route: &Name,
     progress: &CanaryProgress,
 ) -> Option<FoundProblem> {
-    // An open change keeps the progress of a canary that it has changed.
+    // While a change of the canary is unconfirmed, the progress is still that of the old canary.
     let canary = config.routes.get(route)?.spec.canary.as_deref()?;
     if *canary != progress.spec {
         return None;

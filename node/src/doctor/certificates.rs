@@ -36,6 +36,7 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
         let problem = check_order(context, &config, &cluster, name)?;
         Some((name, problem))
     });
+    // Each certificate gets at most one problem. A failure takes precedence over an expiry.
     let mut failed: BTreeMap<&Name, FoundProblem> =
         lost_hosts.chain(failed_orders).take(REPORTED_MAX).collect();
 
@@ -63,7 +64,7 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
     let crls = plan
         .iter()
         .flat_map(|plan| plan.crls())
-        .filter_map(|(name, lists)| describe_crls(name, lists, now_s));
+        .filter_map(|(name, crls)| describe_crls(name, crls, now_s));
     problems.extend(crls.take(REPORTED_MAX));
     problems.extend(check_node_certificate(context));
     problems
@@ -105,14 +106,14 @@ fn check_order(
     if is_valid {
         Some(problem)
     } else {
-        Some(add_harm(context, name, problem))
+        Some(add_affected_routes(context, name, problem))
     }
 }
 
 fn report_expiry(context: &CheckContext<'_>, name: &Name, days_left: i64) -> FoundProblem {
-    let problem = describe(name.as_str(), days_left);
+    let problem = describe_expiry(name.as_str(), days_left);
     if days_left < 0 {
-        add_harm(context, name, problem)
+        add_affected_routes(context, name, problem)
     } else {
         problem
     }
@@ -140,12 +141,12 @@ fn find_refused<'p>(
 ) -> BTreeMap<&'p Name, FoundProblem> {
     let now_s = context.now_ms / 1_000;
     let mut problems = BTreeMap::new();
-    for served in plan.certificates() {
-        let name = &served.name;
+    for certificate in plan.certificates() {
+        let name = &certificate.name;
         let now = Timestamp::from_secs(now_s);
-        let is_failing = served.handshakes.is_failing(now);
-        let is_regression = is_failing && served.handshakes.worked_before();
-        let what = match served.find_fault(now) {
+        let is_failing = certificate.handshakes.is_failing(now);
+        let is_regression = is_failing && certificate.handshakes.worked_before();
+        let what = match certificate.find_fault(now) {
             Some(fault) => format!("clients refuse certificate {name}: {fault}"),
             None if is_regression => {
                 format!("most TLS handshakes fail since certificate {name} was changed")
@@ -165,7 +166,7 @@ fn find_refused<'p>(
             "can't connect with TLS",
             next,
         );
-        let mut problem = add_harm(context, name, problem);
+        let mut problem = add_affected_routes(context, name, problem);
         if !is_regression {
             problem.severity = Severity::Warning;
         }
@@ -178,23 +179,30 @@ fn find_refused<'p>(
 }
 
 /// Adds the routes to the problem of an invalid certificate, and makes it critical if it is in use.
-fn add_harm(context: &CheckContext<'_>, name: &Name, mut problem: FoundProblem) -> FoundProblem {
+fn add_affected_routes(
+    context: &CheckContext<'_>,
+    name: &Name,
+    mut problem: FoundProblem,
+) -> FoundProblem {
     let Ok(plan) = context.node.with_gateway(Gateway::plan) else {
         return problem;
     };
     let config = plan.config();
     let hosts = served_hosts(&plan, name);
+    // A client that sends no server name gets the default certificate.
     let is_default = plan.certificate_for("") == Some(name);
     let is_served = is_default || !hosts.is_empty();
 
-    let has_certificate = |host: &String| {
-        let is_below = |suffix: &str| hosts.iter().any(|served| served.ends_with(suffix));
-        plan.certificate_for(host) == Some(name) || host.strip_prefix('*').is_some_and(is_below)
+    let uses_certificate = |host: &String| {
+        // A route for `*.example.com` also uses the certificate for `api.example.com`.
+        let serves_subdomain = |suffix: &str| hosts.iter().any(|served| served.ends_with(suffix));
+        plan.certificate_for(host) == Some(name)
+            || host.strip_prefix('*').is_some_and(serves_subdomain)
     };
     let mut routes: Vec<Name> = Vec::new();
     for (route, entry) in config.routes.iter() {
         let route_hosts = &entry.spec.hosts;
-        if is_served && (route_hosts.is_empty() || route_hosts.iter().any(has_certificate)) {
+        if is_served && (route_hosts.is_empty() || route_hosts.iter().any(uses_certificate)) {
             routes.push(route.clone());
         }
     }
@@ -260,16 +268,16 @@ fn describe_order(name: &Name, error: &str, is_valid: bool, wait_s: u64) -> Foun
     FoundProblem::new(ProblemKind::CertificateEnds, name, what, clients, next)
 }
 
-/// Reports the due revocation list that expires first. Many lists are valid for only a
-/// week, so a list is due in the last sixth of its lifetime, as an ACME certificate is.
-fn describe_crls(name: &Name, lists: &[CrlInfo], now_s: u64) -> Option<FoundProblem> {
-    let due = lists.iter().filter(|list| {
-        let lifetime_s = list.next_update_s.saturating_sub(list.this_update_s);
-        list.next_update_s <= now_s + EXPIRY_WARNING_S.min(lifetime_s / 6)
+/// Reports the CRL that expires first, if its renewal is due. Many CRLs are valid for only a week,
+/// so a CRL is not due before the last sixth of its lifetime, like an ACME certificate.
+fn describe_crls(name: &Name, crls: &[CrlInfo], now_s: u64) -> Option<FoundProblem> {
+    let due = crls.iter().filter(|crl| {
+        let lifetime_s = crl.next_update_s.saturating_sub(crl.this_update_s);
+        crl.next_update_s <= now_s + EXPIRY_WARNING_S.min(lifetime_s / 6)
     });
-    let list = due.min_by_key(|list| list.next_update_s)?;
+    let crl = due.min_by_key(|crl| crl.next_update_s)?;
 
-    let left_s = list.next_update_s.checked_sub(now_s);
+    let left_s = crl.next_update_s.checked_sub(now_s);
     let when = match left_s.map(|left_s| left_s / DAY_S) {
         None => "has expired".to_owned(),
         Some(0) => "expires within a day".to_owned(),
@@ -280,14 +288,14 @@ fn describe_crls(name: &Name, lists: &[CrlInfo], now_s: u64) -> Option<FoundProb
         name,
         format!(
             "the revocation list of {} in certificate {name} {when}",
-            list.issuer
+            crl.issuer
         ),
         "not affected; the list stays in force, but lacks newer revocations",
         format!("gwctl certificate set {name} --client-crl FILE"),
     ))
 }
 
-fn describe(name: &str, days_left: i64) -> FoundProblem {
+fn describe_expiry(name: &str, days_left: i64) -> FoundProblem {
     let what = match days_left {
         ..0 => format!("certificate {name} has expired"),
         0 => format!("certificate {name} expires within a day"),
@@ -329,7 +337,10 @@ mod tests {
 
     #[test]
     fn a_certificate_that_has_ended_affects_clients() {
-        assert_eq!(describe("a", 13).what, "certificate a expires in 13 days");
-        assert_eq!(describe("a", -1).clients, "reject the certificate");
+        assert_eq!(
+            describe_expiry("a", 13).what,
+            "certificate a expires in 13 days"
+        );
+        assert_eq!(describe_expiry("a", -1).clients, "reject the certificate");
     }
 }

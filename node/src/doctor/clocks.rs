@@ -13,17 +13,17 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
         .iter()
         .filter_map(|id| offsets.get(id).copied())
         .collect();
-    let Some(behind_ms) = offset_of_most(&offsets_ms) else {
+    let Some(behind_ms) = majority_offset(&offsets_ms) else {
         return Vec::new();
     };
 
-    let word = if behind_ms > 0 { "behind" } else { "ahead of" };
+    let direction = if behind_ms > 0 { "behind" } else { "ahead of" };
     let name = context.member.name_of(me);
     let seconds = behind_ms.unsigned_abs() / 1_000;
     vec![FoundProblem::new(
         ProblemKind::ClockOff,
         me,
-        format!("the clock of node {name} is {seconds} s {word} the clocks of most voters"),
+        format!("the clock of node {name} is {seconds} s {direction} the clocks of most voters"),
         "nodes use the time of most voters; without such a majority, limits and expiry dates are \
          wrong",
         "synchronize the clocks, for example with NTP",
@@ -31,7 +31,7 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
 }
 
 /// Returns the smallest offset above the tolerance, if most offsets are above it.
-fn offset_of_most(offsets_ms: &[i64]) -> Option<i64> {
+fn majority_offset(offsets_ms: &[i64]) -> Option<i64> {
     let differing = offsets_ms
         .iter()
         .copied()
@@ -49,8 +49,8 @@ mod tests {
 
     #[test]
     fn only_a_clock_that_differs_from_most_voters_is_blamed() {
-        assert_eq!(offset_of_most(&[]), None);
-        assert_eq!(offset_of_most(&[10, 9_000]), None);
-        assert_eq!(offset_of_most(&[-9_000, 10, -9_010]), Some(-9_000));
+        assert_eq!(majority_offset(&[]), None);
+        assert_eq!(majority_offset(&[10, 9_000]), None);
+        assert_eq!(majority_offset(&[-9_000, 10, -9_010]), Some(-9_000));
     }
 }

@@ -20,7 +20,7 @@ use crate::{
 
 /// Time limit for the nodes to answer. A timeout is part of the report.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// The maximum number of problems from one node. Each problem is compared with all others.
+/// The maximum number of problems from one node. Merging them takes quadratic time.
 const PROBLEMS_MAX: usize = 500;
 
 /// Asks all nodes for their problems.
@@ -48,7 +48,9 @@ pub(crate) async fn report(node: &Node, member: &Member) -> ProblemReport {
 /// Orders problems by urgency: open before ended, critical before warnings, and then by the harm to
 /// clients.
 fn rank(left: &FoundProblem, right: &FoundProblem) -> Ordering {
+    // `None`, an open problem, sorts first. The most recently ended problem follows.
     let class = |problem: &FoundProblem| (problem.ended_ms.map(Reverse), problem.severity);
+    // A problem without a measured impact ranks below any rate, including 0.
     let harm = |problem: &FoundProblem| problem.impact.map_or(-1.0, |impact| impact.harmed_per_s);
 
     let by_class = class(left).cmp(&class(right));
@@ -60,21 +62,21 @@ fn rank(left: &FoundProblem, right: &FoundProblem) -> Ordering {
 /// Merges the problems of all nodes into one for each cause, with the most urgent description.
 /// Problems without a subject are node-specific.
 fn merge(answers: &BTreeMap<NodeId, CheckReport>) -> Vec<FoundProblem> {
-    let mut all: Vec<&FoundProblem> = answers
+    let mut problems: Vec<&FoundProblem> = answers
         .values()
-        .flat_map(|examined| examined.problems.iter().take(PROBLEMS_MAX))
+        .flat_map(|report| report.problems.iter().take(PROBLEMS_MAX))
         .collect();
 
-    // A node may see the errors of routes before it knows their cause, which another node has
-    // found.
-    all.sort_by(|left, right| {
+    // Unexplained errors go last, so that they can be merged into a cause that another node has
+    // already found.
+    problems.sort_by(|left, right| {
         lacks_cause(left)
             .cmp(&lacks_cause(right))
             .then_with(|| rank(left, right))
     });
 
     let mut merged: Vec<FoundProblem> = Vec::new();
-    for problem in all {
+    for problem in problems {
         let same_cause = merged
             .iter_mut()
             .find(|listed| explains(listed, problem) || is_duplicate(listed, problem));

@@ -16,23 +16,33 @@ use crate::{
 /// How long a node may take to use a new revision.
 const LAG_MAX: Duration = Duration::from_secs(10);
 
-/// A revision that the node does not use yet, and when this was noticed.
+/// Tracks how long the node has been behind the newest revision.
 #[derive(Debug, Default)]
-pub(super) struct Lag(Option<(Revision, Instant)>);
+pub(super) struct Lag(Option<PendingRevision>);
+
+/// A revision that the node does not use yet.
+#[derive(Debug, Clone, Copy)]
+struct PendingRevision {
+    revision: Revision,
+    noticed_at: Instant,
+}
 
 impl Lag {
     /// Records the installed and the newest revision. If the node lags too far behind, returns when
     /// the lag began.
     fn update(&mut self, installed: Revision, newest: Revision, now: Instant) -> Option<Instant> {
-        if self.0.is_some_and(|(wanted, _)| installed >= wanted) {
+        if self.0.is_some_and(|pending| installed >= pending.revision) {
             self.0 = None;
         }
         if self.0.is_none() && installed < newest {
-            self.0 = Some((newest, now));
+            self.0 = Some(PendingRevision {
+                revision: newest,
+                noticed_at: now,
+            });
         }
 
         self.0
-            .map(|(_, since)| since)
+            .map(|pending| pending.noticed_at)
             .filter(|since| now.duration_since(*since) >= LAG_MAX)
     }
 }
@@ -47,10 +57,10 @@ pub(super) fn track_lag(doctor: &Doctor, node: &Node, member: &Member) -> Option
 }
 
 pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let newest = track_lag(context.doctor, context.node, context.member);
+    let overdue_revision = track_lag(context.doctor, context.node, context.member);
     let installed = *context.node.installed.borrow();
 
-    let (what, next) = match (panic_location(context.node), newest) {
+    let (what, next) = match (panic_location(context.node), overdue_revision) {
         (Some(location), _) => (
             format!(
                 "the node serves clients with revision {installed}, because installing a newer \

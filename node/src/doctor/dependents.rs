@@ -6,7 +6,7 @@ use model::{Config, Dependencies, Kind, Name, Route};
 /// The objects that each route of a config uses.
 pub(super) struct Dependents<'c> {
     config: &'c Config,
-    /// In the order of the routes.
+    /// One list for each route, in the order of `config.routes`.
     objects: Vec<Vec<(Kind, Name)>>,
 }
 
@@ -68,6 +68,7 @@ pub(super) fn calls(route: &Route, upstream: &Name) -> bool {
     !has_no_weight(route, upstream) && route.calls().any(|(_, called)| called == upstream)
 }
 
+/// True if the upstream has the weight 0 in the route's traffic split.
 fn has_no_weight(route: &Route, upstream: &Name) -> bool {
     route
         .upstreams

@@ -9,6 +9,7 @@ use raft::{Fault, SyncCounts};
 use super::{CheckContext, Doctor, members::removal_advice};
 use crate::cluster::member::Member;
 
+const MIB: u64 = 1 << 20;
 /// A problem is reported below this many free bytes.
 const FREE_BYTES_MIN: u64 = 1 << 30;
 /// Fewer slow syncs than this are no problem, whatever their share.
@@ -25,10 +26,10 @@ pub(super) struct SyncWindow {
 
 impl SyncWindow {
     /// True if at least 1 % of the recent syncs took over 100 ms.
-    fn is_slow(&self, now: SyncCounts) -> bool {
-        let all = now.all - self.before.all;
-        let slow = now.slow - self.before.slow;
-        slow >= SLOW_SYNCS_MIN && slow * 100 >= all
+    fn is_slow(&self, current: SyncCounts) -> bool {
+        let total = current.all - self.before.all;
+        let slow = current.slow - self.before.slow;
+        slow >= SLOW_SYNCS_MIN && slow * 100 >= total
     }
 }
 
@@ -54,8 +55,8 @@ pub(super) struct Space {
 }
 
 /// Returns the space of the disk with this directory.
-pub(super) async fn measure_space(data: PathBuf) -> Option<Space> {
-    let disk = tokio::task::spawn_blocking(move || rustix::fs::statvfs(&data))
+pub(super) async fn measure_space(data_dir: PathBuf) -> Option<Space> {
+    let disk = tokio::task::spawn_blocking(move || rustix::fs::statvfs(&data_dir))
         .await
         .ok()?
         .ok()?;
@@ -96,7 +97,7 @@ fn find_faults(member: &Member, has_quorum: bool) -> Vec<FoundProblem> {
 }
 
 pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let data = &context.node.settings.data;
+    let data_dir = &context.node.settings.data;
     let mut problems = find_faults(context.member, context.has_quorum());
     if let Some(Space { free, total }) = context.space
         && is_full(free, total)
@@ -106,9 +107,9 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
             "",
             format!(
                 "only {} MiB of {} MiB are free at {}",
-                free >> 20,
-                total >> 20,
-                data.display()
+                free / MIB,
+                total / MIB,
+                data_dir.display()
             ),
             "not affected; the node leaves the cluster when the disk is full, and serves its last \
              config",

@@ -11,11 +11,17 @@ use model::{
 use super::{CheckContext, list_names};
 use crate::cluster::member;
 
-/// The reason and the next step for a member whose report does not arrive.
-const SILENT: (&str, &str) = (
-    "it is not heard, or has no setting `announcer`",
-    "start that node with the setting `announcer`, and allow UDP to the peer port",
-);
+/// Why a node can't hold an address, and what the operator should do next.
+struct Explanation {
+    reason: &'static str,
+    next: &'static str,
+}
+
+/// The explanation for a member whose report does not arrive.
+const SILENT: Explanation = Explanation {
+    reason: "it is not heard, or has no setting `announcer`",
+    next: "start that node with the setting `announcer`, and allow UDP to the peer port",
+};
 
 pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
     let config = context.node.config.borrow().clone();
@@ -44,15 +50,16 @@ fn check_holder(context: &CheckContext<'_>, name: &Name, ip: IpAddr) -> Option<F
             Some(FoundProblem::new(kind, name, what, clients, next))
         }
         Trouble::NoCandidate(mut obstacles) => {
-            // All nodes must give the same text. The last obstacle is the closest to holding.
+            // Sort, so that all nodes report the same text. The node with the greatest obstacle has
+            // passed the most checks, so the advice is for that node.
             obstacles.sort_unstable_by_key(|(id, obstacle)| (Reverse(*obstacle), *id));
             let (_, closest) = obstacles.first()?;
-            let (_, next) = describe(*closest);
+            let next = describe(*closest).next;
 
             let mut reasons = Vec::new();
             for (id, obstacle) in &obstacles {
                 let node = context.member.name_of(NodeId(*id));
-                let (reason, _) = describe(*obstacle);
+                let reason = describe(*obstacle).reason;
                 reasons.push(format!("{node} ({reason})"));
             }
 
@@ -97,14 +104,15 @@ fn check_standby(
     let mut reasons = Vec::new();
     let mut first_step = None;
     for id in peers {
-        let (reason, step) = match obstacles.get(&id.0) {
+        // A silent peer has no entry. A peer that can hold the address has the entry `None`.
+        let Explanation { reason, next } = match obstacles.get(&id.0) {
             Some(Some(Obstacle::NoTargets)) => describe(Obstacle::NoTargets),
             Some(Some(obstacle)) if !has_standby => describe(*obstacle),
             None if !has_standby => SILENT,
             _ => continue,
         };
         reasons.push(format!("{} ({reason})", context.member.name_of(*id)));
-        first_step.get_or_insert(step);
+        first_step.get_or_insert(next);
     }
     let next = first_step?;
 
@@ -127,9 +135,8 @@ fn check_standby(
     ))
 }
 
-/// Returns the reason and the next step.
-fn describe(obstacle: Obstacle) -> (&'static str, &'static str) {
-    match obstacle {
+fn describe(obstacle: Obstacle) -> Explanation {
+    let (reason, next) = match obstacle {
         Obstacle::Stopping => ("it is stopping", "start a node"),
         Obstacle::NotReady => (
             "it is not ready",
@@ -171,5 +178,6 @@ fn describe(obstacle: Obstacle) -> (&'static str, &'static str) {
             "its announcer can't add or announce the address",
             "read the log of the announcer",
         ),
-    }
+    };
+    Explanation { reason, next }
 }

@@ -1,4 +1,5 @@
-//! Reports the upstreams that hold targets which their source has lost.
+//! Reports the upstreams that hold targets. If a registry suddenly loses the targets of an
+//! upstream, the upstream keeps using them for the time in its setting `hold`.
 
 use gateway_proxy::{Gateway, Plan};
 use model::{

@@ -17,8 +17,8 @@ const REPORTED_FOR: Duration = Duration::from_mins(10);
 pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
     let evictions = context.member.limits.limiter.evictions();
     let config = context.node.config.borrow().clone();
-    let keys = context.node.settings.rate_limit_keys;
-    let evicting = describe_evictions(evictions, &config, keys, Timestamp::now());
+    let keys_max = context.node.settings.rate_limit_keys;
+    let evicting = describe_evictions(evictions, &config, keys_max, Timestamp::now());
     let mut problems = Vec::from_iter(evicting);
 
     if context.member.consensus.usage().borrow().is_full() {
@@ -37,11 +37,11 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
     problems
 }
 
-/// Returns a problem if keys were evicted lately. `keys` is the setting `rate_limit_keys`.
+/// Returns a problem if keys were evicted lately. `keys_max` is the setting `rate_limit_keys`.
 fn describe_evictions(
     evictions: Evictions,
     config: &Config,
-    keys: usize,
+    keys_max: usize,
     now: Timestamp,
 ) -> Option<FoundProblem> {
     if evictions.keys == 0 || now.since(evictions.last_at) > REPORTED_FOR {
@@ -60,8 +60,8 @@ fn describe_evictions(
         ProblemKind::LimitKeysFull,
         "rate_limit_keys",
         format!(
-            "limits need more than rate_limit_keys ({keys}), so the node forgets the least used \
-             keys of {owner}"
+            "limits need more than rate_limit_keys ({keys_max}), so the node forgets the least \
+             used keys of {owner}"
         ),
         "are not refused, but some may get more than their limit",
         "raise the setting rate_limit_keys. If clients invent keys, count them by a larger \

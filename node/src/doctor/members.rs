@@ -16,11 +16,14 @@ use crate::cluster::{
 };
 
 const RECOVERY_RECIPE: &str = "docs/recipes/recovery.md#quorum-is-lost";
+/// The smallest number of voters that tolerates a failure.
+const VOTERS_MIN: usize = 3;
 /// The types of the policies whose counts travel in datagrams.
 const LIMIT_TYPES: [&str; 3] = ["rate-limit", "quota", "concurrency"];
 /// A loss of the quorum is reported once it has lasted this long.
 const NO_QUORUM_AFTER: Duration = Duration::from_secs(5);
-/// Datagrams are blocked if none has arrived for longer. Tests shorten the time in debug builds.
+/// Datagrams count as blocked if none has arrived for longer than this. Tests can shorten the time
+/// in debug builds.
 static BLOCKED_AFTER: LazyLock<Duration> = LazyLock::new(|| {
     if cfg!(debug_assertions)
         && let Ok(text) = std::env::var("PHALANX_TEST_SILENCE_S")
@@ -47,12 +50,13 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
 
     let status = member.consensus.status();
     let cluster = member.consensus.cluster().borrow().clone();
-    let silence = member.silences();
-    let reach = |id: NodeId, limit: Duration| {
-        Reachability::new(id, Some(silence(id)), &status, followers, limit)
+    let silence_of = member.silences();
+    let reachability_of = |id: NodeId, limit: Duration| {
+        Reachability::new(id, Some(silence_of(id)), &status, followers, limit)
     };
-    let is_reached =
-        |id: NodeId| member.consensus.fault(id).is_none() && reach(id, SILENCE_MAX).is_reached();
+    let is_reached = |id: NodeId| {
+        member.consensus.fault(id).is_none() && reachability_of(id, SILENCE_MAX).is_reached()
+    };
 
     let mut problems = Vec::new();
     if Quorum::judge(member, &status, followers, is_reached) == Quorum::Lost {
@@ -72,8 +76,8 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
         if id == me || scaled_in.contains(&id) {
             continue;
         }
-        let reachability = reach(id, DOWN_AFTER);
-        let problem = diagnose(id, node, reachability, silence(id), has_quorum, &config);
+        let reachability = reachability_of(id, DOWN_AFTER);
+        let problem = diagnose(id, node, reachability, silence_of(id), has_quorum, &config);
         problems.extend(problem);
     }
     problems
@@ -84,7 +88,7 @@ pub(super) fn check_voters(context: &CheckContext<'_>) -> Vec<FoundProblem> {
     let cluster = context.member.consensus.cluster().borrow().clone();
     let nodes = cluster.nodes.len();
     let voters = cluster.possible_voters();
-    if nodes <= 1 || voters >= 3 {
+    if nodes <= 1 || voters >= VOTERS_MIN {
         return Vec::new();
     }
 
@@ -97,8 +101,8 @@ pub(super) fn check_voters(context: &CheckContext<'_>) -> Vec<FoundProblem> {
 
 /// Reports an unclean end of the previous process. A restart is too quick for `NodeDown`.
 pub(super) fn check_crash(context: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let is_recent = |at_ms: &u64| context.now_ms < at_ms + LISTED_S * 1_000;
-    let Some(at_ms) = context.doctor.recovered_ms.get().copied().filter(is_recent) else {
+    let is_recent = |recovered_ms: &u64| context.now_ms < recovered_ms + LISTED_S * 1_000;
+    let Some(recovered_ms) = context.doctor.recovered_ms.get().copied().filter(is_recent) else {
         return Vec::new();
     };
 
@@ -114,13 +118,13 @@ pub(super) fn check_crash(context: &CheckContext<'_>) -> Vec<FoundProblem> {
         "read the node's log before its last start, and the kernel's log for an OOM kill",
     );
     vec![FoundProblem {
-        ended_ms: Some(at_ms),
+        ended_ms: Some(recovered_ms),
         ..problem
     }]
 }
 
-/// Returns `None` if the loss may be a matter of a moment, or of this node alone. `missing` are the
-/// names of the voters that are silent or faulty.
+/// Describes a lost quorum. Returns `None` if the loss may be transient, or may be due to a fault
+/// of this node. `missing` are the names of the voters that are silent or faulty.
 fn describe_lost_quorum(
     context: &CheckContext<'_>,
     status: &Status,
@@ -131,9 +135,10 @@ fn describe_lost_quorum(
     let has_fault = |id: &NodeId| member.consensus.fault(*id).is_some();
     let lacks_majority = member.consensus.lacks_majority(followers);
 
-    // A new leader has not heard its followers yet.
-    let has_silent_follower = followers.is_some_and(|all| {
-        all.values()
+    // Require a measured silence: a new leader also lacks a majority until its followers answer.
+    let has_silent_follower = followers.is_some_and(|followers| {
+        followers
+            .values()
             .flatten()
             .any(|silence| *silence >= NO_QUORUM_AFTER)
     });
@@ -236,14 +241,14 @@ fn newest_survivor(member: &Member, status: &Status) -> NodeId {
             .is_some_and(|at| at.elapsed() <= SILENCE_MAX)
     });
     let revisions = heard.filter_map(|peer| Some((peer.facts.as_ref()?.applied, peer.node_id)));
-    let own = (
+    let this_node = (
         member.consensus.config().borrow().revision,
         member.identity.node_id,
     );
     let (_, newest) = revisions
-        .chain([own])
+        .chain([this_node])
         .max_by_key(|(revision, id)| (*revision, status.voters.contains(id), *id))
-        .unwrap_or(own);
+        .unwrap_or(this_node);
     newest
 }
 
@@ -256,17 +261,19 @@ pub(super) fn removal_advice(name: &str, has_quorum: bool) -> String {
     }
 }
 
-/// `silence` is the time since the last datagram of the member arrived.
+/// Returns a problem if another member is down, or if its datagrams are blocked. `silence` is the
+/// time since its last datagram arrived.
 fn diagnose(
     id: NodeId,
     node: &cluster::Node,
-    reach: Reachability,
+    reachability: Reachability,
     silence: Duration,
     has_quorum: bool,
     config: &Config,
 ) -> Option<FoundProblem> {
     let cluster::Node { name, address, .. } = node;
-    if reach.replicates == Some(true) {
+    // Replication uses TCP. If it works, the member runs, and only UDP can be at fault.
+    if reachability.replicates == Some(true) {
         if silence <= *BLOCKED_AFTER {
             return None;
         }
@@ -278,7 +285,7 @@ fn diagnose(
             format!("allow UDP from {address} to the peer port of this node"),
         ));
     }
-    if !reach.is_down() {
+    if !reachability.is_down() {
         return None;
     }
 

@@ -27,13 +27,13 @@ const REPORTED_MAX: usize = 50;
 const RECENT_S: u64 = 60;
 
 /// A failing name in one upstream.
-struct Use<'p> {
+struct NameUsage<'p> {
     upstream: &'p Name,
     name: FailingName,
     /// True if the name has no address, or only dead ones.
-    is_lost: bool,
+    lacks_live_address: bool,
     /// True if the upstream has no working target.
-    is_total: bool,
+    is_upstream_down: bool,
 }
 
 pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
@@ -60,8 +60,8 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
 }
 
 /// Returns the uses of failing names, by the subject of their problem.
-fn find_failing_names(plan: &Plan) -> BTreeMap<String, Vec<Use<'_>>> {
-    let mut by_subject: BTreeMap<String, Vec<Use<'_>>> = BTreeMap::new();
+fn find_failing_names(plan: &Plan) -> BTreeMap<String, Vec<NameUsage<'_>>> {
+    let mut by_subject: BTreeMap<String, Vec<NameUsage<'_>>> = BTreeMap::new();
     let upstream_names = plan.config().upstreams.keys();
     for upstream in upstream_names.filter_map(|name| plan.upstream(name)) {
         for name in upstream.failing_names() {
@@ -75,9 +75,9 @@ fn find_failing_names(plan: &Plan) -> BTreeMap<String, Vec<Use<'_>>> {
             }
 
             let failing = upstream.failing_targets();
-            let is_lost =
+            let lacks_live_address =
                 !name.has_addresses || failing.iter().any(|target| is_stale(target, &name));
-            let total = upstream
+            let endpoint_count = upstream
                 .endpoints
                 .all()
                 .iter()
@@ -87,12 +87,12 @@ fn find_failing_names(plan: &Plan) -> BTreeMap<String, Vec<Use<'_>>> {
                 LookupFailure::NoAddress => name.name.clone(),
                 LookupFailure::Server(_) => NAME_SERVER.to_owned(),
             };
-            let is_total = is_lost && failing.len() >= total;
-            by_subject.entry(subject).or_default().push(Use {
+            let is_upstream_down = lacks_live_address && failing.len() >= endpoint_count;
+            by_subject.entry(subject).or_default().push(NameUsage {
                 upstream: &upstream.name,
                 name,
-                is_lost,
-                is_total,
+                lacks_live_address,
+                is_upstream_down,
             });
         }
     }
@@ -102,29 +102,31 @@ fn find_failing_names(plan: &Plan) -> BTreeMap<String, Vec<Use<'_>>> {
 /// Returns the problem of one subject, with its routes and the revision that has caused it.
 fn diagnose(
     subject: &str,
-    uses: &[Use<'_>],
+    uses: &[NameUsage<'_>],
     dependents: &Dependents<'_>,
     revisions: &Revisions,
 ) -> Option<FoundProblem> {
     // While the known addresses work, the name can't be the cause of a route's errors.
-    let lost: Vec<&Name> = uses
+    let degraded_upstreams: Vec<&Name> = uses
         .iter()
-        .filter(|usage| usage.is_lost)
+        .filter(|usage| usage.lacks_live_address)
         .map(|usage| usage.upstream)
         .collect();
-    let empty: Vec<&Name> = uses
+    let down_upstreams: Vec<&Name> = uses
         .iter()
-        .filter(|usage| usage.is_total)
+        .filter(|usage| usage.is_upstream_down)
         .map(|usage| usage.upstream)
         .collect();
-    let is_harmful = !dependents.routes(&empty, &[]).is_empty()
-        || empty
+    let is_harmful = !dependents.routes(&down_upstreams, &[]).is_empty()
+        || down_upstreams
             .iter()
             .any(|upstream| dependents.has_tcp_route(upstream));
 
-    let routes = dependents.routes(&lost, &[]);
+    let routes = dependents.routes(&degraded_upstreams, &[]);
+    // A revision is only blamed for a name that a single upstream uses, and that has never
+    // resolved.
     let culprit = match uses {
-        [Use { upstream, name, .. }] if !name.has_addresses && subject != NAME_SERVER => {
+        [NameUsage { upstream, name, .. }] if !name.has_addresses && subject != NAME_SERVER => {
             revisions.find_by_name(upstream, &name.name, &routes)
         }
         _ => None,
@@ -152,15 +154,19 @@ fn count_errors(history: &History, now_s: u64) -> BTreeMap<String, u64> {
 }
 
 /// Puts the upstreams first whose requests fail for lack of an address.
-fn sort_by_harm(uses: &mut [Use<'_>], errors: &BTreeMap<String, u64>) {
+fn sort_by_harm(uses: &mut [NameUsage<'_>], errors: &BTreeMap<String, u64>) {
     uses.sort_by_key(|usage| {
         let error_count = errors.get(usage.upstream.as_str()).copied().unwrap_or(0);
-        Reverse((usage.is_lost, error_count, usage.is_total))
+        Reverse((
+            usage.lacks_live_address,
+            error_count,
+            usage.is_upstream_down,
+        ))
     });
 }
 
-fn describe(subject: &str, uses: &[Use<'_>], is_harmful: bool) -> Option<FoundProblem> {
-    let Use {
+fn describe(subject: &str, uses: &[NameUsage<'_>], is_harmful: bool) -> Option<FoundProblem> {
+    let NameUsage {
         upstream,
         name: FailingName { name, failure, .. },
         ..
@@ -185,9 +191,9 @@ fn describe(subject: &str, uses: &[Use<'_>], is_harmful: bool) -> Option<FoundPr
 
     let clients = if is_harmful {
         "requests fail, because no target has a working address"
-    } else if uses.iter().any(|usage| usage.is_total) {
+    } else if uses.iter().any(|usage| usage.is_upstream_down) {
         "not affected; no route uses the upstream"
-    } else if uses.iter().any(|usage| usage.is_lost) {
+    } else if uses.iter().any(|usage| usage.lacks_live_address) {
         "not affected; the other targets take the requests"
     } else {
         "not affected while the known addresses work"
@@ -213,19 +219,19 @@ mod tests {
             ("pay", true),
             ("shop", true),
         ]
-        .map(|(name, is_lost)| (Name::new(name).unwrap(), is_lost));
-        let mut uses = upstreams.each_ref().map(|(upstream, is_lost)| {
+        .map(|(name, lacks_live_address)| (Name::new(name).unwrap(), lacks_live_address));
+        let mut uses = upstreams.each_ref().map(|(upstream, lacks_live_address)| {
             let failure = LookupFailure::Server("no answer".into());
             let name = FailingName {
                 name: format!("{upstream}.test"),
                 failure,
-                has_addresses: !is_lost,
+                has_addresses: !lacks_live_address,
             };
-            Use {
+            NameUsage {
                 upstream,
                 name,
-                is_lost: *is_lost,
-                is_total: *is_lost,
+                lacks_live_address: *lacks_live_address,
+                is_upstream_down: *lacks_live_address,
             }
         });
         sort_by_harm(

@@ -1,4 +1,5 @@
-//! Remembers complete outages of upstreams. The judge of traffic misses outages shorter than 15 s.
+//! Remembers complete outages of upstreams. The analysis of traffic in `routes` misses outages
+//! shorter than 15 s.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,10 +13,16 @@ use model::{
 use super::{CheckContext, Doctor, is_listed, routes::LISTED_S, targets};
 use crate::{cluster::member::Member, node::Node};
 
-/// The last outage of each upstream, and when it was last seen, in milliseconds since the Unix
-/// epoch.
+/// The last outage of each upstream.
 #[derive(Debug, Default)]
-pub(super) struct Outages(BTreeMap<String, (FoundProblem, u64)>);
+pub(super) struct Outages(BTreeMap<String, Outage>);
+
+#[derive(Debug)]
+struct Outage {
+    problem: FoundProblem,
+    /// When the outage was last seen, in milliseconds since the Unix epoch.
+    seen_ms: u64,
+}
 
 /// Records the current outages, and the end of earlier ones.
 pub(super) fn track(doctor: &Doctor, node: &Node, member: &Member) {
@@ -44,11 +51,11 @@ impl Outages {
         served_ago: impl Fn(&str) -> Option<Duration>,
         now_ms: u64,
     ) {
-        self.0.retain(|_, (problem, seen_ms)| {
+        self.0.retain(|_, Outage { problem, seen_ms }| {
             now_ms < problem.ended_ms.unwrap_or(*seen_ms) + LISTED_S * 1_000
         });
 
-        for (upstream, (problem, seen_ms)) in &mut self.0 {
+        for (upstream, Outage { problem, seen_ms }) in &mut self.0 {
             let unseen_for = Duration::from_millis(now_ms.saturating_sub(*seen_ms));
             if problem.ended_ms.is_none()
                 && served_ago(upstream).is_some_and(|ago| ago <= unseen_for)
@@ -59,16 +66,23 @@ impl Outages {
 
         for problem in problems {
             if problem.severity == Severity::Critical {
-                self.0.insert(problem.subject.clone(), (problem, now_ms));
+                self.0.insert(
+                    problem.subject.clone(),
+                    Outage {
+                        problem,
+                        seen_ms: now_ms,
+                    },
+                );
             }
         }
     }
 
     /// Adds the outages that have ended, unless their upstream is already in the list.
     pub(super) fn add_to(&self, problems: &mut Vec<FoundProblem>) {
-        for (outage, _) in self.0.values() {
-            if outage.ended_ms.is_some() && !is_listed(problems, outage.problem, &outage.subject) {
-                problems.push(outage.clone());
+        for Outage { problem, .. } in self.0.values() {
+            if problem.ended_ms.is_some() && !is_listed(problems, problem.problem, &problem.subject)
+            {
+                problems.push(problem.clone());
             }
         }
     }

@@ -20,7 +20,7 @@ use super::{
 const REPORTED_MAX: usize = 50;
 
 /// A policy or an upstream whose provider fails.
-struct User<'p> {
+struct ProviderUser<'p> {
     kind: Kind,
     name: &'p Name,
     outage: ProviderOutage,
@@ -45,11 +45,11 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
 }
 
 /// Returns the users of failing providers, by issuer.
-fn find_users(plan: &Plan) -> BTreeMap<String, Vec<User<'_>>> {
+fn find_users(plan: &Plan) -> BTreeMap<String, Vec<ProviderUser<'_>>> {
     let config = plan.config();
     let policies = config.policies.keys().filter_map(|name| {
         let outage = plan.policies.get(name)?.for_groups(&[]).provider_outage()?;
-        Some(User {
+        Some(ProviderUser {
             kind: Kind::Policy,
             name,
             outage,
@@ -57,14 +57,14 @@ fn find_users(plan: &Plan) -> BTreeMap<String, Vec<User<'_>>> {
     });
     let upstreams = config.upstreams.keys().filter_map(|name| {
         let outage = plan.upstream(name)?.token.as_ref()?.provider_outage()?;
-        Some(User {
+        Some(ProviderUser {
             kind: Kind::Upstream,
             name,
             outage,
         })
     });
 
-    let mut by_issuer: BTreeMap<String, Vec<User<'_>>> = BTreeMap::new();
+    let mut by_issuer: BTreeMap<String, Vec<ProviderUser<'_>>> = BTreeMap::new();
     for user in policies.chain(upstreams) {
         by_issuer
             .entry(hide_in_urls(&user.outage.issuer))
@@ -76,7 +76,7 @@ fn find_users(plan: &Plan) -> BTreeMap<String, Vec<User<'_>>> {
 
 /// Returns the users of this kind whose requests fail. While known keys and tokens serve the
 /// requests, the provider can't be the cause of errors.
-fn harmed_users<'p>(users: &[User<'p>], kind: Kind) -> Vec<&'p Name> {
+fn harmed_users<'p>(users: &[ProviderUser<'p>], kind: Kind) -> Vec<&'p Name> {
     users
         .iter()
         .filter(|user| user.kind == kind && user.outage.fails_requests)
@@ -87,7 +87,7 @@ fn harmed_users<'p>(users: &[User<'p>], kind: Kind) -> Vec<&'p Name> {
 /// Returns the problem of one provider, with its routes and the revision that has caused it.
 fn diagnose(
     issuer: &str,
-    users: &[User<'_>],
+    users: &[ProviderUser<'_>],
     dependents: &Dependents<'_>,
     revisions: &Revisions,
 ) -> Option<FoundProblem> {
@@ -106,8 +106,8 @@ fn diagnose(
     Some(blame(describe(issuer, user, routes), culprit))
 }
 
-fn describe(issuer: &str, user: &User<'_>, routes: Vec<Name>) -> FoundProblem {
-    let User { kind, name, outage } = user;
+fn describe(issuer: &str, user: &ProviderUser<'_>, routes: Vec<Name>) -> FoundProblem {
+    let ProviderUser { kind, name, outage } = user;
     let kind = if *kind == Kind::Policy {
         "policy"
     } else {

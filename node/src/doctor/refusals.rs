@@ -1,7 +1,9 @@
 //! Checks whether a limit refuses most requests of a route, or most new connections of this node.
 //!
-//! The judge of traffic misses these cases: it excuses a single address, and refusals that replace
-//! no successes.
+//! The analysis of traffic in `routes` misses these cases. It ignores the refusals of a single
+//! client address, and refusals that don't reduce the number of successful requests.
+//!
+//! Traffic is counted in intervals of a few seconds, called slices.
 
 #[cfg(test)]
 mod tests;
@@ -23,7 +25,7 @@ use traffic::{Client, Failure, Responses, SLICE};
 use super::{CheckContext, Doctor, list_names, percent};
 use crate::node::Node;
 
-/// The time in which a limit must have refused more than half, in seconds.
+/// The time in which a limit must have refused more than half of the attempts, in seconds.
 const WINDOW_S: u64 = 60;
 /// The limit must also have refused in this many seconds before the window, and at its end. So a
 /// single burst is no problem.
@@ -33,7 +35,7 @@ const REFUSED_MIN: u64 = 20;
 /// The reasons with which rate limits, quotas and concurrency limits refuse, whatever the status.
 const LIMIT_REASONS: [&str; 2] = ["rate_limited", "too_many_in_flight"];
 
-/// The requests or the new connections in some time.
+/// Counts the requests or the new connections of a time range.
 #[derive(Debug, Clone, Copy, Default)]
 struct Attempts {
     all: u64,
@@ -48,7 +50,7 @@ pub(super) struct RecentClients {
     totals: ConnectionCounts,
     /// The new connections of each slice, with its start in seconds since the Unix epoch.
     connections: VecDeque<(u64, Attempts)>,
-    /// The address with the most requests, when there last were any.
+    /// The client address with the most requests in the last slice that had any.
     busiest_address: Option<IpAddr>,
 }
 
@@ -165,8 +167,9 @@ impl RecentClients {
             Attempts { all, refused },
         ));
 
-        let kept_s = now_s.saturating_sub(WINDOW_S + EDGE_S)..now_s;
-        self.connections.retain(|(at_s, _)| kept_s.contains(at_s));
+        let retention_s = now_s.saturating_sub(WINDOW_S + EDGE_S)..now_s;
+        self.connections
+            .retain(|(start_s, _)| retention_s.contains(start_s));
     }
 
     /// Returns the share of refused connections, if it is a problem.
@@ -176,8 +179,8 @@ impl RecentClients {
 
     fn count_connections(&self, times_s: &Range<u64>) -> Attempts {
         let mut sum = Attempts::default();
-        for (at_s, slice) in &self.connections {
-            if times_s.contains(at_s) {
+        for (start_s, slice) in &self.connections {
+            if times_s.contains(start_s) {
                 sum.all += slice.all;
                 sum.refused += slice.refused;
             }
@@ -248,9 +251,9 @@ fn count_requests(responses: &Responses, policy: &str) -> Attempts {
 
 /// True if the address has sent at least 90 % of the requests that the policy has refused.
 fn has_nearly_all_refusals(address: IpAddr, responses: &Responses, policy: &str) -> bool {
-    let of_all = count_requests(responses, policy);
-    let of_others = count_requests(&responses.without(&Client::Address(address)), policy);
-    of_others.refused * 10 <= of_all.refused
+    let all_clients = count_requests(responses, policy);
+    let other_clients = count_requests(&responses.without(&Client::Address(address)), policy);
+    other_clients.refused * 10 <= all_clients.refused
 }
 
 /// Describes the routes of one policy. The route with the highest share is the example for all.

@@ -1,5 +1,6 @@
-//! Reports the regular expressions that take requests from a protected route. Up to 0.2.0 they lost
-//! against every prefix, so an upgrade can cause this without any change of the config.
+//! Reports unprotected routes whose regular expression captures requests of a protected route. Up
+//! to version 0.2.0, every prefix took precedence over a regular expression, so an upgrade can
+//! cause this without any change of the config.
 
 use gateway_proxy::{Gateway, Plan};
 use model::{
@@ -25,7 +26,8 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
         return Vec::new();
     };
     let mut cached = context.doctor.open_regexes.lock();
-    // A config with a held-back change has the same revision as the complete one.
+    // During a staged change, the node may serve a partial config under the number of the complete
+    // revision. Its result must not be cached.
     if cached.revision != plan.revision() && plan.config().held_back.is_none() {
         *cached = OpenRegexes {
             revision: plan.revision(),
@@ -37,7 +39,7 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
 
 fn find(plan: &Plan) -> Vec<FoundProblem> {
     let is_regex = |rule: &Match| matches!(rule.path, Some(PathMatch::Regex(_)));
-    let routes = plan
+    let regex_routes = plan
         .config()
         .routes
         .iter()
@@ -46,22 +48,22 @@ fn find(plan: &Plan) -> Vec<FoundProblem> {
         .collect();
 
     let mut problems = Vec::new();
-    for lost in plan.unprotected_requests(&routes) {
+    for bypass in plan.unprotected_requests(&regex_routes) {
         if problems.len() == PAIRS_MAX {
             break;
         }
-        if lost.is_by_regex
-            && let Some(open_route) = lost.open_route
+        if bypass.is_by_regex
+            && let Some(open_route) = bypass.open_route
         {
-            let clients = format!("can avoid the protection of route {}", lost.route);
+            let clients = format!("can avoid the protection of route {}", bypass.route);
             let mut problem = FoundProblem::new(
                 ProblemKind::RouteBypassed,
                 &open_route,
-                lost.what,
+                bypass.what,
                 clients,
-                lost.next,
+                bypass.next,
             );
-            problem.routes = vec![open_route, lost.route];
+            problem.routes = vec![open_route, bypass.route];
             problems.push(problem);
         }
     }

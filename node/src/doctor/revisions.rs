@@ -20,7 +20,7 @@ use super::{CheckContext, dependents::calls};
 /// A failure that begins later than this after a revision has another cause.
 const ONSET_MAX: Duration = Duration::from_secs(600);
 /// The time that a node may need to install a revision.
-const INSTALLATION: Duration = Duration::from_secs(1);
+const INSTALL_TIME_MAX: Duration = Duration::from_secs(1);
 /// The maximum distance between a revision and the first use of the settings that it has changed.
 const FIRST_USE_MAX: Duration = Duration::from_secs(5);
 
@@ -56,6 +56,7 @@ pub(super) struct Revisions {
 
 impl Revisions {
     pub(super) fn new(context: &CheckContext<'_>) -> Self {
+        // Without a gateway, all revisions count as older than the start, so none is blamed.
         let started_s = context
             .node
             .with_gateway(Gateway::started_at)
@@ -69,19 +70,19 @@ impl Revisions {
         }
     }
 
-    /// Returns the revision after which all these targets fail. `is_total` says that the upstream
-    /// has no other target. `routes` are the routes that depend on the upstream.
+    /// Returns the revision after which all these targets fail. `is_upstream_down` says that the
+    /// upstream has no other target. `routes` are the routes that depend on the upstream.
     pub(super) fn find_by_targets(
         &self,
         upstream: &Name,
         failing: &[FailingTarget],
-        is_total: bool,
+        is_upstream_down: bool,
         routes: &[Name],
     ) -> Option<Culprit> {
         if let Some(culprit) = self.find_by_upstream_change(upstream, failing) {
             return Some(culprit);
         }
-        if !is_total {
+        if !is_upstream_down {
             return None;
         }
 
@@ -131,6 +132,7 @@ impl Revisions {
         (is_first_use && before.is_some()).then_some(Culprit { revision, action })
     }
 
+    /// Returns the last revision of the upstream, if it explains the failure of each target.
     fn find_by_upstream_change(
         &self,
         upstream: &Name,
@@ -145,7 +147,7 @@ impl Revisions {
             .map(|target| find_harm(&before, &entry.spec, target, age))
             .collect();
         let action = match *actions?.first()? {
-            ADDED if failing.len() > 1 => "added these targets",
+            ADDED_TARGET if failing.len() > 1 => "added these targets",
             action => action,
         };
         Some(Culprit {
@@ -158,6 +160,7 @@ impl Revisions {
     fn find_by_route_move(&self, upstream: &Name, routes: &[Name]) -> Option<Culprit> {
         let first = routes.first()?;
         let revision = self.past.config.routes.get(first)?.changed;
+        // Only checks that the revision can be a culprit.
         self.age(revision)?;
         let changes = self.past.changes_of(revision).ok()?;
 
@@ -200,6 +203,7 @@ impl Revisions {
         kind: Kind,
         name: &Name,
     ) -> Option<T> {
+        // Only checks that the revision can be a culprit.
         self.age(revision)?;
         let changes = self.past.changes_of(revision).ok()?;
         let change = changes
@@ -217,7 +221,8 @@ pub(super) fn has_name(address: &str, name: &str) -> bool {
         .eq_ignore_ascii_case(name)
 }
 
-const ADDED: &str = "added this target";
+/// The action of a revision that has added a failing target.
+const ADDED_TARGET: &str = "added this target";
 
 /// Returns how a change of an upstream, `age` ago, has made the target fail.
 fn find_harm(
@@ -228,9 +233,10 @@ fn find_harm(
 ) -> Option<&'static str> {
     let has_worked_since = target
         .worked_ago
-        .is_some_and(|ago| ago + INSTALLATION < age);
-    let has_failed_before = target.failing_for > age + INSTALLATION;
-    if has_worked_since || has_failed_before || target.failing_for + ONSET_MAX < age {
+        .is_some_and(|ago| ago + INSTALL_TIME_MAX < age);
+    let has_failed_before = target.failing_for > age + INSTALL_TIME_MAX;
+    let has_failed_much_later = target.failing_for + ONSET_MAX < age;
+    if has_worked_since || has_failed_before || has_failed_much_later {
         return None;
     }
 
@@ -239,13 +245,15 @@ fn find_harm(
         .iter()
         .any(|old| old.label() == target.address() && old.weight > 0);
     if !was_in_use {
-        return target.worked_ago.is_none().then_some(ADDED);
+        return target.worked_ago.is_none().then_some(ADDED_TARGET);
     }
 
     let has_new_protocol = before.tls != after.tls
         || before.protocol != after.protocol
         || before.proxy_protocol != after.proxy_protocol;
     let fails_only_checks = target.is_unhealthy && !target.fails_requests;
+    // The order matters. No setting explains the first two faults, and only TLS or the protocol
+    // explains a failed handshake.
     match target.fault {
         TargetFault::Unreachable | TargetFault::ExpiredCertificate => None,
         _ if has_new_protocol => Some("changed TLS or the protocol"),
@@ -300,7 +308,7 @@ mod tests {
         let tls = upstream("web:80", json!({"tls": {}}));
         assert_eq!(
             harm(&other, &plain, TargetFault::Unreachable, 59, None),
-            Some(ADDED)
+            Some(ADDED_TARGET)
         );
         assert_eq!(
             harm(&other, &plain, TargetFault::Unreachable, 20, Some(21)),

@@ -1,5 +1,11 @@
 //! Watches the traffic of routes. A node that suspects a regression adds up the traffic of all
 //! nodes, and judges the sum.
+//!
+//! - A *slice* is the interval of a few seconds in which traffic is counted.
+//! - A *regression* is a rise of bad responses above their usual share, the *baseline*. Its *harm*
+//!   says which symptom, failure and consumer it concerns. A worse symptom compares as smaller.
+//! - A *suspect* is a route that seems to have a regression, by this node's traffic alone.
+//! - An *incident* is a regression that the traffic of the whole cluster confirms.
 
 mod changes;
 mod describe;
@@ -42,6 +48,10 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 const SILENCE_MAX_S: u64 = 30;
 /// How long an incident is listed after its end, in seconds.
 pub(super) const LISTED_S: u64 = 15 * 60;
+/// A regression directly follows an incident if at most this many slices lie between them.
+const REPAIR_GAP_SLICES: u32 = 3;
+/// A regression that harms less than this share of the requests is mild.
+const MILD_SHARE: f64 = 0.5;
 
 /// Asks a node for the recent traffic of routes.
 #[derive(Serialize, Deserialize)]
@@ -54,10 +64,10 @@ impl Question for RecentTraffic {
 
 pub(super) async fn respond(
     traffic: Arc<Traffic>,
-    asked: RecentTraffic,
+    question: RecentTraffic,
 ) -> Result<BTreeMap<String, Responses>, String> {
     let history = traffic.history();
-    let routes = asked.0.into_iter().take(ROUTES_MAX);
+    let routes = question.0.into_iter().take(ROUTES_MAX);
     Ok(routes
         .filter_map(|route| history.series(&route).map(|series| (route, series)))
         .collect())
@@ -80,7 +90,7 @@ pub(super) async fn accept(
     let mut incidents = doctor.incidents.lock();
     let mut had_incident = false;
     for incident in &mut incidents.0 {
-        if incident.is_open() && incident.row.routes.contains(&route) {
+        if incident.is_open() && incident.group.routes.contains(&route) {
             incident.is_accepted = true;
             incident.regression.ended_at = Some(Timestamp::from_secs(Timestamp::now().as_secs()));
             had_incident = true;
@@ -97,19 +107,20 @@ pub(super) async fn accept(
 struct ClusterTraffic {
     /// The routes in the query. The traffic of other routes is unknown.
     asked: BTreeSet<String>,
+    /// The responses by node and route.
     nodes: BTreeMap<NodeId, BTreeMap<String, Responses>>,
 }
 
 /// Routes whose traffic is judged as a sum.
 #[derive(Debug, Clone)]
-struct Row {
+struct RouteGroup {
     routes: Vec<String>,
     /// Routes to which a change may have moved the requests of `routes`. Only their client errors
     /// count.
     receivers: Vec<String>,
 }
 
-impl Row {
+impl RouteGroup {
     fn without_receivers(routes: Vec<String>) -> Self {
         Self {
             routes,
@@ -118,7 +129,7 @@ impl Row {
     }
 
     /// Returns the share of client errors before `since`, without the receivers. Their steady 4xx
-    /// often come from scanners. Returns `None` if the row has no receivers.
+    /// often come from scanners. Returns `None` if the group has no receivers.
     fn own_usual_share(&self, traffic: &ClusterTraffic, since: Timestamp) -> Option<f64> {
         if self.receivers.is_empty() {
             return None;
@@ -152,16 +163,16 @@ impl Row {
 /// A regression, with the evidence about its cause.
 #[derive(Debug)]
 struct Incident {
-    row: Row,
+    group: RouteGroup,
     regression: Regression,
-    /// The usual share of the row's routes, if the regression also counts the 4xx of receivers.
+    /// The usual share of the group's routes, if the regression also counts the 4xx of receivers.
     own_usual: Option<f64>,
     /// The upstream that is slow too, if the regression has another symptom.
     slow_upstream: Option<Arc<str>>,
     /// Details from the config about the policy and the consumer of the failure.
     details: String,
     /// True if the failures come from the route's canary.
-    is_of_canary: bool,
+    is_from_canary: bool,
     /// True if a person has ended the incident. It is not listed, because it has not recovered.
     is_accepted: bool,
     /// The harmed requests per second above the baseline, in the last minute of the regression.
@@ -210,7 +221,8 @@ pub(super) async fn collect(
         recent_changes(node, &member.consensus.past(), now_s)
     };
 
-    // Requests without a route are only of interest if they have just lost it.
+    // `NONE` counts the requests that match no route. They only matter if a change has just taken
+    // their route away. `OTHERS` is a sum of many routes.
     let has_moves = changes.iter().any(|recent| recent.change.moves_requests());
     suspects.retain(|route| route != OTHERS && (route != NONE || has_moves));
     if suspects.is_empty() && watched.is_empty() {
@@ -255,7 +267,7 @@ impl Incidents {
                 .iter()
                 .all(|id| traffic.nodes.contains_key(id));
             let was_asked = incident
-                .row
+                .group
                 .all_routes()
                 .all(|route| traffic.asked.contains(route));
             let has_waited = now_s >= incident.measured_s + SILENCE_MAX_S;
@@ -270,10 +282,10 @@ impl Incidents {
         open.sort_by_key(|incident| incident.measured_s);
 
         let mut watched = BTreeSet::<String>::new();
-        for Incident { row, .. } in open {
-            let added = row.all_routes().filter(|route| !watched.contains(*route));
+        for Incident { group, .. } in open {
+            let added = group.all_routes().filter(|route| !watched.contains(*route));
             if watched.len() + added.count() <= ROUTES_MAX {
-                watched.extend(row.all_routes().cloned());
+                watched.extend(group.all_routes().cloned());
             }
         }
         watched
@@ -316,13 +328,13 @@ impl Incidents {
         past: &Past,
         now_s: u64,
     ) {
-        let row = Row::without_receivers(vec![route.to_owned()]);
-        let Some((regression, series)) = self.find(&row, traffic, now_s) else {
+        let group = RouteGroup::without_receivers(vec![route.to_owned()]);
+        let Some((regression, series)) = self.find(&group, traffic, now_s) else {
             return;
         };
 
         // The revert of a repair would lead back to a worse incident.
-        let change = if self.is_repair(&row, &regression) {
+        let change = if self.is_repair(&group, &regression) {
             None
         } else {
             find_change(node, past, route, &regression, &series)
@@ -332,6 +344,8 @@ impl Incidents {
         let spec = past.config.routes.get(route).map(|route| &route.spec);
         let is_problem = match harm.symptom {
             Symptom::Redirects => {
+                // Redirects only count after a change, and not on a route that is meant to
+                // redirect.
                 change.is_some() && spec.is_none_or(|spec| spec.redirect.is_none())
             }
             // Small consumers use up their quotas all the time.
@@ -345,29 +359,31 @@ impl Incidents {
 
         // The new incident replaces milder ones.
         self.0.retain(|incident| {
-            !incident.is_open_for(&row, harm) || incident.row.routes != row.routes
+            let is_replaced =
+                incident.is_open_for(&group, harm) && incident.group.routes == group.routes;
+            !is_replaced
         });
 
         let details = describe::details(&past.config, &node.catalog, harm, now_s);
         let canary = spec.and_then(|spec| Some(spec.canary.as_ref()?.upstream.as_str()));
-        let is_of_canary = canary.is_some() && canary == harm.failure.upstream.as_deref();
+        let is_from_canary = canary.is_some() && canary == harm.failure.upstream.as_deref();
         self.0.push(Incident {
             details,
-            is_of_canary,
-            ..Incident::new(row, regression, change.map(Arc::new))
+            is_from_canary,
+            ..Incident::new(group, regression, change.map(Arc::new))
         });
     }
 
     /// True if the regression is mild, and has directly followed a worse incident.
-    fn is_repair(&self, row: &Row, regression: &Regression) -> bool {
+    fn is_repair(&self, group: &RouteGroup, regression: &Regression) -> bool {
         let Regression { harm, since, .. } = regression;
         let follows_worse = self.0.iter().any(|incident| {
             let ended_at = incident.regression.ended_at;
-            incident.shares_route(row)
+            incident.shares_route(group)
                 && incident.harm().symptom < harm.symptom
-                && ended_at.is_some_and(|end| end + 3 * SLICE >= *since)
+                && ended_at.is_some_and(|end| end + REPAIR_GAP_SLICES * SLICE >= *since)
         });
-        follows_worse && (harm.symptom == Symptom::Slow || harm.share < 0.5)
+        follows_worse && (harm.symptom == Symptom::Slow || harm.share < MILD_SHARE)
     }
 
     /// Judges the routes of a change together. This finds requests that have lost their route, and
@@ -382,74 +398,75 @@ impl Incidents {
             return;
         }
 
-        let row = self.build_row(recent, evidence);
-        if row.all_routes().count() <= 1 {
+        let group = self.build_group(recent, evidence);
+        // `judge_route` has already handled single routes.
+        if group.all_routes().count() <= 1 {
             return;
         }
-        let Some((regression, series)) = self.find(&row, &evidence.traffic, now_s) else {
+        let Some((regression, series)) = self.find(&group, &evidence.traffic, now_s) else {
             return;
         };
 
         let harm = &regression.harm;
         let is_lockout = harm.symptom == Symptom::ClientErrors && harm.consumer.is_none();
         if is_lockout && is_just_before(recent.at_s, &regression, &series) {
-            let own_usual = row.own_usual_share(&evidence.traffic, regression.since);
+            let own_usual = group.own_usual_share(&evidence.traffic, regression.since);
             self.0.push(Incident {
                 own_usual,
-                ..Incident::new(row, regression, Some(recent.change.clone()))
+                ..Incident::new(group, regression, Some(recent.change.clone()))
             });
         }
     }
 
-    /// Returns the row of a change, without the routes that have an open incident.
-    fn build_row(&self, recent: &RecentChange, evidence: &Evidence) -> Row {
-        // A row must fit into one query, or its incident could never end.
-        let is_free = |route: &&String| {
+    /// Returns the group of a change, without the routes that have an open incident.
+    fn build_group(&self, recent: &RecentChange, evidence: &Evidence) -> RouteGroup {
+        // A group must fit into one query, or its incident could never end.
+        let is_eligible = |route: &&String| {
             let has_incident = self
                 .open()
-                .any(|incident| incident.row.routes.contains(route));
+                .any(|incident| incident.group.routes.contains(route));
             evidence.traffic.asked.contains(*route) && !has_incident
         };
 
-        let routes = recent.routes.iter().filter(is_free).cloned().collect();
+        let routes = recent.routes.iter().filter(is_eligible).cloned().collect();
         if !recent.change.moves_requests() {
-            return Row::without_receivers(routes);
+            return RouteGroup::without_receivers(routes);
         }
 
         let receivers = evidence
             .suspects
             .iter()
-            .filter(is_free)
+            .filter(is_eligible)
             .filter(|route| !recent.routes.contains(*route))
             .cloned()
             .collect();
-        Row { routes, receivers }
+        RouteGroup { routes, receivers }
     }
 
-    /// Returns a new regression of a row, and the row's traffic. It must be worse than the row's
-    /// open incidents.
+    /// Returns a new regression of a group, and the group's traffic. It must be worse than the
+    /// group's open incidents.
     fn find(
         &self,
-        row: &Row,
+        group: &RouteGroup,
         traffic: &ClusterTraffic,
         now_s: u64,
     ) -> Option<(Regression, Responses)> {
-        // Ended regressions are no part of a baseline. The slice before one can have its first
-        // failures.
-        let earlier: Vec<Range<Timestamp>> = self
+        // Exclude ended regressions from the baseline, each with its preceding slice, which can
+        // contain the first failures.
+        let excluded: Vec<Range<Timestamp>> = self
             .0
             .iter()
-            .filter(|incident| incident.shares_route(row))
+            .filter(|incident| incident.shares_route(group))
             .map(|incident| &incident.regression)
             .filter_map(|regression| Some(regression.since - SLICE..regression.ended_at?))
             .collect();
-        let series = row.add_up(traffic.nodes.values());
-        let regression = Regression::find(&series, Timestamp::from_secs(now_s), &earlier)?;
+        let series = group.add_up(traffic.nodes.values());
+        let regression = Regression::find(&series, Timestamp::from_secs(now_s), &excluded)?;
 
         let is_worse = self
             .0
             .iter()
-            .filter(|incident| incident.is_open_for(row, &regression.harm))
+            .filter(|incident| incident.is_open_for(group, &regression.harm))
             .all(|incident| regression.harm.symptom < incident.harm().symptom);
         (is_worse && self.open().count() < ROUTES_MAX).then_some((regression, series))
     }
@@ -460,7 +477,7 @@ impl Incidents {
             if let Some(ended_at) = incident.regression.ended_at {
                 return now_s < ended_at.as_secs() + LISTED_S;
             }
-            let Row { routes, receivers } = &incident.row;
+            let RouteGroup { routes, receivers } = &incident.group;
             let has_route = routes
                 .iter()
                 .any(|route| config.routes.get(route.as_str()).is_some());
@@ -470,15 +487,15 @@ impl Incidents {
 }
 
 impl Incident {
-    fn new(row: Row, regression: Regression, change: Option<Arc<Change>>) -> Self {
+    fn new(group: RouteGroup, regression: Regression, change: Option<Arc<Change>>) -> Self {
         Self {
-            row,
+            group,
             regression,
             change,
             own_usual: None,
             slow_upstream: None,
             details: String::new(),
-            is_of_canary: false,
+            is_from_canary: false,
             is_accepted: false,
             harmed_per_s: 0.0,
             harmed_nodes: Vec::new(),
@@ -497,31 +514,31 @@ impl Incident {
         self.regression.ended_at.is_none()
     }
 
-    fn shares_route(&self, row: &Row) -> bool {
-        self.row
+    fn shares_route(&self, group: &RouteGroup) -> bool {
+        self.group
             .routes
             .iter()
-            .any(|route| row.routes.contains(route))
+            .any(|route| group.routes.contains(route))
     }
 
     /// True if the incident is open, and includes the clients of this harm.
-    fn is_open_for(&self, row: &Row, harm: &Harm) -> bool {
+    fn is_open_for(&self, group: &RouteGroup, harm: &Harm) -> bool {
         let consumer = &self.harm().consumer;
         self.is_open()
-            && self.shares_route(row)
+            && self.shares_route(group)
             && (consumer.is_none() || *consumer == harm.consumer)
     }
 
     /// Updates the regression, and excludes its time from the baselines of its routes.
     fn update(&mut self, node: &Node, traffic: &ClusterTraffic, now: Timestamp) {
         let regression = &mut self.regression;
-        regression.update(&self.row.add_up(traffic.nodes.values()), now);
+        regression.update(&self.group.add_up(traffic.nodes.values()), now);
 
         // The other consumers still form a good baseline.
         if regression.harm.consumer.is_some() {
             return;
         }
-        for route in &self.row.routes {
+        for route in &self.group.routes {
             let times = regression.since - SLICE..regression.ended_at.unwrap_or(now);
             node.traffic.history().exclude(route, times);
         }

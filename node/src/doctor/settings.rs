@@ -39,7 +39,7 @@ pub(super) fn shared(settings: &Settings) -> BTreeMap<String, String> {
             settings.limits.underscores_in_headers.to_string(),
         ),
         ("body_bytes_max", format!("{:?}", limits.body_bytes_max)),
-        // The keys may differ, and so may the paths, for example on a shared mount.
+        // Only compare whether these are set. Keys and paths may differ between nodes.
         ("data_key_file", settings.data_key.is_some().to_string()),
         ("backup_dir", settings.backup_dir.is_some().to_string()),
     ];
@@ -74,18 +74,18 @@ pub(super) fn shared(settings: &Settings) -> BTreeMap<String, String> {
 
 /// Compares the settings of all nodes. Returns a problem for each setting that differs.
 pub(crate) fn compare(
-    examined: &BTreeMap<NodeId, CheckReport>,
+    reports: &BTreeMap<NodeId, CheckReport>,
     now_ms: u64,
     name_of: impl Fn(NodeId) -> String,
 ) -> Vec<FoundProblem> {
-    let names: BTreeSet<&String> = examined
+    let names: BTreeSet<&String> = reports
         .values()
         .flat_map(|report| report.settings.keys())
         .collect();
 
     let mut problems = Vec::new();
     for name in names {
-        let groups = group_by_value(examined, name);
+        let groups = group_by_value(reports, name);
         if groups.len() > 1 {
             problems.push(FoundProblem {
                 since_ms: now_ms,
@@ -98,9 +98,9 @@ pub(crate) fn compare(
 }
 
 /// Groups the nodes that have the same value for the setting `name`.
-fn group_by_value(examined: &BTreeMap<NodeId, CheckReport>, name: &str) -> Vec<Vec<NodeId>> {
+fn group_by_value(reports: &BTreeMap<NodeId, CheckReport>, name: &str) -> Vec<Vec<NodeId>> {
     let mut by_value: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
-    for (id, report) in examined {
+    for (id, report) in reports {
         // A node of another version may not know the setting.
         if let Some(value) = report.settings.get(name) {
             by_value.entry(value).or_default().push(*id);

@@ -19,10 +19,16 @@ const DELAY_MAX: Duration = Duration::from_secs(60);
 /// How long a loss of data is still reported as a problem.
 const DROP_REPORT_WINDOW: Duration = Duration::from_secs(300);
 
-/// The webhooks to which this node, as the sender of notifications, can't deliver. Each has the
-/// time of its first failure, and the reason for its last.
+/// The webhooks to which this node, as the sender of notifications, can't deliver.
 #[derive(Default)]
-pub(crate) struct FailingWebhooks(Mutex<BTreeMap<Name, (Instant, String)>>);
+pub(crate) struct FailingWebhooks(Mutex<BTreeMap<Name, DeliveryFailure>>);
+
+struct DeliveryFailure {
+    /// The time of the first failed attempt.
+    since: Instant,
+    /// The reason of the last failed attempt.
+    reason: String,
+}
 
 impl FailingWebhooks {
     /// Records the outcome of a delivery.
@@ -30,10 +36,15 @@ impl FailingWebhooks {
         let mut failing = self.0.lock();
         let since = failing
             .remove(sink)
-            .map_or_else(Instant::now, |(since, _)| since);
+            .map_or_else(Instant::now, |failure| failure.since);
         if let Err(reason) = outcome {
-            failing.insert(sink.clone(), (since, reason));
+            failing.insert(sink.clone(), DeliveryFailure { since, reason });
         }
+    }
+
+    /// Forgets all failures.
+    pub(crate) fn clear(&self) {
+        self.0.lock().clear();
     }
 
     /// Forgets the webhooks for which no notification waits.
@@ -44,7 +55,7 @@ impl FailingWebhooks {
     fn describe(&self, now: Instant) -> Vec<FoundProblem> {
         let mut problems = Vec::new();
         let failing = self.0.lock();
-        for (name, (since, reason)) in &*failing {
+        for (name, DeliveryFailure { since, reason }) in &*failing {
             let delay = now.saturating_duration_since(*since);
             if delay >= DELAY_MAX {
                 let what = format!(

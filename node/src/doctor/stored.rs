@@ -95,12 +95,13 @@ impl Progress {
         self.revision = config.revision;
 
         // Certificates are checked together. Alone, one would seem to take hosts from the others.
-        let checks_certificates = config
+        let are_certificates_due = config
             .certificates
             .iter()
             .any(|(name, entry)| last.is_due(Kind::Certificate, name, entry.changed));
 
         let mut problems = Vec::new();
+        // The objects are validated as one change that puts them again. It is never applied.
         let mut change = Change::default();
         for kind in KINDS {
             for name in config.names(kind) {
@@ -112,7 +113,7 @@ impl Progress {
                     continue;
                 };
                 let is_due = match kind {
-                    Kind::Certificate => checks_certificates,
+                    Kind::Certificate => are_certificates_due,
                     _ => last.is_due(kind, &name, stored.changed),
                 };
                 if !is_due {
@@ -120,7 +121,7 @@ impl Progress {
                 }
 
                 if let Some(usage) = removed::find_stored(kind, &name, &stored.doc) {
-                    problems.push(problem(
+                    problems.push(describe_violation(
                         &usage.violation,
                         "uses a feature that was removed",
                         usage.effect,
@@ -141,7 +142,7 @@ impl Progress {
         for violation in &violations {
             let clients =
                 "are served as before, which may differ from what the config seems to say";
-            problems.push(problem(
+            problems.push(describe_violation(
                 violation,
                 "is stored, but would now be refused",
                 clients,
@@ -166,9 +167,9 @@ impl Progress {
     }
 }
 
-fn problem(violation: &Violation, fault: &str, clients: &str) -> FoundProblem {
+fn describe_violation(violation: &Violation, fault: &str, clients: &str) -> FoundProblem {
     let what = format!("{} {fault}", violation.path);
-    // Viewers and webhooks get the problems too.
+    // Hide credentials, because read-only users and webhooks also see the problems.
     let next = credential::hide_in_urls(&violation.message);
     FoundProblem::new(
         ProblemKind::ConfigStuck,

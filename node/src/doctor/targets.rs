@@ -29,6 +29,13 @@ struct Outage<'p> {
     total: usize,
 }
 
+/// The effect of an outage on clients.
+struct Effect {
+    clients: &'static str,
+    /// True if requests certainly fail.
+    is_harmful: bool,
+}
+
 pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
     find(context, |_| true)
 }
@@ -139,6 +146,8 @@ impl Outage<'_> {
             .iter()
             .filter_map(|target| target.failed_ago)
             .min();
+        // The time from the start of the outage to its latest failed request must reach the
+        // minimum.
         self.is_total() && failed_ago.is_some_and(|ago| self.age() >= ago + LASTING_MIN)
     }
 
@@ -150,18 +159,21 @@ impl Outage<'_> {
         } = self;
         let errors: BTreeSet<&str> = failing.iter().map(|target| target.error.as_str()).collect();
         let errors = errors.into_iter().collect::<Vec<_>>().join("; ");
-        let which = match total {
+        let subject = match total {
             1 => "the only target".to_owned(),
             _ => format!("{} of {total} targets", failing.len()),
         };
         let verb = if failing.len() == 1 { "is" } else { "are" };
         let labels: Vec<String> = failing.iter().map(|target| target.label.clone()).collect();
         let what = format!(
-            "{which} of upstream {upstream} {verb} unavailable: {} ({errors})",
+            "{subject} of upstream {upstream} {verb} unavailable: {} ({errors})",
             list_names(&labels)
         );
 
-        let (clients, is_harmful) = self.describe_effect(is_used);
+        let Effect {
+            clients,
+            is_harmful,
+        } = self.describe_effect(is_used);
         let has_expired = failing
             .iter()
             .any(|target| target.fault == TargetFault::ExpiredCertificate);
@@ -180,10 +192,9 @@ impl Outage<'_> {
         }
     }
 
-    /// Returns the effect on clients, and whether they are certainly harmed.
-    fn describe_effect(&self, is_used: bool) -> (&'static str, bool) {
+    fn describe_effect(&self, is_used: bool) -> Effect {
         let targets = || self.failing.iter();
-        if !is_used {
+        let (clients, is_harmful) = if !is_used {
             ("not affected; no route uses this upstream", false)
         } else if !self.is_total() {
             let has_failures =
@@ -203,6 +214,10 @@ impl Outage<'_> {
                 "no target is healthy, so the requests go to the unhealthy ones",
                 false,
             )
+        };
+        Effect {
+            clients,
+            is_harmful,
         }
     }
 }

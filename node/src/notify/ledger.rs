@@ -1,4 +1,5 @@
-//! The last delivered notification for each sink and key. Each node has a copy.
+//! The last delivered notification for each sink and key. A sink is a webhook, and a key identifies
+//! a problem. Each node has a copy of the ledger, so that a new sender repeats nothing.
 
 use std::collections::BTreeMap;
 

@@ -28,20 +28,23 @@ pub(super) struct Notification {
     pub(super) state: State,
     pub(super) problem: String,
     /// Stored notifications of earlier builds lack it.
-    #[serde(default = "warning")]
+    #[serde(default = "default_severity")]
     severity: Severity,
     pub(super) subject: String,
+    /// What is wrong.
     what: String,
+    /// The effect on clients.
     clients: String,
+    /// What the operator should do next.
     next: String,
 }
 
-fn warning() -> Severity {
+fn default_severity() -> Severity {
     Severity::Warning
 }
 
-/// True for failing targets of an upstream that harm no route, if a webhook uses that upstream.
-/// `SinkBehind` reports a webhook that no node can reach.
+/// True if the problem is only that targets of a webhook's `upstream` fail, and no route is harmed.
+/// This needs no notification: `SinkBehind` reports a webhook that no node can reach.
 pub(super) fn is_about_receiver(problem: &FoundProblem, upstream: &Name) -> bool {
     problem.problem == ProblemKind::TargetsOut
         && problem.subject == upstream.as_str()
@@ -49,8 +52,8 @@ pub(super) fn is_about_receiver(problem: &FoundProblem, upstream: &Name) -> bool
         && problem.severity == Severity::Warning
 }
 
-/// Adds the names of the nodes that have found a problem, if it belongs to them, or if some of the
-/// `answered` nodes have not found it.
+/// Appends the names of the nodes that have found a problem to its text. That happens if the
+/// problem is node-specific (it has no subject), or if only some of the `answered` nodes have it.
 pub(super) fn name_finders(
     problem: &mut FoundProblem,
     answered: usize,
@@ -87,21 +90,20 @@ impl Notification {
     /// Returns a notification if the event is a revert by the cluster itself.
     pub(super) fn reverted(event: &Event) -> Option<Self> {
         let action = &event.action;
-        if action.tool != Tool::Cluster
-            || action.role.is_some()
-            || action.request != "POST /v1/revert"
-        {
+        let is_by_cluster = action.tool == Tool::Cluster && action.role.is_none();
+        if !is_by_cluster || action.request != "POST /v1/revert" {
             return None;
         }
 
-        // Only the message names the reverted revision. It need not be the one before the revert.
+        // The reverted revision need not be the one before the revert. Only the message names it,
+        // as in "revision 12 was reverted".
         let named = action
             .message
             .split_once("revision ")
             .and_then(|(_, rest)| rest.split(' ').next());
         let revision = named
             .and_then(|number| number.parse::<u64>().ok())
-            .or(event.revision.map(|own| own.0))?;
+            .or(event.revision.map(|revert| revert.0))?;
         Some(Self {
             key: format!("{REVERTED}/{revision}"),
             state: State::Found,
@@ -175,6 +177,7 @@ pub(super) fn body(
     let text = format!("Cluster {cluster_id:.8}, from node {sender}:\n{text}");
 
     let body = if format == Some(WebhookFormat::Slack) {
+        // Slack treats these three characters as markup.
         json!({"text": text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")})
     } else {
         json!({"cluster_id": cluster_id, "text": text, "notifications": notifications})

@@ -1,4 +1,8 @@
 //! Decides which notifications are due. This state machine has no I/O and no clock.
+//!
+//! The one node that sends notifications calls it once per round. A problem is `found` when it is
+//! present in two consecutive rounds, and `resolved` when it is missing in three. In between, it is
+//! *open*. Its *finders* are the nodes that report it. The ledger records what was delivered.
 
 #[cfg(test)]
 mod tests;
@@ -24,7 +28,9 @@ const SEEN_AGE_MS: u64 = 10_000;
 pub(super) struct Subscriber {
     /// `NAME@CREATED`, which differs from the id of a deleted sink with the same name.
     pub(super) id: String,
+    /// The revision that has created the sink. Earlier reverts are not reported to it.
     pub(super) created: Revision,
+    /// The kinds of problems that the sink does not want.
     pub(super) ignore: Vec<String>,
 }
 
@@ -47,9 +53,10 @@ pub(super) struct Observation {
 }
 
 /// The history of a problem that is open for a sink.
-struct Watch {
+struct OpenProblem {
     /// The nodes that have found the problem last.
     finders: Vec<NodeId>,
+    /// The number of consecutive rounds without the problem.
     misses: u8,
 }
 
@@ -60,7 +67,7 @@ pub(super) struct Tracker {
     is_taking_over: bool,
     /// The keys of the problems of the previous round.
     seen: BTreeSet<String>,
-    watches: BTreeMap<String, Watch>,
+    open_problems: BTreeMap<String, OpenProblem>,
     /// Undelivered `found` notifications by sink and key. They stay due if their problem ends.
     unsent: BTreeMap<String, BTreeMap<String, Record>>,
 }
@@ -125,28 +132,29 @@ impl Tracker {
         present: &BTreeMap<String, &FoundProblem>,
     ) {
         let keys: BTreeSet<&String> = open.iter().map(|record| &record.notification.key).collect();
-        self.watches.retain(|key, _| keys.contains(key));
+        self.open_problems.retain(|key, _| keys.contains(key));
         for record in open {
-            let watch = || Watch {
+            let tracked = || OpenProblem {
                 finders: record.finders.clone(),
                 misses: 0,
             };
-            self.watches
+            self.open_problems
                 .entry(record.notification.key.clone())
-                .or_insert_with(watch);
+                .or_insert_with(tracked);
         }
 
-        for (key, watch) in &mut self.watches {
-            let has_finder = |nodes: &[NodeId]| watch.finders.iter().any(|id| nodes.contains(id));
-            // A silent finder may still have the problem.
+        for (key, tracked) in &mut self.open_problems {
+            let has_finder = |nodes: &[NodeId]| tracked.finders.iter().any(|id| nodes.contains(id));
+            // A silent finder may still have the problem. So a miss only counts if a finder has
+            // answered, or if all finders have left the cluster.
             let is_conclusive = has_finder(&round.answered) || !has_finder(&round.members);
             if let Some(problem) = present.get(key) {
-                *watch = Watch {
+                *tracked = OpenProblem {
                     finders: problem.nodes.clone(),
                     misses: 0,
                 };
             } else if is_conclusive {
-                watch.misses = watch.misses.saturating_add(1);
+                tracked.misses = tracked.misses.saturating_add(1);
             }
         }
     }
@@ -159,7 +167,7 @@ impl Tracker {
         confirmed: &[(Notification, Vec<NodeId>)],
         ledger: &Ledger,
     ) -> Vec<Record> {
-        let record = |notification: Notification, finders: Vec<NodeId>| {
+        let new_record = |notification: Notification, finders: Vec<NodeId>| {
             let next = ledger
                 .get(&sink.id, &notification.key)
                 .map_or(0, |last| last.counter.saturating_add(1));
@@ -172,11 +180,11 @@ impl Tracker {
 
         let unsent = self.unsent.entry(sink.id.clone()).or_default();
         for (notification, finders) in confirmed.iter().cloned() {
-            unsent.insert(notification.key.clone(), record(notification, finders));
+            unsent.insert(notification.key.clone(), new_record(notification, finders));
         }
         for (revision, revert) in &round.reverts {
             if *revision > sink.created {
-                unsent.insert(revert.key.clone(), record(revert.clone(), Vec::new()));
+                unsent.insert(revert.key.clone(), new_record(revert.clone(), Vec::new()));
             }
         }
         unsent.retain(|key, waiting| {
@@ -187,24 +195,25 @@ impl Tracker {
             sink.wants(waiting) && !is_delivered && is_recent
         });
 
+        // Rebuild the records, so that their counters are newer than those in the ledger.
         let mut due: Vec<Record> = unsent
             .values()
-            .map(|waiting| record(waiting.notification.clone(), waiting.finders.clone()))
+            .map(|waiting| new_record(waiting.notification.clone(), waiting.finders.clone()))
             .collect();
         for last in ledger.open(&sink.id) {
             if sink.wants(last) && self.is_resolved(&last.notification.key) {
                 let mut notification = last.notification.clone();
                 notification.state = State::Resolved;
-                due.push(record(notification, Vec::new()));
+                due.push(new_record(notification, Vec::new()));
             }
         }
         due
     }
 
     fn is_resolved(&self, key: &str) -> bool {
-        self.watches
+        self.open_problems
             .get(key)
-            .is_some_and(|watch| watch.misses >= MISSES_MIN)
+            .is_some_and(|tracked| tracked.misses >= MISSES_MIN)
     }
 }
 

@@ -12,7 +12,7 @@ use crate::{blame::Change, node::Node};
 /// The maximum time from a revision to its effect on a busy route, in seconds. A rate limit first
 /// uses up its burst.
 const DELAY_MAX_S: u64 = 120;
-/// How long the judge can need to find a regression, in seconds.
+/// The maximum time that it takes to detect a regression, in seconds.
 const DETECTION_MAX_S: u64 = 90;
 /// The maximum number of recent revisions that are examined.
 const REVISIONS_MAX: usize = 64;
@@ -99,13 +99,13 @@ pub(super) fn is_just_before(at_s: u64, regression: &Regression, series: &Respon
     let changed_at = Timestamp::from_secs(at_s);
     let since = regression.since;
     let series = regression.harm.select(series);
-    // On a quiet route, the series reaches back to older revisions.
-    let is_known = at_s + DELAY_MAX_S >= since.as_secs()
+    // An older revision only counts if the series reaches back to it, as on a quiet route.
+    let is_gap_known = at_s + DELAY_MAX_S >= since.as_secs()
         || series
             .first_slice_at()
             .is_some_and(|first| first <= changed_at);
     changed_at <= since + SLICE
-        && is_known
+        && is_gap_known
         && series.during(changed_at + SLICE..since).sum().requests() < SERVED_MIN
 }
 
@@ -119,17 +119,19 @@ pub(super) fn find_change(
     series: &Responses,
 ) -> Option<Change> {
     let Regression { harm, since, .. } = regression;
-    let is_limit = harm.failure.policy.is_some() && harm.failure.status == Some(429);
+    let is_rate_limited = harm.failure.policy.is_some() && harm.failure.status == Some(429);
+    // A new rate limit serves requests until its burst is used up, so its effect may come later.
     let timely = revisions(past).filter(|(at_s, _)| {
         is_just_before(*at_s, regression, series)
-            || (is_limit && (*at_s..=at_s + DELAY_MAX_S).contains(&since.as_secs()))
+            || (is_rate_limited && (*at_s..=at_s + DELAY_MAX_S).contains(&since.as_secs()))
     });
 
     let baseline = series.during(Timestamp::EPOCH..*since - SLICE);
     let mut changes = timely.filter_map(|(_, revision)| Change::new(past, revision));
     changes.find(|change| {
-        // The revert would delete a route that has served its clients.
-        !(is_limit && change.has_created(route))
+        // Reverting this change would delete a route that has served its clients.
+        let is_new_limited_route = is_rate_limited && change.has_created(route);
+        !is_new_limited_route
             && change.can_cause(&past.config, &node.catalog, route, harm)
             && !change.is_excused_by_targets(node, past, harm, [&baseline, series])
     })

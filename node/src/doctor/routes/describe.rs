@@ -1,4 +1,6 @@
-//! Turns incidents into problems, one for each cause.
+//! Turns incidents into problems, one for each cause. An incident is a rise of bad responses on
+//! some routes. Its *dependency* is a problem from another check that explains it, such as targets
+//! that are down.
 
 use std::collections::BTreeMap;
 
@@ -42,6 +44,8 @@ impl Incidents {
 
         // Open incidents come before ended incidents of the same cause.
         for (((kind, subject), has_ended), mut incidents) in by_cause {
+            // The first incident becomes the example: the most harmful one, but preferably not a
+            // failed step, which does not show its cause. The second sort relies on being stable.
             incidents.sort_by(|left, right| right.harmed_per_s.total_cmp(&left.harmed_per_s));
             incidents.sort_by_key(|incident| incident.has_failed_steps());
             let Some(problem) = describe(&incidents) else {
@@ -81,7 +85,7 @@ impl Incident {
         let is_new = problem.since_ms + WARNING_AGE_MAX_MS >= self.regression.since.as_millis();
         let is_affected = |route: &String| problem.routes.iter().any(|name| name.as_str() == route);
         (problem.severity == Severity::Critical || is_new)
-            && self.row.routes.iter().all(is_affected)
+            && self.group.routes.iter().all(is_affected)
     }
 
     /// Returns the impact on the incident's own routes.
@@ -92,22 +96,24 @@ impl Incident {
             harmed_per_s,
             ..
         } = self;
-        let pooled = regression.harm.usual;
+        let pooled_usual = regression.harm.usual;
 
-        // Only the row's own routes add successes, so their share falls by the same factor in both
-        // sums.
-        let own = |share: f64| match *own_usual {
+        // The regression's shares may be pooled with the 4xx of other routes. Those routes add no
+        // successes, so the success rate falls by the same factor with and without them.
+        let unpool = |share: f64| match *own_usual {
             Some(usual) => {
-                (1.0 - (1.0 - usual) * (1.0 - share) / (1.0 - pooled).max(EPSILON)).max(0.0)
+                let success_rate =
+                    (1.0 - usual) * (1.0 - share) / (1.0 - pooled_usual).max(EPSILON);
+                (1.0 - success_rate).max(0.0)
             }
             None => share,
         };
         let (symptom, _) = describe_symptom(regression.harm.symptom);
         Impact {
             symptom,
-            usual: own_usual.unwrap_or(pooled),
-            share: own(regression.harm.share),
-            peak: own(regression.peak()),
+            usual: own_usual.unwrap_or(pooled_usual),
+            share: unpool(regression.harm.share),
+            peak: unpool(regression.peak()),
             harmed_per_s: *harmed_per_s,
         }
     }
@@ -130,7 +136,7 @@ impl Incident {
         } else if let Some(upstream) = &harm.failure.upstream {
             format!("upstream {upstream}")
         } else {
-            format!("route {}", self.row.routes.join(", "))
+            format!("route {}", self.group.routes.join(", "))
         };
         (ProblemKind::ErrorsUp, subject)
     }
@@ -140,7 +146,7 @@ impl Incident {
 fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
     let first = *incidents.first()?;
     let mut routes: Vec<Name> = Vec::new();
-    for route in incidents.iter().flat_map(|incident| &incident.row.routes) {
+    for route in incidents.iter().flat_map(|incident| &incident.group.routes) {
         if let Ok(route) = Name::new(route)
             && !routes.contains(&route)
         {
@@ -156,10 +162,10 @@ fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
             clients: rise,
             ..dependency.clone()
         },
-        None => describe_own(first, route, &rise),
+        None => describe_unexplained(first, route, &rise),
     };
 
-    // The check of a broken dependency has better evidence about revisions than their time.
+    // Timing is weak evidence. Only use it if the check of a broken dependency has no explanation.
     let is_explained = problem.revision.is_some() || problem.severity == Severity::Critical;
     if let Some(change) = &first.change
         && change.can_revert
@@ -172,7 +178,7 @@ fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
         problem.revision = Some(change.revision);
     }
 
-    if first.is_of_canary {
+    if first.is_from_canary {
         problem.next += &format!(". To return to the stable version: gwctl rollout abort {route}");
     }
 
@@ -209,6 +215,7 @@ fn weighted_mean(impacts: &[Impact], share: fn(&Impact) -> f64) -> f64 {
     let mut sum = 0.0;
     let mut total_weight = 0.0;
     for impact in impacts {
+        // Estimates the request rate: the harmed requests, divided by their share of all requests.
         let weight = impact.harmed_per_s.max(EPSILON) / (impact.peak - impact.usual).max(EPSILON);
         sum += share(impact) * weight;
         total_weight += weight;
@@ -236,7 +243,7 @@ fn describe_rise(example: &Incident, route: &Name, other_routes: usize, impact: 
 }
 
 /// Describes an incident that no other problem explains.
-fn describe_own(incident: &Incident, route: &Name, rise: &str) -> FoundProblem {
+fn describe_unexplained(incident: &Incident, route: &Name, rise: &str) -> FoundProblem {
     let Harm {
         symptom,
         failure,
@@ -322,7 +329,8 @@ fn name_provider(config: &Config, policy: &Name) -> Option<String> {
     Some(format!("provider {}", hide_in_urls(issuer)))
 }
 
-/// Formats a share from 0 to 1.
+/// Formats a share from 0 to 1 as a percentage. Values below 10 % get one decimal, unless they
+/// would print as `0.0 %`.
 pub(crate) fn percent(share: f64) -> String {
     if (0.0005..0.1).contains(&share) {
         format!("{:.1} %", share * 100.0)
@@ -331,6 +339,7 @@ pub(crate) fn percent(share: f64) -> String {
     }
 }
 
+/// True if the reason is that the client has closed its connection before the response.
 pub(super) fn is_abandoned(reason: Option<&str>) -> bool {
     reason == Some(Reason::ClientGone.as_str())
 }

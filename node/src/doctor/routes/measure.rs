@@ -10,7 +10,8 @@ use super::{ClusterTraffic, Incident};
 
 /// The harm is measured over at most this time.
 const WINDOW: Duration = Duration::from_secs(60);
-/// To single out a node, the other nodes must have enough requests for this many harmed ones.
+/// A node is only singled out if, at its error rate, the other nodes would have at least this many
+/// harmed requests. Otherwise their sample is too small.
 const EXPECTED_MIN: u64 = 20;
 
 impl Incident {
@@ -22,7 +23,7 @@ impl Incident {
         let now = Timestamp::from_secs(now_s);
         let from = self.regression.since.max(now - WINDOW);
         let recent = harm
-            .select(&self.row.add_up(traffic.nodes.values()))
+            .select(&self.group.add_up(traffic.nodes.values()))
             .during(from..now);
 
         let total = recent.sum();
@@ -37,8 +38,8 @@ impl Incident {
 
         let mut by_node = Vec::new();
         self.harmed_nodes.clear();
-        for (id, node) in &traffic.nodes {
-            let series = self.row.add_up([node]);
+        for (id, by_route) in &traffic.nodes {
+            let series = self.group.add_up([by_route]);
             let outcomes = harm.select(&series).during(from..now).sum();
             if outcomes.bad(symptom) > 0 {
                 self.harmed_nodes.push(*id);
@@ -71,6 +72,6 @@ fn find_slow_upstream(responses: &Responses) -> Option<Arc<str>> {
 /// True if the other nodes have at most a tenth of this node's share of harmed requests.
 fn is_only_harmed_node(node: Outcomes, total: Outcomes, symptom: Symptom) -> bool {
     let other_requests = total.requests() - node.requests();
-    let expected = other_requests * node.bad(symptom) / node.requests().max(1);
-    expected >= EXPECTED_MIN && (total.bad(symptom) - node.bad(symptom)) * 10 <= expected
+    let expected_bad = other_requests * node.bad(symptom) / node.requests().max(1);
+    expected_bad >= EXPECTED_MIN && (total.bad(symptom) - node.bad(symptom)) * 10 <= expected_bad
 }

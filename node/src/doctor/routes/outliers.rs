@@ -18,8 +18,8 @@ use crate::{
 const COMPARED_S: u64 = 30;
 /// A target with fewer bad attempts is not named.
 const BAD_MIN: u64 = 3;
-/// The other targets work well if they have a tenth of the bad attempts that the outliers would
-/// have in their place. They must have enough attempts for this many bad ones.
+/// Outliers are only named if, at their error rate, the other targets would have at least this many
+/// bad attempts. Otherwise the sample is too small.
 const EXPECTED_MIN: f64 = 10.0;
 /// A slow target takes twice the p95 of the other targets, and at least this many microseconds
 /// more.
@@ -31,6 +31,7 @@ struct Attempts {
     all: u64,
     /// The attempts that have failed in the way of the incident.
     bad: u64,
+    /// The latencies, in microseconds.
     times: Option<Quantiles>,
 }
 
@@ -90,6 +91,7 @@ pub(in crate::doctor) async fn find_outliers(doctor: &Doctor, node: &Node, membe
     let span = Span::new(times_s, Query::new(By::Target).parts());
     let answers = ask_for(&node.traffic, member, span).await.answers;
     let mut sum = Sum::default();
+    // The span has only one time range, and the query does not group by node, so it needs no names.
     for (_, summary) in summaries(&answers, 0) {
         sum.add("", summary);
     }
@@ -106,7 +108,7 @@ impl Incident {
     fn update_outliers(&mut self, sum: &Sum) {
         let harm = self.harm();
         let query = Query {
-            route: self.row.routes.first().cloned(),
+            route: self.group.routes.first().cloned(),
             upstream: harm.failure.upstream.as_deref().map(str::to_owned),
             top: usize::MAX,
             ..Query::new(By::Target)
@@ -115,6 +117,7 @@ impl Incident {
             return;
         };
 
+        // Clients abandon requests because a target is slow.
         let is_late = is_abandoned(harm.failure.reason.as_deref());
         let symptom = if is_late { Symptom::Slow } else { harm.symptom };
         self.only_targets = select(answer.rows, symptom);
@@ -125,7 +128,7 @@ impl Incident {
         let harm = self.harm();
         let is_acute = self.is_open() && harm.share * 2.0 >= self.regression.peak();
         let is_from_upstream = harm.failure.upstream.is_some() && harm.failure.policy.is_none();
-        let is_unexplained_route = self.row.routes.len() == 1 && self.dependency.is_none();
+        let is_unexplained_route = self.group.routes.len() == 1 && self.dependency.is_none();
         is_acute && is_from_upstream && is_unexplained_route
     }
 }
@@ -160,26 +163,30 @@ fn split(targets: &[Attempts], badness: fn(&Attempts) -> f64) -> (Vec<&Attempts>
         .partition(|attempts| badness(attempts) * 2.0 > highest)
 }
 
+/// Returns the targets with the most failures, if the others have at most a tenth of their rate.
 fn find_failing(targets: &[Attempts]) -> Option<Vec<&Attempts>> {
     let (failing, others) = split(targets, Attempts::bad_share);
-    let bad: f64 = failing.iter().map(|attempts| attempts.bad as f64).sum();
-    let all: f64 = failing.iter().map(|attempts| attempts.all as f64).sum();
+    let failing_bad: f64 = failing.iter().map(|attempts| attempts.bad as f64).sum();
+    let failing_total: f64 = failing.iter().map(|attempts| attempts.all as f64).sum();
     let others_bad: f64 = others.iter().map(|attempts| attempts.bad as f64).sum();
-    let others_all: f64 = others.iter().map(|attempts| attempts.all as f64).sum();
+    let others_total: f64 = others.iter().map(|attempts| attempts.all as f64).sum();
 
-    let expected = others_all * bad / f64::max(all, 1.0);
+    let expected = others_total * failing_bad / f64::max(failing_total, 1.0);
     (expected >= EXPECTED_MIN && others_bad * 10.0 <= expected).then_some(failing)
 }
 
+/// Returns the slowest targets, if their medians are far above the p95 of the others.
 fn find_slow(targets: &[Attempts]) -> Option<Vec<&Attempts>> {
     let (slow, others) = split(targets, Attempts::median_us);
-    let usual = others
+    let others_p95_us = others
         .iter()
         .filter(|attempts| attempts.all >= BAD_MIN)
         .filter_map(|attempts| Some(attempts.times?.p95))
         .reduce(f64::max)?;
-    let limit = f64::max(2.0 * usual, usual + SLOWER_US);
-    let are_all_slower = slow.iter().all(|attempts| attempts.median_us() > limit);
+    let threshold_us = f64::max(2.0 * others_p95_us, others_p95_us + SLOWER_US);
+    let are_all_slower = slow
+        .iter()
+        .all(|attempts| attempts.median_us() > threshold_us);
     (!slow.is_empty() && are_all_slower).then_some(slow)
 }
 

@@ -1,5 +1,5 @@
-//! Finds the upstream behind an incident of a composed route. Its traffic is not counted by
-//! upstream.
+//! Finds the upstream behind an incident of a composed route. Such a route calls several upstreams,
+//! one in each step, and its traffic is not counted by upstream.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +28,7 @@ impl Incidents {
     pub(super) fn find_upstreams_of_steps(&mut self, called: impl Fn(&str) -> BTreeSet<String>) {
         for index in 0..self.0.len() {
             let incident = &self.0[index];
-            if let [route] = &incident.row.routes[..]
+            if let [route] = &incident.group.routes[..]
                 && incident.is_open()
                 && incident.may_come_from_step()
             {
@@ -44,14 +44,12 @@ impl Incidents {
         if called.len() == 1 {
             return called.first().cloned();
         }
-        let alike = self.0.iter().filter(|other| {
-            other.harm().symptom == incident.harm().symptom
-                && other
-                    .regression
-                    .ended_at
-                    .is_none_or(|ended_at| ended_at > incident.regression.since)
+        let similar = self.0.iter().filter(|other| {
+            let ended_at = other.regression.ended_at;
+            let overlaps = ended_at.is_none_or(|ended_at| ended_at > incident.regression.since);
+            overlaps && other.harm().symptom == incident.harm().symptom
         });
-        alike
+        similar
             .filter_map(|other| other.harm().failure.upstream.as_deref())
             .find(|name| called.contains(*name))
             .map(str::to_owned)

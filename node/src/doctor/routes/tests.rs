@@ -53,18 +53,18 @@ fn answers(all: &[(u16, &str, &Responses)]) -> ClusterTraffic {
     traffic
 }
 
-fn row(routes: &[&str], receivers: &[&str]) -> Row {
+fn group(routes: &[&str], receivers: &[&str]) -> RouteGroup {
     let owned =
         |names: &[&str]| -> Vec<String> { names.iter().map(|name| (*name).to_owned()).collect() };
-    Row {
+    RouteGroup {
         routes: owned(routes),
         receivers: owned(receivers),
     }
 }
 
-fn open_incident(row: Row, traffic: &ClusterTraffic) -> Incident {
-    let (regression, _) = Incidents::default().find(&row, traffic, NOW_S).unwrap();
-    let mut incident = Incident::new(row, regression, None);
+fn open_incident(group: RouteGroup, traffic: &ClusterTraffic) -> Incident {
+    let (regression, _) = Incidents::default().find(&group, traffic, NOW_S).unwrap();
+    let mut incident = Incident::new(group, regression, None);
     incident.measure(traffic, NOW_S);
     incident
 }
@@ -93,7 +93,7 @@ fn assert_impact(incident: Incident, expected: [f64; 3]) {
 fn the_harm_is_the_rate_of_bad_requests_above_the_baseline() {
     let traffic = answers(&[(1, "shop", &series([1_800, 150, 300], [1_800, 750, 300]))]);
     assert_impact(
-        open_incident(row(&["shop"], &[]), &traffic),
+        open_incident(group(&["shop"], &[]), &traffic),
         [0.1, 0.5, 200.0],
     );
 }
@@ -104,7 +104,7 @@ fn the_shares_of_a_moved_route_leave_out_a_scanner() {
     let old = series([300, 0, 30], [150, 0, 15]);
     let unrouted = series([100, 0, 100], [250, 0, 250]);
     let traffic = answers(&[(1, "old", &old), (1, NONE, &unrouted)]);
-    let mut incident = open_incident(row(&["old"], &[NONE]), &traffic);
+    let mut incident = open_incident(group(&["old"], &[NONE]), &traffic);
     incident.own_usual = Some(0.1);
     assert_impact(incident, [0.1, 0.55, 45.0]);
 }
@@ -114,7 +114,7 @@ fn an_incident_is_not_judged_without_its_traffic() {
     let good = series([100, 0, 0], [100, 0, 0]);
     let bad = series([100, 0, 0], [100, 100, 0]);
     let complete = answers(&[(1, "shop", &good), (2, "shop", &bad)]);
-    let mut incidents = Incidents(vec![open_incident(row(&["shop"], &[]), &complete)]);
+    let mut incidents = Incidents(vec![open_incident(group(&["shop"], &[]), &complete)]);
     let mut is_judged =
         |traffic: &ClusterTraffic, now_s: u64| incidents.measurable(traffic, now_s).count() == 1;
     assert!(is_judged(&complete, NOW_S));
@@ -130,12 +130,12 @@ fn an_incident_is_not_judged_without_its_traffic() {
 #[test]
 fn incidents_take_turns_if_their_routes_do_not_fit_into_one_query() {
     let traffic = answers(&[(1, "shop", &series([100, 0, 0], [100, 100, 0]))]);
-    let small = open_incident(row(&["shop"], &[]), &traffic);
+    let small = open_incident(group(&["shop"], &[]), &traffic);
     let routes = (0..ROUTES_MAX)
         .map(|number| format!("route-{number}"))
         .collect();
     let large = Incident::new(
-        Row {
+        RouteGroup {
             routes,
             receivers: Vec::new(),
         },
@@ -155,7 +155,7 @@ fn a_composed_route_belongs_to_the_problem_of_its_upstream() {
             let traffic = answers(&[(1, route, &series([100, 0, 0], [100, errors, 0]))]);
             let reason = Some(reason.into());
             let upstream = upstream.map(Into::into);
-            let mut incident = open_incident(row(&[route], &[]), &traffic);
+            let mut incident = open_incident(group(&[route], &[]), &traffic);
             incident.regression.harm.failure = Failure {
                 status: Some(503),
                 reason,
