@@ -23,7 +23,7 @@ pub(crate) use ca::{Authority, Key, csr_public_key, leaf_public_key, sha256};
 pub(crate) use csr::BYTES_MAX as CSR_BYTES_MAX;
 pub(crate) use store::{read as read_file, remove as remove_file, write as write_file};
 use tls::{Certificate, LiveCertificate};
-pub(crate) use tls::{ServerCheck, chain, client_checked_by, server_for_dial_back};
+pub(crate) use tls::{ServerCheck, client_checked_by, server_for_dial_back, verify_chain};
 
 use crate::tokens;
 
@@ -110,7 +110,7 @@ pub(crate) struct NodeIdentity {
     pub(crate) node_id: NodeId,
     /// The cluster's id: 32 hexadecimal digits.
     pub(crate) cluster_id: String,
-    /// The cluster's epoch when the node joined.
+    /// The cluster's epoch when the node joined. Each restore of a cluster increments the epoch.
     pub(crate) epoch: u64,
     /// The member list that this node received when it joined. It authenticates peers until the
     /// node has the replicated state.
@@ -164,7 +164,8 @@ pub(crate) fn found(data: &DataDir, info: &NodeInfo) -> Result<Founded, Error> {
     let node_id = NodeId(1);
     let authority = Authority::generate(&cluster_id)?;
     let epoch = 1;
-    let (identity, node) = first_member(data, info, &authority, &cluster_id, epoch, node_id)?;
+    let (identity, node) =
+        create_first_member(data, info, &authority, &cluster_id, epoch, node_id)?;
 
     let admin = tokens::Admin::generate();
     let change = ClusterChange::Form {
@@ -201,11 +202,11 @@ pub(crate) fn found_restored(
     let founding = founding(cluster)?;
     let authority = Authority::load(founding)?;
     let epoch = founding.epoch + 1;
-    first_member(data, info, &authority, &founding.cluster_id, epoch, node_id)
+    create_first_member(data, info, &authority, &founding.cluster_id, epoch, node_id)
 }
 
 /// Creates the key and the certificate of the first member of a cluster in this epoch.
-fn first_member(
+fn create_first_member(
     data: &DataDir,
     info: &NodeInfo,
     authority: &Authority,
@@ -367,7 +368,7 @@ pub(crate) fn certificate_sha256(pem: &str) -> Result<[u8; 32], Error> {
 }
 
 /// Returns the fingerprint of a CA certificate (PEM) for gossip: the first 16 hex digits of its
-/// SHA-256.
+/// SHA-256, or an empty string if the certificate can't be parsed.
 pub(crate) fn ca_fingerprint(pem: &str) -> String {
     certificate_sha256(pem)
         .map(|digest| hex::encode(&digest[..8]))
@@ -399,13 +400,13 @@ pub(crate) fn check_address(label: &str, address: &str) -> Result<(), Error> {
         return invalid("needs a port between 1 and 65535");
     }
 
-    let bare = base::address::without_brackets(host);
-    match bare.parse::<std::net::IpAddr>() {
+    let host = base::address::without_brackets(host);
+    match host.parse::<std::net::IpAddr>() {
         Ok(ip) if ip.is_unspecified() || ip.is_multicast() => {
             invalid("can't be reached from other nodes")
         }
         Ok(_) => Ok(()),
-        Err(_) if rustls_pki_types::DnsName::try_from(bare).is_ok() => Ok(()),
+        Err(_) if rustls_pki_types::DnsName::try_from(host).is_ok() => Ok(()),
         Err(_) => invalid("needs a DNS name or an IP address before the port"),
     }
 }

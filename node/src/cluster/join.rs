@@ -244,7 +244,7 @@ fn server_ca_sha256(stream: &TlsStream<TcpStream>) -> Option<[u8; 32]> {
     let now = UnixTime::now();
     issuers
         .iter()
-        .find(|issuer| identity::chain(leaf, issuer, now).is_ok())
+        .find(|issuer| identity::verify_chain(leaf, issuer, now).is_ok())
         .map(|ca| identity::sha256(ca))
 }
 
@@ -283,7 +283,7 @@ async fn connect(
             .iter()
             .find(|issuer| identity::sha256(issuer) == ca_sha256)
             .ok_or(CertificateError::ApplicationVerificationFailure)?;
-        identity::chain(leaf, ca, now)
+        identity::verify_chain(leaf, ca, now)
     });
     connect_checked(address, check)
         .await

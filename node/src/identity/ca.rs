@@ -21,6 +21,8 @@ use crate::tokens;
 /// How far node certificates are backdated, to tolerate clock skew between signer and client.
 /// Browsers only accept certificates that are valid for at most 398 days.
 const BACKDATE: Duration = Duration::from_secs(365 * 24 * 3600);
+/// The common name of a CA is this prefix and the cluster id.
+const CA_NAME_PREFIX: &str = "Phalanx cluster ";
 
 /// A P-256 key pair.
 pub(crate) struct Key(KeyPair);
@@ -80,7 +82,7 @@ impl Authority {
     pub(crate) fn generate(cluster_id: &str) -> Result<Self, Error> {
         let Key(key) = Key::generate()?;
         let mut params = CertificateParams::default();
-        params.distinguished_name = named(&format!("Phalanx cluster {cluster_id}"));
+        params.distinguished_name = with_common_name(&format!("{CA_NAME_PREFIX}{cluster_id}"));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
 
@@ -88,7 +90,7 @@ impl Authority {
         // 4.1.2.5).
         params.not_before = rcgen::date_time_ymd(1970, 1, 1);
         params.not_after = rcgen::date_time_ymd(9999, 12, 31);
-        params.serial_number = Some(serial());
+        params.serial_number = Some(random_serial());
         let certificate_pem = params.self_signed(&key).map_err(certificate_error)?.pem();
         Ok(Self {
             certificate_pem,
@@ -121,7 +123,7 @@ impl Authority {
         let cluster_id = self.cluster_id()?;
         let mut params =
             CertificateParams::new(names(&cluster_id, id, node)).map_err(certificate_error)?;
-        params.distinguished_name = named(&server_name(id, &cluster_id));
+        params.distinguished_name = with_common_name(&server_name(id, &cluster_id));
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![
             ExtendedKeyUsagePurpose::ServerAuth,
@@ -131,7 +133,7 @@ impl Authority {
         let now = UNIX_EPOCH + base::clock::unix_time();
         params.not_before = (now - BACKDATE).into();
         params.not_after = (now + Duration::from_secs(LIFETIME_S)).into();
-        params.serial_number = Some(serial());
+        params.serial_number = Some(random_serial());
         params.use_authority_key_identifier_extension = true;
 
         let signed = params
@@ -148,7 +150,7 @@ impl Authority {
             .iter_common_name()
             .next()
             .and_then(|name| name.as_str().ok());
-        let id = name.and_then(|name| name.strip_prefix("Phalanx cluster "));
+        let id = name.and_then(|name| name.strip_prefix(CA_NAME_PREFIX));
         id.map(str::to_owned)
             .ok_or_else(|| certificate_error("the CA's certificate names no cluster"))
     }
@@ -156,9 +158,8 @@ impl Authority {
 
 /// The DNS names and IP addresses in this node's certificate.
 pub(super) fn names(cluster_id: &str, id: NodeId, node: &Node) -> Vec<String> {
-    let own = server_name(id, cluster_id);
     let mut names = vec![
-        own,
+        server_name(id, cluster_id),
         "localhost".to_owned(),
         "127.0.0.1".to_owned(),
         "::1".to_owned(),
@@ -171,8 +172,8 @@ pub(super) fn names(cluster_id: &str, id: NodeId, node: &Node) -> Vec<String> {
             .trim_start_matches('[')
             .trim_end_matches(']')
             .to_owned();
-        // Otherwise a node could get a certificate with another node's name, by advertising that
-        // name as its address.
+        // Exclude internal names. Otherwise a node could get a certificate with another node's
+        // name, by advertising that name as its address.
         let is_usable =
             !host.is_empty() && !host.to_ascii_lowercase().ends_with(".phalanx.internal");
         if is_usable && !names.contains(&host) {
@@ -218,15 +219,16 @@ pub(crate) fn sha256(der: &[u8]) -> [u8; 32] {
         .expect("a digest of SHA-256 has 32 bytes")
 }
 
-fn named(name: &str) -> DistinguishedName {
+fn with_common_name(name: &str) -> DistinguishedName {
     let mut distinguished = DistinguishedName::new();
     distinguished.push(DnType::CommonName, name);
     distinguished
 }
 
 /// 126 random bits, positive and not 0 (RFC 5280, section 4.1.2.2).
-fn serial() -> SerialNumber {
+fn random_serial() -> SerialNumber {
     let mut bytes = tokens::random::<16>();
-    bytes[0] = bytes[0] & 0x3f | 0x40;
+    // Clear the sign bit, and set the next bit.
+    bytes[0] = (bytes[0] & 0x3f) | 0x40;
     SerialNumber::from_slice(&bytes)
 }

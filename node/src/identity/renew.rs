@@ -21,7 +21,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 const LIFETIME_MS: u64 = LIFETIME_S * 1000;
 /// Scales a random `u16` to at most 12 hours.
-const JITTER_STEP_MS: u64 = 659;
+const JITTER_STEP_MS: u64 = 12 * 3_600_000 / u16::MAX as u64;
 /// How far the remaining validity may exceed the lifetime before the certificate is renewed.
 const CLOCK_TOLERANCE_MS: u64 = 3_600_000;
 

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::Error;
 
-/// The length of the checksum line that [`seal`] returns.
-const SEAL_BYTES: usize = 10;
+/// The length of a [`checksum_line`].
+const CHECKSUM_LINE_BYTES: usize = 10;
 
 /// The identity file.
 #[derive(Serialize, Deserialize)]
@@ -41,7 +41,7 @@ pub(crate) fn read<T: DeserializeOwned>(data: &DataDir, name: &str) -> Result<Op
 
     // JSON alone does not detect damage: with a flipped bit, the file could name another node or
     // cluster.
-    let Some(json) = unseal(&text) else {
+    let Some(json) = strip_checksum(&text) else {
         let reason = "the checksum in its last line does not match the rest".to_owned();
         return Err(Error::Corrupt { file, reason });
     };
@@ -54,13 +54,13 @@ pub(crate) fn read<T: DeserializeOwned>(data: &DataDir, name: &str) -> Result<Op
 }
 
 /// Returns the JSON of a file, if its checksum is correct.
-fn unseal(text: &[u8]) -> Option<&[u8]> {
-    let (json, checksum) = text.split_at(text.len().checked_sub(SEAL_BYTES)?);
-    (checksum == seal(json).as_bytes()).then_some(json)
+fn strip_checksum(text: &[u8]) -> Option<&[u8]> {
+    let (json, checksum) = text.split_at(text.len().checked_sub(CHECKSUM_LINE_BYTES)?);
+    (checksum == checksum_line(json).as_bytes()).then_some(json)
 }
 
 /// The last line of a file, with the CRC-32 of everything before it.
-fn seal(json: &[u8]) -> String {
+fn checksum_line(json: &[u8]) -> String {
     format!("\n{:08x}\n", crc32fast::hash(json))
 }
 
@@ -68,7 +68,7 @@ fn seal(json: &[u8]) -> String {
 pub(crate) fn write<T: Serialize>(data: &DataDir, name: &str, value: &T) -> Result<(), Error> {
     let mut text =
         serde_json::to_vec_pretty(value).map_err(|error| Error::Certificate(error.to_string()))?;
-    text.extend_from_slice(seal(&text).as_bytes());
+    text.extend_from_slice(checksum_line(&text).as_bytes());
 
     let file = data.path().join(name);
     data.encode(&text)

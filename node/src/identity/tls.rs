@@ -65,10 +65,11 @@ impl Certificate {
             ));
         }
 
+        // Verify the chain at a time when the certificate was valid, so that an expired one passes.
         let expires_at_ms = ca::expires_at_ms(&leaf)?;
         let before_expiry =
             Duration::from_millis(expires_at_ms).saturating_sub(Duration::from_secs(60));
-        chain(&leaf, &root, UnixTime::since_unix_epoch(before_expiry)).map_err(|error| {
+        verify_chain(&leaf, &root, UnixTime::since_unix_epoch(before_expiry)).map_err(|error| {
             Error::Certificate(format!(
                 "the certificate was not signed by the cluster's CA: {error}"
             ))
@@ -106,7 +107,7 @@ fn certify(key: &Key, chain: Vec<CertificateDer<'static>>) -> Result<CertifiedKe
 
 /// Checks that this CA signed this server certificate, and that it is valid at this time. The name
 /// is not checked.
-pub(crate) fn chain(
+pub(crate) fn verify_chain(
     leaf: &CertificateDer<'_>,
     ca: &CertificateDer<'_>,
     time: UnixTime,
@@ -119,7 +120,7 @@ pub(crate) fn chain(
         &roots,
         &[],
         time,
-        supported().all,
+        signature_algorithms().all,
     )
 }
 
@@ -127,11 +128,11 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(aws_lc_rs::default_provider())
 }
 
-fn supported() -> WebPkiSupportedAlgorithms {
+fn signature_algorithms() -> WebPkiSupportedAlgorithms {
     aws_lc_rs::default_provider().signature_verification_algorithms
 }
 
-fn server(
+fn server_builder(
     versions: &[&'static SupportedProtocolVersion],
 ) -> Result<ConfigBuilder<ServerConfig, WantsVerifier>, Error> {
     ServerConfig::builder_with_provider(provider())
@@ -142,7 +143,7 @@ fn server(
 /// TLS of the peer port. Every client certificate is accepted, and none is needed: the crate `raft`
 /// decides by the certificate's public key who the client is.
 pub(super) fn peer_server(live: &Arc<LiveCertificate>) -> Result<Arc<ServerConfig>, Error> {
-    let mut config = server(&[&TLS13])?
+    let mut config = server_builder(&[&TLS13])?
         .with_client_cert_verifier(Arc::new(AcceptAnyClient))
         .with_cert_resolver(live.clone());
     config.alpn_protocols = vec![b"h2".to_vec()];
@@ -208,11 +209,11 @@ impl ClientCertVerifier for AcceptAnyClient {
         leaf: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls13_signature(message, leaf, signed, &supported())
+        rustls::crypto::verify_tls13_signature(message, leaf, signed, &signature_algorithms())
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        supported().supported_schemes()
+        signature_algorithms().supported_schemes()
     }
 }
 
@@ -222,7 +223,7 @@ fn no_tls12() -> rustls::Error {
 
 /// TLS of the admin port. Callers prove their identity with a token, not with a certificate.
 pub(super) fn admin_server(live: &Arc<LiveCertificate>) -> Result<Arc<ServerConfig>, Error> {
-    let mut config = server(&[&TLS13, &TLS12])?
+    let mut config = server_builder(&[&TLS13, &TLS12])?
         .with_no_client_auth()
         .with_cert_resolver(live.clone());
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
@@ -233,7 +234,7 @@ pub(super) fn admin_server(live: &Arc<LiveCertificate>) -> Result<Arc<ServerConf
 /// that the node has the key.
 pub(crate) fn server_for_dial_back(key: &Key) -> Result<Arc<ServerConfig>, Error> {
     let certified = SingleCertAndKey::from(certify(key, vec![key.self_signed()?])?);
-    let mut config = server(&[&TLS13])?
+    let mut config = server_builder(&[&TLS13])?
         .with_no_client_auth()
         .with_cert_resolver(Arc::new(certified));
     config.alpn_protocols = vec![b"h2".to_vec()];
@@ -294,10 +295,10 @@ impl ServerCertVerifier for CallbackVerifier {
         leaf: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls13_signature(message, leaf, signed, &supported())
+        rustls::crypto::verify_tls13_signature(message, leaf, signed, &signature_algorithms())
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        supported().supported_schemes()
+        signature_algorithms().supported_schemes()
     }
 }
