@@ -1,8 +1,12 @@
 //! Guards and canaries (docs/adr/0135).
 //!
-//! Each node decides which config its data plane serves, and keeps a measurement for each row of a
-//! guarded change and each step of a canary. The leader adds up these measurements, judges them,
-//! and commits the result.
+//! A *guard* watches the traffic after a config change, and reverts the change if it does harm. It
+//! has up to two *phases*: on one node, and then on all. A *canary* moves the traffic of a route to
+//! a new upstream in *steps*. Traffic is counted in *slices* of a few seconds, and by *rows*:
+//! groups of routes that are judged together.
+//!
+//! Each node decides which config its data plane serves, and measures its own traffic. The leader
+//! adds up these measurements, judges them, and commits the result.
 
 mod canary;
 mod fallback;
@@ -45,8 +49,9 @@ const JUDGED_MIN_S: u64 = 3 * SLICE.as_secs();
 /// back.
 const OVERTIME_MAX: Duration = Duration::from_secs(30);
 
-/// The rollouts as this process takes part in them.
+/// This node's state of all rollouts.
 pub(crate) struct Rollouts {
+    /// The committed config, with its history.
     past: watch::Receiver<Past>,
     served: watch::Sender<Arc<Config>>,
     local: Mutex<LocalState>,
@@ -110,6 +115,7 @@ pub(crate) async fn lead(
     node: Arc<Node>,
     member: Arc<Member>,
 ) {
+    // Each round's future moves its captures, so they must be references.
     let rollouts = &rollouts;
     let doctor = &doctor;
     let node = &*node;
@@ -174,19 +180,22 @@ fn is_over(began: Instant, duration: Duration, from_s: u64, now_s: u64) -> bool 
     began.elapsed() >= limit
 }
 
-/// Says why harm decides nothing, as the end of a sentence. `others` names the side that is no
-/// better.
-fn explain(doubt: &Doubt, others: &str) -> String {
+/// Explains why harm is inconclusive, as the end of a sentence. `control` names the side without
+/// the change, with its verb, such as "the stable version does".
+fn explain(doubt: &Doubt, control: &str) -> String {
     match doubt {
         Doubt::OneClient(client) => format!("only for {client}"),
         Doubt::Burst => "only for some seconds".to_owned(),
         Doubt::Earlier => "traffic was already as bad before".to_owned(),
-        Doubt::Alike => format!("{others} no better now"),
+        Doubt::Alike => format!("{control} no better now"),
     }
 }
 
-/// Returns the responses without those to a client that alone is harmed.
-fn without_own_harm<'h>(responses: &Responses, harms: impl Iterator<Item = &'h Harm>) -> Responses {
+/// Returns the responses without those of each client that is the only victim of a harm.
+fn without_single_client_harm<'h>(
+    responses: &Responses,
+    harms: impl Iterator<Item = &'h Harm>,
+) -> Responses {
     let mut rest = responses.clone();
     for harm in harms {
         if let Some(Doubt::OneClient(client)) = &harm.doubt {

@@ -1,4 +1,7 @@
 //! Judges canaries: moves them to their next step, or lets them fail.
+//!
+//! In each step, the canary gets a fixed percentage of a route's requests. *Harm* is a higher share
+//! of bad responses than the stable version has. A *doubt* is a reason not to blame the canary.
 
 use std::collections::BTreeMap;
 
@@ -15,17 +18,17 @@ use traffic::{Doubt, Harm, Measurement, Variant};
 
 use super::{
     Finding, counts, explain, fallback::find_obstacle_to_abort, is_over, measurements::Reports,
-    without_own_harm,
+    without_single_client_harm,
 };
 use crate::{blame::describe_symptom, cluster::member::Member, doctor::percent, node::Node};
 
 /// A step that lasts this many times its `every` is a problem.
 const OVERDUE_FACTOR: u32 = 3;
-/// The number of recent slices in which an outage holds a step.
+/// A step does not pass while most requests of this many recent traffic slices have failed.
 const OUTAGE_SLICES: usize = 27;
 
 /// Returns each route that has a canary, with its progress.
-fn all(config: &Config) -> impl Iterator<Item = (&Name, CanaryProgress)> {
+fn all_canaries(config: &Config) -> impl Iterator<Item = (&Name, CanaryProgress)> {
     config.routes.iter().filter_map(|(name, route)| {
         let canary = route.spec.canary.as_deref()?;
         Some((name, config.canaries.progress(name, canary)))
@@ -33,31 +36,42 @@ fn all(config: &Config) -> impl Iterator<Item = (&Name, CanaryProgress)> {
 }
 
 pub(super) fn running(config: &Config) -> impl Iterator<Item = (&Name, CanaryProgress)> {
-    all(config).filter(|(_, progress)| progress.state() == CanaryState::Running)
+    all_canaries(config).filter(|(_, progress)| progress.state() == CanaryState::Running)
 }
 
-/// The step of each running canary, and when this leader first saw it.
+/// The current step of each running canary, by route.
 #[derive(Default)]
-pub(super) struct StepWatches(BTreeMap<Name, (CanaryProgress, Instant)>);
+pub(super) struct StepWatches(BTreeMap<Name, StepWatch>);
+
+struct StepWatch {
+    progress: CanaryProgress,
+    /// When this leader first saw the step.
+    began: Instant,
+}
 
 /// The result of judging a step.
 #[derive(Debug, PartialEq)]
 enum Decision {
-    /// It continues, and may wait for something besides its time.
+    /// The step continues. The text says what it waits for, if that is more than its time.
     Hold(Option<String>),
-    /// The next progress, and the end of a sentence.
-    Move(Box<CanaryProgress>, String),
+    /// The step has passed or failed.
+    Move {
+        next: Box<CanaryProgress>,
+        /// The end of the audit message, such as "goes to 50 %".
+        detail: String,
+    },
 }
 
 impl StepWatches {
+    /// Updates the steps from the config. An unchanged step keeps its start time.
     pub(super) fn follow(&mut self, config: &Config) {
         let mut old = std::mem::take(&mut self.0);
         for (route, progress) in running(config) {
             let began = match old.remove(route) {
-                Some((previous, began)) if previous == progress => began,
+                Some(previous) if previous.progress == progress => previous.began,
                 _ => Instant::now(),
             };
-            self.0.insert(route.clone(), (progress, began));
+            self.0.insert(route.clone(), StepWatch { progress, began });
         }
     }
 
@@ -76,23 +90,23 @@ impl StepWatches {
         let is_blocked = member.consensus.unconfirmed().is_some()
             || member.consensus.cluster().borrow().freeze.is_some();
         let mut findings = BTreeMap::new();
-        for (route, (progress, began)) in &self.0 {
+        for (route, StepWatch { progress, began }) in &self.0 {
             let measurement = reports.step(route, progress);
             let is_due = is_over(*began, progress.spec.every, measurement.from_s, now_s);
             let note = match judge(progress, &measurement, is_due, now_s) {
                 Decision::Hold(note) => note,
-                Decision::Move(next, _) if next.failure.is_none() && is_blocked => {
+                Decision::Move { next, .. } if next.failure.is_none() && is_blocked => {
                     Some("the config is frozen, or a change is open".to_owned())
                 }
-                Decision::Move(next, _)
+                Decision::Move { next, .. }
                     if next.failure.is_some()
-                        && let Some(down) = find_obstacle_to_abort(node, route).await =>
+                        && let Some(obstacle) = find_obstacle_to_abort(node, route).await =>
                 {
                     Some(format!(
-                        "it is worse than the stable version was, but {down}"
+                        "it is worse than the stable version was, but {obstacle}"
                     ))
                 }
-                Decision::Move(next, detail) => {
+                Decision::Move { next, detail } => {
                     commit(member, route, next, &detail).await;
                     continue;
                 }
@@ -111,7 +125,7 @@ impl StepWatches {
     /// Returns a problem for each step that has waited too long.
     pub(super) fn find_overdue(&self, findings: &BTreeMap<Name, Finding>) -> Vec<FoundProblem> {
         let mut problems = Vec::new();
-        for (route, (progress, began)) in &self.0 {
+        for (route, StepWatch { progress, began }) in &self.0 {
             if began.elapsed() >= progress.spec.every * OVERDUE_FACTOR
                 && let Some(finding) = findings.get(route)
                 && let Some(note) = &finding.note
@@ -171,6 +185,7 @@ fn judge(
     let canary = measurement.after.of_side(Variant::Canary);
     let mut harms = measurement.judge_canary(is_last_step, Some(Timestamp::from_secs(now_s)));
     if is_due && canary.sum().requests() >= REQUESTS_MIN {
+        // Without a time, this judges the totals of the whole step instead of its latest slices.
         harms.extend(measurement.judge_canary(is_last_step, None));
     }
 
@@ -190,7 +205,7 @@ fn judge(
         }
     }
 
-    let tested = without_own_harm(&canary, harms.iter());
+    let tested = without_single_client_harm(&canary, harms.iter());
     let requests = tested.sum().requests();
     if requests < REQUESTS_MIN {
         let shortfall = describe_shortfall(requests, measurement.after.sum().requests());
@@ -239,7 +254,10 @@ fn fail_step(progress: &CanaryProgress, measurement: &Measurement, harm: &Harm) 
 
     let weight = progress.percent();
     let detail = format!("has failed at {weight} %: {}", compare_versions(harm));
-    Decision::Move(Box::new(failed), detail)
+    Decision::Move {
+        next: Box::new(failed),
+        detail,
+    }
 }
 
 fn pass_step(progress: &CanaryProgress, measurement: &Measurement) -> Decision {
@@ -257,7 +275,10 @@ fn pass_step(progress: &CanaryProgress, measurement: &Measurement) -> Decision {
         "{result}: it had {} errors in {} requests, and the stable version {} in {}",
         canary.errors, canary.requests, stable.errors, stable.requests
     );
-    Decision::Move(Box::new(next), detail)
+    Decision::Move {
+        next: Box::new(next),
+        detail,
+    }
 }
 
 /// Returns the progress that follows this one, with the traffic of the step that ends. In the last
@@ -291,7 +312,7 @@ pub(crate) async fn next_step(
 
 /// Describes all canaries.
 pub(super) fn describe_all(config: &Config, reports: &Reports) -> Vec<CanaryStatus> {
-    all(config)
+    all_canaries(config)
         .map(|(route, progress)| describe(route, &progress, reports))
         .collect()
 }

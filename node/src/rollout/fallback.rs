@@ -1,4 +1,4 @@
-//! The check before each automatic step back: the targets to which clients would return must still
+//! The check before each automatic rollback: the targets to which clients would return must still
 //! work. They may have had no requests for a while, so their traffic does not show that.
 //!
 //! The check can't replay the requests of clients, which may have side effects. So a broken target
@@ -29,7 +29,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The upstreams to check, each with the check that applies if it has no health check.
 type Checks = BTreeMap<Name, DefaultCheck>;
 
-/// The upstreams that clients would leave in a step back, or those to which they would return.
+/// The upstreams that clients would leave in a rollback, or those to which they would return.
 struct Version {
     upstreams: Objects<Upstream>,
     checks: Checks,
@@ -55,7 +55,7 @@ pub(super) async fn find_obstacle_to_revert(
     member: &Member,
     rows: Option<&Rows>,
 ) -> Option<String> {
-    let dead = rows.map(dead_routes).unwrap_or_default();
+    let dead_routes = rows.map(dead_routes).unwrap_or_default();
     let past = member.consensus.past();
     let open = past.history.unconfirmed()?;
     let old = past.at(Revision(open.revision.0 - 1)).ok()?;
@@ -70,14 +70,16 @@ pub(super) async fn find_obstacle_to_revert(
         let moves = moves.as_deref();
         let version = |now: &Config, old: &Config| Version {
             upstreams: old.upstreams.clone(),
-            checks: Revert { now, old, moves }.checks(&catalog, &dead),
+            checks: Revert { now, old, moves }.checks(&catalog, &dead_routes),
         };
+        // With the configs swapped, the same comparison finds the upstreams that clients would
+        // leave.
         (version(&past.config, &old), version(&old, &past.config))
     });
     let (old, new) = comparing.await.ok()?;
 
-    let down = find_obstacle(node, old, new).await?;
-    Some(format!("in the old config, {down}"))
+    let obstacle = find_obstacle(node, old, new).await?;
+    Some(format!("in the old config, {obstacle}"))
 }
 
 /// Returns the routes that a revert can't harm, because they fail with and without the change.
@@ -120,11 +122,12 @@ async fn find_moves(
     (!moves.is_empty()).then_some(moves)
 }
 
+/// Returns why clients can't return from `new` to `old`, as the end of a sentence.
 async fn find_obstacle(node: &Node, mut old: Version, new: Version) -> Option<String> {
     let mut name = find_down(node, &old).await?;
 
-    // Some working servers refuse `GET /`. That must not keep clients on a version that is no
-    // better.
+    // Some working servers refuse `GET /`. If the new version fails the check too, only require
+    // that the old version accepts connections.
     if find_down(node, &new).await.is_some() {
         for check in old.checks.values_mut() {
             *check = DefaultCheck::Tcp;
@@ -150,9 +153,8 @@ struct Revert<'r> {
 }
 
 impl Revert<'_> {
-    /// Returns the upstreams that would get more requests of a route, or get other targets. An
-    /// upstream that is down in both configs alike is no reason to keep a change, nor is a `dead`
-    /// route.
+    /// Returns the upstreams to check: those that would get more requests of a route, or get other
+    /// targets. The revert can't make things worse for other upstreams, or for the `dead` routes.
     fn checks(&self, catalog: &dyn PolicyCatalog, dead: &[String]) -> Checks {
         let mut used_now = Dependencies::new(self.now, catalog);
         let mut used_before = Dependencies::new(self.old, catalog);
@@ -160,22 +162,24 @@ impl Revert<'_> {
 
         for kind in [Kind::Route, Kind::TcpRoute] {
             for name in self.old.names(kind) {
-                let route = match kind {
+                let http_route = match kind {
                     Kind::Route => self.old.routes.get(&name),
                     _ => None,
                 };
                 let is_dead = dead.iter().any(|route| route == name.as_str());
-                if route.is_some() && (is_dead || self.was_deleted_while_idle(&name)) {
+                if http_route.is_some() && (is_dead || self.was_deleted_while_idle(&name)) {
                     continue;
                 }
 
-                let is_displaced = route.is_some() && self.is_displaced(&name);
+                let is_displaced = http_route.is_some() && self.is_displaced(&name);
                 let current = shares(self.now, &mut used_now, kind, &name);
                 for (upstream, share) in shares(self.old, &mut used_before, kind, &name) {
-                    let gets_more =
-                        is_displaced || current.get(&upstream).is_none_or(|now| share > *now);
+                    let gets_more = is_displaced
+                        || current
+                            .get(&upstream)
+                            .is_none_or(|current_share| share > *current_share);
                     if gets_more || !self.has_same_targets(&upstream) {
-                        let check = match route {
+                        let check = match http_route {
                             Some(route) => http_check(&route.spec, &upstream),
                             None => DefaultCheck::Tcp,
                         };
@@ -194,6 +198,7 @@ impl Revert<'_> {
             .find(|routes| routes.iter().any(|moved| moved == route.as_str()))
     }
 
+    /// True if the change has deleted the route, and no recent request has moved because of that.
     fn was_deleted_while_idle(&self, route: &Name) -> bool {
         !self.now.routes.contains_key(route)
             && self.moves.is_some()

@@ -1,4 +1,9 @@
-//! Judges the guarded change, and ends its phases.
+//! Judges a guarded change by its traffic, and decides whether it stays or is reverted.
+//!
+//! A guard has up to two *phases*: first one node serves the change, and then all nodes do. Traffic
+//! is compared by *rows*, which are groups of routes. A row has *harm* if its share of bad
+//! responses has risen. Harm that the change has caused reverts it at once. Otherwise a phase ends
+//! when its time is over.
 
 use std::{cell::LazyCell, cmp::Reverse, time::Duration};
 
@@ -21,7 +26,7 @@ use super::{
     fallback::find_obstacle_to_revert,
     is_over,
     measurements::{LISTED_MAX, Phase, Reports, Rows},
-    without_own_harm,
+    without_single_client_harm,
 };
 use crate::{
     blame::{Change, describe_symptom},
@@ -52,8 +57,39 @@ pub(super) struct PhaseWatch {
 #[derive(Debug, PartialEq)]
 enum Decision {
     ServeOnAllNodes,
-    /// The verdict, the reason for a revert, and the end of the sentence.
-    End(Verdict, Option<Reason>, String),
+    End {
+        verdict: Verdict,
+        /// Only for a revert.
+        reason: Option<Reason>,
+        /// The end of the message for users.
+        detail: String,
+    },
+}
+
+impl Decision {
+    fn passed(detail: String) -> Self {
+        Self::End {
+            verdict: Verdict::Passed,
+            reason: None,
+            detail,
+        }
+    }
+
+    fn undecided(detail: &str) -> Self {
+        Self::End {
+            verdict: Verdict::Undecided,
+            reason: None,
+            detail: detail.to_owned(),
+        }
+    }
+
+    fn reverted(reason: Reason, detail: String) -> Self {
+        Self::End {
+            verdict: Verdict::Reverted,
+            reason: Some(reason),
+            detail,
+        }
+    }
 }
 
 /// The meaning of a row's harm for the change, by falling severity.
@@ -63,7 +99,7 @@ enum Meaning {
     Caused,
     /// It continues, but has another cause.
     Outage,
-    /// The totals have it, but it is over or has another cause.
+    /// It only shows in the totals of the phase, and is over or has another cause.
     Unclear,
     /// It concerns only one client, or is intended.
     Tolerated,
@@ -71,8 +107,10 @@ enum Meaning {
 
 struct RowHarm {
     meaning: Meaning,
+    /// The index of the row.
     index: usize,
     harm: Harm,
+    /// The description for users.
     sentence: String,
 }
 
@@ -89,13 +127,15 @@ struct Attribution<'a> {
 }
 
 impl Attribution<'_> {
-    /// Returns the meaning of the harm, and the excuse of the change. The excuse is empty if the
-    /// change is the cause.
-    fn classify(&self, harm: &Harm) -> (Meaning, String) {
+    /// Returns the meaning of the harm, and why the change is not to blame, unless it is the cause.
+    fn classify(&self, harm: &Harm) -> (Meaning, Option<String>) {
         let config = &self.past.config;
         let catalog = &self.node.catalog;
         if self.any_route(|change, route| change.intends(config, catalog, route, harm)) {
-            return (Meaning::Tolerated, "the change intends that".to_owned());
+            return (
+                Meaning::Tolerated,
+                Some("the change intends that".to_owned()),
+            );
         }
 
         if let Some(doubt) = &harm.doubt {
@@ -103,7 +143,8 @@ impl Attribution<'_> {
                 Doubt::OneClient(_) => Meaning::Tolerated,
                 _ => self.unrelated,
             };
-            return (meaning, explain(doubt, "the nodes without the change do"));
+            let excuse = explain(doubt, "the nodes without the change do");
+            return (meaning, Some(excuse));
         }
 
         let sides = [&self.measurement.before, &self.measurement.after];
@@ -111,10 +152,10 @@ impl Attribution<'_> {
             .any_route(|change, _| change.is_excused_by_targets(self.node, self.past, harm, sides))
         {
             let excuse = "the targets have changed after the revision";
-            return (self.unrelated, excuse.to_owned());
+            return (self.unrelated, Some(excuse.to_owned()));
         }
         if self.any_route(|change, route| change.can_cause(config, catalog, route, harm)) {
-            return (Meaning::Caused, String::new());
+            return (Meaning::Caused, None);
         }
 
         // Consumers use up their quotas, and keys expire.
@@ -123,7 +164,7 @@ impl Attribution<'_> {
         } else {
             self.unrelated
         };
-        (meaning, other_cause(harm))
+        (meaning, Some(other_cause(harm)))
     }
 
     fn any_route(&self, predicate: impl Fn(&Change, &str) -> bool) -> bool {
@@ -188,7 +229,7 @@ impl PhaseWatch {
 
         let decision = if let Some(fault) = self.check_first_node(member, reports) {
             // No node serves the change any more, so this revert moves no client.
-            Some(Decision::End(Verdict::Reverted, Some(Reason::Node), fault))
+            Some(Decision::reverted(Reason::Node, fault))
         } else if let Some(worst) = harms.first_mut()
             && worst.meaning == Meaning::Caused
         {
@@ -200,7 +241,7 @@ impl PhaseWatch {
 
         let worse: Vec<usize> = harms.iter().map(|harm| harm.index).collect();
         if let Some(decision) = decision {
-            let listed = list(&rows.unwrap_or_default(), &worse);
+            let listed = rows_for_report(&rows.unwrap_or_default(), &worse);
             let committed = self.commit(member, decision, listed).await;
             if let Err(error) = committed
                 && !is_transient(&error)
@@ -254,7 +295,7 @@ impl PhaseWatch {
                         unrelated,
                     };
                     let (meaning, excuse) = attribution.classify(&harm);
-                    let sentence = describe_harm(&row.routes, &harm, &excuse);
+                    let sentence = describe_harm(&row.routes, &harm, excuse.as_deref());
                     harms.push(RowHarm {
                         meaning,
                         index: *index,
@@ -279,7 +320,8 @@ impl PhaseWatch {
         Some(format!("node {name}, which went first, {fault}"))
     }
 
-    /// Returns the fault of the first node, as the end of a sentence.
+    /// Returns the fault of the first node, as the end of a sentence. Also records when that node
+    /// has last answered.
     fn find_fault(
         &mut self,
         member: &Member,
@@ -322,11 +364,7 @@ impl PhaseWatch {
             if self.guard.first_node.is_some() {
                 return None;
             }
-            return Some(Decision::End(
-                Verdict::Undecided,
-                None,
-                worst.sentence.clone(),
-            ));
+            return Some(Decision::undecided(&worst.sentence));
         }
 
         let (reason, _) = describe_symptom(worst.harm.symptom);
@@ -334,7 +372,7 @@ impl PhaseWatch {
         if reason == Reason::ClientErrors {
             detail.push_str(". If you intend these refusals, repeat the change with `--guard off`");
         }
-        Some(Decision::End(Verdict::Reverted, Some(reason), detail))
+        Some(Decision::reverted(reason, detail))
     }
 
     /// Ends a phase in which the change has caused no harm.
@@ -358,25 +396,25 @@ impl PhaseWatch {
                 .then_some(Decision::ServeOnAllNodes);
         }
 
-        let undecided = |why: &str| Some(Decision::End(Verdict::Undecided, None, why.to_owned()));
-        let is_complete = reports.nodes.keys().all(serves)
+        let are_reports_complete = reports.nodes.keys().all(serves)
             && (!reports.has_silent_nodes || self.began.elapsed() >= IDLE_WAIT);
-        let mut own_rows = rows
+        // Neighbours only share an upstream with the change, so their requests don't test it.
+        let mut changed_rows = rows
             .into_iter()
             .flatten()
             .filter(|(_, (row, _))| !row.is_neighbour)
             .peekable();
-        if rows.is_some() && own_rows.peek().is_none() && is_complete {
-            return undecided("its routes have had no requests");
+        if rows.is_some() && changed_rows.peek().is_none() && are_reports_complete {
+            return Some(Decision::undecided("its routes have had no requests"));
         }
 
-        let is_tested = own_rows.any(|(index, (_, measurement))| {
-            let own_harms = harms
+        let is_tested = changed_rows.any(|(index, (_, measurement))| {
+            let row_harms = harms
                 .iter()
                 .filter(|row| row.index == *index)
                 .map(|row| &row.harm);
             let before = measurement.before.sum().requests();
-            let after = without_own_harm(&measurement.after, own_harms)
+            let after = without_single_client_harm(&measurement.after, row_harms)
                 .sum()
                 .requests();
             before.min(after) >= REQUESTS_MIN
@@ -385,17 +423,16 @@ impl PhaseWatch {
             return None;
         }
 
-        let passed = |detail: String| Some(Decision::End(Verdict::Passed, None, detail));
-        match harms.first() {
+        Some(match harms.first() {
             Some(worst) if worst.meaning < Meaning::Tolerated || !is_tested => {
-                undecided(&worst.sentence)
+                Decision::undecided(&worst.sentence)
             }
-            Some(worst) => passed(worst.sentence.clone()),
-            None if is_tested => passed("traffic was not worse".to_owned()),
-            None => {
-                undecided("none of its routes had 100 requests both before and after the change")
-            }
-        }
+            Some(worst) => Decision::passed(worst.sentence.clone()),
+            None if is_tested => Decision::passed("traffic was not worse".to_owned()),
+            None => Decision::undecided(
+                "none of its routes had 100 requests both before and after the change",
+            ),
+        })
     }
 
     async fn commit(
@@ -417,8 +454,12 @@ impl PhaseWatch {
                     .await?;
                 message
             }
-            Decision::End(verdict, reason, detail) => {
-                let message = sentence(member, revision, verdict, &detail);
+            Decision::End {
+                verdict,
+                reason,
+                detail,
+            } => {
+                let message = describe_verdict(member, revision, verdict, &detail);
                 let report = GuardReport {
                     verdict,
                     reason,
@@ -456,7 +497,7 @@ fn other_cause(Harm { failure, .. }: &Harm) -> String {
     }
 }
 
-fn describe_harm(routes: &[String], harm: &Harm, excuse: &str) -> String {
+fn describe_harm(routes: &[String], harm: &Harm, excuse: Option<&str>) -> String {
     let more = if routes.len() > NAMED_MAX {
         " and others"
     } else {
@@ -471,11 +512,15 @@ fn describe_harm(routes: &[String], harm: &Harm, excuse: &str) -> String {
     let (_, symptom) = describe_symptom(harm.symptom);
     let usual = percent(harm.usual);
     let share = percent(harm.share);
-    let but = if excuse.is_empty() { "" } else { ", but " };
-    format!("{symptom} of {routes}{more}{consumer} rose from {usual} to {share}{but}{excuse}")
+    let rise = format!("{symptom} of {routes}{more}{consumer} rose from {usual} to {share}");
+    match excuse {
+        Some(excuse) => format!("{rise}, but {excuse}"),
+        None => rise,
+    }
 }
 
-fn sentence(member: &Member, revision: Revision, verdict: Verdict, detail: &str) -> String {
+fn describe_verdict(member: &Member, revision: Revision, verdict: Verdict, detail: &str) -> String {
+    // If the history lacks the revision, the age falls back to its minimum of 1 s.
     let committed_ms = member
         .consensus
         .past()
@@ -495,7 +540,7 @@ fn sentence(member: &Member, revision: Revision, verdict: Verdict, detail: &str)
 }
 
 /// Returns the rows for users: those with an index in `worse`, and then the busiest.
-fn list(rows: &Rows, worse: &[usize]) -> Vec<GuardRow> {
+fn rows_for_report(rows: &Rows, worse: &[usize]) -> Vec<GuardRow> {
     let mut listed: Vec<_> = rows.iter().collect();
     listed.sort_by_cached_key(|(index, (row, measurement))| {
         let rank = worse
@@ -570,7 +615,7 @@ pub(super) fn describe(member: &Member, reports: &Reports) -> Option<OpenChange>
         node,
         guard_ms,
         left_ms: finding.left_ms,
-        rows: list(&rows, &finding.worse),
+        rows: rows_for_report(&rows, &finding.worse),
         note: finding.note,
     })
 }

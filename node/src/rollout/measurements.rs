@@ -1,4 +1,7 @@
 //! The traffic of rollouts: each node keeps its own measurements, and any node can add them up.
+//!
+//! A guarded change is measured for each *phase* (on one node, then on all) and *row* (a group of
+//! routes). A canary is measured for each *step* of its traffic share.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -34,6 +37,7 @@ pub(super) const LISTED_MAX: usize = 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Phase {
     pub(super) revision: Revision,
+    /// True in the first phase, in which only one node serves the change.
     pub(super) is_first: bool,
     /// True if the node's data plane has got the change.
     pub(super) is_serving: bool,
@@ -51,6 +55,8 @@ pub(super) struct LocalMeasurements {
     followed_canaries: Canaries,
 }
 
+/// Returns the routes of these rows as the traffic statistics name them. The statistics have their
+/// own name for requests without a route.
 fn routes(rows: &[Row]) -> impl Iterator<Item = &str> {
     rows.iter()
         .flat_map(|row| &row.routes)
@@ -66,6 +72,7 @@ pub(super) fn follow(rollouts: &Rollouts, node: &Node, past: &Past, next: &Confi
 }
 
 impl LocalMeasurements {
+    /// If the phase has changed, ends its measurements, and begins those of the new phase.
     fn follow_guard(&mut self, node: &Node, past: &Past, served: &Config, next: &Config) {
         let open = past
             .history
@@ -107,7 +114,9 @@ impl LocalMeasurements {
         }
     }
 
+    /// Ends the measurements of finished canaries, and begins one for each new step.
     fn follow_steps(&mut self, node: &Node, config: &Config) {
+        // Comparing pointers avoids a scan of all routes after a change of other objects.
         if self.followed_routes.ptr_eq(&config.routes) && self.followed_canaries == config.canaries
         {
             return;
@@ -126,7 +135,8 @@ impl LocalMeasurements {
 
         let mut history = node.traffic.history();
         let ended = old.keys().filter(|route| !new.contains_key(*route));
-        history.end_measurements(Watcher::Canary, ended.map(Name::as_str), false);
+        let is_undone = false;
+        history.end_measurements(Watcher::Canary, ended.map(Name::as_str), is_undone);
         let begun = new
             .iter()
             .filter(|(route, progress)| old.get(*route) != Some(progress));
@@ -246,7 +256,7 @@ impl Reports {
             .nodes
             .values()
             .filter_map(|report| report.guard.as_ref())
-            .filter(|(own, _)| *own == phase);
+            .filter(|(reported, _)| *reported == phase);
 
         let mut sum = None;
         for (_, rows) in in_phase {
@@ -267,7 +277,7 @@ impl Reports {
             .nodes
             .values()
             .filter_map(|report| report.steps.get(route))
-            .filter(|(own, _)| own == progress);
+            .filter(|(reported, _)| reported == progress);
         let mut sum = Measurement::default();
         for (_, measurement) in measurements.clone() {
             sum.merge(measurement);

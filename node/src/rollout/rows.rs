@@ -1,4 +1,8 @@
 //! Finds the routes whose traffic a guard judges, and groups them into rows.
+//!
+//! Routes between which the change moves requests (`moves`) share a row. Each other route that the
+//! change touches gets its own row, and so does each *neighbour*: a route that only shares an
+//! upstream with the change.
 
 use std::collections::BTreeSet;
 

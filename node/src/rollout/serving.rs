@@ -1,5 +1,6 @@
 //! Gives the data plane its config. That is the committed config, except while another node serves
-//! a change first.
+//! a change first. This *first node* tries the change alone, and returns to the old config by
+//! itself if it develops a fault.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,20 +17,20 @@ const STALL_MAX: Duration = Duration::from_secs(5);
 /// A first node gives up if no quorum has confirmed its config for this time.
 const CONFIRMATION_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// Publishes a config for the data plane after each change, and begins the measurements of rollouts
-/// before.
+/// Publishes a config for the data plane after each change. The measurements of rollouts begin
+/// before the config is published.
 pub(crate) async fn serve(rollouts: Arc<Rollouts>, node: Arc<Node>) {
     let mut past = rollouts.past.clone();
     loop {
         let committed = past.borrow_and_update().clone();
-        let first = own_first_phase(&rollouts, &node, &committed);
+        let first_phase = own_first_phase(&rollouts, &node, &committed);
 
         // On a blocking thread, because it may parse the old version of each changed object.
         let preparing = panics::spawn_blocking({
             let rollouts = rollouts.clone();
             let node = node.clone();
             move || {
-                let config = committed.served_by(first.map(|(_, me)| me));
+                let config = committed.served_by(first_phase.map(|(_, me)| me));
                 // A bug must not keep the config from the data plane.
                 let _ =
                     panics::catch(|| measurements::follow(&rollouts, &node, &committed, &config));
@@ -40,7 +41,7 @@ pub(crate) async fn serve(rollouts: Arc<Rollouts>, node: Arc<Node>) {
         rollouts.served.send_replace(Arc::new(config));
 
         let failure = async {
-            let Some((revision, _)) = first else {
+            let Some((revision, _)) = first_phase else {
                 return std::future::pending().await;
             };
             (revision, wait_for_fault(&node).await)
