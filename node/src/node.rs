@@ -101,6 +101,7 @@ pub(crate) struct Node {
     pub(crate) data: DataDir,
     /// The policy types of this build.
     pub(crate) catalog: Catalog,
+    /// The registry of the metrics.
     pub(crate) registry: gateway_proxy::Registry,
     pub(crate) descriptors: Descriptors,
     pub(crate) auth_failures: Arc<AuthFailures>,
@@ -110,6 +111,7 @@ pub(crate) struct Node {
     pub(crate) traffic: Arc<Traffic>,
     pub(crate) backups: BackupStatus,
     pub(crate) registry_failures: discovery::Failures,
+    /// The state of the files that `gwnode serve` follows.
     pub(crate) served: Mutex<Served>,
     pub(crate) floating: Arc<FloatingIps>,
     /// `None` once the node drains.
@@ -117,6 +119,7 @@ pub(crate) struct Node {
     pub(crate) sources: StoredSources,
     /// The newest committed config.
     pub(crate) config: watch::Receiver<Arc<Config>>,
+    /// The revision that the data plane serves.
     pub(crate) installed: watch::Receiver<Revision>,
     /// The number of the newest purge that this node has applied.
     pub(crate) purged: watch::Receiver<u64>,
@@ -127,7 +130,7 @@ pub(crate) struct Node {
     pub(crate) clocks: watch::Sender<Clocks>,
     /// The address at which other members reach this node, once it is in a cluster.
     pub(crate) advertised: OnceLock<String>,
-    /// A [`Phase`].
+    /// The discriminant of a [`Phase`].
     pub(crate) phase: AtomicU8,
     pub(crate) formation: Weak<dyn Formation>,
     /// The listeners of the admin API, and all background tasks.
@@ -136,9 +139,12 @@ pub(crate) struct Node {
 
 impl Node {
     pub(crate) fn phase(&self) -> Phase {
+        const STARTING: u8 = Phase::Starting as u8;
+        const READY: u8 = Phase::Ready as u8;
+
         match self.phase.load(Ordering::SeqCst) {
-            0 => Phase::Starting,
-            1 => Phase::Ready,
+            STARTING => Phase::Starting,
+            READY => Phase::Ready,
             _ => Phase::Draining,
         }
     }
@@ -298,8 +304,8 @@ impl Node {
         }
     }
 
-    /// Announces the current state of this node by gossip, and passes on the revisions of the
-    /// others.
+    /// Announces the current state of this node by gossip, and reports the revisions of the other
+    /// members to consensus. Also ends the phase `Starting` once a leader is known.
     pub(crate) fn announce(&self, member: &Member) {
         if self.phase() == Phase::Starting && member.consensus.status().leader.is_some() {
             self.set_phase(Phase::Ready);

@@ -9,7 +9,8 @@ pub(crate) mod stored_file;
 
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Returns when the process receives SIGTERM or SIGINT.
+/// Returns when the process receives SIGTERM or SIGINT. Never returns if a handler can't be
+/// installed.
 pub(crate) async fn shutdown_signal() {
     let terminate = signal(SignalKind::terminate());
     let interrupt = signal(SignalKind::interrupt());

@@ -163,7 +163,8 @@ fn token_files(settings: &Settings) -> impl Iterator<Item = &PathBuf> {
         .chain(&settings.admin_token_file)
 }
 
-/// Other programs read the token files, so the data key does not encrypt them.
+/// Warns of token files in an encrypted data directory. They stay plain, because other programs
+/// read them.
 fn warn_of_plain_tokens(settings: &Settings) {
     for file in token_files(settings) {
         let is_inside = file
@@ -213,6 +214,7 @@ impl Runner {
     /// Waits until the disk accepts writes. Logs an error if that takes long.
     async fn wait_for_disk(&self) {
         let node = &self.node;
+        // The id only staggers the restarts. A node without a cluster needs no delay.
         let node_id = node
             .member
             .get()
@@ -252,6 +254,7 @@ impl Runner {
             Box::pin(member.stop()).await;
         }
 
+        // Wait for the tasks that have outlasted the grace period above.
         node.tasks.stop().await;
         let socket = node.socket_path();
         write_to_disk("remove its socket", move || {

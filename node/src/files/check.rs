@@ -52,9 +52,11 @@ impl Files {
 
         let (document, parse_errors) = Document::read_leniently(&text);
         let mut after = Config::default();
-        let ops = document.change(&Config::default(), false).ops;
+        let prune = false;
+        let ops = document.change(&Config::default(), prune).ops;
         apply(&mut after, ops.clone());
 
+        // Documents can't contain some objects, such as secrets. Assume that the cluster has them.
         let references = outside_references(&after, catalog);
         let must_exist: BTreeSet<NamedObject> = references
             .iter()
@@ -68,15 +70,15 @@ impl Files {
         apply(&mut before, secrets.clone());
         apply(&mut after, secrets);
 
-        // A field that has only the name of such an object can be wrong only because of that
-        // object. An expression can have errors of its own.
-        let unchecked: BTreeSet<&str> = references
+        // Ignore violations in fields that only name such an object, because the real object is
+        // unknown here. An expression is still checked: it can have errors of its own.
+        let ignored_fields: BTreeSet<&str> = references
             .iter()
             .filter(|reference| !reference.is_in_expression)
             .map(|reference| reference.field.as_str())
             .collect();
         let is_error = |violation: &Violation| {
-            !unchecked.contains(violation.path.as_str()) || parse_errors.contains(violation)
+            !ignored_fields.contains(violation.path.as_str()) || parse_errors.contains(violation)
         };
         let mut violations =
             admin::document_violations(catalog, &before, &document, parse_errors.clone());

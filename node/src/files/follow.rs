@@ -53,35 +53,35 @@ enum Trigger {
 /// Follows the files until another node joins.
 pub(super) async fn follow(node: &Arc<Node>, member: &Member, files: &Files) {
     let mut watcher = block_in_place(|| Watcher::new(files.paths()));
-    let mut tried = None;
+    let mut tried_stamps = None;
     let mut failure: Option<Failure> = None;
     let mut trigger = Trigger::Start;
     while member.consensus.cluster().borrow().nodes.len() <= 1 {
         let config = member.consensus.config().borrow().clone();
-        let is_saved = tried.as_ref() != Some(&watcher.stamps);
-        let may_work = failure
+        let is_new_save = tried_stamps.as_ref() != Some(&watcher.stamps);
+        let should_retry = failure
             .as_ref()
             .is_some_and(|failure| failure.invalid_at != Some(config.revision));
 
-        if watcher.is_quiet() && (is_saved || may_work) {
+        if watcher.is_quiet() && (is_new_save || should_retry) {
             let read = block_in_place(|| files.read());
             block_in_place(|| watcher.poll());
-            // Otherwise the next save has begun, and the text may be incomplete.
+            // Check again: if another save began during the read, the text may be incomplete.
             if watcher.is_quiet() {
                 // A new save logs its errors even if they have not changed.
-                let previous = match failure.take() {
-                    Some(failure) if !is_saved => Some(failure.errors),
+                let previous_errors = match failure.take() {
+                    Some(failure) if !is_new_save => Some(failure.errors),
                     _ => None,
                 };
-                if is_saved && tried.is_some() {
+                if is_new_save && tried_stamps.is_some() {
                     trigger = Trigger::Save;
                 }
 
                 failure = Box::pin(apply(node, &config, files, read, trigger))
                     .await
                     .err();
-                report(node, files, failure.as_ref(), previous.as_deref());
-                tried = Some(watcher.stamps.clone());
+                report(node, files, failure.as_ref(), previous_errors.as_deref());
+                tried_stamps = Some(watcher.stamps.clone());
             }
         }
 
@@ -116,6 +116,8 @@ fn report(node: &Node, files: &Files, failure: Option<&Failure>, previous: Optio
     }
 }
 
+/// Changes the config to match the files, and records which objects they own. `read` is the result
+/// of [`Files::read`].
 async fn apply(
     node: &Arc<Node>,
     config: &Config,
@@ -144,7 +146,8 @@ async fn apply(
     let summary = summarize(config, &ops);
 
     let digest = sha256_hex(text.as_bytes());
-    if trigger == Trigger::Start && digest == last.digest && !ops.is_empty() {
+    let is_unchanged_at_start = trigger == Trigger::Start && digest == last.digest;
+    if is_unchanged_at_start && !ops.is_empty() {
         let error = format!(
             "the config was changed after this save, by a revert or under `gwnode run`, and a \
              restart does not undo that. Compare {} with `gwctl export`. Saving it again will \
@@ -158,7 +161,8 @@ async fn apply(
     if ops.is_empty() {
         store_ownership(node, &objects)?;
     } else {
-        // After a crash, either version may be the config.
+        // Own the old and the new objects during the write: after a crash, the config may have
+        // either set.
         store_ownership(node, &(&owned | &objects))?;
         let written = admin::write_served(node, ops, config.revision).await;
         store_ownership(node, if written.is_ok() { &objects } else { &owned })?;
@@ -196,7 +200,7 @@ fn store_ownership(node: &Node, objects: &Objects) -> Result<(), Failure> {
 /// Logs the consumers that differ from the files after a save.
 fn warn_of_consumers(files: &Files, effect: &SaveEffect) {
     let files = files.name();
-    for name in &effect.kept {
+    for name in &effect.retained {
         tracing::warn!(
             target: LOG_TARGET,
             "consumer {name} is no longer in {files}, but has keys or is blocked, so it is only \

@@ -1,5 +1,8 @@
-//! The objects that came from the served files. Only these are deleted when the files lose them.
-//! Likewise, the files enable only the consumers that they have disabled themselves.
+//! Tracks which objects came from the served files. Only these are deleted when they are removed
+//! from the files.
+//!
+//! Likewise, the files enable only the consumers that they have disabled themselves. A consumer
+//! that an operator has disabled is *blocked*, and stays disabled across saves.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -82,8 +85,8 @@ pub(super) struct SaveEffect {
     pub(super) disabled: BTreeSet<Name>,
     /// The consumers that stay blocked, although the files don't disable them.
     pub(super) blocked: Vec<Name>,
-    /// The consumers that the files have lost, but that are disabled instead of deleted.
-    pub(super) kept: Vec<Name>,
+    /// The consumers that were removed from the files, but are disabled instead of deleted.
+    pub(super) retained: Vec<Name>,
 }
 
 impl SaveEffect {
@@ -106,7 +109,8 @@ impl SaveEffect {
         };
         effect.keep_blocks(config, &mut document, last);
 
-        effect.ops = document.change(config, true).ops;
+        let prune = true;
+        effect.ops = document.change(config, prune).ops;
         effect.ops.retain(|op| {
             let Op::Delete { kind, name } = op else {
                 return true;
@@ -137,7 +141,8 @@ impl SaveEffect {
                 self.disabled.remove(name);
             }
 
-            // The end of a block leaves `disabled: false`, which is no difference to the files.
+            // Keep the stored text of an equal consumer. Unblocking leaves an explicit
+            // `disabled: false` there, which would otherwise count as a change.
             if let Some(old) = config.consumers.get(name)
                 && *old.spec == consumer
             {
@@ -162,8 +167,8 @@ impl SaveEffect {
                 continue;
             };
 
-            // Its groups may be deleted. Another consumer may get its aliases, unless they are
-            // blocked.
+            // Drop the groups, which this save may delete. Also free the aliases for other
+            // consumers, unless the block must still cover them.
             let mut consumer = Consumer {
                 disabled: true,
                 labels: old.spec.labels.clone(),
@@ -176,7 +181,7 @@ impl SaveEffect {
             } else {
                 continue;
             }
-            self.kept.push(name.clone());
+            self.retained.push(name.clone());
             *op = Op::Put {
                 kind: Kind::Consumer,
                 name: name.clone(),

@@ -29,7 +29,7 @@ use crate::{
 /// The target of the log lines of `serve`.
 pub(super) const LOG_TARGET: &str = "serve";
 /// The default of the setting `log`: the lines of `serve`, and all warnings.
-const LOG: &str = "warn,serve=info,openraft=error,openraft::raft::raft_inner=off";
+const DEFAULT_LOG_FILTER: &str = "warn,serve=info,openraft=error,openraft::raft::raft_inner=off";
 /// The name of gwctl's context.
 const CONTEXT: &str = "serve";
 /// The label of the context's admin token. Each start replaces the token.
@@ -46,7 +46,10 @@ pub(crate) fn settings(raw: RawSettings) -> anyhow::Result<Settings> {
     } else {
         raw.or("peer", "127.0.0.1:7000")
     };
-    let mut settings = raw.or("bootstrap", "init").or("log", LOG).check()?;
+    let mut settings = raw
+        .or("bootstrap", "init")
+        .or("log", DEFAULT_LOG_FILTER)
+        .check()?;
     ensure!(
         settings.bootstrap == Bootstrap::Init,
         "serve forms a cluster by itself: leave out the setting bootstrap, or use `gwnode run`"
@@ -58,11 +61,11 @@ pub(crate) fn settings(raw: RawSettings) -> anyhow::Result<Settings> {
 }
 
 /// True if reading `folder` would also read the data directory. Hidden directories are skipped.
-fn includes_data_dir(folder: &str, real_data: &Path) -> bool {
+fn includes_data_dir(folder: &str, canonical_data_dir: &Path) -> bool {
     let Ok(folder) = std::fs::canonicalize(folder) else {
         return false;
     };
-    let Ok(relative) = real_data.strip_prefix(folder) else {
+    let Ok(relative) = canonical_data_dir.strip_prefix(folder) else {
         return false;
     };
     let is_hidden = relative
@@ -79,7 +82,7 @@ impl Files {
         data: &DataDir,
         catalog: &Catalog,
     ) -> anyhow::Result<()> {
-        let real_data =
+        let canonical_data_dir =
             std::fs::canonicalize(data.path()).or_else(|_| std::path::absolute(data.path()))?;
         for path in &self.paths() {
             let is_stream =
@@ -89,7 +92,7 @@ impl Files {
                 "{path}: serve reads its files again, so it can't use a pipe"
             );
             ensure!(
-                !includes_data_dir(path, &real_data),
+                !includes_data_dir(path, &canonical_data_dir),
                 "{path}: this folder contains the data directory {}, whose files are no \
                  documents. Name the files, or choose another directory with --data",
                 data.path().display()
@@ -129,11 +132,11 @@ impl Files {
         config: &Config,
     ) -> anyhow::Result<()> {
         const ADVICE: &str = "Start it with `gwnode run`, and change the config with `gwctl apply`";
-        let name = self.name();
+        let paths = self.name();
         let count = cluster.nodes.len();
         ensure!(
             count <= 1,
-            "this node is in a cluster of {count} nodes, whose config {name} must not overwrite. \
+            "this node is in a cluster of {count} nodes, whose config {paths} must not overwrite. \
              {ADVICE}"
         );
         if config.revision == Revision::default() || ownership::load(data).is_some() {
@@ -142,14 +145,15 @@ impl Files {
 
         let (text, _) = self.read().map_err(|errors| anyhow!(errors.join("\n  ")))?;
         let (document, _violations) = Document::read_leniently(&text);
-        let ops = document.change(config, false).ops;
+        let prune = false;
+        let ops = document.change(config, prune).ops;
         let overwritten = ops
             .iter()
             .map(Op::target)
             .find(|(kind, name)| config.get(*kind, name).is_some());
         match overwritten {
             Some((kind, object)) => bail!(
-                "{} has a config that is not from files, and {name} would overwrite its {kind} \
+                "{} has a config that is not from files, and {paths} would overwrite its {kind} \
                  {object}. {ADVICE}. Or serve the output of `gwctl export`, or choose another \
                  directory with --data",
                 data.path().display()
@@ -189,7 +193,7 @@ pub(crate) async fn run((node, files): (Arc<Node>, Files)) {
         files.name()
     );
 
-    // The cluster outlives this command.
+    // The cluster outlives this command, so gwctl's context must not be removed at exit.
     if let Ok(context) = context {
         context.keep();
     }

@@ -45,6 +45,7 @@ pub(super) struct Watcher {
     /// The files and folders of the options.
     paths: Vec<String>,
     pub(super) stamps: Stamps,
+    /// The number of consecutive polls without a change.
     quiet_polls: u32,
     /// `None` if the system has no free instance of inotify.
     events: Option<OwnedFd>,
@@ -53,7 +54,7 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
-    /// Takes the present state of the files for a complete save. Blocks on the disk.
+    /// Treats the current state of the files as a completed save. Blocks on the disk.
     pub(super) fn new(paths: Vec<String>) -> Self {
         let events = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).ok();
         let mut watcher = Self {
@@ -89,7 +90,8 @@ impl Watcher {
         }
         self.track_writers(&files);
 
-        // Removing a file with a doubtful name also counts as a save.
+        // The errors about doubtful file names are part of the state, so that removing such a file
+        // also counts as a save.
         let mut stamps = Stamps::new();
         for path in files.into_iter().chain(problems) {
             let stamp = Stamp::read(&path);
@@ -104,7 +106,8 @@ impl Watcher {
         self.stamps = stamps;
     }
 
-    /// A writer may pause after a part that is valid, but lacks the policies of a route.
+    /// Tracks the files that a writer still has open. A writer may pause after a part that is
+    /// valid, but lacks the policies of a route. That part must not be applied.
     fn track_writers(&mut self, files: &[String]) {
         let Some(events) = &self.events else { return };
         let flags = WatchFlags::MODIFY | WatchFlags::CLOSE_WRITE;

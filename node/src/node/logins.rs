@@ -1,5 +1,8 @@
 //! A node's state for single sign-on: the check of proofs, and limits for the work that
 //! unauthenticated clients can cause (ADR 0144).
+//!
+//! A login exchanges a *proof*, an authorization code or a JWT, for an admin token. The token's
+//! *label* identifies the user.
 
 use std::{
     net::IpAddr,
@@ -20,7 +23,7 @@ use crate::{
 const OPEN_MAX: usize = 1_024;
 /// The maximum number of open requests for logins of one client network.
 const OPEN_PER_NETWORK_MAX: usize = 64;
-/// The limits for codes that go to providers, by client network.
+/// The rate limits for redeeming authorization codes at providers, by client network.
 const CODE_LIMITS: WindowLimits = WindowLimits {
     total: 6_000,
     reserved: 5,
@@ -39,6 +42,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 pub(crate) struct Logins {
     /// Empty if no policy type of this build talks to identity providers.
     pub(crate) sso: OnceLock<Arc<dyn SingleSignOn>>,
+    /// Limits the concurrent login requests.
     pub(crate) open: Arc<Budget>,
     /// By client network. The local socket has none.
     pub(crate) codes: WindowLimiter<Option<IpAddr>>,
@@ -70,7 +74,8 @@ impl Logins {
             return admit_label();
         };
 
-        // Anybody can turn an ECDSA signature into a second valid one.
+        // Leave the signature out of the key: anybody can turn an ECDSA signature into a second
+        // valid one, and would so evade the limit.
         let signed = jwt
             .rsplit_once('.')
             .map_or(jwt.as_str(), |(signed, _)| signed);

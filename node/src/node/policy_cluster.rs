@@ -58,6 +58,8 @@ impl Cluster for Node {
         if node != member.identity.node_id {
             return Ok(peer_service::send(&member.consensus, node, question, timeout).await?);
         }
+
+        // A question to this node needs no network.
         let answer = member.responders.respond(&question)?;
         Ok(tokio::time::timeout(timeout, answer).await??)
     }

@@ -146,7 +146,7 @@ async fn get_failures(
     node.with_gateway(|gateway| gateway.failed_requests(&question.0))
 }
 
-/// Opens a tap, or keeps it alive.
+/// Opens a tap, which captures live requests that match a filter, or keeps the tap alive.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct PollTap {
     pub(crate) id: String,
@@ -162,6 +162,7 @@ impl Question for PollTap {
     type Answer = Result<TapBatch, TapError>;
 }
 
+/// The outer error means that this node can't answer. The inner result is its answer.
 async fn poll_tap(
     node: Arc<Node>,
     question: PollTap,

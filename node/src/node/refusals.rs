@@ -11,7 +11,7 @@ use prometheus::{IntCounterVec, Opts};
 use strum::VariantArray;
 
 /// The maximum number of attempts in each of the two lists: with and without a known token.
-const KEPT_MAX: usize = 1_000;
+const ATTEMPTS_MAX: usize = 1_000;
 
 /// Why an attempt was refused. Metrics and the admin API show the name of the variant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::AsRefStr, VariantArray)]
@@ -57,7 +57,7 @@ impl RecentAttempts {
     fn add(&mut self, attempt: RefusedAttempt) {
         *self.counts.entry(sender(&attempt).to_owned()).or_default() += 1;
         self.attempts.push_back(attempt);
-        if self.attempts.len() > KEPT_MAX {
+        if self.attempts.len() > ATTEMPTS_MAX {
             self.evict();
         }
     }
@@ -120,22 +120,22 @@ impl Refusals {
 
         // Anybody with an account at a provider can cause a refused login with a label.
         let has_token = owner.is_some() && reason != RefusalReason::LoginRefused;
-        let kept = if has_token {
+        let recent = if has_token {
             &self.with_token
         } else {
             &self.without_token
         };
-        kept.lock().add(attempt);
+        recent.lock().add(attempt);
     }
 
     /// The last attempts, the newest first.
     pub(crate) fn list(&self) -> Vec<RefusedAttempt> {
-        let mut all = Vec::new();
-        for kept in [&self.with_token, &self.without_token] {
-            all.extend(kept.lock().attempts.iter().rev().cloned());
+        let mut attempts = Vec::new();
+        for recent in [&self.with_token, &self.without_token] {
+            attempts.extend(recent.lock().attempts.iter().rev().cloned());
         }
-        all.sort_by_key(|attempt| std::cmp::Reverse(attempt.at_ms));
-        all
+        attempts.sort_by_key(|attempt| std::cmp::Reverse(attempt.at_ms));
+        attempts
     }
 }
 
@@ -147,7 +147,7 @@ mod tests {
     fn a_flood_is_counted_but_only_the_last_attempts_are_kept() {
         let registry = Registry::new();
         let refusals = Refusals::new(&registry).unwrap();
-        for number in 0..KEPT_MAX + 7 {
+        for number in 0..ATTEMPTS_MAX + 7 {
             let action = Action::of_cluster("GET /v1/routes", number.to_string());
             refusals.add(RefusalReason::TokenInvalid, None, action);
         }
@@ -155,7 +155,7 @@ mod tests {
         let kept = refusals.list();
         assert_eq!(
             (kept.len(), kept[0].action.message.as_str()),
-            (KEPT_MAX, "1006")
+            (ATTEMPTS_MAX, "1006")
         );
 
         let text = prometheus::TextEncoder::new()
@@ -189,14 +189,14 @@ mod tests {
         };
         add(Some("ana"), "10.0.0.1");
         add(None, "10.0.0.2");
-        for _ in 0..2 * KEPT_MAX {
+        for _ in 0..2 * ATTEMPTS_MAX {
             add(None, "10.0.0.3");
         }
         assert!(has("ana") && has("10.0.0.2"));
 
-        for number in 0..2 * KEPT_MAX {
+        for number in 0..2 * ATTEMPTS_MAX {
             add(None, &format!("2001:db8::{number}"));
         }
-        assert!(has("ana") && refusals.without_token.lock().counts.len() == KEPT_MAX);
+        assert!(has("ana") && refusals.without_token.lock().counts.len() == ATTEMPTS_MAX);
     }
 }

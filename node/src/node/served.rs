@@ -46,7 +46,8 @@ impl Served {
         }
         let Op::Put { doc, .. } = op else { return true };
 
-        // A save keeps the block of a consumer, so operators may begin and end one.
+        // A save does not enable a consumer that an operator has disabled. So a change of only
+        // `disabled` is allowed.
         if kind == Kind::Consumer
             && !self.disabled.contains(name)
             && let Some(old) = config.consumers.get(name)

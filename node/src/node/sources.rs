@@ -1,5 +1,7 @@
 //! Keeps the targets while the DNS or a registry is down (docs/adr/0016). A node stores the answers
 //! of all sources, and asks the other members for the answers that it lacks.
+//!
+//! A *source* is a DNS name, or a service in a registry. Its *answer* is its list of addresses.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,7 +32,7 @@ const RECENT_FILE: StoredFile = StoredFile("recent-answers");
 /// [`FILE`] is written at once if one in this many of its answers has changed.
 const RECENT_SHARE: usize = 8;
 /// The delay after a change. It combines writes, and lets a source answer before members are asked.
-const DELAY: Duration = Duration::from_millis(200);
+const DEBOUNCE_DELAY: Duration = Duration::from_millis(200);
 /// How often a failed write is repeated, unused sources are removed from the files, and [`FILE`] is
 /// touched.
 const WRITE_INTERVAL: Duration = Duration::from_secs(30);
@@ -41,7 +43,7 @@ const BACKOFF: Backoff = Backoff {
 };
 /// How long the stored answers for unused sources stay after a start. After a crash, the first
 /// config can lack the newest upstreams.
-const UNUSED_KEPT: Duration = Duration::from_secs(60);
+const UNUSED_RETENTION: Duration = Duration::from_secs(60);
 /// How long a new member delays readiness while it waits for addresses.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -113,7 +115,7 @@ impl StoredSources {
 
     /// Returns the answers that belong into [`FILE`].
     fn answers_to_store(&self) -> SourceAnswers {
-        let previous = if self.started.elapsed() < UNUSED_KEPT {
+        let previous = if self.started.elapsed() < UNUSED_RETENTION {
             self.stored.clone()
         } else {
             Vec::new()
@@ -132,7 +134,8 @@ fn overlay(older: SourceAnswers, newer: SourceAnswers) -> SourceAnswers {
 /// Returns the answers in the data directory `data`. Blocks on file I/O.
 pub(crate) fn load(data: &DataDir) -> SourceAnswers {
     let mut answers = overlay(FILE.load_json(data), RECENT_FILE.load_json(data));
-    // The previous process may have run for one more interval after its last touch.
+    // The file's age shows how long the node was down, except that the previous process may have
+    // run for one more interval after its last touch.
     let downtime = FILE
         .age(data)
         .unwrap_or_default()
@@ -154,14 +157,14 @@ pub(crate) async fn keep_stored(node: Arc<Node>) {
     let mut written = Vec::new();
     let mut written_at = Instant::now();
 
-    // If anything was stored, the first round must replace the recent answers.
     let mut recent = Vec::new();
+    // The content of `RECENT_FILE` is unknown. If anything was stored, this initial value differs
+    // from `recent`, so that the first round overwrites the file.
     let mut written_recent = sources.stored.clone();
     loop {
         recent = overlay(recent, sources.table.take_unstored());
-        let is_due =
-            recent.len() * RECENT_SHARE >= written.len() || written_at.elapsed() >= WRITE_INTERVAL;
-        if is_due {
+        let has_many_changes = recent.len() * RECENT_SHARE >= written.len();
+        if has_many_changes || written_at.elapsed() >= WRITE_INTERVAL {
             let answers = sources.answers_to_store();
             let is_stored = FILE.update_json(data, answers, &mut written).await;
             if is_stored {
@@ -174,10 +177,11 @@ pub(crate) async fn keep_stored(node: Arc<Node>) {
             .update_json(data, recent.clone(), &mut written_recent)
             .await;
         if is_stored {
+            // `load` derives the downtime from this file's age.
             FILE.touch(data).await;
         }
 
-        sleep(DELAY).await;
+        sleep(DEBOUNCE_DELAY).await;
         let _ = tokio::time::timeout(WRITE_INTERVAL, changes.changed()).await;
     }
 }
@@ -196,7 +200,7 @@ pub(super) async fn get_answers(
     question: GetSourceAnswers,
 ) -> Result<SourceAnswers, String> {
     let mut answers = node.sources.answers();
-    answers.retain(|(query, _)| question.0.contains(query));
+    answers.retain(|(source, _)| question.0.contains(source));
     Ok(answers)
 }
 
@@ -205,11 +209,11 @@ pub(crate) async fn fill_missing(node: Arc<Node>, member: Arc<Member>) {
     let mut installed = node.installed.clone();
     let mut attempt = 0_u32;
     loop {
-        if node.sources.started.elapsed() < UNUSED_KEPT {
+        if node.sources.started.elapsed() < UNUSED_RETENTION {
             node.sources.table.adopt(&node.sources.stored);
         }
 
-        sleep(DELAY).await;
+        sleep(DEBOUNCE_DELAY).await;
         let missing = node.sources.missing();
         if !missing.is_empty() {
             ask_members(&node, &member, missing).await;

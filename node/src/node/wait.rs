@@ -21,6 +21,8 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 /// Time limit for [`until_served`].
 const SERVED_TIMEOUT: Duration = Duration::from_secs(1);
+/// A number of members that is never reached, so that [`for_members`] waits for all of them.
+pub(crate) const ALL_MEMBERS: usize = usize::MAX;
 
 /// The state that a node must reach for a change to take effect there.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -31,8 +33,8 @@ pub(crate) enum Goal {
     Purged(u64),
     /// Its limiter has applied this number of resets to a key.
     Reset { key: u64, resets: u32 },
-    /// Its data plane serves all that was committed. The end of a first phase and the steps of
-    /// canaries make no revision that one could wait for.
+    /// Its data plane serves all that was committed. This covers changes without a new revision:
+    /// the steps of canaries, and the rollout of a change from its first node to all nodes.
     Served,
 }
 
@@ -58,11 +60,14 @@ async fn reach(node: &Node, goal: Goal) -> Result<(), BoxError> {
         Goal::Installed(revision) => {
             node.installed
                 .clone()
-                .wait_for(|now| *now >= revision)
+                .wait_for(|installed| *installed >= revision)
                 .await?;
         }
         Goal::Purged(number) => {
-            node.purged.clone().wait_for(|now| *now >= number).await?;
+            node.purged
+                .clone()
+                .wait_for(|purged| *purged >= number)
+                .await?;
         }
         Goal::Reset { key, resets } => {
             let member = node.member.require()?;
@@ -84,6 +89,7 @@ async fn reach(node: &Node, goal: Goal) -> Result<(), BoxError> {
 /// True if the data plane serves all of this state that applies to this node.
 fn is_served(node: &Node, Past { config, history }: Past) -> Result<bool, String> {
     let plan = node.with_gateway(Gateway::plan)?;
+    // While a change is tried on one node, it is correct that the others hold it back.
     let is_on_one_node = history
         .unconfirmed()
         .is_some_and(|open| open.first_node().is_some());
@@ -93,12 +99,12 @@ fn is_served(node: &Node, Past { config, history }: Past) -> Result<bool, String
         && (served.held_back.is_none() || is_on_one_node))
 }
 
-/// Waits up to `limit` until `enough` of these members have reached the goal. Returns no members
-/// then, and otherwise the late ones.
+/// Waits up to `limit` until `required` of these members have reached the goal. Returns an empty
+/// list on success, and otherwise the members that are late.
 pub(crate) async fn for_members(
     member: &Member,
     mut nodes: Vec<NodeId>,
-    mut enough: usize,
+    mut required: usize,
     goal: Goal,
     limit: Duration,
 ) -> Vec<NodeId> {
@@ -121,8 +127,8 @@ pub(crate) async fn for_members(
     while let Some(result) = waiting.next().await {
         let Ok(Some(done)) = result else { continue };
         nodes.retain(|id| *id != done);
-        enough = enough.saturating_sub(1);
-        if enough == 0 {
+        required = required.saturating_sub(1);
+        if required == 0 {
             return Vec::new();
         }
     }
@@ -152,19 +158,19 @@ pub(crate) async fn for_all(
         .copied()
         .filter(|id| *id != me)
         .collect();
-    let all = [vec![me], without_scaled_in(others)].concat();
+    let members = [vec![me], without_scaled_in(others)].concat();
 
     // The cluster may scale in during the wait.
-    without_scaled_in(for_members(member, all, usize::MAX, goal, limit).await)
+    without_scaled_in(for_members(member, members, ALL_MEMBERS, goal, limit).await)
 }
 
 /// Like [`for_members`], for this node and all others that have not shut down gracefully. `limit`
-/// is meant for nearby members.
+/// is extended by an allowance for the latency to distant members.
 pub(crate) async fn briefly(member: &Member, goal: Goal, limit: Duration) -> Vec<NodeId> {
     let me = member.identity.node_id;
     let running = [vec![me], others(&member.consensus.cluster().borrow(), me)].concat();
     let limit = limit + member.consensus.distance_allowance();
-    for_members(member, running, usize::MAX, goal, limit).await
+    for_members(member, running, ALL_MEMBERS, goal, limit).await
 }
 
 /// Waits briefly until all members serve the committed state.

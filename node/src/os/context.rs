@@ -8,8 +8,9 @@ use base::contexts::{Context, Contexts, Error};
 pub(crate) struct Installed {
     path: PathBuf,
     name: &'static str,
-    /// `None` if the context stays.
+    /// The context to remove. `None` after [`Self::keep`].
     context: Option<Context>,
+    /// The name of the context that was current before.
     previous: Option<String>,
 }
 
@@ -42,7 +43,7 @@ impl Installed {
     fn remove(&self) -> Result<(), Error> {
         let mut contexts = Contexts::load(&self.path)?;
         let removed = contexts.contexts.remove(self.name);
-        // Another process may have replaced the context.
+        // Leave the file unchanged if the context must stay, or another process has replaced it.
         if self.context.is_none() || removed != self.context {
             return Ok(());
         }

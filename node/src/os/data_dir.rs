@@ -59,12 +59,12 @@ fn restrict_to_owner(folder: &Path) -> io::Result<()> {
     }
 
     let is_shared = mode & STICKY != 0 || fs::canonicalize(folder)?.parent().is_none();
-    let closed = if is_shared {
+    let restricted = if is_shared {
         Err(io::Error::other("all users of this machine need it"))
     } else {
         fs::set_permissions(folder, Permissions::from_mode(mode & OWNER_BITS))
     };
-    match closed {
+    match restricted {
         Ok(()) => {
             tracing::warn!(
                 folder = %folder.display(),

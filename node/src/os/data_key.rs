@@ -65,8 +65,8 @@ pub(crate) struct Unlocked {
     pub(crate) is_partly_encrypted: bool,
 }
 
-/// The content of [`FILE`].
-struct Wrapped {
+/// The content of [`FILE`]: the key that encrypts the files, and one byte for `is_complete`.
+struct WrappedKey {
     key: [u8; KEY_BYTES],
     /// False until all files are encrypted.
     is_complete: bool,
@@ -102,6 +102,7 @@ impl DataKey {
 
     /// True if the key file, or a link to it, is in this directory.
     pub(crate) fn is_inside(&self, data: &Path) -> bool {
+        // Check the file, which follows a link, and its parent, which is where a link itself lies.
         self.file
             .ancestors()
             .take(2)
@@ -117,7 +118,7 @@ pub(crate) fn is_inside(path: &Path, data: &Path) -> bool {
     fs::canonicalize(data).is_ok_and(|data| path.starts_with(data))
 }
 
-impl Wrapped {
+impl WrappedKey {
     fn decrypt(cipher: &Cipher, message: &[u8]) -> Option<Self> {
         let plain = cipher.decrypt(FILE.as_bytes(), message)?;
         let (key, rest) = plain.split_first_chunk::<KEY_BYTES>()?;
@@ -136,12 +137,15 @@ impl Wrapped {
 }
 
 /// Returns the key of an encrypted directory, or `None` for a plain directory.
-fn unwrap_key(data: &Path, key: Option<&DataKey>) -> anyhow::Result<Option<(Wrapped, WrappedBy)>> {
+fn unwrap_key(
+    data: &Path,
+    key: Option<&DataKey>,
+) -> anyhow::Result<Option<(WrappedKey, WrappedBy)>> {
     let locked = |reason: String| Locked {
         data: data.to_owned(),
         reason,
     };
-    let lost = |how: &str| {
+    let key_file_error = |how: &str| {
         locked(format!(
             "but its file {FILE} is {how}. Put back a copy of that file, or move the directory \
              away and join as a new node"
@@ -151,7 +155,7 @@ fn unwrap_key(data: &Path, key: Option<&DataKey>) -> anyhow::Result<Option<(Wrap
     let record = match fs::read(data.join(FILE)) {
         Ok(record) => record,
         Err(error) if is_absent(&error) && has_encrypted_file(data) => {
-            return Err(lost("missing").into());
+            return Err(key_file_error("missing").into());
         }
         Err(error) if is_absent(&error) => return Ok(None),
         Err(error) => {
@@ -159,16 +163,16 @@ fn unwrap_key(data: &Path, key: Option<&DataKey>) -> anyhow::Result<Option<(Wrap
                 .with_context(|| format!("use the data directory {}", data.display()));
         }
     };
-    let message = journal::open(FILE.as_bytes(), &record).map_err(|_| lost("damaged"))?;
+    let message = journal::open(FILE.as_bytes(), &record).map_err(|_| key_file_error("damaged"))?;
     let key = key.ok_or_else(|| {
         locked("and needs its data key: give it with --data-key-file FILE".to_owned())
     })?;
 
-    if let Some(wrapped) = Wrapped::decrypt(&key.current, message) {
+    if let Some(wrapped) = WrappedKey::decrypt(&key.current, message) {
         return Ok(Some((wrapped, WrappedBy::CurrentKey)));
     }
     if let Some(previous) = &key.previous
-        && let Some(wrapped) = Wrapped::decrypt(previous, message)
+        && let Some(wrapped) = WrappedKey::decrypt(previous, message)
     {
         return Ok(Some((wrapped, WrappedBy::PreviousKey)));
     }
@@ -199,8 +203,8 @@ pub(crate) fn unlock(data: &Path, key: Option<&DataKey>) -> anyhow::Result<Unloc
     })
 }
 
-/// Prepares a locked data directory for use. With a key, encrypts the files that are still plain,
-/// and finishes a rotation. After a crash, the next call continues.
+/// Prepares a data directory for use. The caller must hold its lock file. With a key, encrypts the
+/// files that are still plain, and finishes a rotation. After a crash, the next call continues.
 ///
 /// # Errors
 /// [`Locked`] if the key is missing or wrong. Also fails if the disk does.
@@ -215,7 +219,7 @@ pub(crate) fn encrypt(data: &Path, key: Option<&DataKey>) -> anyhow::Result<Data
     let is_current = matches!(stored, Some((_, WrappedBy::CurrentKey)));
     let mut wrapped = match stored {
         Some((wrapped, _)) => wrapped,
-        None => Wrapped {
+        None => WrappedKey {
             key: tokens::random(),
             is_complete: false,
         },
@@ -237,8 +241,9 @@ pub(crate) fn encrypt(data: &Path, key: Option<&DataKey>) -> anyhow::Result<Data
     Ok(DataDir::encrypted(data, cipher))
 }
 
+/// Encrypts all files with secrets. Deletes the store instead, because it can be rebuilt.
 fn rewrite(data: &Path, cipher: &Cipher) -> anyhow::Result<()> {
-    for folder in with_old_data(data)? {
+    for folder in data_dirs(data)? {
         Storage::delete_store(&folder)?;
     }
     for file in secret_files(data)? {
@@ -262,7 +267,7 @@ fn has_encrypted_file(data: &Path) -> bool {
 }
 
 /// Returns the data directory, and its directories with the data of removed members.
-fn with_old_data(data: &Path) -> io::Result<Vec<PathBuf>> {
+fn data_dirs(data: &Path) -> io::Result<Vec<PathBuf>> {
     let mut folders = vec![data.to_owned()];
     for entry in fs::read_dir(data)? {
         let entry = entry?;
@@ -274,10 +279,10 @@ fn with_old_data(data: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(folders)
 }
 
-/// Lists the files in the entries [`REWRITTEN`].
+/// Lists all files in or below the entries of [`REWRITTEN`].
 fn secret_files(data: &Path) -> io::Result<Vec<PathBuf>> {
     let mut pending = Vec::new();
-    for folder in with_old_data(data)? {
+    for folder in data_dirs(data)? {
         for name in REWRITTEN {
             pending.push(folder.join(name));
             pending.push(folder.join(format!("{name}.tmp")));

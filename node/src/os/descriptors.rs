@@ -44,11 +44,11 @@ impl Descriptors {
             return Self::divide(soft);
         }
 
-        let all = Rlimit {
+        let raised = Rlimit {
             current: Some(hard),
             maximum: Some(hard),
         };
-        match setrlimit(Resource::Nofile, all) {
+        match setrlimit(Resource::Nofile, raised) {
             Ok(()) => {
                 tracing::info!(from = soft, to = hard, "raised the limit of open files");
                 Self::divide(hard)
@@ -62,23 +62,25 @@ impl Descriptors {
 
     fn divide(limit: u64) -> Self {
         // If the limit is very low, half of the descriptors are reserved.
-        let end = |reserved: u64| limit - reserved.min(limit / 2);
+        let threshold = |reserved: u64| limit - reserved.min(limit / 2);
 
-        // A low limit is too small for a large cluster anyway.
-        let members = if limit >= 8 * RESERVED_FOR_MEMBERS {
+        // Skip this reserve if it would take more than an eighth. Such a low limit is too small for
+        // a large cluster anyway.
+        let member_reserve = if limit >= 8 * RESERVED_FOR_MEMBERS {
             RESERVED_FOR_MEMBERS
         } else {
             0
         };
 
-        let fd = |end: u64| RawFd::try_from(end).unwrap_or(RawFd::MAX);
-        let clients_max = usize::try_from(end(RESERVED + members) / DESCRIPTORS_PER_CLIENT)
-            .unwrap_or(usize::MAX)
-            .max(1);
+        let to_fd = |threshold: u64| RawFd::try_from(threshold).unwrap_or(RawFd::MAX);
+        let clients_max =
+            usize::try_from(threshold(RESERVED + member_reserve) / DESCRIPTORS_PER_CLIENT)
+                .unwrap_or(usize::MAX)
+                .max(1);
         Self {
-            proxy_end: fd(end(RESERVED + members)),
-            admin_end: fd(end(RESERVED_FROM_ADMIN + members)),
-            peer_end: fd(end(RESERVED_FROM_PEERS)),
+            proxy_end: to_fd(threshold(RESERVED + member_reserve)),
+            admin_end: to_fd(threshold(RESERVED_FROM_ADMIN + member_reserve)),
+            peer_end: to_fd(threshold(RESERVED_FROM_PEERS)),
             clients_max,
         }
     }

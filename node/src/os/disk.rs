@@ -14,9 +14,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The free space that a node needs to continue: more than a journal segment reserves at once.
 const PROBE_BYTES: usize = 4 << 20;
 /// The time between the restarts of two nodes whose disks recover together.
-const TURN: Duration = Duration::from_secs(5);
-/// The number of turns. Further nodes share them.
-const TURNS: u32 = 7;
+const STAGGER_INTERVAL: Duration = Duration::from_secs(5);
+/// The number of distinct restart times. Further nodes share them.
+const STAGGER_SLOTS: u32 = 7;
 
 /// Waits until a test file can be written. If that fails at first, the node then also waits for its
 /// turn: disks often recover together, and the nodes must not all close their ports at once.
@@ -28,8 +28,9 @@ pub(crate) async fn until_writable(data: PathBuf, node: NodeId) {
             break;
         };
         tracing::debug!(%error, "the disk does not accept writes yet");
-        let turn = u32::try_from(node.0.saturating_sub(1)).unwrap_or_default() % TURNS;
-        delay = TURN * turn;
+        // Node ids begin at 1.
+        let slot = u32::try_from(node.0.saturating_sub(1)).unwrap_or_default() % STAGGER_SLOTS;
+        delay = STAGGER_INTERVAL * slot;
         tokio::time::sleep(INTERVAL).await;
     }
     tokio::time::sleep(delay).await;
@@ -61,7 +62,7 @@ mod tests {
             fs::create_dir(disk).unwrap();
         }
 
-        tokio::time::sleep(TURN).await;
+        tokio::time::sleep(STAGGER_INTERVAL).await;
         assert!(first.is_finished() && !second.is_finished());
         second.await.unwrap();
     }

@@ -70,8 +70,8 @@ impl StoredFile {
         self.load(data, |json| Ok(serde_json::from_slice(json)?))
     }
 
-    /// Saves `value` as JSON on a blocking thread, unless it equals the `written` one. Returns
-    /// `false` if that fails.
+    /// Saves `value` as JSON on a blocking thread, unless it equals `written`, the last saved
+    /// value. Updates `written` on success, and returns `false` on failure.
     pub(crate) async fn update_json<T: PartialEq + Serialize>(
         self,
         data: &DataDir,

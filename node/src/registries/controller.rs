@@ -176,7 +176,7 @@ impl Cluster for Leader {
         let limit = limit + self.member.consensus.distance_allowance();
         let members = self.running_members(limit).await;
         let goal = Goal::Installed(revision);
-        let late = wait::for_members(&self.member, members, usize::MAX, goal, limit).await;
+        let late = wait::for_members(&self.member, members, wait::ALL_MEMBERS, goal, limit).await;
         late.is_empty()
     }
 
@@ -195,6 +195,8 @@ impl Cluster for Leader {
 
         let mut warnings = BTreeMap::new();
         for lost in finding.await.unwrap_or_default() {
+            // Warn the route that loses the requests, and also an unprotected route that takes
+            // them.
             for route in lost.open_route.iter().chain([&lost.route]) {
                 warnings
                     .entry(route.clone())

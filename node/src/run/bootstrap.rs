@@ -235,17 +235,20 @@ impl Runner {
                 DiscoveryRound::Joined => return,
                 DiscoveryRound::MemberRefused => false,
                 DiscoveryRound::NoMember { without_cluster } => {
+                    // The count lacks this node, with which it is more than half.
                     without_cluster >= settings.join.len() / 2
                 }
             };
-            // A cluster that has moved to other addresses calls this node.
-            let is_uncalled = began.elapsed() >= join::LISTEN_TIME && calls.caller().is_none();
+            // An existing cluster that has moved to other addresses would connect to this node. So
+            // listen for such a call before forming a new cluster.
+            let has_heard_no_cluster =
+                began.elapsed() >= join::LISTEN_TIME && calls.caller().is_none();
 
             if may_form && calls.may_have_missed_call() {
                 tracing::warn!(
                     "no cluster is formed while a flood on the peer port may hide an existing one"
                 );
-            } else if may_form && is_uncalled && has_majority {
+            } else if may_form && has_heard_no_cluster && has_majority {
                 match self.bootstrap_init().await {
                     Ok(()) => return,
                     Err(error) => tracing::warn!(%error, "no cluster was formed yet"),
@@ -260,10 +263,11 @@ impl Runner {
     fn is_designated_founder(&self) -> bool {
         let settings = &self.node.settings;
         let first = settings.join.first();
-        settings.bootstrap == Bootstrap::Auto && first.is_some_and(|address| self.is_own(address))
+        settings.bootstrap == Bootstrap::Auto
+            && first.is_some_and(|address| self.is_own_address(address))
     }
 
-    fn is_own(&self, address: &str) -> bool {
+    fn is_own_address(&self, address: &str) -> bool {
         self.node.settings.advertise.as_deref() == Some(address)
     }
 
@@ -276,7 +280,7 @@ impl Runner {
         let mut without_cluster = 0;
         let mut has_found_member = false;
         for address in caller.iter().chain(configured).chain(former_members) {
-            if self.is_own(address) {
+            if self.is_own_address(address) {
                 continue;
             }
             let Err(error) = self.join_through(address, &invitation, None).await else {
@@ -284,6 +288,7 @@ impl Runner {
             };
 
             tracing::info!(%error, address, "not joined yet");
+            // A node that is in no cluster answers `NotFound`.
             if error.code() == Code::NotFound {
                 without_cluster += 1;
             } else if matches!(error, identity::Error::Refused { .. }) {

@@ -181,8 +181,8 @@ impl Runner {
 
     /// Stores a new cluster. The identity comes last, because a start resumes once it exists.
     fn store_founding(&self, founded: &identity::Founded) -> Result<(), Error> {
-        // Kept until the change is committed: a crash before that must not lose the CA's key or the
-        // pepper.
+        // Kept until the change is committed: a crash before that must not lose the cluster's
+        // secrets, such as the CA's key.
         identity::write_file(&self.node.data, FORMING_FILE, &founded.change)?;
 
         let settings = &self.node.settings;
@@ -231,7 +231,8 @@ impl Runner {
         let peer = self.node.settings.peer;
         let mut addresses = Resolver::system().resolve(member).await.ok()?;
 
-        // Gossip needs addresses of the family of its socket.
+        // Prefer the address family of the peer socket, which gossip needs. An IPv4 socket can't
+        // use IPv6 addresses at all.
         addresses.sort_by_key(|address| address.is_ipv4() != peer.is_ipv4());
         let own_ip = addresses
             .into_iter()
