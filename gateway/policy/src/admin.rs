@@ -72,7 +72,7 @@ impl Failure {
 /// Resolves to the body of a response, in JSON.
 type PendingResponse = BoxFuture<'static, Result<Vec<u8>, Failure>>;
 /// Parses the parameters and the body of a request, and starts the handler.
-type Start = dyn Fn(
+type ErasedHandler = dyn Fn(
         Arc<dyn Cluster>,
         Box<dyn AdminCaller>,
         &Value,
@@ -86,7 +86,7 @@ pub struct Endpoint {
     /// The method, the path, the role and the schemas.
     pub signature: Signature,
     /// The type-erased handler.
-    pub start: Box<Start>,
+    pub start: Box<ErasedHandler>,
 }
 
 impl Endpoint {
@@ -96,7 +96,7 @@ impl Endpoint {
         O: Operation<Response: Serialize>,
         F: Future<Output = Result<O::Response, Failure>> + Send + 'static,
     {
-        let start: Box<Start> = Box::new(move |cluster, caller, parameters, body| {
+        let start: Box<ErasedHandler> = Box::new(move |cluster, caller, parameters, body| {
             let parameters = api::read_parameters(parameters)?;
             let body = O::Body::read(body)?;
             let response = handler(Call {

@@ -33,6 +33,11 @@ use crate::{
     cluster::{Cluster, ControlPlane},
 };
 
+/// The paths of all routes that policies add begin with this, as in `/.well-known`.
+const POLICY_PATH_PREFIX: &str = "/.";
+/// The path for parsing a config whose errors are ignored, because `build` reports them.
+const UNUSED_ERROR_PATH: &str = "";
+
 /// The policy types of a data plane, in the order in which they run. A catalog has no state, and is
 /// cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -100,7 +105,7 @@ impl Registration {
             },
             build: spec::build::<T>,
             review: |policy, review| {
-                if let Ok(spec) = spec::parse::<T>("", policy) {
+                if let Ok(spec) = spec::parse::<T>(UNUSED_ERROR_PATH, policy) {
                     T::review(&spec, review);
                 }
             },
@@ -111,7 +116,7 @@ impl Registration {
             schema: spec::schema::<T>,
             object_schema: OnceLock::new(),
             references: |policy| {
-                let spec = spec::parse::<T>("", policy).ok()?;
+                let spec = spec::parse::<T>(UNUSED_ERROR_PATH, policy).ok()?;
                 Some(T::references(&spec))
             },
             credentials: |name, policy| {
@@ -141,7 +146,9 @@ impl Catalog {
             T::NAME
         );
         assert!(
-            T::PATHS.iter().all(|path| path.starts_with("/.")),
+            T::PATHS
+                .iter()
+                .all(|path| path.starts_with(POLICY_PATH_PREFIX)),
             "paths of {} must begin with /.",
             T::NAME
         );
@@ -167,6 +174,7 @@ impl Catalog {
     fn can_add_log_field(&self, name: &str) -> bool {
         let is_valid =
             !name.is_empty() && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'_'));
+        // Sinks get the request headers in a member `headers`, which is not a `Field`.
         let is_taken = Field::from_name(name).is_some()
             || name == "headers"
             || self.log_fields.iter().any(|field| field.name() == name);
@@ -175,10 +183,10 @@ impl Catalog {
 
     /// Returns the name, example and schema of each type, for the schema of a config.
     pub fn schemas(&self) -> Vec<schema::PolicyType> {
-        let describe = |kind: &Registration| schema::PolicyType {
-            name: kind.name,
-            example: kind.example,
-            schema: kind.schema,
+        let describe = |policy_type: &Registration| schema::PolicyType {
+            name: policy_type.name,
+            example: policy_type.example,
+            schema: policy_type.schema,
         };
         self.iter().map(describe).collect()
     }
@@ -186,15 +194,16 @@ impl Catalog {
     /// Collects the control plane parts of all types. `state` comes from the running data plane.
     pub fn connect(&self, state: &StateMap, cluster: &Arc<dyn Cluster>) -> ControlPlane {
         let mut control = ControlPlane::default();
-        for kind in self.iter() {
-            (kind.connect)(state, cluster, &mut control);
+        for policy_type in self.iter() {
+            (policy_type.connect)(state, cluster, &mut control);
         }
         control
     }
 
     /// Returns the operations that the types add to the admin API.
     pub fn endpoints(&self) -> impl Iterator<Item = Endpoint> {
-        self.iter().flat_map(|kind| (kind.endpoints)())
+        self.iter()
+            .flat_map(|policy_type| (policy_type.endpoints)())
     }
 
     /// Returns the fields that the types add to log lines.
@@ -210,26 +219,29 @@ impl Catalog {
     /// True if a path can belong to a route of a policy.
     #[inline]
     pub fn has_path(&self, path: &str) -> bool {
-        path.starts_with("/.")
+        // The common prefix rules out most paths without a search.
+        path.starts_with(POLICY_PATH_PREFIX)
             && self
                 .iter()
-                .flat_map(|kind| kind.paths)
+                .flat_map(|policy_type| policy_type.paths)
                 .any(|prefix| path.starts_with(prefix))
     }
 
     /// Returns the type with this name.
     pub fn get(&self, name: &str) -> Option<&Registration> {
-        self.iter().find(|kind| kind.name == name)
+        self.iter().find(|policy_type| policy_type.name == name)
     }
 }
 
 impl PolicyCatalog for Catalog {
     fn references(&self, policy: &model::Policy) -> Option<Vec<Reference>> {
-        let kind = self.get(&policy.kind)?;
-        let mut references = (kind.references)(policy)?;
+        let policy_type = self.get(&policy.kind)?;
+        let mut references = (policy_type.references)(policy)?;
 
+        // Add the secrets that the policy's expressions name, as in `secret('NAME')`.
         let fields = policy.body.clone().into();
-        for reference in model::expressions::secret_references(kind.object_schema(), &fields) {
+        for reference in model::expressions::secret_references(policy_type.object_schema(), &fields)
+        {
             if !references.contains(&reference) {
                 references.push(reference);
             }

@@ -12,7 +12,9 @@ use crate::caller::CallerFact;
 /// What a policy reads, adds and removes. Other policies and the proxy derive their behavior from
 /// this, so that none of them must know the policy's type.
 ///
-/// With the default, all changes of the policy count as personal. See [`complete`](Self::complete).
+/// A change is *personal* if it may differ between clients, so that a shared cache must not serve
+/// its result to others. With the default, all changes of the policy count as personal. See
+/// [`complete`](Self::complete).
 #[derive(Debug, Clone, Default)]
 pub struct Declaration {
     /// True if the other fields cover everything by which the policy's changes differ between

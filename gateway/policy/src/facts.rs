@@ -14,7 +14,7 @@ use self::variables::{FACTS, Fact, fact};
 pub use decision::Decision;
 pub use request::{FactSet, Params, RequestCopy, RequestView};
 
-static HEAD: LazyLock<Scope> = LazyLock::new(|| {
+static HEAD_SCOPE: LazyLock<Scope> = LazyLock::new(|| {
     let mut scope = Scope::new().request();
     for (name, fact) in FACTS {
         if matches!(fact, Fact::Caller(_) | Fact::Now) {
@@ -23,23 +23,24 @@ static HEAD: LazyLock<Scope> = LazyLock::new(|| {
     }
     scope
 });
-static REQUEST: LazyLock<Scope> = LazyLock::new(|| HEAD.clone().value("body"));
-static BODY: LazyLock<Scope> = LazyLock::new(|| HEAD.clone().value("body").value("raw_body"));
+static REQUEST_SCOPE: LazyLock<Scope> = LazyLock::new(|| HEAD_SCOPE.clone().value("body"));
+static BODY_SCOPE: LazyLock<Scope> =
+    LazyLock::new(|| HEAD_SCOPE.clone().value("body").value("raw_body"));
 
 /// Returns the variables for an expression about a request whose body is not read.
 pub fn head_scope() -> &'static Scope {
-    &HEAD
+    &HEAD_SCOPE
 }
 
 /// Returns the variables for an expression about a request.
 pub fn request_scope() -> &'static Scope {
-    &REQUEST
+    &REQUEST_SCOPE
 }
 
 /// Returns the variables for a decision that may use `body` and `raw_body`. They have values after
 /// [`Exchange::load_body`](crate::Exchange::load_body).
 pub fn body_scope() -> &'static Scope {
-    &BODY
+    &BODY_SCOPE
 }
 
 /// Returns the value of a response header. Several lines become one, separated by commas.
@@ -52,6 +53,7 @@ pub fn header(headers: &HeaderMap, name: &str) -> Option<Value> {
         .map(|value| String::from_utf8_lossy(value.as_bytes()))
         .peekable();
     if name.eq_ignore_ascii_case("set-cookie") {
+        // A missing header is `None`, and not an empty list.
         lines.peek()?;
         return Some(lines.collect());
     }

@@ -1,5 +1,6 @@
-//! A policy as the chain runs it. This wrapper does what all policy types have in common: it
-//! names the policy, counts its decisions, and applies shadow mode. See ADR 0085.
+//! A policy as the chain of a route runs it. This wrapper does what all policy types have in
+//! common: it names the policy, counts its decisions, and applies shadow mode, in which a refusal
+//! is counted but the request passes. See ADR 0085.
 
 use std::sync::Arc;
 
@@ -30,15 +31,16 @@ pub struct CompiledPolicy {
     is_counted: bool,
     /// True for a type that checks callers, whose refusals are also counted by reason.
     counts_reasons: bool,
-    /// True if caches learn only from a comparison what the policy changes in a request.
-    is_compared: bool,
+    /// True if the declaration does not tell caches how the policy changes a request. The chain
+    /// then compares the request with a [`Snapshot`] from before the policy.
+    needs_snapshot: bool,
 }
 
 impl CompiledPolicy {
-    /// `kind` is `None` for a type that a release has removed.
+    /// `policy_type` is `None` for a type that a release has removed.
     pub(super) fn new(
         inner: Arc<dyn Policy>,
-        kind: Option<&Registration>,
+        policy_type: Option<&Registration>,
         context: BuildContext<'_>,
     ) -> Self {
         let mut declaration = inner.declare();
@@ -49,19 +51,21 @@ impl CompiledPolicy {
             declaration.body_bytes_max = None;
         }
 
-        // A cache reads the dependence only of later policies.
-        let is_before_cache = kind.is_some_and(|kind| kind.stage < Stage::Cache);
+        // A cache reads the declared dependence only of the policies after it.
+        let is_before_cache =
+            policy_type.is_some_and(|policy_type| policy_type.stage < Stage::Cache);
         let has_unseen_dependence = is_before_cache && declaration.dependence != Dependence::None;
         Self {
             name: context.name.clone(),
             inner,
-            is_compared: !declaration.is_complete || has_unseen_dependence,
+            needs_snapshot: !declaration.is_complete || has_unseen_dependence,
             declaration,
             stats: context.stats.clone(),
             is_shadow: context.is_shadow,
-            is_counted: kind.is_some_and(|kind| kind.shadow != Shadow::Absent),
-            counts_reasons: kind
-                .is_some_and(|kind| matches!(kind.stage, Stage::Authenticate | Stage::Authorize)),
+            is_counted: policy_type.is_some_and(|policy_type| policy_type.shadow != Shadow::Absent),
+            counts_reasons: policy_type.is_some_and(|policy_type| {
+                matches!(policy_type.stage, Stage::Authenticate | Stage::Authorize)
+            }),
         }
     }
 
@@ -105,7 +109,8 @@ impl CompiledPolicy {
     /// need.
     #[inline]
     pub fn snapshot(&self, exchange: &Exchange<'_>) -> Option<Box<Snapshot>> {
-        self.is_compared.then(|| Box::new(Snapshot::take(exchange)))
+        self.needs_snapshot
+            .then(|| Box::new(Snapshot::take(exchange)))
     }
 
     /// Lets this policy decide in place of the running one, as `any-of` does with its members. This
@@ -122,15 +127,15 @@ impl CompiledPolicy {
     /// shadow mode. A verdict that waits is returned unchanged.
     ///
     /// # Errors
-    /// The refusal in `decided`, unless shadow mode lets the request pass.
+    /// The refusal in `decision`, unless shadow mode lets the request pass.
     pub fn conclude(
         &self,
-        decided: Result<Verdict, Refusal>,
+        decision: Result<Verdict, Refusal>,
         exchange: &mut Exchange<'_>,
     ) -> Result<Verdict, Refusal> {
-        let refused = match &decided {
+        let refusal_reason = match &decision {
             Ok(Verdict::Wait(_) | Verdict::ReadBody(_) | Verdict::ReadBodyThen(..)) => {
-                return decided;
+                return decision;
             }
             Ok(Verdict::Pass | Verdict::Respond(_)) => None,
             Ok(Verdict::Deny(reason, _)) | Err(Refusal { reason, .. }) => Some(*reason),
@@ -140,12 +145,12 @@ impl CompiledPolicy {
         let (decider, stats) = match &counting {
             Counting::Own if self.is_counted => (&self.name, &self.stats),
             Counting::Delegate(name, stats) => (name, stats),
-            Counting::Own | Counting::Exempt => return decided,
+            Counting::Own | Counting::Exempt => return decision,
         };
 
-        let Some(reason) = refused else {
+        let Some(reason) = refusal_reason else {
             stats.admit();
-            return decided;
+            return decision;
         };
         stats.refuse(self.is_shadow);
         if self.counts_reasons {
@@ -153,13 +158,13 @@ impl CompiledPolicy {
         }
 
         if self.is_shadow {
-            self.pass_refused(exchange, decider, reason, decided.as_ref().err());
+            self.pass_refused(exchange, decider, reason, decision.as_ref().err());
             return Ok(Verdict::Pass);
         }
         if self.declaration.refunds_earlier_limits {
             exchange.hooks.refund(exchange.rates);
         }
-        decided
+        decision
     }
 
     /// Prepares a request that passes only because of shadow mode. The target and later policies
@@ -179,10 +184,10 @@ impl CompiledPolicy {
         exchange.hooks.notes.remove::<RefusalCause>();
         exchange.remove_headers(&self.declaration.identity_headers);
 
-        let revoked = exchange
+        let removed_caller = exchange
             .caller
             .take_if(|caller| caller.found_by.as_ref() == Some(decider));
-        if revoked.is_some() {
+        if removed_caller.is_some() {
             exchange.headers.remove(CONSUMER_HEADER);
             // The policy may have removed the credential, but the request is not anonymous.
             let changes: &mut PersonalChanges = exchange.hooks.notes.get_or_insert_default();

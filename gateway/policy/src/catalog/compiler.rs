@@ -68,9 +68,13 @@ impl<'a> Compiler<'a> {
     /// # Errors
     /// The type is unknown, or the policy's config has errors.
     pub fn build(self, name: &Name, policy: &model::Policy) -> CompileResult {
-        let kind = self.catalog.get(&policy.kind);
-        if kind.is_none() && !model::removed::is_policy_type(&policy.kind) {
-            let type_names: Vec<&str> = self.catalog.iter().map(|kind| kind.name).collect();
+        let policy_type = self.catalog.get(&policy.kind);
+        if policy_type.is_none() && !model::removed::is_policy_type(&policy.kind) {
+            let type_names: Vec<&str> = self
+                .catalog
+                .iter()
+                .map(|policy_type| policy_type.name)
+                .collect();
             let message = document::unknown_word(&policy.kind, &type_names);
             return Err(vec![Violation {
                 path: format!("policies.{name}.type"),
@@ -89,13 +93,13 @@ impl<'a> Compiler<'a> {
             fields: &policy.body,
             compiler: &self,
         };
-        let inner: Arc<dyn Policy> = match kind {
-            Some(kind) => {
-                let build = || (kind.build)(policy, kind.object_schema(), context);
+        let inner: Arc<dyn Policy> = match policy_type {
+            Some(policy_type) => {
+                let build = || (policy_type.build)(policy, policy_type.object_schema(), context);
                 panics::with_label("policy", || name.as_str(), build)?
             }
             None => Arc::new(RemovedPolicy),
         };
-        Ok(Arc::new(CompiledPolicy::new(inner, kind, context)))
+        Ok(Arc::new(CompiledPolicy::new(inner, policy_type, context)))
     }
 }

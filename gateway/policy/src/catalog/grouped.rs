@@ -43,11 +43,11 @@ impl GroupedPolicy {
     pub fn build(
         name: &Name,
         policy: &model::Policy,
-        before: Option<&Self>,
+        previous: Option<&Self>,
         compiler: Compiler<'_>,
     ) -> Result<Self, Vec<Violation>> {
         let base_compiler = Compiler {
-            previous_stats: before.map(|before| before.base.stats()),
+            previous_stats: previous.map(|previous| previous.base.stats()),
             ..compiler
         };
         let base = base_compiler.build(name, policy)?;
@@ -61,7 +61,7 @@ impl GroupedPolicy {
                 Some(entry.changed)
             })
             .collect();
-        let version = |overrides: Option<&Map<String, Value>>| {
+        let compute_version = |overrides: Option<&Map<String, Value>>| {
             let inputs = serde_json::to_vec(&(policy, &revisions, overrides)).unwrap_or_default();
             changed_body::version(&inputs)
         };
@@ -75,20 +75,23 @@ impl GroupedPolicy {
             if let Some(fields) = entry.spec.policies.get(name) {
                 let variant = Variant {
                     policy: build_override(name, policy, group, fields, variant_compiler)?,
-                    version: version(Some(fields)),
+                    version: compute_version(Some(fields)),
                 };
                 by_group.insert(group.clone(), variant);
             }
         }
 
-        // The group, and so the variant, is known only after authentication.
+        // A limit with variants can't run early: the caller's group is known only after
+        // authentication.
         let runs_early = base.declaration().is_early_limit && by_group.is_empty();
         let stage = match compiler.catalog.get(&policy.kind) {
-            Some(kind) if !runs_early => kind.stage,
-            _ => Stage::EarlyLimit,
+            Some(_) if runs_early => Stage::EarlyLimit,
+            Some(policy_type) => policy_type.stage,
+            // A policy of a removed type refuses all requests, and needs no caller for that.
+            None => Stage::EarlyLimit,
         };
         Ok(Self {
-            version: version(None),
+            version: compute_version(None),
             base,
             by_group,
             stage,
@@ -174,6 +177,7 @@ pub fn build_override(
     };
     let mut result = compiler.build(name, &with_overrides(policy, fields));
     if let Err(violations) = &mut result {
+        // Report the errors at the group, whose override has caused them.
         let policy_path = format!("policies.{name}");
         for violation in violations {
             if let Some(field_path) = violation.path.strip_prefix(&policy_path) {

@@ -40,8 +40,8 @@ pub trait PolicyType: 'static {
     const OVERRIDABLE: &'static [&'static str] = &[];
     /// True if steps of a composition can have such policies.
     const IS_FOR_STEPS: bool = false;
-    /// Set if a route can have at most one policy of all types with the same text. It continues the
-    /// message "has more than one policy", as in "of type cache".
+    /// Set if a route can have at most one such policy. Types with the same text exclude each other
+    /// too. The text completes the error message: "has more than one policy *of type cache*".
     const ONE_PER_ROUTE: Option<&'static str> = None;
     /// True if such policies need [`Exchange::received`](crate::Exchange::received).
     const READS_RECEIVED_REQUEST: bool = false;

@@ -1,4 +1,7 @@
 //! Runs an expression that decides about a request in every [`Reading`] of the request.
+//!
+//! A reading is one way in which a target may interpret a request: in `?role=user&role=admin`, some
+//! servers see the first value, and others the last. A decision holds only if all readings agree.
 
 use expression::{COST_ON_WORKER, Facts, Failure, Name, Program, Value};
 use gateway_core::message::{
@@ -27,7 +30,7 @@ pub struct Decision<'r> {
     request: RequestView<'r>,
     method: &'r str,
     /// True if only the path's fully normalised spelling is used.
-    has_plain_path: bool,
+    uses_decoded_path: bool,
     reading: Reading,
 }
 
@@ -39,7 +42,7 @@ impl<'r> Decision<'r> {
             program,
             request,
             method,
-            has_plain_path: false,
+            uses_decoded_path: false,
             reading: Reading::default(),
         }
     }
@@ -50,28 +53,31 @@ impl<'r> Decision<'r> {
     /// The result differs between the readings of the request. The inner error is a failure of the
     /// expression itself.
     pub fn condition(&mut self, facts: &dyn Facts, cost_max: u64) -> UnambiguousResult<bool> {
-        self.agree(facts, cost_max, |program, facts, cost_max| {
+        self.run_in_all_readings(facts, cost_max, |program, facts, cost_max| {
             program.run_condition(facts, cost_max)
         })
     }
 
     /// Runs the expression in each reading, and returns the result if all readings agree.
-    fn agree<T: PartialEq>(
+    fn run_in_all_readings<T: PartialEq>(
         &mut self,
         facts: &dyn Facts,
         cost_max: u64,
         run: impl Fn(&Program, &dyn Facts, u64) -> Result<T, Failure>,
     ) -> UnambiguousResult<T> {
         let first = run(self.program, &self.reading_facts(facts), cost_max);
-        check_members(&first)?;
+        reject_ambiguous_body(&first)?;
         if has_failed_with(&first, expression::Reason::Cost) {
+            // Further readings would only spend more on an expression that is already too
+            // expensive.
             return Ok(first);
         }
 
         while self.reading.advance()? {
             let cost_share = cost_max / (self.reading.count() as u64).div_ceil(FULL_COST_READINGS);
             let result = run(self.program, &self.reading_facts(facts), cost_share);
-            check_members(&result)?;
+            reject_ambiguous_body(&result)?;
+            // Two failures agree, whatever their reasons.
             if result.as_ref().ok() != first.as_ref().ok() {
                 return Err(self.reading.ambiguous());
             }
@@ -90,6 +96,8 @@ impl<'r> Decision<'r> {
     /// Returns the string literals that look like path fragments, such as `'/admin'`, `':drop'` and
     /// `'.php'`. For a regular expression, only the literal prefix after `^` counts.
     fn path_literals(&self) -> SmallVec<[&str; 8]> {
+        // Splitting at quotes also yields the code between the literals. The filter drops most of
+        // it.
         self.program
             .text()
             .split(['\'', '"'])
@@ -113,7 +121,7 @@ fn has_failed_with<T>(result: &Result<T, Failure>, reason: expression::Reason) -
 }
 
 /// Fails if a run has used an ambiguous member of the body.
-fn check_members<T>(result: &Result<T, Failure>) -> Result<(), Ambiguous> {
+fn reject_ambiguous_body<T>(result: &Result<T, Failure>) -> Result<(), Ambiguous> {
     if has_failed_with(result, expression::Reason::Ambiguous) {
         return Err(Ambiguous::in_body(
             "a member of the body is there twice, or in another case",
@@ -135,9 +143,9 @@ impl Exchange<'_> {
             reading,
             ..Decision::new(program, self.view())
         };
-        let agreed = decision.condition(&ExchangeFacts::new(self), self.cost_max(program));
+        let outcome = decision.condition(&ExchangeFacts::new(self), self.cost_max(program));
         self.withhold_trailers(&mut decision.reading);
-        agreed
+        outcome
     }
 
     /// Evaluates an expression that determines how the request is counted, and converts its value.
@@ -154,21 +162,23 @@ impl Exchange<'_> {
     ) -> Result<Option<T>, Ambiguous> {
         let reading = Reading::new(self.body.is_some());
         let mut decision = Decision {
-            has_plain_path: true,
+            uses_decoded_path: true,
             reading,
             ..Decision::new(program, self.view())
         };
         let facts = ExchangeFacts::new(self);
-        let agreed = decision.agree(
+        let outcome = decision.run_in_all_readings(
             &facts,
             self.cost_max(program),
             |program, facts, cost_max| match program.run(facts, cost_max) {
+                // Such a failure refuses the request. Any other failure only means that there is no
+                // value.
                 Err(failure) if is_caused_by_body(&failure, program) => Err(failure),
                 result => Ok(result.ok().and_then(&convert)),
             },
         );
         self.withhold_trailers(&mut decision.reading);
-        agreed?.map_err(|_| Ambiguous::in_body("the body has too many parts to be counted"))
+        outcome?.map_err(|_| Ambiguous::in_body("the body has too many parts to be counted"))
     }
 
     /// Returns the cost limit, which grows with the body if the expression uses the body.
@@ -241,13 +251,13 @@ impl Facts for ReadingFacts<'_, '_> {
         let Decision {
             request,
             method,
-            has_plain_path,
+            uses_decoded_path,
             reading,
             ..
         } = self.decision;
         let text = match fact(name) {
             Some(Fact::Method) => reading.method(method, request.query, request.headers),
-            Some(Fact::Path) if *has_plain_path => path::fully_decoded(request.path),
+            Some(Fact::Path) if *uses_decoded_path => path::fully_decoded(request.path),
             Some(Fact::Path) => reading.path(request.path, &self.decision.path_literals()),
             _ => return self.facts.value(name),
         };

@@ -103,11 +103,11 @@ impl RequestView<'_> {
 
     /// Returns the port of the URL that the client requested.
     fn port(&self) -> u16 {
-        let named = self
+        let explicit_port = self
             .authority()
             .rsplit_once(':')
             .and_then(|(_, port)| port.parse().ok());
-        named.unwrap_or(if self.scheme == "https" { 443 } else { 80 })
+        explicit_port.unwrap_or(if self.scheme == "https" { 443 } else { 80 })
     }
 
     /// Returns a header, a cookie, a query parameter or a variable of the path, in the first
@@ -202,7 +202,8 @@ impl RequestView<'_> {
     }
 }
 
-/// Which of the request parts that are expensive to copy some expressions read.
+/// The parts of a request that a set of expressions reads, so that [`RequestCopy`] can skip the
+/// others. Parts that are cheap to copy are not listed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct FactSet {
     host: bool,

@@ -74,7 +74,8 @@ pub(super) const FACTS: [(&str, Fact); 25] = [
     ("response.headers", Fact::ResponseHeaders),
 ];
 
-/// Returns the fact for a variable. Scopes omit some variables, so the index is only a hint.
+/// Returns the fact for a variable. Its index in its scope is usually its index in [`FACTS`]. But a
+/// scope may omit variables, so a mismatch falls back to a search.
 pub(super) fn fact(name: &Name) -> Option<Fact> {
     if let Some((text, fact)) = FACTS.get(name.index())
         && *text == name.as_str()
@@ -90,5 +91,6 @@ pub fn request_facts() -> impl Iterator<Item = Fact> {
     FACTS
         .iter()
         .map(|(_, fact)| *fact)
+        // The variables of responses begin here.
         .take_while(|fact| *fact != Fact::Status)
 }

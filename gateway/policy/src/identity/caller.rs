@@ -126,10 +126,10 @@ impl<'a> Caller<'a> {
 
     /// Returns the value of a member of `caller`, or `None` if it is unknown.
     pub fn fact(&self, fact: CallerFact) -> Option<Value> {
-        let name = |name: &Name| Value::from(name.as_str());
+        let name_to_value = |name: &Name| Value::from(name.as_str());
         match fact {
-            CallerFact::Consumer => self.consumer.as_ref().map(name),
-            CallerFact::Groups => Some(self.groups.iter().map(name).collect()),
+            CallerFact::Consumer => self.consumer.as_ref().map(name_to_value),
+            CallerFact::Groups => Some(self.groups.iter().map(name_to_value).collect()),
             CallerFact::Key => self.key.as_deref().map(Value::from),
             CallerFact::Issuer => self.claim("iss"),
             CallerFact::Subject => self.claim("sub"),
@@ -163,7 +163,7 @@ impl AccessToken {
         let issued_at = Timestamp::from_secs(issued_s as u64);
         let groups = revocations::groups(&claims, issuer);
         Self {
-            scopes: scopes(&claims),
+            scopes: read_scopes(&claims),
             issued_at,
             groups,
             rotating_key: None,
@@ -201,7 +201,7 @@ pub fn without_unverified(mut claims: Value) -> Value {
 
 /// Returns the scopes: a space-separated string (RFC 8693, section 4.2), or a list for some
 /// providers.
-fn scopes(claims: &Value) -> Box<[Box<str>]> {
+fn read_scopes(claims: &Value) -> Box<[Box<str>]> {
     let Some(value) = claims.member("scope").or_else(|| claims.member("scp")) else {
         return Box::default();
     };

@@ -42,7 +42,7 @@ impl HiddenCredentials {
         self.headers.retain(|(name, _)| !names.contains(name));
     }
 
-    /// Returns the value of a hidden header. Cookies are no such header.
+    /// Returns the value of a hidden header other than `Cookie`.
     pub fn header(&self, name: &str) -> Option<&[u8]> {
         self.headers
             .iter()
@@ -55,7 +55,7 @@ impl HiddenCredentials {
         matcher::parameter(Some(&self.query), name)
     }
 
-    /// Returns all hidden values, which only equal requests have in common.
+    /// Returns all hidden values, so that requests with different credentials can be told apart.
     pub fn values(&self) -> impl Iterator<Item = &[u8]> {
         let query = Some(self.query.as_bytes()).filter(|query| !query.is_empty());
         self.headers

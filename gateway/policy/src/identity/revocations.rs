@@ -19,19 +19,19 @@ pub fn token_group(issuer: &str, tokens: &RevokedTokens) -> TokenGroup {
 
 /// Returns all groups of tokens that a token with these claims belongs to.
 pub(super) fn groups(claims: &Value, issuer: &str) -> Box<[TokenGroup]> {
-    let text = |name: &str| Some(claims.member(name)?.to_text()?.into_owned());
-    let issuer = text("iss").unwrap_or_else(|| issuer.to_owned());
-    let client = text("client_id")
-        .or_else(|| text("azp"))
-        .or_else(|| text("appid"));
+    let claim = |name: &str| Some(claims.member(name)?.to_text()?.into_owned());
+    let issuer = claim("iss").unwrap_or_else(|| issuer.to_owned());
+    let client = claim("client_id")
+        .or_else(|| claim("azp"))
+        .or_else(|| claim("appid"));
     // Microsoft Entra calls the token id `uti`.
-    let id = text("jti").or_else(|| text("uti"));
+    let id = claim("jti").or_else(|| claim("uti"));
 
     let selectors = [
         Some(RevokedTokens::All),
         id.map(RevokedTokens::Token),
-        text("sid").map(RevokedTokens::Session),
-        text("sub").map(RevokedTokens::Subject),
+        claim("sid").map(RevokedTokens::Session),
+        claim("sub").map(RevokedTokens::Subject),
         client.map(RevokedTokens::Client),
     ];
     selectors

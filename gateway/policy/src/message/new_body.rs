@@ -37,6 +37,7 @@ impl ChangeVersion {
         headers.insert(header::ACCEPT_ENCODING, IDENTITY);
         // A delta (RFC 3229) does not have the members of the document at their paths.
         headers.remove("a-im");
+        // A date can't show that the transformation has changed since the client got its copy.
         headers.remove(header::IF_MODIFIED_SINCE);
         // ETags of other versions must not validate a stored copy. The proxy has restored
         // `If-Match`.
@@ -92,7 +93,8 @@ impl ChangeVersion {
     }
 
     /// Returns the weak ETag (RFC 9110, section 8.8.1) of the changed response. It encodes whether
-    /// the original was strong.
+    /// the original was strong: `"abc"` becomes `W/"abc;sVERSION"`, and `W/"abc"`
+    /// `W/"abc;wVERSION"`.
     fn changed_tag(self, tag: &str) -> Option<String> {
         let (strength, quoted) = match tag.strip_prefix("W/") {
             Some(quoted) => ('w', quoted),
@@ -107,10 +109,10 @@ impl ChangeVersion {
     fn original_tag(self, tag: &str) -> Option<String> {
         let quoted = tag.strip_prefix("W/").unwrap_or(tag);
         let opaque = quoted.strip_prefix('"')?.strip_suffix('"')?;
-        let (tag, version) = opaque.rsplit_once(';')?;
-        match version.as_bytes().split_first()? {
-            (b's', version) if version == self.0 => Some(format!("\"{tag}\"")),
-            (b'w', version) if version == self.0 => Some(format!("W/\"{tag}\"")),
+        let (original, mark) = opaque.rsplit_once(';')?;
+        match mark.as_bytes().split_first()? {
+            (b's', version) if version == self.0 => Some(format!("\"{original}\"")),
+            (b'w', version) if version == self.0 => Some(format!("W/\"{original}\"")),
             _ => None,
         }
     }

@@ -112,7 +112,7 @@ impl Exchange<'_> {
     /// Parses the buffered body, unless an earlier policy has parsed it.
     fn load_json(&mut self, bytes: Bytes, bytes_max: usize) -> Result<Option<Verdict>, Refusal> {
         check_encoding(self.headers, &bytes)?;
-        if self.parsed(&bytes).is_none() {
+        if self.cached_json(&bytes).is_none() {
             let memory = self
                 .memory
                 .reserve_for(self.client.single(), self.caller.is_some());
@@ -122,7 +122,7 @@ impl Exchange<'_> {
             self.parsed_body = ParsedBody::new(bytes.clone(), memory);
         }
 
-        match self.parsed(&bytes) {
+        match self.cached_json(&bytes) {
             Some(Ok(_)) => Ok(None),
             Some(Err(error)) => Err(invalid(format!("The body is not valid JSON: {error}."))),
             None => Err(no_memory()),
@@ -141,7 +141,7 @@ impl Exchange<'_> {
             return true;
         }
 
-        let is_parsed = matches!(self.parsed(&bytes), Some(Ok(_)));
+        let is_parsed = matches!(self.cached_json(&bytes), Some(Ok(_)));
         // A policy may have changed the headers since the body was parsed.
         is_parsed && check_encoding(self.headers, &bytes).is_ok()
     }
@@ -162,12 +162,13 @@ impl Exchange<'_> {
         if bytes.is_empty() {
             Some(Value::null())
         } else {
-            self.parsed(&bytes)?.as_ref().ok().cloned()
+            self.cached_json(&bytes)?.as_ref().ok().cloned()
         }
     }
 
-    /// Returns the result of parsing these very bytes, if they were parsed.
-    fn parsed(&self, bytes: &Bytes) -> Option<&Result<Value, InvalidJson>> {
+    /// Returns the result of parsing these bytes, if they were parsed. Pointers are compared, which
+    /// is cheap, and shows whether a policy has replaced the body since.
+    fn cached_json(&self, bytes: &Bytes) -> Option<&Result<Value, InvalidJson>> {
         let parsed = self.parsed_body.as_ref()?;
         (parsed.bytes.as_ptr_range() == bytes.as_ptr_range()).then_some(&parsed.json)
     }
@@ -194,6 +195,7 @@ fn parse_on_helper(bytes: Bytes, memory: Permit, bytes_max: usize) -> Verdict {
             .flatten();
         move |exchange: &mut Exchange<'_>| {
             exchange.parsed_body = Some(parsed.ok_or_else(no_memory)?);
+            // The body is already buffered, so this only has the policy called again.
             Ok(Verdict::ReadBody(bytes_max))
         }
     })
@@ -221,6 +223,7 @@ fn check_encoding(headers: &HeaderMap, body: &[u8]) -> Result<(), Refusal> {
 /// True if each charset that the `Content-Type` names gives the same text as UTF-8.
 fn decodes_as_utf8(content_type: &[u8], body: &[u8]) -> bool {
     let content_type = String::from_utf8_lossy(content_type).to_ascii_lowercase();
+    // Servers parse parameters differently, so every occurrence of the word counts.
     content_type.split("charset").skip(1).all(|rest| {
         let value = rest.split(';').next().unwrap_or_default();
         match value.trim_matches(['=', '"', ' ', '\t']) {

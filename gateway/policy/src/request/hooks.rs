@@ -37,12 +37,12 @@ pub struct Hooks {
     pub running: usize,
     /// See [`on_target_response`](Self::on_target_response).
     target: Option<Box<TargetHooks>>,
-    /// The number of hooks whose charges are final, because the request caused work after them.
+    /// The number of leading `responses` whose limits get no refund: see [`Self::settle_charges`].
     settled: usize,
     /// True once `headers` were added to the response.
     has_added_headers: bool,
-    /// If the response is shared with other callers: the number of hooks that apply only to this
-    /// caller's copy.
+    /// Set if the response is shared with other callers, as by a cache. This many leading
+    /// `responses` apply only to this caller's copy. The later ones change the shared response.
     per_caller_hooks: Option<usize>,
     /// The fields that policies add to the log line.
     pub log_fields: PolicyFields,
@@ -228,7 +228,8 @@ impl Hooks {
     }
 
     /// Refunds the charges of earlier limits that are not settled. Only a limit that refuses the
-    /// request calls this. Its response describes no other limit.
+    /// request calls this. The headers of the earlier limits are dropped, so that the response
+    /// describes only the refusing limit.
     pub(crate) fn refund(&mut self, rates: &RateLimits) {
         self.headers.clear();
         self.resources.clear();

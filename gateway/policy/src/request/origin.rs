@@ -39,6 +39,9 @@ fn is_own_origin(origin: &str, exchange: &Exchange<'_>) -> bool {
         }
         _ => return false,
     };
-    let own = forwarded::requested_authority(exchange.headers);
-    own.is_some_and(|own| own == authority || own.strip_suffix(default_port) == Some(authority))
+    // Browsers omit the default port in `Origin`, but `Host` may have it.
+    let requested = forwarded::requested_authority(exchange.headers);
+    requested.is_some_and(|requested| {
+        requested == authority || requested.strip_suffix(default_port) == Some(authority)
+    })
 }

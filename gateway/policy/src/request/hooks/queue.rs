@@ -71,8 +71,14 @@ impl HookQueue {
         std::mem::take(&mut self.resources)
     }
 
-    /// Takes the next hook. The registered headers are added to the response just before the first
-    /// hook that applies only to this caller's copy.
+    /// Takes the next hook, and adds the headers that are due before it to `response`. The order
+    /// is:
+    ///
+    /// 1. the hooks for the target's response,
+    /// 2. the hooks that change a response which is shared with other callers,
+    /// 3. the [added headers](Hooks::add_header),
+    /// 4. the hooks for this caller's copy,
+    /// 5. the [personal headers](Hooks::add_personal_header), in the call that returns `None`.
     pub fn next(&mut self, response: &mut Response<ResponseBody>) -> Option<Box<dyn ResponseHook>> {
         let target = self.target.as_mut();
         let target_hook = target.and_then(|target| target.responses.pop());
@@ -81,10 +87,10 @@ impl HookQueue {
             return Some(hook);
         }
 
-        let is_shared = self
+        let has_shared_hooks_left = self
             .per_caller_hooks
             .is_some_and(|count| count < self.responses.len());
-        if !is_shared && !self.has_added_headers {
+        if !has_shared_hooks_left && !self.has_added_headers {
             self.has_added_headers = true;
             self.add_headers(response);
         }
