@@ -102,7 +102,8 @@ impl Violations {
         }
     }
 
-    /// Adds a violation for each of the fields that is set. Its location begins with `prefix`.
+    /// Adds a violation for each field that is set. `fields` has the name of each field, and
+    /// whether it is set. The locations begin with `prefix`.
     fn refuse_fields(&mut self, prefix: &str, fields: &[(&str, bool)], message: &str) {
         for (field, _) in fields.iter().filter(|(_, is_set)| *is_set) {
             self.add(format_args!("{prefix}{field}"), message);
@@ -153,7 +154,8 @@ pub fn check_applied(
         }
         check_object(after, *kind, name, &mut violations);
 
-        // The other rules don't apply to controllers. In the Gateway API, all values are literal.
+        // The remaining rules don't apply to objects that a Kubernetes controller generates. In the
+        // Gateway API, all values are literal.
         if name.belongs_to_controller() {
             continue;
         }

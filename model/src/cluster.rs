@@ -72,7 +72,8 @@ pub struct Cluster {
     /// The members that the cluster has last removed by itself, newest first. They may join again.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub evicted: Vec<NodeId>,
-    /// Earlier peppers by their numbers. API keys that were issued with them are still valid.
+    /// Earlier peppers (see [`Founding::pepper`]) by their numbers. API keys that were issued with
+    /// them are still valid.
     pub old_peppers: BTreeMap<u32, Secret<String>>,
     /// The progress of ACME orders.
     pub orders: Orders,

@@ -61,15 +61,15 @@ impl Code {
     pub fn grpc_status(self) -> u8 {
         match self {
             Self::Ok => 0,
-            Self::Invalid => 3,
-            Self::Unauthenticated => 16,
-            Self::Denied => 7,
-            Self::NotFound => 5,
-            Self::Conflict => 10,
-            Self::Exhausted => 8,
-            Self::Unavailable => 14,
-            Self::Timeout => 4,
-            Self::Internal => 13,
+            Self::Invalid => 3,          // INVALID_ARGUMENT
+            Self::Unauthenticated => 16, // UNAUTHENTICATED
+            Self::Denied => 7,           // PERMISSION_DENIED
+            Self::NotFound => 5,         // NOT_FOUND
+            Self::Conflict => 10,        // ABORTED
+            Self::Exhausted => 8,        // RESOURCE_EXHAUSTED
+            Self::Unavailable => 14,     // UNAVAILABLE
+            Self::Timeout => 4,          // DEADLINE_EXCEEDED
+            Self::Internal => 13,        // INTERNAL
         }
     }
 

@@ -34,7 +34,8 @@ pub fn openapi<'a>(
 
     let mut components = schema::components(policies);
     for mut generator in [schemas.bodies, schemas.responses] {
-        for (name, schema) in generator.take_definitions(true) {
+        let apply_transforms = true;
+        for (name, schema) in generator.take_definitions(apply_transforms) {
             debug_assert!(
                 components.get(&name).is_none_or(|other| *other == schema),
                 "two types are named {name}"
@@ -59,7 +60,8 @@ pub fn openapi<'a>(
 }
 
 /// Returns the kinds of objects for which an operation is described. Each kind has its own path,
-/// because the schemas of the bodies differ.
+/// because the schemas of the bodies differ. An operation without `{kind}` has the one entry
+/// `None`.
 fn kinds(declaration: &Declaration) -> Vec<Option<Kind>> {
     if !declaration.is_in_path("kind") {
         return vec![None];
@@ -82,6 +84,7 @@ struct Schemas {
 }
 
 impl Schemas {
+    /// Returns the OpenAPI operation object, without its id.
     fn describe(&mut self, operation: &Signature, kind: Option<Kind>) -> Value {
         let declaration = &operation.declaration;
         let parameters = operation.parameter_schema();
@@ -102,6 +105,7 @@ impl Schemas {
         }
 
         let mut body = (operation.body)(&mut self.bodies).to_value();
+        // `NoBody` has the type `null`.
         if body["type"] != "null" {
             if let Some(kind) = kind {
                 body = json!({"$ref": format!("#/components/schemas/{}", schema::component(kind))});
@@ -123,6 +127,7 @@ impl Schemas {
 
         let mut schema = (operation.response)(&mut self.responses).to_value();
         if schema["type"] == "null" {
+            // The operation declares no response type, so its body is not described as JSON.
             schema = json!({"type": "string", "format": "binary"});
         } else if schema == true {
             // Client generators don't accept the schema `true`.
@@ -154,6 +159,7 @@ fn describe_parameters(declaration: &Declaration, schema: &Value) -> Vec<Value> 
     for (name, property) in schema["properties"].as_object().unwrap_or(&Map::new()) {
         let is_in_path = declaration.is_in_path(name);
         if is_in_path && name == "kind" {
+            // `path_for` has already filled in this placeholder.
             continue;
         }
         parameters.push(json!({
@@ -178,7 +184,8 @@ fn describe_parameters(declaration: &Declaration, schema: &Value) -> Vec<Value> 
                            quotes. If it is no longer the current one, the status is 412.";
         parameters.push(header("If-Match", description));
     }
-    if declaration.common.contains(&"message") && !declaration.creates_secret {
+    let is_write = declaration.common.contains(&"message");
+    if is_write && !declaration.creates_secret {
         let description =
             "A unique text of up to 128 characters, which makes it safe to repeat the request.";
         parameters.push(header("Idempotency-Key", description));
@@ -186,6 +193,7 @@ fn describe_parameters(declaration: &Declaration, schema: &Value) -> Vec<Value> 
     parameters
 }
 
+/// Derives an id from the method and path: `get` and `/v1/routes/{name}` give `get_routes_name`.
 fn operation_id(method: &str, path: &str) -> String {
     let mut words: Vec<&str> = path
         .split(['/', '{', '}', '.'])

@@ -45,6 +45,7 @@ pub trait Operation: Serialize + DeserializeOwned + JsonSchema + Send + Sync + '
 /// the statuses of a success, the type of the response, and fields of [`Declaration`].
 #[macro_export]
 macro_rules! operations {
+    // Expands to the first of one or two types, which gives an optional type its default.
     (@first $first:ty $(, $other:ty)?) => { $first };
     ($(
         $(#[$attribute:meta])*
@@ -163,9 +164,9 @@ impl Declaration {
         }
     }
 
-    /// Returns the maximum size of the body of a request for this path, in bytes. One operation
-    /// writes all kinds of objects, but only certificates need its limit, for their revocation
-    /// lists.
+    /// Returns the maximum size of the body of a request for this path, in bytes. The operation
+    /// that writes objects of any kind has a high limit. That limit applies only to certificates,
+    /// whose revocation lists can be large.
     pub fn body_bytes_max_at(&self, path: &str) -> usize {
         if self.is_in_path("kind") && !self.has_kind_at(path, Kind::Certificate) {
             return self.body_bytes_max.min(BODY_BYTES_MAX);
@@ -245,7 +246,7 @@ impl<T: Serialize + DeserializeOwned + JsonSchema + Send + Sync + 'static> Reque
     fn read(body: &[u8]) -> Result<Self, ReadBodyError> {
         let body = if body.is_empty() { &b"{}"[..] } else { body };
 
-        // The parser of documents would also accept YAML.
+        // Check the JSON syntax first, because `document::parse` would also accept YAML.
         serde_json::from_slice::<IgnoredAny>(body).map_err(ReadBodyError::Json)?;
         let text = std::str::from_utf8(body).map_err(ReadBodyError::JsonEncoding)?;
         let value =

@@ -140,6 +140,7 @@ impl Declaration {
             let segment = segments.next()?;
             match placeholder(pattern) {
                 Some(name @ "kind") => {
+                    // The path has the plural, but the parameter is deserialized from the singular.
                     let kind = Kind::ALL
                         .into_iter()
                         .find(|kind| kind.plural() == segment)?;
@@ -227,12 +228,12 @@ impl Signature {
     /// Returns the schema of all parameters, including the common ones. Its description is the
     /// summary of the operation.
     pub(super) fn parameter_schema(&self) -> Value {
-        let mut own = schema::inline(self.parameters);
+        let mut combined = schema::inline(self.parameters);
         let common = schema::inline(CommonParameters::json_schema);
         for &name in self.declaration.common {
-            own["properties"][name] = common["properties"][name].clone();
+            combined["properties"][name] = common["properties"][name].clone();
         }
-        own
+        combined
     }
 
     /// Decodes the parameters of a request. Returns the common ones, and the others as a JSON
@@ -247,10 +248,10 @@ impl Signature {
     ) -> Result<(CommonParameters, Value), ParameterError> {
         let schema = self.parameter_schema();
         let mut common = Map::new();
-        let mut own = Map::new();
+        let mut specific = Map::new();
         for (name, text) in path {
             let value = to_json(name, &text, &schema["properties"][name])?;
-            own.insert(name.to_owned(), value);
+            specific.insert(name.to_owned(), value);
         }
 
         for (name, text) in form_urlencoded::parse(query.as_bytes()) {
@@ -263,7 +264,7 @@ impl Signature {
             let values = if self.declaration.common.contains(&&*name) {
                 &mut common
             } else {
-                &mut own
+                &mut specific
             };
             let previous = values.insert(name.to_string(), value);
             if previous.is_some() {
@@ -272,10 +273,10 @@ impl Signature {
         }
 
         let mut required = items(&schema["required"]).filter_map(Value::as_str);
-        if let Some(name) = required.find(|name| !own.contains_key(*name)) {
+        if let Some(name) = required.find(|name| !specific.contains_key(*name)) {
             return Err(ParameterError::Missing(name.to_owned()));
         }
-        Ok((read_parameters(&common.into())?, own.into()))
+        Ok((read_parameters(&common.into())?, specific.into()))
     }
 
     fn describe_unknown(&self, name: &str, schema: &Value) -> ParameterError {
@@ -331,6 +332,7 @@ pub fn request_target<O: Operation>(operation: &O, common: &CommonParameters) ->
     write_target(&O::declaration(), [json!(operation), json!(common)])
 }
 
+/// Fills the placeholders in the path from two JSON objects. The other members become the query.
 fn write_target(declaration: &Declaration, parameters: [Value; 2]) -> String {
     let mut path = declaration.path.to_owned();
     let mut query = Vec::new();

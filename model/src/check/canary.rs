@@ -18,7 +18,9 @@ pub(super) fn check(route: &Route, violations: &mut Violations) {
     }
 
     let steps = &canary.steps;
-    if steps.last().is_some_and(|last| *last != 100) || !steps.is_sorted_by(|a, b| a < b) {
+    let has_wrong_end = steps.last().is_some_and(|last| *last != 100);
+    let is_rising = steps.is_sorted_by(|a, b| a < b);
+    if has_wrong_end || !is_rising {
         violations.add(
             "canary.steps",
             "must be rising percentages that end with 100, as [5, 25, 50, 100]",

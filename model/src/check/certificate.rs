@@ -40,6 +40,7 @@ fn check_dns(dns: &AcmeDns, violations: &mut Violations) {
 }
 
 fn check_dns_server(server: &str, dns: &AcmeDns, violations: &mut Violations) {
+    // `check_address` alone would also accept an SRV name, which has no port.
     if !server.contains(':') || text::check_address(server).is_err() {
         violations.add("acme.dns.server", "must be host:port, as 10.0.0.53:53");
     }
@@ -107,7 +108,7 @@ pub(super) fn check(certificate: &Certificate, violations: &mut Violations) {
     for (index, host) in certificate.hosts.iter().enumerate() {
         if let Err(error) = text::check_host_pattern(host) {
             violations.add(format!("hosts[{index}]"), error);
-        } else if host.parse::<std::net::Ipv4Addr>().is_ok() || host.starts_with('[') {
+        } else if text::is_ip_address(host) {
             violations.add(
                 format!("hosts[{index}]"),
                 "is an IP address, but clients only request certificates by name: use default: \

@@ -155,6 +155,7 @@ fn accepts_get(matching: &Match) -> bool {
 
 /// Checks that no name in expressions is ambiguous.
 fn check_names(compose: &Compose, route: &Route, violations: &mut Violations) {
+    // Each name in use, with a description of its owner for messages.
     let mut taken = BTreeMap::new();
     for (index, matching) in route.matches.iter().enumerate() {
         if let Some(PathMatch::Template(path)) = &matching.path {
@@ -240,6 +241,7 @@ fn check_step(location: &str, step: &Step, violations: &mut Violations) {
     }
     check_policies(&format!("{location}.policies"), &step.policies, violations);
     for name in step.headers.keys() {
+        // A step has no `request.host`, so it sets the host here.
         if name.eq_ignore_ascii_case("host") {
             continue;
         }

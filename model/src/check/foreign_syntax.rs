@@ -14,7 +14,7 @@ use crate::{
     template,
 };
 
-/// `/:id`, `{id}`, `<id>` and `/[id]`.
+/// Matches the path parameters of other routers: `/:id`, `{id}`, `<id>` and `/[id]`.
 static PLACEHOLDER: LazyLock<Regex> =
     LazyLock::new(|| compile(r"[/.-]:[A-Za-z_]|[{}<>]|/\[+[A-Za-z_.]+\]+(/|$)"));
 /// Anchors, classes, quantifiers and alternatives, and the `~` of nginx and Kong.
@@ -27,6 +27,12 @@ static GLOB_IN_REGEX: LazyLock<Regex> =
 /// `/:id` in a regex.
 static PLACEHOLDER_IN_REGEX: LazyLock<Regex> = LazyLock::new(|| compile("/:[A-Za-z_]+($|[$/(?])"));
 /// A part of the request in an expression, compared with a value that it practically never has.
+/// There is one alternative for each of these examples:
+///
+/// - `request.method == 'get'`
+/// - `request.address == '10.0.0.0/8'`
+/// - `request.path == '/admin/*'`
+/// - `request.query.page == 1`
 static FUTILE_COMPARISON: LazyLock<Regex> = LazyLock::new(|| {
     compile(
         r#"(?x) request\. (?:
@@ -89,6 +95,7 @@ pub fn is_method_wildcard(method: &str) -> bool {
 /// # Errors
 /// Names the right spelling if the path seems to be a pattern.
 pub fn check_literal(path: &str) -> Result<(), ForeignSyntaxError> {
+    // The path without a final wildcard such as `/*` or `/...`.
     let stem = path.trim_end_matches(['*', '.', '/']);
     let advice = if REGEX_SYNTAX.is_match(path) {
         "write a regular expression as `regex: /users/[0-9]+`. A `prefix` takes all paths below it"
@@ -134,6 +141,7 @@ pub fn check_regex(regex: &str) -> Result<(), ForeignSyntaxError> {
         return Ok(());
     }
 
+    // Recognizes `^/`, also when it is written as `^\/` or `^(/`.
     let has_start_anchor = regex
         .trim_start_matches("(?i)")
         .replace(['\\', '('], "")

@@ -30,7 +30,7 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
         );
     }
 
-    // A short interval must work with the default timeout.
+    // The default timeout is always accepted, so that users can set only a short interval.
     if active.timeout > active.interval.max(Active::default().timeout) {
         violations.add("health.active.timeout", "must be at most the interval");
     }

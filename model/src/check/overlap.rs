@@ -1,5 +1,8 @@
 //! Finds routes that take exactly the same requests or connections. The second route would never be
 //! used. Routes from Kubernetes are exempt, so that a route can move there without a gap.
+//!
+//! A claim is one combination of a route's hosts and matches. The config indexes all claims by
+//! hash, so a written route is only compared with the routes that have a claim with the same hash.
 
 use ahash::HashSet;
 
@@ -50,6 +53,7 @@ fn check_tcp_routes(after: &Config, change: &Change, violations: &mut Violations
     }
 }
 
+/// Returns the routes of this kind that the change writes, except for those of controllers.
 fn checked_names(change: &Change, kind: Kind) -> HashSet<&Name> {
     change
         .put_names(kind)
@@ -80,7 +84,7 @@ fn report_equal_tcp_claim(
     let Some(entry) = after.tcp_routes.get(other) else {
         return;
     };
-    if claims::tcp_route_claims(&entry.spec).any(|held| held == claim) {
+    if claims::tcp_route_claims(&entry.spec).any(|other_claim| other_claim == claim) {
         let TcpClaim { listener, host, .. } = claim;
         let message = format!(
             "matches the same connections as tcp_route {other}: listener {listener}, host {host}"
@@ -99,11 +103,11 @@ fn report_equal_claims(
     let Some(entry) = after.routes.get(other) else {
         return;
     };
-    let is_equal = |held: &Claim<'_>| {
-        held.hash == claim.hash
-            && held.host == claim.host
-            && held.scheme == claim.scheme
-            && claims::match_key(held.matching) == claims::match_key(claim.matching)
+    let is_equal = |other_claim: &Claim<'_>| {
+        other_claim.hash == claim.hash
+            && other_claim.host == claim.host
+            && other_claim.scheme == claim.scheme
+            && claims::match_key(other_claim.matching) == claims::match_key(claim.matching)
     };
     for _ in claims::route_claims(&entry.spec).filter(is_equal) {
         let (_, path) = claims::path_key(claim.matching);

@@ -68,8 +68,9 @@ pub(super) fn check_match(
 }
 
 fn check_template(path: &str, is_raw: bool) -> Result<(), String> {
-    let plain: String = path.chars().filter(|c| !"{}".contains(*c)).collect();
-    check_path(&plain.replace("...", "_"), is_raw)?;
+    // Check the characters of `/{id}/{rest...}` as if it were the plain path `/id/rest_`.
+    let without_braces: String = path.chars().filter(|c| !"{}".contains(*c)).collect();
+    check_path(&without_braces.replace("...", "_"), is_raw)?;
     template::parse(path)
         .map(drop)
         .map_err(|error| error.to_string())
@@ -146,7 +147,8 @@ pub(super) fn check_placeholders(text: &str, route: &Route) -> Result<(), String
         return Ok(());
     }
 
-    // `${1}` and `${id}` would be a dollar sign and an expression.
+    // Rewrite `${1}` and `${id}` to begin with `$1` and `$id`. Otherwise their braces would be
+    // removed as an expression.
     let literal = template::without_expressions(&text.replace("${", "$"));
     check_numbered_groups(&literal)
         .map_err(|error| format!("{error}, or %24 for a dollar sign"))?;
@@ -207,6 +209,7 @@ fn check_regex(regex: &str, is_raw: bool) -> Result<(), String> {
         return Ok(());
     };
     match PathMatches::from_hir(&parsed, is_raw) {
+        // It would match with `raw_path`.
         None if PathMatches::from_hir(&parsed, true).is_some() => Err(format!(
             "{regex:?} fits no path: double slashes, encoded slashes and encoded control \
              characters only occur in routes with raw_path"
@@ -251,11 +254,11 @@ impl PathMatches {
                 })
             }
             HirKind::Class(class) => {
-                let has = |byte: u8| class_contains(class, byte);
-                let fits = (0..=127).any(|byte| is_in_path(byte) && has(byte));
-                fits.then(|| Self {
+                let has_path_byte =
+                    (0..=u8::MAX).any(|byte| is_in_path(byte) && class_contains(class, byte));
+                has_path_byte.then(|| Self {
                     is_optional: false,
-                    is_absolute: has(b'/'),
+                    is_absolute: class_contains(class, b'/'),
                 })
             }
             HirKind::Repetition(repetition) => match Self::from_hir(&repetition.sub, is_raw) {
@@ -267,14 +270,14 @@ impl PathMatches {
             },
             HirKind::Capture(capture) => Self::from_hir(&capture.sub, is_raw),
             HirKind::Concat(parts) => {
-                let mut whole = EMPTY;
+                let mut sequence = EMPTY;
                 for part in parts {
                     let part = Self::from_hir(part, is_raw)?;
                     // A part can only begin the match if all earlier parts are optional.
-                    whole.is_absolute |= whole.is_optional && part.is_absolute;
-                    whole.is_optional &= part.is_optional;
+                    sequence.is_absolute |= sequence.is_optional && part.is_absolute;
+                    sequence.is_optional &= part.is_optional;
                 }
-                Some(whole)
+                Some(sequence)
             }
             HirKind::Alternation(parts) => parts
                 .iter()

@@ -195,28 +195,29 @@ fn referring_kinds(kind: Kind) -> &'static [Kind] {
     }
 }
 
-/// Calls `each` with the references of all objects of a kind, or of the object with this name.
+/// Calls `visit` with the references of all objects of a kind, or of the object with this name.
+/// The references of a policy depend on its type, so the caller provides `references_of_policy`.
 fn for_each_reference(
     config: &Config,
     kind: Kind,
     name: Option<&Name>,
-    of_policy: &dyn Fn(&Policy) -> Vec<Reference>,
-    mut each: impl FnMut(&Name, Vec<Reference>),
+    references_of_policy: &dyn Fn(&Policy) -> Vec<Reference>,
+    mut visit: impl FnMut(&Name, Vec<Reference>),
 ) {
-    let each = &mut each;
+    let visit = &mut visit;
     match kind {
-        Kind::Route => scan(&config.routes, name, route_references, each),
-        Kind::TcpRoute => scan(&config.tcp_routes, name, tcp_route_references, each),
-        Kind::Consumer => scan(&config.consumers, name, consumer_references, each),
-        Kind::Group => scan(&config.groups, name, group_references, each),
-        Kind::Key => scan_keys(config, name, each),
-        Kind::Upstream => scan(&config.upstreams, name, upstream_references, each),
-        Kind::Policy => scan(&config.policies, name, of_policy, each),
-        Kind::Sink => scan(&config.sinks, name, sink_references, each),
-        Kind::Requirement => scan(&config.requirements, name, requirement_references, each),
-        Kind::Certificate => scan(&config.certificates, name, certificate_references, each),
-        Kind::Sso => scan(&config.sso, name, sso_references, each),
-        Kind::Registry => scan(&config.registries, name, registry_references, each),
+        Kind::Route => scan(&config.routes, name, route_references, visit),
+        Kind::TcpRoute => scan(&config.tcp_routes, name, tcp_route_references, visit),
+        Kind::Consumer => scan(&config.consumers, name, consumer_references, visit),
+        Kind::Group => scan(&config.groups, name, group_references, visit),
+        Kind::Key => scan_keys(config, name, visit),
+        Kind::Upstream => scan(&config.upstreams, name, upstream_references, visit),
+        Kind::Policy => scan(&config.policies, name, references_of_policy, visit),
+        Kind::Sink => scan(&config.sinks, name, sink_references, visit),
+        Kind::Requirement => scan(&config.requirements, name, requirement_references, visit),
+        Kind::Certificate => scan(&config.certificates, name, certificate_references, visit),
+        Kind::Sso => scan(&config.sso, name, sso_references, visit),
+        Kind::Registry => scan(&config.registries, name, registry_references, visit),
         Kind::Secret
         | Kind::Revocation
         | Kind::RotatingKey
@@ -226,33 +227,33 @@ fn for_each_reference(
     }
 }
 
-/// Calls `each` with the references of all `objects`, or of the object with this name.
+/// Calls `visit` with the references of all `objects`, or of the object with this name.
 fn scan<T: 'static>(
     objects: &Objects<T>,
     name: Option<&Name>,
     references: impl Fn(&T) -> Vec<Reference>,
-    each: &mut dyn FnMut(&Name, Vec<Reference>),
+    visit: &mut dyn FnMut(&Name, Vec<Reference>),
 ) {
     if let Some(name) = name {
         if let Some(entry) = objects.get(name) {
-            each(name, references(&entry.spec));
+            visit(name, references(&entry.spec));
         }
     } else {
         for (name, entry) in objects {
-            each(name, references(&entry.spec));
+            visit(name, references(&entry.spec));
         }
     }
 }
 
 /// Like [`scan`], for API keys, which have their own table.
-fn scan_keys(config: &Config, name: Option<&Name>, each: &mut dyn FnMut(&Name, Vec<Reference>)) {
+fn scan_keys(config: &Config, name: Option<&Name>, visit: &mut dyn FnMut(&Name, Vec<Reference>)) {
     if let Some(name) = name {
         if let Some(key) = config.keys.get(name.as_str()) {
-            each(&key.name(), key_references(key));
+            visit(&key.name(), key_references(key));
         }
     } else {
         for key in config.keys.iter() {
-            each(&key.name(), key_references(key));
+            visit(&key.name(), key_references(key));
         }
     }
 }
@@ -265,12 +266,19 @@ pub(crate) fn references_of(
     catalog: &dyn PolicyCatalog,
 ) -> Vec<(Kind, Name)> {
     let mut targets = Vec::new();
-    let of_policy = |policy: &Policy| policy_references(policy, catalog, &BTreeSet::new());
-    for_each_reference(config, kind, Some(name), &of_policy, |_, references| {
-        for reference in references {
-            targets.push((reference.kind, reference.name));
-        }
-    });
+    let references_of_policy =
+        |policy: &Policy| policy_references(policy, catalog, &BTreeSet::new());
+    for_each_reference(
+        config,
+        kind,
+        Some(name),
+        &references_of_policy,
+        |_, references| {
+            for reference in references {
+                targets.push((reference.kind, reference.name));
+            }
+        },
+    );
     targets
 }
 
@@ -278,17 +286,24 @@ pub(crate) fn references_of(
 /// the whole path, such as `policies.hooks.secrets[0]`.
 pub fn outside_references(config: &Config, catalog: &dyn PolicyCatalog) -> Vec<Reference> {
     let mut outside = Vec::new();
-    let of_policy = |policy: &Policy| policy_references(policy, catalog, &BTreeSet::new());
+    let references_of_policy =
+        |policy: &Policy| policy_references(policy, catalog, &BTreeSet::new());
     for kind in Kind::ALL {
-        for_each_reference(config, kind, None, &of_policy, |name, references| {
-            for reference in references {
-                if reference.kind.is_in_documents() {
-                    continue;
+        for_each_reference(
+            config,
+            kind,
+            None,
+            &references_of_policy,
+            |name, references| {
+                for reference in references {
+                    if reference.kind.is_in_documents() {
+                        continue;
+                    }
+                    let field = format!("{}.{name}.{}", kind.plural(), reference.field);
+                    outside.push(Reference { field, ..reference });
                 }
-                let field = format!("{}.{name}.{}", kind.plural(), reference.field);
-                outside.push(Reference { field, ..reference });
-            }
-        });
+            },
+        );
     }
     outside
 }
@@ -308,18 +323,24 @@ pub fn upstreams_only_for_sinks(config: &Config, catalog: &dyn PolicyCatalog) ->
         .iter()
         .map(|name| (Kind::Upstream, name.clone()))
         .collect();
-    let of_policy = |policy: &Policy| policy_references(policy, catalog, &suspects);
+    let references_of_policy = |policy: &Policy| policy_references(policy, catalog, &suspects);
     for &kind in referring_kinds(Kind::Upstream) {
         if kind == Kind::Sink {
             continue;
         }
-        for_each_reference(config, kind, None, &of_policy, |_, references| {
-            for reference in references {
-                if reference.kind == Kind::Upstream {
-                    upstreams.remove(&reference.name);
+        for_each_reference(
+            config,
+            kind,
+            None,
+            &references_of_policy,
+            |_, references| {
+                for reference in references {
+                    if reference.kind == Kind::Upstream {
+                        upstreams.remove(&reference.name);
+                    }
                 }
-            }
-        });
+            },
+        );
     }
     upstreams
 }
@@ -355,6 +376,7 @@ fn missing_object_message(kind: Kind, name: &Name, config: Option<&Config>) -> S
     }
 }
 
+/// Reports the dangling references that a change would create, by writing or by deleting objects.
 pub(super) fn check(
     after: &Config,
     change: &Change,
@@ -374,36 +396,44 @@ pub(super) fn check(
             Op::SetCreated { .. } => {}
         }
     }
+    // The same change may have created a deleted object again.
     deleted.retain(|(kind, name)| after.get(*kind, name).is_none());
 
-    let of_policy = |policy: &Policy| policy_references(policy, catalog, &deleted);
-    check_written(after, &written, &of_policy, violations);
-    check_deleted(after, &written, &deleted, &of_policy, violations);
+    let references_of_policy = |policy: &Policy| policy_references(policy, catalog, &deleted);
+    check_written(after, &written, &references_of_policy, violations);
+    check_deleted(after, &written, &deleted, &references_of_policy, violations);
 }
 
 /// Checks that the written objects only refer to objects that exist and that they may use.
 fn check_written(
     after: &Config,
     written: &BTreeSet<(Kind, &Name)>,
-    of_policy: &dyn Fn(&Policy) -> Vec<Reference>,
+    references_of_policy: &dyn Fn(&Policy) -> Vec<Reference>,
     violations: &mut Violations,
 ) {
     let mut missing = 0;
     for &(kind, name) in written {
-        for_each_reference(after, kind, Some(name), of_policy, |name, references| {
-            for reference in references {
-                if let Err(message) = super::ownership::check_reference(name, &reference.name) {
-                    violations.set_object(kind, name);
-                    violations.add(reference.field, message);
-                } else if after.get(reference.kind, &reference.name).is_none() {
-                    missing += 1;
-                    let config = (missing <= SUGGESTIONS_MAX).then_some(after);
-                    let message = missing_object_message(reference.kind, &reference.name, config);
-                    violations.set_object(kind, name);
-                    violations.add(reference.field, message);
+        for_each_reference(
+            after,
+            kind,
+            Some(name),
+            references_of_policy,
+            |name, references| {
+                for reference in references {
+                    if let Err(message) = super::ownership::check_reference(name, &reference.name) {
+                        violations.set_object(kind, name);
+                        violations.add(reference.field, message);
+                    } else if after.get(reference.kind, &reference.name).is_none() {
+                        missing += 1;
+                        let suggest_from = (missing <= SUGGESTIONS_MAX).then_some(after);
+                        let message =
+                            missing_object_message(reference.kind, &reference.name, suggest_from);
+                        violations.set_object(kind, name);
+                        violations.add(reference.field, message);
+                    }
                 }
-            }
-        });
+            },
+        );
     }
 }
 
@@ -412,7 +442,7 @@ fn check_deleted(
     after: &Config,
     written: &BTreeSet<(Kind, &Name)>,
     deleted: &BTreeSet<(Kind, Name)>,
-    of_policy: &dyn Fn(&Policy) -> Vec<Reference>,
+    references_of_policy: &dyn Fn(&Policy) -> Vec<Reference>,
     violations: &mut Violations,
 ) {
     // Only a deletion can leave an existing object with a dangling reference, so the full scan is
@@ -425,26 +455,33 @@ fn check_deleted(
 
     let mut reported_registries = BTreeSet::new();
     for kind in referring {
-        for_each_reference(after, kind, None, of_policy, |name, references| {
-            if written.contains(&(kind, name)) {
-                return;
-            }
-            for reference in references {
-                if !deleted.contains(&(reference.kind, reference.name.clone())) {
-                    continue;
+        for_each_reference(
+            after,
+            kind,
+            None,
+            references_of_policy,
+            |name, references| {
+                // `check_written` has covered these objects.
+                if written.contains(&(kind, name)) {
+                    return;
                 }
-                // One violation stands for all upstreams of a controller.
-                if reference.kind == Kind::Registry && name.belongs_to_controller() {
-                    let is_first = reported_registries.insert(reference.name.clone());
-                    if !is_first {
+                for reference in references {
+                    if !deleted.contains(&(reference.kind, reference.name.clone())) {
                         continue;
                     }
-                }
+                    // One violation stands for all upstreams of a controller.
+                    if reference.kind == Kind::Registry && name.belongs_to_controller() {
+                        let is_first = reported_registries.insert(reference.name.clone());
+                        if !is_first {
+                            continue;
+                        }
+                    }
 
-                violations.set_object(reference.kind, &reference.name);
-                violations.add("", still_used_message(kind, name, &reference));
-            }
-        });
+                    violations.set_object(reference.kind, &reference.name);
+                    violations.add("", still_used_message(kind, name, &reference));
+                }
+            },
+        );
     }
 }
 

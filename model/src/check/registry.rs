@@ -152,7 +152,7 @@ fn check_consul(registry: &Registry, violations: &mut Violations) {
 
 /// Accepts `NAMESPACE/NAME` in a namespace that the registry watches.
 pub(super) fn check_kubernetes_service(
-    name: &Name,
+    registry_name: &Name,
     registry: &Registry,
     service: &str,
 ) -> Result<(), String> {
@@ -171,12 +171,14 @@ pub(super) fn check_kubernetes_service(
     }
 
     Err(format!(
-        "the registry {name} does not watch the namespace {namespace}: add it to its `namespaces`"
+        "the registry {registry_name} does not watch the namespace {namespace}: add it to its \
+         `namespaces`"
     ))
 }
 
 /// True for the name of a namespace, a Service or a port in Kubernetes (RFC 1123, section 2.1).
 pub(super) fn is_label(text: &str) -> bool {
+    // `check_host` alone would also accept several labels, underscores and IPv6 addresses.
     !text.contains(['.', '_', '[']) && text::check_host(text).is_ok()
 }
 

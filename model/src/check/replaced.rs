@@ -16,6 +16,7 @@ fn check_routes(after: &Config, change: &Change, violations: &mut Violations) {
             .get(name)
             .is_some_and(|entry| entry.spec.token.is_some() || !entry.spec.headers.is_empty())
     };
+    // A changed upstream can make the headers of any existing route ineffective.
     let names: Vec<&Name> = if change.put_names(Kind::Upstream).any(replaces_any) {
         after.routes.keys().collect()
     } else {
@@ -26,8 +27,8 @@ fn check_routes(after: &Config, change: &Change, violations: &mut Violations) {
         let Some(entry) = after.routes.get(name) else {
             continue;
         };
-        for setting in settings(&entry.spec) {
-            if let Some(reason) = replacement_by_all(after, &setting) {
+        for setting in route_settings(&entry.spec) {
+            if let Some(reason) = common_replacement_reason(after, &setting) {
                 violations.set_object(Kind::Route, name);
                 violations.add(setting.location, format!("has no effect, because {reason}"));
             }
@@ -45,7 +46,7 @@ fn check_sinks(after: &Config, change: &Change, violations: &mut Violations) {
         };
         violations.set_object(Kind::Sink, name);
         for header in sink.spec.headers.keys() {
-            if let Some(reason) = replacement(&upstream.spec, header) {
+            if let Some(reason) = replacement_reason(&upstream.spec, header) {
                 let message = format!(
                     "has no effect, because the upstream {} {reason}",
                     sink.spec.upstream
@@ -57,11 +58,11 @@ fn check_sinks(after: &Config, change: &Change, violations: &mut Violations) {
 }
 
 /// If all upstreams of a setting replace its header, returns the reason of the first upstream.
-fn replacement_by_all(config: &Config, setting: &Setting<'_>) -> Option<String> {
+fn common_replacement_reason(config: &Config, setting: &HeaderSetting<'_>) -> Option<String> {
     let mut first_reason = None;
     for &name in &setting.upstreams {
         let upstream = config.upstreams.get(name)?;
-        let reason = replacement(&upstream.spec, setting.header)?;
+        let reason = replacement_reason(&upstream.spec, setting.header)?;
         if first_reason.is_none() {
             first_reason = Some(format!("the upstream {name} {reason}"));
         }
@@ -70,7 +71,7 @@ fn replacement_by_all(config: &Config, setting: &Setting<'_>) -> Option<String> 
 }
 
 /// Says why an upstream replaces this header, and what to do. Returns `None` if it does not.
-fn replacement(upstream: &Upstream, header: &str) -> Option<String> {
+fn replacement_reason(upstream: &Upstream, header: &str) -> Option<String> {
     let header = normalise_name(header);
     let headers = &upstream.headers;
     if let Some(name) = headers.keys().find(|name| normalise_name(name) == header) {
@@ -99,7 +100,7 @@ fn normalise_name(name: &str) -> String {
 }
 
 /// A header that a route sets.
-struct Setting<'r> {
+struct HeaderSetting<'r> {
     /// The path of the field within the route.
     location: String,
     header: &'r str,
@@ -108,13 +109,14 @@ struct Setting<'r> {
 }
 
 /// Returns all headers that a route sets for targets, including `Host`.
-fn settings(route: &Route) -> Vec<Setting<'_>> {
+fn route_settings(route: &Route) -> Vec<HeaderSetting<'_>> {
     let mut upstreams: Vec<&Name> = route.forwards_to().collect();
     let mut settings = header_settings("request", &route.request.headers, &upstreams);
     if route.request.host.is_some() {
-        // Copies keep the host, but not the other headers that the upstream replaces.
+        // Mirrored requests keep the host, so it has an effect unless their upstreams replace it
+        // too.
         upstreams.extend(route.mirror.iter().map(|mirror| &mirror.upstream));
-        settings.push(Setting {
+        settings.push(HeaderSetting {
             location: "request.host".to_owned(),
             header: "host",
             upstreams,
@@ -127,7 +129,7 @@ fn settings(route: &Route) -> Vec<Setting<'_>> {
         settings.extend(header_settings(&field, &split.request.headers, &upstreams));
         if split.request.host.is_some() {
             upstreams.extend(route.mirror.iter().map(|mirror| &mirror.upstream));
-            settings.push(Setting {
+            settings.push(HeaderSetting {
                 location: format!("{field}.host"),
                 header: "host",
                 upstreams,
@@ -146,14 +148,14 @@ fn settings(route: &Route) -> Vec<Setting<'_>> {
 
     for (name, step) in route.compose.iter().flat_map(|compose| &compose.steps) {
         for header in step.headers.keys() {
-            settings.push(Setting {
+            settings.push(HeaderSetting {
                 location: format!("compose.steps.{name}.headers.{header}"),
                 header,
                 upstreams: vec![&step.upstream],
             });
         }
         for (index, header) in step.send.iter().enumerate() {
-            settings.push(Setting {
+            settings.push(HeaderSetting {
                 location: format!("compose.steps.{name}.send[{index}]"),
                 header,
                 upstreams: vec![&step.upstream],
@@ -167,11 +169,11 @@ fn header_settings<'r>(
     field: &str,
     changes: &'r HeaderChanges,
     upstreams: &[&'r Name],
-) -> Vec<Setting<'r>> {
+) -> Vec<HeaderSetting<'r>> {
     let mut settings = Vec::new();
     for (verb, values) in [("set", &changes.set), ("add", &changes.add)] {
         for header in values.keys() {
-            settings.push(Setting {
+            settings.push(HeaderSetting {
                 location: format!("{field}.headers.{verb}.{header}"),
                 header,
                 upstreams: upstreams.to_vec(),

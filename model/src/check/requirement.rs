@@ -1,4 +1,7 @@
 //! Validates requirements.
+//!
+//! The entries of `for` and `except` are called shares. Each selects requests by host, by path
+//! prefix, or by both.
 
 use super::{Violations, foreign_syntax, path, route::check_policies, text};
 use crate::{
@@ -72,7 +75,8 @@ fn check_share(share: &str) -> Result<(), String> {
     if prefix.is_empty() {
         Ok(())
     } else {
-        path::check_path(prefix, false)
+        let is_raw = false;
+        path::check_path(prefix, is_raw)
     }
 }
 

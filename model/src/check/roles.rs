@@ -44,7 +44,8 @@ pub fn operator_edit(
 
     for op in ops {
         let (kind, name) = op.target();
-        // Revocation lists only concern the clients of the proxy.
+        // Revocation lists only concern the clients of the proxy. The time matters only for
+        // revocations of tokens, so any value will do.
         let is_crl_upload =
             kind == Kind::Certificate && before.only_revokes_access(op, catalog, Timestamp::EPOCH);
         if is_crl_upload || before.get(kind, name) == after.get(kind, name) {
@@ -115,6 +116,7 @@ fn reserved_objects(
     catalog: &dyn PolicyCatalog,
 ) -> BTreeMap<(Kind, Name), String> {
     let mut reserved = BTreeMap::new();
+    // Reserves an object, and all objects that it references directly or indirectly.
     let mut reserve_with_references = |kind: Kind, name: &Name, purpose: &str| {
         let mut pending = vec![(kind, name.clone())];
         while let Some((kind, name)) = pending.pop() {

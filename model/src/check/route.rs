@@ -62,6 +62,7 @@ fn check_hosts(route: &Route, violations: &mut Violations) {
     for (index, host) in route.hosts.iter().enumerate() {
         let location = format!("hosts[{index}]");
         violations.report(&location, text::check_host_pattern(host));
+        // In nginx, `server_name _` is the usual catch-all.
         if host == "_" {
             violations.add(
                 &location,
@@ -91,7 +92,8 @@ fn check_timeouts(route: &Route, violations: &mut Violations) {
     }
 }
 
-/// Refuses a new path or host that no upstream gets. The Gateway API allows that.
+/// Refuses a new path or host that no upstream gets. Routes from Kubernetes are exempt, because the
+/// Gateway API allows that.
 fn check_replaced_by_splits(route: &Route, violations: &mut Violations) {
     let splits = &route.upstreams;
     if splits.is_empty() || route.kubernetes.is_some() {
@@ -128,43 +130,44 @@ fn check_split(location: &str, split: &SplitUpstream, route: &Route, violations:
     }
 }
 
-/// Checks the request and response changes of a route, or of one of its upstreams.
+/// Checks the request and response changes of a route, or of one of its upstreams. `prefix` begins
+/// each location, and is either empty or ends with a dot.
 fn check_changes(
-    location: &str,
+    prefix: &str,
     request: &RequestChanges,
     response: &ResponseChanges,
     route: &Route,
     violations: &mut Violations,
 ) {
     check_header_changes(
-        &format!("{location}request.headers"),
+        &format!("{prefix}request.headers"),
         &request.headers,
         violations,
     );
     check_header_changes(
-        &format!("{location}response.headers"),
+        &format!("{prefix}response.headers"),
         &response.headers,
         violations,
     );
 
     let query = &request.query;
     let count = query.remove.len() + query.set.len() + query.add.len();
-    violations.check_length(format!("{location}request.query"), count, CHANGES_MAX);
+    violations.check_length(format!("{prefix}request.query"), count, CHANGES_MAX);
     if query.remove.iter().any(|name| name.contains('*')) {
         violations.add(
-            format!("{location}request.query.remove"),
+            format!("{prefix}request.query.remove"),
             "can't have a wildcard: list each name",
         );
     }
 
     if let Some(host) = &request.host {
         violations.report(
-            format!("{location}request.host"),
+            format!("{prefix}request.host"),
             text::check_host_header(host),
         );
     }
     path::check_rewrite(
-        &format!("{location}request.path"),
+        &format!("{prefix}request.path"),
         request.path.as_ref(),
         route,
         violations,
@@ -175,13 +178,13 @@ fn check_changes(
         .iter()
         .any(|matching| matches!(matching.path, Some(PathMatch::Regex(_))));
     if has_regex && route.kubernetes.is_none() {
-        check_numbered_groups(location, request, response, violations);
+        check_numbered_groups(prefix, request, response, violations);
     }
 }
 
 /// Refuses `$1` to `$9` in the new values of headers and query parameters.
 fn check_numbered_groups(
-    location: &str,
+    prefix: &str,
     request: &RequestChanges,
     response: &ResponseChanges,
     violations: &mut Violations,
@@ -198,7 +201,7 @@ fn check_numbered_groups(
         for (name, value) in values {
             if let TextOrSecret::Text(text) = value {
                 let result = path::check_numbered_groups(&template::without_expressions(text));
-                violations.report(format!("{location}{field}.{name}"), result);
+                violations.report(format!("{prefix}{field}.{name}"), result);
             }
         }
     }

@@ -103,6 +103,7 @@ pub(super) fn check_services(after: &Config, change: &Change, violations: &mut V
     }
 }
 
+/// Checks a target of `upstream` against its registry `spec`. `prefix` is the target's location.
 fn check_service(
     upstream: &Name,
     prefix: &str,
@@ -110,7 +111,9 @@ fn check_service(
     spec: &Registry,
     violations: &mut Violations,
 ) {
-    let Some(name) = &target.registry else { return };
+    let Some(registry_name) = &target.registry else {
+        return;
+    };
     let Some(service) = &target.service else {
         return;
     };
@@ -120,11 +123,12 @@ fn check_service(
         RegistryKind::Kubernetes => {
             violations.report(
                 location,
-                registry::check_kubernetes_service(name, spec, service),
+                registry::check_kubernetes_service(registry_name, spec, service),
             );
 
-            let message =
-                format!("is only for Consul, but the registry {name} has the type kubernetes");
+            let message = format!(
+                "is only for Consul, but the registry {registry_name} has the type kubernetes"
+            );
             violations.refuse_fields(prefix, &[("tags", !target.tags.is_empty())], &message);
 
             let Some(port) = &target.port else { return };
@@ -147,8 +151,9 @@ fn check_service(
                     format!("{service:?} is not a service in Consul: write one as billing"),
                 );
             }
-            let message =
-                format!("is only for Kubernetes, but the registry {name} has the type consul");
+            let message = format!(
+                "is only for Kubernetes, but the registry {registry_name} has the type consul"
+            );
             violations.refuse_fields(prefix, &[("port", target.port.is_some())], &message);
         }
     }

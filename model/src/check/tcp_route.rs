@@ -1,7 +1,5 @@
 //! Validates TCP routes, and that their upstreams do not use TLS.
 
-use std::net::Ipv4Addr;
-
 use super::{Violations, text};
 use crate::{Change, Config, Kind, Name, Op, TcpRoute};
 
@@ -24,7 +22,7 @@ pub(super) fn check(route: &TcpRoute, violations: &mut Violations) {
     for (index, host) in route.hosts.iter().enumerate() {
         if let Err(error) = text::check_host_pattern(host) {
             violations.add(format!("hosts[{index}]"), error);
-        } else if host.parse::<Ipv4Addr>().is_ok() || host.starts_with('[') {
+        } else if text::is_ip_address(host) {
             violations.add(
                 format!("hosts[{index}]"),
                 "is an IP address, but clients only send host names in TLS",

@@ -12,7 +12,7 @@ const METHOD_BYTES_MAX: usize = 32;
 /// The maximum length of a regular expression in bytes.
 const REGEX_BYTES_MAX: usize = 1_024;
 /// The maximum memory of a compiled regular expression in bytes.
-const REGEX_SIZE_MAX: usize = 1 << 20;
+const COMPILED_REGEX_BYTES_MAX: usize = 1 << 20;
 /// The maximum nesting depth of a regular expression. Compiling takes up to 14 KiB of stack for
 /// each level.
 pub const REGEX_LEVELS_MAX: u32 = 64;
@@ -30,6 +30,11 @@ pub(super) fn check_host(text: &str) -> Result<(), String> {
         Some(suggestion) => format!("{text:?} is not a host name: write {suggestion}"),
         None => format!("{text:?} is not a host name: write one as api.example"),
     })
+}
+
+/// True if a valid host is an IP address, and not a DNS name.
+pub(super) fn is_ip_address(host: &str) -> bool {
+    host.parse::<Ipv4Addr>().is_ok() || host.starts_with('[')
 }
 
 fn is_ipv6_in_brackets(text: &str) -> bool {
@@ -106,7 +111,9 @@ pub(super) fn check_address(text: &str) -> Result<(), String> {
     }
 
     let (name, port) = text.rsplit_once(':').ok_or_else(malformed)?;
-    if !port.parse::<u16>().is_ok_and(|port| port > 0) || port.starts_with('+') {
+    // `parse` accepts a leading plus sign.
+    let is_valid_port = port.parse::<u16>().is_ok_and(|port| port > 0) && !port.starts_with('+');
+    if !is_valid_port {
         return Err(format!("{text:?}: the port must be 1 to 65535"));
     }
     check_name(name).map_err(|_| malformed())
@@ -199,7 +206,7 @@ pub(super) fn check_regex(text: &str) -> Result<(), String> {
         return Err(format!("is longer than {REGEX_BYTES_MAX} bytes"));
     }
     let built = regex::RegexBuilder::new(text)
-        .size_limit(REGEX_SIZE_MAX)
+        .size_limit(COMPILED_REGEX_BYTES_MAX)
         .nest_limit(REGEX_LEVELS_MAX)
         .build();
     built.map(drop).map_err(|error| regex_error(text, &error))

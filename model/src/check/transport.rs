@@ -21,6 +21,7 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
 }
 
 fn check_tls(tls: &UpstreamTls, violations: &mut Violations) {
+    // SNI can't be an IP address (RFC 6066, section 3).
     if let Some(sni) = &tls.sni
         && (!is_name_or_address(sni) || sni.parse::<IpAddr>().is_ok())
     {

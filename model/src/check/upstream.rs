@@ -22,7 +22,8 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
     if let Some(hedge) = &upstream.hedge {
         check_hedge(hedge, upstream, violations);
     }
-    if upstream.limits.connections == 0 && upstream.limits.pending != Limits::default().pending {
+    let is_unlimited = upstream.limits.connections == 0;
+    if is_unlimited && upstream.limits.pending != Limits::default().pending {
         violations.add(
             "limits.pending",
             "has no effect without limits.connections: set that too",
@@ -72,9 +73,11 @@ fn check_retry(retry: &Retry, violations: &mut Violations) {
 }
 
 fn check_hedge(hedge: &Hedge, upstream: &Upstream, violations: &mut Violations) {
-    let response = upstream.timeout.response_or_default();
-    let attempt = upstream.timeout.attempt;
-    if hedge.after >= response || (!attempt.is_zero() && hedge.after >= attempt) {
+    let response_timeout = upstream.timeout.response_or_default();
+    let attempt_timeout = upstream.timeout.attempt;
+    // A timeout of 0 means that attempts have no limit.
+    let outlasts_attempt = !attempt_timeout.is_zero() && hedge.after >= attempt_timeout;
+    if hedge.after >= response_timeout || outlasts_attempt {
         violations.add(
             "hedge.after",
             "must be less than timeout.response and timeout.attempt",

@@ -55,7 +55,7 @@ pub(super) fn check(
 
 /// Returns the message for the first variable in a text field of an object of this kind.
 fn find_variable(kind: Kind, text_kind: TextKind, text: &str) -> Option<String> {
-    let has_expressions = match text_kind {
+    let allows_expressions = match text_kind {
         TextKind::Template | TextKind::Path => kind != Kind::Upstream,
         TextKind::Credential if kind != Kind::Policy => false,
         _ => return None,
@@ -66,18 +66,19 @@ fn find_variable(kind: Kind, text_kind: TextKind, text: &str) -> Option<String> 
         return Some(message.to_owned());
     }
 
-    // A page or a script can have variables of its own.
+    // A text with several lines is probably a page or a script, which can have variables of its
+    // own.
     if text.trim_end().contains('\n') {
         return None;
     }
     VARIABLE
         .captures_iter(text)
-        .find_map(|variable| describe(&variable, has_expressions))
+        .find_map(|variable| describe(&variable, allows_expressions))
 }
 
 /// Says what to write instead, or returns `None` for an ordinary word such as `$filter`. The text
 /// can be a credential, so the message quotes only well-known names.
-fn describe(variable: &Captures<'_>, has_expressions: bool) -> Option<String> {
+fn describe(variable: &Captures<'_>, allows_expressions: bool) -> Option<String> {
     if variable.name("environment").is_some() {
         let advice =
             "write !sub before the text and pass --value NAME=VALUE, or use a stored secret";
@@ -103,7 +104,7 @@ fn describe(variable: &Captures<'_>, has_expressions: bool) -> Option<String> {
         }
     }
 
-    if has_expressions {
+    if allows_expressions {
         Some(format!("{problem}: write {expression}"))
     } else {
         Some(format!(

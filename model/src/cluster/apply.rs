@@ -47,7 +47,7 @@ impl Cluster {
         index: u64,
         proposed_at: Timestamp,
     ) -> Result<ClusterOutcome, Refusal> {
-        let at_ms = proposed_at.as_millis();
+        let proposed_at_ms = proposed_at.as_millis();
         match change {
             ClusterChange::Form {
                 founding,
@@ -74,7 +74,7 @@ impl Cluster {
             } => {
                 self.check_feature_level(*feature_level)
                     .map_err(|error| Refusal::new(Code::Conflict, error))?;
-                let id = self.admit(token_id, token_digest, node, NodeId(index), at_ms)?;
+                let id = self.admit(token_id, token_digest, node, NodeId(index), proposed_at_ms)?;
                 return Ok(ClusterOutcome::Admitted(id));
             }
             ClusterChange::Update { node_id, node } => self.update_node(*node_id, node)?,
@@ -88,10 +88,12 @@ impl Cluster {
                 secrets,
             } => self.rotate_all_secrets(ca_certificate, ca_key, pepper, secrets)?,
 
-            ClusterChange::PutJoinToken { id, token } => self.put_join_token(id, token, at_ms)?,
+            ClusterChange::PutJoinToken { id, token } => {
+                self.put_join_token(id, token, proposed_at_ms)?
+            }
             ClusterChange::DeleteJoinToken { id } => self.delete_join_token(id)?,
             ClusterChange::PutAdminToken { id, token } => self.put_admin_token(id, token)?,
-            ClusterChange::LogIn { id, login } => self.logins.add(id, login, at_ms),
+            ClusterChange::LogIn { id, login } => self.logins.add(id, login, proposed_at_ms),
             ClusterChange::DeleteAdminToken { id } => self.delete_admin_token(id)?,
 
             ClusterChange::Drain { upstream, address } => self.drain(upstream, address)?,
@@ -121,7 +123,7 @@ impl Cluster {
                 self.freeze = Some(ConfigFreeze {
                     reason: reason.clone(),
                     by: by.clone(),
-                    since_ms: at_ms,
+                    since_ms: proposed_at_ms,
                 });
             }
             ClusterChange::Unfreeze => self.freeze = None,
@@ -149,7 +151,7 @@ impl Cluster {
         digest: &str,
         node: &Node,
         new_id: NodeId,
-        at_ms: u64,
+        proposed_at_ms: u64,
     ) -> Result<NodeId, Refusal> {
         let token = match self.join_tokens.get(token_id) {
             Some(token) if token.digest == digest => token,
@@ -171,16 +173,21 @@ impl Cluster {
             return Ok(id);
         }
 
-        self.check_new_member(node, token, at_ms)?;
+        self.check_new_member(node, token, proposed_at_ms)?;
         if let Some(token) = self.join_tokens.get_mut(token_id) {
             token.uses_left -= 1;
         }
-        self.record_join(new_id, node, token_id, at_ms);
+        self.record_join(new_id, node, token_id, proposed_at_ms);
         Ok(new_id)
     }
 
-    fn check_new_member(&self, node: &Node, token: &JoinToken, at_ms: u64) -> Result<(), Refusal> {
-        if token.expires_at_ms <= at_ms {
+    fn check_new_member(
+        &self,
+        node: &Node,
+        token: &JoinToken,
+        proposed_at_ms: u64,
+    ) -> Result<(), Refusal> {
+        if token.expires_at_ms <= proposed_at_ms {
             let reason = "the join token has expired: make another";
             return Err(Refusal::new(Code::Unauthenticated, reason));
         }
@@ -227,6 +234,7 @@ impl Cluster {
         };
         self.check_address(&node.address, Some(id))?;
 
+        // The public key identifies the node, so it never changes.
         let updated = Node {
             public_key: member.public_key.clone(),
             ..node.clone()
@@ -235,6 +243,7 @@ impl Cluster {
         Ok(())
     }
 
+    /// Removes a member for good, with the join tokens that would let it join again.
     fn remove_node(&mut self, id: NodeId) {
         if let Some(node) = self.nodes.remove(&id) {
             self.leaving.insert(id, node.public_key);
@@ -243,6 +252,7 @@ impl Cluster {
             .retain(|_, token| !token.used_by.contains(&id));
     }
 
+    /// Removes a member that may join again, so its join tokens stay valid.
     fn evict(&mut self, id: NodeId) {
         if let Some(node) = self.nodes.remove(&id) {
             self.leaving.insert(id, node.public_key);
@@ -254,6 +264,7 @@ impl Cluster {
         }
     }
 
+    /// Forgets removed nodes that have left the Raft group, and rotates the secrets that they know.
     fn release(&mut self, node_ids: &[NodeId], secrets: &MemberSecrets) {
         // After a leader change, the new leader may propose the same release again.
         let leaving_before = self.leaving.len();
@@ -281,6 +292,7 @@ impl Cluster {
         self.old_peppers.insert(founding.pepper_number, old_pepper);
         founding.pepper_number += 1;
 
+        // Join tokens pin the old CA.
         self.join_tokens.clear();
         self.rotate_member_secrets(secrets);
         Ok(())
@@ -299,9 +311,15 @@ impl Cluster {
         self.ticket_secret = Some(secrets.tickets.clone());
     }
 
-    fn put_join_token(&mut self, id: &str, token: &JoinToken, at_ms: u64) -> Result<(), Refusal> {
+    fn put_join_token(
+        &mut self,
+        id: &str,
+        token: &JoinToken,
+        proposed_at_ms: u64,
+    ) -> Result<(), Refusal> {
+        // Expired and used-up tokens don't count towards the limit.
         self.join_tokens
-            .retain(|_, token| token.expires_at_ms > at_ms && token.uses_left > 0);
+            .retain(|_, token| token.expires_at_ms > proposed_at_ms && token.uses_left > 0);
         if self.join_tokens.len() >= TOKENS_MAX && !self.join_tokens.contains_key(id) {
             let reason = "there are already 1,000 join tokens: delete some first";
             return Err(Refusal::new(Code::Exhausted, reason));

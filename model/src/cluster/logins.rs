@@ -60,12 +60,12 @@ impl Logins {
 
     /// Deletes the logins for which `keep` is false.
     pub fn retain(&mut self, keep: impl Fn(&Login) -> bool) {
-        let ended: Vec<String> = self
+        let removed_ids: Vec<String> = self
             .iter()
             .filter(|(_, login)| !keep(login))
             .map(|(id, _)| id.clone())
             .collect();
-        for id in ended {
+        for id in removed_ids {
             self.remove(&id);
         }
     }
@@ -74,7 +74,11 @@ impl Logins {
     /// oldest token with the same label is deleted, or else the oldest of all. So a user who logs
     /// in again and again loses only their own tokens.
     pub(crate) fn add(&mut self, id: &str, login: &Login, at_ms: u64) {
-        self.retain(|old| old.token.expires_at_ms.is_none_or(|end| at_ms < end));
+        self.retain(|old| {
+            old.token
+                .expires_at_ms
+                .is_none_or(|expiry_ms| at_ms < expiry_ms)
+        });
         if let Some(evicted) = self.login_to_evict(&login.token.label) {
             self.remove(&evicted);
         }
@@ -104,7 +108,8 @@ impl Logins {
         Some(oldest.clone())
     }
 
-    /// Returns the ids whose logins differ in `newer`, each with its login there.
+    /// Returns the ids whose logins differ in `newer`, each with its new login, or `None` if
+    /// deleted.
     pub fn changes<'l>(
         &'l self,
         newer: &'l Self,
