@@ -1,4 +1,5 @@
-//! Finds out what a policy has changed in a request. See ADR 0102.
+//! Finds out what a policy has changed in a request, by comparing it before and after the policy.
+//! Caches treat each change that no [`Declaration`] covers as specific to the client. See ADR 0102.
 
 use gateway_core::message::changed_body::remove_byte_range;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
@@ -33,8 +34,8 @@ struct CallerSummary {
 impl Snapshot {
     pub(crate) fn take(exchange: &Exchange<'_>) -> Self {
         let mut headers = exchange.headers.clone();
-        // Targets never get these cookies. The other headers select only a form or a part of the
-        // same page.
+        // Leave out what can't make a response personal: targets never get these cookies, and the
+        // other headers select only a form or a part of the same page.
         exchange.directory.remove_private_cookies(&mut headers);
         headers.remove(header::ACCEPT_ENCODING);
         headers.remove(header::IF_NONE_MATCH);
@@ -62,8 +63,8 @@ impl Snapshot {
         let after = Self::take(exchange);
         let headers = self.changed_headers(&after);
 
-        // A body may change while it streams, but shared caches store only the responses to safe
-        // methods.
+        // A body may change while it streams, which no snapshot shows. So any body counts as
+        // changed, but only for the safe methods, whose responses shared caches store.
         let has_cacheable_body = exchange.method.is_safe() && (self.has_body || after.has_body);
         let is_other_resource = self.request_line != after.request_line
             || headers.contains(&header::HOST)
@@ -92,9 +93,10 @@ impl Snapshot {
         added.chain(changed).cloned().collect()
     }
 
-    /// True if nobody has written this header between the snapshots. Copies of a value share its
-    /// bytes, so the addresses also reveal an identity that a policy sets and the client has sent
-    /// too.
+    /// True if nobody has written this header between the snapshots.
+    ///
+    /// Clones of a value share its bytes, so pointers are compared instead of contents. This also
+    /// detects a policy that sets an identity header to the very value that the client has sent.
     fn has_same_lines(&self, after: &Self, name: &HeaderName) -> bool {
         let old = self.headers.get_all(name);
         let new = after.headers.get_all(name);
