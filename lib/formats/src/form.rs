@@ -62,13 +62,14 @@ impl Form {
 
     /// Returns the approximate memory for reading a form, in bytes. It includes the JSON.
     pub fn memory(form: &[u8]) -> usize {
-        let bytes = |byte: &u8| match byte {
+        let memory_for_byte = |byte: &u8| match byte {
+            // Each separator may begin a field with a new name.
             b'&' => NAME_BYTES,
             b' '..=b'~' => 4,
             // JSON escapes a control character as 6 bytes, and growing the buffer doubles that.
             _ => 12,
         };
-        form.iter().map(bytes).sum()
+        form.iter().map(memory_for_byte).sum()
     }
 
     /// Converts a form to JSON. This never fails: invalid UTF-8 becomes U+FFFD.

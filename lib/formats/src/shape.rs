@@ -81,10 +81,10 @@ fn write_number(text: &str, json: &mut Vec<u8>) -> bool {
         Some((mantissa, exponent)) => (mantissa, Some(exponent)),
         None => (unsigned, None),
     };
-    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let (integer, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
 
-    let is_empty = whole.is_empty() && fraction.is_empty();
-    let is_mantissa = !is_empty && has_only_digits(whole) && has_only_digits(fraction);
+    let is_empty = integer.is_empty() && fraction.is_empty();
+    let is_mantissa = !is_empty && has_only_digits(integer) && has_only_digits(fraction);
     if !is_mantissa || !exponent.is_none_or(is_integer) {
         return false;
     }
@@ -92,7 +92,7 @@ fn write_number(text: &str, json: &mut Vec<u8>) -> bool {
     if text.starts_with('-') {
         json.push(b'-');
     }
-    match whole.trim_start_matches('0') {
+    match integer.trim_start_matches('0') {
         "" => json.push(b'0'),
         digits => json.extend_from_slice(digits.as_bytes()),
     }

@@ -154,7 +154,7 @@ impl Xml {
         self.shape.set_scalar(path, Scalar::Boolean)
     }
 
-    /// Returns the prefix of a namespace.
+    /// Returns the configured prefix of a namespace, or an empty string if there is none.
     fn prefix(&self, namespace: &str) -> &str {
         if namespace == XML {
             return "xml";

@@ -3,7 +3,7 @@
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
 /// The maximum length of an XML declaration that is searched for an encoding, in bytes.
-const DECLARATION_MAX: usize = 256;
+const DECLARATION_BYTES_MAX: usize = 256;
 
 /// Returns the encoding that the XML declaration names. It counts if the document has no byte order
 /// mark, and `Content-Type` names no charset (RFC 7303, section 3).
@@ -14,7 +14,8 @@ const DECLARATION_MAX: usize = 256;
 ///
 /// If the encoding is unknown.
 pub fn declared_encoding(xml: &[u8]) -> Result<Option<&'static Encoding>, super::InvalidXml> {
-    let Some(declaration) = xml[..xml.len().min(DECLARATION_MAX)].strip_prefix(b"<?xml") else {
+    let Some(declaration) = xml[..xml.len().min(DECLARATION_BYTES_MAX)].strip_prefix(b"<?xml")
+    else {
         return Ok(None);
     };
     let Some(label) = pseudo_attribute(declaration, b"encoding") else {

@@ -13,7 +13,7 @@ pub(super) const ATTRIBUTES_MAX: usize = 256;
 /// The maximum number of namespace declarations that are in scope at once.
 const NAMESPACES_MAX: usize = 512;
 /// The maximum number of copied declarations in a document. Each takes 2 bytes.
-const COPIES_MAX: usize = 1_000_000;
+const NAMESPACE_COPIES_MAX: usize = 1_000_000;
 
 /// The memory of an element, a text, a comment or an attribute in the tree, in bytes.
 const NODE_BYTES: usize = 56;
@@ -24,26 +24,29 @@ struct OpenElement<'x> {
     /// The number of namespace declarations in scope.
     namespaces: usize,
     /// The name of its last child.
-    child: &'x [u8],
+    last_child_name: &'x [u8],
     /// The memory for its members while it is converted, in bytes.
     bytes: usize,
     /// The peak memory for the members of any child, in bytes.
-    inner_bytes: usize,
+    peak_child_bytes: usize,
 }
 
 impl<'x> OpenElement<'x> {
     fn add_child(&mut self, name: &'x [u8]) {
-        self.bytes += if self.child == name {
+        // Consecutive children with one name become one list, which stores the name once.
+        self.bytes += if self.last_child_name == name {
             VALUE_BYTES
         } else {
             NAME_BYTES
         };
-        self.child = name;
+        self.last_child_name = name;
     }
 
     /// Adds the memory of a closed child element.
     fn close_child(&mut self, child: &Self) {
-        self.inner_bytes = self.inner_bytes.max(child.bytes + child.inner_bytes);
+        self.peak_child_bytes = self
+            .peak_child_bytes
+            .max(child.bytes + child.peak_child_bytes);
     }
 }
 
@@ -72,7 +75,7 @@ struct Usage<'x> {
     /// The elements around `current`, from the outermost to the innermost.
     ancestors: Vec<OpenElement<'x>>,
     /// The number of namespace declarations that the parser copies.
-    copies: usize,
+    namespace_copies: usize,
     /// The number of tags, comments and other parts that begin with `<`.
     markups: usize,
     nodes: usize,
@@ -100,14 +103,14 @@ impl<'x> Usage<'x> {
     /// Counts a start tag, and returns its length.
     fn open_element(&mut self, markup: &'x [u8]) -> Result<usize, InvalidXml> {
         let tag = Tag::scan(markup);
-        let declared = self.current.namespaces + tag.namespaces;
+        let namespaces_in_scope = self.current.namespaces + tag.namespaces;
         if tag.namespaces > 0 {
-            self.copies += declared;
+            self.namespace_copies += namespaces_in_scope;
         }
         if tag.attributes > ATTRIBUTES_MAX {
             return Err(InvalidXml::new("an element has too many attributes"));
         }
-        if declared > NAMESPACES_MAX || self.copies > COPIES_MAX {
+        if namespaces_in_scope > NAMESPACES_MAX || self.namespace_copies > NAMESPACE_COPIES_MAX {
             return Err(InvalidXml::new("it has too many namespaces"));
         }
         self.attributes += tag.attributes + tag.namespaces;
@@ -116,7 +119,7 @@ impl<'x> Usage<'x> {
         self.current.add_child(words.next().unwrap_or_default());
 
         let child = OpenElement {
-            namespaces: declared,
+            namespaces: namespaces_in_scope,
             bytes: tag.attributes * NAME_BYTES,
             ..OpenElement::default()
         };
@@ -148,8 +151,8 @@ impl<'x> Usage<'x> {
             0
         };
         let tree_bytes =
-            (self.nodes + copied_nodes + self.attributes) * NODE_BYTES + self.copies * 4;
-        tree_bytes + self.current.bytes + self.current.inner_bytes
+            (self.nodes + copied_nodes + self.attributes) * NODE_BYTES + self.namespace_copies * 4;
+        tree_bytes + self.current.bytes + self.current.peak_child_bytes
     }
 }
 
@@ -183,6 +186,7 @@ struct Tag {
 }
 
 impl Tag {
+    /// Counts the attributes of the tag at the start of `markup` by their quoted values.
     fn scan(markup: &[u8]) -> Self {
         let mut tag = Self {
             attributes: 0,
@@ -191,8 +195,8 @@ impl Tag {
             length: markup.len(),
         };
 
-        // The part of the tag before the next quote.
-        let mut start = 0;
+        // The offset after the previous attribute value. The next name lies between it and a quote.
+        let mut after_value = 0;
         let mut offset = 1;
         while let Some(byte) = markup.get(offset) {
             match byte {
@@ -204,7 +208,7 @@ impl Tag {
                 b'"' | b'\'' => {
                     tag.attributes += 1;
                     // The first attribute follows the name of the element.
-                    let mut words = markup[start..offset].split(u8::is_ascii_whitespace);
+                    let mut words = markup[after_value..offset].split(u8::is_ascii_whitespace);
                     let name = words.find(|word| !word.is_empty() && !word.starts_with(b"<"));
                     if name.is_some_and(|name| name.starts_with(b"xmlns")) {
                         tag.namespaces += 1;
@@ -214,7 +218,7 @@ impl Tag {
                         return tag;
                     };
                     offset += length + 1;
-                    start = offset + 1;
+                    after_value = offset + 1;
                 }
                 _ => {}
             }

@@ -7,7 +7,7 @@ use memchr::memchr;
 use super::Xml;
 
 /// True for the first character of a name without a prefix (Namespaces in XML 1.0, section 3).
-fn is_start(character: char) -> bool {
+fn is_name_start_char(character: char) -> bool {
     matches!(character,
         'a'..='z' | 'A'..='Z' | '_'
         | '\u{c0}'..='\u{d6}' | '\u{d8}'..='\u{f6}' | '\u{f8}'..='\u{2ff}'
@@ -17,19 +17,19 @@ fn is_start(character: char) -> bool {
 }
 
 /// True for a later character of a name.
-fn is_inner(character: char) -> bool {
-    is_start(character)
+fn is_name_char(character: char) -> bool {
+    is_name_start_char(character)
         || matches!(character,
             '0'..='9' | '-' | '.' | '\u{b7}' | '\u{300}'..='\u{36f}' | '\u{203f}'..='\u{2040}')
 }
 
 /// True for a name without a prefix that needs no escapes.
 pub(super) fn is_valid(name: &str) -> bool {
-    name.starts_with(is_start) && name.chars().all(is_inner)
+    name.starts_with(is_name_start_char) && name.chars().all(is_name_char)
 }
 
 /// Decodes a leading escape such as `_x0020_`. Returns its character and length.
-fn escape(text: &str) -> Option<(char, usize)> {
+fn decode_escape(text: &str) -> Option<(char, usize)> {
     let (digits, _) = text.strip_prefix("_x")?.split_once('_')?;
     if !matches!(digits.len(), 4 | 8) || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return None;
@@ -50,7 +50,7 @@ pub(super) fn decode(name: &str) -> Cow<'_, str> {
     decoded.push_str(&name[..first]);
     let mut rest = &name[first..];
     while let Some(character) = rest.chars().next() {
-        let (character, length) = escape(rest).unwrap_or((character, character.len_utf8()));
+        let (character, length) = decode_escape(rest).unwrap_or((character, character.len_utf8()));
         decoded.push(character);
         rest = &rest[length..];
     }
@@ -66,11 +66,12 @@ fn encode(name: &str, xml: &mut Vec<u8>) {
 
     for (offset, character) in name.char_indices() {
         let is_allowed = if offset == 0 {
-            is_start(character)
+            is_name_start_char(character)
         } else {
-            is_inner(character)
+            is_name_char(character)
         };
-        if is_allowed && (character != '_' || escape(&name[offset..]).is_none()) {
+        // An underscore that would be read as the start of an escape is escaped itself.
+        if is_allowed && (character != '_' || decode_escape(&name[offset..]).is_none()) {
             xml.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
         } else if u32::from(character) > 0xffff {
             xml.extend_from_slice(format!("_x{:08X}_", u32::from(character)).as_bytes());

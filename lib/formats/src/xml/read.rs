@@ -107,7 +107,7 @@ impl Converter<'_> {
             return Ok(());
         }
 
-        let members = match self.content(element) {
+        let members = match self.collect_content(element) {
             Content::Members(members) => members,
             Content::Text(text) => {
                 shape.scalar.write(&text, json);
@@ -115,7 +115,7 @@ impl Converter<'_> {
             }
         };
 
-        self.open(1)?;
+        self.descend(1)?;
         members.write(shape, json, |part, member_shape, is_in_list, json| {
             match part {
                 Part::Attribute(value) => member_shape.scalar.write(value, json),
@@ -124,7 +124,7 @@ impl Converter<'_> {
                 Part::Element(element) => {
                     // A list is a level of the JSON, although it has no element of its own.
                     let levels = usize::from(is_in_list);
-                    self.open(levels)?;
+                    self.descend(levels)?;
                     self.write_element(element, member_shape, json)?;
                     self.levels -= levels;
                 }
@@ -136,7 +136,7 @@ impl Converter<'_> {
     }
 
     /// Increases the nesting depth, and fails above the limit.
-    fn open(&mut self, levels: usize) -> Result<(), InvalidXml> {
+    fn descend(&mut self, levels: usize) -> Result<(), InvalidXml> {
         self.levels += levels;
         if self.levels > JSON_LEVELS_MAX {
             return Err(InvalidXml::new("it has too many levels of elements"));
@@ -144,16 +144,16 @@ impl Converter<'_> {
         Ok(())
     }
 
-    fn content<'x>(&self, element: Node<'x, 'x>) -> Content<'x> {
+    fn collect_content<'x>(&self, element: Node<'x, 'x>) -> Content<'x> {
         let has_elements = element.first_element_child().is_some();
-        let mut text = text(element, has_elements);
+        let mut text = direct_text(element, has_elements);
 
         // `xsi` attributes, such as types and schema locations, are not content.
-        let is_kept =
+        let is_content =
             |namespace: Option<&str>| namespace != Some(XSI) || self.xml.has_prefix("xsi");
         let mut attributes = element
             .attributes()
-            .filter(|attribute| is_kept(attribute.namespace()))
+            .filter(|attribute| is_content(attribute.namespace()))
             .peekable();
         if !has_elements && attributes.peek().is_none() {
             return Content::Text(text);
@@ -178,6 +178,7 @@ impl Converter<'_> {
                     Part::Element(child),
                 );
             } else if !text.is_empty() && is_text(child, has_elements) {
+                // All text nodes become one member, at the position of the first.
                 members.add(
                     Cow::Borrowed("#text"),
                     Part::Text(std::mem::take(&mut text)),
@@ -189,7 +190,7 @@ impl Converter<'_> {
 }
 
 /// Returns the text of an element without its children.
-fn text<'x>(element: Node<'x, 'x>, has_elements: bool) -> Cow<'x, str> {
+fn direct_text<'x>(element: Node<'x, 'x>, has_elements: bool) -> Cow<'x, str> {
     let mut texts = element
         .children()
         .filter(|child| is_text(*child, has_elements))

@@ -74,6 +74,7 @@ impl Xml {
         body: &Value,
         bytes_max: usize,
     ) -> Result<Vec<u8>, TooLarge> {
+        // The envelope's prefix must differ from all configured prefixes.
         let mut prefix = "soap".to_owned();
         while self.has_prefix(&prefix) {
             prefix.push('-');
@@ -103,11 +104,11 @@ impl Xml {
             Some(version) if name.name() == "Envelope" => version,
             _ => return Err(InvalidXml::new("it is no SOAP envelope")),
         };
-        let Some(body) = child(envelope, version, "Body") else {
+        let Some(body) = find_soap_child(envelope, version, "Body") else {
             return Err(InvalidXml::new("the SOAP envelope has no body"));
         };
 
-        match child(body, version, "Fault") {
+        match find_soap_child(body, version, "Fault") {
             Some(fault) => self.read_fault(fault, version).map(Envelope::Fault),
             None => self.convert(body).map(Envelope::Body),
         }
@@ -118,8 +119,8 @@ impl Xml {
         let (code, reason, detail) = match version {
             SoapVersion::V1_1 => (find("faultcode"), find("faultstring"), find("detail")),
             SoapVersion::V1_2 => (
-                find("Code").and_then(|code| child(code, version, "Value")),
-                find("Reason").and_then(|reason| child(reason, version, "Text")),
+                find("Code").and_then(|code| find_soap_child(code, version, "Value")),
+                find("Reason").and_then(|reason| find_soap_child(reason, version, "Text")),
                 find("Detail"),
             ),
         };
@@ -130,9 +131,9 @@ impl Xml {
         // Many services forget the prefix of a standard code.
         let is_standard = prefix.is_empty() || namespace == Some(version.namespace());
         // In version 1.1, a code can have several parts: `Client.Authentication`.
-        let first = local.split('.').next().unwrap_or_default();
+        let fault_class = local.split('.').next().unwrap_or_default();
         Ok(Fault {
-            blames_client: is_standard && matches!(first, "Client" | "Sender"),
+            blames_client: is_standard && matches!(fault_class, "Client" | "Sender"),
             code: local.to_owned(),
             reason: trimmed_text(reason).to_owned(),
             detail: detail.map(|detail| self.convert(detail)).transpose()?,
@@ -149,7 +150,11 @@ fn trimmed_text<'x>(element: Option<Node<'x, 'x>>) -> &'x str {
 }
 
 /// Returns the first child element of SOAP with this name.
-fn child<'x>(element: Node<'x, 'x>, version: SoapVersion, name: &str) -> Option<Node<'x, 'x>> {
+fn find_soap_child<'x>(
+    element: Node<'x, 'x>,
+    version: SoapVersion,
+    name: &str,
+) -> Option<Node<'x, 'x>> {
     element
         .children()
         .find(|child| child.has_tag_name((version.namespace(), name)))

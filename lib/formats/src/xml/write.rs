@@ -47,6 +47,7 @@ pub(super) struct Writer<'w> {
     bytes_max: usize,
     /// The offset after the name of the root element, where namespaces are declared.
     root_end: Option<usize>,
+    /// True if `xsi:nil` was written, so its namespace must be declared.
     has_null: bool,
 }
 
@@ -63,7 +64,8 @@ impl<'w> Writer<'w> {
         }
     }
 
-    /// Begins a start tag. `write_name` appends the name of the element.
+    /// Begins a start tag. `write_name` appends the name of the element. Returns the range of that
+    /// name in the output, from which the end tag is copied.
     pub(super) fn start(&mut self, write_name: impl FnOnce(&mut Vec<u8>)) -> Range<usize> {
         self.bytes.push(b'<');
         let start = self.bytes.len();
@@ -80,7 +82,7 @@ impl<'w> Writer<'w> {
 
     fn write_element(&mut self, name: &str, value: &Value) -> Result<(), TooLarge> {
         let xml = self.xml;
-        let name = self.start(|bytes| xml.write_name(name, bytes));
+        let name_range = self.start(|bytes| xml.write_name(name, bytes));
         if value.is_null() {
             self.has_null = true;
             self.push(" xsi:nil=\"true\"");
@@ -91,11 +93,12 @@ impl<'w> Writer<'w> {
         let content_start = self.bytes.len();
         self.write_content(value)?;
         if self.bytes.len() == content_start {
+            // Without content, `<a>` becomes `<a/>`.
             self.bytes.truncate(content_start - 1);
             self.push("/>");
         } else {
             self.push("</");
-            self.bytes.extend_from_within(name);
+            self.bytes.extend_from_within(name_range);
             self.push(">");
         }
         Ok(())
@@ -107,11 +110,11 @@ impl<'w> Writer<'w> {
         };
 
         let mut attributes = Members::new();
-        let mut left = ATTRIBUTES_MAX;
+        let mut attributes_left = ATTRIBUTES_MAX;
         for (name, value) in members {
             let name = name.to_text().unwrap_or_default();
             if let Some(name) = attribute_name(&name, &value) {
-                left = left.checked_sub(1).ok_or(TooLarge)?;
+                attributes_left = attributes_left.checked_sub(1).ok_or(TooLarge)?;
                 attributes.add(name.to_owned().into(), value);
             }
         }
