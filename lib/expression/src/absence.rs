@@ -1,4 +1,7 @@
 //! Static analysis that finds expressions that would fail on an absent value.
+//!
+//! The analysis walks the code like an interpreter, but computes only the [`Presence`] of each
+//! value. Code behind a *presence test*, such as `has(a.b)`, is assumed to handle absent values.
 
 use crate::{
     Name,
@@ -26,7 +29,7 @@ pub struct AbsenceEffect {
     /// The value of the expression is null.
     pub is_null: bool,
     /// The expression tests for the presence of the values, as `has(a.b)` and `a != null` do.
-    pub asks: bool,
+    pub tests_presence: bool,
 }
 
 /// Functions that accept null.
@@ -44,7 +47,7 @@ enum Presence {
     Value,
     Null,
     /// An empty optional, such as the result of `a.?b`.
-    Nothing,
+    EmptyOptional,
     /// A list with null elements.
     NullElements,
 }
@@ -62,14 +65,14 @@ pub(crate) fn effect(
         names,
         absence,
         variables: Vec::new(),
-        asks: false,
+        tests_presence: false,
         is_guarded: false,
     };
-    let presence = analysis.value(code);
+    let presence = analysis.analyze(code);
     AbsenceEffect {
         fails: presence.is_err(),
-        is_null: matches!(presence, Ok(Presence::Null | Presence::Nothing)),
-        asks: analysis.asks,
+        is_null: matches!(presence, Ok(Presence::Null | Presence::EmptyOptional)),
+        tests_presence: analysis.tests_presence,
     }
 }
 
@@ -78,13 +81,13 @@ struct AbsenceAnalysis<'c> {
     absence: &'c dyn Fn(&Name) -> Option<Absence>,
     variables: Vec<Presence>,
     /// True if an earlier part has tested for the presence of a value.
-    asks: bool,
+    tests_presence: bool,
     /// True in code that is guarded by such a test, and so is assumed to handle absent values.
     is_guarded: bool,
 }
 
 impl AbsenceAnalysis<'_> {
-    fn value(&mut self, code: &Code) -> Result<Presence, WouldFail> {
+    fn analyze(&mut self, code: &Code) -> Result<Presence, WouldFail> {
         Ok(match code {
             Code::Constant(_) => Presence::Value,
             Code::Fact(index, _) => match self.absence(*index) {
@@ -94,7 +97,7 @@ impl AbsenceAnalysis<'_> {
                 Some(Absence::Missing) => return Err(WouldFail),
             },
             Code::Entry(index, key, _) => {
-                self.value(key)?;
+                self.analyze(key)?;
                 if self.absence(*index).is_some() {
                     return Err(WouldFail);
                 }
@@ -102,54 +105,55 @@ impl AbsenceAnalysis<'_> {
             }
             Code::Variable(index) if !self.is_guarded => self.variables[*index],
             Code::Variable(_) => Presence::Value,
-            Code::Member(parent, ..) => match self.value(parent)? {
+            Code::Member(parent, ..) => match self.analyze(parent)? {
                 Presence::Null => return Err(WouldFail),
-                Presence::Nothing => Presence::Nothing,
+                Presence::EmptyOptional => Presence::EmptyOptional,
                 _ => Presence::Value,
             },
             Code::Index(parts, _) => {
                 let (parent, key) = &**parts;
-                self.value(key)?;
-                match self.value(parent)? {
+                self.analyze(key)?;
+                match self.analyze(parent)? {
                     Presence::Null => return Err(WouldFail),
                     Presence::NullElements => Presence::Null,
                     presence => presence,
                 }
             }
-            Code::Optional(member) if self.check_presence_test(member)? => Presence::Nothing,
+            Code::Optional(member) if self.check_presence_test(member)? => Presence::EmptyOptional,
             Code::Optional(_) => Presence::Value,
             Code::Has(member) => {
-                self.asks |= self.check_presence_test(member)?;
+                self.tests_presence |= self.check_presence_test(member)?;
                 Presence::Value
             }
             Code::Not(operand, _) | Code::Negative(operand, _) => self.check_non_null(operand)?,
             Code::Matches(search, _) => self.check_non_null(&search.input)?,
             Code::All(parts, _) | Code::Any(parts, _) => self.check_logical(parts)?,
-            Code::Chain(first, rest, _) => self.chain(first, rest)?,
+            Code::Chain(first, rest, _) => self.check_chain(first, rest)?,
             Code::Compare(relation, operands, _) => {
                 let (left, right) = &**operands;
-                self.compare(*relation, left, right)?
+                self.check_comparison(*relation, left, right)?
             }
             Code::Choice(parts, _) => {
                 let (condition, yes, no) = &**parts;
-                let asks = self.check_condition(condition)?;
-                let yes = self.check_guarded(asks, yes)?;
-                let no = self.check_guarded(asks, no)?;
+                let tests_presence = self.check_condition(condition)?;
+                let yes = self.check_guarded(tests_presence, yes)?;
+                let no = self.check_guarded(tests_presence, no)?;
+                // Assume the branch that can be absent.
                 if yes == Presence::Value { no } else { yes }
             }
             Code::List(elements, _) => self.check_list(elements)?,
             Code::Object(members, _) => self.check_object(members)?,
             Code::Call(function, arguments, _) => self.check_call(function.name, arguments)?,
-            Code::Loop(repeat) => self.repeat(repeat)?,
+            Code::Loop(repeat) => self.check_loop(repeat)?,
             Code::Bind(parts) => {
                 let (value, result) = &**parts;
-                let presence = self.value(value)?;
-                self.check_with_variables(&[presence], |analysis| analysis.value(result))?
+                let presence = self.analyze(value)?;
+                self.check_with_variables(&[presence], |analysis| analysis.analyze(result))?
             }
             Code::BindOptional(parts, ..) => {
                 let (optional, result) = &**parts;
-                let presence = self.value(optional)?;
-                self.check_with_variables(&[Presence::Value], |analysis| analysis.value(result))?;
+                let presence = self.analyze(optional)?;
+                self.check_with_variables(&[Presence::Value], |analysis| analysis.analyze(result))?;
                 presence
             }
         })
@@ -158,7 +162,7 @@ impl AbsenceAnalysis<'_> {
     fn check_list(&mut self, elements: &[ListElement]) -> Result<Presence, WouldFail> {
         let mut presence = Presence::Value;
         for element in elements {
-            if self.value(&element.value)? == Presence::Null && !element.is_optional {
+            if self.analyze(&element.value)? == Presence::Null && !element.is_optional {
                 presence = Presence::NullElements;
             }
         }
@@ -168,14 +172,15 @@ impl AbsenceAnalysis<'_> {
     fn check_object(&mut self, members: &[ObjectMember]) -> Result<Presence, WouldFail> {
         for member in members {
             self.check_non_null(&member.key)?;
-            self.value(&member.value)?;
+            self.analyze(&member.value)?;
         }
         Ok(Presence::Value)
     }
 
     fn check_call(&mut self, function: &str, arguments: &[Code]) -> Result<Presence, WouldFail> {
         for (index, argument) in arguments.iter().enumerate() {
-            let is_null = self.value(argument)? == Presence::Null;
+            let is_null = self.analyze(argument)? == Presence::Null;
+            // Only the receiver or first argument is checked, except in `merge`.
             let needs_value = index == 0 || function == "merge";
             if is_null && needs_value && !ACCEPT_NULL.contains(&function) {
                 return Err(WouldFail);
@@ -183,7 +188,7 @@ impl AbsenceAnalysis<'_> {
         }
 
         if function == "hasValue" {
-            self.asks = true;
+            self.tests_presence = true;
         }
         Ok(Presence::Value)
     }
@@ -198,7 +203,7 @@ impl AbsenceAnalysis<'_> {
 
     /// Checks code whose value must not be null.
     fn check_non_null(&mut self, code: &Code) -> Result<Presence, WouldFail> {
-        if self.value(code)? == Presence::Null {
+        if self.analyze(code)? == Presence::Null {
             Err(WouldFail)
         } else {
             Ok(Presence::Value)
@@ -210,33 +215,33 @@ impl AbsenceAnalysis<'_> {
         match member {
             Code::Fact(index, _) => Ok(self.absence(*index).is_some()),
             Code::Entry(index, key, _) => {
-                self.value(key)?;
+                self.analyze(key)?;
                 Ok(self.absence(*index).is_some())
             }
             Code::Member(parent, ..) | Code::Optional(parent) => self.check_presence_test(parent),
             Code::Index(parts, _) => {
                 let (parent, key) = &**parts;
-                self.value(key)?;
+                self.analyze(key)?;
                 self.check_presence_test(parent)
             }
-            _ => Ok(self.value(member)? != Presence::Value),
+            _ => Ok(self.analyze(member)? != Presence::Value),
         }
     }
 
     /// Checks a condition. Returns true if it tests for the presence of a value.
     fn check_condition(&mut self, condition: &Code) -> Result<bool, WouldFail> {
-        let asked_before = std::mem::take(&mut self.asks);
+        let tested_before = std::mem::take(&mut self.tests_presence);
         let checked = self.check_non_null(condition);
-        let asks = self.asks;
-        self.asks |= asked_before;
-        checked.map(|_| asks)
+        let tests_presence = self.tests_presence;
+        self.tests_presence |= tested_before;
+        checked.map(|_| tests_presence)
     }
 
     /// Checks code that is guarded by a condition, which may be a presence test.
-    fn check_guarded(&mut self, asks: bool, code: &Code) -> Result<Presence, WouldFail> {
+    fn check_guarded(&mut self, tests_presence: bool, code: &Code) -> Result<Presence, WouldFail> {
         let was_guarded = self.is_guarded;
-        self.is_guarded |= asks;
-        let presence = self.value(code);
+        self.is_guarded |= tests_presence;
+        let presence = self.analyze(code);
         self.is_guarded = was_guarded;
         presence
     }
@@ -244,47 +249,51 @@ impl AbsenceAnalysis<'_> {
     /// Checks the operands of `&&` or `||`. A failing operand is ignored if another one decides the
     /// result, so their order does not matter.
     fn check_logical(&mut self, parts: &[Code]) -> Result<Presence, WouldFail> {
-        let mut asks = false;
+        let mut tests_presence = false;
         let mut fails = false;
         for part in parts {
             match self.check_condition(part) {
-                Ok(asked) => asks |= asked,
+                Ok(part_tests_presence) => tests_presence |= part_tests_presence,
                 Err(WouldFail) => fails = true,
             }
         }
-        if fails && !asks {
+        if fails && !tests_presence {
             Err(WouldFail)
         } else {
             Ok(Presence::Value)
         }
     }
 
-    fn chain(&mut self, first: &Code, rest: &[(Operation, Code)]) -> Result<Presence, WouldFail> {
-        let mut sum = self.value(first)?;
+    fn check_chain(
+        &mut self,
+        first: &Code,
+        rest: &[(Operation, Code)],
+    ) -> Result<Presence, WouldFail> {
+        let mut result = self.analyze(first)?;
         for (_, code) in rest {
-            let presence = self.value(code)?;
-            if sum == Presence::Null || presence == Presence::Null {
+            let presence = self.analyze(code)?;
+            if result == Presence::Null || presence == Presence::Null {
                 return Err(WouldFail);
             }
             if presence != Presence::Value {
-                sum = presence;
+                result = presence;
             }
         }
-        Ok(sum)
+        Ok(result)
     }
 
-    fn compare(
+    fn check_comparison(
         &mut self,
         relation: Relation,
         left: &Code,
         right: &Code,
     ) -> Result<Presence, WouldFail> {
-        let left_presence = self.value(left)?;
-        let right_presence = self.value(right)?;
+        let left_presence = self.analyze(left)?;
+        let right_presence = self.analyze(right)?;
         let is_null = |code: &Code| matches!(code, Code::Constant(value) if value.is_null());
         match relation {
             Relation::Equal | Relation::NotEqual => {
-                self.asks |= (is_null(left) && right_presence == Presence::Null)
+                self.tests_presence |= (is_null(left) && right_presence == Presence::Null)
                     || (is_null(right) && left_presence == Presence::Null);
             }
             Relation::In if right_presence != Presence::Null => {}
@@ -296,31 +305,32 @@ impl AbsenceAnalysis<'_> {
         Ok(Presence::Value)
     }
 
-    fn repeat(&mut self, repeat: &Loop) -> Result<Presence, WouldFail> {
-        let over = self.value(&repeat.over)?;
-        if over == Presence::Null {
+    fn check_loop(&mut self, repeat: &Loop) -> Result<Presence, WouldFail> {
+        let collection = self.analyze(&repeat.over)?;
+        if collection == Presence::Null {
             return Err(WouldFail);
         }
 
-        let element = if over == Presence::NullElements {
+        let element = if collection == Presence::NullElements {
             Presence::Null
         } else {
             Presence::Value
         };
-        let both = [Presence::Value, element];
+        // The first of two variables is the index or key, which is never absent.
+        let key_and_element = [Presence::Value, element];
         let variables = if repeat.has_pairs {
-            &both[..]
+            &key_and_element[..]
         } else {
-            &both[1..]
+            &key_and_element[1..]
         };
         self.check_with_variables(variables, |analysis| {
-            let asks = match &repeat.condition {
+            let tests_presence = match &repeat.condition {
                 Some(condition) => analysis.check_condition(condition)?,
                 None => false,
             };
 
             let was_guarded = analysis.is_guarded;
-            analysis.is_guarded |= asks;
+            analysis.is_guarded |= tests_presence;
             let presence = analysis.check_loop_result(repeat, element);
             analysis.is_guarded = was_guarded;
             presence
@@ -333,15 +343,15 @@ impl AbsenceAnalysis<'_> {
         repeat: &Loop,
         element: Presence,
     ) -> Result<Presence, WouldFail> {
-        let has_nulls = match repeat.purpose {
-            LoopKind::Map => self.value(&repeat.result)? == Presence::Null,
+        let has_nulls = match repeat.kind {
+            LoopKind::Map => self.analyze(&repeat.result)? == Presence::Null,
             LoopKind::Values | LoopKind::Entries => {
-                self.value(&repeat.result)?;
+                self.analyze(&repeat.result)?;
                 false
             }
             LoopKind::Filter | LoopKind::SortBy => {
-                let asks = self.check_condition(&repeat.result)?;
-                element == Presence::Null && !asks
+                let tests_presence = self.check_condition(&repeat.result)?;
+                element == Presence::Null && !tests_presence
             }
             LoopKind::All | LoopKind::Exists | LoopKind::ExistsOne => {
                 self.check_condition(&repeat.result)?;
@@ -363,11 +373,11 @@ impl AbsenceAnalysis<'_> {
         check: impl FnOnce(&mut Self) -> Result<Presence, WouldFail>,
     ) -> Result<Presence, WouldFail> {
         let outer_variables = self.variables.len();
-        let asks = self.asks;
+        let tests_presence = self.tests_presence;
         self.variables.extend(variables);
         let presence = check(self);
         self.variables.truncate(outer_variables);
-        self.asks = asks;
+        self.tests_presence = tests_presence;
         presence
     }
 }
@@ -455,7 +465,7 @@ mod tests {
 
     #[test]
     fn null_values_and_presence_tests_are_found() {
-        for (text, is_null, asks) in [
+        for (text, is_null, tests_presence) in [
             ("a", true, false),
             ("a.?id", true, false),
             ("b ? a : 1", true, false),
@@ -469,7 +479,7 @@ mod tests {
                 AbsenceEffect {
                     fails: false,
                     is_null,
-                    asks
+                    tests_presence
                 },
                 "{text}"
             );

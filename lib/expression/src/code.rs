@@ -80,7 +80,8 @@ pub(crate) struct RegexSearch {
 /// A macro that evaluates code for each element of a list or member of an object.
 #[derive(Debug)]
 pub(crate) struct Loop {
-    pub(crate) purpose: LoopKind,
+    pub(crate) kind: LoopKind,
+    /// The list or object to iterate over.
     pub(crate) over: Code,
     /// True if the loop has two variables: index and element, or key and value.
     pub(crate) has_pairs: bool,

@@ -39,10 +39,10 @@ pub(crate) fn compile(
         scope,
         names: Vec::new(),
         variables: Vec::new(),
-        loops: 0,
+        loop_depth: 0,
         errors: Vec::new(),
     };
-    let code = compiler.code(tree);
+    let code = compiler.compile_tree(tree);
     if compiler.errors.is_empty() {
         return Ok((code, compiler.names));
     }
@@ -62,7 +62,7 @@ struct Compiler<'c> {
     /// The variables of the enclosing loops.
     variables: Vec<&'c str>,
     /// The number of enclosing loops.
-    loops: usize,
+    loop_depth: usize,
     errors: Vec<SourceError>,
 }
 
@@ -79,53 +79,59 @@ impl<'c> Compiler<'c> {
         self.variables.contains(&root) || self.scope.names().iter().any(|name| name.root() == root)
     }
 
-    fn boxed(&mut self, tree: &'c Tree) -> Box<Code> {
-        Box::new(self.code(tree))
+    fn compile_boxed(&mut self, tree: &'c Tree) -> Box<Code> {
+        Box::new(self.compile_tree(tree))
     }
 
-    fn all(&mut self, trees: &'c [Tree]) -> Box<[Code]> {
-        trees.iter().map(|tree| self.code(tree)).collect()
+    fn compile_all(&mut self, trees: &'c [Tree]) -> Box<[Code]> {
+        trees.iter().map(|tree| self.compile_tree(tree)).collect()
     }
 
-    fn code(&mut self, tree: &'c Tree) -> Code {
+    fn compile_tree(&mut self, tree: &'c Tree) -> Code {
         let span = tree.span;
         match &tree.form {
             Form::Literal(value) => Code::Constant(value.clone()),
-            Form::Name(_) | Form::Member { .. } | Form::Index { .. } => self.selection(tree),
+            Form::Name(_) | Form::Member { .. } | Form::Index { .. } => {
+                self.compile_selection(tree)
+            }
             Form::Call {
                 target,
                 name,
                 arguments,
-            } => self.call(target.as_deref(), name, arguments, span),
-            Form::List(elements) => self.list(elements, span),
-            Form::Object(members) => self.object(members, span),
-            Form::Not(operand) => Code::Not(self.boxed(operand), span),
-            Form::Negative(operand) => Code::Negative(self.boxed(operand), span),
-            Form::All(parts) => Code::All(self.all(parts), span),
-            Form::Any(parts) => Code::Any(self.all(parts), span),
+            } => self.compile_call(target.as_deref(), name, arguments, span),
+            Form::List(elements) => self.compile_list(elements, span),
+            Form::Object(members) => self.compile_object(members, span),
+            Form::Not(operand) => Code::Not(self.compile_boxed(operand), span),
+            Form::Negative(operand) => Code::Negative(self.compile_boxed(operand), span),
+            Form::All(parts) => Code::All(self.compile_all(parts), span),
+            Form::Any(parts) => Code::Any(self.compile_all(parts), span),
             Form::Chain(first, rest) => {
-                let first = self.boxed(first);
+                let first = self.compile_boxed(first);
                 let rest = rest
                     .iter()
-                    .map(|(operation, tree)| (*operation, self.code(tree)))
+                    .map(|(operation, tree)| (*operation, self.compile_tree(tree)))
                     .collect();
                 Code::Chain(first, rest, span)
             }
             Form::Compare(relation, operands) => {
                 let [left, right] = &**operands;
                 if *relation == Relation::In {
-                    return self.contains(left, right, span);
+                    return self.compile_in(left, right, span);
                 }
                 Code::Compare(
                     *relation,
-                    Box::new((self.code(left), self.code(right))),
+                    Box::new((self.compile_tree(left), self.compile_tree(right))),
                     span,
                 )
             }
             Form::Choice(parts) => {
                 let [condition, yes, no] = &**parts;
                 Code::Choice(
-                    Box::new((self.code(condition), self.code(yes), self.code(no))),
+                    Box::new((
+                        self.compile_tree(condition),
+                        self.compile_tree(yes),
+                        self.compile_tree(no),
+                    )),
                     span,
                 )
             }
@@ -133,11 +139,11 @@ impl<'c> Compiler<'c> {
     }
 
     /// Compiles a list. A list of constants becomes a constant, so that runs don't build it again.
-    fn list(&mut self, elements: &'c [Element], span: Span) -> Code {
+    fn compile_list(&mut self, elements: &'c [Element], span: Span) -> Code {
         let elements: Vec<ListElement> = elements
             .iter()
             .map(|element| ListElement {
-                value: self.code(&element.value),
+                value: self.compile_tree(&element.value),
                 is_optional: element.is_optional,
             })
             .collect();
@@ -152,11 +158,11 @@ impl<'c> Compiler<'c> {
         }
     }
 
-    fn object(&mut self, members: &'c [(Tree, Element)], span: Span) -> Code {
+    fn compile_object(&mut self, members: &'c [(Tree, Element)], span: Span) -> Code {
         let mut keys: Vec<Value> = Vec::new();
         let mut compiled = Vec::with_capacity(members.len());
         for (key, element) in members {
-            let code = self.key(key);
+            let code = self.compile_key(key);
             if let Code::Constant(key_value) = &code {
                 if keys.contains(key_value) {
                     let name = key_value.to_text().unwrap_or_default().into_owned();
@@ -166,7 +172,7 @@ impl<'c> Compiler<'c> {
             }
             compiled.push(ObjectMember {
                 key: code,
-                value: self.code(&element.value),
+                value: self.compile_tree(&element.value),
                 is_optional: element.is_optional,
             });
         }
@@ -186,14 +192,14 @@ impl<'c> Compiler<'c> {
     }
 
     /// Compiles a member key. Users often forget its quotes.
-    fn key(&mut self, tree: &'c Tree) -> Code {
+    fn compile_key(&mut self, tree: &'c Tree) -> Code {
         if let Form::Name(name) = &tree.form
             && !self.is_defined(name)
         {
             return self.report_error(tree.span, format!("names of members need quotes: '{name}'"));
         }
 
-        let code = self.code(tree);
+        let code = self.compile_tree(tree);
         if let Code::Constant(value) = &code
             && value.is_key(&mut Cost::unlimited()) != Ok(true)
         {

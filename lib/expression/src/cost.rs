@@ -58,7 +58,7 @@ pub(crate) struct Cost<'f> {
     /// The ticks until the next check for cancellation.
     ticks: u64,
     /// The ticks that remain after that check.
-    rest: u64,
+    later_ticks: u64,
     /// Memory that is counted, but not yet reserved with the supervisor.
     unreserved_bytes: usize,
     supervisor: Option<&'f dyn Supervisor>,
@@ -82,16 +82,16 @@ impl<'f> Cost<'f> {
     ) -> Result<T, Failure> {
         let mut cost = Self::new(limit.units(), supervisor);
         let result = work(&mut cost);
-        limit.set_left(cost.ticks.saturating_add(cost.rest) / TICKS_PER_UNIT);
+        limit.set_left(cost.ticks.saturating_add(cost.later_ticks) / TICKS_PER_UNIT);
         result
     }
 
     fn new(units: u64, supervisor: &'f dyn Supervisor) -> Self {
-        let all = units.saturating_mul(TICKS_PER_UNIT);
-        let ticks = all.min(TICKS_BETWEEN_CHECKS);
+        let total_ticks = units.saturating_mul(TICKS_PER_UNIT);
+        let ticks = total_ticks.min(TICKS_BETWEEN_CHECKS);
         Self {
             ticks,
-            rest: all - ticks,
+            later_ticks: total_ticks - ticks,
             unreserved_bytes: 0,
             supervisor: Some(supervisor),
         }
@@ -101,7 +101,7 @@ impl<'f> Cost<'f> {
     pub(crate) fn unlimited() -> Self {
         Self {
             ticks: u64::MAX,
-            rest: 0,
+            later_ticks: 0,
             unreserved_bytes: 0,
             supervisor: None,
         }
@@ -115,29 +115,34 @@ impl<'f> Cost<'f> {
                 self.ticks = ticks;
                 Ok(())
             }
-            None => self.continue_with(ticks),
+            None => self.spend_from_next_slice(ticks),
         }
     }
 
     /// Checks for cancellation, and takes the next slice of the budget.
     #[cold]
-    fn continue_with(&mut self, ticks: u64) -> Result<(), Failure> {
-        let remaining = self.ticks.saturating_add(self.rest).checked_sub(ticks);
+    fn spend_from_next_slice(&mut self, ticks: u64) -> Result<(), Failure> {
+        let remaining = self
+            .ticks
+            .saturating_add(self.later_ticks)
+            .checked_sub(ticks);
+        // After a failure, the budget stays empty.
         self.ticks = 0;
-        self.rest = 0;
+        self.later_ticks = 0;
         let remaining = remaining.ok_or_else(Failure::cost)?;
         if self.supervisor.is_some_and(Supervisor::is_cancelled) {
             return Err(Failure::cancelled());
         }
         self.ticks = remaining.min(TICKS_BETWEEN_CHECKS);
-        self.rest = remaining - self.ticks;
+        self.later_ticks = remaining - self.ticks;
         Ok(())
     }
 
     /// Charges the memory of a result: one unit per 64 bytes.
     #[inline]
     pub(crate) fn spend_memory(&mut self, bytes: usize) -> Result<(), Failure> {
-        // A list or string that grows is copied, so it needs twice its size.
+        // A list or string that grows is copied, so its size is reserved twice: here, and in the
+        // call below.
         self.unreserved_bytes = self.unreserved_bytes.saturating_add(bytes);
         self.spend_fixed_memory(bytes)
     }
@@ -167,7 +172,7 @@ impl<'f> Cost<'f> {
         }
 
         self.ticks = 0;
-        self.rest = 0;
+        self.later_ticks = 0;
         Err(Failure::cost())
     }
 

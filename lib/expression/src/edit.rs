@@ -13,6 +13,9 @@ use crate::{
 use draft::Draft;
 pub use path::{Step, parse};
 
+/// The spare capacity of the output, for members that an edit adds.
+const OUTPUT_SPARE_BYTES: usize = 64;
+
 /// Changes to members of a JSON document. Whatever the order of the calls, members are first
 /// removed, then renamed, then set.
 ///
@@ -36,7 +39,7 @@ impl Edit {
     /// If the path is malformed or ends with `[]`.
     pub fn remove(&mut self, path: &str) -> Result<(), Problem> {
         let path = parse_member_path(path)?;
-        self.record(&path);
+        self.record_edited_name(&path);
         self.removed.push(path);
         Ok(())
     }
@@ -52,7 +55,8 @@ impl Edit {
         let path = parse_member_path(path)?;
         match &*parse(name)? {
             [Step::Member(name)] => {
-                self.record(&path);
+                self.record_edited_name(&path);
+                // The new name counts as edited too.
                 self.edited
                     .entry(path[..path.len() - 1].to_vec())
                     .or_default()
@@ -81,13 +85,13 @@ impl Edit {
     pub fn set(&mut self, path: &str, value: Program) -> Result<(), Problem> {
         add_names(&mut self.names, &value);
         let path = parse_member_path(path)?;
-        self.record(&path);
+        self.record_edited_name(&path);
         self.set.push((path, value));
         Ok(())
     }
 
     /// Records that the members at a path are changed.
-    fn record(&mut self, path: &[Step]) {
+    fn record_edited_name(&mut self, path: &[Step]) {
         if let [object @ .., Step::Member(name)] = path {
             self.edited
                 .entry(object.to_vec())
@@ -159,12 +163,12 @@ impl Edit {
         }
 
         if !self.renamed.is_empty() || self.set.len() > 1 {
-            // A rename may have moved a client's object onto the path of another edit.
+            // A rename or a `set` may have moved a client's object onto the path of another edit.
             self.remove_lookalikes(&mut draft, spelling, cost)?;
         }
 
         let original_size = document.view().map_or(0, |view| view.raw().len());
-        let mut json = Vec::with_capacity(original_size + 64);
+        let mut json = Vec::with_capacity(original_size + OUTPUT_SPARE_BYTES);
         draft.write(&mut json);
         Ok(json)
     }
@@ -192,6 +196,7 @@ fn parse_member_path(path: &str) -> Result<Vec<Step>, Problem> {
     if steps.last() == Some(&Step::Each) {
         let message = "the path must end with the name of a member, as items[].price";
         return Err(Problem {
+            // The column of the final `[]`.
             column: path.chars().count() - 1,
             message: message.to_owned(),
         });

@@ -49,7 +49,7 @@ pub(crate) struct Span {
 }
 
 /// The maximum length of a part of an expression that is quoted, in bytes.
-const QUOTE_MAX: usize = 60;
+const QUOTE_BYTES_MAX: usize = 60;
 
 impl Failure {
     fn new(reason: Reason, message: String) -> Self {
@@ -143,13 +143,13 @@ impl Failure {
     /// Quotes the start of the part that failed.
     #[cold]
     pub(crate) fn quote(mut self, part: &str) -> Self {
-        let end = part.floor_char_boundary(QUOTE_MAX);
-        let more = if end < part.len() { "…" } else { "" };
+        let end = part.floor_char_boundary(QUOTE_BYTES_MAX);
+        let ellipsis = if end < part.len() { "…" } else { "" };
         self.0.message = match self.0.reason {
             Reason::Cost | Reason::Cancelled => return self,
-            Reason::Missing => format!("`{}{more}` {}", &part[..end], self.0.message),
+            Reason::Missing => format!("`{}{ellipsis}` {}", &part[..end], self.0.message),
             Reason::Invalid | Reason::Ambiguous => {
-                format!("`{}{more}`: {}", &part[..end], self.0.message)
+                format!("`{}{ellipsis}`: {}", &part[..end], self.0.message)
             }
         };
         self

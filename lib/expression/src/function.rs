@@ -26,32 +26,32 @@ use crate::{
 pub(crate) struct Function {
     /// The name, with its namespace: `size`, `math.ceil`.
     pub(crate) name: &'static str,
-    style: Style,
+    style: CallStyle,
     /// The allowed numbers of arguments, not counting the receiver.
     pub(crate) argument_counts: RangeInclusive<usize>,
     /// The implementation. A method gets its receiver as the first argument.
-    pub(crate) run: Run,
+    pub(crate) run: Implementation,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Style {
+enum CallStyle {
     /// `value.name()`
     Method,
     /// `name(value)`
     Global,
 }
 
-type Run = fn(&[Value], &mut Cost<'_>) -> Result<Value, Failure>;
+type Implementation = fn(&[Value], &mut Cost<'_>) -> Result<Value, Failure>;
 
 /// Returns a function that is called as `value.name(…)`.
 const fn method_function(
     name: &'static str,
     argument_counts: RangeInclusive<usize>,
-    run: Run,
+    run: Implementation,
 ) -> Function {
     Function {
         name,
-        style: Style::Method,
+        style: CallStyle::Method,
         argument_counts,
         run,
     }
@@ -61,11 +61,11 @@ const fn method_function(
 const fn free_function(
     name: &'static str,
     argument_counts: RangeInclusive<usize>,
-    run: Run,
+    run: Implementation,
 ) -> Function {
     Function {
         name,
-        style: Style::Global,
+        style: CallStyle::Global,
         argument_counts,
         run,
     }
@@ -90,12 +90,12 @@ fn all() -> impl Iterator<Item = &'static Function> {
 
 /// Returns the function that is called as `value.name(…)`.
 pub(crate) fn method(name: &str) -> Option<&'static Function> {
-    all().find(|function| function.style == Style::Method && function.name == name)
+    all().find(|function| function.style == CallStyle::Method && function.name == name)
 }
 
 /// Returns the function that is called as `name(…)`.
 pub(crate) fn global(name: &str) -> Option<&'static Function> {
-    all().find(|function| function.style == Style::Global && function.name == name)
+    all().find(|function| function.style == CallStyle::Global && function.name == name)
 }
 
 /// True for a function namespace, such as `math` in `math.ceil`.
@@ -117,6 +117,7 @@ fn wrong_type(value: &Value, needed: &str) -> Failure {
     Failure::invalid(format!("expected {needed}, not {}", value.describe()))
 }
 
+/// Reads an argument that must be a string.
 fn text<'v>(value: &'v Value, cost: &mut Cost<'_>) -> Result<Cow<'v, str>, Failure> {
     value
         .read_text(cost)?
@@ -135,17 +136,19 @@ fn binary<'v>(value: &'v Value, cost: &mut Cost<'_>) -> Result<Cow<'v, [u8]>, Fa
     }
 }
 
+/// Reads an argument that must be a number.
 fn number(value: &Value, cost: &mut Cost<'_>) -> Result<Number, Failure> {
     value
         .read_number(cost)?
         .ok_or_else(|| wrong_type(value, "a number"))
 }
 
+/// Reads an argument that must be a list.
 fn list(value: &Value) -> Result<Elements<'_>, Failure> {
     value.list().ok_or_else(|| wrong_type(value, "a list"))
 }
 
-/// Returns an integer.
+/// Reads an argument that must be an integer.
 fn to_integer(value: &Value, cost: &mut Cost<'_>) -> Result<i64, Failure> {
     number(value, cost)?
         .to_int()

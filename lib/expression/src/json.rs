@@ -20,9 +20,13 @@ pub struct InvalidJson {
 }
 
 /// The maximum size of a document: offsets have 30 bits.
-const SIZE_MAX: usize = LENGTH as usize;
+const SIZE_MAX: usize = LENGTH_MASK as usize;
 /// The tokens of larger documents are counted before parsing.
 const UNCOUNTED_SIZE_MAX: usize = 64 << 10;
+/// The maximum initial capacity for the tokens of a document that is not counted.
+const ESTIMATED_TOKENS_MAX: usize = 4096;
+/// The [`Token::info`] flags of an ordinary string.
+const NO_FLAGS: u32 = 0;
 
 /// A token of a document: a scalar, a name, or the start or end of a list or object.
 #[derive(Debug, Clone, Copy)]
@@ -30,22 +34,23 @@ pub(crate) struct Token {
     /// The position of its first byte.
     pub(crate) start: u32,
     /// For the start of a list or object, the index of the token after its end. For a scalar or a
-    /// name, its length in bytes, plus [`ESCAPED`] and [`NAME`].
+    /// name, its length in bytes, plus [`ESCAPED_FLAG`] and [`NAME_FLAG`].
     pub(crate) info: u32,
 }
 
 /// The flag in [`Token::info`] for strings that contain escapes.
-pub(crate) const ESCAPED: u32 = 1 << 31;
+pub(crate) const ESCAPED_FLAG: u32 = 1 << 31;
 /// The flag in [`Token::info`] for the names of members.
-const NAME: u32 = 1 << 30;
+const NAME_FLAG: u32 = 1 << 30;
 /// The bits of [`Token::info`] that are not flags.
-const LENGTH: u32 = NAME - 1;
+const LENGTH_MASK: u32 = NAME_FLAG - 1;
 
 /// Returns an upper bound for the number of tokens in a document. A comma, a colon or a closing
 /// bracket follows each scalar and name.
 pub(crate) fn count_tokens(json: &[u8]) -> usize {
     let tokens = |byte: &u8| match byte {
         b',' | b':' | b'[' | b'{' => 1,
+        // The bracket itself, and the value before it.
         b']' | b'}' => 2,
         _ => 0_usize,
     };
@@ -71,7 +76,8 @@ pub(crate) fn scan(json: &[u8]) -> Result<Vec<Token>, InvalidJson> {
     let count = if json.len() > UNCOUNTED_SIZE_MAX {
         count_tokens(json)
     } else {
-        (json.len() / 8 + 2).min(4096)
+        // Estimate one token for every eight bytes.
+        (json.len() / 8 + 2).min(ESTIMATED_TOKENS_MAX)
     };
     let tokens = Vec::with_capacity(count);
     let mut scanner = Scanner {
@@ -80,7 +86,7 @@ pub(crate) fn scan(json: &[u8]) -> Result<Vec<Token>, InvalidJson> {
         tokens,
         open: Vec::with_capacity(8),
     };
-    scanner.document()?;
+    scanner.scan_document()?;
     Ok(scanner.tokens)
 }
 
@@ -93,10 +99,10 @@ struct Scanner<'j> {
 }
 
 impl Scanner<'_> {
-    fn document(&mut self) -> Result<(), InvalidJson> {
+    fn scan_document(&mut self) -> Result<(), InvalidJson> {
         loop {
             // A value must follow. After `[` or `{`, the loop continues with the first value.
-            let has_ended = self.value()?;
+            let has_ended = self.scan_value()?;
             if !has_ended {
                 continue;
             }
@@ -117,12 +123,12 @@ impl Scanner<'_> {
                     Some(b',') => {
                         self.offset += 1;
                         if is_object {
-                            self.name()?;
+                            self.scan_name()?;
                         }
                         break;
                     }
-                    Some(b'}') if is_object => self.close(),
-                    Some(b']') if !is_object => self.close(),
+                    Some(b'}') if is_object => self.close_container(),
+                    Some(b']') if !is_object => self.close_container(),
                     None => return Err(self.error("unexpected end")),
                     Some(_) => {
                         return Err(self.error("expected a comma or the end of the list or object"));
@@ -133,15 +139,15 @@ impl Scanner<'_> {
     }
 
     /// Reads a scalar, or the start of a list or object. Returns true if the value has ended.
-    fn value(&mut self) -> Result<bool, InvalidJson> {
+    fn scan_value(&mut self) -> Result<bool, InvalidJson> {
         match self.skip_space() {
-            Some(b'"') => self.text(0)?,
+            Some(b'"') => self.scan_string(NO_FLAGS)?,
             Some(b'-' | b'0'..=b'9') => self.scan_number()?,
-            Some(b'{') => return self.open(b'}'),
-            Some(b'[') => return self.open(b']'),
-            Some(b't') => self.literal(b"true")?,
-            Some(b'f') => self.literal(b"false")?,
-            Some(b'n') => self.literal(b"null")?,
+            Some(b'{') => return self.open_container(b'}'),
+            Some(b'[') => return self.open_container(b']'),
+            Some(b't') => self.scan_literal(b"true")?,
+            Some(b'f') => self.scan_literal(b"false")?,
+            Some(b'n') => self.scan_literal(b"null")?,
             Some(_) => return Err(self.error("expected a value")),
             None => return Err(self.error("unexpected end")),
         }
@@ -149,26 +155,27 @@ impl Scanner<'_> {
     }
 
     /// Reads the start of a list or object. Returns true if it is empty, and so has ended.
-    fn open(&mut self, end: u8) -> Result<bool, InvalidJson> {
+    fn open_container(&mut self, end: u8) -> Result<bool, InvalidJson> {
         if self.open.len() == JSON_LEVELS_MAX {
             return Err(self.error("too many levels of lists and objects"));
         }
 
         self.open.push(self.tokens.len());
+        // `close_container` fills in the `info` of this token.
         self.push(self.offset, 0);
         self.offset += 1;
 
         if self.skip_space() == Some(end) {
-            self.close();
+            self.close_container();
             return Ok(true);
         }
         if end == b'}' {
-            self.name()?;
+            self.scan_name()?;
         }
         Ok(false)
     }
 
-    fn close(&mut self) {
+    fn close_container(&mut self) {
         self.push(self.offset, 0);
         self.offset += 1;
         if let Some(open) = self.open.pop() {
@@ -177,11 +184,11 @@ impl Scanner<'_> {
     }
 
     /// Reads the name of a member, and the colon.
-    fn name(&mut self) -> Result<(), InvalidJson> {
+    fn scan_name(&mut self) -> Result<(), InvalidJson> {
         if self.skip_space() != Some(b'"') {
             return Err(self.error("expected the name of a member"));
         }
-        self.text(NAME)?;
+        self.scan_string(NAME_FLAG)?;
         if self.skip_space() != Some(b':') {
             return Err(self.error("expected a colon"));
         }
@@ -190,7 +197,7 @@ impl Scanner<'_> {
     }
 
     /// Reads a string, whose token gets these flags.
-    fn text(&mut self, mut flags: u32) -> Result<(), InvalidJson> {
+    fn scan_string(&mut self, mut flags: u32) -> Result<(), InvalidJson> {
         let start = self.offset;
         self.offset += 1;
         loop {
@@ -202,8 +209,8 @@ impl Scanner<'_> {
             match self.json.get(self.offset) {
                 Some(b'"') => break,
                 Some(b'\\') => {
-                    flags |= ESCAPED;
-                    self.escape()?;
+                    flags |= ESCAPED_FLAG;
+                    self.scan_escape()?;
                 }
                 Some(_) => return Err(self.error("control character in a text")),
                 None => return Err(self.error("unexpected end")),
@@ -215,7 +222,7 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    fn escape(&mut self) -> Result<(), InvalidJson> {
+    fn scan_escape(&mut self) -> Result<(), InvalidJson> {
         let length = match self.json.get(self.offset + 1) {
             Some(b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't') => 2,
             Some(b'u') => {
@@ -239,12 +246,12 @@ impl Scanner<'_> {
         if self.json.get(self.offset) == Some(&b'0') {
             self.offset += 1;
         } else {
-            self.digits()?;
+            self.scan_digits()?;
         }
 
         if self.json.get(self.offset) == Some(&b'.') {
             self.offset += 1;
-            self.digits()?;
+            self.scan_digits()?;
         }
 
         if let Some(b'e' | b'E') = self.json.get(self.offset) {
@@ -252,14 +259,14 @@ impl Scanner<'_> {
             if let Some(b'+' | b'-') = self.json.get(self.offset) {
                 self.offset += 1;
             }
-            self.digits()?;
+            self.scan_digits()?;
         }
 
         self.push(start, position(self.offset - start));
         Ok(())
     }
 
-    fn digits(&mut self) -> Result<(), InvalidJson> {
+    fn scan_digits(&mut self) -> Result<(), InvalidJson> {
         let start = self.offset;
         while self.json.get(self.offset).is_some_and(u8::is_ascii_digit) {
             self.offset += 1;
@@ -271,7 +278,7 @@ impl Scanner<'_> {
         }
     }
 
-    fn literal(&mut self, text: &'static [u8]) -> Result<(), InvalidJson> {
+    fn scan_literal(&mut self, text: &'static [u8]) -> Result<(), InvalidJson> {
         if !self.json[self.offset..].starts_with(text) {
             return Err(self.error("expected a value"));
         }

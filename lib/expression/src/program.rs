@@ -119,6 +119,7 @@ impl Program {
         cost: &mut Cost<'_>,
     ) -> Result<Value, Failure> {
         let value = self.evaluate(facts, cost)?;
+        // Callers get the content of an optional result, or null.
         let value = match value.0 {
             Kind::Optional(inner) => inner.map_or(Value::null(), |value| (*value).clone()),
             kind => Value(kind),
@@ -178,7 +179,7 @@ impl Program {
             cost,
             variables: SmallVec::new(),
         };
-        run.value(&self.0.code)
+        run.evaluate(&self.0.code)
             .map_err(|failure| self.explain(failure))
     }
 
@@ -192,18 +193,18 @@ impl Program {
 /// Adds a hint to a syntax error.
 fn add_syntax_hint(error: SourceError, text: &str, scope: &Scope) -> SourceError {
     let trimmed = text.trim();
-    let inner = trimmed
+    let in_braces = trimmed
         .strip_prefix('{')
         .and_then(|rest| rest.strip_suffix('}'));
-    if inner.is_some_and(|inner| parse(inner).is_ok()) {
+    if in_braces.is_some_and(|in_braces| parse(in_braces).is_ok()) {
         return SourceError::new(0, "this field is an expression: leave out the braces");
     }
 
-    let is_known = scope
+    let starts_with_known_name = scope
         .names()
         .iter()
         .any(|name| trimmed.starts_with(name.root()));
-    if looks_like_unquoted_string(trimmed) && !is_known {
+    if looks_like_unquoted_string(trimmed) && !starts_with_known_name {
         return SourceError::new(0, quoting_hint(trimmed));
     }
     error

@@ -23,6 +23,7 @@ pub(crate) fn requires(code: &Code, accepts: fn(MemberTest<'_>) -> bool) -> bool
     };
 
     match code {
+        // One operand of `&&` is enough, but every operand of `||` must have the comparison.
         Code::All(parts, _) => parts.iter().any(|part| requires(part, accepts)),
         Code::Any(parts, _) => parts.iter().all(|part| requires(part, accepts)),
         Code::Compare(Relation::Equal | Relation::In, operands, _) => match &**operands {

@@ -41,13 +41,17 @@ enum Key<'k> {
 impl Run<'_, '_> {
     /// Evaluates a part of an expression. The recursion is as deep as the expression, which has at
     /// most [`LEVELS_MAX`](crate::LEVELS_MAX) levels.
-    pub(crate) fn value(&mut self, code: &Code) -> Result<Value, Failure> {
+    pub(crate) fn evaluate(&mut self, code: &Code) -> Result<Value, Failure> {
         self.cost.spend(1)?;
         match code {
             Code::Constant(value) => Ok(value.clone()),
             Code::Variable(index) => Ok(self.variables[*index].clone()),
-            Code::Fact(index, span) => self.fact(*index)?.ok_or_else(|| self.missing(code, *span)),
-            Code::Entry(_, _, span) => self.find(code)?.ok_or_else(|| self.missing(code, *span)),
+            Code::Fact(index, span) => self
+                .read_fact(*index)?
+                .ok_or_else(|| self.missing_failure(code, *span)),
+            Code::Entry(_, _, span) => self
+                .find(code)?
+                .ok_or_else(|| self.missing_failure(code, *span)),
             Code::Member(parent, name, span) => {
                 // Fast path for the most common form in loops: a member of the loop variable.
                 if let Code::Variable(index) = **parent
@@ -60,46 +64,46 @@ impl Run<'_, '_> {
                     }
                 }
 
-                let parent = self.value(parent)?;
+                let parent = self.evaluate(parent)?;
                 self.member(&parent, Key::Name(name))?
-                    .ok_or_else(|| self.missing(code, *span))
+                    .ok_or_else(|| self.missing_failure(code, *span))
             }
             Code::Index(parts, span) => {
                 let (parent, key) = &**parts;
-                let parent = self.value(parent)?;
-                let key = self.value(key)?;
+                let parent = self.evaluate(parent)?;
+                let key = self.evaluate(key)?;
                 self.member(&parent, Key::Value(&key))?
-                    .ok_or_else(|| self.missing(code, *span))
+                    .ok_or_else(|| self.missing_failure(code, *span))
             }
             Code::Optional(member) => Ok(Value::optional(self.find(member)?)),
             Code::Has(member) => Ok(self.find(member)?.is_some().into()),
-            Code::Not(operand, span) => Ok((!self.boolean(operand, *span)?).into()),
+            Code::Not(operand, span) => Ok((!self.evaluate_boolean(operand, *span)?).into()),
             Code::Negative(operand, span) => self.negate(operand, *span),
             Code::All(parts, span) => self.short_circuit(parts, false, *span),
             Code::Any(parts, span) => self.short_circuit(parts, true, *span),
-            Code::Chain(first, rest, span) => self.chain(first, rest, *span),
+            Code::Chain(first, rest, span) => self.evaluate_chain(first, rest, *span),
             Code::Compare(relation, operands, span) => {
                 let (left, right) = &**operands;
-                let left = self.value(left)?;
-                let right = self.value(right)?;
+                let left = self.evaluate(left)?;
+                let right = self.evaluate(right)?;
                 let result = compare(*relation, &left, &right, self.cost);
                 result.map(Value::from).map_err(|failure| failure.at(*span))
             }
             Code::Choice(parts, span) => {
                 let (condition, yes, no) = &**parts;
-                let is_true = self.boolean(condition, *span)?;
-                self.value(if is_true { yes } else { no })
+                let is_true = self.evaluate_boolean(condition, *span)?;
+                self.evaluate(if is_true { yes } else { no })
             }
-            Code::List(elements, span) => self.list(elements, *span),
-            Code::Object(members, span) => self.object(members, *span),
+            Code::List(elements, span) => self.evaluate_list(elements, *span),
+            Code::Object(members, span) => self.evaluate_object(members, *span),
             Code::Call(function, arguments, span) => self.call(function, arguments, *span),
             Code::Matches(search, span) => self.matches(search, *span),
             Code::Loop(repeat) => self
-                .repeat(repeat)
+                .evaluate_loop(repeat)
                 .map_err(|failure| failure.at(repeat.span)),
             Code::Bind(parts) => {
                 let (value, result) = &**parts;
-                let value = self.value(value)?;
+                let value = self.evaluate(value)?;
                 self.bind(value, result)
             }
             Code::BindOptional(parts, is_flat, span) => {
@@ -113,7 +117,7 @@ impl Run<'_, '_> {
     }
 
     fn negate(&mut self, operand: &Code, span: Span) -> Result<Value, Failure> {
-        let operand = self.value(operand)?;
+        let operand = self.evaluate(operand)?;
         let Some(number) = operand.read_number(self.cost)? else {
             return Err(Failure::invalid("only numbers can be negative").at(span));
         };
@@ -131,13 +135,13 @@ impl Run<'_, '_> {
     ) -> Result<Value, Failure> {
         let mut values: SmallVec<[Value; 3]> = SmallVec::new();
         for argument in arguments {
-            values.push(self.value(argument)?);
+            values.push(self.evaluate(argument)?);
         }
         (function.run)(&values, self.cost).map_err(|failure| failure.at(span))
     }
 
     fn matches(&mut self, search: &RegexSearch, span: Span) -> Result<Value, Failure> {
-        let value = self.value(&search.input)?;
+        let value = self.evaluate(&search.input)?;
         let Some(text) = value.read_text(self.cost)? else {
             return Err(Failure::invalid("only texts can match a regular expression").at(span));
         };
@@ -151,7 +155,7 @@ impl Run<'_, '_> {
     fn bind(&mut self, value: Value, code: &Code) -> Result<Value, Failure> {
         let outer_variables = self.variables.len();
         self.variables.push(value);
-        let result = self.value(code);
+        let result = self.evaluate(code);
         self.variables.truncate(outer_variables);
         result
     }
@@ -164,15 +168,15 @@ impl Run<'_, '_> {
         result: &Code,
         span: Span,
     ) -> Result<Option<Value>, Failure> {
-        match self.value(optional)?.0 {
+        match self.evaluate(optional)?.0 {
             Kind::Optional(None) => Ok(None),
             Kind::Optional(Some(value)) => self.bind((*value).clone(), result).map(Some),
             _ => Err(Failure::invalid("expected an optional value, such as body.?note").at(span)),
         }
     }
 
-    fn boolean(&mut self, code: &Code, span: Span) -> Result<bool, Failure> {
-        let value = self.value(code)?;
+    fn evaluate_boolean(&mut self, code: &Code, span: Span) -> Result<bool, Failure> {
+        let value = self.evaluate(code)?;
         value.as_bool().ok_or_else(|| {
             Failure::invalid(format!("expected true or false, not {}", value.describe())).at(span)
         })
@@ -188,7 +192,7 @@ impl Run<'_, '_> {
     ) -> Result<Value, Failure> {
         let mut failure = None;
         for part in parts {
-            match self.boolean(part, span) {
+            match self.evaluate_boolean(part, span) {
                 Ok(value) if value == decisive => return Ok(decisive.into()),
                 Ok(_) => {}
                 Err(error) if error.aborts_run() => return Err(error),
@@ -214,7 +218,7 @@ impl Run<'_, '_> {
 
     /// Returns the failure for a missing value, with the scope name that it belongs to.
     #[cold]
-    fn missing(&self, code: &Code, span: Span) -> Failure {
+    fn missing_failure(&self, code: &Code, span: Span) -> Failure {
         let mut root = code;
         loop {
             root = match root {
@@ -253,6 +257,7 @@ impl Run<'_, '_> {
             return Ok(elements.get(index).cloned());
         }
 
+        // A list in a JSON document has no random access.
         let element = elements.nth(index);
         let searched = if element.is_some() {
             index
@@ -265,12 +270,13 @@ impl Run<'_, '_> {
         Ok(element)
     }
 
-    fn fact(&mut self, index: usize) -> Result<Option<Value>, Failure> {
+    fn read_fact(&mut self, index: usize) -> Result<Option<Value>, Failure> {
         let value = self.facts.value(&self.names[index]);
         self.charge_new_value(value)
     }
 
-    /// Charges the memory of a newly allocated value, such as the request path.
+    /// Charges the memory of a newly allocated value, such as the request path. A value that
+    /// nothing else refers to was allocated for this run.
     fn charge_new_value(&mut self, value: Option<Value>) -> Result<Option<Value>, Failure> {
         match value.as_ref().map(|value| &value.0) {
             Some(Kind::Long(text)) if Arc::strong_count(text) == 1 => {
@@ -289,9 +295,9 @@ impl Run<'_, '_> {
     fn find(&mut self, code: &Code) -> Result<Option<Value>, Failure> {
         self.cost.spend(1)?;
         match code {
-            Code::Fact(index, _) => self.fact(*index),
+            Code::Fact(index, _) => self.read_fact(*index),
             Code::Entry(index, key, span) => {
-                let key = self.value(key)?;
+                let key = self.evaluate(key)?;
                 let Some(key) = key.read_text(self.cost)? else {
                     return Err(Failure::invalid("names must be texts").at(*span));
                 };
@@ -312,11 +318,11 @@ impl Run<'_, '_> {
             Code::Index(parts, _) => {
                 let (parent, key) = &**parts;
                 let parent = self.find(parent)?;
-                let key = self.value(key)?;
+                let key = self.evaluate(key)?;
                 self.find_in(parent, Key::Value(&key))
             }
             Code::Optional(member) => self.find(member),
-            _ => self.value(code).map(Some),
+            _ => self.evaluate(code).map(Some),
         }
     }
 
@@ -328,11 +334,11 @@ impl Run<'_, '_> {
         }
     }
 
-    fn list(&mut self, elements: &[ListElement], span: Span) -> Result<Value, Failure> {
+    fn evaluate_list(&mut self, elements: &[ListElement], span: Span) -> Result<Value, Failure> {
         self.cost.spend_memory(size_of_val(elements))?;
         let mut values = Vec::with_capacity(elements.len());
         for element in elements {
-            if let Some(value) = self.element(&element.value, element.is_optional, span)? {
+            if let Some(value) = self.evaluate_element(&element.value, element.is_optional, span)? {
                 values.push(value);
             }
         }
@@ -340,13 +346,13 @@ impl Run<'_, '_> {
     }
 
     /// Evaluates an element or member. Returns `None` if it is optional and has no value.
-    fn element(
+    fn evaluate_element(
         &mut self,
         code: &Code,
         is_optional: bool,
         span: Span,
     ) -> Result<Option<Value>, Failure> {
-        let value = self.value(code)?;
+        let value = self.evaluate(code)?;
         if !is_optional {
             return Ok(Some(value));
         }
@@ -356,13 +362,13 @@ impl Run<'_, '_> {
         }
     }
 
-    fn object(&mut self, members: &[ObjectMember], span: Span) -> Result<Value, Failure> {
+    fn evaluate_object(&mut self, members: &[ObjectMember], span: Span) -> Result<Value, Failure> {
         self.cost
             .spend_memory(members.len() * 2 * size_of::<Value>())?;
 
         let mut values: Vec<(Value, Value)> = Vec::with_capacity(members.len());
         for member in members {
-            let key = self.value(&member.key)?;
+            let key = self.evaluate(&member.key)?;
             if !key.is_key(self.cost)? {
                 return Err(Failure::invalid("the name of a member must be a text").at(span));
             }
@@ -377,7 +383,7 @@ impl Run<'_, '_> {
                 }
             }
 
-            if let Some(value) = self.element(&member.value, member.is_optional, span)? {
+            if let Some(value) = self.evaluate_element(&member.value, member.is_optional, span)? {
                 values.push((key, value));
             }
         }

@@ -23,9 +23,9 @@ impl Spelling {
     pub fn matches(self, sent: &str, name: &str) -> bool {
         let mut rest = self.without_prefix(sent);
         // Leading separators are significant. Only separators after the first letter are skipped.
-        let mut is_inner = false;
+        let mut is_after_first_letter = false;
         for wanted in self.without_prefix(name).chars() {
-            if is_inner {
+            if is_after_first_letter {
                 if self.is_separator(wanted) {
                     continue;
                 }
@@ -33,16 +33,19 @@ impl Spelling {
             }
 
             let Some(after) = rest.strip_prefix(|first| self.is_equivalent(first, wanted)) else {
+                // Whatever was skipped, a name always matches itself.
                 return sent == name;
             };
             rest = after;
-            is_inner |= !self.is_separator(wanted);
+            is_after_first_letter |= !self.is_separator(wanted);
         }
 
+        // All of `name` has matched. The rest of `sent` must be something that targets ignore.
         match rest.chars().next() {
             // Some parsers drop a lone surrogate, which is U+FFFD here.
             None | Some('\0' | char::REPLACEMENT_CHARACTER) => true,
             Some('[' | ']') if self == Self::Parameter => true,
+            // A name that ends with separators, such as `a_`, still matches in another case.
             Some(_) => sent.chars().map(fold).eq(name.chars().map(fold)),
         }
     }

@@ -9,7 +9,8 @@ pub(crate) fn nearest<'c>(
     candidates: impl IntoIterator<Item = &'c str>,
 ) -> Option<&'c str> {
     let wanted = normalize(name);
-    let allowed = (wanted.chars().count() / 3).clamp(1, 3);
+    // Allow one typo for every three characters.
+    let distance_max = (wanted.chars().count() / 3).clamp(1, 3);
 
     candidates
         .into_iter()
@@ -17,7 +18,7 @@ pub(crate) fn nearest<'c>(
             let distance = strsim::levenshtein(&wanted, &normalize(candidate));
             (distance, candidate)
         })
-        .filter(|(distance, candidate)| *distance <= allowed && *distance < candidate.len())
+        .filter(|(distance, candidate)| *distance <= distance_max && *distance < candidate.len())
         .min_by_key(|(distance, _)| *distance)
         .map(|(_, candidate)| candidate)
 }

@@ -47,6 +47,7 @@ pub(crate) struct Tree {
     levels: usize,
 }
 
+/// The kind of a syntax node, with its children.
 #[derive(Debug)]
 pub(crate) enum Form {
     Literal(Value),

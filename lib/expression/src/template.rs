@@ -42,18 +42,19 @@ impl Template {
         let mut literal = String::new();
         let mut offset = 0;
         while let Some(distance) = text[offset..].find(['{', '}']) {
-            let brace = offset + distance;
-            literal.push_str(&text[offset..brace]);
-            let sign = &text[brace..=brace];
-            offset = brace + 1;
-            if text[offset..].starts_with(sign) {
-                literal.push_str(sign);
+            let brace_offset = offset + distance;
+            literal.push_str(&text[offset..brace_offset]);
+            let brace = &text[brace_offset..=brace_offset];
+            offset = brace_offset + 1;
+            // A doubled brace is a literal brace.
+            if text[offset..].starts_with(brace) {
+                literal.push_str(brace);
                 offset += 1;
                 continue;
             }
-            if sign == "}" {
+            if brace == "}" {
                 return Err(problem(
-                    brace,
+                    brace_offset,
                     "no expression begins before this brace; write `}}` for a brace",
                 ));
             }
@@ -68,11 +69,12 @@ impl Template {
                     add_names(&mut names, &program);
                     parts.push(Part::Value(program));
                 }
-                Err(inner) => {
-                    let before = text[..offset].chars().count();
-                    problems.extend(inner.into_iter().map(|inner| Problem {
-                        column: before + inner.column,
-                        ..inner
+                Err(errors) => {
+                    // Their columns count from the start of the expression.
+                    let columns_before = text[..offset].chars().count();
+                    problems.extend(errors.into_iter().map(|error| Problem {
+                        column: columns_before + error.column,
+                        ..error
                     }));
                 }
             }
@@ -159,8 +161,8 @@ impl Template {
         self.render_path_with(facts, cost_max, &|_| None)
     }
 
-    /// The same as [`render_path`](Self::render_path), but an expression for which `part` returns a
-    /// part of a path is replaced by it, without changes and checks.
+    /// Like [`render_path`](Self::render_path), but `substitute` can replace an expression with a
+    /// path fragment. Such a fragment is neither encoded nor checked.
     ///
     /// # Errors
     ///
@@ -169,13 +171,13 @@ impl Template {
         &self,
         facts: &dyn Facts,
         cost_max: impl CostLimit,
-        part: &dyn Fn(&Program) -> Option<String>,
+        substitute: &dyn Fn(&Program) -> Option<String>,
     ) -> Result<String, Failure> {
-        let mut values = Vec::new();
-        let mut report = |range, program| values.push((range, program));
-        let path = self.fill(facts, cost_max, push_encoded, &mut report, part)?;
+        let mut value_ranges = Vec::new();
+        let mut report = |range, program| value_ranges.push((range, program));
+        let path = self.fill(facts, cost_max, push_encoded, &mut report, substitute)?;
 
-        for (range, program) in values {
+        for (range, program) in value_ranges {
             if is_empty_or_dot_segment(path.as_bytes(), range) {
                 let message = "an expression makes a segment of the path empty, `.` or `..`";
                 return Err(program.explain(Failure::invalid(message)));

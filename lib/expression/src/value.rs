@@ -46,7 +46,9 @@ pub(crate) enum Kind {
     Int(i64),
     Uint(u64),
     Double(f64),
+    /// A string that is stored inline.
     Short(Short),
+    /// A string on the heap.
     Long(Arc<String>),
     Bytes(Arc<Bytes>),
     List(Arc<Vec<Value>>),
@@ -76,7 +78,8 @@ impl Value {
     /// If the bytes are not JSON (RFC 8259) in UTF-8, have 1 GiB or more, or more than
     /// [`JSON_LEVELS_MAX`](crate::JSON_LEVELS_MAX) levels.
     pub fn from_json(json: impl Into<Bytes>) -> Result<Self, InvalidJson> {
-        Document::parse(json.into(), false).map(|document| View::new(&document, 0).to_value())
+        let is_strict = false;
+        Document::parse(json.into(), is_strict).map(|document| View::new(&document, 0).to_value())
     }
 
     /// Returns the memory that [`from_json`](Self::from_json) needs in addition to the document: at

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// The maximum memory for a compiled regex, in bytes.
-const REGEX_SIZE_MAX: usize = 1 << 20;
+const REGEX_BYTES_MAX: usize = 1 << 20;
 /// The maximum nesting depth of a regular expression. Compiling takes up to 14 KiB of stack for
 /// each level.
 const REGEX_LEVELS_MAX: u32 = 64;
@@ -23,7 +23,7 @@ const REGEX_LEVELS_MAX: u32 = 64;
 /// A macro that compiles to a loop.
 struct LoopMacro {
     name: &'static str,
-    purpose: LoopKind,
+    kind: LoopKind,
     argument_counts: RangeInclusive<usize>,
 }
 
@@ -43,12 +43,12 @@ static LOOPS: [LoopMacro; 10] = [
 impl LoopMacro {
     const fn new(
         name: &'static str,
-        purpose: LoopKind,
+        kind: LoopKind,
         argument_counts: RangeInclusive<usize>,
     ) -> Self {
         Self {
             name,
-            purpose,
+            kind,
             argument_counts,
         }
     }
@@ -59,14 +59,15 @@ impl LoopMacro {
 
     /// True if a call with this many arguments defines two variables.
     fn has_pairs(&self, argument_count: usize) -> bool {
+        // The `transform*` macros take at least two variables and a result.
         let always_has_pairs = *self.argument_counts.start() == 3;
         // `map` with three arguments has one variable and a condition.
-        always_has_pairs || (argument_count == 3 && self.purpose != LoopKind::Map)
+        always_has_pairs || (argument_count == 3 && self.kind != LoopKind::Map)
     }
 }
 
 /// The other functions that the compiler treats in a special way.
-const SPECIAL: [&str; 6] = [
+const SPECIAL_FUNCTIONS: [&str; 6] = [
     "has",
     "cel.bind",
     "matches",
@@ -79,11 +80,11 @@ const SPECIAL: [&str; 6] = [
 pub fn function_names() -> impl Iterator<Item = &'static str> {
     function::names()
         .chain(LOOPS.iter().map(|loop_macro| loop_macro.name))
-        .chain(SPECIAL)
+        .chain(SPECIAL_FUNCTIONS)
 }
 
 impl<'c> Compiler<'c> {
-    pub(super) fn call(
+    pub(super) fn compile_call(
         &mut self,
         target: Option<&'c Tree>,
         name: &'c str,
@@ -92,9 +93,9 @@ impl<'c> Compiler<'c> {
     ) -> Code {
         let Some(target) = target else {
             return if name == "has" {
-                self.has(arguments, span)
+                self.compile_has(arguments, span)
             } else {
-                self.function(name, arguments, span)
+                self.compile_function(name, arguments, span)
             };
         };
 
@@ -104,32 +105,32 @@ impl<'c> Compiler<'c> {
             && !self.is_defined(namespace)
         {
             return match (namespace.as_str(), name) {
-                ("cel", "bind") => self.bind(arguments, span),
-                _ => self.function(&format!("{namespace}.{name}"), arguments, span),
+                ("cel", "bind") => self.compile_bind(arguments, span),
+                _ => self.compile_function(&format!("{namespace}.{name}"), arguments, span),
             };
         }
 
         match name {
-            "matches" => self.matches(target, arguments, span),
-            "optMap" | "optFlatMap" => self.bind_optional(target, name, arguments, span),
+            "matches" => self.compile_matches(target, arguments, span),
+            "optMap" | "optFlatMap" => self.compile_bind_optional(target, name, arguments, span),
             _ => match LoopMacro::find(name) {
-                Some(loop_macro) => self.repeat(target, loop_macro, arguments, span),
-                None => self.method(target, name, arguments, span),
+                Some(loop_macro) => self.compile_loop(target, loop_macro, arguments, span),
+                None => self.compile_method(target, name, arguments, span),
             },
         }
     }
 
-    fn function(&mut self, name: &str, arguments: &'c [Tree], span: Span) -> Code {
+    fn compile_function(&mut self, name: &str, arguments: &'c [Tree], span: Span) -> Code {
         if name == "matches"
             && let [target, pattern] = arguments
         {
-            return self.matches(target, std::slice::from_ref(pattern), span);
+            return self.compile_matches(target, std::slice::from_ref(pattern), span);
         }
         if name == "secret" {
-            return self.misplaced_secret(span);
+            return self.report_misplaced_secret(span);
         }
 
-        let codes = self.arguments(name, arguments);
+        let codes = self.compile_arguments(name, arguments);
         if let Some(function) = function::global(name) {
             self.check_count(name, arguments.len(), &function.argument_counts, span);
             return Code::Call(function, codes, span);
@@ -143,9 +144,15 @@ impl<'c> Compiler<'c> {
         self.report_error(span, message)
     }
 
-    fn method(&mut self, target: &'c Tree, name: &str, arguments: &'c [Tree], span: Span) -> Code {
-        let mut codes = vec![self.code(target)];
-        codes.extend(arguments.iter().map(|tree| self.code(tree)));
+    fn compile_method(
+        &mut self,
+        target: &'c Tree,
+        name: &str,
+        arguments: &'c [Tree],
+        span: Span,
+    ) -> Code {
+        let mut codes = vec![self.compile_tree(target)];
+        codes.extend(arguments.iter().map(|tree| self.compile_tree(tree)));
         if let Some(function) = function::method(name) {
             self.check_count(name, arguments.len(), &function.argument_counts, span);
             return Code::Call(function, codes.into(), span);
@@ -184,21 +191,21 @@ impl<'c> Compiler<'c> {
     }
 
     /// Compiles `has(a.b)`.
-    fn has(&mut self, arguments: &'c [Tree], span: Span) -> Code {
+    fn compile_has(&mut self, arguments: &'c [Tree], span: Span) -> Code {
         if let [tree] = arguments
             && matches!(
                 tree.form,
                 Form::Member { .. } | Form::Index { .. } | Form::Name(_)
             )
         {
-            return Code::Has(self.boxed(tree));
+            return Code::Has(self.compile_boxed(tree));
         }
         self.report_error(span, "`has` needs a member, such as has(body.note)")
     }
 
     /// Compiles `text.matches('regex')`. The regex must be a literal, so it is compiled only once.
-    fn matches(&mut self, target: &'c Tree, arguments: &'c [Tree], span: Span) -> Code {
-        let input = self.code(target);
+    fn compile_matches(&mut self, target: &'c Tree, arguments: &'c [Tree], span: Span) -> Code {
+        let input = self.compile_tree(target);
         let Some(pattern) = sole_string_literal(arguments) else {
             return self.report_error(
                 span,
@@ -220,7 +227,7 @@ impl<'c> Compiler<'c> {
     }
 
     /// Returns the name of a variable that a macro defines.
-    fn variable(&mut self, tree: &'c Tree) -> &'c str {
+    fn variable_name(&mut self, tree: &'c Tree) -> &'c str {
         match &tree.form {
             Form::Name(name) => name,
             _ => {
@@ -234,13 +241,13 @@ impl<'c> Compiler<'c> {
     fn compile_with_variables(&mut self, variables: &[&'c str], tree: &'c Tree) -> Code {
         let outer_variables = self.variables.len();
         self.variables.extend(variables);
-        let code = self.code(tree);
+        let code = self.compile_tree(tree);
         self.variables.truncate(outer_variables);
         code
     }
 
     /// Compiles a loop: its variables, an optional condition, and the result for each element.
-    fn repeat(
+    fn compile_loop(
         &mut self,
         target: &'c Tree,
         loop_macro: &LoopMacro,
@@ -249,19 +256,20 @@ impl<'c> Compiler<'c> {
     ) -> Code {
         let allowed = &loop_macro.argument_counts;
         self.check_count(loop_macro.name, arguments.len(), allowed, span);
-        let over = self.code(target);
+        let over = self.compile_tree(target);
         if !allowed.contains(&arguments.len()) {
+            // The error is recorded, so this code is never run.
             return over;
         }
 
         let has_pairs = loop_macro.has_pairs(arguments.len());
         let (names, rest) = arguments.split_at(if has_pairs { 2 } else { 1 });
-        let names: Vec<&str> = names.iter().map(|tree| self.variable(tree)).collect();
-        if self.loops == LOOPS_MAX {
+        let names: Vec<&str> = names.iter().map(|tree| self.variable_name(tree)).collect();
+        if self.loop_depth == LOOPS_MAX {
             return self.report_error(span, format!("at most {LOOPS_MAX} loops can be nested"));
         }
 
-        self.loops += 1;
+        self.loop_depth += 1;
         let (condition, result) = match rest {
             [condition, result] => (
                 Some(self.compile_with_variables(&names, condition)),
@@ -270,10 +278,10 @@ impl<'c> Compiler<'c> {
             [result, ..] => (None, self.compile_with_variables(&names, result)),
             [] => (None, self.report_error(span, "the loop needs a result")),
         };
-        self.loops -= 1;
+        self.loop_depth -= 1;
 
         Code::Loop(Box::new(Loop {
-            purpose: loop_macro.purpose,
+            kind: loop_macro.kind,
             over,
             has_pairs,
             condition,
@@ -283,19 +291,19 @@ impl<'c> Compiler<'c> {
     }
 
     /// Compiles `cel.bind(name, value, result)`.
-    fn bind(&mut self, arguments: &'c [Tree], span: Span) -> Code {
+    fn compile_bind(&mut self, arguments: &'c [Tree], span: Span) -> Code {
         let [name, value, result] = arguments else {
             return self.report_error(span, "write cel.bind(NAME, VALUE, RESULT)");
         };
-        let name = self.variable(name);
+        let name = self.variable_name(name);
         Code::Bind(Box::new((
-            self.code(value),
+            self.compile_tree(value),
             self.compile_with_variables(&[name], result),
         )))
     }
 
     /// Compiles `optional.optMap(name, result)` and `optFlatMap`.
-    fn bind_optional(
+    fn compile_bind_optional(
         &mut self,
         target: &'c Tree,
         macro_name: &str,
@@ -305,12 +313,13 @@ impl<'c> Compiler<'c> {
         let [name, result] = arguments else {
             return self.report_error(span, format!("write VALUE.{macro_name}(NAME, RESULT)"));
         };
-        let name = self.variable(name);
+        let name = self.variable_name(name);
         let parts = (
-            self.code(target),
+            self.compile_tree(target),
             self.compile_with_variables(&[name], result),
         );
-        Code::BindOptional(Box::new(parts), macro_name == "optFlatMap", span)
+        let is_result_optional = macro_name == "optFlatMap";
+        Code::BindOptional(Box::new(parts), is_result_optional, span)
     }
 }
 
@@ -327,8 +336,8 @@ pub(super) fn sole_string_literal(arguments: &[Tree]) -> Option<Cow<'_, str>> {
 
 fn compile_regex(pattern: &str) -> Result<Regex, regex::Error> {
     RegexBuilder::new(pattern)
-        .size_limit(REGEX_SIZE_MAX)
-        .dfa_size_limit(REGEX_SIZE_MAX)
+        .size_limit(REGEX_BYTES_MAX)
+        .dfa_size_limit(REGEX_BYTES_MAX)
         .nest_limit(REGEX_LEVELS_MAX)
         .build()
 }
@@ -347,7 +356,7 @@ fn regex_error_message(error: &regex::Error) -> String {
 
 fn unknown_function_message(name: &str) -> String {
     match nearest(name, function_names()) {
-        Some(meant) => format!("unknown function `{name}`; did you mean `{meant}`?"),
+        Some(suggestion) => format!("unknown function `{name}`; did you mean `{suggestion}`?"),
         None => format!("unknown function `{name}`"),
     }
 }

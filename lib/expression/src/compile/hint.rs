@@ -16,13 +16,14 @@ impl Compiler<'_> {
         if let Some(object) = before[..start].strip_suffix('.')
             && word.contains('-')
         {
+            // The dotted path before the word: `body.user` in `1 + body.user.first-name`.
             let separator = object.rfind(|character| !is_in_word(character) && character != '.');
             let object = &object[separator.map_or(0, |offset| offset + 1)..];
             return format!("names with a hyphen need brackets: write {object}['{word}']");
         }
 
-        if let Some(meant) = self.similar_name(name) {
-            return format!("unknown name `{name}`; did you mean `{meant}`?");
+        if let Some(suggestion) = self.similar_name(name) {
+            return format!("unknown name `{name}`; did you mean `{suggestion}`?");
         }
 
         let has_member = after.starts_with(['.', '[']);

@@ -13,7 +13,8 @@ use crate::{
 /// The result of resolving a name or member.
 enum Resolution {
     Value(Code),
-    /// A lookup name, whose entries are fetched one at a time, by its index in the scope.
+    /// A name such as `request.headers`, whose entries are fetched one at a time. Holds its index
+    /// in the scope.
     Lookup(usize),
     /// A prefix of dotted names, such as `request`.
     Group(String),
@@ -21,21 +22,25 @@ enum Resolution {
 
 impl<'c> Compiler<'c> {
     /// Compiles a name, a member or an index.
-    pub(super) fn selection(&mut self, tree: &'c Tree) -> Code {
+    pub(super) fn compile_selection(&mut self, tree: &'c Tree) -> Code {
         let resolution = self.resolve(tree);
         self.value_of(resolution, tree.span)
     }
 
     /// Compiles `key in collection`.
-    pub(super) fn contains(&mut self, key: &'c Tree, collection: &'c Tree, span: Span) -> Code {
+    pub(super) fn compile_in(&mut self, key: &'c Tree, collection: &'c Tree, span: Span) -> Code {
         match self.resolve(collection) {
             Resolution::Lookup(index) => {
-                let key = self.boxed(key);
-                Code::Has(Box::new(self.entry(index, key, collection.span)))
+                let key = self.compile_boxed(key);
+                Code::Has(Box::new(self.compile_entry(index, key, collection.span)))
             }
             resolution => {
                 let collection = self.value_of(resolution, collection.span);
-                Code::Compare(Relation::In, Box::new((self.code(key), collection)), span)
+                Code::Compare(
+                    Relation::In,
+                    Box::new((self.compile_tree(key), collection)),
+                    span,
+                )
             }
         }
     }
@@ -63,7 +68,7 @@ impl<'c> Compiler<'c> {
     fn resolve(&mut self, tree: &'c Tree) -> Resolution {
         let span = tree.span;
         match &tree.form {
-            Form::Name(name) => self.root(name, span),
+            Form::Name(name) => self.resolve_root(name, span),
             Form::Member {
                 parent,
                 name,
@@ -80,7 +85,7 @@ impl<'c> Compiler<'c> {
                 let parent = self.resolve(parent);
                 self.resolve_index(parent, key, *is_optional, span)
             }
-            _ => Resolution::Value(self.code(tree)),
+            _ => Resolution::Value(self.compile_tree(tree)),
         }
     }
 
@@ -96,13 +101,13 @@ impl<'c> Compiler<'c> {
             Resolution::Value(parent) => Code::Member(Box::new(parent), name.into(), span),
             Resolution::Lookup(index) => {
                 let key = Box::new(Code::Constant(name.into()));
-                self.entry(index, key, span)
+                self.compile_entry(index, key, span)
             }
             Resolution::Group(group) => {
                 return self.member_of_group(&group, name, is_optional, span);
             }
         };
-        optional(code, is_optional)
+        wrap_if_optional(code, is_optional)
     }
 
     /// Resolves `parent[key]`.
@@ -115,12 +120,12 @@ impl<'c> Compiler<'c> {
     ) -> Resolution {
         match parent {
             Resolution::Value(parent) => {
-                let key = self.code(key);
-                optional(index_code(parent, key, span), is_optional)
+                let key = self.compile_tree(key);
+                wrap_if_optional(index_code(parent, key, span), is_optional)
             }
             Resolution::Lookup(index) => {
-                let key = self.boxed(key);
-                optional(self.entry(index, key, span), is_optional)
+                let key = self.compile_boxed(key);
+                wrap_if_optional(self.compile_entry(index, key, span), is_optional)
             }
             Resolution::Group(group) => {
                 if let Form::Literal(value) = &key.form
@@ -135,13 +140,13 @@ impl<'c> Compiler<'c> {
     }
 
     /// Returns the code that reads an entry of the lookup with this index in the scope.
-    fn entry(&mut self, index: usize, key: Box<Code>, span: Span) -> Code {
+    fn compile_entry(&mut self, index: usize, key: Box<Code>, span: Span) -> Code {
         let name = self.record_name(index, Some(&key));
         Code::Entry(name, key, span)
     }
 
     /// Resolves a name without dots. Inner variables hide outer variables and names of the scope.
-    fn root(&mut self, name: &str, span: Span) -> Resolution {
+    fn resolve_root(&mut self, name: &str, span: Span) -> Resolution {
         let variable = self
             .variables
             .iter()
@@ -167,16 +172,16 @@ impl<'c> Compiler<'c> {
         is_optional: bool,
         span: Span,
     ) -> Resolution {
-        let full = format!("{group}.{name}");
-        match self.resolve_name(&full, span) {
-            Some(Resolution::Value(code)) => return optional(code, is_optional),
+        let full_name = format!("{group}.{name}");
+        match self.resolve_name(&full_name, span) {
+            Some(Resolution::Value(code)) => return wrap_if_optional(code, is_optional),
             Some(resolution) => return resolution,
             None => {}
         }
 
         let members = self.members(group);
         let hint = match nearest(name, members.iter().copied()) {
-            Some(meant) => format!("did you mean `{group}.{meant}`?"),
+            Some(suggestion) => format!("did you mean `{group}.{suggestion}`?"),
             None => format!("its members are {}", members.join(", ")),
         };
         Resolution::Value(
@@ -185,9 +190,9 @@ impl<'c> Compiler<'c> {
     }
 
     /// Resolves a full name, or a prefix of dotted names.
-    fn resolve_name(&mut self, full: &str, span: Span) -> Option<Resolution> {
+    fn resolve_name(&mut self, full_name: &str, span: Span) -> Option<Resolution> {
         let names = self.scope.names();
-        if let Some(name) = names.iter().find(|name| name.as_str() == full) {
+        if let Some(name) = names.iter().find(|name| name.as_str() == full_name) {
             if name.is_lookup() {
                 return Some(Resolution::Lookup(name.index()));
             }
@@ -197,8 +202,8 @@ impl<'c> Compiler<'c> {
 
         let is_group = names
             .iter()
-            .any(|name| group_member(name.as_str(), full).is_some());
-        is_group.then(|| Resolution::Group(full.to_owned()))
+            .any(|name| group_member(name.as_str(), full_name).is_some());
+        is_group.then(|| Resolution::Group(full_name.to_owned()))
     }
 
     /// Returns the members of a group, each once.
@@ -246,7 +251,7 @@ fn index_code(parent: Code, key: Code, span: Span) -> Code {
     Code::Index(Box::new((parent, key)), span)
 }
 
-fn optional(code: Code, is_optional: bool) -> Resolution {
+fn wrap_if_optional(code: Code, is_optional: bool) -> Resolution {
     Resolution::Value(if is_optional {
         Code::Optional(Box::new(code))
     } else {

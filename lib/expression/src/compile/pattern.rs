@@ -1,4 +1,4 @@
-//! Estimates how long a regular expression takes.
+//! Estimates how long a regular expression takes, in *ticks* of about 25 ns.
 
 use regex_syntax::hir::{Hir, HirKind};
 

@@ -15,7 +15,7 @@ use crate::{
 
 impl<'c> Compiler<'c> {
     /// Compiles the arguments of a function that is called as `function(…)`.
-    pub(super) fn arguments(&mut self, function: &str, trees: &'c [Tree]) -> Box<[Code]> {
+    pub(super) fn compile_arguments(&mut self, function: &str, trees: &'c [Tree]) -> Box<[Code]> {
         let mut codes = Vec::with_capacity(trees.len());
         for (position, tree) in trees.iter().enumerate() {
             let code = match &tree.form {
@@ -29,7 +29,7 @@ impl<'c> Compiler<'c> {
                         Err(message) => self.report_error(tree.span, message),
                     }
                 }
-                _ => self.code(tree),
+                _ => self.compile_tree(tree),
             };
             codes.push(code);
         }
@@ -37,7 +37,7 @@ impl<'c> Compiler<'c> {
     }
 
     /// Reports a secret in any other place.
-    pub(super) fn misplaced_secret(&mut self, span: Span) -> Code {
+    pub(super) fn report_misplaced_secret(&mut self, span: Span) -> Code {
         self.report_error(
             span,
             "a secret can only be the key of `hmac.*`, or an argument of `secureEquals`",
@@ -53,8 +53,9 @@ impl<'c> Compiler<'c> {
             );
         };
 
-        // Only these secrets are references in the config, which the rules for trials and freezes
-        // read.
+        // The config finds its references to secrets by scanning the source text. Accept only
+        // names that this scan finds, so that no use of a secret is hidden from the config's
+        // checks.
         let referenced = find_names(self.text);
         let name = sole_string_literal(arguments).filter(|name| referenced.contains(&&**name));
         let Some(name) = name else {

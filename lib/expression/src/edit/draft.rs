@@ -19,8 +19,10 @@ pub(super) struct Draft<'d>(Part<'d>);
 
 enum Part<'d> {
     /// An unchanged value of the document.
-    Old(View<'d>),
+    Original(View<'d>),
+    /// A value that an edit has set.
     New(Value),
+    /// A list or object that is split into entries, so that they can be edited.
     Opened(Box<Container<'d>>),
 }
 
@@ -36,8 +38,8 @@ struct Container<'d> {
 /// An element or a member. Large documents have many, so it is small.
 struct Entry<'d> {
     /// The text between the previous value and this one: a comma, the name, and the colon.
-    before: &'d [u8],
-    /// The range of the name in `before`, with its quotes. It is empty for elements.
+    prefix: &'d [u8],
+    /// The range of the name in `prefix`, with its quotes. It is empty for elements.
     name: Range<u32>,
     /// The name of a member that was added or renamed.
     new_name: Option<Box<str>>,
@@ -47,7 +49,7 @@ struct Entry<'d> {
 impl<'d> Draft<'d> {
     pub(super) fn new(document: &'d Value) -> Self {
         match document.view() {
-            Some(view) => Self(Part::Old(view)),
+            Some(view) => Self(Part::Original(view)),
             None => Self(Part::New(document.clone())),
         }
     }
@@ -87,7 +89,7 @@ impl<'d> Draft<'d> {
         cost: &mut Cost<'_>,
     ) -> Result<(), Failure> {
         let size = value.measure(cost)?;
-        self.0.create(path, cost)?;
+        self.0.create_parents(path, cost)?;
         self.0.apply(path, cost, &mut |object, name, cost| {
             cost.spend_memory(size)?;
             let mut is_new = true;
@@ -149,7 +151,7 @@ impl<'d> Part<'d> {
     }
 
     /// Creates the objects that the path needs, except for its last step.
-    fn create(&mut self, path: &[Step], cost: &mut Cost<'_>) -> Result<(), Failure> {
+    fn create_parents(&mut self, path: &[Step], cost: &mut Cost<'_>) -> Result<(), Failure> {
         let Some((step, rest)) = path.split_first() else {
             return Ok(());
         };
@@ -169,11 +171,12 @@ impl<'d> Part<'d> {
             Step::Each => {
                 for entry in &mut container.entries {
                     cost.spend(1)?;
-                    entry.value.create(rest, cost)?;
+                    entry.value.create_parents(rest, cost)?;
                 }
             }
             Step::Member(name) if !rest.is_empty() => {
                 cost.spend_search(container.entries.len())?;
+                // A null member counts as missing, so an object can replace it.
                 container
                     .entries
                     .retain(|entry| !(entry.is_named(name) && entry.value.is_null()));
@@ -185,7 +188,7 @@ impl<'d> Part<'d> {
                     container.add(name, Part::New(Value::object::<&str>([])), cost)?;
                 }
                 for entry in container.members_named(name) {
-                    entry.value.create(rest, cost)?;
+                    entry.value.create_parents(rest, cost)?;
                 }
             }
             Step::Member(_) => {}
@@ -196,11 +199,11 @@ impl<'d> Part<'d> {
     /// Splits a list or an object into its entries. Returns `None` for other values.
     fn open(&mut self, cost: &mut Cost<'_>) -> Result<Option<&mut Container<'d>>, Failure> {
         let opened = match self {
-            Self::Old(view) if matches!(view.first_byte(), b'[' | b'{') => {
+            Self::Original(view) if matches!(view.first_byte(), b'[' | b'{') => {
                 Some(Container::from_document(*view, cost)?)
             }
             Self::New(value) => Container::from_value(value, cost)?,
-            Self::Old(_) | Self::Opened(_) => None,
+            Self::Original(_) | Self::Opened(_) => None,
         };
         if let Some(opened) = opened {
             cost.spend_fixed_memory(size_of::<Container<'_>>())?;
@@ -209,13 +212,13 @@ impl<'d> Part<'d> {
 
         match self {
             Self::Opened(container) => Ok(Some(container)),
-            Self::Old(_) | Self::New(_) => Ok(None),
+            Self::Original(_) | Self::New(_) => Ok(None),
         }
     }
 
     fn is_null(&self) -> bool {
         match self {
-            Self::Old(view) => view.first_byte() == b'n',
+            Self::Original(view) => view.first_byte() == b'n',
             Self::New(value) => value.is_null(),
             Self::Opened(_) => false,
         }
@@ -223,7 +226,7 @@ impl<'d> Part<'d> {
 
     fn write(&self, json: &mut Vec<u8>) {
         match self {
-            Self::Old(view) => json.extend_from_slice(view.raw()),
+            Self::Original(view) => json.extend_from_slice(view.raw()),
             Self::New(value) => value.write_json(json),
             Self::Opened(container) => {
                 json.push(container.start);
@@ -263,10 +266,10 @@ impl<'d> Container<'d> {
             let value = member_value.unwrap_or(child);
             let value_range = value.range();
             entries.push(Entry {
-                before: &document[entry_start..value_range.start],
+                prefix: &document[entry_start..value_range.start],
                 name,
                 new_name: None,
-                value: Part::Old(value),
+                value: Part::Original(value),
             });
             entry_start = value_range.end;
         }
@@ -282,7 +285,7 @@ impl<'d> Container<'d> {
         let (start, entries) = if let Some(elements) = value.list() {
             cost.spend_memory(elements.size() * size_of::<Entry<'_>>())?;
             let entry = |value| Entry {
-                before: b"",
+                prefix: b"",
                 name: 0..0,
                 new_name: None,
                 value: Part::New(value),
@@ -328,7 +331,7 @@ impl<'d> Container<'d> {
             0
         };
         cost.spend_fixed_memory((copied + 1) * size_of::<Entry<'_>>())?;
-        cost.spend_memory(name.len() + entry.before.len())?;
+        cost.spend_memory(name.len() + entry.prefix.len())?;
         self.entries.reserve_exact(1);
         self.entries.push(entry);
         Ok(())
@@ -338,8 +341,9 @@ impl<'d> Container<'d> {
 impl<'d> Entry<'d> {
     /// Returns a new member, indented like its sibling.
     fn new(name: &str, value: Part<'d>, sibling: Option<&Self>) -> Self {
+        // Borrow the sibling's text. `write` replaces the name in it with `new_name`.
         Self {
-            before: sibling.map_or(b":".as_slice(), |sibling| sibling.before),
+            prefix: sibling.map_or(b":".as_slice(), |sibling| sibling.prefix),
             name: sibling.map_or(0..0, |sibling| sibling.name.clone()),
             new_name: Some(name.into()),
             value,
@@ -348,7 +352,7 @@ impl<'d> Entry<'d> {
 
     /// Returns the name as the document spells it, without its quotes.
     fn raw_name(&self) -> &[u8] {
-        let quoted = &self.before[self.name.start as usize..self.name.end as usize];
+        let quoted = &self.prefix[self.name.start as usize..self.name.end as usize];
         quoted
             .get(1..quoted.len().saturating_sub(1))
             .unwrap_or_default()
@@ -359,25 +363,26 @@ impl<'d> Entry<'d> {
             return **new_name == *name;
         }
 
-        let inner = self.raw_name();
+        let raw_name = self.raw_name();
         // Skips scanning a long name for escapes if the lengths rule out a match.
         let name = RawText::plain(name.as_bytes());
-        RawText::json(inner, true).work_to_equal(name) > 0
-            && RawText::json(inner, inner.contains(&b'\\')).equals(name)
+        let may_have_escapes = true;
+        let can_be_equal = RawText::json(raw_name, may_have_escapes).work_to_equal(name) > 0;
+        can_be_equal && RawText::json(raw_name, raw_name.contains(&b'\\')).equals(name)
     }
 
     fn write(&self, is_first: bool, json: &mut Vec<u8>) {
-        let from = self.name.start as usize;
-        let to = self.name.end as usize;
+        let name_start = self.name.start as usize;
+        let name_end = self.name.end as usize;
         // Elements have no name, and only white space and a comma before them.
-        let is_element = from == to && self.new_name.is_none();
+        let is_element = name_start == name_end && self.new_name.is_none();
         let space = if is_element {
-            self.before
+            self.prefix
         } else {
-            &self.before[..from]
+            &self.prefix[..name_start]
         };
 
-        // Entries may have been removed or added before this one.
+        // Entries before this one may have been removed or added, so its comma may be wrong.
         match space.iter().position(|byte| *byte == b',') {
             Some(comma) if is_first => json.extend_from_slice(&space[comma + 1..]),
             None if !is_first => {
@@ -390,9 +395,9 @@ impl<'d> Entry<'d> {
         if !is_element {
             match &self.new_name {
                 Some(name) => write_text(name.as_bytes(), json),
-                None => json.extend_from_slice(&self.before[from..to]),
+                None => json.extend_from_slice(&self.prefix[name_start..name_end]),
             }
-            json.extend_from_slice(&self.before[to..]);
+            json.extend_from_slice(&self.prefix[name_end..]);
         }
         self.value.write(json);
     }

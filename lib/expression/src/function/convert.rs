@@ -136,7 +136,7 @@ fn size(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
         value.check_all_members(cost)?;
         members.size()
     } else if let Kind::Bytes(bytes) = &value.0 {
-        // Nothing is counted, so a large body costs no more than a small one.
+        // The length is known without a scan, so it is not charged.
         return Ok(i64::try_from(bytes.len()).unwrap_or(i64::MAX).into());
     } else {
         return Err(wrong_type(value, "a text, a list or an object"));

@@ -32,6 +32,8 @@ pub(super) const FUNCTIONS: [Function; 7] = [
 const TICKS_PER_HASH: u64 = 16;
 /// The speed of hashing. CPUs with SHA instructions are faster, and other CPUs are slower.
 const BYTES_PER_TICK: u64 = 16;
+/// The fixed cost of an HMAC with its key setup, as a number of hashes.
+const HASHES_PER_HMAC: u64 = 4;
 
 fn charge(hashes: u64, bytes: usize, cost: &mut Cost<'_>) -> Result<(), Failure> {
     cost.spend(hashes * TICKS_PER_HASH + bytes as u64 / BYTES_PER_TICK)
@@ -54,7 +56,7 @@ fn sign(
 ) -> Result<Value, Failure> {
     let key = binary(&values[0], cost)?;
     let data = binary(&values[1], cost)?;
-    charge(4, key.len() + data.len(), cost)?;
+    charge(HASHES_PER_HMAC, key.len() + data.len(), cost)?;
 
     let tag = hmac::sign(&hmac::Key::new(algorithm, &key), &data);
     Ok(Bytes::copy_from_slice(tag.as_ref()).into())

@@ -28,7 +28,7 @@ fn format(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
             continue;
         }
 
-        let precision = precision(&mut rest)?;
+        let precision = parse_precision(&mut rest)?;
         let Some(verb) = rest.chars().next() else {
             return Err(Failure::invalid("the format ends with `%`"));
         };
@@ -51,7 +51,7 @@ fn format(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
 }
 
 /// Reads the precision of `%.2f`.
-fn precision(rest: &mut &str) -> Result<usize, Failure> {
+fn parse_precision(rest: &mut &str) -> Result<usize, Failure> {
     let Some(after) = rest.strip_prefix('.') else {
         return Ok(DEFAULT_PRECISION);
     };
@@ -73,6 +73,7 @@ fn format_value(
     Ok(match verb {
         's' => format_as_string(value, cost)?,
         'd' => format_integer(value, cost, |magnitude| magnitude.to_string())?,
+        // A boolean is written as 0 or 1.
         'b' if value.as_bool().is_some() => u8::from(value.as_bool() == Some(true)).to_string(),
         'b' => format_integer(value, cost, |magnitude| format!("{magnitude:b}"))?,
         'o' => format_integer(value, cost, |magnitude| format!("{magnitude:o}"))?,
@@ -87,7 +88,7 @@ fn format_value(
             if verb == 'f' {
                 format!("{value:.precision$}")
             } else {
-                exponent(value, precision)
+                format_scientific(value, precision)
             }
         }
         _ => {
@@ -101,10 +102,10 @@ fn format_value(
 /// Returns a string, bytes or an integer as lowercase hex digits.
 fn format_hex(value: &Value, cost: &mut Cost<'_>) -> Result<String, Failure> {
     if let Some(text) = value.read_text(cost)? {
-        return hex(text.as_bytes(), cost);
+        return encode_hex(text.as_bytes(), cost);
     }
     if let Kind::Bytes(bytes) = &value.0 {
-        return hex(bytes, cost);
+        return encode_hex(bytes, cost);
     }
     format_integer(value, cost, |magnitude| format!("{magnitude:x}"))
 }
@@ -156,16 +157,18 @@ fn ticks_to_format(value: f64, precision: usize) -> u64 {
     let bits = Number::exponent_magnitude(value);
     // Ten bits are about three decimal digits.
     let digits = precision as u64 + bits * 3 / 10;
-    8 + digits * (bits / 32 + 1) / 6
+    let limbs = bits / 32 + 1;
+    // A fixed cost, and one tick for every six operations on a 32-bit limb.
+    8 + digits * limbs / 6
 }
 
-fn hex(bytes: &[u8], cost: &mut Cost<'_>) -> Result<String, Failure> {
+fn encode_hex(bytes: &[u8], cost: &mut Cost<'_>) -> Result<String, Failure> {
     cost.spend_memory(bytes.len() * 2)?;
     Ok(base::hex::encode(bytes))
 }
 
 /// Writes an exponent with a sign and at least two digits, as C does.
-fn exponent(value: f64, precision: usize) -> String {
+fn format_scientific(value: f64, precision: usize) -> String {
     let text = format!("{value:.precision$e}");
     let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
     let sign = if exponent.starts_with('-') { '-' } else { '+' };

@@ -24,20 +24,20 @@ pub(super) const FUNCTIONS: [Function; 8] = [
 ];
 
 /// Returns the elements of a list, and adds the memory of a new list to the cost.
-fn copy(value: &Value, cost: &mut Cost<'_>) -> Result<Vec<Value>, Failure> {
+fn copy_elements(value: &Value, cost: &mut Cost<'_>) -> Result<Vec<Value>, Failure> {
     cost.spend_memory(list(value)?.size() * size_of::<Value>())?;
     Ok(list(value)?.collect())
 }
 
 fn distinct(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
-    let mut kept = Index::default();
+    let mut unique = Index::default();
     for element in list(&values[0])? {
         cost.spend_memory(size_of::<Value>())?;
-        if kept.find(&element, cost)?.is_none() {
-            kept.add(element, cost)?;
+        if unique.find(&element, cost)?.is_none() {
+            unique.add(element, cost)?;
         }
     }
-    Ok(kept.into_values().into())
+    Ok(unique.into_values().into())
 }
 
 fn flatten(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
@@ -48,15 +48,15 @@ fn flatten(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     let mut levels =
         u8::try_from(levels).map_err(|_| Failure::invalid("expected up to 255 levels"))?;
 
-    let mut elements = copy(&values[0], cost)?;
+    let mut elements = copy_elements(&values[0], cost)?;
     while levels > 0 && elements.iter().any(|element| element.list().is_some()) {
         levels -= 1;
         let mut flat = Vec::new();
         for element in elements {
             match element.list() {
-                Some(inner) => {
-                    cost.spend_memory(inner.size() * size_of::<Value>())?;
-                    flat.extend(inner);
+                Some(nested) => {
+                    cost.spend_memory(nested.size() * size_of::<Value>())?;
+                    flat.extend(nested);
                 }
                 None => {
                     cost.spend_memory(size_of::<Value>())?;
@@ -82,7 +82,7 @@ fn reverse(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
         cost.spend_memory(text.len())?;
         return Ok(text.chars().rev().collect::<String>().into());
     }
-    let mut elements = copy(&values[0], cost)?;
+    let mut elements = copy_elements(&values[0], cost)?;
     elements.reverse();
     Ok(elements.into())
 }
@@ -102,7 +102,7 @@ fn slice(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
 }
 
 fn sort(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
-    let pairs: Vec<_> = copy(&values[0], cost)?
+    let pairs: Vec<_> = copy_elements(&values[0], cost)?
         .into_iter()
         .map(|element| (element.clone(), element))
         .collect();
@@ -127,6 +127,7 @@ pub(crate) fn sort_by_keys(
                 "only lists of numbers, of texts or of booleans can be sorted",
             ));
         };
+        // No comparison with this key reads more than a comparison with itself.
         bytes = bytes.saturating_add(key.work_to_order(&key));
         sorted.push((key, value));
     }
@@ -134,7 +135,8 @@ pub(crate) fn sort_by_keys(
     // Charges all comparisons up front, because the comparator can't fail. Each round compares each
     // key about once.
     let rounds = u64::from(pairs.len().max(1).ilog2()) + 1;
-    cost.spend(rounds.saturating_mul(2 * pairs.len() as u64 + bytes as u64 / 16))?;
+    let ticks_per_round = 2 * pairs.len() as u64 + bytes as u64 / 16;
+    cost.spend(rounds.saturating_mul(ticks_per_round))?;
     sorted.sort_by(|(a, _), (b, _)| a.total_order(b));
     Ok(sorted.into_iter().map(|(_, value)| value.clone()).collect())
 }

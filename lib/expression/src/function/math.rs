@@ -12,7 +12,7 @@ use crate::{
 pub(super) const FUNCTIONS: [Function; 19] = [
     free_function("math.abs", 1..=1, absolute),
     free_function("math.bitAnd", 2..=2, |values, cost| {
-        bits(values, cost, |a, b| a & b)
+        bitwise(values, cost, |a, b| a & b)
     }),
     free_function("math.bitNot", 1..=1, |values, cost| {
         match number(&values[0], cost)? {
@@ -21,7 +21,7 @@ pub(super) const FUNCTIONS: [Function; 19] = [
         }
     }),
     free_function("math.bitOr", 2..=2, |values, cost| {
-        bits(values, cost, |a, b| a | b)
+        bitwise(values, cost, |a, b| a | b)
     }),
     free_function("math.bitShiftLeft", 2..=2, |values, cost| {
         shift(values, cost, u64::checked_shl)
@@ -30,7 +30,7 @@ pub(super) const FUNCTIONS: [Function; 19] = [
         shift(values, cost, u64::checked_shr)
     }),
     free_function("math.bitXor", 2..=2, |values, cost| {
-        bits(values, cost, |a, b| a ^ b)
+        bitwise(values, cost, |a, b| a ^ b)
     }),
     free_function("math.ceil", 1..=1, |values, cost| {
         round(values, cost, f64::ceil)
@@ -83,6 +83,7 @@ fn sign(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
         Some(Ordering::Less) => -1,
         Some(Ordering::Equal) => 0,
         Some(Ordering::Greater) => 1,
+        // The sign of NaN is NaN.
         None => return Ok(number.into()),
     };
     Ok(match number {
@@ -108,7 +109,7 @@ fn round(values: &[Value], cost: &mut Cost<'_>, round: fn(f64) -> f64) -> Result
     })
 }
 
-fn bits(
+fn bitwise(
     values: &[Value],
     cost: &mut Cost<'_>,
     operation: fn(u64, u64) -> u64,
@@ -123,19 +124,20 @@ fn bits(
         .into())
 }
 
+/// Shifts the bits of an integer, without sign extension. A distance of 64 or more gives 0.
 fn shift(
     values: &[Value],
     cost: &mut Cost<'_>,
     operation: fn(u64, u32) -> Option<u64>,
 ) -> Result<Value, Failure> {
-    let by = to_integer(&values[1], cost)?;
-    let by =
-        u32::try_from(by).map_err(|_| Failure::invalid("expected a positive number of bits"))?;
+    let distance = to_integer(&values[1], cost)?;
+    let distance = u32::try_from(distance)
+        .map_err(|_| Failure::invalid("expected a positive number of bits"))?;
     if let Value(Kind::Uint(value)) = &values[0] {
-        return Ok(Number::Uint(operation(*value, by).unwrap_or(0)).into());
+        return Ok(Number::Uint(operation(*value, distance).unwrap_or(0)).into());
     }
     let value = to_integer(&values[0], cost)?.cast_unsigned();
-    Ok(operation(value, by).unwrap_or(0).cast_signed().into())
+    Ok(operation(value, distance).unwrap_or(0).cast_signed().into())
 }
 
 /// Returns the greatest or least of the arguments, or of the elements of a list.

@@ -54,6 +54,7 @@ fn parse_json(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     cost.spend_memory(Value::json_memory(json.as_bytes()))?;
 
     let json = Bytes::copy_from_slice(json.as_bytes());
+    // JSON within a string of a strict document is just as untrusted.
     let parsed = if values[0].is_strict() {
         Value::from_strict_json(json)
     } else {

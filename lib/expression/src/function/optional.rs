@@ -5,7 +5,7 @@ use crate::{Failure, Value, cost::Cost, value::Kind};
 
 pub(super) const FUNCTIONS: [Function; 7] = [
     method_function("hasValue", 0..=0, |values, _| {
-        Ok(inner(&values[0])?.is_some().into())
+        Ok(optional_content(&values[0])?.is_some().into())
     }),
     free_function("optional.none", 0..=0, |_, _| Ok(Value::optional(None))),
     free_function("optional.of", 1..=1, |values, _| {
@@ -14,13 +14,13 @@ pub(super) const FUNCTIONS: [Function; 7] = [
     free_function("optional.ofNonZeroValue", 1..=1, of_non_zero_value),
     method_function("or", 1..=1, or),
     method_function("orValue", 1..=1, |values, _| {
-        Ok(inner(&values[0])?.unwrap_or(&values[1]).clone())
+        Ok(optional_content(&values[0])?.unwrap_or(&values[1]).clone())
     }),
     method_function("value", 0..=0, value),
 ];
 
 /// Returns the content of an optional value.
-fn inner(value: &Value) -> Result<Option<&Value>, Failure> {
+fn optional_content(value: &Value) -> Result<Option<&Value>, Failure> {
     match &value.0 {
         Kind::Optional(inner) => Ok(inner.as_deref()),
         _ => Err(wrong_type(value, "an optional value, such as body.?note")),
@@ -35,14 +35,16 @@ fn of_non_zero_value(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Fai
 }
 
 fn or(values: &[Value], _: &mut Cost<'_>) -> Result<Value, Failure> {
-    match inner(&values[0])? {
+    match optional_content(&values[0])? {
         Some(_) => Ok(values[0].clone()),
         None => Ok(values[1].clone()),
     }
 }
 
 fn value(values: &[Value], _: &mut Cost<'_>) -> Result<Value, Failure> {
-    inner(&values[0])?.cloned().ok_or_else(Failure::missing)
+    optional_content(&values[0])?
+        .cloned()
+        .ok_or_else(Failure::missing)
 }
 
 /// Returns true for null, false, 0, and empty strings, lists and objects.

@@ -52,41 +52,43 @@ enum Occurrence {
     Last,
 }
 
+/// Applies a test such as `contains` to the receiver and the first argument.
 fn search(
     values: &[Value],
     cost: &mut Cost<'_>,
-    search: fn(&str, &str) -> bool,
+    is_match: fn(&str, &str) -> bool,
 ) -> Result<Value, Failure> {
     let input = text(&values[0], cost)?;
-    let part = pattern(&values[1], cost)?;
+    let part = read_search_string(&values[1], cost)?;
     cost.spend_reading(input.len())?;
-    Ok(search(&input, &part).into())
+    Ok(is_match(&input, &part).into())
 }
 
+/// Applies a conversion such as `trim` to the receiver.
 fn change(
     values: &[Value],
     cost: &mut Cost<'_>,
-    change: fn(&str) -> String,
+    convert: fn(&str) -> String,
 ) -> Result<Value, Failure> {
     let input = text(&values[0], cost)?;
     cost.spend_memory(input.len())?;
-    Ok(change(&input).into())
+    Ok(convert(&input).into())
 }
 
 /// Reads a search string, and charges for preprocessing it.
-fn pattern<'v>(value: &'v Value, cost: &mut Cost<'_>) -> Result<Cow<'v, str>, Failure> {
+fn read_search_string<'v>(value: &'v Value, cost: &mut Cost<'_>) -> Result<Cow<'v, str>, Failure> {
     let pattern = text(value, cost)?;
     cost.spend(pattern.len() as u64 / 4)?;
     Ok(pattern)
 }
 
 /// Returns the byte position of a character, or the length of the text.
-fn byte_position(text: &str, character: usize) -> usize {
+fn byte_position(text: &str, char_index: usize) -> usize {
     if text.is_ascii() {
-        return character.min(text.len());
+        return char_index.min(text.len());
     }
     text.char_indices()
-        .nth(character)
+        .nth(char_index)
         .map_or(text.len(), |(offset, _)| offset)
 }
 
@@ -106,7 +108,7 @@ fn index_of(
     occurrence: Occurrence,
 ) -> Result<Value, Failure> {
     let input = text(&values[0], cost)?;
-    let part = pattern(&values[1], cost)?;
+    let part = read_search_string(&values[1], cost)?;
     cost.spend_reading(input.len() * SCAN_COST_FACTOR)?;
 
     let from = match (values.get(2), occurrence) {
@@ -145,7 +147,7 @@ fn join(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
 }
 
 /// Reads a limit argument. A negative value means no limit.
-fn limit(value: Option<&Value>, cost: &mut Cost<'_>) -> Result<usize, Failure> {
+fn read_limit(value: Option<&Value>, cost: &mut Cost<'_>) -> Result<usize, Failure> {
     let Some(value) = value else {
         return Ok(usize::MAX);
     };
@@ -155,9 +157,9 @@ fn limit(value: Option<&Value>, cost: &mut Cost<'_>) -> Result<usize, Failure> {
 
 fn replace(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     let input = text(&values[0], cost)?;
-    let old = pattern(&values[1], cost)?;
+    let old = read_search_string(&values[1], cost)?;
     let new = text(&values[2], cost)?;
-    let limit = limit(values.get(3), cost)?;
+    let limit = read_limit(values.get(3), cost)?;
 
     cost.spend_reading(input.len() * SCAN_COST_FACTOR)?;
     let count = input.matches(&*old).take(limit).count();
@@ -167,8 +169,8 @@ fn replace(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
 
 fn split(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     let input = text(&values[0], cost)?;
-    let separator = pattern(&values[1], cost)?;
-    let limit = limit(values.get(2), cost)?;
+    let separator = read_search_string(&values[1], cost)?;
+    let limit = read_limit(values.get(2), cost)?;
     cost.spend_reading(input.len() * SCAN_COST_FACTOR)?;
     if separator.is_empty() {
         return split_into_characters(&input, limit, cost);

@@ -8,7 +8,7 @@ use crate::{Failure, Value, cost::Cost};
 pub(super) const FUNCTIONS: [Function; 1] = [method_function("formatTime", 1..=2, format_time)];
 
 /// The maximum length of a format, in bytes.
-const FORMAT_MAX: usize = 256;
+const FORMAT_BYTES_MAX: usize = 256;
 /// The output per byte of a format. A four-byte specifier such as `%99Y` can expand to 255 bytes.
 const EXPANSION_MAX: usize = 64;
 /// Reading the rules of a time zone takes a few microseconds.
@@ -29,7 +29,7 @@ fn format_time(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> 
         None => TimeZone::UTC,
     };
     let format = text(&values[1], cost)?;
-    if format.len() > FORMAT_MAX {
+    if format.len() > FORMAT_BYTES_MAX {
         return Err(Failure::invalid("the format is longer than 256 bytes"));
     }
 

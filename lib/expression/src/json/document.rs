@@ -4,7 +4,9 @@ use std::{borrow::Cow, fmt, ops::Range, sync::Arc};
 
 use bytes::Bytes;
 
-use super::{ESCAPED, InvalidJson, LENGTH, NAME, RawText, Token, decode, position, scan};
+use super::{
+    ESCAPED_FLAG, InvalidJson, LENGTH_MASK, NAME_FLAG, RawText, Token, decode, position, scan,
+};
 use crate::cost::search_ticks;
 
 /// A validated JSON document with the offsets of its values.
@@ -63,7 +65,7 @@ impl<'d> View<'d> {
     #[inline]
     pub(crate) fn is_name(self) -> bool {
         // A document has fewer tokens than bytes, so the index in a list or object lacks this bit.
-        self.token().info & NAME != 0
+        self.token().info & NAME_FLAG != 0
     }
 
     /// Returns true for the same position in the same document.
@@ -88,8 +90,9 @@ impl<'d> View<'d> {
         let token = self.token();
         let start = token.start as usize;
         let end = match self.document.json[start] {
+            // The token before `info` is the closing bracket.
             b'{' | b'[' => self.document.tokens[token.info as usize - 1].start as usize + 1,
-            _ => start + (token.info & LENGTH) as usize,
+            _ => start + (token.info & LENGTH_MASK) as usize,
         };
         start..end
     }
@@ -108,19 +111,19 @@ impl<'d> View<'d> {
     /// Returns a string before its escapes are decoded, or `None` for other types.
     #[inline]
     pub(crate) fn raw_text(self) -> Option<RawText<'d>> {
-        (self.first_byte() == b'"').then(|| self.inner())
+        (self.first_byte() == b'"').then(|| self.string_content())
     }
 
     /// Returns a string's content without the quotes. The value must be a string.
     #[inline]
-    fn inner(self) -> RawText<'d> {
+    fn string_content(self) -> RawText<'d> {
         let token = self.token();
         let start = token.start as usize;
         // The scanner has checked the quotes.
-        let end = start + (token.info & LENGTH) as usize - 1;
+        let end = start + (token.info & LENGTH_MASK) as usize - 1;
         RawText::json(
             &self.document.json[start + 1..end],
-            token.info & ESCAPED != 0,
+            token.info & ESCAPED_FLAG != 0,
         )
     }
 
@@ -133,12 +136,12 @@ impl<'d> View<'d> {
     pub(crate) fn text(self) -> Cow<'d, str> {
         let raw = self.raw();
         // The scanner has checked the encoding and the quotes.
-        let inner =
+        let content =
             std::str::from_utf8(raw.get(1..raw.len() - 1).unwrap_or_default()).unwrap_or_default();
-        if self.token().info & ESCAPED == 0 {
-            Cow::Borrowed(inner)
+        if self.token().info & ESCAPED_FLAG == 0 {
+            Cow::Borrowed(content)
         } else {
-            decode(inner).into()
+            decode(content).into()
         }
     }
 
@@ -150,6 +153,7 @@ impl<'d> View<'d> {
                 index: self.index + 1,
                 ..self
             },
+            // The index of the closing bracket.
             end: self.token().info.saturating_sub(1),
         }
     }
@@ -167,11 +171,12 @@ impl<'d> View<'d> {
 
             // Most names differ in length, which the token stores.
             let info = key.token().info;
-            if info & LENGTH != quoted_size && info & ESCAPED == 0 && !name.has_escapes() {
+            let has_no_escapes = info & ESCAPED_FLAG == 0 && !name.has_escapes();
+            if info & LENGTH_MASK != quoted_size && has_no_escapes {
                 continue;
             }
 
-            let key = key.inner();
+            let key = key.string_content();
             if key.can_equal(name) {
                 compared_bytes += key.work_to_order(name);
                 if key.equals(name) {
@@ -213,6 +218,7 @@ impl<'d> Iterator for Children<'d> {
         let child = self.next;
         let token = child.token();
         self.next.index = match child.document.json[token.start as usize] {
+            // Skip the whole container.
             b'{' | b'[' => token.info,
             _ => child.index + 1,
         };

@@ -12,7 +12,9 @@ pub(crate) struct RawText<'t> {
 }
 
 /// The longest escape of one byte: `\u0061`.
-const ESCAPE_MAX: usize = 6;
+const ESCAPE_BYTES_MAX: usize = 6;
+/// The cost of comparing a byte while decoding, relative to a plain comparison.
+const DECODING_COST_FACTOR: usize = 4;
 /// The first and second halves of surrogate pairs in UTF-16.
 const HIGH_SURROGATES: Range<u32> = 0xd800..0xdc00;
 const LOW_SURROGATES: Range<u32> = 0xdc00..0xe000;
@@ -30,9 +32,9 @@ impl<'t> RawText<'t> {
 
     /// Wraps the content of a JSON string, without its quotes.
     #[inline]
-    pub(crate) fn json(inner: &'t [u8], has_escapes: bool) -> Self {
+    pub(crate) fn json(content: &'t [u8], has_escapes: bool) -> Self {
         Self {
-            bytes: inner,
+            bytes: content,
             has_escapes,
         }
     }
@@ -59,7 +61,7 @@ impl<'t> RawText<'t> {
     #[inline]
     fn decoded_size_min(self) -> usize {
         if self.has_escapes {
-            self.size() / ESCAPE_MAX
+            self.size() / ESCAPE_BYTES_MAX
         } else {
             self.size()
         }
@@ -79,11 +81,11 @@ impl<'t> RawText<'t> {
     /// Returns how many bytes `order` reads at most, as for `work_to_equal`.
     #[inline]
     pub(crate) fn work_to_order(self, other: Self) -> usize {
-        let least = self.bytes.len().min(other.bytes.len());
+        let shorter_len = self.bytes.len().min(other.bytes.len());
         if self.has_escapes || other.has_escapes {
-            least.saturating_mul(4 * ESCAPE_MAX)
+            shorter_len.saturating_mul(DECODING_COST_FACTOR * ESCAPE_BYTES_MAX)
         } else {
-            least
+            shorter_len
         }
     }
 
@@ -128,7 +130,7 @@ impl<'t> RawText<'t> {
 struct Decoded<'t> {
     rest: &'t [u8],
     has_escapes: bool,
-    /// The last decoded escape, and its bytes that are not yet returned.
+    /// The UTF-8 bytes of the last decoded escape. `next..end` are not yet returned.
     character: [u8; 4],
     next: usize,
     end: usize,
@@ -144,7 +146,7 @@ impl Iterator for Decoded<'_> {
             if *first != b'\\' || !self.has_escapes {
                 return Some(*first);
             }
-            self.end = escape(&mut self.rest)
+            self.end = read_escape(&mut self.rest)
                 .encode_utf8(&mut self.character)
                 .len();
             self.next = 0;
@@ -155,20 +157,20 @@ impl Iterator for Decoded<'_> {
 }
 
 /// Decodes the content of a JSON string. Lone surrogates become U+FFFD.
-pub(crate) fn decode(inner: &str) -> String {
-    let mut text = Vec::with_capacity(inner.len());
-    let mut rest = inner.as_bytes();
+pub(crate) fn decode(content: &str) -> String {
+    let mut text = Vec::with_capacity(content.len());
+    let mut rest = content.as_bytes();
     while let Some(offset) = rest.iter().position(|byte| *byte == b'\\') {
         text.extend_from_slice(&rest[..offset]);
         rest = &rest[offset + 1..];
-        text.extend_from_slice(escape(&mut rest).encode_utf8(&mut [0; 4]).as_bytes());
+        text.extend_from_slice(read_escape(&mut rest).encode_utf8(&mut [0; 4]).as_bytes());
     }
     text.extend_from_slice(rest);
     String::from_utf8(text).unwrap_or_default()
 }
 
 /// Reads an escape after its backslash.
-fn escape(rest: &mut &[u8]) -> char {
+fn read_escape(rest: &mut &[u8]) -> char {
     let (kind, after) = rest.split_first().unwrap_or((&0, &[]));
     *rest = after;
     match kind {
@@ -177,13 +179,13 @@ fn escape(rest: &mut &[u8]) -> char {
         b'n' => '\n',
         b'r' => '\r',
         b't' => '\t',
-        b'u' => code_point(rest),
+        b'u' => read_code_point(rest),
         other => char::from(*other),
     }
 }
 
 /// Reads the digits after `\u`, and the second half of a surrogate pair.
-fn code_point(rest: &mut &[u8]) -> char {
+fn read_code_point(rest: &mut &[u8]) -> char {
     let first = code_unit(rest).unwrap_or_default();
     *rest = rest.get(4..).unwrap_or_default();
 
@@ -191,7 +193,7 @@ fn code_point(rest: &mut &[u8]) -> char {
         && let Some(second) = rest.strip_prefix(b"\\u").and_then(code_unit)
         && LOW_SURROGATES.contains(&second)
     {
-        *rest = rest.get(ESCAPE_MAX..).unwrap_or_default();
+        *rest = rest.get(ESCAPE_BYTES_MAX..).unwrap_or_default();
         let high_bits = first - HIGH_SURROGATES.start;
         let low_bits = second - LOW_SURROGATES.start;
         let code = 0x10000 + (high_bits << 10) + low_bits;
@@ -240,7 +242,7 @@ pub(crate) fn text_size(text: &[u8]) -> usize {
         .iter()
         .filter(|byte| !IS_PLAIN[usize::from(**byte)])
         .count();
-    text.len() + 2 + escaped * (ESCAPE_MAX - 1)
+    text.len() + 2 + escaped * (ESCAPE_BYTES_MAX - 1)
 }
 
 #[cfg(test)]

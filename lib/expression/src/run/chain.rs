@@ -18,27 +18,27 @@ enum Accumulator {
 }
 
 impl Run<'_, '_> {
-    pub(super) fn chain(
+    pub(super) fn evaluate_chain(
         &mut self,
         first: &Code,
         rest: &[(Operation, Code)],
         span: Span,
     ) -> Result<Value, Failure> {
-        let mut sum = Accumulator::Value(self.value(first)?);
+        let mut result = Accumulator::Value(self.evaluate(first)?);
         for (operation, code) in rest {
-            let right = self.value(code)?;
-            sum = self
-                .join(sum, *operation, &right)
+            let right = self.evaluate(code)?;
+            result = self
+                .apply_operation(result, *operation, &right)
                 .map_err(|failure| failure.at(span))?;
         }
-        Ok(match sum {
+        Ok(match result {
             Accumulator::Value(value) => value,
             Accumulator::Text(text) => text.into(),
         })
     }
 
     /// Applies one operation to the result so far.
-    fn join(
+    fn apply_operation(
         &mut self,
         left: Accumulator,
         operation: Operation,
@@ -57,7 +57,7 @@ impl Run<'_, '_> {
         if let (Some(a), Some(b)) = (left.read_number(self.cost)?, right.read_number(self.cost)?) {
             return a
                 .calculate(operation, b)
-                .map(|sum| Accumulator::Value(sum.into()))
+                .map(|result| Accumulator::Value(result.into()))
                 .map_err(Failure::invalid);
         }
         if operation == Operation::Add

@@ -8,6 +8,9 @@ use crate::{
     value::{Elements, Index, Members},
 };
 
+/// The cost of a failure that `all` or `exists` puts aside. It takes more time than a value.
+const DEFERRED_FAILURE_TICKS: u64 = 4;
+
 /// The items of a loop: the values of its one or two variables.
 enum Items<'v> {
     Elements(Elements<'v>),
@@ -34,20 +37,20 @@ impl Iterator for Items<'_> {
     }
 }
 
-fn items(over: &Value, has_pairs: bool) -> Result<Items<'_>, Failure> {
-    if let Some(elements) = over.list() {
+fn items(collection: &Value, has_pairs: bool) -> Result<Items<'_>, Failure> {
+    if let Some(elements) = collection.list() {
         return Ok(if has_pairs {
             Items::Numbered(0, elements)
         } else {
             Items::Elements(elements)
         });
     }
-    match over.object_members() {
+    match collection.object_members() {
         Some(members) if has_pairs => Ok(Items::Members(members)),
         Some(members) => Ok(Items::Keys(members)),
         None => Err(Failure::invalid(format!(
             "expected a list or an object, not {}",
-            over.describe()
+            collection.describe()
         ))),
     }
 }
@@ -60,13 +63,14 @@ struct Results {
     /// The names of the members that `transformMapEntry` has made.
     names: Index,
     /// The number of true results.
-    count: usize,
+    true_count: usize,
     /// The first failure in `all` or `exists`. It is ignored if an element decides the result.
     failure: Option<Failure>,
 }
 
 /// Handles one element of a loop. Returning a boolean ends the loop with that result.
-type Each<'e, 'r, 'f> = dyn FnMut(&mut Run<'r, 'f>, Value) -> Result<Option<bool>, Failure> + 'e;
+type ElementHandler<'e, 'r, 'f> =
+    dyn FnMut(&mut Run<'r, 'f>, Value) -> Result<Option<bool>, Failure> + 'e;
 
 impl<'r, 'f> Run<'r, 'f> {
     /// Calls `each` with the first variable's value for every element that passes the loop's
@@ -74,19 +78,20 @@ impl<'r, 'f> Run<'r, 'f> {
     pub(super) fn iterate(
         &mut self,
         repeat: &Loop,
-        each: &mut Each<'_, 'r, 'f>,
+        each: &mut ElementHandler<'_, 'r, 'f>,
     ) -> Result<Option<bool>, Failure> {
-        let over = self.value(&repeat.over)?;
-        over.check_all_members(self.cost)?;
+        let collection = self.evaluate(&repeat.over)?;
+        collection.check_all_members(self.cost)?;
 
         let outer_variables = self.variables.len();
         let needs_element = matches!(
-            repeat.purpose,
+            repeat.kind,
             LoopKind::Filter | LoopKind::SortBy | LoopKind::Values
         );
         let mut result = Ok(None);
-        for (first, second) in items(&over, repeat.has_pairs)? {
+        for (first, second) in items(&collection, repeat.has_pairs)? {
             self.variables.truncate(outer_variables);
+            // The other loops ignore this argument, which saves a clone.
             let element = if needs_element {
                 first.clone()
             } else {
@@ -96,7 +101,7 @@ impl<'r, 'f> Run<'r, 'f> {
             self.variables.extend(second);
 
             let is_wanted = match &repeat.condition {
-                Some(condition) => self.boolean(condition, repeat.span),
+                Some(condition) => self.evaluate_boolean(condition, repeat.span),
                 None => Ok(true),
             };
             result = match is_wanted {
@@ -113,7 +118,7 @@ impl<'r, 'f> Run<'r, 'f> {
         result
     }
 
-    pub(super) fn repeat(&mut self, repeat: &Loop) -> Result<Value, Failure> {
+    pub(super) fn evaluate_loop(&mut self, repeat: &Loop) -> Result<Value, Failure> {
         let mut results = Results::default();
         let early_result = self.iterate(repeat, &mut |run, element| {
             run.step(repeat, element, &mut results)
@@ -125,10 +130,10 @@ impl<'r, 'f> Run<'r, 'f> {
             return Err(failure);
         }
 
-        Ok(match repeat.purpose {
+        Ok(match repeat.kind {
             LoopKind::All => true.into(),
             LoopKind::Exists => false.into(),
-            LoopKind::ExistsOne => (results.count == 1).into(),
+            LoopKind::ExistsOne => (results.true_count == 1).into(),
             LoopKind::Filter | LoopKind::Map => results.values.into(),
             LoopKind::Values | LoopKind::Entries => Value::from_members(results.members),
             LoopKind::SortBy => sort_by_keys(&results.members, self.cost)?,
@@ -143,39 +148,39 @@ impl<'r, 'f> Run<'r, 'f> {
         results: &mut Results,
     ) -> Result<Option<bool>, Failure> {
         let code = &repeat.result;
-        match repeat.purpose {
+        match repeat.kind {
             LoopKind::All | LoopKind::Exists => {
-                let decisive = repeat.purpose == LoopKind::Exists;
-                match self.boolean(code, repeat.span) {
+                // `exists` ends at the first true, and `all` at the first false.
+                let decisive = repeat.kind == LoopKind::Exists;
+                match self.evaluate_boolean(code, repeat.span) {
                     Ok(value) if value == decisive => return Ok(Some(decisive)),
                     Ok(_) => {}
                     Err(failure) if failure.aborts_run() => return Err(failure),
                     Err(failure) => {
-                        // A failure takes more time than a value.
-                        self.cost.spend(4)?;
+                        self.cost.spend(DEFERRED_FAILURE_TICKS)?;
                         results.failure.get_or_insert(failure);
                     }
                 }
             }
             LoopKind::ExistsOne => {
-                if self.boolean(code, repeat.span)? {
-                    results.count += 1;
+                if self.evaluate_boolean(code, repeat.span)? {
+                    results.true_count += 1;
                 }
             }
             LoopKind::Filter => {
-                if self.boolean(code, repeat.span)? {
+                if self.evaluate_boolean(code, repeat.span)? {
                     self.cost.spend_memory(size_of::<Value>())?;
                     results.values.push(element);
                 }
             }
             LoopKind::Map => {
                 self.cost.spend_memory(size_of::<Value>())?;
-                results.values.push(self.value(code)?);
+                results.values.push(self.evaluate(code)?);
             }
             LoopKind::Values | LoopKind::SortBy => {
                 self.cost.spend_memory(2 * size_of::<Value>())?;
-                let value = self.value(code)?;
-                if repeat.purpose == LoopKind::SortBy {
+                let value = self.evaluate(code)?;
+                if repeat.kind == LoopKind::SortBy {
                     // The result is the sort key.
                     results.members.push((value, element));
                 } else {
@@ -183,7 +188,7 @@ impl<'r, 'f> Run<'r, 'f> {
                 }
             }
             LoopKind::Entries => {
-                let value = self.value(code)?;
+                let value = self.evaluate(code)?;
                 self.add_entries(&value, results)?;
             }
         }

@@ -15,9 +15,9 @@ impl Run<'_, '_> {
             Code::Object(members, span) if has_constant_keys(members) => {
                 self.write_object(members, *span, json)
             }
-            Code::Loop(repeat) if repeat.purpose == LoopKind::Map => self.write_map(repeat, json),
+            Code::Loop(repeat) if repeat.kind == LoopKind::Map => self.write_map(repeat, json),
             _ => {
-                let value = self.value(code)?;
+                let value = self.evaluate(code)?;
                 self.write_value(&value, json)
             }
         }
@@ -35,7 +35,8 @@ impl Run<'_, '_> {
         json.push(b'{');
         for member in members {
             let start = json.len();
-            if json.last() != Some(&b'{') {
+            let is_first = json.last() == Some(&b'{');
+            if !is_first {
                 json.push(b',');
             }
             if let Code::Constant(key) = &member.key {
@@ -48,9 +49,12 @@ impl Run<'_, '_> {
 
             if !member.is_optional {
                 self.write(&member.value, json)?;
-            } else if let Some(value) = self.element(&member.value, member.is_optional, span)? {
+            } else if let Some(value) =
+                self.evaluate_element(&member.value, member.is_optional, span)?
+            {
                 self.write_value(&value, json)?;
             } else {
+                // An empty optional: take back the comma and the name.
                 json.truncate(start);
             }
         }

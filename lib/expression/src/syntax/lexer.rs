@@ -18,7 +18,7 @@ pub(super) enum Kind<'t> {
     /// A name in backquotes, which is only allowed for members.
     Quoted(&'t str),
     /// An integer without its sign.
-    Whole(u64),
+    Integer(u64),
     /// A decimal number, an unsigned number, a string, or bytes.
     Literal(Value),
     Symbol(&'static str),
@@ -66,7 +66,7 @@ impl<'t> Lexer<'t> {
                     self.offset += length;
                     Kind::Literal(value)
                 } else {
-                    self.name_or_symbol()?
+                    self.scan_name_or_symbol()?
                 }
             }
         };
@@ -89,7 +89,7 @@ impl<'t> Lexer<'t> {
         }
     }
 
-    fn name_or_symbol(&mut self) -> Result<Kind<'t>, SourceError> {
+    fn scan_name_or_symbol(&mut self) -> Result<Kind<'t>, SourceError> {
         let rest = &self.text[self.offset..];
         let length = name_length(rest);
         if length > 0 {
@@ -131,7 +131,7 @@ impl<'t> Lexer<'t> {
             return self.finish_integer(start, &rest[..end], 10);
         }
 
-        self.end_of_number(start)?;
+        self.check_end_of_number(start)?;
         let value: f64 = rest[..end].parse().unwrap_or(f64::NAN);
         Ok(Kind::Literal(value.into()))
     }
@@ -151,14 +151,14 @@ impl<'t> Lexer<'t> {
             self.offset += 1;
             Kind::Literal(Number::Uint(value).into())
         } else {
-            Kind::Whole(value)
+            Kind::Integer(value)
         };
-        self.end_of_number(start)?;
+        self.check_end_of_number(start)?;
         Ok(kind)
     }
 
     /// Fails if a name directly follows the number that begins at `start`.
-    fn end_of_number(&self, start: usize) -> Result<(), SourceError> {
+    fn check_end_of_number(&self, start: usize) -> Result<(), SourceError> {
         if name_length(&self.text[self.offset..]) == 0 {
             return Ok(());
         }
@@ -197,7 +197,7 @@ fn exponent_length(text: &str) -> usize {
 /// Returns the length of the identifier at the start of `text`, or 0.
 fn name_length(text: &str) -> usize {
     if text.starts_with(|first: char| first.is_ascii_digit()) {
-        // Only after a number: `12ab` is not a number followed by a name.
+        // This happens only after a suffix, as in `1u2`. A length above 0 makes that an error.
         return count_digits(text);
     }
     text.bytes()
@@ -209,13 +209,13 @@ fn name_length(text: &str) -> usize {
 /// the opening brace.
 pub(crate) fn find_closing_brace(text: &str) -> Result<usize, SourceError> {
     let mut lexer = Lexer::new(text);
-    let mut open = 0_usize;
+    let mut depth = 0_usize;
     loop {
         let token = lexer.next()?;
         match token.kind {
-            Kind::Symbol("{") => open += 1,
-            Kind::Symbol("}") if open == 0 => return Ok(token.start),
-            Kind::Symbol("}") => open -= 1,
+            Kind::Symbol("{") => depth += 1,
+            Kind::Symbol("}") if depth == 0 => return Ok(token.start),
+            Kind::Symbol("}") => depth -= 1,
             Kind::End => {
                 return Err(SourceError::new(
                     0,

@@ -11,23 +11,24 @@ const QUOTES: [&str; 4] = ["'''", "\"\"\"", "'", "\""];
 /// Parses the string or bytes literal at the start of `text`, such as `'a'`, `r"\d"` or `b'''…'''`.
 /// Returns its value and length, or `None` if there is no such literal.
 pub(super) fn quoted(text: &str) -> Result<Option<(Value, usize)>, SourceError> {
-    let prefix = text
+    let prefix_len = text
         .bytes()
         .take(2)
         .take_while(|byte| matches!(byte, b'r' | b'R' | b'b' | b'B'))
         .count();
-    let is_raw = text[..prefix].contains(['r', 'R']);
-    let is_bytes = text[..prefix].contains(['b', 'B']);
-    if prefix == 2 && !(is_raw && is_bytes) {
+    let is_raw = text[..prefix_len].contains(['r', 'R']);
+    let is_bytes = text[..prefix_len].contains(['b', 'B']);
+    // `rb` and `br` are prefixes, but `rr` and `bb` are not.
+    if prefix_len == 2 && !(is_raw && is_bytes) {
         return Ok(None);
     }
 
-    let rest = &text[prefix..];
+    let rest = &text[prefix_len..];
     let Some(quote) = QUOTES.into_iter().find(|quote| rest.starts_with(*quote)) else {
         return Ok(None);
     };
 
-    let start = prefix + quote.len();
+    let start = prefix_len + quote.len();
     let mut content = Vec::new();
     let mut offset = start;
     loop {
@@ -40,7 +41,7 @@ pub(super) fn quoted(text: &str) -> Result<Option<(Value, usize)>, SourceError> 
             return Err(SourceError::new(0, "the text has no closing quote"));
         };
         if character == '\\' && !is_raw {
-            let length = escape(&rest[1..], is_bytes, &mut content)
+            let length = decode_escape(&rest[1..], is_bytes, &mut content)
                 .map_err(|message| SourceError::new(offset, message))?;
             offset += 1 + length;
             continue;
@@ -81,10 +82,10 @@ fn simple_escape(byte: u8) -> Option<u8> {
 }
 
 /// Decodes the escape after a backslash, and returns its length.
-fn escape(text: &str, is_bytes: bool, content: &mut Vec<u8>) -> Result<usize, &'static str> {
+fn decode_escape(text: &str, is_bytes: bool, content: &mut Vec<u8>) -> Result<usize, &'static str> {
     const INVALID: &str = "invalid escape; write `\\\\` for a backslash";
 
-    let (radix, start, length) = match text.bytes().next() {
+    let (radix, digits_start, digit_count) = match text.bytes().next() {
         Some(b'x' | b'X') => (16, 1, 2),
         Some(b'u') if !is_bytes => (16, 1, 4),
         Some(b'U') if !is_bytes => (16, 1, 8),
@@ -96,7 +97,9 @@ fn escape(text: &str, is_bytes: bool, content: &mut Vec<u8>) -> Result<usize, &'
         None => return Err(INVALID),
     };
 
-    let digits = text.get(start..start + length).ok_or(INVALID)?;
+    let digits = text
+        .get(digits_start..digits_start + digit_count)
+        .ok_or(INVALID)?;
     if !digits.chars().all(|digit| digit.is_digit(radix)) {
         return Err(INVALID);
     }
@@ -108,5 +111,5 @@ fn escape(text: &str, is_bytes: bool, content: &mut Vec<u8>) -> Result<usize, &'
         let character = char::from_u32(code).ok_or(INVALID)?;
         content.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
     }
-    Ok(start + length)
+    Ok(digits_start + digit_count)
 }

@@ -28,7 +28,7 @@ pub(crate) fn parse(text: &str) -> Result<Tree, SourceError> {
         last_end: 0,
         levels: 0,
     };
-    let tree = parser.expression()?;
+    let tree = parser.parse_expression()?;
     if parser.token.kind == Kind::End {
         Ok(tree)
     } else {
@@ -45,6 +45,9 @@ struct Parser<'t> {
     levels: usize,
 }
 
+/// The precedence of `||`.
+const LOWEST_PRECEDENCE: u8 = 1;
+
 /// The kind of a binary operator.
 #[derive(Clone, Copy)]
 enum Binary {
@@ -54,8 +57,8 @@ enum Binary {
     Calculate(Operation),
 }
 
-/// Returns an operator and its precedence.
-fn binary(kind: &Kind<'_>) -> Option<(Binary, u8)> {
+/// Returns an operator and its precedence. A higher precedence binds more tightly.
+fn binary_operator(kind: &Kind<'_>) -> Option<(Binary, u8)> {
     Some(match kind {
         Kind::Symbol("||") => (Binary::Any, 1),
         Kind::Symbol("&&") => (Binary::All, 2),
@@ -109,7 +112,7 @@ impl<'t> Parser<'t> {
             Kind::End => "the end".to_owned(),
             Kind::Name(name) | Kind::Quoted(name) => format!("`{name}`"),
             Kind::Symbol(symbol) => format!("`{symbol}`"),
-            Kind::Whole(_) => "a number".to_owned(),
+            Kind::Integer(_) => "a number".to_owned(),
             Kind::Literal(value) => format!("a value of the type {}", value.type_of().name()),
         };
         SourceError::new(
@@ -118,8 +121,9 @@ impl<'t> Parser<'t> {
         )
     }
 
-    /// Returns a node that spans from `start` to the previous token.
-    fn tree(&self, start: usize, child_levels: usize, form: Form) -> Result<Tree, SourceError> {
+    /// Returns a node that spans from `start` to the previous token. `child_levels` is the depth of
+    /// its deepest child, or 0 for a leaf.
+    fn new_node(&self, start: usize, child_levels: usize, form: Form) -> Result<Tree, SourceError> {
         if child_levels >= LEVELS_MAX {
             return Err(too_deep(start));
         }
@@ -135,34 +139,35 @@ impl<'t> Parser<'t> {
         })
     }
 
-    fn expression(&mut self) -> Result<Tree, SourceError> {
+    fn parse_expression(&mut self) -> Result<Tree, SourceError> {
         let start = self.token.start;
         if self.levels == LEVELS_MAX {
             return Err(too_deep(start));
         }
 
         self.levels += 1;
-        let mut tree = self.binary(1)?;
+        let mut tree = self.parse_binary(LOWEST_PRECEDENCE)?;
         if self.skip("?")? {
-            let yes = self.binary(1)?;
+            let yes = self.parse_binary(LOWEST_PRECEDENCE)?;
             self.expect(":")?;
-            let no = self.expression()?;
+            let no = self.parse_expression()?;
             let child_levels = tree.levels.max(yes.levels).max(no.levels);
-            tree = self.tree(start, child_levels, Form::Choice(Box::new([tree, yes, no])))?;
+            tree = self.new_node(start, child_levels, Form::Choice(Box::new([tree, yes, no])))?;
         }
         self.levels -= 1;
         Ok(tree)
     }
 
     /// Parses operators with at least this precedence.
-    fn binary(&mut self, lowest: u8) -> Result<Tree, SourceError> {
+    fn parse_binary(&mut self, precedence_min: u8) -> Result<Tree, SourceError> {
         let start = self.token.start;
-        let mut left = self.unary()?;
-        while let Some((operator, precedence)) = binary(&self.token.kind)
-            && precedence >= lowest
+        let mut left = self.parse_unary()?;
+        while let Some((operator, precedence)) = binary_operator(&self.token.kind)
+            && precedence >= precedence_min
         {
             self.advance()?;
-            let right = self.binary(precedence + 1)?;
+            // The higher minimum makes the operators left-associative.
+            let right = self.parse_binary(precedence + 1)?;
             left = self.join(start, operator, left, right)?;
         }
         Ok(left)
@@ -189,6 +194,7 @@ impl<'t> Parser<'t> {
                 parts.push(right);
                 (chained_levels, Form::All(parts))
             }
+            // Only operators of the same precedence share a chain.
             (Binary::Calculate(operation), Form::Chain(first, mut rest))
                 if rest
                     .first()
@@ -210,33 +216,33 @@ impl<'t> Parser<'t> {
                 (nested_levels, form)
             }
         };
-        self.tree(start, child_levels, form)
+        self.new_node(start, child_levels, form)
     }
 
-    fn unary(&mut self) -> Result<Tree, SourceError> {
+    fn parse_unary(&mut self) -> Result<Tree, SourceError> {
         let start = self.token.start;
         let is_not = self.token.kind == Kind::Symbol("!");
         if !is_not && self.token.kind != Kind::Symbol("-") {
-            let first = self.primary()?;
-            return self.selectors(start, first);
+            let first = self.parse_primary()?;
+            return self.parse_selectors(start, first);
         }
 
         self.advance()?;
         // The sign is part of an integer literal, because `i64::MIN` has no positive counterpart.
-        if !is_not && let Kind::Whole(size) = self.token.kind {
+        if !is_not && let Kind::Integer(magnitude) = self.token.kind {
             self.advance()?;
             let value = 0_i64
-                .checked_sub_unsigned(size)
+                .checked_sub_unsigned(magnitude)
                 .ok_or_else(|| SourceError::new(start, "this number is too small"))?;
-            let literal = self.tree(start, 0, Form::Literal(value.into()))?;
-            return self.selectors(start, literal);
+            let literal = self.new_node(start, 0, Form::Literal(value.into()))?;
+            return self.parse_selectors(start, literal);
         }
 
         if self.levels == LEVELS_MAX {
             return Err(too_deep(start));
         }
         self.levels += 1;
-        let operand = self.unary()?;
+        let operand = self.parse_unary()?;
         self.levels -= 1;
 
         let child_levels = operand.levels;
@@ -246,16 +252,16 @@ impl<'t> Parser<'t> {
         } else {
             Form::Negative(operand)
         };
-        self.tree(start, child_levels, form)
+        self.new_node(start, child_levels, form)
     }
 
     /// Parses `.name`, `.name(…)` and `[key]` after a value.
-    fn selectors(&mut self, start: usize, mut tree: Tree) -> Result<Tree, SourceError> {
+    fn parse_selectors(&mut self, start: usize, mut tree: Tree) -> Result<Tree, SourceError> {
         loop {
             if self.skip(".")? {
-                tree = self.member_or_method(start, tree)?;
+                tree = self.parse_member_or_method(start, tree)?;
             } else if self.skip("[")? {
-                tree = self.index(start, tree)?;
+                tree = self.parse_index(start, tree)?;
             } else {
                 return Ok(tree);
             }
@@ -263,7 +269,7 @@ impl<'t> Parser<'t> {
     }
 
     /// Parses `name`, `?name` or `name(…)` after a dot.
-    fn member_or_method(&mut self, start: usize, parent: Tree) -> Result<Tree, SourceError> {
+    fn parse_member_or_method(&mut self, start: usize, parent: Tree) -> Result<Tree, SourceError> {
         let is_optional = self.skip("?")?;
         let (Kind::Name(name) | Kind::Quoted(name)) = self.token.kind else {
             return Err(self.unexpected("the name of a member"));
@@ -273,13 +279,13 @@ impl<'t> Parser<'t> {
         let name = name.to_owned();
         let parent_levels = parent.levels;
         if !is_optional && self.skip("(")? {
-            let (arguments, levels) = self.arguments()?;
+            let (arguments, levels) = self.parse_arguments()?;
             let form = Form::Call {
                 target: Some(Box::new(parent)),
                 name,
                 arguments,
             };
-            return self.tree(start, parent_levels.max(levels), form);
+            return self.new_node(start, parent_levels.max(levels), form);
         }
 
         let form = Form::Member {
@@ -287,13 +293,13 @@ impl<'t> Parser<'t> {
             name,
             is_optional,
         };
-        self.tree(start, parent_levels, form)
+        self.new_node(start, parent_levels, form)
     }
 
     /// Parses `key]` or `?key]` after an opening bracket.
-    fn index(&mut self, start: usize, parent: Tree) -> Result<Tree, SourceError> {
+    fn parse_index(&mut self, start: usize, parent: Tree) -> Result<Tree, SourceError> {
         let is_optional = self.skip("?")?;
-        let key = self.expression()?;
+        let key = self.parse_expression()?;
         self.expect("]")?;
 
         let child_levels = parent.levels.max(key.levels);
@@ -302,108 +308,108 @@ impl<'t> Parser<'t> {
             key: Box::new(key),
             is_optional,
         };
-        self.tree(start, child_levels, form)
+        self.new_node(start, child_levels, form)
     }
 
-    fn primary(&mut self) -> Result<Tree, SourceError> {
+    fn parse_primary(&mut self) -> Result<Tree, SourceError> {
         let start = self.token.start;
         match self.token.kind.clone() {
             Kind::Literal(value) => {
                 self.advance()?;
-                self.tree(start, 0, Form::Literal(value))
+                self.new_node(start, 0, Form::Literal(value))
             }
-            Kind::Whole(value) => {
+            Kind::Integer(value) => {
                 let value = i64::try_from(value)
                     .map_err(|_| SourceError::new(start, "this number is too large"))?;
                 self.advance()?;
-                self.tree(start, 0, Form::Literal(value.into()))
+                self.new_node(start, 0, Form::Literal(value.into()))
             }
             Kind::Name(name) if name != "in" => {
                 self.advance()?;
-                self.name_or_call(start, name)
+                self.parse_name_or_call(start, name)
             }
             Kind::Symbol("(") => {
                 self.advance()?;
-                let tree = self.expression()?;
+                let tree = self.parse_expression()?;
                 self.expect(")")?;
                 Ok(tree)
             }
-            Kind::Symbol("[") => self.list(start),
-            Kind::Symbol("{") => self.object(start),
+            Kind::Symbol("[") => self.parse_list(start),
+            Kind::Symbol("{") => self.parse_object(start),
             _ => Err(self.unexpected("a value")),
         }
     }
 
     /// Parses a keyword, a name or a function call. The identifier is already consumed.
-    fn name_or_call(&mut self, start: usize, name: &str) -> Result<Tree, SourceError> {
+    fn parse_name_or_call(&mut self, start: usize, name: &str) -> Result<Tree, SourceError> {
         let form = match name {
             "true" => Form::Literal(Value::from(true)),
             "false" => Form::Literal(Value::from(false)),
             "null" => Form::Literal(Value::null()),
             _ if self.token.kind == Kind::Symbol("(") => {
                 self.advance()?;
-                let (arguments, levels) = self.arguments()?;
+                let (arguments, levels) = self.parse_arguments()?;
                 let call = Form::Call {
                     target: None,
                     name: name.to_owned(),
                     arguments,
                 };
-                return self.tree(start, levels, call);
+                return self.new_node(start, levels, call);
             }
             _ => Form::Name(name.to_owned()),
         };
-        self.tree(start, 0, form)
+        self.new_node(start, 0, form)
     }
 
     /// Parses the remaining arguments of a call. Also returns their depth.
-    fn arguments(&mut self) -> Result<(Vec<Tree>, usize), SourceError> {
+    fn parse_arguments(&mut self) -> Result<(Vec<Tree>, usize), SourceError> {
         let mut arguments = Vec::new();
         let mut levels = 0;
         while !self.skip(")")? {
             if !arguments.is_empty() {
                 self.expect(",")?;
             }
-            let argument = self.expression()?;
+            let argument = self.parse_expression()?;
             levels = levels.max(argument.levels);
             arguments.push(argument);
         }
         Ok((arguments, levels))
     }
 
-    fn list(&mut self, start: usize) -> Result<Tree, SourceError> {
+    fn parse_list(&mut self, start: usize) -> Result<Tree, SourceError> {
         self.expect("[")?;
 
         let mut elements = Vec::new();
         let mut levels = 0;
         while !self.skip("]")? {
             let is_optional = self.skip("?")?;
-            let value = self.expression()?;
+            let value = self.parse_expression()?;
             levels = levels.max(value.levels);
             elements.push(Element { value, is_optional });
             if self.token.kind != Kind::Symbol("]") {
                 self.expect(",")?;
             }
         }
-        self.tree(start, levels, Form::List(elements))
+        self.new_node(start, levels, Form::List(elements))
     }
 
-    fn object(&mut self, start: usize) -> Result<Tree, SourceError> {
+    fn parse_object(&mut self, start: usize) -> Result<Tree, SourceError> {
         self.expect("{")?;
 
         let mut members = Vec::new();
         let mut levels = 0;
         while !self.skip("}")? {
             let is_optional = self.skip("?")?;
-            let key = self.expression()?;
+            let key = self.parse_expression()?;
             self.expect(":")?;
-            let value = self.expression()?;
+            let value = self.parse_expression()?;
             levels = levels.max(key.levels).max(value.levels);
             members.push((key, Element { value, is_optional }));
             if self.token.kind != Kind::Symbol("}") {
                 self.expect(",")?;
             }
         }
-        self.tree(start, levels, Form::Object(members))
+        self.new_node(start, levels, Form::Object(members))
     }
 }
 

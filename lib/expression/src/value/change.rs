@@ -4,7 +4,7 @@ use super::{Index, Value};
 use crate::{Failure, cost::Cost};
 
 /// The memory of a member of an object.
-const MEMBER_SIZE: usize = 2 * size_of::<Value>();
+const MEMBER_BYTES: usize = 2 * size_of::<Value>();
 
 /// How a list of names selects the members of an object.
 #[derive(Clone, Copy)]
@@ -30,17 +30,17 @@ impl Value {
         }
 
         let Some(elements) = self.list() else {
-            return self.filter_own_members(&index, filter, cost);
+            return self.filter_object(&index, filter, cost);
         };
         let mut filtered = Vec::new();
         for element in elements {
             cost.spend_memory(size_of::<Self>())?;
-            filtered.push(element.filter_own_members(&index, filter, cost)?);
+            filtered.push(element.filter_object(&index, filter, cost)?);
         }
         Ok(filtered.into())
     }
 
-    fn filter_own_members(
+    fn filter_object(
         &self,
         names: &Index,
         filter: MemberFilter,
@@ -49,13 +49,14 @@ impl Value {
         let Some(members) = self.object_members() else {
             return Ok(self.clone());
         };
+        // In a strict document, a named member must not occur twice or in another case.
         if self.has_strict_members() {
             for name in names.values().iter().filter_map(Self::raw_text) {
                 self.check_member(name, cost)?;
             }
         }
 
-        let mut kept = Vec::new();
+        let mut selected = Vec::new();
         let mut is_changed = false;
         for (key, value) in members {
             cost.spend(1)?;
@@ -65,15 +66,15 @@ impl Value {
                 MemberFilter::Omit => !is_named,
             };
             if is_kept {
-                cost.spend_memory(MEMBER_SIZE)?;
-                kept.push((key, value));
+                cost.spend_memory(MEMBER_BYTES)?;
+                selected.push((key, value));
             } else {
                 is_changed = true;
             }
         }
 
         Ok(if is_changed {
-            Self::from_members(kept)
+            Self::from_members(selected)
         } else {
             self.clone()
         })
@@ -106,7 +107,7 @@ impl Value {
 
         let mut merged = Vec::new();
         for (key, value) in members {
-            cost.spend_memory(MEMBER_SIZE)?;
+            cost.spend_memory(MEMBER_BYTES)?;
             let Some(position) = names.find(&key, cost)? else {
                 merged.push((key, value));
                 continue;
@@ -117,7 +118,8 @@ impl Value {
             }
         }
 
-        cost.spend_memory(values.len() * MEMBER_SIZE)?;
+        // The unused replacements are new members.
+        cost.spend_memory(values.len() * MEMBER_BYTES)?;
         let added = names.into_values().into_iter().zip(values);
         merged.extend(added.filter_map(|(key, value)| Some((key, value?))));
         Ok(Some(Self::from_members(merged)))

@@ -5,6 +5,10 @@ use std::cmp::Ordering;
 use super::{Kind, Number, Value};
 use crate::{Failure, cost::Cost, json::RawText};
 
+/// The cost of comparing a pair of elements, and a pair of members, without their content.
+const ELEMENT_TICKS: u64 = 2;
+const MEMBER_TICKS: u64 = 6;
+
 impl PartialEq for Value {
     /// Compares like `==` in an expression: numbers by value, and objects regardless of member
     /// order.
@@ -24,6 +28,7 @@ impl Value {
         if let (Some(a), Some(b)) = (self.raw_text(), other.raw_text()) {
             cost.spend_reading(a.work_to_equal(b))?;
             let is_equal = a.equals(b);
+            // A member name from a strict document is ambiguous if it differs only in case.
             if !is_equal && (self.is_strict_name() || other.is_strict_name()) {
                 self.check_other_name(other, cost)?;
             }
@@ -38,7 +43,7 @@ impl Value {
         }
         if let (Some(mut a), Some(mut b)) = (self.list(), other.list()) {
             loop {
-                cost.spend(2)?;
+                cost.spend(ELEMENT_TICKS)?;
                 match (a.next(), b.next()) {
                     (Some(a), Some(b)) if a.equals(&b, cost)? => {}
                     (None, None) => return Ok(true),
@@ -83,7 +88,7 @@ impl Value {
 
         // Most equal objects have their members in the same order.
         for (key, value) in members {
-            cost.spend(6)?;
+            cost.spend(MEMBER_TICKS)?;
             let counterpart = match other_members.next() {
                 Some((other_key, other_value)) if other_key.equals(&key, cost)? => {
                     Some(other_value)
@@ -111,6 +116,7 @@ impl Value {
             return Ok(search.member);
         }
 
+        // Objects in a JSON document have only strings as keys.
         let Kind::Object(members) = &self.0 else {
             return Ok(None);
         };
@@ -150,7 +156,7 @@ pub(crate) enum Sortable<'v> {
 }
 
 impl Sortable<'_> {
-    /// Returns true if both values are numbers, strings, bytes or booleans.
+    /// Returns true if both values are of the same kind, such as two numbers.
     pub(crate) fn is_comparable(&self, other: &Self) -> bool {
         std::mem::discriminant(self) == std::mem::discriminant(other)
     }

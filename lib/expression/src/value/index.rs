@@ -16,11 +16,15 @@ pub(crate) struct Index {
     values: Vec<Value>,
     /// The positions of values by their hash. It is empty while there are few values.
     positions: HashMap<u64, SmallVec<[usize; 2]>>,
-    state: RandomState,
+    hasher: RandomState,
 }
 
 /// Up to this many values, a linear search is faster than hashing.
 const LINEAR_SEARCH_MAX: usize = 8;
+/// The fixed costs of appending a value, of entering it into the hash map, and of hashing it.
+const APPEND_TICKS: u64 = 4;
+const INSERT_TICKS: u64 = 8;
+const HASH_TICKS: u64 = 2;
 
 impl Index {
     /// Returns the position of an equal value.
@@ -54,16 +58,17 @@ impl Index {
 
     /// Adds a value at the end.
     pub(crate) fn add(&mut self, value: Value, cost: &mut Cost<'_>) -> Result<(), Failure> {
-        cost.spend(4)?;
+        cost.spend(APPEND_TICKS)?;
         self.values.push(value);
 
         let first_unindexed = match self.values.len() {
             0..=LINEAR_SEARCH_MAX => return Ok(()),
+            // The list has just outgrown the linear search, so all values need indexing.
             count if count == LINEAR_SEARCH_MAX + 1 => 0,
             count => count - 1,
         };
         for position in first_unindexed..self.values.len() {
-            cost.spend(8)?;
+            cost.spend(INSERT_TICKS)?;
             let hash = self.hash(&self.values[position], cost)?;
             self.positions.entry(hash).or_default().push(position);
         }
@@ -82,16 +87,17 @@ impl Index {
 
     /// Hashes a value. Equal values have equal hashes.
     fn hash(&self, value: &Value, cost: &mut Cost<'_>) -> Result<u64, Failure> {
-        cost.spend(2)?;
+        cost.spend(HASH_TICKS)?;
         if let Some(text) = value.read_text(cost)? {
             cost.spend_reading(text.len())?;
-            return Ok(self.state.hash_one(&*text));
+            return Ok(self.hasher.hash_one(&*text));
         }
         if let Some(number) = value.read_number(cost)? {
             // Adding 0 turns -0 into 0.
             let bits = (number.to_double() + 0.0).to_bits();
-            return Ok(self.state.hash_one(bits));
+            return Ok(self.hasher.hash_one(bits));
         }
-        Ok(self.state.hash_one(value.type_of().name()))
+        // Other values share one hash per type. `find` charges for each comparison.
+        Ok(self.hasher.hash_one(value.type_of().name()))
     }
 }

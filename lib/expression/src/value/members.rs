@@ -63,6 +63,7 @@ impl Members<'_> {
     pub(crate) fn size(&self) -> usize {
         match self {
             Self::Values(members) => members.len(),
+            // Names and values alternate.
             Self::Json(children) => children.clone().count() / 2,
         }
     }

@@ -45,6 +45,7 @@ impl Number {
         if let Ok(value) = text.parse() {
             return Self::Uint(value);
         }
+        // At this length, a number that is no 64-bit integer can already be slow to parse.
         Self::Double(if raw.len() == DIGITS_MAX {
             parse_long_number(raw)
         } else {
@@ -92,12 +93,14 @@ impl Number {
         match self {
             Self::Int(value) => value.try_into().ok(),
             Self::Uint(value) => Some(value),
-            Self::Double(value) => to_exact_integer(value).and_then(|whole| whole.try_into().ok()),
+            Self::Double(value) => {
+                to_exact_integer(value).and_then(|integer| integer.try_into().ok())
+            }
         }
     }
 
     /// Returns an integer, or `None` for a double.
-    fn as_whole(self) -> Option<i128> {
+    fn as_integer(self) -> Option<i128> {
         match self {
             Self::Int(value) => Some(value.into()),
             Self::Uint(value) => Some(value.into()),
@@ -110,9 +113,11 @@ impl Number {
         match (self, other) {
             (Self::Int(a), Self::Int(b)) => Some(a.cmp(&b)),
             (Self::Double(a), Self::Double(b)) => a.partial_cmp(&b),
-            (a, Self::Double(b)) => compare_whole(a.as_whole()?, b),
-            (Self::Double(a), b) => compare_whole(b.as_whole()?, a).map(Ordering::reverse),
-            (a, b) => Some(a.as_whole()?.cmp(&b.as_whole()?)),
+            (a, Self::Double(b)) => compare_integer_with_double(a.as_integer()?, b),
+            (Self::Double(a), b) => {
+                compare_integer_with_double(b.as_integer()?, a).map(Ordering::reverse)
+            }
+            (a, b) => Some(a.as_integer()?.cmp(&b.as_integer()?)),
         }
     }
 
@@ -129,16 +134,16 @@ impl Number {
                 u64::try_from(result).map(Self::Uint).map_err(|_| OVERFLOW)
             }
             (Self::Int(a), Self::Uint(b)) => {
-                Self::from_whole(operation.apply_to_i128(a.into(), b.into())?)
+                Self::from_integer(operation.apply_to_i128(a.into(), b.into())?)
             }
             (Self::Uint(a), Self::Int(b)) => {
-                Self::from_whole(operation.apply_to_i128(a.into(), b.into())?)
+                Self::from_integer(operation.apply_to_i128(a.into(), b.into())?)
             }
         }
     }
 
     /// Returns a signed integer if the value fits, and else an unsigned one.
-    fn from_whole(value: i128) -> Result<Self, &'static str> {
+    fn from_integer(value: i128) -> Result<Self, &'static str> {
         if let Ok(signed) = i64::try_from(value) {
             return Ok(Self::Int(signed));
         }
@@ -149,7 +154,7 @@ impl Number {
     pub(crate) fn negate(self) -> Result<Self, &'static str> {
         match self {
             Self::Int(value) => value.checked_neg().map(Self::Int).ok_or(OVERFLOW),
-            Self::Uint(value) => Self::from_whole(-i128::from(value)),
+            Self::Uint(value) => Self::from_integer(-i128::from(value)),
             Self::Double(value) => Ok(Self::Double(-value)),
         }
     }
@@ -238,6 +243,7 @@ fn parse_long_number(raw: &[u8]) -> f64 {
                     exponent -= 1;
                 }
             }
+            // A dropped digit before the point still scales the number.
             b'0'..=b'9' if !is_fraction => exponent += 1,
             _ => {}
         }
@@ -259,7 +265,8 @@ fn format_double(value: f64) -> String {
     if value.is_infinite() {
         return if value > 0.0 { "Infinity" } else { "-Infinity" }.to_owned();
     }
-    if magnitude != 0.0 && !(1e-5..1e17).contains(&magnitude) {
+    let needs_exponent = magnitude != 0.0 && !(1e-5..1e17).contains(&magnitude);
+    if needs_exponent {
         format!("{value:e}")
     } else {
         format!("{value}")
@@ -273,11 +280,11 @@ fn to_exact_integer(value: f64) -> Option<i128> {
 }
 
 /// Compares an integer with a double without rounding either.
-fn compare_whole(a: i128, b: f64) -> Option<Ordering> {
+fn compare_integer_with_double(a: i128, b: f64) -> Option<Ordering> {
     if b.is_nan() {
         return None;
     }
-    let Some(whole) = to_exact_integer(b) else {
+    let Some(integer) = to_exact_integer(b) else {
         return Some(if b > 0.0 {
             Ordering::Less
         } else {
@@ -287,7 +294,7 @@ fn compare_whole(a: i128, b: f64) -> Option<Ordering> {
 
     // Adding 0 turns -0 into 0.
     let fraction = b.fract() + 0.0;
-    Some(a.cmp(&whole).then_with(|| 0.0_f64.total_cmp(&fraction)))
+    Some(a.cmp(&integer).then_with(|| 0.0_f64.total_cmp(&fraction)))
 }
 
 #[cfg(test)]

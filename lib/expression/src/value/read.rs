@@ -7,7 +7,12 @@ use super::{Kind, Number, Value};
 use crate::{Failure, cost::Cost, json::RawText};
 
 /// The longest number that takes no more time than other steps of a run, in bytes.
-const SHORT_NUMBER: usize = 19;
+const SHORT_NUMBER_BYTES_MAX: usize = 19;
+/// The fixed cost of parsing a longer number, and its bytes per further tick.
+const LONG_NUMBER_TICKS: u64 = 8;
+const NUMBER_BYTES_PER_TICK: u64 = 16;
+/// The speed of decoding a string with escapes.
+const DECODED_BYTES_PER_TICK: u64 = 4;
 
 impl Value {
     /// Returns a string with undecoded escapes, or `None` for other types. Takes constant time.
@@ -24,7 +29,7 @@ impl Value {
     pub(crate) fn read_text(&self, cost: &mut Cost<'_>) -> Result<Option<Cow<'_, str>>, Failure> {
         if let Some(raw) = self.view().and_then(|view| view.raw_text()) {
             if raw.has_escapes() {
-                cost.spend(raw.size() as u64 / 4)?;
+                cost.spend(raw.size() as u64 / DECODED_BYTES_PER_TICK)?;
             } else {
                 cost.spend_reading(raw.size())?;
             }
@@ -40,8 +45,8 @@ impl Value {
                 return Ok(None);
             }
             let size = view.raw().len();
-            if size > SHORT_NUMBER {
-                cost.spend(8 + size as u64 / 16)?;
+            if size > SHORT_NUMBER_BYTES_MAX {
+                cost.spend(LONG_NUMBER_TICKS + size as u64 / NUMBER_BYTES_PER_TICK)?;
             }
         }
         Ok(self.number())

@@ -52,6 +52,7 @@ impl Value {
             if !is_named(&key, name) {
                 write_member(&key, &old, json);
             } else if !is_written {
+                // The first member with this name is replaced, and its duplicates are dropped.
                 write_member(&key, value, json);
                 is_written = true;
             }

@@ -1,6 +1,7 @@
 //! Short strings, stored inline.
 
-/// The maximum length of a string that fits, in bytes.
+/// The maximum length in bytes. With its length byte and the enum's tag, it fills a 16-byte
+/// `Value`.
 const LENGTH_MAX: usize = 11;
 
 /// A string of up to 11 bytes.

@@ -26,7 +26,8 @@ impl Value {
     ///
     /// As for [`from_json`](Self::from_json).
     pub fn from_strict_json(json: Bytes) -> Result<Self, InvalidJson> {
-        Document::parse(json, true).map(|document| View::new(&document, 0).to_value())
+        let is_strict = true;
+        Document::parse(json, is_strict).map(|document| View::new(&document, 0).to_value())
     }
 
     /// True for a part of a strict document.
@@ -35,7 +36,8 @@ impl Value {
         self.view().is_some_and(View::is_strict)
     }
 
-    /// True for the name of a member of a strict document, as a loop over an object has it.
+    /// True for a member name from a strict document, such as the variable of a loop over an
+    /// object.
     #[inline]
     pub(super) fn is_strict_name(&self) -> bool {
         self.view()
@@ -92,11 +94,11 @@ impl Value {
         let mut is_found = false;
         for (key, _) in members {
             cost.spend(2)?;
-            let Some(sent) = key.read_text(cost)? else {
+            let Some(actual) = key.read_text(cost)? else {
                 continue;
             };
-            if is_same_name(&sent, &wanted, cost)? {
-                if is_found || sent != wanted {
+            if is_same_name(&actual, &wanted, cost)? {
+                if is_found || actual != wanted {
                     return Err(Failure::ambiguous());
                 }
                 is_found = true;
@@ -119,7 +121,7 @@ impl Value {
             let Some(name) = key.read_text(cost)? else {
                 continue;
             };
-            // Folding other letters than ASCII searches the tables of Unicode.
+            // Case-folding is much slower outside ASCII, because it searches Unicode tables.
             let ticks = if name.is_ascii() {
                 name.len() / 4
             } else {

@@ -88,16 +88,16 @@ impl Value {
             }
             Kind::Json(index, document) => View::new(document, *index).raw().len(),
             Kind::List(elements) => {
-                let mut size: usize = 2;
+                let mut size = "[]".len();
                 for element in elements.iter() {
                     size = size
                         .saturating_add(element.measure(cost)?)
-                        .saturating_add(1);
+                        .saturating_add(",".len());
                 }
                 size
             }
             Kind::Object(members) => {
-                let mut size: usize = 2;
+                let mut size = "{}".len();
                 for (key, value) in members.iter() {
                     let member_size = key.measure(cost)?.saturating_add(value.measure(cost)?);
                     // A colon, a comma, and the quotes for a name that is a number.

@@ -54,7 +54,7 @@ impl<'c> Absences<'c> {
         let has_alternatives = condition.text().contains(['?', '|']);
         for step in self.steps(condition).iter() {
             let effect = self.effect(condition, step, Part::All);
-            if effect.asks || (effect.fails && !has_alternatives) {
+            if effect.tests_presence || (effect.fails && !has_alternatives) {
                 self.present.insert(step);
             }
         }

@@ -16,8 +16,10 @@ struct EditedNames<'e> {
 }
 
 impl Draft<'_> {
-    /// Removes variant spellings of `names` from the objects at a path. From objects that only some
-    /// targets resolve this path to, it removes the exact names too.
+    /// Removes variant spellings of `names` from the objects at a path.
+    ///
+    /// An edit of `user.role` removes `user.Role`. It also removes `User.role`: the edit doesn't
+    /// reach that member, but some targets would read it.
     pub(in crate::edit) fn remove_lookalikes(
         &mut self,
         path: &[Step],
@@ -25,7 +27,8 @@ impl Draft<'_> {
         spelling: Spelling,
         cost: &mut Cost<'_>,
     ) -> Result<(), Failure> {
-        EditedNames { names, spelling }.clean(&mut self.0, path, true, cost)
+        let is_exact = true;
+        EditedNames { names, spelling }.clean(&mut self.0, path, is_exact, cost)
     }
 }
 
@@ -65,9 +68,9 @@ impl EditedNames<'_> {
             Some((Step::Member(name), rest)) => {
                 cost.spend(comparison_ticks(entries))?;
                 for entry in entries {
-                    let sent = entry.name();
-                    let is_alike = self.spelling.matches(&sent, name);
-                    let is_same = *sent == **name;
+                    let sent_name = entry.name();
+                    let is_alike = self.spelling.matches(&sent_name, name);
+                    let is_same = *sent_name == **name;
                     if is_alike {
                         self.clean(&mut entry.value, rest, is_exact && is_same, cost)?;
                     }
@@ -81,16 +84,16 @@ impl EditedNames<'_> {
         Ok(())
     }
 
-    /// True if a target could read the member `sent` as an edited member, and the edit misses it.
-    fn must_remove(&self, sent: &str, is_exact: bool) -> bool {
+    /// True if a target could read the member `sent_name` as an edited member, and the edit misses it.
+    fn must_remove(&self, sent_name: &str, is_exact: bool) -> bool {
         let is_alike = self
             .names
             .iter()
-            .any(|name| self.spelling.matches(sent, name));
+            .any(|name| self.spelling.matches(sent_name, name));
         if !is_alike {
             return false;
         }
-        let is_edited = is_exact && self.names.iter().any(|name| **name == *sent);
+        let is_edited = is_exact && self.names.iter().any(|name| **name == *sent_name);
         !is_edited
     }
 }
@@ -110,11 +113,11 @@ impl Entry<'_> {
         if let Some(name) = &self.new_name {
             return Cow::Borrowed(name);
         }
-        let inner = String::from_utf8_lossy(self.raw_name());
-        if inner.contains('\\') {
-            decode(&inner).into()
+        let raw_name = String::from_utf8_lossy(self.raw_name());
+        if raw_name.contains('\\') {
+            decode(&raw_name).into()
         } else {
-            inner
+            raw_name
         }
     }
 }
