@@ -107,7 +107,7 @@ pub struct Config {
     /// Kubernetes clusters and Consul datacenters that provide targets.
     pub registries: Objects<Registry>,
     /// Objects from a newer version that this version cannot parse. A node that has any continues
-    /// to serve its last Plan.
+    /// to serve the last config that it could compile.
     pub unreadable: OrdMap<(Kind, Name), UnreadableObject>,
     /// The cluster's secrets that the data plane uses; `None` before the cluster is formed.
     pub cluster_secrets: Option<Arc<Secrets>>,
@@ -131,6 +131,8 @@ pub struct Config {
 
 /// Evaluates an expression with the object map for a kind. API keys are stored differently, so they
 /// need a separate expression.
+///
+/// The brackets contain the borrow of the config: `&self` or `&mut self`.
 macro_rules! with_objects {
     ([$($config:tt)+], $kind:expr, $map:ident => $use:expr, keys => $keys:expr) => {
         match $kind {
@@ -207,7 +209,8 @@ impl Config {
         change_aliases: fn(&mut Aliases, &Name, &[String]),
     ) {
         match kind {
-            // These may overlap with any route, because their rank decides.
+            // The routes of controllers are not indexed. They may overlap with any route, because
+            // the Gateway API defines their precedence.
             Kind::Route | Kind::TcpRoute if name.belongs_to_controller() => {}
             Kind::Route if let Some(entry) = self.routes.get(name) => {
                 let mut hashes = claims::route_claims(&entry.spec).map(|claim| claim.hash);
@@ -299,9 +302,9 @@ impl Config {
         kind: Kind,
         after: &str,
     ) -> Box<dyn Iterator<Item = Name> + 'c> {
-        let names = (Bound::Excluded(after), Bound::Unbounded);
+        let bounds = (Bound::Excluded(after), Bound::Unbounded);
         with_objects!([&self], kind, map => map.names_after(after),
-            keys => Box::new(self.keys.range(names).map(StoredKey::name)))
+            keys => Box::new(self.keys.range(bounds).map(StoredKey::name)))
     }
 }
 
@@ -315,6 +318,7 @@ fn insert<T: DeserializeOwned + Send + Sync + 'static>(
     // Unknown fields are ignored here: they come from a newer version. Documents that people write
     // are parsed strictly (see `document`).
     let spec: T = serde_json::from_slice(&stored.doc).or_else(|error| {
+        // The object may use a feature that this version has removed.
         removed::parse_without(kind, &stored.doc).ok_or_else(|| error.to_string())
     })?;
 

@@ -79,6 +79,7 @@ impl KubernetesOrigin {
     /// True if the route is attached to the most specific of the listeners for this host (Gateway
     /// API, "listener isolation"). `host` is in lower case, and has no port.
     pub fn is_attached(&self, listener: Listener, host: &str) -> bool {
+        // Among equally specific listeners, an attached one wins, because `true` is greater.
         let owner = self
             .listeners
             .iter()

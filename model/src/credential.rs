@@ -64,10 +64,11 @@ fn is_credential_word(word: &str) -> bool {
 /// Replaces all texts in an object that can be credentials by [`HIDDEN`], as a whole or in parts.
 /// `config` has the types of the policies that a group overrides.
 pub fn hide(kind: Kind, spec: &mut Value, config: &Config, catalog: &dyn PolicyCatalog) {
-    let unknown = ObjectSchema::default();
+    // An empty schema marks no text as plain, so all texts of an unknown policy type are hidden.
+    let empty_schema = ObjectSchema::default();
     let type_schema = |name: Option<&str>| {
         name.and_then(|name| catalog.schema(name))
-            .unwrap_or(&unknown)
+            .unwrap_or(&empty_schema)
     };
     let schema = if kind == Kind::Policy {
         type_schema(spec["type"].as_str())
@@ -123,20 +124,29 @@ fn redact(field: &FieldSchema<'_>, value: &mut Value) {
 }
 
 /// True if the name or format of a hidden text clearly indicates a credential. `shown` is `value`
-/// after [`hide`]. `is_named` is true if a name in the path of `value` indicates a credential.
-pub(crate) fn has_evident_credential(value: &Value, shown: &Value, is_named: bool) -> bool {
+/// after [`hide`]. `has_credential_name` is true if a name in the path of `value` indicates a
+/// credential.
+pub(crate) fn has_evident_credential(
+    value: &Value,
+    shown: &Value,
+    has_credential_name: bool,
+) -> bool {
     match value {
         Value::Object(fields) => fields.iter().any(|(name, field)| {
-            has_evident_credential(field, &shown[name], is_named || is_credential(name))
+            has_evident_credential(
+                field,
+                &shown[name],
+                has_credential_name || is_credential(name),
+            )
         }),
         Value::Array(items) => items
             .iter()
             .enumerate()
-            .any(|(index, item)| has_evident_credential(item, &shown[index], is_named)),
+            .any(|(index, item)| has_evident_credential(item, &shown[index], has_credential_name)),
         Value::String(text) if value != shown => {
             let is_url = text.contains("://");
             let is_basic_auth = text.to_ascii_lowercase().starts_with("basic ");
-            is_named || is_credential(text) || is_url || is_basic_auth
+            has_credential_name || is_credential(text) || is_url || is_basic_auth
         }
         _ => false,
     }
@@ -144,16 +154,16 @@ pub(crate) fn has_evident_credential(value: &Value, shown: &Value, is_named: boo
 
 /// Returns a violation for each value in `spec` that contains [`HIDDEN`]. `path` is the path of
 /// `spec`.
-pub(crate) fn hidden(path: &str, spec: &Value) -> Vec<Violation> {
+pub(crate) fn find_placeholders(path: &str, spec: &Value) -> Vec<Violation> {
     match spec {
         Value::Object(fields) => fields
             .iter()
-            .flat_map(|(name, value)| hidden(&format!("{path}.{name}"), value))
+            .flat_map(|(name, value)| find_placeholders(&format!("{path}.{name}"), value))
             .collect(),
         Value::Array(items) => items
             .iter()
             .enumerate()
-            .flat_map(|(index, value)| hidden(&format!("{path}[{index}]"), value))
+            .flat_map(|(index, value)| find_placeholders(&format!("{path}[{index}]"), value))
             .collect(),
         Value::String(text) if text.contains(HIDDEN) => {
             let message = format!(
@@ -282,7 +292,7 @@ mod tests {
     #[test]
     fn each_placeholder_is_a_violation() {
         let spec = json!({"a": [{"b": format!("/x?token={HIDDEN}")}, "c"], "d": HIDDEN});
-        let paths: Vec<String> = hidden("routes.r", &spec)
+        let paths: Vec<String> = find_placeholders("routes.r", &spec)
             .into_iter()
             .map(|one| one.path)
             .collect();

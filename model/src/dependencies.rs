@@ -39,11 +39,16 @@ impl<'c> Dependencies<'c> {
         configs: [&Config; 2],
         catalog: &dyn PolicyCatalog,
     ) -> BTreeSet<Name> {
-        // A consumer acts through its groups, and a group through the policies that it overrides.
-        for acting in [Kind::Consumer, Kind::Group] {
-            for (_, name) in changed.clone().iter().filter(|(kind, _)| *kind == acting) {
+        // Routes don't reference consumers and groups. A changed consumer counts as a change of its
+        // groups, and a changed group as a change of the policies that it overrides, in this order.
+        for indirect_kind in [Kind::Consumer, Kind::Group] {
+            for (_, name) in changed
+                .clone()
+                .iter()
+                .filter(|(kind, _)| *kind == indirect_kind)
+            {
                 for config in configs {
-                    changed.extend(check::references_of(config, acting, name, catalog));
+                    changed.extend(check::references_of(config, indirect_kind, name, catalog));
                 }
             }
         }
@@ -69,6 +74,7 @@ impl<'c> Dependencies<'c> {
         if kind == Kind::Route
             && let Some(route) = config.routes.get(name)
         {
+            // Leave out the upstreams that only mirrors use.
             let is_called =
                 |upstream: &Name| route.spec.calls().any(|(_, called)| called == upstream);
             pending.retain(|(kind, name)| *kind != Kind::Upstream || is_called(name));
@@ -79,8 +85,8 @@ impl<'c> Dependencies<'c> {
 
         let mut used = BTreeSet::from([(kind, name.clone())]);
         while let Some((kind, name)) = pending.pop() {
-            // Other kinds lead away from the route: a group references each policy that it
-            // overrides.
+            // Following other kinds would reach objects that the route does not use. For example, a
+            // group references each policy that it overrides.
             let is_followed = matches!(kind, Kind::Requirement | Kind::Policy | Kind::Upstream);
             let is_new = used.insert((kind, name.clone()));
             if is_new && is_followed {

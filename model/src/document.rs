@@ -71,9 +71,9 @@ pub fn read_object(kind: Kind, path: &str, value: &Value) -> Result<Arc<[u8]>, I
     // The size limit bounds the cost of later checks, so an oversized object is not passed on.
     // Revocation lists have their own limit.
     let mut bytes_max = kind.bytes_max();
-    let lists = &value["client"]["crl"];
-    if kind == Kind::Certificate && lists.is_string() {
-        bytes_max += canonical(lists).len();
+    let crls = &value["client"]["crl"];
+    if kind == Kind::Certificate && crls.is_string() {
+        bytes_max += canonical(crls).len();
     }
 
     let doc = canonical(value);
@@ -92,11 +92,11 @@ pub fn read_object(kind: Kind, path: &str, value: &Value) -> Result<Arc<[u8]>, I
         };
     }
 
-    let read = with_type!(kind, read);
+    let parsed = with_type!(kind, read);
     let mut violations: Vec<_> = removed::find(kind, value)
         .map(|feature| feature.violation(path))
         .collect();
-    if let Err((mut errors, rest)) = read {
+    if let Err((mut errors, rest)) = parsed {
         // The message about a removed feature is more helpful than the parser's message.
         errors.retain(|error| violations.iter().all(|removed| removed.path != error.path));
         violations.append(&mut errors);
@@ -116,7 +116,7 @@ pub fn read_object(kind: Kind, path: &str, value: &Value) -> Result<Arc<[u8]>, I
     // The placeholder needs no JSON escapes, so a substring search rules out most objects.
     if std::str::from_utf8(&doc).is_ok_and(|text| text.contains(credential::HIDDEN)) {
         return Err(InvalidObject {
-            violations: credential::hidden(path, value),
+            violations: credential::find_placeholders(path, value),
             rest: doc,
         });
     }

@@ -1,5 +1,5 @@
-//! Drains: targets that get no new requests. They are replicated, but make no revision
-//! (docs/adr/0116).
+//! Drains: targets that get no new requests. They are replicated, but don't create a new revision
+//! of the config (docs/adr/0116).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -52,16 +52,16 @@ impl Drains {
 
     /// Ends a drain, if it exists.
     pub fn remove(&mut self, upstream: &Name, address: &str) {
-        let all = Arc::make_mut(&mut self.0);
-        if let Some(addresses) = all.get_mut(upstream) {
+        let by_upstream = Arc::make_mut(&mut self.0);
+        if let Some(addresses) = by_upstream.get_mut(upstream) {
             addresses.remove(address);
         }
-        all.retain(|_, addresses| !addresses.is_empty());
+        by_upstream.retain(|_, addresses| !addresses.is_empty());
     }
 }
 
-/// Returns the one spelling of a target: `IP:PORT`, or a DNS name in lower case. For one address of
-/// a name, as `orders:80/10.0.1.7:80`, returns that address.
+/// Returns the canonical form of a target: `IP:PORT`, or a DNS name in lower case. For one address
+/// of a name, as `orders:80/10.0.1.7:80`, returns that address.
 pub fn canonical_address(target: &str) -> String {
     let last = target
         .rsplit_once('/')

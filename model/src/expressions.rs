@@ -1,8 +1,8 @@
 //! Finds the references of `secret('NAME')` in expressions and templates, without compiling them.
 //!
 //! No reference is missed: all texts of a policy are read, and the compiler accepts only the
-//! secrets that [`base::secret_calls`] finds. A missed reference would escape the rules for trials
-//! and freezes.
+//! secrets that [`base::secret_calls`] finds. With a missed reference, a secret could be used in
+//! spite of the restrictions for test requests (trials) and for a frozen config.
 
 use serde_json::Value;
 

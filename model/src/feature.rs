@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 /// The highest feature level of this build.
 pub const FEATURE_LEVEL: u32 = 2;
 
-/// The first version of each level.
+/// The first version of each level, beginning with level 1.
 const FIRST_VERSIONS: [&str; FEATURE_LEVEL as usize] = ["0.1.0", "0.3.0"];
 /// The version of the later levels that tests simulate.
 const SIMULATED_VERSION: &str = "99.0.0";

@@ -96,7 +96,7 @@ impl Name {
         Ok(Self(text.into()))
     }
 
-    /// Returns a name that is not greater than any other name.
+    /// Returns the smallest valid name, as the lower bound of a range.
     pub fn min() -> Self {
         Self("0".into())
     }

@@ -71,8 +71,8 @@ pub fn check(text: &str) -> Result<(), KubeconfigError> {
         }
     }
 
-    let context =
-        find(&config, "context", &config["current-context"]).ok_or(KubeconfigError::NoContext)?;
+    let context = find_named(&config, "context", &config["current-context"])
+        .ok_or(KubeconfigError::NoContext)?;
     let server = server_url(&config, context).ok_or(KubeconfigError::NoServer)?;
     if !matches!(server.scheme_str(), Some("http" | "https")) {
         return Err(KubeconfigError::NoServer);
@@ -81,7 +81,7 @@ pub fn check(text: &str) -> Result<(), KubeconfigError> {
     let has_user = context["user"]
         .as_str()
         .is_some_and(|user| !user.is_empty());
-    if has_user && find(&config, "user", &context["user"]).is_none() {
+    if has_user && find_named(&config, "user", &context["user"]).is_none() {
         return Err(KubeconfigError::NoUser);
     }
     Ok(())
@@ -89,7 +89,7 @@ pub fn check(text: &str) -> Result<(), KubeconfigError> {
 
 /// Returns the URL of a context's cluster.
 fn server_url(config: &Value, context: &Value) -> Option<http::Uri> {
-    let cluster = find(config, "cluster", &context["cluster"])?;
+    let cluster = find_named(config, "cluster", &context["cluster"])?;
     cluster["server"].as_str()?.parse().ok()
 }
 
@@ -98,14 +98,14 @@ fn has_field(value: &Value, field: &str) -> bool {
     match value {
         Value::Object(fields) => fields
             .iter()
-            .any(|(name, inner)| (name == field && !inner.is_null()) || has_field(inner, field)),
+            .any(|(name, child)| (name == field && !child.is_null()) || has_field(child, field)),
         Value::Array(items) => items.iter().any(|item| has_field(item, field)),
         _ => false,
     }
 }
 
 /// Returns the `context`, `cluster` or `user` with this name.
-fn find<'c>(config: &'c Value, kind: &str, name: &Value) -> Option<&'c Value> {
+fn find_named<'c>(config: &'c Value, kind: &str, name: &Value) -> Option<&'c Value> {
     let entries = config[format!("{kind}s")].as_array()?;
     let entry = entries
         .iter()

@@ -1,5 +1,5 @@
-//! Leases: the targets that have registered themselves. They are replicated, but make no revision
-//! (ADR 0148).
+//! Leases: the targets that have registered themselves. They are replicated, but don't create a new
+//! revision of the config (ADR 0148).
 
 use std::{collections::BTreeMap, net::SocketAddr, ops::RangeInclusive, sync::Arc, time::Duration};
 
@@ -60,6 +60,7 @@ impl Leases {
         &'l self,
         other: &'l Self,
     ) -> impl Iterator<Item = (&'l Name, SocketAddr, Lease)> {
+        // Skip the upstreams whose leases are all equal.
         let changed = self
             .0
             .iter()
@@ -82,7 +83,7 @@ impl Leases {
         ttl: Duration,
     ) -> Result<(), &'static str> {
         if self.find(upstream, address).is_none() {
-            self.check_room(upstream)?;
+            self.check_capacity(upstream)?;
         }
 
         let lease = Lease {
@@ -94,7 +95,7 @@ impl Leases {
     }
 
     /// Fails with the reason if one more lease of this upstream would exceed a limit.
-    fn check_room(&self, upstream: &Name) -> Result<(), &'static str> {
+    fn check_capacity(&self, upstream: &Name) -> Result<(), &'static str> {
         let in_upstream = self.get(upstream).map_or(0, |leases| leases.len());
         if in_upstream >= PER_UPSTREAM_MAX {
             return Err("the upstream already has 1,000 registered targets: deregister some first");
@@ -126,11 +127,11 @@ impl Leases {
 
     /// Ends a lease, if it exists.
     pub fn remove(&mut self, upstream: &Name, address: SocketAddr) {
-        let all = Arc::make_mut(&mut self.0);
-        if let Some(leases) = all.get_mut(upstream) {
+        let by_upstream = Arc::make_mut(&mut self.0);
+        if let Some(leases) = by_upstream.get_mut(upstream) {
             Arc::make_mut(leases).remove(&address);
         }
-        all.retain(|_, leases| !leases.is_empty());
+        by_upstream.retain(|_, leases| !leases.is_empty());
     }
 }
 

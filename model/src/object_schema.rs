@@ -40,7 +40,8 @@ impl ObjectSchema {
     pub fn new(generate: impl FnOnce(&mut SchemaGenerator) -> Schema) -> Self {
         let mut generator = SchemaGenerator::default();
         let root = generate(&mut generator).to_value();
-        let mut definitions = generator.take_definitions(false);
+        let apply_transforms = false;
+        let mut definitions = generator.take_definitions(apply_transforms);
         definitions.insert(ROOT.to_owned(), root);
         Self(definitions)
     }
@@ -56,6 +57,7 @@ impl ObjectSchema {
         if value.as_array().is_some_and(Vec::is_empty) {
             return None;
         }
+        // An empty object is enough to select the schema of the top level.
         let schema = self.root(&Map::new().into()).member(field, value);
         let mark = schema.parts.iter().find_map(|part| part.get("x-access"))?;
         AccessList::deserialize(mark).ok()

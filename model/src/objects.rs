@@ -22,7 +22,7 @@ pub struct Objects<T> {
 
 /// An [`Entry`] of any kind.
 trait AnyEntry: Any + Send + Sync {
-    /// Returns the fields that decide whether two entries are equal.
+    /// Returns `created`, `changed` and `doc`, which decide whether two entries are equal.
     fn identity(&self) -> (Revision, Revision, &Arc<[u8]>);
 }
 

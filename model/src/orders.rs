@@ -1,5 +1,7 @@
-//! The replicated progress of ACME orders. With it, a new leader continues each backoff, and each
-//! wait that an authority has asked for.
+//! The replicated progress of ACME orders, which a new leader continues.
+//!
+//! There are two kinds of delay. A backoff follows a failed attempt, and belongs to one order. A
+//! wait is a delay that the authority has asked for, for example because of a rate limit.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -54,7 +56,7 @@ pub enum OrderChange {
         /// The fingerprint of the certificate to replace.
         leaf: String,
     },
-    /// Record an attempt. A request for the same certificate stays.
+    /// Record an attempt. The order stays marked as requested if it replaces the same certificate.
     Put {
         /// The name of the certificate.
         name: Name,
@@ -121,6 +123,8 @@ impl Orders {
     }
 }
 
+/// Returns the time until a wait ends.
+///
 /// A wait that ends much too late was recorded under a wrong clock, and must not stop renewals.
 fn time_left(until_s: u64, now: Timestamp) -> Duration {
     let left = Duration::from_secs(until_s.saturating_sub(now.as_secs()));

@@ -32,7 +32,7 @@ pub struct PurgeNumbers {
 #[derive(Debug, Clone, Default)]
 pub struct Purges {
     newest: u64,
-    kept: OrdMap<u64, Purge>,
+    retained: OrdMap<u64, Purge>,
 }
 
 impl Purges {
@@ -50,12 +50,12 @@ impl Purges {
 
         let oldest = (self.newest + 1).saturating_sub(PURGES_MAX);
         let dropped: Vec<u64> = self
-            .kept
+            .retained
             .range(..oldest)
             .map(|(number, _)| *number)
             .collect();
         for number in &dropped {
-            self.kept.remove(number);
+            self.retained.remove(number);
         }
 
         PurgeNumbers {
@@ -67,24 +67,24 @@ impl Purges {
     /// Inserts a purge with a known number.
     pub fn insert(&mut self, number: u64, purge: Purge) {
         self.newest = self.newest.max(number);
-        self.kept.insert(number, purge);
+        self.retained.insert(number, purge);
     }
 
     /// Returns the purge with this number, if it is still retained.
     pub fn get(&self, number: u64) -> Option<&Purge> {
-        self.kept.get(&number)
+        self.retained.get(&number)
     }
 
     /// Returns all retained purges with their numbers.
     pub fn iter(&self) -> impl Iterator<Item = (u64, &Purge)> {
-        self.kept.iter().map(|(number, purge)| (*number, purge))
+        self.retained.iter().map(|(number, purge)| (*number, purge))
     }
 
     /// Returns the purges after `number`, or `None` if some were evicted or `number` is unknown.
     pub fn after(&self, number: u64) -> Option<Vec<Purge>> {
         let missed = self.newest.checked_sub(number)?;
         let purges: Vec<Purge> = self
-            .kept
+            .retained
             .range(number + 1..)
             .map(|(_, purge)| *purge)
             .collect();

@@ -57,8 +57,8 @@ impl<T: Blank + Serialize> Serialize for Rare<T> {
 
 impl<'de, T: Blank + Deserialize<'de>> Deserialize<'de> for Rare<T> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let part = T::deserialize(from)?;
-        Ok(Self((part != *T::BLANK).then(|| Box::new(part))))
+        let value = T::deserialize(from)?;
+        Ok(Self((value != *T::BLANK).then(|| Box::new(value))))
     }
 }
 

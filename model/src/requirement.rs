@@ -1,5 +1,10 @@
 //! Requirements: policies that run for all requests of some hosts and paths, whichever route takes
 //! them. See ADR 0103.
+//!
+//! - A *share* is an entry of `for` or `except`, such as `api.example/admin`.
+//! - A *region* is a set of requests that is compared with shares, such as one match of a route.
+//! - A *reading* is one of the ways in which targets may interpret a path.
+//! - A requirement *holds* for a request if its policies must run for it.
 
 mod share;
 
@@ -59,7 +64,8 @@ impl Requirement {
 
     /// True if the requirement may hold for one of these paths, in which `*` stands for any text.
     pub fn may_hold(&self, host: &str, paths: &str) -> bool {
-        self.coverage(Region::from_pattern(host, paths, true)) != Coverage::None
+        let is_exact = true;
+        self.coverage(Region::from_pattern(host, paths, is_exact)) != Coverage::None
     }
 
     /// True if the requirement may hold for a request of this route.
@@ -117,6 +123,7 @@ impl Requirement {
             .any(|share| other.coverage(share.region()) != Coverage::None)
     }
 
+    /// Returns the coverage that all hosts and matches of a route have in common, or else `Part`.
     fn route_coverage(&self, route: &Route) -> Coverage {
         let mut parts = Region::of_route(route).map(|region| self.coverage(region));
         let first = parts.next().unwrap_or(Coverage::Part);
@@ -139,16 +146,19 @@ impl Requirement {
         }
     }
 
+    /// True if one share in `for` contains the whole region.
     fn includes(&self, region: Region<'_>) -> bool {
         self.for_shares()
             .any(|share| share.contains(region, Case::Ignored))
     }
 
+    /// True if one share in `except` contains the whole region.
     fn exempts(&self, region: Region<'_>) -> bool {
         self.except_shares()
             .any(|share| share.contains(region, Case::Exact))
     }
 
+    /// Returns the shares in `for`. An empty list stands for all requests.
     fn for_shares(&self) -> impl Iterator<Item = Share<'_>> {
         let all = self.shares.is_empty().then_some(Share::ALL);
         self.shares.iter().map(|text| Share::parse(text)).chain(all)
@@ -162,6 +172,7 @@ impl Requirement {
 /// The effective policies of a route: its own policies, and the required ones.
 #[derive(Debug, Clone)]
 pub struct RoutePolicies<'c> {
+    /// The policies that the route itself lists.
     own: &'c [Name],
     /// The requirements that may hold for requests of the route, sorted by name.
     pub requirements: Vec<RouteRequirement<'c>>,

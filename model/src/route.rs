@@ -153,7 +153,7 @@ pub struct Route {
 /// The labels of a route or consumer, by their names.
 pub type Labels = BTreeMap<Name, Box<str>>;
 
-/// Adds the limits and the mark of [`Labels`] to their schema.
+/// Adds the limits of [`Labels`] to their schema, and marks their values as visible to viewers.
 pub(crate) fn declare_labels(schema: &mut Schema) {
     schema.insert("maxProperties".to_owned(), LABELS_MAX.into());
     let Some(Value::Object(patterns)) = schema.get_mut("patternProperties") else {

@@ -30,6 +30,8 @@ use crate::{
 
 /// The location of named schemas in an OpenAPI document.
 const COMPONENTS: &str = "/components/schemas";
+/// The argument of `take_definitions` that runs [`tidy`] on each definition.
+const APPLY_TRANSFORMS: bool = true;
 
 /// A type of policy.
 #[derive(Debug, Clone, Copy)]
@@ -52,7 +54,10 @@ pub fn document(policies: &[PolicyType]) -> Value {
     schema
         .ensure_object()
         .extend(document_schema(&mut generator, policies));
-    schema.insert("$defs".to_owned(), generator.take_definitions(true).into());
+    schema.insert(
+        "$defs".to_owned(),
+        generator.take_definitions(APPLY_TRANSFORMS).into(),
+    );
     schema.to_value()
 }
 
@@ -62,9 +67,9 @@ pub fn components(policies: &[PolicyType]) -> Map<String, Value> {
     let mut generator = request_generator();
     let document = document_schema(&mut generator, policies);
     for kind in Kind::ALL {
-        object(kind, &mut generator, policies);
+        define_kind(kind, &mut generator, policies);
     }
-    let mut components = generator.take_definitions(true);
+    let mut components = generator.take_definitions(APPLY_TRANSFORMS);
     components.insert("Document".to_owned(), document.into());
     components
 }
@@ -78,7 +83,7 @@ pub fn component(kind: Kind) -> &'static str {
 pub(crate) fn for_kind(kind: Kind) -> &'static ObjectSchema {
     static SCHEMAS: [OnceLock<ObjectSchema>; Kind::ALL.len()] = [const { OnceLock::new() }; _];
     SCHEMAS[kind as usize]
-        .get_or_init(|| ObjectSchema::new(|generator| object(kind, generator, &[])))
+        .get_or_init(|| ObjectSchema::new(|generator| define_kind(kind, generator, &[])))
 }
 
 fn generator(definitions_path: &'static str) -> SchemaGenerator {
@@ -142,7 +147,7 @@ fn document_schema(generator: &mut SchemaGenerator, policies: &[PolicyType]) -> 
         json!({"const": DOCUMENT_VERSION, "description": "The version of this document's format."});
     let mut fields = Map::from_iter([("version".to_owned(), version)]);
     for kind in DOCUMENT_KINDS {
-        let mut value = object(kind, generator, policies).to_value();
+        let mut value = define_kind(kind, generator, policies).to_value();
         // These kinds have only optional fields, so a bare `acme:` is a valid object.
         if matches!(kind, Kind::Group | Kind::Consumer) {
             value = json!({"anyOf": [value, {"type": "null"}]});
@@ -155,7 +160,7 @@ fn document_schema(generator: &mut SchemaGenerator, policies: &[PolicyType]) -> 
             "additionalProperties": value,
         });
 
-        // The key of a new kind is as new as its objects.
+        // The field for a new kind needs the same feature level as its objects.
         if let Some(definition) = generator.definitions().get(component(kind))
             && let Some(level) = definition.get(marks::MARK)
         {
@@ -177,10 +182,10 @@ fn document_schema(generator: &mut SchemaGenerator, policies: &[PolicyType]) -> 
 }
 
 /// Adds the schema of a kind's objects to the definitions, and returns a reference to it.
-fn object(kind: Kind, generator: &mut SchemaGenerator, policies: &[PolicyType]) -> Schema {
+fn define_kind(kind: Kind, generator: &mut SchemaGenerator, policies: &[PolicyType]) -> Schema {
     macro_rules! generate {
         (Policy) => {
-            policy(generator, policies)
+            define_policy(generator, policies)
         };
         ($name:ident) => {
             generator.subschema_for::<crate::$name>()
@@ -189,9 +194,11 @@ fn object(kind: Kind, generator: &mut SchemaGenerator, policies: &[PolicyType]) 
     with_type!(kind, generate)
 }
 
+/// Adds the schemas of policies to the definitions, and returns a reference to their union.
+///
 /// A policy has the fields of its type. `if` and `then` let validators report the errors in these
 /// fields; with `oneOf` they would only say that no type matches.
-fn policy(generator: &mut SchemaGenerator, policies: &[PolicyType]) -> Schema {
+fn define_policy(generator: &mut SchemaGenerator, policies: &[PolicyType]) -> Schema {
     let mut names = Vec::new();
     let mut descriptions = Vec::new();
     let mut types = Vec::new();

@@ -115,13 +115,13 @@ impl Inventory {
 
     fn add(&mut self, kind: &str, mut names: impl Iterator<Item = impl fmt::Display>) {
         // Names may come from a manipulated backup and are printed on a terminal.
-        let first: Vec<String> = names
+        let listed: Vec<String> = names
             .by_ref()
             .take(self.names_max)
             .map(|name| name.to_string().escape_default().to_string())
             .collect();
-        let count = first.len() + names.count();
-        self.push(kind, count, first);
+        let count = listed.len() + names.count();
+        self.push(kind, count, listed);
     }
 
     fn push(&mut self, kind: &str, count: usize, names: Vec<String>) {
@@ -200,7 +200,8 @@ fn has_credential(config: &Config, catalog: &dyn PolicyCatalog, kind: Kind, name
 
     let mut shown = spec.clone();
     credential::hide(kind, &mut shown, config, catalog);
-    credential::has_evident_credential(&spec, &shown, false)
+    let has_credential_name = false;
+    credential::has_evident_credential(&spec, &shown, has_credential_name)
 }
 
 /// Like [`list`], but only returns secrets that the cluster cannot replace automatically.

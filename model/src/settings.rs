@@ -193,17 +193,18 @@ pub fn setting<T: 'static>(heading: Heading, parser: Parser<T>, default: &'stati
     let value = parser
         .parse(default)
         .expect("the default of a setting is valid");
-    values(heading, parser, Some(default), false).map(|mut parsed| parsed.pop().unwrap_or(value))
+    declare(heading, parser, Some(default), Arity::Single)
+        .map(|mut parsed| parsed.pop().unwrap_or(value))
 }
 
 /// A setting that is `None` by default.
 pub fn optional<T: 'static>(heading: Heading, parser: Parser<T>) -> Field<Option<T>> {
-    values(heading, parser, None, false).map(|mut parsed| parsed.pop())
+    declare(heading, parser, None, Arity::Single).map(|mut parsed| parsed.pop())
 }
 
 /// A setting with several values, and none by default.
 pub fn list<T: 'static>(heading: Heading, parser: Parser<T>) -> Field<Vec<T>> {
-    values(heading, parser, None, true)
+    declare(heading, parser, None, Arity::List)
 }
 
 /// A nested group of settings.
@@ -216,12 +217,19 @@ pub fn fixed<T: 'static>(value: T) -> Field<T> {
     Field::new(|_, _, _| value)
 }
 
+/// How many values a setting takes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Arity {
+    Single,
+    List,
+}
+
 /// Declares a setting, and parses its raw values.
-fn values<T: 'static>(
+fn declare<T: 'static>(
     heading: Heading,
     parser: Parser<T>,
     default: Option<&'static str>,
-    is_list: bool,
+    arity: Arity,
 ) -> Field<Vec<T>> {
     Field::new(move |reader, name, doc| {
         let help = match default {
@@ -233,7 +241,7 @@ fn values<T: 'static>(
             heading,
             value_name: parser.value_name,
             help,
-            is_list,
+            is_list: arity == Arity::List,
         });
 
         let texts = reader.input.get(name).cloned().unwrap_or_default();

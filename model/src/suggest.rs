@@ -37,6 +37,7 @@ fn typo_distance(word: &str, candidate: &str) -> Option<usize> {
     let distance_max = if common_prefix >= LONG_PREFIX_CHARS {
         candidate.len() / 2
     } else {
+        // One edit for each three characters.
         (word.chars().count() / 3).clamp(1, 3)
     };
 
@@ -59,7 +60,7 @@ pub fn unknown_name<'k>(
 
 /// Returns the error message for an object that `config` does not have, with the most similar name.
 pub fn unknown_object(config: &Config, kind: Kind, name: &Name) -> String {
-    // Among very many names, only those with the same beginning are compared.
+    // Among very many names, the comparison starts at those with the same first two characters.
     let start = if config.count(kind) > NAMES_MAX {
         name.as_str().get(..2).unwrap_or_default()
     } else {

@@ -27,13 +27,14 @@ impl Variable<'_> {
     /// Returns the part of a matching path that the variable stands for. It is still
     /// percent-encoded.
     pub fn find<'p>(&self, path: &'p str) -> Option<&'p str> {
-        // The first part is empty, since paths begin with a slash.
-        let parts = if self.is_rest {
-            self.segment + 2
+        // Paths begin with a slash, so the first part is empty.
+        let index = self.segment + 1;
+        if self.is_rest {
+            // The last part of `splitn` keeps its slashes.
+            path.splitn(index + 1, '/').nth(index)
         } else {
-            usize::MAX
-        };
-        path.splitn(parts, '/').nth(self.segment + 1)
+            path.split('/').nth(index)
+        }
     }
 }
 
@@ -70,7 +71,7 @@ pub fn parse(template: &str) -> Result<Vec<Segment<'_>>, ParseTemplateError> {
 
     let mut segments: Vec<Segment<'_>> = Vec::new();
     for text in segments_text.split('/') {
-        let segment = segment(text);
+        let segment = parse_segment(text);
         match segment {
             Segment::Literal(_) if text.contains(['{', '}']) => {
                 return Err(ParseTemplateError::PartialSegment(text.to_owned()));
@@ -104,7 +105,7 @@ fn is_variable_name(name: &str) -> bool {
 /// Returns the variables of a valid template.
 pub fn variables(template: &str) -> impl Iterator<Item = Variable<'_>> {
     let segments = template.split('/').skip(1).enumerate();
-    segments.filter_map(|(index, text)| match segment(text) {
+    segments.filter_map(|(index, text)| match parse_segment(text) {
         Segment::Literal(_) => None,
         Segment::Variable(name) => Some(Variable {
             name,
@@ -119,7 +120,7 @@ pub fn variables(template: &str) -> impl Iterator<Item = Variable<'_>> {
     })
 }
 
-fn segment(text: &str) -> Segment<'_> {
+fn parse_segment(text: &str) -> Segment<'_> {
     let inside_braces = text
         .strip_prefix('{')
         .and_then(|text| text.strip_suffix('}'));
@@ -132,7 +133,7 @@ fn segment(text: &str) -> Segment<'_> {
     }
 }
 
-/// Returns the string with expressions that yields exactly this text.
+/// Escapes the braces in a text, so that no part of it is read as an expression.
 pub fn escape(text: &str) -> String {
     // The data plane takes a JSON object or array literally, but not a JSON string.
     let is_json = text.starts_with(['[', '{']) && serde_json::from_str::<IgnoredAny>(text).is_ok();
@@ -143,7 +144,7 @@ pub fn escape(text: &str) -> String {
     }
 }
 
-/// Returns the text with an `x` in place of each expression.
+/// Returns the text with an `x` in place of each expression: `/users/{id}` becomes `/users/x`.
 pub fn without_expressions(text: &str) -> String {
     let mut literal = String::with_capacity(text.len());
     for NestedChar { char, depth, .. } in brace_depths(text) {
@@ -161,7 +162,8 @@ pub fn seems_to_have_expression(text: &str) -> bool {
     text.split('{').skip(1).map(str::trim_start).any(|inside| {
         let rest =
             inside.trim_start_matches(|char: char| char.is_ascii_alphabetic() || char == '_');
-        rest.len() < inside.len() && rest.starts_with(['.', '[', '(']) && rest.contains('}')
+        let begins_with_name = rest.len() < inside.len();
+        begins_with_name && rest.starts_with(['.', '[', '(']) && rest.contains('}')
     })
 }
 

@@ -40,6 +40,7 @@ impl Texts {
     }
 }
 
+/// One value of the map.
 struct Text(String);
 
 impl<'de> Deserialize<'de> for Text {

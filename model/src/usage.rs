@@ -29,6 +29,8 @@ pub const PROCESSES_MAX: usize = 4;
 pub const TEXT_BYTES_MAX: usize = 512;
 /// The start time that stands for the total of a node's older processes.
 const OLD_TOTAL_AT_MS: u64 = 0;
+/// 2^64 divided by the golden ratio. Multiplying by it spreads small numbers over all bits.
+const GOLDEN_RATIO: u64 = 0x9E37_79B9_7F4A_7C15;
 
 /// A process of a node, identified by its start time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -40,8 +42,8 @@ pub struct NodeProcess {
     pub at_ms: u64,
 }
 
-/// The usage of a key by one process. Only a refund lowers it, so the greater of two counts is the
-/// later one (docs/adr/0123).
+/// The usage of a key by one process. The derived order compares `refunds` first, and `used` only
+/// grows between refunds. So the greater of two counts is the later one (docs/adr/0123).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Count {
     /// How often the process has refunded a cost of the key.
@@ -53,7 +55,7 @@ pub struct Count {
 /// Returns the key under which `counter` is counted in one period. Applied to that key, it returns
 /// `counter` again.
 pub fn period_key(counter: u64, period: u32) -> u64 {
-    counter ^ u64::from(period).wrapping_mul(0x9E37_79B9_7F4A_7C15)
+    counter ^ u64::from(period).wrapping_mul(GOLDEN_RATIO)
 }
 
 /// Returns the consumer in the description of a key, such as `consumer acme, route orders`. Quoted
@@ -141,6 +143,7 @@ impl QuotaUsage {
             self.counts.clear();
         }
 
+        // Take all fields from the report, except for the counts, which are merged below.
         let counts = std::mem::take(&mut self.counts);
         *self = Self {
             counts,
@@ -166,6 +169,8 @@ impl QuotaUsage {
             return false;
         }
 
+        // Processes move into the total oldest first, so it includes all before the oldest with its
+        // own count.
         let oldest = self.processes_of(process.node).next();
         oldest.is_some_and(|oldest| process.at_ms < oldest.at_ms)
     }
@@ -224,18 +229,19 @@ impl Usage {
                 continue;
             }
 
-            let mut used = match self.by_key.get(&report.key) {
-                Some(used) => QuotaUsage::clone(used),
+            let mut usage = match self.by_key.get(&report.key) {
+                Some(usage) => QuotaUsage::clone(usage),
                 None if !self.has_room_for(report) => continue,
+                // Start without counts and resets, so that `merge` reports either as a change.
                 None => QuotaUsage {
                     counts: BTreeMap::new(),
                     resets: 0,
                     ..report.clone()
                 },
             };
-            let has_changed = used.merge(report);
+            let has_changed = usage.merge(report);
             if has_changed {
-                self.insert(used);
+                self.insert(usage);
                 changed.push(report.key);
             }
         }
@@ -258,8 +264,8 @@ impl Usage {
     }
 
     /// Replaces the usage of a key.
-    pub fn insert(&mut self, used: QuotaUsage) {
-        self.by_key.insert(used.key, Arc::new(used));
+    pub fn insert(&mut self, usage: QuotaUsage) {
+        self.by_key.insert(usage.key, Arc::new(usage));
     }
 
     /// Deletes the usage of a key.

@@ -19,9 +19,13 @@ static TOKEN: LazyLock<Regex> = LazyLock::new(|| {
         r#"|['"].*|[0-9A-Za-z_]+|\S"#,
     ))
 });
+/// The `user:password@` of a URL.
 static USER_INFO: LazyLock<Regex> = LazyLock::new(|| pattern(r"://[^/?#\s]*@"));
+/// A URL with a query. Group 1 ends with the `?`.
 static QUERY: LazyLock<Regex> = LazyLock::new(|| pattern(r"(://[^\s?`]*\?)[^\s`]+"));
+/// Group 1 has the authority of a URL, and group 2 its path.
 static AUTHORITY_AND_PATH: LazyLock<Regex> = LazyLock::new(|| pattern(r"(://[^/?#]*)([^?]*)"));
+/// A word that is long enough to be a token.
 static LONG_WORD: LazyLock<Regex> = LazyLock::new(|| pattern(r"[0-9A-Za-z_:%=+~-]{16,}"));
 
 fn pattern(text: &str) -> Regex {
@@ -33,7 +37,7 @@ fn pattern(text: &str) -> Regex {
 pub fn hide_in_expression(text: &str) -> String {
     let matches: Vec<_> = TOKEN.find_iter(text).collect();
     let tokens: Vec<&str> = matches.iter().map(|token| token.as_str()).collect();
-    // The keys of a lookup table can be credentials.
+    // The keys of a lookup table can be credentials, as in `{'key': 1}[x]` or `x in {'key': 1}`.
     let has_table = tokens
         .windows(2)
         .any(|pair| matches!(pair, ["}", "[" | "." | ")"] | ["in", "{"]));
@@ -158,6 +162,7 @@ fn map_template(text: &str, mut replace: impl FnMut(&str) -> String) -> String {
     let mut position = 0;
     while let Some(offset) = text[position..].find('{') {
         let brace = position + offset;
+        // `{{` is an escaped brace.
         if text[brace..].starts_with("{{") {
             position = brace + 2;
             continue;

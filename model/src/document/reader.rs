@@ -55,7 +55,8 @@ pub(super) fn read<T: DeserializeOwned>(
     Err((state.violations.into_inner(), rest))
 }
 
-/// Returns the names of a struct's fields. The error for an empty value contains them.
+/// Returns the names of a struct's fields. serde reveals them only to a deserializer, so this
+/// deserializes `null`, and takes the names from the resulting error.
 pub(super) fn fields<T: DeserializeOwned>() -> &'static [&'static str] {
     let state = ReadState::new("");
     let reader = state.reader(&Value::Null, &Location::Top);
@@ -93,6 +94,7 @@ impl<'v> ReadState<'v> {
         }
     }
 
+    /// Compares addresses, because an equal value in another position may be valid.
     fn is_skipped(&self, value: &Value) -> bool {
         self.skipped
             .borrow()
@@ -129,15 +131,16 @@ impl<'v> ReadState<'v> {
         })
     }
 
-    /// Records the error and skips the invalid value from now on. Returns `false` if nothing is
-    /// left.
+    /// Records the error and skips the invalid value from now on. Returns `false` if that is the
+    /// whole value `top`, so that another attempt is pointless.
     fn skip(&self, error: ReadError<'v>, top: &'v Value) -> bool {
         let (path, invalid) = error
             .location
             .unwrap_or_else(|| (self.path.to_owned(), top));
         // A required field may only be missing because it was skipped before.
-        let left_out = error.missing.and_then(|field| invalid.get(field));
-        if !left_out.is_some_and(|field| self.is_skipped(field)) {
+        let missing_field = error.missing.and_then(|field| invalid.get(field));
+        let is_follow_up_error = missing_field.is_some_and(|field| self.is_skipped(field));
+        if !is_follow_up_error {
             self.add(path, error.message);
         }
 
@@ -200,6 +203,7 @@ impl<'v> Reader<'v, '_> {
         })
     }
 
+    /// Classifies the value in serde's terms.
     fn unexpected(&self) -> Unexpected<'v> {
         match self.value {
             Value::Null => Unexpected::Unit,
@@ -223,12 +227,12 @@ impl<'v> Deserializer<'v> for Reader<'v, '_> {
         match self.value {
             Value::Array(items) => visitor.visit_seq(Items {
                 rest: items.iter().enumerate(),
-                whole: self,
+                parent: self,
             }),
             Value::Object(map) => visitor.visit_map(Entries {
                 rest: map.iter(),
                 next: None,
-                whole: self,
+                parent: self,
                 fields: &[],
             }),
             Value::String(text) => visitor.visit_borrowed_str(text),
@@ -252,7 +256,7 @@ impl<'v> Deserializer<'v> for Reader<'v, '_> {
             Value::Object(map) => visitor.visit_map(Entries {
                 rest: map.iter(),
                 next: None,
-                whole: self,
+                parent: self,
                 fields,
             }),
             _ => Err(ReadError::expected_map(self.unexpected(), &visitor, fields)),
@@ -266,13 +270,15 @@ impl<'v> Deserializer<'v> for Reader<'v, '_> {
         visitor: V,
     ) -> Result<V::Value, ReadError<'v>> {
         match self.value {
+            // For an unknown word, the type's own example makes the better message. Without an
+            // example, the visitor reports the word and suggests a similar one.
             Value::String(word)
                 if variants.contains(&word.as_str()) || !ReadError::has_example(&visitor) =>
             {
                 visitor.visit_enum(Variant {
                     word,
                     content: None,
-                    whole: self,
+                    parent: self,
                 })
             }
             Value::Object(map)
@@ -282,7 +288,7 @@ impl<'v> Deserializer<'v> for Reader<'v, '_> {
                 visitor.visit_enum(Variant {
                     word,
                     content: Some(content),
-                    whole: self,
+                    parent: self,
                 })
             }
             _ => Err(ReadError::expected_variant(
@@ -331,7 +337,7 @@ impl<'v> Deserializer<'v> for Reader<'v, '_> {
 /// The items of a list.
 struct Items<'v, 'r> {
     rest: std::iter::Enumerate<std::slice::Iter<'v, Value>>,
-    whole: Reader<'v, 'r>,
+    parent: Reader<'v, 'r>,
 }
 
 impl<'v> SeqAccess<'v> for Items<'v, '_> {
@@ -341,12 +347,12 @@ impl<'v> SeqAccess<'v> for Items<'v, '_> {
         &mut self,
         seed: T,
     ) -> Result<Option<T::Value>, ReadError<'v>> {
-        let state = self.whole.state;
+        let state = self.parent.state;
         let Some((index, value)) = self.rest.find(|(_, value)| !state.is_skipped(value)) else {
             return Ok(None);
         };
 
-        let location = Location::Item(self.whole.location, index);
+        let location = Location::Item(self.parent.location, index);
         state.reader(value, &location).read(seed).map(Some)
     }
 }
@@ -356,7 +362,7 @@ struct Entries<'v, 'r> {
     rest: serde_json::map::Iter<'v>,
     /// The field whose name was read, and whose value is read next.
     next: Option<(&'v str, &'v Value)>,
-    whole: Reader<'v, 'r>,
+    parent: Reader<'v, 'r>,
     fields: &'static [&'static str],
 }
 
@@ -367,14 +373,14 @@ impl<'v> MapAccess<'v> for Entries<'v, '_> {
         &mut self,
         seed: K,
     ) -> Result<Option<K::Value>, ReadError<'v>> {
-        let state = self.whole.state;
+        let state = self.parent.state;
         let Some((name, value)) = self.rest.find(|(_, value)| !state.is_skipped(value)) else {
             return Ok(None);
         };
         self.next = Some((name, value));
 
         // An error in a key is reported for the field, and the field is skipped.
-        let location = Location::Field(self.whole.location, name);
+        let location = Location::Field(self.parent.location, name);
         let field = Reader {
             value,
             location: &location,
@@ -392,13 +398,14 @@ impl<'v> MapAccess<'v> for Entries<'v, '_> {
         &mut self,
         seed: T,
     ) -> Result<T::Value, ReadError<'v>> {
+        // serde always reads the key first, so the fallback is never used.
         let (name, value) = self.next.take().unwrap_or(("", &Value::Null));
-        let location = Location::Field(self.whole.location, name);
+        let location = Location::Field(self.parent.location, name);
         let field = Reader {
             value,
             location: &location,
             fields: self.fields,
-            state: self.whole.state,
+            state: self.parent.state,
         };
         field.read(seed)
     }
@@ -408,7 +415,7 @@ impl<'v> MapAccess<'v> for Entries<'v, '_> {
 struct Variant<'v, 'r> {
     word: &'v str,
     content: Option<&'v Value>,
-    whole: Reader<'v, 'r>,
+    parent: Reader<'v, 'r>,
 }
 
 impl<'v> EnumAccess<'v> for Variant<'v, '_> {
@@ -428,8 +435,8 @@ impl<'v> Variant<'v, '_> {
         let Some(value) = self.content else {
             return Err(ReadError::missing_content(self.word));
         };
-        let location = Location::Field(self.whole.location, self.word);
-        self.whole.state.reader(value, &location).read(seed)
+        let location = Location::Field(self.parent.location, self.word);
+        self.parent.state.reader(value, &location).read(seed)
     }
 }
 

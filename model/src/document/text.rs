@@ -60,6 +60,7 @@ pub fn parse(text: &str) -> Result<Value, Violation> {
             Ok(value) => return Ok(value),
             // The text is valid JSON, but has a duplicate key or too many values.
             Err(error) if error.is_data() => return Err(violation("", error.to_string())),
+            // The text may still be YAML in flow style, such as `{a: 1}`.
             Err(error) => json_error = Some(error),
         }
     }

@@ -59,7 +59,7 @@ impl StoredKey {
     /// Creates the compact form of an object. `key` is its parsed document.
     pub(crate) fn new(name: &Name, key: Key, stored: &StoredObject) -> Self {
         // 32 bits last until the year 2106.
-        let seconds = |at_s: u64| u32::try_from(at_s).unwrap_or(u32::MAX);
+        let saturate = |at_s: u64| u32::try_from(at_s).unwrap_or(u32::MAX);
         let mut compact = Self {
             name: name.as_str().into(),
             consumer: key.consumer,
@@ -67,10 +67,11 @@ impl StoredKey {
             pepper: key.pepper,
             created: stored.created,
             changed: stored.changed,
-            issued_at_s: seconds(key.issued_at_s),
+            issued_at_s: saturate(key.issued_at_s),
+            // An expiry of 0 becomes 1, because it must not turn into `None`, which never expires.
             expires_at_s: key
                 .expires_at_s
-                .and_then(|at_s| NonZeroU32::new(seconds(at_s).max(1))),
+                .and_then(|at_s| NonZeroU32::new(saturate(at_s).max(1))),
             hint: key.hint.as_bytes().try_into().unwrap_or_default(),
             extra: None,
         };
@@ -79,6 +80,7 @@ impl StoredKey {
             compact.extra.get_or_insert_default().label = key.label;
         }
 
+        // Documents are compared as bytes, so keep the original if the fields can't reproduce it.
         if compact.document() != stored.doc {
             compact.extra.get_or_insert_default().document = Some(stored.doc.clone());
         }
@@ -193,7 +195,7 @@ impl PartialEq for ById {
 
 impl Eq for ById {}
 
-/// Compares keys by pointer.
+/// Compares keys by pointer. That makes [`Keys::changes`] fast, and lets it report reloaded keys.
 #[derive(Clone)]
 struct ByAddress(Arc<StoredKey>);
 

@@ -51,24 +51,30 @@ fn check_length(count: usize, unit: &str, min: &Value, max: &Value) -> Option<St
 
 /// Returns the error if `value` is out of bounds. A missing bound is `null`.
 fn check_range(value: &Value, min: &Value, max: &Value) -> Option<String> {
-    let actual = amount(value)?;
-    if amount(min).is_none_or(|min| actual >= min) && amount(max).is_none_or(|max| actual <= max) {
+    let actual = to_number(value)?;
+    if to_number(min).is_none_or(|min| actual >= min)
+        && to_number(max).is_none_or(|max| actual <= max)
+    {
         return None;
     }
 
-    let text = |bound: &Value| match bound {
+    let format_bound = |bound: &Value| match bound {
         Value::String(text) => text.clone(),
         number => number.to_string(),
     };
     Some(match (min, max) {
-        (Value::Null, max) => format!("must be at most {}", text(max)),
-        (min, Value::Null) => format!("must be at least {}", text(min)),
-        (min, max) => format!("must be from {} to {}", text(min), text(max)),
+        (Value::Null, max) => format!("must be at most {}", format_bound(max)),
+        (min, Value::Null) => format!("must be at least {}", format_bound(min)),
+        (min, max) => format!(
+            "must be from {} to {}",
+            format_bound(min),
+            format_bound(max)
+        ),
     })
 }
 
 /// Returns a number, the milliseconds of a duration, or the bytes of a size.
-fn amount(value: &Value) -> Option<f64> {
+fn to_number(value: &Value) -> Option<f64> {
     let Value::String(text) = value else {
         return value.as_f64();
     };

@@ -114,7 +114,8 @@ impl<'s> FieldSchema<'s> {
             narrowed.add(schema, value);
         }
 
-        // Each field of a struct needs its own mark, so that a new field is hidden.
+        // Fields of a struct don't inherit the mark. So a new field without a mark counts as a
+        // credential, and is hidden from viewers.
         let is_struct = self
             .parts
             .iter()
@@ -170,6 +171,7 @@ fn member_schema<'s>(object: &'s Value, name: &str) -> Option<&'s Value> {
     if let Some(schema) = object["properties"].get(name) {
         return Some(schema);
     }
+    // A map has one schema for all its values, so the pattern of its keys doesn't matter.
     if let Some((_pattern, schema)) = entries(&object["patternProperties"]).next() {
         return Some(schema);
     }
@@ -182,8 +184,11 @@ fn has_fields(schema: &Value, value: &Value) -> bool {
     if required.any(|name| value.get(name).is_none()) {
         return false;
     }
-    entries(&schema["properties"])
-        .all(|(name, field)| field.get("const").is_none_or(|only| *only == value[name]))
+    entries(&schema["properties"]).all(|(name, field)| {
+        field
+            .get("const")
+            .is_none_or(|constant| *constant == value[name])
+    })
 }
 
 /// Returns the schema that `$ref` points to.
@@ -212,7 +217,7 @@ fn has_type(schema: &Value, value: &Value) -> bool {
 
 /// False if the schema lists its values, and this value is not among them.
 fn is_listed(schema: &Value, value: &Value) -> bool {
-    schema.get("const").is_none_or(|only| only == value)
+    schema.get("const").is_none_or(|constant| constant == value)
         && schema["enum"]
             .as_array()
             .is_none_or(|values| values.contains(value))

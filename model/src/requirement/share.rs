@@ -1,6 +1,12 @@
 //! Shares (`HOST`, `HOST/PREFIX` or `/PREFIX`), and how they relate to routes and requests.
+//!
+//! A share is an entry in `for` or `except` of a requirement. The readings of a path are the ways
+//! in which targets may interpret it, for example with or without its `;` parameters.
 
 use crate::{Route, route::PathMatch};
+
+/// The host pattern that matches all hosts.
+const ANY_HOST: &str = "";
 
 /// The requests for a host pattern whose path begins with some segments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,7 +38,7 @@ pub(super) enum Case {
 impl<'t> Share<'t> {
     /// The share with all requests.
     pub(super) const ALL: Self = Self {
-        host: "",
+        host: ANY_HOST,
         prefix: "",
     };
 
@@ -41,7 +47,7 @@ impl<'t> Share<'t> {
     pub(crate) fn parse(text: &'t str) -> Self {
         let (host, prefix) = text.split_at(text.find('/').unwrap_or(text.len()));
         Self {
-            host: if host == "*" { "" } else { host },
+            host: if host == "*" { ANY_HOST } else { host },
             prefix: prefix.strip_suffix('/').unwrap_or(prefix),
         }
     }
@@ -66,8 +72,10 @@ impl<'t> Share<'t> {
         if !hosts_overlap {
             return false;
         }
-        has_prefix(region.start, self.prefix, Case::Ignored)
-            || (!region.is_exact && has_prefix(self.prefix, region.start, Case::Ignored))
+        let is_region_inside = has_prefix(region.start, self.prefix, Case::Ignored);
+        let is_share_inside =
+            !region.is_exact && has_prefix(self.prefix, region.start, Case::Ignored);
+        is_region_inside || is_share_inside
     }
 }
 
@@ -82,7 +90,8 @@ impl<'t> Region<'t> {
     }
 
     /// Returns a region with all paths of a pattern. Its fixed start ends before the first segment
-    /// that has a wildcard or several readings.
+    /// that has a wildcard or several readings: `/users/{id}/keys` has the start `/users`.
+    /// `is_exact` is false if the pattern is a prefix.
     pub(super) fn from_pattern(host: &'t str, pattern: &'t str, is_exact: bool) -> Self {
         let special_character = pattern.find(['{', '*', '%', ';']);
         let empty_segment = pattern.find("//");
@@ -108,18 +117,20 @@ impl<'t> Region<'t> {
 
     /// Returns a region for each host and match of a route.
     pub(super) fn of_route(route: &'t Route) -> impl Iterator<Item = Self> {
-        let any_host = route.hosts.is_empty().then_some("");
+        let any_host = route.hosts.is_empty().then_some(ANY_HOST);
         let hosts = route.hosts.iter().map(String::as_str).chain(any_host);
         hosts.flat_map(move |host| {
-            route
-                .matches_or_any()
-                .map(move |matching| match &matching.path {
+            route.matches_or_any().map(move |matching| {
+                let (pattern, is_exact) = match &matching.path {
                     Some(PathMatch::Exact(path) | PathMatch::Template(path)) => {
-                        Self::from_pattern(host, path, true)
+                        (path.as_str(), true)
                     }
-                    Some(PathMatch::Prefix(path)) => Self::from_pattern(host, path, false),
-                    Some(PathMatch::Regex(_)) | None => Self::from_pattern(host, "", false),
-                })
+                    Some(PathMatch::Prefix(path)) => (path.as_str(), false),
+                    // A regex may match any path.
+                    Some(PathMatch::Regex(_)) | None => ("", false),
+                };
+                Self::from_pattern(host, pattern, is_exact)
+            })
         })
     }
 }

@@ -24,9 +24,9 @@ pub enum CanaryState {
 /// How far a canary has got.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CanaryProgress {
-    /// The field of the route for which the progress counts.
+    /// The route's `canary` settings. If they change, this progress is obsolete.
     pub spec: Canary,
-    /// The number of writes since the field was set.
+    /// The number of updates of this progress since the settings last changed.
     pub version: u64,
     /// The index of the current step, or the number of steps if the canary has passed.
     pub step: usize,
@@ -56,6 +56,7 @@ impl CanaryProgress {
         if self.failure.is_some() {
             0
         } else {
+            // A canary that has passed its last step gets all requests.
             self.spec.steps.get(self.step).copied().unwrap_or(100)
         }
     }
@@ -70,12 +71,14 @@ impl CanaryProgress {
     }
 }
 
-/// The progress of canaries, by route. It is replicated, but makes no revision. Cheap to clone.
+/// The progress of canaries, by route. It is replicated, but doesn't create a new revision of the
+/// config. Cheap to clone.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Canaries(Arc<BTreeMap<Name, CanaryProgress>>);
 
 impl Canaries {
-    /// Returns the progress of a route with this `canary`. Progress of another value doesn't count.
+    /// Returns the progress of a route's canary. It starts again if its settings `spec` have
+    /// changed.
     pub fn progress(&self, route: &Name, spec: &Canary) -> CanaryProgress {
         self.stored(route, spec)
             .cloned()
@@ -103,7 +106,8 @@ impl Canaries {
         Arc::make_mut(&mut self.0).insert(route, progress);
     }
 
-    /// Returns the progress that still counts for these routes, or `None` if all of it does.
+    /// Returns a copy without the progress of changed or removed canaries, or `None` if there are
+    /// none.
     pub fn without_outdated(&self, routes: &Objects<Route>) -> Option<Self> {
         let is_current = |route: &Name, stored: &CanaryProgress| {
             routes

@@ -39,18 +39,20 @@ impl Redirect {
     fn keeps_host(&self, hosts: &[String]) -> bool {
         self.host
             .as_ref()
-            .is_none_or(|to| matches!(hosts, [host] if host == to))
+            .is_none_or(|new_host| matches!(hosts, [host] if host == new_host))
     }
 
     /// True if the redirect leaves the path unchanged for every request that this match takes.
     fn keeps_path(&self, matching: &Match) -> bool {
         match (&self.path, &matching.path) {
             (None, _) => true,
-            (Some(PathRewrite::Full(to)), Some(PathMatch::Exact(path))) => path == to,
-            (Some(PathRewrite::Prefix(to)), Some(PathMatch::Prefix(path))) => {
-                path.trim_end_matches('/') == to.trim_end_matches('/')
+            (Some(PathRewrite::Full(new_path)), Some(PathMatch::Exact(path))) => path == new_path,
+            (Some(PathRewrite::Prefix(new_path)), Some(PathMatch::Prefix(path))) => {
+                path.trim_end_matches('/') == new_path.trim_end_matches('/')
             }
-            (Some(PathRewrite::Prefix(to)), None) => to.trim_end_matches('/').is_empty(),
+            (Some(PathRewrite::Prefix(new_path)), None) => {
+                new_path.trim_end_matches('/').is_empty()
+            }
             (Some(_), _) => false,
         }
     }
@@ -106,7 +108,7 @@ impl Route {
 
         let keeps_scheme = redirect
             .scheme
-            .is_none_or(|to| self.scheme(matching) == Some(to));
+            .is_none_or(|new_scheme| self.scheme(matching) == Some(new_scheme));
         let keeps_origin =
             keeps_scheme && redirect.port.is_none() && redirect.keeps_host(&self.hosts);
         keeps_origin && redirect.keeps_path(matching) && redirect.keeps_method(matching)

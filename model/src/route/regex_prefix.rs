@@ -2,9 +2,9 @@
 
 use regex_syntax::hir::{Class, Hir, HirKind};
 
-/// Returns the prefix like which a path regex ranks: the text with which all of its paths begin, in
-/// lower case and without a trailing slash. So `/` is the empty string. Anchors, groups and `(?i)`
-/// make no difference.
+/// Returns the text with which all paths of a regex begin, in lower case and without a trailing
+/// slash. The regex has the same priority as this prefix. For example, `^/Users/[0-9]+` gives
+/// `/users`, and `/` gives the empty string. Anchors, groups and `(?i)` make no difference.
 pub fn regex_prefix(regex: &str) -> String {
     let mut prefix = String::new();
     if let Ok(expression) = regex_syntax::parse(regex) {
@@ -68,6 +68,7 @@ pub fn class_contains(class: &Class, byte: u8) -> bool {
     match class {
         Class::Unicode(class) => {
             let character = char::from(byte);
+            // The ranges are sorted, so the search can stop early in a large Unicode class.
             class
                 .iter()
                 .find(|range| range.end() >= character)

@@ -15,7 +15,7 @@ pub(super) const MARK: &str = "x-level";
 /// The named schemas, to find the marks in them.
 #[derive(Debug)]
 pub struct Marks {
-    all: Map<String, Value>,
+    schemas: Map<String, Value>,
     /// The schemas that contain a mark, or lead to one by references.
     marked: Map<String, Value>,
 }
@@ -27,14 +27,14 @@ impl Marks {
         Self::from_schemas(components(policies))
     }
 
-    fn from_schemas(mut rest: Map<String, Value>) -> Self {
+    fn from_schemas(mut unmarked: Map<String, Value>) -> Self {
         let mut marks = Self {
-            all: rest.clone(),
+            schemas: unmarked.clone(),
             marked: Map::new(),
         };
         // Each marked schema can mark further schemas that refer to it.
-        while let Some(name) = marks.find_marked(&rest) {
-            let entry = rest.remove_entry(&name);
+        while let Some(name) = marks.find_marked(&unmarked) {
+            let entry = unmarked.remove_entry(&name);
             marks.marked.extend(entry);
         }
         marks
@@ -55,7 +55,7 @@ impl Marks {
             Op::Put { kind, doc, .. } => self.document_level(*kind, doc),
             // Older builds can't read the name of a new kind.
             Op::Delete { kind, .. } | Op::SetCreated { kind, .. } => {
-                mark(self.marked.get(component(*kind))?)
+                level_mark(self.marked.get(component(*kind))?)
             }
         });
         FeatureLevel::from_number(levels.max().unwrap_or(0))
@@ -70,24 +70,25 @@ impl Marks {
         let value: Value = serde_json::from_slice(doc).ok()?;
 
         let mut level: Option<u64> = None;
-        let root = FieldSchema::new(&self.all, component(kind), &value);
+        let root = FieldSchema::new(&self.schemas, component(kind), &value);
         root.walk(&mut String::new(), &value, &mut |_, field, _| {
             for part in &field.parts {
-                level = level.max(mark(part));
+                level = level.max(level_mark(part));
             }
         });
         level
     }
 
+    /// True if the schema has a mark at any depth, or refers to a schema in `marked`.
     fn leads_to_mark(&self, schema: &Value) -> bool {
         let mut parts = entries(schema).map(|(_, part)| part).chain(items(schema));
-        mark(schema).is_some()
+        level_mark(schema).is_some()
             || target(&self.marked, schema).is_some()
             || parts.any(|part| self.leads_to_mark(part))
     }
 }
 
-fn mark(schema: &Value) -> Option<u64> {
+fn level_mark(schema: &Value) -> Option<u64> {
     schema[MARK].as_u64()
 }
 

@@ -56,6 +56,7 @@ pub(super) fn tidy_response(schema: &mut Schema) {
     shorten(fields);
 }
 
+/// Simplifies the enums, descriptions and defaults of a schema.
 fn shorten(fields: &mut Fields) {
     merge_variants(fields);
     if let Some(Value::String(text)) = fields.get_mut("description") {
@@ -85,6 +86,7 @@ fn remove_null(fields: &mut Fields) {
 
     if let Some(Value::Array(items)) = fields.get_mut("anyOf") {
         items.retain(|item| *item != json!({"type": "null"}));
+        // Inline a single remaining alternative. The keywords of the outer schema win.
         if let [Value::Object(only)] = &mut items[..] {
             let only = std::mem::take(only);
             fields.remove("anyOf");
@@ -147,7 +149,8 @@ fn merged_forms(variants: &[Value]) -> Option<Vec<Value>> {
         }
     }
 
-    // A walk takes the first alternative that fits.
+    // Variants with a feature level come first, because `FieldSchema` takes the first alternative
+    // that fits, and must find their marks.
     let mut forms = marked;
     if !words.is_empty() {
         forms.push(

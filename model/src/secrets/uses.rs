@@ -34,7 +34,7 @@ impl fmt::Display for SecretUse {
 }
 
 /// Returns the secrets and addresses of all objects that a change affects: the changed objects, the
-/// routes and policies that use them, and all that any of these use. `after` is the config with the
+/// routes and policies that use them, and the dependencies of both. `after` is the config with the
 /// change. Objects with secrets come first.
 pub fn uses(
     before: &Config,

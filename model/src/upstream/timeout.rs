@@ -23,7 +23,7 @@ pub struct Timeout {
         skip_serializing_if = "Option::is_none"
     )]
     #[schemars(extend("x-minimum" = "1ms", "x-maximum" = "1h"))]
-    #[schemars(extend("default" = format(Timeout::RESPONSE)))]
+    #[schemars(extend("default" = format(Timeout::RESPONSE_DEFAULT)))]
     pub response: Option<Duration>,
     /// For one attempt, from its start to the response header. Then a retry follows if `retry.on`
     /// contains `timeout`, or the client gets status 504. 0s means no limit. The default is `0s`.
@@ -39,7 +39,7 @@ pub struct Timeout {
         with = "crate::duration::OptionalText",
         skip_serializing_if = "Option::is_none"
     )]
-    #[schemars(extend("x-maximum" = "1d", "default" = format(Timeout::IDLE)))]
+    #[schemars(extend("x-maximum" = "1d", "default" = format(Timeout::IDLE_DEFAULT)))]
     pub idle: Option<Duration>,
     /// For the whole exchange with all attempts, until the last byte of the response. Then the
     /// client gets status 504, or the response is aborted. 0s means no limit. The default is `0s`.
@@ -61,22 +61,22 @@ pub struct Timeout {
 }
 
 impl Timeout {
-    const KEEP_ALIVE: Duration = Duration::from_secs(30);
-    const RESPONSE: Duration = Duration::from_secs(15);
-    const IDLE: Duration = Duration::from_secs(300);
+    const KEEP_ALIVE_DEFAULT: Duration = Duration::from_secs(30);
+    const RESPONSE_DEFAULT: Duration = Duration::from_secs(15);
+    const IDLE_DEFAULT: Duration = Duration::from_secs(300);
 
     /// Returns `response`, or its default.
     pub fn response_or_default(&self) -> Duration {
-        self.response.unwrap_or(Self::RESPONSE)
+        self.response.unwrap_or(Self::RESPONSE_DEFAULT)
     }
 
     /// Returns `idle`, or its default.
     pub fn idle_or_default(&self) -> Duration {
-        self.idle.unwrap_or(Self::IDLE)
+        self.idle.unwrap_or(Self::IDLE_DEFAULT)
     }
 
     fn is_keep_alive_default(keep_alive: &Duration) -> bool {
-        *keep_alive == Self::KEEP_ALIVE
+        *keep_alive == Self::KEEP_ALIVE_DEFAULT
     }
 }
 
@@ -88,7 +88,7 @@ impl Default for Timeout {
             attempt: Duration::ZERO,
             idle: None,
             request: Duration::ZERO,
-            keep_alive: Self::KEEP_ALIVE,
+            keep_alive: Self::KEEP_ALIVE_DEFAULT,
         }
     }
 }

@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::suggest::most_similar;
 
 /// The maximum length of a quoted string in a message, in characters.
-const QUOTED_MAX: usize = 60;
+const QUOTED_CHARS_MAX: usize = 60;
 
 /// An error, which ends one attempt to deserialize the value.
 #[derive(Debug, thiserror::Error)]
@@ -117,7 +117,8 @@ impl de::Error for ReadError<'_> {
 
 /// Returns the message for a word that is not in `known`.
 pub fn unknown_word(word: &str, known: &[&str]) -> String {
-    let word = shorten(word, QUOTED_MAX);
+    let word = shorten(word, QUOTED_CHARS_MAX);
+    // Also suggest a known word that is a hyphenated part of this one, as `jwt` for `jwt-auth`.
     let is_part_of_word = |part: &&str| format!("-{word}-").contains(&format!("-{part}-"));
     let suggestion = most_similar(&word, known.iter().copied())
         .or_else(|| known.iter().copied().find(is_part_of_word));
@@ -142,7 +143,7 @@ fn type_error(found: Unexpected<'_>, expected: &str) -> String {
         Unexpected::Unsigned(number) => format!("the number {number}"),
         Unexpected::Signed(number) => format!("the number {number}"),
         Unexpected::Float(number) => format!("the number {number}"),
-        Unexpected::Str(text) => format!("the text {:?}", shorten(text, QUOTED_MAX)),
+        Unexpected::Str(text) => format!("the text {:?}", shorten(text, QUOTED_CHARS_MAX)),
         Unexpected::Unit | Unexpected::Option => "empty".to_owned(),
         Unexpected::Seq => "a list".to_owned(),
         Unexpected::Map => "a map".to_owned(),
