@@ -62,30 +62,30 @@ pub(crate) fn add_responders(
 /// Starts jobs while this node is the leader. Running jobs continue after a change of leader.
 pub(crate) async fn order_and_renew(handles: Handles) {
     let consensus = &handles.consensus;
-    let mut states = consensus.cluster();
+    let mut clusters = consensus.cluster();
     let mut configs = consensus.config();
     let mut schedule = Schedule::default();
     let accounts = Arc::new(Accounts::default());
     let mut jobs = JoinSet::new();
-    let mut caught_up_in = None;
+    let mut caught_up_term = None;
     loop {
         let term = consensus.status().leading_term();
-        // A new leader may not have applied the last attempts and waits yet.
-        if term.is_some() && term != caught_up_in {
+        // A new leader must first apply the attempts and backoffs that its predecessor recorded.
+        if term.is_some() && term != caught_up_term {
             let barrier = consensus.read_barrier(INTERVAL).await;
             if barrier.is_ok() {
-                caught_up_in = term;
+                caught_up_term = term;
             }
         }
 
-        // In this order, the config has each certificate that an order names.
-        let state = states.borrow_and_update().clone();
+        // Read the config second, so that it has each certificate that an order names.
+        let cluster = clusters.borrow_and_update().clone();
         let config = configs.borrow_and_update().clone();
-        if term.is_some() && term == caught_up_in {
+        if term.is_some() && term == caught_up_term {
             schedule.update(&config);
             let now_s = Timestamp::now().as_secs();
-            if let Some((job, cancel)) = schedule.start_next(&state.orders, now_s) {
-                jobs.spawn(run(handles.clone(), accounts.clone(), job, cancel));
+            if let Some((job, cancel)) = schedule.start_next(&cluster.orders, now_s) {
+                jobs.spawn(run_job(handles.clone(), accounts.clone(), job, cancel));
                 tokio::time::sleep(START_INTERVAL).await;
                 while let Some(Ok((id, advice))) = jobs.try_join_next() {
                     schedule.finish(&id, advice);
@@ -106,14 +106,14 @@ pub(crate) async fn order_and_renew(handles: Handles) {
         tokio::select! {
             Some(Ok((id, advice))) = jobs.join_next() => schedule.finish(&id, advice),
             true = certificates_changed => {}
-            Ok(()) = states.changed() => {}
+            Ok(()) = clusters.changed() => {}
             () = tokio::time::sleep(INTERVAL) => {}
         }
     }
 }
 
 /// Runs a job. A panic ends only this job.
-async fn run(
+async fn run_job(
     handles: Handles,
     accounts: Arc<Accounts>,
     job: Job,
@@ -145,8 +145,8 @@ async fn run(
     (id, advice)
 }
 
-/// Returns a placeholder certificate and key for these hosts, to serve until the real one is
-/// issued.
+/// Returns a placeholder certificate and its key (both PEM) for these hosts, to serve until the
+/// real one is issued.
 ///
 /// # Errors
 /// If a host is not valid.

@@ -15,7 +15,8 @@ use super::session::{self, Handles, Scope, Session};
 
 /// The credentials of an account in JSON, as a certificate stores them.
 pub(super) type Credentials = Secret<String>;
-/// Its lock is held while the account is created, so that concurrent orders create only one.
+/// The account for one set of ACME settings. The lock is held while the account is created, so that
+/// concurrent orders create only one.
 type Slot = Arc<tokio::sync::Mutex<Option<Credentials>>>;
 
 /// The accounts that this process has created. The config has an account only after its first
@@ -24,13 +25,14 @@ type Slot = Arc<tokio::sync::Mutex<Option<Credentials>>>;
 pub(super) struct Accounts(Mutex<Vec<(Acme, Slot)>>);
 
 impl Accounts {
-    /// Returns a known account at the authority that is not `gone`, or creates one.
+    /// Returns a known account at the authority, or creates one. `gone` is an account that the
+    /// authority has just rejected, and that must not be returned again.
     pub(super) async fn find_or_create(
         &self,
         session: &Session,
         gone: Option<&Credentials>,
     ) -> anyhow::Result<Credentials> {
-        let slot = self.slot(&session.acme);
+        let slot = self.find_or_add_slot(&session.acme);
         let acme = &*session.acme;
         let mut created = slot.lock().await;
         let config = session.handles.cluster.config();
@@ -49,7 +51,7 @@ impl Accounts {
 
         let contact = contact(acme);
         let contact: Vec<&str> = contact.as_deref().into_iter().collect();
-        let new = NewAccount {
+        let new_account = NewAccount {
             contact: &contact,
             terms_of_service_agreed: true,
             only_return_existing: false,
@@ -57,14 +59,14 @@ impl Accounts {
         let external = external_key(&config, acme)?;
         let builder = session.builder(Scope::NewAccount);
         let (_, credentials) = builder
-            .create(&new, acme.directory.clone(), external.as_ref())
+            .create(&new_account, acme.directory.clone(), external.as_ref())
             .await?;
         let credentials = Secret(serde_json::to_string(&credentials)?);
         *created = Some(credentials.clone());
         Ok(credentials)
     }
 
-    fn slot(&self, acme: &Acme) -> Slot {
+    fn find_or_add_slot(&self, acme: &Acme) -> Slot {
         let mut slots = self.0.lock();
         if let Some((_, slot)) = slots.iter().find(|(settings, _)| settings == acme) {
             return slot.clone();
@@ -75,14 +77,14 @@ impl Accounts {
     }
 }
 
-/// Returns the account of the certificate with these settings that has changed last.
+/// Returns the account of the most recently changed certificate with these settings.
 fn find_stored(config: &Config, acme: &Acme) -> Option<Credentials> {
     config
         .certificates
         .values()
         .filter(|entry| entry.spec.acme.as_ref() == Some(acme))
         .filter_map(|entry| Some((entry.changed, entry.spec.acme_account.as_ref()?)))
-        .filter(|(_, credentials)| is_at(credentials, acme))
+        .filter(|(_, credentials)| is_at_authority(credentials, acme))
         .max_by_key(|(changed, _)| *changed)
         .map(|(_, credentials)| credentials.clone())
 }
@@ -192,6 +194,7 @@ pub(super) fn is_account_gone(error: &Error) -> bool {
     let Error::Api(problem) = error else {
         return false;
     };
+    // The type is a URN, such as `urn:ietf:params:acme:error:unauthorized`.
     let kind = problem
         .r#type
         .as_deref()
@@ -200,7 +203,7 @@ pub(super) fn is_account_gone(error: &Error) -> bool {
 }
 
 /// True if the account is at this authority.
-pub(super) fn is_at(credentials: &Credentials, acme: &Acme) -> bool {
+pub(super) fn is_at_authority(credentials: &Credentials, acme: &Acme) -> bool {
     serde_json::from_str::<Value>(&credentials.0)
         .is_ok_and(|credentials| credentials["directory"] == acme.directory.as_str())
 }

@@ -23,8 +23,9 @@ use super::{
 const STORE_BACKOFF: Duration = Duration::from_secs(5);
 /// The maximum size of a replicated error, in bytes.
 const ERROR_BYTES_MAX: usize = 1_000;
-/// The longest time in which the authority can't advance a second renewal, in seconds. An
-/// authority that wants each new certificate replaced would otherwise cause a loop.
+/// After an early renewal that the authority has advised, the next one waits for a tenth of the
+/// lifetime, but at most this many seconds. An authority that wants each new certificate replaced
+/// would otherwise cause a loop.
 const EARLY_ORDER_INTERVAL_MAX_S: u64 = 6 * 3_600;
 
 /// Makes the next attempt of an order.
@@ -86,7 +87,8 @@ pub(super) async fn run(
     handles.record(failed).await
 }
 
-/// Orders and stores a certificate. If the new one is due already, `order` continues with it.
+/// Orders and stores a certificate. If the new one is already due for renewal, that is a failure.
+/// `order` then refers to the new certificate, so that its backoff prevents a loop.
 async fn replace(
     session: &Session,
     accounts: &Accounts,
@@ -95,16 +97,16 @@ async fn replace(
 ) -> anyhow::Result<()> {
     let handles = &session.handles;
     let is_early = !order.is_requested && Timestamp::now().as_secs() < target.due_at_s;
-    let kind = if order.uses_tls {
+    let challenge_type = if order.uses_tls {
         ChallengeType::TlsAlpn01
     } else {
         ChallengeType::Http01
     };
-    let issued = Box::pin(order::order(session, accounts, target, kind)).await?;
+    let issued = Box::pin(order::order(session, accounts, target, challenge_type)).await?;
     if is_early {
         let interval_s = (target.lifetime_s / 10).min(EARLY_ORDER_INTERVAL_MAX_S);
         handles
-            .record_wait(target.early_key.clone(), interval_s)
+            .record_wait(target.early_order_wait_key.clone(), interval_s)
             .await;
     }
 

@@ -17,7 +17,7 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-use self::{lookup::Source, propagation::Wait, update::Updater, webhook::Webhook};
+use self::{lookup::Source, propagation::PropagationTimeouts, update::Updater, webhook::Webhook};
 use super::session::Handles;
 
 /// The number of records whose name servers are asked at the same time.
@@ -27,7 +27,7 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A TXT value with its name.
 #[derive(Clone)]
-struct Txt {
+struct TxtRecord {
     /// The name at the end of the CNAME records.
     name: Name,
     value: String,
@@ -79,7 +79,7 @@ impl Provider {
         bail!("acme.dns needs a webhook, or a server with a key and a secret")
     }
 
-    async fn apply(&self, action: Action, txt: &Txt) -> anyhow::Result<()> {
+    async fn apply(&self, action: Action, txt: &TxtRecord) -> anyhow::Result<()> {
         match self {
             Self::Update(updater) => updater.send(action, txt).await,
             Self::Webhook(webhook) => webhook.send(action, txt).await,
@@ -87,7 +87,7 @@ impl Provider {
     }
 
     /// Deletes the records, and takes each off the list afterwards. Failures are only logged.
-    async fn delete_all(&self, records: &mut Vec<Txt>) {
+    async fn delete_all(&self, records: &mut Vec<TxtRecord>) {
         while let Some(txt) = records.last() {
             if let Err(error) = self.apply(Action::Delete, txt).await {
                 let name = txt.name.to_ascii();
@@ -107,8 +107,8 @@ impl Provider {
 pub(super) struct Records {
     provider: Arc<Provider>,
     resolver: Resolver,
-    published: Vec<Txt>,
-    wait: Wait,
+    published: Vec<TxtRecord>,
+    timeouts: PropagationTimeouts,
 }
 
 impl Records {
@@ -123,13 +123,13 @@ impl Records {
             provider,
             resolver,
             published: Vec::new(),
-            wait: Wait::after_attempts(attempts),
+            timeouts: PropagationTimeouts::after_attempts(attempts),
         })
     }
 
     /// Returns the longest time that [`Self::wait_for_name_servers`] takes.
     pub(super) fn wait_max(&self) -> Duration {
-        self.wait.lacking
+        self.timeouts.missing_value
     }
 
     fn sources(&self) -> Vec<Source<'_>> {
@@ -139,7 +139,8 @@ impl Records {
         }
     }
 
-    /// Adds the value of each host. A wildcard has the same record name as its parent.
+    /// Adds a TXT record for each pair of host and value. A wildcard has the same record name as
+    /// its parent.
     pub(super) async fn publish(&mut self, values: Vec<(String, String)>) -> anyhow::Result<()> {
         // All lookups come first. A new record changes the names that a wildcard CNAME matches, so
         // the resolver's cached CNAME would then look like a real one.
@@ -148,11 +149,11 @@ impl Records {
             let domain = host.trim_start_matches("*.");
             let challenge_name = Name::from_ascii(format!("_acme-challenge.{domain}."))?;
             let name = lookup::follow_cnames(&self.sources(), challenge_name).await?;
-            records.push(Txt { name, value });
+            records.push(TxtRecord { name, value });
         }
 
         for txt in records {
-            // The record may exist even if the response is lost.
+            // List the record for deletion first: it may exist even if the response is lost.
             self.published.push(txt.clone());
             let added = self.provider.apply(Action::Add, &txt).await;
             added.with_context(|| format!("add the TXT record {}", txt.name.to_ascii()))?;
@@ -180,16 +181,16 @@ impl Records {
     }
 
     /// True if all name servers have confirmed the value.
-    async fn wait_for(&self, txt: &Txt, start: Instant) -> bool {
+    async fn wait_for(&self, txt: &TxtRecord, start: Instant) -> bool {
         let Some(servers) = lookup::find_name_servers(&self.sources(), &txt.name).await else {
-            sleep_until(start + self.wait.unknown).await;
+            sleep_until(start + self.timeouts.no_answer).await;
             return false;
         };
 
         let mut polls = Vec::new();
         for server in &servers {
             let check = move || lookup::has_value(&self.resolver, server, &txt.name, &txt.value);
-            polls.push(self.wait.poll(start, check));
+            polls.push(self.timeouts.poll(start, check));
         }
         !join_all(polls).await.contains(&false)
     }

@@ -92,7 +92,8 @@ pub(super) async fn order(
     }
 
     let ordered = ordered.context("wait for the authority")?;
-    // While polling, the authority has asked for a wait that is longer than an attempt.
+    // If the authority has asked for a longer wait than polling allows, the next attempt must
+    // respect that wait too.
     if let Err(error) = &ordered
         && let Some(Error::Timeout(Some(until))) = error.downcast_ref::<Error>()
     {
@@ -110,7 +111,7 @@ async fn wait_until_ready(order: &mut Order) -> anyhow::Result<()> {
         Err(error @ Error::Timeout(Some(_))) => Err(error).context("wait for the checks"),
         result => {
             // Only the challenges say which host has failed, and why.
-            if let Some(reason) = failed_challenge(order).await {
+            if let Some(reason) = describe_failed_challenge(order).await {
                 bail!("{reason}");
             }
             let status = result.context("wait for the checks")?;
@@ -139,10 +140,10 @@ async fn create_order(
     accounts: &Accounts,
     target: &Target,
 ) -> anyhow::Result<(Order, Credentials)> {
-    let mut gone = None;
+    let mut rejected_account = None;
     loop {
         let credentials = accounts
-            .find_or_create(session, gone.as_ref())
+            .find_or_create(session, rejected_account.as_ref())
             .await
             .context("open an account")?;
         let opening = account::open(session, Scope::Order(&target.hosts), &credentials);
@@ -151,8 +152,10 @@ async fn create_order(
             .await
             .context("open an account")?;
 
-        match place(&account, target).await {
-            Err(error) if is_account_gone(&error) && gone.is_none() => gone = Some(credentials),
+        match place_order(&account, target).await {
+            Err(error) if is_account_gone(&error) && rejected_account.is_none() => {
+                rejected_account = Some(credentials)
+            }
             placed => return Ok((placed.context("place the order")?, credentials)),
         }
     }
@@ -160,7 +163,7 @@ async fn create_order(
 
 /// Places the order, and names the certificate that it replaces (RFC 9773, section 5). Let's
 /// Encrypt exempts such orders from its rate limits.
-async fn place(account: &Account, target: &Target) -> Result<Order, Error> {
+async fn place_order(account: &Account, target: &Target) -> Result<Order, Error> {
     let hosts: Vec<Identifier> = target.hosts.iter().cloned().map(Identifier::Dns).collect();
     if let Some(id) = renewal_info::identifier(target) {
         match account.new_order(&NewOrder::new(&hosts).replaces(id)).await {
@@ -208,7 +211,7 @@ async fn answer_challenges(
         };
         let stored = distribute(handles, nodes.clone(), &AddChallenge(answer)).await;
 
-        // A dead node would otherwise cost a timeout for each of up to 100 hosts.
+        // Skip dead nodes from now on. Each would cost a timeout for each of up to 100 hosts.
         nodes.retain(|node| {
             stored.contains(node) || members.reachable.contains(node) || *node == members.me
         });
@@ -271,7 +274,7 @@ async fn distribute(
 }
 
 /// Returns the first host whose check has failed, with the reason that the authority gives.
-async fn failed_challenge(order: &mut Order) -> Option<String> {
+async fn describe_failed_challenge(order: &mut Order) -> Option<String> {
     let mut authorizations = order.authorizations();
     while let Some(Ok(mut authorization)) = authorizations.next().await {
         let state = authorization.refresh().await.ok()?;

@@ -40,7 +40,7 @@ impl Advice {
 /// Returns the id of the current certificate, if it is from the current authority.
 pub(super) fn identifier(target: &Target) -> Option<CertificateIdentifier<'static>> {
     let credentials = target.spec.acme_account.as_ref()?;
-    if !account::is_at(credentials, &target.acme) {
+    if !account::is_at_authority(credentials, &target.acme) {
         return None;
     }
 
@@ -106,6 +106,7 @@ async fn request(handles: &Handles, target: &Target) -> anyhow::Result<Advice> {
 /// Picks a random time in the window (RFC 9773, section 4.2). The fingerprint is the source of
 /// randomness, so that each lookup and each leader pick the same time.
 fn pick_time(start_s: u64, end_s: u64, fingerprint: &str) -> Option<u64> {
+    // The first 16 hexadecimal digits are 64 bits.
     let random = u64::from_str_radix(fingerprint.get(..16)?, 16).ok()?;
     (start_s < end_s).then(|| start_s + random % (end_s - start_s))
 }

@@ -1,4 +1,7 @@
 //! Decides which job the leader starts next. This file has no clock and no IO.
+//!
+//! A job orders a certificate, looks up the authority's *advice* on when to renew it (ARI, RFC
+//! 9773), or deletes an obsolete order from the replicated state.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -25,6 +28,7 @@ const DNS_SLOT_S: u64 = 60;
 /// several attempts in the last third of its lifetime.
 pub(super) fn backoff_s(attempts: usize, lifetime_s: u64) -> u64 {
     let step = attempts.clamp(1, BACKOFF_S.len()) - 1;
+    // An eighth of that last third, but at least a minute.
     let limit_s = (lifetime_s / 24).max(BACKOFF_S[1]);
     BACKOFF_S[step].min(limit_s)
 }
@@ -68,14 +72,14 @@ impl Job {
 }
 
 /// A certificate that an authority renews.
-struct Tracked {
+struct TrackedCertificate {
     /// The revision in which the certificate last changed.
     changed: Revision,
     target: Arc<Target>,
     advice: Advice,
 }
 
-impl Tracked {
+impl TrackedCertificate {
     /// True if the certificate's age or the authority's advice calls for a renewal.
     fn is_renewal_due(&self, orders: &Orders, now_s: u64) -> bool {
         if self.target.due_at_s <= now_s {
@@ -83,7 +87,10 @@ impl Tracked {
         }
         let is_advised = self.advice.renew_at_s.is_some_and(|at_s| at_s <= now_s);
         let now = Timestamp::from_secs(now_s);
-        is_advised && orders.remaining_wait(&self.target.early_key, now).is_zero()
+        is_advised
+            && orders
+                .remaining_wait(&self.target.early_order_wait_key, now)
+                .is_zero()
     }
 
     /// Returns the unfinished or new order, if an attempt may start now.
@@ -106,7 +113,7 @@ impl Tracked {
     }
 }
 
-struct Running {
+struct RunningJob {
     /// `None` for a deletion.
     target: Option<Arc<Target>>,
     cancel: CancellationToken,
@@ -116,8 +123,8 @@ struct Running {
 /// The certificates that authorities renew, and the running jobs.
 #[derive(Default)]
 pub(super) struct Schedule {
-    tracked: BTreeMap<Name, Tracked>,
-    running: BTreeMap<JobId, Running>,
+    tracked: BTreeMap<Name, TrackedCertificate>,
+    running: BTreeMap<JobId, RunningJob>,
 }
 
 impl Schedule {
@@ -130,7 +137,7 @@ impl Schedule {
             if !self.tracked.contains_key(name)
                 && let Some(target) = Target::find(config, name)
             {
-                let tracked = Tracked {
+                let tracked = TrackedCertificate {
                     changed: entry.changed,
                     target: Arc::new(target),
                     advice: Advice::default(),
@@ -139,7 +146,7 @@ impl Schedule {
             }
         }
 
-        for Running { target, cancel, .. } in self.running.values() {
+        for RunningJob { target, cancel, .. } in self.running.values() {
             let Some(old) = target else { continue };
             let current = self.tracked.get(&old.name);
             if current.is_none_or(|current| current.target.settings != old.settings) {
@@ -165,7 +172,7 @@ impl Schedule {
             Job::Delete(..) => None,
         };
         let cancel = CancellationToken::new();
-        let running = Running {
+        let running = RunningJob {
             target,
             cancel: cancel.clone(),
             started_at_s: now_s,
@@ -184,6 +191,7 @@ impl Schedule {
             && let Some(tracked) = self.tracked.get_mut(name)
             && tracked.target.leaf == target.leaf
         {
+            // A failed lookup keeps the time of the previous advice.
             let renew_at_s = advice.renew_at_s.or(tracked.advice.renew_at_s);
             tracked.advice = Advice {
                 renew_at_s,
@@ -197,19 +205,21 @@ impl Schedule {
     }
 
     /// Returns the certificates for which a job of this kind may start.
-    fn with_free_slot(&self, kind: JobKind, now_s: u64) -> Vec<&Tracked> {
-        let mut counts = BTreeMap::<&str, usize>::new();
+    fn with_free_slot(&self, kind: JobKind, now_s: u64) -> Vec<&TrackedCertificate> {
+        let mut jobs_by_authority = BTreeMap::<&str, usize>::new();
         for ((running_kind, _), running) in &self.running {
             if *running_kind == kind
                 && let Some(target) = &running.target
                 && (target.acme.dns.is_none() || now_s < running.started_at_s + DNS_SLOT_S)
             {
-                *counts.entry(target.acme.directory.as_str()).or_default() += 1;
+                *jobs_by_authority
+                    .entry(target.acme.directory.as_str())
+                    .or_default() += 1;
             }
         }
 
         let is_free = |target: &Target| {
-            let count = counts.get(target.acme.directory.as_str());
+            let count = jobs_by_authority.get(target.acme.directory.as_str());
             count.is_none_or(|count| *count < JOBS_MAX) && !self.is_running(kind, &target.name)
         };
         self.tracked

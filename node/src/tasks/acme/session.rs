@@ -1,5 +1,7 @@
 //! The HTTP client of the ACME library. It picks a node that reaches the authority, records each
 //! wait that the authority asks for (RFC 8555, section 6.6), and sends nothing during a wait.
+//!
+//! A *wait* comes from `Retry-After`. It is replicated, so that a new leader respects it too.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -63,7 +65,7 @@ impl Handles {
 
     /// Starts a wait for the whole cluster.
     pub(super) async fn record_wait(&self, key: String, wait_s: u64) {
-        // The extra second makes up for the fraction that the clock drops.
+        // The extra second makes up for rounding the current time down.
         let until_s = Timestamp::now().as_secs() + wait_s.min(WAIT_MAX.as_secs()) + 1;
         loop {
             let wait = OrderChange::Wait {
@@ -127,6 +129,7 @@ pub(super) struct Session {
     /// The number of earlier attempts. Each attempt begins with another node, because a node may
     /// get the directory and still fail to complete an order.
     pub(super) attempts: usize,
+    /// The node that sends the requests. The first request sets it.
     node: Arc<OnceLock<NodeId>>,
 }
 
@@ -151,8 +154,8 @@ impl Session {
         }))
     }
 
-    /// Sends a request. The first request picks the node. It gets the directory, so several nodes
-    /// can send it without harm.
+    /// Sends a request. For the first request, the nodes race, and the winner sends all later ones.
+    /// That request only fetches the ACME directory, so duplicates are harmless.
     async fn send(&self, request: &AcmeRequest) -> Result<AcmeResponse, String> {
         if let Some(node) = self.node.get() {
             return self.send_through(*node, request).await;
@@ -169,8 +172,8 @@ impl Session {
                 response => Ok((node, response)),
             }
         };
-        let attempts: Vec<_> = nodes.into_iter().map(send).collect();
-        let (node, response) = resolver::first_success(attempts, HEAD_START)
+        let requests: Vec<_> = nodes.into_iter().map(send).collect();
+        let (node, response) = resolver::first_success(requests, HEAD_START)
             .await
             .map_err(|errors| errors.join("; "))?;
         self.node.get_or_init(|| node);
@@ -210,6 +213,7 @@ impl Session {
     }
 }
 
+/// Sends the requests of one [`Scope`], unless a wait applies to them.
 #[derive(Clone)]
 struct ScopedClient {
     session: Session,
@@ -228,19 +232,19 @@ impl HttpClient for ScopedClient {
         Box::pin(async move {
             let sent = client.send(request).await;
             let response = sent.map_err(|reason| Error::Other(Box::new(Unavailable(reason))))?;
-            let mut head = Response::builder().status(response.status);
+            let mut builder = Response::builder().status(response.status);
             for (name, value) in response.headers {
-                head = head.header(name, value);
+                builder = builder.header(name, value);
             }
 
             // The library needs the header in renewal information, and panics for a huge value.
             let default_wait_s = client.is_lookup.then_some(LOOKUP_INTERVAL_S);
             if let Some(wait_s) = response.retry_after_s.or(default_wait_s) {
-                head = head.header(header::RETRY_AFTER, wait_s.min(WAIT_MAX.as_secs()));
+                builder = builder.header(header::RETRY_AFTER, wait_s.min(WAIT_MAX.as_secs()));
             }
 
             let body = Full::new(Bytes::from(response.body));
-            Ok(BytesResponse::from(head.body(body)?))
+            Ok(BytesResponse::from(builder.body(body)?))
         })
     }
 }
@@ -248,12 +252,12 @@ impl HttpClient for ScopedClient {
 impl ScopedClient {
     async fn send(&self, request: Request<BodyWrapper<Bytes>>) -> Result<AcmeResponse, String> {
         let Session { handles, acme, .. } = &self.session;
-        let authority = Scope::Authority.key(acme);
+        let authority_key = Scope::Authority.key(acme);
         let state = handles.consensus.cluster().borrow().clone();
         let now = Timestamp::now();
-        let authority_wait = state.orders.remaining_wait(&authority, now);
-        let own_wait = state.orders.remaining_wait(&self.key, now);
-        let wait_s = authority_wait.max(own_wait).as_secs();
+        let authority_wait = state.orders.remaining_wait(&authority_key, now);
+        let scope_wait = state.orders.remaining_wait(&self.key, now);
+        let wait_s = authority_wait.max(scope_wait).as_secs();
         if wait_s > 0 {
             return Err(format!(
                 "the authority has asked to wait for another {wait_s}s"

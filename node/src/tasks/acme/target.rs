@@ -46,10 +46,10 @@ pub(crate) struct Target {
     /// When two thirds of the lifetime have passed, in seconds since the Unix epoch. 0 if the
     /// certificate is provisional, lacks a host, or is from another authority.
     pub(super) due_at_s: u64,
-    /// The keys of the waits that apply to an order.
+    /// The keys of the replicated waits (`Retry-After` of the authority) that delay an order.
     wait_keys: [String; 2],
     /// The key of the wait that applies to an order before `due_at_s`.
-    pub(super) early_key: String,
+    pub(super) early_order_wait_key: String,
 }
 
 impl Target {
@@ -69,7 +69,7 @@ impl Target {
             let is_from_authority = spec
                 .acme_account
                 .as_ref()
-                .is_none_or(|credentials| account::is_at(credentials, &acme));
+                .is_none_or(|credentials| account::is_at_authority(credentials, &acme));
             lifetime_s = info.not_after_s.saturating_sub(info.not_before_s);
             if !is_provisional(&info) && covers_hosts(&info, &hosts) && is_from_authority {
                 due_at_s = info.not_after_s - lifetime_s / 3;
@@ -79,7 +79,7 @@ impl Target {
 
         let settings = sha256_hex(json!([entry.created, hosts, acme]).to_string().as_bytes());
         let wait_keys = [Scope::Authority.key(&acme), Scope::Order(&hosts).key(&acme)];
-        let early_key = Scope::EarlyOrder(&hosts).key(&acme);
+        let early_order_wait_key = Scope::EarlyOrder(&hosts).key(&acme);
         Some(Self {
             name: name.clone(),
             spec,
@@ -90,7 +90,7 @@ impl Target {
             lifetime_s,
             due_at_s,
             wait_keys,
-            early_key,
+            early_order_wait_key,
         })
     }
 
@@ -103,6 +103,8 @@ impl Target {
         if order.settings == self.settings {
             return Some(order.clone());
         }
+        // The settings have changed. A renewal that an admin has requested starts again, without
+        // its backoff.
         order.is_requested.then(|| Order {
             is_requested: true,
             ..self.new_order()

@@ -118,7 +118,8 @@ pub(super) async fn find_name_servers(sources: &[Source<'_>], name: &Name) -> Op
     let mut servers = Vec::new();
     for data in records.into_iter().take(NAME_SERVERS_MAX) {
         let RData::NS(server) = data else { continue };
-        // For the resolver, the same name may lead to a server with an internal copy of the zone.
+        // Prefer the primary server's address for the name server. The node's resolver might
+        // return a server with an internal copy of the zone.
         let addresses = match source {
             Source::Primary(_) => source
                 .query(&server.0, RecordType::A)

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-const FIRST_WAIT: Wait = Wait {
-    unknown: Duration::from_secs(120),
-    lacking: Duration::from_secs(600),
+const FIRST_TIMEOUTS: PropagationTimeouts = PropagationTimeouts {
+    no_answer: Duration::from_secs(120),
+    missing_value: Duration::from_secs(600),
 };
 const WAIT_MAX: Duration = Duration::from_secs(1_800);
 /// Keeps the factor of the wait from overflowing.
@@ -21,32 +21,33 @@ const INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 /// The timeouts of one attempt.
 #[derive(Clone, Copy)]
-pub(super) struct Wait {
+pub(super) struct PropagationTimeouts {
     /// For a name server that is unknown, or does not answer for the zone.
-    pub(super) unknown: Duration,
+    pub(super) no_answer: Duration,
     /// For a name server that answers without the value. This is the longer timeout.
-    pub(super) lacking: Duration,
+    pub(super) missing_value: Duration,
 }
 
-impl Wait {
+impl PropagationTimeouts {
     pub(super) fn after_attempts(attempts: usize) -> Self {
         let factor = 1_u32 << attempts.min(DOUBLINGS_MAX);
         Self {
-            unknown: (FIRST_WAIT.unknown * factor).min(WAIT_MAX),
-            lacking: (FIRST_WAIT.lacking * factor).min(WAIT_MAX),
+            no_answer: (FIRST_TIMEOUTS.no_answer * factor).min(WAIT_MAX),
+            missing_value: (FIRST_TIMEOUTS.missing_value * factor).min(WAIT_MAX),
         }
     }
 
-    /// Asks a name server at least once. Returns `false` if the timeout since `start` ends first.
+    /// Polls a name server, at least once, until it has the value. Returns `false` if the timeout
+    /// since `start` ends first.
     pub(super) async fn poll<F>(self, start: Instant, has_value: impl Fn() -> F) -> bool
     where
         F: Future<Output = anyhow::Result<bool>>,
     {
-        let mut timeout = self.unknown;
+        let mut timeout = self.no_answer;
         loop {
             match has_value().await {
                 Ok(true) => return true,
-                Ok(false) => timeout = self.lacking,
+                Ok(false) => timeout = self.missing_value,
                 Err(error) => {
                     tracing::debug!(error = format!("{error:#}"), "waiting for a name server")
                 }
@@ -76,7 +77,9 @@ mod tests {
                 Err(anyhow::anyhow!("refused"))
             })
         };
-        Wait::after_attempts(attempts).poll(start, has_value).await
+        PropagationTimeouts::after_attempts(attempts)
+            .poll(start, has_value)
+            .await
     }
 
     #[tokio::test(start_paused = true)]

@@ -123,7 +123,7 @@ fn records(provider: Provider, resolver: Resolver) -> Records {
         provider: Arc::new(provider),
         resolver,
         published: Vec::new(),
-        wait: Wait::after_attempts(0),
+        timeouts: PropagationTimeouts::after_attempts(0),
     }
 }
 

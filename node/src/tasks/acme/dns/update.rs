@@ -19,7 +19,7 @@ use resolver::{
 };
 
 use super::{
-    Action, Txt,
+    Action, TxtRecord,
     lookup::{Source, code_name, encode_query, exchange, find_zone, read_answers},
 };
 
@@ -32,7 +32,11 @@ const TYPE_TSIG: [u8; 2] = [0, 250];
 /// The class ANY and the TTL 0 of a TSIG record.
 const CLASS_AND_TTL: [u8; 6] = [0, 255, 0, 0, 0, 0];
 /// The offset of the number of additional records in a message.
-const ADDITIONALS_AT: usize = 10;
+const ADDITIONAL_COUNT_OFFSET: usize = 10;
+/// The size of the id at the start of a message.
+const ID_BYTES: usize = 2;
+/// The last fields of a TSIG record: the error 0, and other data of the length 0.
+const NO_ERROR_OR_OTHER_DATA: [u8; 4] = [0; 4];
 
 /// A client for the primary server of a zone.
 pub(super) struct Updater {
@@ -49,7 +53,7 @@ impl Updater {
         [Source::Primary(self), Source::Resolver(&self.resolver)]
     }
 
-    pub(super) async fn send(&self, action: Action, txt: &Txt) -> anyhow::Result<()> {
+    pub(super) async fn send(&self, action: Action, txt: &TxtRecord) -> anyhow::Result<()> {
         let zone = match find_zone(&self.sources(), &txt.name).await {
             Some((zone, _)) => zone,
             // Most zones have two labels. If the guess is wrong, the server's error names the zone.
@@ -81,17 +85,19 @@ impl Updater {
 }
 
 /// Returns an unsigned update that adds or deletes one value (RFC 2136, sections 2.5.1 and 2.5.4).
-fn encode_update(action: Action, zone: &Name, txt: &Txt) -> anyhow::Result<Vec<u8>> {
+fn encode_update(action: Action, zone: &Name, txt: &TxtRecord) -> anyhow::Result<Vec<u8>> {
     let mut record = Record::from_rdata(
         txt.name.clone(),
         TTL_S,
         RData::TXT(TXT::new(vec![txt.value.clone()])),
     );
     if matches!(action, Action::Delete) {
+        // In an update, the class NONE means "delete this record".
         record.dns_class = DNSClass::NONE;
         record.ttl = 0;
     }
 
+    // An update has its zone in the question section, and its changes in the authority section.
     let mut message = Message::query();
     message.metadata.op_code = OpCode::Update;
     message
@@ -135,13 +141,13 @@ impl Key {
         let covered = [message, self.variables(&times).as_slice()].concat();
         let mac: Vec<u8> = hmac::sign(&self.secret, &covered).as_ref().to_vec();
 
-        // The original id follows the MAC. There is no error, and no other data.
+        // The data of the record (RFC 8945, section 4.2).
         let data: [&[u8]; 5] = [
             &self.algorithm,
             &times,
             &with_length(&mac)?,
-            &message[..2],
-            &[0; 4],
+            &message[..ID_BYTES],
+            &NO_ERROR_OR_OTHER_DATA,
         ];
         let parts: [&[u8]; 5] = [
             message,
@@ -151,13 +157,20 @@ impl Key {
             &with_length(&data.concat())?,
         ];
         let mut signed = parts.concat();
-        signed[ADDITIONALS_AT + 1] = 1;
+        // Set the low byte of the count: the TSIG record is the only additional record.
+        signed[ADDITIONAL_COUNT_OFFSET + 1] = 1;
         Ok((signed, mac))
     }
 
     /// Returns the fields that a MAC covers besides the message (RFC 8945, section 4.3.3).
     fn variables(&self, times: &[u8]) -> Vec<u8> {
-        let parts: [&[u8]; 5] = [&self.name, &CLASS_AND_TTL, &self.algorithm, times, &[0; 4]];
+        let parts: [&[u8]; 5] = [
+            &self.name,
+            &CLASS_AND_TTL,
+            &self.algorithm,
+            times,
+            &NO_ERROR_OR_OTHER_DATA,
+        ];
         parts.concat()
     }
 
@@ -178,10 +191,12 @@ impl Key {
         }
 
         let (offset, tsig) = signature.context("the response is not signed")?;
+        // Rebuild the message as it was signed: without the TSIG record, and with its original id.
         let mut unsigned = response[..offset].to_vec();
         let additionals = header.counts.additionals.saturating_sub(1);
-        unsigned[..2].copy_from_slice(&tsig.oid.to_be_bytes());
-        unsigned[ADDITIONALS_AT..ADDITIONALS_AT + 2].copy_from_slice(&additionals.to_be_bytes());
+        unsigned[..ID_BYTES].copy_from_slice(&tsig.oid.to_be_bytes());
+        unsigned[ADDITIONAL_COUNT_OFFSET..ADDITIONAL_COUNT_OFFSET + 2]
+            .copy_from_slice(&additionals.to_be_bytes());
 
         let variables = self.variables(&encode_times(tsig.time, tsig.fudge));
         let covered = [with_length(request_mac)?, unsigned, variables].concat();
@@ -214,6 +229,7 @@ fn read_response(response: &[u8]) -> anyhow::Result<(Header, Option<(usize, TSIG
 /// Encodes a name in lower case, without compression.
 fn encode_name(name: &str) -> anyhow::Result<Vec<u8>> {
     let mut encoded = Vec::new();
+    // The empty label of the root ends the name.
     for label in name.trim_end_matches('.').split('.').chain([""]) {
         encoded.push(u8::try_from(label.len())?);
         encoded.extend(label.bytes().map(|byte| byte.to_ascii_lowercase()));
@@ -226,6 +242,7 @@ fn encode_times(time_s: u64, fudge_s: u16) -> [u8; 8] {
     ((time_s << 16) | u64::from(fudge_s)).to_be_bytes()
 }
 
+/// Prefixes the bytes with their length in 16 bits.
 fn with_length(bytes: &[u8]) -> anyhow::Result<Vec<u8>> {
     Ok([u16::try_from(bytes.len())?.to_be_bytes().as_slice(), bytes].concat())
 }

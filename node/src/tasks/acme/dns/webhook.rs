@@ -6,7 +6,7 @@ use gateway_proxy::outside::{HttpClient, RequestOptions};
 use http::{HeaderValue, Request, header};
 use serde_json::json;
 
-use super::{Action, Txt};
+use super::{Action, TxtRecord};
 use crate::tasks::acme::relay::REQUEST_TIMEOUT;
 
 const OPTIONS: RequestOptions<'static> = RequestOptions {
@@ -41,7 +41,7 @@ impl Webhook {
 
     /// Errors have only the host and the status. The rest of the URL may contain a token, and the
     /// body of the response might repeat the secret.
-    pub(super) async fn send(&self, action: Action, txt: &Txt) -> anyhow::Result<()> {
+    pub(super) async fn send(&self, action: Action, txt: &TxtRecord) -> anyhow::Result<()> {
         let url = match action {
             Action::Add => format!("{}/present", self.url),
             Action::Delete => format!("{}/cleanup", self.url),
@@ -89,7 +89,7 @@ mod tests {
             proxy,
             ..Connector::default()
         });
-        let txt = Txt {
+        let txt = TxtRecord {
             name: Name::root(),
             value: String::new(),
         };

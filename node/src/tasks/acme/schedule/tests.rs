@@ -204,7 +204,7 @@ fn the_authority_can_advance_a_renewal_but_not_cause_a_loop() {
     assert!(world.start(JobKind::Order, NOW_S + 100).is_empty());
 
     world.change(OrderChange::Wait {
-        key: renewed.early_key,
+        key: renewed.early_order_wait_key,
         until_s: NOW_S + 1_000,
     });
     world.advise("a", Some(0));
