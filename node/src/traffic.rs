@@ -1,7 +1,7 @@
 //! The traffic statistics of this node: requests and errors by route, consumer and target. The
-//! gateway's workers count requests. The counts are aggregated into 10 s summaries in memory, and
-//! into minute, hour and day summaries on disk (docs/adr/0045). The node also stores the daily
-//! summaries of all other nodes.
+//! gateway's workers count requests. The counts are aggregated into 10 s summaries (*steps*) in
+//! memory, and into minute, hour and day summaries on disk (docs/adr/0045). The node also stores
+//! *copies* of the daily summaries of all other nodes.
 
 pub(crate) mod backup;
 mod copies;
@@ -69,6 +69,7 @@ pub(crate) struct Traffic {
     /// Readers hold this lock while they also read `current` and `store`, so that a step that moves
     /// between them is counted exactly once.
     steps: RwLock<RecentSteps>,
+    /// The recent responses of each route, with which the doctor and rollouts detect regressions.
     history: Mutex<History>,
     /// The summaries of earlier minutes.
     store: Store,
@@ -124,7 +125,7 @@ impl Traffic {
             readers: Arc::new(Semaphore::new(READERS_MAX)),
             clocks,
         };
-        traffic.share_disk();
+        traffic.update_disk_quota();
         Ok(Arc::new(traffic))
     }
 
@@ -147,7 +148,7 @@ impl Traffic {
     }
 
     /// Limits the local summaries to the disk space that the copies leave, and updates the metric.
-    fn share_disk(&self) {
+    fn update_disk_quota(&self) {
         let copies = self.copies.bytes();
         self.store
             .set_bytes_max(self.bytes_max.saturating_sub(copies));
@@ -167,13 +168,13 @@ impl Traffic {
 
             let newest = installed.borrow_and_update().revision;
             // Several revisions can be installed within one tick.
-            let first = revision.0.max(newest.0.saturating_sub(REVISIONS_MAX)) + 1;
+            let first_new = revision.0.max(newest.0.saturating_sub(REVISIONS_MAX)) + 1;
             revision = newest;
 
             // Catch panics, because the values come from clients. A panic loses some counts, and is
             // reported on drop.
             drop(panics::catch(|| {
-                self.count(received.ok().as_ref(), first..=newest.0, has_ended)
+                self.count(received.ok().as_ref(), first_new..=newest.0, has_ended)
             }));
 
             // All minutes before the current step are stored.
@@ -198,7 +199,7 @@ impl Traffic {
             self.store.remove_expired(now_s);
             self.copies.remove_expired(now_s);
         }
-        self.share_disk();
+        self.update_disk_quota();
     }
 
     /// Counts a batch and the revisions that were installed, and ends the step if it is due.
@@ -226,6 +227,7 @@ impl Traffic {
     /// Gives each route the baseline that it had before this process started.
     fn restore_history(&self) {
         let now_s = Timestamp::now().as_secs();
+        // Prefer the last 10 minutes. The last day only fills in routes that still lack a baseline.
         for length_s in [10 * MINUTE_S, DAY_S] {
             let parts = Parts {
                 consumers: true,
@@ -275,11 +277,11 @@ impl Traffic {
         let ends_minute = is_last || now_s / MINUTE_S != from_s / MINUTE_S;
         if ends_minute && let Some(minute) = steps.close_minute() {
             self.store.add_minute(&minute);
-            self.share_disk();
+            self.update_disk_quota();
         }
     }
 
-    /// Returns the responses of each route, for the judge.
+    /// Locks and returns the recent responses of each route.
     pub(crate) fn history(&self) -> MutexGuard<'_, History> {
         self.history.lock()
     }
@@ -313,7 +315,9 @@ impl Traffic {
         if needs_disk {
             self.store.read(length_max_s, times_s.clone(), parts, each);
         }
-        steps.read(times_s, !needs_disk, parts, each);
+        // Steps that are also on the disk must not count twice.
+        let with_stored = !needs_disk;
+        steps.read(times_s, with_stored, parts, each);
 
         let current = self.current.lock();
         let to_s = Timestamp::now().as_secs().max(current.from_s);

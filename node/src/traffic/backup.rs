@@ -47,6 +47,7 @@ pub(crate) struct Export {
     pub(crate) days: BTreeSet<u64>,
     /// The members that have not answered. Their newest requests may be missing.
     pub(crate) silent: BTreeSet<NodeId>,
+    /// The number of frames that were written.
     frames: u64,
 }
 
@@ -61,6 +62,7 @@ impl Export {
         }
     }
 
+    /// Appends a summary. Takes `self` by value, so that it can move to a blocking thread and back.
     fn add(mut self, day: Day, summary: &[u8]) -> io::Result<Self> {
         let numbers = [day.number, day.node.0, day.requests].map(u64::to_le_bytes);
         self.write_frame(&[numbers.as_flattened(), summary].concat())?;
@@ -116,19 +118,19 @@ pub(crate) async fn export(
     let me = member.identity.node_id;
     let local =
         traffic.run_blocking(move |traffic| [traffic.own_days(me), traffic.copies.days()].concat());
-    let mut lists = vec![(me, local.await?)];
+    let mut days_by_holder = vec![(me, local.await?)];
     let members = sharing.others(me);
-    let listed = join_all(members.iter().map(|id| list(&sharing, *id, wait_max))).await;
+    let listed = join_all(members.iter().map(|id| list_days(&sharing, *id, wait_max))).await;
     for (id, days) in members.into_iter().zip(listed) {
         match days {
-            Some(days) => lists.push((id, days)),
+            Some(days) => days_by_holder.push((id, days)),
             None => {
                 export.silent.insert(id);
             }
         }
     }
 
-    for replicas in group_replicas(lists) {
+    for replicas in group_replicas(days_by_holder) {
         export = add_best_replica(&sharing, export, replicas).await?;
     }
 
@@ -143,9 +145,9 @@ struct Replica {
 }
 
 /// Turns the list of each holder into the replicas of each node and day, the oldest day first.
-fn group_replicas(lists: Vec<(NodeId, Vec<Day>)>) -> Vec<Vec<Replica>> {
+fn group_replicas(days_by_holder: Vec<(NodeId, Vec<Day>)>) -> Vec<Vec<Replica>> {
     let mut groups = BTreeMap::<(u64, NodeId), Vec<Replica>>::new();
-    for (holder, days) in lists {
+    for (holder, days) in days_by_holder {
         for day in days {
             let replicas = groups.entry((day.number, day.node)).or_default();
             replicas.push(Replica { day, holder });
@@ -184,7 +186,7 @@ async fn add_best_replica(
 }
 
 /// Returns the days that a member stores, or `None` if it does not answer in time.
-async fn list(sharing: &Sharing<'_>, member: NodeId, wait_max: Duration) -> Option<Vec<Day>> {
+async fn list_days(sharing: &Sharing<'_>, member: NodeId, wait_max: Duration) -> Option<Vec<Day>> {
     let timeout = HAND_OVER_TIMEOUT.min(wait_max);
     let asking = sharing.ask(member, ListDays);
     tokio::time::timeout(timeout, asking).await.ok()?.ok()
@@ -236,7 +238,7 @@ impl Days {
 
     /// Stores the summaries in the data directory `data`, as copies from former members. The nodes
     /// of a restored cluster have new ids, so no request counts twice. `members` lists the
-    /// old cluster. A member that did not answer gets a gap.
+    /// old cluster. For a member that did not answer, a gap marks its missing counts.
     ///
     /// # Errors
     /// The error of the operating system.
@@ -271,6 +273,7 @@ fn read_frames(
         .take(MAGIC.len() as u64)
         .read_to_end(&mut start)?;
     if start != MAGIC {
+        // The backup has no statistics. Put back the bytes that were read.
         return Ok(Box::new(Cursor::new(start).chain(input)));
     }
 
@@ -301,17 +304,17 @@ fn read_frame(input: &mut impl Read, number: u64) -> anyhow::Result<Option<Frame
         return Ok(None);
     }
 
-    let time = read_number(&mut payload)?;
+    let day_or_time = read_number(&mut payload)?;
     let node = NodeId(read_number(&mut payload)?);
     if payload.is_empty() {
         return Ok(Some(Frame::Silent {
             id: node,
-            time_s: time,
+            time_s: day_or_time,
         }));
     }
 
     let day = Day {
-        number: time,
+        number: day_or_time,
         node,
         requests: read_number(&mut payload)?,
     };

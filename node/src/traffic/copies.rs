@@ -76,6 +76,7 @@ struct Index {
 }
 
 impl Index {
+    /// True if there is room for this day, or if it has more requests than the stored copy.
     fn lacks(&self, day: Day) -> bool {
         if day.number < self.first_number {
             return false;
@@ -198,6 +199,7 @@ impl Copies {
             let removed = oldest.remove();
             self.remove_file(removed.day);
             bytes -= removed.bytes;
+            // Keep the day from being fetched again.
             index.first_number = index.first_number.max(removed.day.number.saturating_add(1));
         }
     }

@@ -1,4 +1,5 @@
-//! Prepares the copies of a node that is no longer a member (docs/adr/0063).
+//! Prepares the daily traffic summaries of a node that is no longer a member. They are stored as
+//! *copies*, like the summaries of other members (docs/adr/0063).
 
 use std::{io, path::Path};
 
@@ -36,13 +37,13 @@ pub(crate) fn copy_own_days(folder: &Path, id: NodeId, name: &str) -> anyhow::Re
 /// Days without a copy get an empty one. The gap is thus replicated and backed up like any day.
 pub(super) fn record_gap(copies: &Copies, id: NodeId, node: &Node, end_s: u64) -> io::Result<()> {
     let joined_s = node.joined_at_ms / 1_000;
-    let last = end_s / DAY_S;
+    let last_day = end_s / DAY_S;
     let newest = copies.days().into_iter().rfind(|day| day.node == id);
-    let first = newest
+    let first_day = newest
         .map_or(joined_s / DAY_S, |day| day.number)
-        .clamp(last.saturating_sub(DAYS_MAX), last);
+        .clamp(last_day.saturating_sub(DAYS_MAX), last_day);
 
-    for number in first..=last {
+    for number in first_day..=last_day {
         let stored = newest
             .filter(|day| day.number == number)
             .and_then(|day| copies.load(day))
@@ -51,6 +52,7 @@ pub(super) fn record_gap(copies: &Copies, id: NodeId, node: &Node, end_s: u64) -
         let mut summary = stored.unwrap_or_else(|| {
             Counts::default().summary(Timestamp::range_from_secs(from_s..from_s), DAY_PARTS)
         });
+        // Extend the summary to the end of the day, or on the last day to the end of the gap.
         summary.to_s = summary.to_s.max((from_s + DAY_S).min(end_s + 1));
         summary.node_name.clone_from(&node.name);
         summary.has_gap = true;

@@ -200,7 +200,7 @@ impl Steps {
     }
 }
 
-/// Encoded summaries.
+/// The answer to a [`TrafficQuestion`]: encoded summaries in Base64.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct TrafficAnswer {
     /// In the order of [`TrafficQuestion::sums`]. `None` if the node has no statistics for a range.
@@ -244,7 +244,7 @@ impl Traffic {
         } = answers;
         let mut by_node = BTreeMap::new();
         for (id, answer) in answers {
-            match receive(&answer) {
+            match decode_answer(&answer) {
                 Some(received) => {
                     by_node.insert(id, received);
                 }
@@ -259,10 +259,11 @@ impl Traffic {
             .collect();
         absent.retain(|id| !by_node.contains_key(id));
 
+        // The copies share one size limit. Nodes beyond it are only marked as incomplete.
         let mut bytes = 0;
         for id in absent {
             let received = if bytes < UNPACKED_BYTES_MAX {
-                self.answer_for(id, question)
+                self.answer_from_copies(id, question)
             } else {
                 Received {
                     is_partial: true,
@@ -280,7 +281,7 @@ impl Traffic {
     }
 
     /// Answers a query for another node from the copies of its daily summaries. Blocks on file I/O.
-    fn answer_for(&self, node: NodeId, question: &TrafficQuestion) -> Received {
+    fn answer_from_copies(&self, node: NodeId, question: &TrafficQuestion) -> Received {
         let mut received = Received::default();
         for span in &question.sums {
             let mut counts = Counts::default();
@@ -294,13 +295,15 @@ impl Traffic {
                         first_s.get_or_insert(day.from_s);
                         counts.add(day);
                     }
+                    // Daily summaries have no samples, so a query for those is always incomplete.
                     is_partial |= !is_counted || span.parts.sampled || day.has_gap;
                     if !day.node_name.is_empty() {
                         received.name.clone_from(&day.node_name);
                     }
                 });
 
-            received.is_partial |= is_partial && received.sums.is_empty();
+            let is_first_span = received.sums.is_empty();
+            received.is_partial |= is_partial && is_first_span;
             let sum = first_s.map(|from_s| {
                 let period = Timestamp::range_from_secs(from_s..span.times_s.end);
                 counts.summary(period, span.parts)
@@ -319,7 +322,7 @@ impl Traffic {
 }
 
 /// True if a daily summary lies within `times_s`. Today's summary ends at the current time of
-/// another node's clock.
+/// another node's clock, so the end has a tolerance of one minute.
 fn is_within(day: &Summary, times_s: &Range<u64>) -> bool {
     times_s.start <= day.from_s && day.to_s <= times_s.end.saturating_add(MINUTE_S)
 }
@@ -357,7 +360,7 @@ pub(crate) async fn ask(
         .ask_except(&question, question.time_limit(), silent)
         .await;
 
-    let all = answers
+    let all_members = answers
         .answers
         .keys()
         .chain(&answers.silent)
@@ -368,7 +371,7 @@ pub(crate) async fn ask(
         .await;
     completed.unwrap_or_else(|_| Answers {
         answers: BTreeMap::new(),
-        silent: all,
+        silent: all_members,
     })
 }
 
@@ -404,8 +407,8 @@ pub(crate) fn add_up(answers: &BTreeMap<NodeId, Received>, index: usize) -> Coun
     counts
 }
 
-/// Returns `None` if the answer is invalid or too large.
-fn receive(answer: &TrafficAnswer) -> Option<Received> {
+/// Decodes an answer. Returns `None` if it is invalid or too large.
+fn decode_answer(answer: &TrafficAnswer) -> Option<Received> {
     if answer.sums.len() > SUMS_MAX {
         return None;
     }
@@ -432,8 +435,8 @@ fn receive(answer: &TrafficAnswer) -> Option<Received> {
     Some(received)
 }
 
-/// Returns the earliest known installation time of each revision of the last 60 days, and the
-/// members that did not answer.
+/// Returns the earliest known installation time (Unix seconds) by revision for the last 60 days,
+/// and the members that did not answer.
 pub(crate) async fn installed_at(
     traffic: &Arc<Traffic>,
     member: &Member,
@@ -486,7 +489,7 @@ mod tests {
             )
         };
         let answer = |span: Span| {
-            let received = traffic.answer_for(
+            let received = traffic.answer_from_copies(
                 node,
                 &TrafficQuestion {
                     sums: vec![span],
@@ -520,7 +523,7 @@ mod tests {
             steps: vec![megabyte.clone(); steps],
         };
         assert!(megabyte.len() < 40_000, "{}", megabyte.len());
-        assert!(receive(&answer(2)).is_some() && receive(&answer(400)).is_none());
+        assert!(decode_answer(&answer(2)).is_some() && decode_answer(&answer(400)).is_none());
     }
 
     #[test]

@@ -82,8 +82,8 @@ impl Traffic {
             .collect()
     }
 
-    /// Returns the encoded summary of a day of this node, which has the id `me` and this name, or
-    /// of a copy.
+    /// Returns the encoded summary of a day: from this node's statistics if the day belongs to
+    /// `me`, and otherwise from the copies. `name` is the name of this node.
     pub(super) fn load_day(&self, me: NodeId, name: &str, day: Day) -> Option<Vec<u8>> {
         if day.node != me {
             return self.copies.load(day);
@@ -93,8 +93,8 @@ impl Traffic {
         Some(summary.encode())
     }
 
-    fn requests_on(&self, number: u64) -> u64 {
-        self.own_day(number, Parts::default())
+    fn requests_on(&self, day_number: u64) -> u64 {
+        self.own_day(day_number, Parts::default())
             .map_or(0, |day| day.requests())
     }
 
@@ -102,8 +102,8 @@ impl Traffic {
         self.requests_on(Timestamp::now().as_secs() / DAY_S)
     }
 
-    fn own_day(&self, number: u64, parts: Parts) -> Option<Summary> {
-        let start_s = number.checked_mul(DAY_S)?;
+    fn own_day(&self, day_number: u64, parts: Parts) -> Option<Summary> {
+        let start_s = day_number.checked_mul(DAY_S)?;
         let end_s = start_s.checked_add(DAY_S)?;
         let (counts, from_s) = self.sum(&(start_s..end_s), parts);
 
@@ -119,7 +119,7 @@ impl Traffic {
             .map_err(io::Error::other)?
             .requests();
         self.copies.store(Day { requests, ..day }, encoded)?;
-        self.share_disk();
+        self.update_disk_quota();
         Ok(())
     }
 }
@@ -177,8 +177,10 @@ impl<'a> Sharing<'a> {
     async fn copy_from(&self, id: NodeId) -> anyhow::Result<()> {
         let mut days = self.ask(id, ListDays).await?;
         // Only accept a member's own summaries and the summaries of former members.
-        let members = self.others(id);
-        days.retain(|day| day.node != self.member.identity.node_id && !members.contains(&day.node));
+        let third_parties = self.others(id);
+        days.retain(|day| {
+            day.node != self.member.identity.node_id && !third_parties.contains(&day.node)
+        });
         days.sort_unstable();
 
         while let Some(day) = days.pop() {
@@ -308,7 +310,9 @@ pub(crate) async fn hand_over_before_stop(traffic: &Arc<Traffic>, member: &Membe
         HAND_OVER_TIMEOUT,
         traffic.run_blocking(Traffic::requests_today),
     );
-    if let Ok(Ok(1..)) = counting.await {
+    if let Ok(Ok(requests)) = counting.await
+        && requests > 0
+    {
         Sharing::new(traffic, member)
             .hand_over(member.identity.node_id)
             .await;

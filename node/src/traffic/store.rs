@@ -1,4 +1,5 @@
-//! The summaries on the disk: one for each minute, hour and day.
+//! The traffic summaries on the disk, in three series: minutes, hours and days. When an hour or a
+//! day has ended, it is *closed*: its summary is added up from the next shorter series.
 
 use std::{ops::Range, path::Path, sync::Arc, time::Duration};
 
@@ -155,10 +156,11 @@ impl Store {
     fn close_ended(&self, series: usize, periods_max: u64, now_s: u64) {
         let length_s = LENGTHS_S[series];
         let end_s = now_s / length_s * length_s;
+        // Walk back from the last complete period, until one has a summary.
         let open: Vec<Range<u64>> = (1..=periods_max)
             .map_while(|back| end_s.checked_sub(back * length_s))
             .map(|from_s| from_s..from_s + length_s)
-            .take_while(|period| !self.has(series, period.clone()))
+            .take_while(|period| !self.has_summary(series, period.clone()))
             .collect();
         for period in open.into_iter().rev() {
             self.close(series, period);
@@ -169,8 +171,9 @@ impl Store {
     fn close(&self, series: usize, times_s: Range<u64>) {
         let mut counts = Counts::default();
         let mut from_s = None;
+        let shorter_series = series - 1;
         self.read_series(
-            series - 1,
+            shorter_series,
             times_s.clone(),
             Parts::ALL,
             &mut |_, summary| {
@@ -192,7 +195,7 @@ impl Store {
         }
     }
 
-    fn has(&self, series: usize, times_s: Range<u64>) -> bool {
+    fn has_summary(&self, series: usize, times_s: Range<u64>) -> bool {
         let mut has_record = false;
         self.read_records(series, times_s, &mut |_, _| has_record = true);
         has_record
@@ -244,14 +247,16 @@ impl Store {
         parts: Parts,
         each: &mut dyn FnMut(&Summary),
     ) {
+        // Daily summaries have no samples.
         let length_max_s = if parts.sampled {
             length_max_s.min(HOUR_S)
         } else {
             length_max_s
         };
 
-        let whole = times_s.start / MINUTE_S * MINUTE_S..times_s.end;
-        let mut gaps = vec![whole];
+        // Cover the range with days, then the remaining gaps with hours, and the rest with minutes.
+        let full_range = times_s.start / MINUTE_S * MINUTE_S..times_s.end;
+        let mut gaps = vec![full_range];
         for series in [DAYS, HOURS, MINUTES] {
             if LENGTHS_S[series] > length_max_s {
                 continue;
