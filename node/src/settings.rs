@@ -36,7 +36,8 @@ use crate::{
 /// The default of the `log` setting. openraft warns about every failed call, many times a second
 /// while a member is down, and `raft_inner` logs a normal stop as an error. The `raft` crate
 /// reports the relevant events once.
-const LOG: &str = "info,openraft=error,openraft::raft::raft_inner=off,chitchat=warn,sled=warn";
+const DEFAULT_LOG_FILTER: &str =
+    "info,openraft=error,openraft::raft::raft_inner=off,chitchat=warn,sled=warn";
 
 model::declare_settings! {
     /// The checked settings of this process.
@@ -116,7 +117,7 @@ model::declare_settings! {
         /// What to log: `info`, or `info,raft=debug`. Lines with the target `audit` say who changed
         /// what. The library `h2` logs only if it is named [default: `info`, with `openraft` at
         /// `error`, `chitchat` and `sled` at `warn`]
-        pub(crate) log: String = setting(Logs, values::log_filter(), LOG),
+        pub(crate) log: String = setting(Logs, values::log_filter(), DEFAULT_LOG_FILTER),
         /// Format of the log and the access log: `text` or `json`. The log goes to stderr
         pub(crate) log_json: bool =
             setting(Logs, one_of("LOG_FORMAT", &[("text", false), ("json", true)]), "text")
@@ -252,6 +253,7 @@ impl Settings {
             reader.reject("backup_every", "must be at least 1s");
         }
 
+        // Look at the raw input, so that an invalid key is not also reported as missing.
         let has_keys = reader
             .input
             .get("backup_encrypt_to")
@@ -289,6 +291,7 @@ impl Settings {
             return Some(self.peer);
         }
 
+        // Use the local address that routes to a node in `join`. Host names are skipped.
         let ip = self
             .join
             .iter()
@@ -316,7 +319,7 @@ pub(crate) fn address_towards(remote: SocketAddr) -> Option<IpAddr> {
     };
     let socket = UdpSocket::bind((any, 0)).ok()?;
     socket.connect(remote).ok()?;
-    socket.local_addr().ok().map(|own| own.ip())
+    socket.local_addr().ok().map(|local| local.ip())
 }
 
 fn host_name() -> String {

@@ -1,4 +1,7 @@
 //! Creates and checks admin tokens, join tokens and API keys.
+//!
+//! An admin token is `gwa1.ID.SECRET.CHECKSUM`, and a join token is `gwj1.CA.ID.SECRET.CHECKSUM`.
+//! The parts after the prefix are hexadecimal.
 
 use std::collections::BTreeSet;
 
@@ -9,8 +12,8 @@ use model::{
     cluster::{AdminToken, Cluster, GossipKey, JoinToken, Role, Secret},
 };
 
-const ADMIN: &str = "gwa1";
-const JOIN: &str = "gwj1";
+const ADMIN_PREFIX: &str = "gwa1";
+const JOIN_PREFIX: &str = "gwj1";
 /// The longest token that is checked, in bytes.
 const TOKEN_BYTES_MAX: usize = 512;
 /// Random bytes of a token's id.
@@ -67,7 +70,7 @@ impl Admin {
     /// # Errors
     /// Fails if the text is not an admin token, or is mistyped.
     pub fn parse(text: &str) -> Result<Self, BadToken> {
-        match split(text, "admin", ADMIN)?[..] {
+        match split(text, "admin", ADMIN_PREFIX)?[..] {
             [id, secret] => Ok(Self {
                 id: id.to_owned(),
                 secret: secret.to_owned(),
@@ -78,7 +81,7 @@ impl Admin {
 
     /// The text of the token, which is shown only once.
     pub fn text(&self) -> String {
-        seal(format!("{ADMIN}.{}.{}", self.id, self.secret))
+        append_checksum(format!("{ADMIN_PREFIX}.{}.{}", self.id, self.secret))
     }
 
     /// The part of the token that is stored.
@@ -108,7 +111,7 @@ impl Join {
     /// # Errors
     /// Fails if the text is not a join token, or is mistyped.
     pub fn parse(text: &str) -> Result<Self, BadToken> {
-        match split(text, "join", JOIN)?[..] {
+        match split(text, "join", JOIN_PREFIX)?[..] {
             [ca, id, secret] => Ok(Self {
                 ca_sha256: hex::decode(ca)
                     .and_then(|ca| ca.try_into().ok())
@@ -122,8 +125,8 @@ impl Join {
 
     /// The text of the token, which is shown only once.
     pub fn text(&self) -> String {
-        seal(format!(
-            "{JOIN}.{}.{}.{}",
+        append_checksum(format!(
+            "{JOIN_PREFIX}.{}.{}.{}",
             hex::encode(&self.ca_sha256),
             self.id,
             self.secret
@@ -177,6 +180,7 @@ impl JoinSecret {
 
     /// The join token for the cluster with this CA. It is not valid for other clusters.
     pub(crate) fn token(&self, ca_sha256: [u8; 32]) -> Join {
+        // Each byte is two hexadecimal digits.
         let part = |purpose, bytes: usize| self.derive(purpose, &ca_sha256)[..2 * bytes].to_owned();
         Join {
             ca_sha256,
@@ -230,7 +234,8 @@ pub(crate) fn object_id(letter: char) -> Name {
         .expect("letters and digits are a valid name")
 }
 
-/// The digest of an API key with this pepper. It is stored instead of the key.
+/// The digest of an API key, keyed with the cluster's secret `pepper`. It is stored instead of the
+/// key.
 pub(crate) fn key_digest(pepper: &[u8; 32], credential: &str) -> [u8; 32] {
     let key = hmac::Key::new(hmac::HMAC_SHA256, pepper);
     hmac::sign(&key, credential.as_bytes())
@@ -270,7 +275,7 @@ pub(crate) fn sha256_hex(bytes: &[u8]) -> String {
 }
 
 /// Appends the checksum, which detects a mistyped token.
-fn seal(text: String) -> String {
+fn append_checksum(text: String) -> String {
     let sum = crc32fast::hash(text.as_bytes());
     format!("{text}.{sum:08x}")
 }
@@ -287,9 +292,11 @@ fn split<'t>(
         .and_then(|rest| rest.strip_prefix('.'))
         .ok_or(BadToken::Prefix { sort, prefix })?;
 
-    let (parts, sum) = rest.rsplit_once('.').ok_or(BadToken::Checksum)?;
-    let sealed = &text[..text.len() - sum.len() - 1];
-    if text.len() > TOKEN_BYTES_MAX || sum != format!("{:08x}", crc32fast::hash(sealed.as_bytes()))
+    let (parts, checksum) = rest.rsplit_once('.').ok_or(BadToken::Checksum)?;
+    // The checksum covers everything before its dot, including the prefix.
+    let covered = &text[..text.len() - checksum.len() - 1];
+    if text.len() > TOKEN_BYTES_MAX
+        || checksum != format!("{:08x}", crc32fast::hash(covered.as_bytes()))
     {
         return Err(BadToken::Checksum);
     }

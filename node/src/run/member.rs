@@ -182,8 +182,8 @@ impl Runner {
         }
     }
 
-    /// Starts the tasks that restart after a panic. They read the config, and one config must not
-    /// crash all nodes, or each new leader.
+    /// Starts the tasks that restart after a panic. They read the config, so a config that triggers
+    /// a bug would otherwise crash all nodes, or each new leader.
     fn spawn_restarted_tasks(&self, member: &Arc<Member>) {
         let tasks = &self.node.tasks;
         tasks.spawn(restarted(member, certificates::watch));
@@ -293,16 +293,16 @@ async fn start_member(
     }
 
     let limits = counters.view();
-    let roles = consensus.clone();
-    counters.begin(move || Roles::read(&roles));
+    let consensus_for_roles = consensus.clone();
+    counters.begin(move || Roles::read(&consensus_for_roles));
 
-    let members = consensus.clone();
-    let parts = gossip::GossipParts {
+    let consensus_for_log = consensus.clone();
+    let gossip_parts = gossip::GossipParts {
         node_id: identity.node_id,
         cluster_id: &identity.cluster_id,
         boot: boot.clone(),
         ask: member::ask(&consensus, &boot),
-        removed_senders: RemovedSenderLog::new(move |node| members.is_gone(node)),
+        removed_senders: RemovedSenderLog::new(move |id| consensus_for_log.is_gone(id)),
         socket: udp,
         cluster,
         facts,
@@ -312,7 +312,7 @@ async fn start_member(
             floating: node.floating.clone(),
         },
     };
-    let starting = Gossip::start(parts, &node.registry);
+    let starting = Gossip::start(gossip_parts, &node.registry);
     // Boxed, because the future is large.
     let gossip = Box::pin(starting).await.context("start gossip")?;
     tracing::info!(address = %gossip.address(), "gossiping");
@@ -378,7 +378,7 @@ fn serve_peer_port(
 }
 
 /// Keeps the node's entry in the list of members up to date until the node drains. Sends the reason
-/// to `failed` once the member has failed permanently, or has a duplicate.
+/// to `failed` once the member has failed permanently, or another process uses its identity.
 async fn keep_listed(node: Arc<Node>, member: Arc<Member>, failed: watch::Sender<Option<String>>) {
     let listing = Listing {
         member: member.clone(),
@@ -399,8 +399,9 @@ async fn expire_leases(node: Arc<Node>, member: Arc<Member>) {
 /// Ends the drains of addresses that have left their upstream.
 async fn expire_drains(node: Arc<Node>, member: Arc<Member>) {
     let is_missing = |upstream: &model::Name, address: &str| {
-        node.with_gateway(|gateway| gateway.find_targets(Some(upstream), Some(address)).targets)
-            == Ok(0)
+        let count = node
+            .with_gateway(|gateway| gateway.find_targets(Some(upstream), Some(address)).targets);
+        count == Ok(0)
     };
     drains::expire(&member, is_missing).await;
 }

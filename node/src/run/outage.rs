@@ -34,6 +34,7 @@ pub(super) async fn serve_last_config(
     identity: &NodeIdentity,
     error: &raft::Error,
 ) -> anyhow::Result<ControlFlow<()>> {
+    // Without a config, the original error of the disk is the one that the operator must see.
     let config = Storage::last_config(data).map_err(|_| error.clone())?;
     let revision = config.revision;
     tracing::error!(
@@ -43,7 +44,8 @@ pub(super) async fn serve_last_config(
          the other members when the disk has space again"
     );
 
-    let (_config, configs) = watch::channel(Arc::new(config));
+    // The config never changes here. The sender only keeps the channel open.
+    let (_config_sender, configs) = watch::channel(Arc::new(config));
     let mut proxy = settings.data_plane(data, &descriptors);
     proxy.source_answers = sources::load(data);
     let gateway = Gateway::start(

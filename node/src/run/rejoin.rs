@@ -51,10 +51,12 @@ pub(super) enum MemberOrigin {
 }
 
 impl Runner {
-    /// Stops the node for a restart once the cluster has evicted it. A node that an admin has
-    /// removed keeps running, so that the removal does not undo itself. The exception is a node
-    /// that has resumed from its disk, and learns of the removal before a quorum has confirmed its
-    /// config.
+    /// Stops the node for a restart once the cluster has evicted it, that is, removed it without an
+    /// admin's request.
+    ///
+    /// A node that an admin has removed does not rejoin, because that would undo the removal. The
+    /// exception is a node that was removed while it was off: it has resumed from its disk, and
+    /// learns of the removal before a quorum has confirmed its config.
     pub(super) async fn rejoin_if_removed(&self, origin: MemberOrigin) {
         let Some(member) = self.node.member.get() else {
             return;
@@ -132,8 +134,8 @@ pub(super) fn restart_if_removed(data: &Path) -> anyhow::Result<()> {
     }
     base::stderr::flush();
 
-    // After an upgrade has replaced the file, only the link leads to the running binary. The path
-    // comes first, because the link changes the name of the process to `exe`.
+    // After an upgrade has replaced the file, only `/proc/self/exe` leads to the running binary. It
+    // is only the fallback, because it changes the name of the process to `exe`.
     let binary = env::current_exe()
         .ok()
         .filter(|path| path.exists())
@@ -182,8 +184,9 @@ pub(super) fn set_old_data_aside(data: &DataDir, name: &str) -> anyhow::Result<(
     Ok(())
 }
 
-/// Keeps only the copies of daily statistics, and adds the days of the removed member to them. Its
-/// own summaries would count a second time, for the new id.
+/// Moves the traffic statistics aside, except for the copies of other members' days. The days of
+/// the removed member become such copies. If they stayed the node's own, they would be counted a
+/// second time under its new id.
 fn set_statistics_aside(data: &Path, old: &Path, id: NodeId, name: &str) -> io::Result<()> {
     let folder = data.join(traffic::FOLDER);
     let old = old.join(traffic::FOLDER);

@@ -1,4 +1,5 @@
-//! Moves a running member to the cluster that was restored from its own (docs/adr/0143).
+//! Moves a running member to a cluster that was restored from a backup of its current cluster
+//! (docs/adr/0143). The restored cluster has the same id, and a higher *epoch*.
 //!
 //! The node stores the join token and restarts itself. At that start, it sets its data aside, and
 //! joins.
@@ -53,27 +54,28 @@ impl Runner {
         token: &str,
         advertise: Option<String>,
     ) -> Result<bool, Error> {
-        let own = &member.identity;
+        let current = &member.identity;
         let data = &self.node.data;
-        let listed = listed_address(&member.consensus.cluster().borrow(), own);
+        let listed = listed_address(&member.consensus.cluster().borrow(), current);
         let Some(advertise) = advertise.or(listed) else {
             return Ok(false);
         };
 
         let info = self.node.info(advertise.clone());
-        let restored = match join::dry_run(address, token, &info, own).await {
+        let restored = match join::dry_run(address, token, &info, current).await {
             Ok(reply) => reply,
             Err(error) if !member.consensus.status().quorum => return Err(error),
             Err(error) if is_node_rejected(&error) => return Err(error),
             // For example a repeated join, whose token has expired.
             Err(_) => return Ok(false),
         };
-        if restored.cluster_id != own.cluster_id || restored.epoch <= own.epoch {
+        if restored.cluster_id != current.cluster_id || restored.epoch <= current.epoch {
             return Ok(false);
         }
 
         let revision = member.consensus.config().borrow().revision;
-        if restored.epoch - own.epoch > 1 || revision.0 > restored.restored_revision {
+        let has_skipped_epoch = restored.epoch - current.epoch > 1;
+        if has_skipped_epoch || revision.0 > restored.restored_revision {
             let reason = format!(
                 "the restored cluster may lack changes of this node: epoch {} was restored from \
                  revision {}, and this node has revision {revision} of epoch {}. Save them with \
@@ -81,7 +83,7 @@ impl Runner {
                  away, start it and join again",
                 restored.epoch,
                 restored.restored_revision,
-                own.epoch,
+                current.epoch,
                 data.path().display()
             );
             return Err(Error::refused(Code::Conflict, reason));
@@ -93,7 +95,7 @@ impl Runner {
             advertise,
         };
         identity::write_file(data, MOVE_FILE, &pending)?;
-        identity::write_file(data, rejoin::MARKER_FILE, &own.node_id)?;
+        identity::write_file(data, rejoin::MARKER_FILE, &current.node_id)?;
         self.fail("this node restarts, and joins the restored cluster".to_owned());
         Ok(true)
     }

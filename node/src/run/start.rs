@@ -239,6 +239,7 @@ async fn assemble(
     };
     *runner.member_parts.lock().await = Some(parts);
 
+    // Forward only the revision of each installation to `Node::installed`.
     node.tasks.spawn(async move {
         while installations.changed().await.is_ok() {
             installed_sender.send_replace(installations.borrow_and_update().revision);
@@ -306,7 +307,8 @@ impl Runner {
             return Ok(());
         };
         let resumed = self.resume(identity).await;
-        // A failed start is no crash. But the next start must still report an earlier one.
+        // Remove the socket after a failed start, so that the next start reports no crash. Keep it
+        // if there was an earlier crash, which is still unreported.
         if resumed.is_err() && !has_crashed {
             let _ = std::fs::remove_file(socket_path);
         }

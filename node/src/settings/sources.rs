@@ -16,13 +16,13 @@ const ACME_PROXY_ERROR: &str = "was replaced: write http_proxy instead";
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// A setting with its names on the command line and in the environment.
-struct Declared {
+struct DeclaredSetting {
     setting: Declaration,
     flag: String,
     variable: String,
 }
 
-impl Declared {
+impl DeclaredSetting {
     fn new(setting: Declaration) -> Self {
         Self {
             flag: setting.name.replace('_', "-"),
@@ -52,11 +52,16 @@ impl Declared {
 }
 
 /// All settings, in the order of `--help`.
-static DECLARED: LazyLock<Vec<Declared>> = LazyLock::new(|| {
+static DECLARED: LazyLock<Vec<DeclaredSetting>> = LazyLock::new(|| {
+    // Reading an empty input collects the declarations as a side effect.
     let mut reader = Reader::default();
     Settings::read(&mut reader);
     reader.declarations.sort_by_key(|setting| setting.heading);
-    reader.declarations.into_iter().map(Declared::new).collect()
+    reader
+        .declarations
+        .into_iter()
+        .map(DeclaredSetting::new)
+        .collect()
 });
 
 /// The settings that the user has set, before they are checked.
@@ -177,7 +182,7 @@ impl clap::Args for RawSettings {
             .hide(true);
         command
             .arg(replaced)
-            .args(DECLARED.iter().map(Declared::to_arg))
+            .args(DECLARED.iter().map(DeclaredSetting::to_arg))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -188,7 +193,7 @@ impl clap::Args for RawSettings {
 impl clap::FromArgMatches for RawSettings {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let mut raw = Self::default();
-        for Declared { setting, .. } in &*DECLARED {
+        for DeclaredSetting { setting, .. } in &*DECLARED {
             if let Some(values) = matches.get_many::<String>(setting.name) {
                 raw.input.insert(setting.name, values.cloned().collect());
             }

@@ -29,12 +29,14 @@ pub(crate) async fn publish(
         let history = history_if_leader(&member.consensus).unwrap_or_default();
         let positions = history.delivered();
         // Forgetting a sink is no progress, so it wakes no receiver.
-        delivered.send_if_modified(|own| {
-            own.retain(|name, _| positions.contains_key(name));
+        delivered.send_if_modified(|local_positions| {
+            local_positions.retain(|name, _| positions.contains_key(name));
             false
         });
 
+        // The position of the slowest sink. Without sinks, no record is waiting.
         let oldest = positions.values().min().copied().unwrap_or(u64::MAX);
+        // The history yields the newest event first.
         let waiting = || {
             history
                 .events()
@@ -84,7 +86,7 @@ pub(crate) async fn commit(
     let has_progress = history
         .delivered()
         .iter()
-        .any(|(name, committed)| sinks.get(name).is_some_and(|own| own > committed));
+        .any(|(name, committed)| sinks.get(name).is_some_and(|position| position > committed));
     if !has_progress {
         return Ok(());
     }
@@ -98,7 +100,8 @@ pub(crate) async fn commit(
     Ok(())
 }
 
-/// A leader without a quorum counts too: it must still export the records that are committed.
+/// Returns the history on the leader. A leader without a quorum counts too: it must still export
+/// the records that are committed.
 fn history_if_leader(consensus: &Consensus) -> Option<History> {
     (consensus.status().role == Role::Leader).then(|| consensus.past().history)
 }

@@ -72,6 +72,7 @@ impl Expiry {
 /// changed.
 #[derive(Default)]
 pub(crate) struct Expiries {
+    /// The certificates from which `entries` was built. Any change gives them a new pointer.
     parsed: Objects<Certificate>,
     entries: Vec<Expiry>,
 }

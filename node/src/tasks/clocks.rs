@@ -1,4 +1,7 @@
-//! Reads the voters' clocks, and keeps the time of this process with most of them.
+//! Reads the voters' clocks, and keeps the time of this process in line with the majority.
+//!
+//! The process has its own time, which advances with the monotonic clock. It follows a jump of the
+//! system clock only after a comparison with the other clocks.
 
 use std::{
     collections::BTreeSet,
@@ -73,7 +76,7 @@ pub(crate) async fn keep_time(member: Arc<Member>, clocks: watch::Sender<Clocks>
         };
         let suspended_before = std::mem::replace(&mut suspended, suspended_time());
         if step_ms != 0 {
-            step(step_ms, suspended.saturating_sub(suspended_before), limiter);
+            step_clock(step_ms, suspended.saturating_sub(suspended_before), limiter);
         }
         if step_ms.unsigned_abs() > TOLERANCE_MS {
             tracing::warn!(
@@ -117,6 +120,7 @@ async fn read_clocks(member: &Member) -> Readings {
         let answered_ms = Timestamp::now().as_millis();
         // If this process was paused, the answer is older than the timeout allows.
         let is_fresh = answered_ms.saturating_sub(asked_ms) <= clock::millis(ANSWER_TIMEOUT);
+        // Assume that the other node has read its clock halfway through the round trip.
         is_fresh.then(|| (node, difference_ms(answer, asked_ms.midpoint(answered_ms))))
     };
     let answers = join_all(members.iter().copied().map(read)).await;
@@ -165,9 +169,9 @@ fn system_clock_ahead_ms() -> i64 {
     if best.system > best.process { ms } else { -ms }
 }
 
-/// Moves the time of this process forward by this many milliseconds.
-/// `suspended` is the part of the step that has really passed.
-fn step(ms: i64, suspended: Duration, limiter: &Limiter) {
+/// Moves the time of this process by `ms` milliseconds, backward if negative. `suspended` is the
+/// part of the step that has really passed, while the machine was suspended.
+fn step_clock(ms: i64, suspended: Duration, limiter: &Limiter) {
     let from = Timestamp::now();
     let length = Duration::from_millis(ms.unsigned_abs());
     let to = if ms > 0 { from + length } else { from - length };

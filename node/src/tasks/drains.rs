@@ -1,5 +1,5 @@
-//! Ends the drains of addresses that have left their upstream, because a new server may get such an
-//! address later.
+//! A drain keeps new requests away from an address of an upstream. This task ends the drains of
+//! addresses that have left their upstream, because a new server may get such an address later.
 
 use std::{collections::BTreeMap, time::Duration};
 

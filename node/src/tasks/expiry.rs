@@ -33,11 +33,14 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) async fn remove_periodically(member: Arc<Member>, clocks: watch::Receiver<Clocks>) {
     tokio::time::sleep(FIRST_DELAY).await;
     member
-        .while_leader(|| FIRST_DELAY, |()| remove(&member.consensus, &clocks))
+        .while_leader(
+            || FIRST_DELAY,
+            |()| remove_expired(&member.consensus, &clocks),
+        )
         .await;
 }
 
-async fn remove(consensus: &Consensus, clocks: &watch::Receiver<Clocks>) {
+async fn remove_expired(consensus: &Consensus, clocks: &watch::Receiver<Clocks>) {
     let Clocks {
         is_confirmed,
         is_settled,
@@ -47,6 +50,8 @@ async fn remove(consensus: &Consensus, clocks: &watch::Receiver<Clocks>) {
         let now_s = Timestamp::now().as_secs();
         remove_keys(consensus, now_s).await;
         remove_tokens(consensus, now_s).await;
+        // The caller adds `FIRST_DELAY`. So a skipped round is retried soon, and a completed one is
+        // repeated after `INTERVAL`.
         tokio::time::sleep(INTERVAL - FIRST_DELAY).await;
     }
 }

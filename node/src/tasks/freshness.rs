@@ -26,10 +26,11 @@ pub(crate) async fn renew_periodically(
     let mut was_isolated = false;
     let mut is_confirmed = false;
     loop {
-        let sent = Moment::now();
+        // A confirmation only proves that the config was the newest when the request was sent.
+        let sent_at = Moment::now();
         is_confirmed = confirm(&consensus, &mut installed, is_confirmed).await;
         if is_confirmed {
-            freshness.confirm(sent);
+            freshness.confirm(sent_at);
         }
 
         let is_isolated = freshness.age().is_some_and(|age| age > ISOLATED_AFTER);
@@ -54,7 +55,8 @@ pub(crate) async fn renew_periodically(
 }
 
 /// Returns true after the data plane has installed everything that was committed before this call.
-/// If the last confirmation has succeeded, this one `can_wait` for the leader's next heartbeats.
+/// With `can_wait`, the check shares the leader's next heartbeats, which is cheaper but slower. The
+/// caller sets it while confirmations succeed.
 async fn confirm(
     consensus: &Consensus,
     installed: &mut watch::Receiver<Revision>,

@@ -52,7 +52,7 @@ impl Listing {
     /// Returns only if another process runs with this node's identity.
     pub(crate) async fn keep_updated(&self) -> Duplicate {
         let mut cluster = self.member.consensus.cluster();
-        let mut is_first = true;
+        let mut is_first_check = true;
         loop {
             let listed = cluster
                 .borrow_and_update()
@@ -60,15 +60,15 @@ impl Listing {
                 .get(&self.member.identity.node_id)
                 .cloned();
 
-            // This is checked once at every start, before the node changes its address, because a
-            // copy of the node may have the same settings.
+            // Look for a duplicate before each change of the address. Also look once at each start,
+            // because a copy of the node may have the same settings.
             if let Some(listed) = &listed
-                && (is_first || listed.address != self.info.advertise)
+                && (is_first_check || listed.address != self.info.advertise)
             {
                 if let Some(duplicate) = self.find_duplicate(&listed.address).await {
                     return duplicate;
                 }
-                is_first = false;
+                is_first_check = false;
             }
 
             let backoff = match &listed {
@@ -107,14 +107,22 @@ impl Listing {
     /// address, lists this node with a placeholder address for now. This releases its old address,
     /// for which the other member may be waiting. Until the next attempt, the other members use the
     /// address that this node announces to them.
-    async fn update_or_release_address(&self, entry: Node, listed: &str) -> anyhow::Result<()> {
+    async fn update_or_release_address(
+        &self,
+        entry: Node,
+        listed_address: &str,
+    ) -> anyhow::Result<()> {
         let updated = self.update(entry.clone()).await;
-        let address = format!("node-{}.moving.invalid:1", self.member.identity.node_id);
+        let placeholder = format!("node-{}.moving.invalid:1", self.member.identity.node_id);
         if let Err(error) = &updated
             && error.is::<AddressInUse>()
-            && listed != address
+            && listed_address != placeholder
         {
-            self.update(Node { address, ..entry }).await?;
+            self.update(Node {
+                address: placeholder,
+                ..entry
+            })
+            .await?;
         }
         updated
     }

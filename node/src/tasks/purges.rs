@@ -14,10 +14,10 @@ pub(crate) async fn follow(
     loop {
         let log = purges.borrow_and_update().clone();
         if log.newest() != *applied.borrow() {
-            let new = log.after(*applied.borrow());
+            let new_purges = log.after(*applied.borrow());
             for listener in &listeners {
                 // All nodes get the same entry, so a panic here would abort all of them.
-                if let Err(panic) = panics::catch(|| listener(new.as_deref())) {
+                if let Err(panic) = panics::catch(|| listener(new_purges.as_deref())) {
                     panic.report(panics::Operation::Background);
                 }
             }

@@ -65,17 +65,18 @@ pub(crate) async fn follow(mut usage: watch::Receiver<Usage>, view: Arc<View>) {
 /// that has ended, in the order of their expiry.
 fn deletions(usage: &Usage, clocks: &Clocks, now_s: u64) -> Vec<u64> {
     let needs_room = usage.is_full() && clocks.is_reliable();
-    let mut old = Vec::new();
+    let mut obsolete = Vec::new();
     for used in usage.iter() {
         let has_expired = used.expires_at().as_secs() < now_s;
         let has_ended = used.ends_at_s.saturating_add(Period::END_GRACE.as_secs()) < now_s;
         if (has_expired && clocks.is_settled) || (has_ended && needs_room) {
-            old.push((used.expires_at(), used.key));
+            obsolete.push((used.expires_at(), used.key));
         }
     }
 
-    old.sort_unstable();
-    old.into_iter()
+    obsolete.sort_unstable();
+    obsolete
+        .into_iter()
         .take(DELETIONS_MAX)
         .map(|(_, key)| key)
         .collect()

@@ -59,6 +59,7 @@ async fn rotate_due(
 ) {
     let now = Timestamp::now();
     let mut due = rotation::due(config, now, catalog);
+    // A single node has no other clock that could confirm its time.
     let is_alone = consensus.cluster().borrow().serving().count() == 1;
     if !is_alone && !is_time_confirmed {
         // Defer rotation while the clock is unconfirmed, but always give a policy its first key.
@@ -82,7 +83,7 @@ async fn rotate_due(
     }
 
     let count = due.create.len();
-    let ops = panics::spawn_blocking(move || operations(due))
+    let ops = panics::spawn_blocking(move || generate_operations(due))
         .await
         .unwrap_or_default();
     let edit = Edit {
@@ -152,7 +153,9 @@ pub(crate) async fn rotate_all(
 ) -> Result<(), raft::Error> {
     let catalog = catalog.clone();
     let config = consensus.config().borrow().clone();
-    let rotating = panics::spawn_blocking(move || rotate(&catalog, &config, |_| true, true));
+    let is_immediate = true;
+    let rotating =
+        panics::spawn_blocking(move || rotate(&catalog, &config, |_| true, is_immediate));
     let ops = rotating.await.unwrap_or_default();
     if !ops.is_empty() {
         let edit = Edit {
@@ -200,11 +203,11 @@ pub(crate) fn rotate(
             .filter(|(_, key)| is_selected(&key.spec.policy));
         due.delete = old.map(|(id, _)| id.clone()).collect();
     }
-    operations(due)
+    generate_operations(due)
 }
 
 /// Creates the keys, and returns the operations that store them.
-fn operations(due: Due) -> Vec<Op> {
+fn generate_operations(due: Due) -> Vec<Op> {
     let deleted = due.delete.into_iter().map(|name| Op::Delete {
         kind: Kind::RotatingKey,
         name,

@@ -23,8 +23,8 @@ const BACKOFF: Backoff = Backoff {
 /// before this one started.
 const SECOND_ROUND_AFTER: Duration = Duration::from_secs(3);
 
-/// Learns the counts now, and again after each step of the time: by a wrong time, they may have
-/// seemed expired.
+/// Learns the counts now, and again after each correction (step) of this process's clock. With the
+/// wrong time, valid counts may have been discarded as expired.
 pub(crate) async fn catch_up(
     member: Arc<Member>,
     data: DataDir,
@@ -34,8 +34,8 @@ pub(crate) async fn catch_up(
         return;
     }
 
-    // Only the first step corrects the time at the start. After a later one, the file would seem
-    // younger.
+    // If the clock was wrong at the start, load the stored counts again. This is not repeated after
+    // later steps, which would make the file look younger than it is.
     if clocks.borrow().steps > 0 {
         let view = member.limits.clone();
         let _ = view.scan(move |view| view.load_windows(&data)).await;
@@ -83,7 +83,7 @@ async fn learn_from_all(member: &Member) {
     let nodes = other_members(member);
 
     // An answer lacks the counts of the other running nodes, so the first one is not enough.
-    let answers = join_all(nodes.iter().map(|node| ask(member, *node))).await;
+    let answers = join_all(nodes.iter().map(|node| fetch_counts(member, *node))).await;
     if nodes.is_empty() || answers.contains(&true) {
         member.limits.has_caught_up.store(true, Relaxed);
     }
@@ -110,7 +110,7 @@ async fn learn_from(member: &Member, node: NodeId) {
         // Without a quorum, a member can't announce that it has started again.
         let is_stopped = member.consensus.status().quorum
             && member.consensus.cluster().borrow().is_stopped(node);
-        if !is_stopped && ask(member, node).await {
+        if !is_stopped && fetch_counts(member, node).await {
             member.limits.has_caught_up.store(true, Relaxed);
             return;
         }
@@ -118,8 +118,8 @@ async fn learn_from(member: &Member, node: NodeId) {
     }
 }
 
-/// Asks a node once. Returns `false` if it has not answered.
-async fn ask(member: &Member, node: NodeId) -> bool {
+/// Asks a node once, and merges its counts. Returns `false` if that has failed.
+async fn fetch_counts(member: &Member, node: NodeId) -> bool {
     let question = GetWindows(member.identity.node_id);
     let answer = match member.ask_one(node, &question, TIMEOUT).await {
         Ok(answer) => answer,
