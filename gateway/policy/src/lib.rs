@@ -97,7 +97,7 @@ pub use gateway_core::{
     declare_reasons,
     message::{
         body::{BodyError, ResponseBody},
-        buffered::Missing,
+        buffered::BufferError,
         changes::Dependence,
         error::{Error, ErrorResponse},
         oauth::ProviderOutage,

@@ -60,7 +60,7 @@ pub mod header_map {
 /// Protected headers, and the spellings of names that servers confuse.
 pub mod headers {
     pub use gateway_core::message::headers::{
-        clean_response, identifies_client, is_reserved, is_same_for_some, other_spellings,
+        clean_response, identifies_client, is_reserved, is_same_in_any_spelling, other_spellings,
         remove_spellings, replace,
     };
 }

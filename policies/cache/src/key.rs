@@ -11,7 +11,7 @@ use model::{Name, route::Scheme};
 use policy::{
     CONSUMER_HEADER, Dependence, Exchange,
     caller::CallerFact,
-    message::headers::{identifies_client, is_same_for_some},
+    message::headers::{identifies_client, is_same_in_any_spelling},
     notes::PersonalChanges,
 };
 use smallvec::SmallVec;
@@ -89,7 +89,11 @@ pub(crate) fn key(exchange: &Exchange<'_>, version: u64, owners: &[Owner]) -> Op
     write_headers(headers, |name| is_keyed(name.as_str()), &mut key);
     write_forwarded(headers, &mut key);
     for name in exchange.remaining.chosen_headers() {
-        write_headers(headers, |sent| is_same_for_some(sent, name), &mut key);
+        write_headers(
+            headers,
+            |sent| is_same_in_any_spelling(sent, name),
+            &mut key,
+        );
     }
 
     for owner in owners {
@@ -110,7 +114,7 @@ fn write_owner(exchange: &Exchange<'_>, owner: &Owner, key: &mut KeyBytes) -> Op
             if is_changed && !headers.contains_key(name) {
                 return None;
             }
-            write_headers(&headers, |sent| is_same_for_some(sent, name), key);
+            write_headers(&headers, |sent| is_same_in_any_spelling(sent, name), key);
         }
         Owner::Consumer => write_part(caller?.consumer.as_ref()?.as_str().as_bytes(), key),
         Owner::Group => {
@@ -272,7 +276,7 @@ fn is_original_url_header(name: &str) -> bool {
     name.starts_with(['x', 'f'])
         && ORIGINAL_URL_HEADERS
             .iter()
-            .any(|known| is_same_for_some(name, known))
+            .any(|known| is_same_in_any_spelling(name, known))
 }
 
 /// Writes the names and lines of the headers that `is_wanted` accepts. Two spellings of a name get

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::{HeaderName, HeaderValue, header};
 use policy::{
     Content, Declaration, Exchange, Reason, Refusal, Upload, Verdict,
-    message::headers::{is_reserved, is_same_for_some},
+    message::headers::{is_reserved, is_same_in_any_spelling},
 };
 
 use crate::{
@@ -172,7 +172,7 @@ fn change_head(exchange: &mut Exchange<'_>, mut changes: Changes) {
         !is_reserved(name.as_str())
             && !protected
                 .iter()
-                .any(|header| is_same_for_some(name, header))
+                .any(|header| is_same_in_any_spelling(name, header))
     };
     changes.removed.retain(is_allowed);
     changes.set.retain(|line| is_allowed(&line.name));

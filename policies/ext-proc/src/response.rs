@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderName, Method, Response, StatusCode, header};
 use http_body::Body;
 use model::Code;
 use policy::{
-    BodyError, BodyFilter, ErrorResponse, Exchange, Missing, Reason, Refusal, ResponseBody,
+    BodyError, BodyFilter, BufferError, ErrorResponse, Exchange, Reason, Refusal, ResponseBody,
     ResponseFacts, ResponseHook,
     message::changed_body::{DIGEST_HEADERS, make_private, remove_byte_range},
 };
@@ -131,7 +131,10 @@ impl ProcessResponse {
     /// large passes unprocessed.
     fn refuse_body(&mut self, response: &Response<ResponseBody>, stop: Stop) {
         let processor = &self.session.processor;
-        let is_too_large = matches!(response.body().content(), Ok(_) | Err(Missing::Larger));
+        let is_too_large = matches!(
+            response.body().content(),
+            Ok(_) | Err(BufferError::TooLarge)
+        );
         if processor.is_shadow && is_too_large {
             processor.stats.refuse(processor.is_shadow);
             self.session.finish(Direction::Response);
@@ -221,15 +224,15 @@ fn is_personal(changes: &Changes, mode: Mode) -> bool {
 fn buffered_body(response: &Response<ResponseBody>, bytes_max: usize) -> Result<Bytes, Stop> {
     let (reason, text) = match response.body().content() {
         Ok(body) if body.len() <= bytes_max => return Ok(body.clone()),
-        Ok(_) | Err(Missing::Larger) => (
+        Ok(_) | Err(BufferError::TooLarge) => (
             Reason::InvalidResponse,
             "The response is too large to be processed.",
         ),
-        Err(Missing::Broken) => (
+        Err(BufferError::Broken) => (
             Reason::ResponseIncomplete,
             "The response of the upstream is incomplete.",
         ),
-        Err(Missing::NoMemory) => return Err(Stop::unavailable(Reason::Overloaded)),
+        Err(BufferError::NoMemory) => return Err(Stop::unavailable(Reason::Overloaded)),
     };
     let refusal =
         Refusal::new(Code::Unavailable, reason, text).with_status(StatusCode::BAD_GATEWAY);

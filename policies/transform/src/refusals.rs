@@ -8,7 +8,7 @@ use crate::reasons;
 /// Returns the refusal of a body that can't be decoded within `bytes_max`.
 pub(crate) fn undecodable(error: DecodeError, bytes_max: usize) -> Refusal {
     match error {
-        DecodeError::Larger => Refusal::body_too_large(bytes_max as u64),
+        DecodeError::TooLarge => Refusal::body_too_large(bytes_max as u64),
         DecodeError::Invalid => Refusal::new(
             Code::Invalid,
             reasons::CONTRACT_BROKEN,

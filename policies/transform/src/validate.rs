@@ -399,7 +399,7 @@ fn decode(
     let decoded = encoding.decode(body.clone(), bytes_max)?;
     let growth = decoded.len().saturating_sub(body.len());
     if !budget.reserve(growth) {
-        return Err(DecodeError::Larger);
+        return Err(DecodeError::TooLarge);
     }
     Ok(decoded)
 }

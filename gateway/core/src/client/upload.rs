@@ -26,7 +26,7 @@ use crate::{
     message::{
         body::{BodyError, FramePoll},
         body_copy::BodyCopy,
-        buffered::{self, Buffered, Missing, ReadOutcome},
+        buffered::{self, BufferError, Buffered, ReadOutcome},
         error::ErrorResponse,
         headers,
     },
@@ -344,7 +344,7 @@ impl Upload {
     /// # Errors
     ///
     /// Fails if the body is broken or the memory budget is exhausted. A longer body is no error.
-    pub async fn read(&mut self, bytes_max: usize, memory: Permit) -> Result<(), Missing> {
+    pub async fn read(&mut self, bytes_max: usize, memory: Permit) -> Result<(), BufferError> {
         let Some(body) = self.body.take() else {
             return Ok(());
         };
@@ -353,7 +353,7 @@ impl Upload {
         self.beginning = body.bytes().clone();
         self.content = match content {
             Ok(bytes) => Content::Whole(bytes),
-            Err(Missing::Larger) => Content::TooLarge(bytes_max),
+            Err(BufferError::TooLarge) => Content::TooLarge(bytes_max),
             Err(error) => return Err(error),
         };
 
@@ -367,8 +367,8 @@ impl Upload {
     ///
     /// # Errors
     ///
-    /// Returns [`Missing::NoMemory`] if the memory budget can't cover a longer body.
-    pub fn replace(&mut self, bytes: Bytes) -> Result<(), Missing> {
+    /// Returns [`BufferError::NoMemory`] if the memory budget can't cover a longer body.
+    pub fn replace(&mut self, bytes: Bytes) -> Result<(), BufferError> {
         self.progress.end();
         if let Some(RequestBody::Changed(body)) = &mut self.body {
             self.memory = body.take_memory().or(self.memory.take());
@@ -376,7 +376,7 @@ impl Upload {
         if let Some(memory) = &mut self.memory
             && !memory.grow(bytes.len().saturating_sub(memory.amount()))
         {
-            return Err(Missing::NoMemory);
+            return Err(BufferError::NoMemory);
         }
 
         self.beginning = bytes.clone();

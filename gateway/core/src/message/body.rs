@@ -13,7 +13,7 @@ use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 
 use crate::message::{
-    buffered::{self, Buffered, Missing, ReadOutcome},
+    buffered::{self, BufferError, Buffered, ReadOutcome},
     encoded::EncodedBodies,
     error::ErrorResponse,
     h1,
@@ -104,9 +104,9 @@ pub trait BodyStream: Body<Data = Bytes, Error = BodyError> + Unpin {
     /// # Errors
     ///
     /// Returns the reason why the body is not in memory.
-    fn content(&self) -> Result<&Bytes, Missing> {
+    fn content(&self) -> Result<&Bytes, BufferError> {
         // A stream that was never buffered is treated like one that exceeds the buffer.
-        Err(Missing::Larger)
+        Err(BufferError::TooLarge)
     }
 
     /// Returns the part of the body that is in memory.
@@ -222,7 +222,7 @@ impl ResponseBody {
     /// # Errors
     ///
     /// Returns the reason why [`read`](Self::read) could not read the body.
-    pub fn content(&self) -> Result<&Bytes, Missing> {
+    pub fn content(&self) -> Result<&Bytes, BufferError> {
         match &self.0 {
             Source::Full(bytes) => Ok(bytes),
             Source::Stream(body) => body.content(),
@@ -332,8 +332,8 @@ struct ReplacedBody {
 }
 
 impl BodyStream for ReplacedBody {
-    fn content(&self) -> Result<&Bytes, Missing> {
-        self.bytes.as_ref().ok_or(Missing::Broken)
+    fn content(&self) -> Result<&Bytes, BufferError> {
+        self.bytes.as_ref().ok_or(BufferError::Broken)
     }
 }
 
@@ -358,7 +358,7 @@ impl Body for ReplacedBody {
 struct InMemory {
     body: Buffered<ResponseBody>,
     /// The complete body, or the reason why it is not in memory.
-    content: Result<Bytes, Missing>,
+    content: Result<Bytes, BufferError>,
 }
 
 impl BodyStream for InMemory {
@@ -366,7 +366,7 @@ impl BodyStream for InMemory {
         Some(self.body.source_mut())
     }
 
-    fn content(&self) -> Result<&Bytes, Missing> {
+    fn content(&self) -> Result<&Bytes, BufferError> {
         self.content.as_ref().map_err(|missing| *missing)
     }
 

@@ -37,9 +37,9 @@ pub(crate) struct Buffered<B> {
 
 /// The reason why the complete content of a body is not in memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Missing {
+pub enum BufferError {
     /// The body has more bytes than the limit.
-    Larger,
+    TooLarge,
     /// The memory budget for bodies is used up.
     NoMemory,
     /// The sender did not send a complete, valid body.
@@ -51,7 +51,7 @@ pub(crate) struct ReadOutcome<B> {
     /// The body to forward. It yields the same frames as the original, even if buffering failed.
     pub(crate) body: Buffered<B>,
     /// The complete content, or the reason why buffering stopped early.
-    pub(crate) content: Result<Bytes, Missing>,
+    pub(crate) content: Result<Bytes, BufferError>,
 }
 
 /// Buffers a body of up to `bytes_max` bytes, charged to `memory`.
@@ -70,7 +70,7 @@ where
             None => break,
             Some(Err(body_error)) => {
                 error = Some(body_error);
-                stop_reason = Some(Missing::Broken);
+                stop_reason = Some(BufferError::Broken);
                 break;
             }
         };
@@ -81,9 +81,9 @@ where
                 // still be forwarded.
                 chunks.push(data, &body, bytes_max);
                 if !has_memory {
-                    stop_reason = Some(Missing::NoMemory);
+                    stop_reason = Some(BufferError::NoMemory);
                 } else if chunks.len() > bytes_max {
-                    stop_reason = Some(Missing::Larger);
+                    stop_reason = Some(BufferError::TooLarge);
                 }
             }
             Err(frame) => trailers = frame.into_trailers().ok(),
@@ -293,9 +293,9 @@ mod tests {
         let parts = || Parts([Some(&b"ab"[..]), Some(b"cd"), Some(b"e")].into());
         for (bytes_max, budget, want) in [
             (5, 5, Ok(Bytes::from_static(b"abcde"))),
-            (4, 100, Err(Missing::Larger)),
-            (0, 100, Err(Missing::Larger)),
-            (5, 4, Err(Missing::NoMemory)),
+            (4, 100, Err(BufferError::TooLarge)),
+            (0, 100, Err(BufferError::TooLarge)),
+            (5, 4, Err(BufferError::NoMemory)),
         ] {
             let memory = Memory::new(budget);
             let ReadOutcome { body, content } =
@@ -340,7 +340,7 @@ mod tests {
         .await;
         assert_eq!(
             (content, body.size_hint().exact()),
-            (Err(Missing::Broken), None)
+            (Err(BufferError::Broken), None)
         );
         assert_eq!(
             body.frame().await.unwrap().unwrap().into_data().unwrap(),

@@ -53,7 +53,7 @@ enum TextEncoding {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DecodeError {
     /// The decoded body has more bytes than allowed.
-    Larger,
+    TooLarge,
     /// The declared encoding is unknown, or the body does not match it.
     Invalid,
 }
@@ -196,7 +196,7 @@ fn convert_utf32(
         let character = char::from_u32(read_code_point(*unit)).ok_or(DecodeError::Invalid)?;
         text.push(character);
         if text.len() > bytes_max {
-            return Err(DecodeError::Larger);
+            return Err(DecodeError::TooLarge);
         }
     }
 
@@ -227,7 +227,7 @@ fn convert_to_utf8(
         decoder.decode_to_string_without_replacement(bytes, &mut text, is_last_input);
     match result {
         DecoderResult::InputEmpty if text.len() <= bytes_max => Ok(text.into()),
-        DecoderResult::InputEmpty | DecoderResult::OutputFull => Err(DecodeError::Larger),
+        DecoderResult::InputEmpty | DecoderResult::OutputFull => Err(DecodeError::TooLarge),
         DecoderResult::Malformed(..) => Err(DecodeError::Invalid),
     }
 }
@@ -277,7 +277,7 @@ mod tests {
                 }
                 assert_eq!(
                     text("", &body, json.len() - 1),
-                    Err(DecodeError::Larger),
+                    Err(DecodeError::TooLarge),
                     "{body:?}"
                 );
                 assert_eq!(
@@ -305,7 +305,7 @@ mod tests {
             );
             assert_eq!(
                 text(charset, latin, 6),
-                Err(DecodeError::Larger),
+                Err(DecodeError::TooLarge),
                 "{charset}"
             );
             assert_eq!(

@@ -15,7 +15,7 @@ use model::route::Scheme;
 use crate::message::{
     error::X_REQUEST_ID,
     header_map::AppendLine,
-    headers::{has_prefix_in_any_spelling, is_same_for_some},
+    headers::{has_prefix_in_any_spelling, is_same_in_any_spelling},
 };
 
 /// `X-Forwarded-For`.
@@ -157,7 +157,9 @@ pub fn add_via(headers: &mut HeaderMap, version: http::Version) -> bool {
 /// forwards a request.
 pub fn is_added(name: &HeaderName) -> bool {
     const ADDED: [&str; 4] = ["x-forwarded-for", "via", "x-request-id", "forwarded"];
-    ADDED.iter().any(|added| is_same_for_some(name, added))
+    ADDED
+        .iter()
+        .any(|added| is_same_in_any_spelling(name, added))
         || has_prefix_in_any_spelling(name.as_str(), "x-client-cert")
 }
 

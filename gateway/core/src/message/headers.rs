@@ -12,7 +12,7 @@ use crate::message::header_map::AppendLine;
 use protected::{STRUCTURAL_HEADERS, is_identity_header, is_protected, must_not_send};
 pub use protected::{Trust, is_reserved};
 pub use spelling::{
-    has_prefix_in_any_spelling, has_punctuation, is_same_for_some, other_spellings,
+    has_prefix_in_any_spelling, has_punctuation, is_same_in_any_spelling, other_spellings,
     remove_spellings,
 };
 
@@ -338,7 +338,7 @@ pub fn remove_where(headers: &mut HeaderMap, is_removed: impl Fn(&HeaderName) ->
 /// `content_length`.
 fn is_framing_alias(name: &HeaderName) -> bool {
     let name = name.as_str();
-    let resembles = |framing: &str| is_same_for_some(name, framing) && name != framing;
+    let resembles = |framing: &str| is_same_in_any_spelling(name, framing) && name != framing;
     resembles("content-length") || resembles("transfer-encoding")
 }
 

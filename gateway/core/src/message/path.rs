@@ -57,7 +57,7 @@ pub enum BadPath {
     Null,
     /// A raw path has too many possible readings to check them all.
     #[error("the path mixes too many kinds of escapes and parameters")]
-    Intricate,
+    TooManyReadings,
 }
 
 /// Normalises a path without query: decodes unreserved characters once, removes dot segments (RFC

@@ -46,7 +46,7 @@ fn resembles_cookie(pair: &[u8], name: &str) -> bool {
     };
 
     let decoded = String::from_utf8_lossy(&percent::decode_form(sent)).to_ascii_lowercase();
-    headers::is_same_for_some(decoded, name.to_ascii_lowercase())
+    headers::is_same_in_any_spelling(decoded, name.to_ascii_lowercase())
 }
 
 /// Removes the cookies for whose `name=value` the function returns `true`.

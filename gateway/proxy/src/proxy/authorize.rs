@@ -6,7 +6,7 @@ use base::clock::Timestamp;
 use gateway_core::{
     client::{client_address::ClientAddress, upload::Content},
     message::{
-        body::ResponseBody, buffered::Missing, matcher::Head, reason::Reason, refusal::Refusal,
+        body::ResponseBody, buffered::BufferError, matcher::Head, reason::Reason, refusal::Refusal,
     },
     support::timer::{self, Deadlines},
 };
@@ -413,17 +413,17 @@ async fn read_body(exchange: &mut Exchange<'_>, bytes_max: usize) -> Result<(), 
             .memory
             .reserve_for(exchange.client.single(), exchange.caller.is_some());
         let read = body.read(bytes_max, memory).await;
-        read.map_err(|missing| unreadable(missing, body.progress().exceeded()))?;
+        read.map_err(|error| unreadable(error, body.progress().exceeded()))?;
     }
     decoded_size::check(body, exchange.headers, bytes_max).await
 }
 
 /// Returns the refusal for an unreadable request body. `exceeded` is the size limit that the body
 /// exceeded, if any.
-pub(super) fn unreadable(missing: Missing, exceeded: Option<u64>) -> Refusal {
-    match (missing, exceeded) {
+pub(super) fn unreadable(error: BufferError, exceeded: Option<u64>) -> Refusal {
+    match (error, exceeded) {
         (_, Some(bytes_max)) => Refusal::body_too_large(bytes_max),
-        (Missing::NoMemory, None) => Refusal::no_memory("to read the request's body"),
+        (BufferError::NoMemory, None) => Refusal::no_memory("to read the request's body"),
         (_, None) => Refusal::new(Code::Invalid, Reason::Invalid, "The body is incomplete."),
     }
 }

@@ -333,7 +333,7 @@ async fn read_json(
 /// Returns the refusal for a request body that can't be parsed.
 fn invalid_body(why: Unreadable, bytes_max: usize) -> Refusal {
     match why {
-        Unreadable::Encoding(DecodeError::Larger) => Refusal::body_too_large(bytes_max as u64),
+        Unreadable::Encoding(DecodeError::TooLarge) => Refusal::body_too_large(bytes_max as u64),
         Unreadable::Encoding(DecodeError::Invalid) | Unreadable::Text => {
             let text =
                 "The body does not have the Content-Encoding or charset that its headers name.";

@@ -33,7 +33,7 @@ pub(super) async fn check(
     };
 
     match helper::run(move || decoding::decompress(Some(&encoding), body, limit).err()).await {
-        Some(Some(DecodeError::Larger)) => Err(Refusal::body_too_large(limit as u64)),
+        Some(Some(DecodeError::TooLarge)) => Err(Refusal::body_too_large(limit as u64)),
         _ => Ok(()),
     }
 }

@@ -12,7 +12,7 @@ use http::{HeaderMap, Response};
 use http_body::{Body, Frame, SizeHint};
 use panics::Operation;
 use policy::{
-    BodyError, Missing, ResponseBody,
+    BodyError, BufferError, ResponseBody,
     message::{
         BodyStream,
         encoded::{EncodedBodies, Form},
@@ -104,7 +104,7 @@ impl BodyStream for StoredBody {
         Some(&mut self.body)
     }
 
-    fn content(&self) -> Result<&Bytes, Missing> {
+    fn content(&self) -> Result<&Bytes, BufferError> {
         self.body.content()
     }
 

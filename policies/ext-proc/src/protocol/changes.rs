@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header, uri::PathAndQuery};
 use policy::{
     ResponseBody,
-    message::{changed_body::make_private, grpc, headers::is_same_for_some, path},
+    message::{changed_body::make_private, grpc, headers::is_same_in_any_spelling, path},
 };
 use prost::Message;
 
@@ -172,7 +172,7 @@ fn read_name(name: &[u8]) -> Result<Option<HeaderName>, Fault> {
     let name = HeaderName::from_bytes(name).map_err(|_| INVALID_HEADER)?;
     let is_ignored = IGNORED
         .iter()
-        .any(|ignored| is_same_for_some(&name, ignored));
+        .any(|ignored| is_same_in_any_spelling(&name, ignored));
     Ok((!is_ignored).then_some(name))
 }
 

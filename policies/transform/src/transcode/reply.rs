@@ -20,7 +20,7 @@ use http_body::{Body, Frame};
 use model::{Code, Name};
 use percent_encoding::percent_decode;
 use policy::{
-    BodyError, DIAGNOSTIC, ErrorResponse, Form, Memory, Missing, Reason, ResponseBody,
+    BodyError, BufferError, DIAGNOSTIC, ErrorResponse, Form, Memory, Reason, ResponseBody,
     ResponseFacts, ResponseHook, helper,
     message::{
         BodyStream,
@@ -114,9 +114,9 @@ impl ToJson {
 
         match body.content() {
             Ok(messages) => Ok(Some(messages.clone())),
-            Err(Missing::Larger) => Err(self.report_unreadable(&InvalidReply::TooLarge)),
-            Err(Missing::Broken) => Err(self.report_unreadable(&"the response is incomplete")),
-            Err(Missing::NoMemory) => Err(no_memory()),
+            Err(BufferError::TooLarge) => Err(self.report_unreadable(&InvalidReply::TooLarge)),
+            Err(BufferError::Broken) => Err(self.report_unreadable(&"the response is incomplete")),
+            Err(BufferError::NoMemory) => Err(no_memory()),
         }
     }
 

@@ -322,7 +322,7 @@ impl Converter {
             Format::Json | Format::Form => encoding.decode(body, bytes_max),
         };
         let decoded = decoded.map_err(|error| match error {
-            DecodeError::Larger => MappingError::TooLarge(bytes_max),
+            DecodeError::TooLarge => MappingError::TooLarge(bytes_max),
             DecodeError::Invalid => MappingError::Encoding,
         })?;
 

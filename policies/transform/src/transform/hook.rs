@@ -7,7 +7,7 @@ use http::{HeaderMap, Method, Response, StatusCode, header};
 use http_body::Body;
 use model::{Code, Name};
 use policy::{
-    DIAGNOSTIC, Dependence, ErrorResponse, Missing, Reason, ResponseBody, ResponseFacts,
+    BufferError, DIAGNOSTIC, Dependence, ErrorResponse, Reason, ResponseBody, ResponseFacts,
     ResponseHook,
     facts::{MessageFacts, RequestCopy},
     helper,
@@ -95,11 +95,13 @@ impl TransformResponse {
             match response.body().content() {
                 Ok(body) if body.is_empty() => None,
                 Ok(body) => Some(body.clone()),
-                Err(Missing::Larger) if self.mapping.passes_larger => None,
-                Err(Missing::Larger) => return Err(MappingError::TooLarge(self.mapping.bytes_max)),
-                Err(Missing::NoMemory) => return Err(MappingError::NoMemory),
+                Err(BufferError::TooLarge) if self.mapping.passes_larger => None,
+                Err(BufferError::TooLarge) => {
+                    return Err(MappingError::TooLarge(self.mapping.bytes_max));
+                }
+                Err(BufferError::NoMemory) => return Err(MappingError::NoMemory),
                 // The truncated body may contain members that the mapping must remove.
-                Err(Missing::Broken) => return Err(MappingError::Incomplete),
+                Err(BufferError::Broken) => return Err(MappingError::Incomplete),
             }
         } else {
             None

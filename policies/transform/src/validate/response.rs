@@ -5,7 +5,7 @@ use std::pin::Pin;
 use contract::{Operation, Violation};
 use http::{HeaderMap, Method, Response, StatusCode};
 use policy::{
-    DIAGNOSTIC, ErrorResponse, Missing, ResponseBody, ResponseFacts, ResponseHook,
+    BufferError, DIAGNOSTIC, ErrorResponse, ResponseBody, ResponseFacts, ResponseHook,
     message::{changed_body, decoding::BodyEncoding},
 };
 
@@ -44,11 +44,13 @@ impl CheckResponse {
                 .reads_response(response.status().as_u16(), content_type(response.headers()))
     }
 
-    fn describe_missing(&self, missing: Missing) -> String {
-        match missing {
-            Missing::Larger => format!("body may have at most {} bytes", self.policy.bytes_max),
-            Missing::NoMemory => "body can't be checked: there is no memory left".to_owned(),
-            Missing::Broken => "body is incomplete".to_owned(),
+    fn describe_buffer_error(&self, error: BufferError) -> String {
+        match error {
+            BufferError::TooLarge => {
+                format!("body may have at most {} bytes", self.policy.bytes_max)
+            }
+            BufferError::NoMemory => "body can't be checked: there is no memory left".to_owned(),
+            BufferError::Broken => "body is incomplete".to_owned(),
         }
     }
 }
@@ -86,8 +88,8 @@ impl ResponseHook for CheckResponse {
         let body = if self.checks_body(response) {
             match response.body().content() {
                 Ok(body) => Some(body.clone()),
-                Err(missing) => {
-                    self.problem = Some(self.describe_missing(missing));
+                Err(error) => {
+                    self.problem = Some(self.describe_buffer_error(error));
                     return None;
                 }
             }

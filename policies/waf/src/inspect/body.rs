@@ -149,7 +149,7 @@ impl RawBody {
         let mut bytes = match turns::decompress(decompression, time_max).await {
             Ok(Some(bytes)) => bytes,
             Ok(None) => return Err(Unreadable::TooSlow),
-            Err(DecodeError::Larger) => return Err(Unreadable::TooLarge),
+            Err(DecodeError::TooLarge) => return Err(Unreadable::TooLarge),
             Err(DecodeError::Invalid) => return Err(Unreadable::Encoding),
         };
 

@@ -8,7 +8,8 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use http_body::Body;
 use model::{Code, Name, api::WafOutcome};
 use policy::{
-    ErrorResponse, Exchange, Memory, Missing, Reason, ResponseBody, ResponseFacts, ResponseHook,
+    BufferError, ErrorResponse, Exchange, Memory, Reason, ResponseBody, ResponseFacts,
+    ResponseHook,
     message::{changed_body, decoding::BodyEncoding},
 };
 use waf_engine::{
@@ -316,11 +317,11 @@ impl ResponseHook for InspectResponse {
         let body = match content {
             None => ReceivedBody::whole(Bytes::new()),
             Some(Ok(bytes)) => ReceivedBody::whole(bytes.clone()),
-            Some(Err(Missing::NoMemory)) => {
+            Some(Err(BufferError::NoMemory)) => {
                 self.failure = (!self.policy.is_shadow).then_some(Failure::NoMemory);
                 return None;
             }
-            Some(Err(Missing::Larger | Missing::Broken)) => ReceivedBody {
+            Some(Err(BufferError::TooLarge | BufferError::Broken)) => ReceivedBody {
                 bytes: response.body().beginning().cloned().unwrap_or_default(),
                 is_whole: false,
             },

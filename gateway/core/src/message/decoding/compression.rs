@@ -189,7 +189,7 @@ impl Decompression {
         } else if self.is_partial {
             Ok(Some(self.take_output()))
         } else {
-            Err(DecodeError::Larger)
+            Err(DecodeError::TooLarge)
         }
     }
 
@@ -226,7 +226,7 @@ impl Decompression {
             let now = cpu_time();
             let start = *started_at.get_or_insert(now);
             if now.saturating_sub(start) >= time_max {
-                return Err(DecodeError::Larger);
+                return Err(DecodeError::TooLarge);
             }
         }
     }
@@ -405,7 +405,7 @@ mod tests {
         let zstd = HeaderValue::from_static("zstd");
         let finish = |time_max| Decompression::new(Some(&zstd), body.clone(), 1).finish(time_max);
         assert_eq!(finish(Duration::MAX), Ok(Bytes::new()));
-        assert_eq!(finish(Duration::ZERO), Err(DecodeError::Larger));
+        assert_eq!(finish(Duration::ZERO), Err(DecodeError::TooLarge));
     }
 
     fn with_brotli(text: &[u8], window_bits: i32) -> Vec<u8> {
@@ -450,7 +450,7 @@ mod tests {
                 );
                 assert_eq!(
                     decode(name, &body, length - 1),
-                    Err(DecodeError::Larger),
+                    Err(DecodeError::TooLarge),
                     "{name} {length}"
                 );
 

@@ -139,7 +139,7 @@ impl DecompressedBody {
             return Ok(Some(take(&mut self.partial).into()));
         }
         if prefix.length > self.bytes_max {
-            return Err(self.decode_error(DecodeError::Larger));
+            return Err(self.decode_error(DecodeError::TooLarge));
         }
         if self.partial.len() == PREFIX_BYTES + prefix.length {
             return self.decompress_message();
@@ -156,7 +156,7 @@ impl DecompressedBody {
         if is_cheap_format && message.len() <= WORKER_BYTES_MAX {
             let bytes_max = self.bytes_max.min(helper::DOCUMENT_BYTES_MAX);
             let decoded = decoding::decompress(Some(&self.encoding), message.clone(), bytes_max);
-            if decoded != Err(DecodeError::Larger) {
+            if decoded != Err(DecodeError::TooLarge) {
                 return self.add_prefix(decoded).map(Some);
             }
         }
@@ -173,7 +173,7 @@ impl DecompressedBody {
     fn add_prefix(&mut self, decoded: Result<Bytes, DecodeError>) -> Result<Bytes, BodyError> {
         let message = decoded.map_err(|cause| self.decode_error(cause))?;
         let length =
-            u32::try_from(message.len()).map_err(|_| self.decode_error(DecodeError::Larger))?;
+            u32::try_from(message.len()).map_err(|_| self.decode_error(DecodeError::TooLarge))?;
         self.reserve(message.len())?;
         let parts: [&[u8]; 3] = [&[UNCOMPRESSED], &length.to_be_bytes(), &message];
         Ok(parts.concat().into())
@@ -193,7 +193,7 @@ impl DecompressedBody {
 
     fn decode_error(&self, cause: DecodeError) -> BodyError {
         match cause {
-            DecodeError::Larger => {
+            DecodeError::TooLarge => {
                 let size = model::size::format(self.bytes_max as u64);
                 let text = format!("A compressed message of the response may have at most {size}.");
                 gateway_error(Code::Exhausted, Reason::InvalidResponse, text)

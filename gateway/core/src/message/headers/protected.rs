@@ -2,7 +2,7 @@
 //! them, because other clients could use them to pretend to be someone else.
 
 use super::spelling::{
-    has_prefix_in_any_spelling, has_punctuation, is_same_for_some, resembles_hyphen,
+    has_prefix_in_any_spelling, has_punctuation, is_same_in_any_spelling, resembles_hyphen,
 };
 
 /// Prefixes of protected headers: the gateway's own, and those in which common proxies send the
@@ -119,7 +119,7 @@ pub fn is_reserved(name: &str) -> bool {
     const GATEWAY_HEADERS: [&str; 4] = ["forwarded", "via", "x-real-ip", "x-request-id"];
     GATEWAY_HEADERS
         .iter()
-        .any(|own| is_same_for_some(name, own))
+        .any(|own| is_same_in_any_spelling(name, own))
         || has_prefix_in_any_spelling(name, "client-cert")
         || has_any_prefix(name, &PROTECTED_PREFIXES[..GATEWAY_PREFIX_COUNT])
 }

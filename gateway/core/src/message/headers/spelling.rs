@@ -15,7 +15,7 @@ pub fn has_punctuation(name: &str) -> bool {
 
 /// True if some servers treat these two names alike, such as `x-user` and `x_user`. Both must be in
 /// lower case.
-pub fn is_same_for_some(name: impl AsRef<str>, other: impl AsRef<str>) -> bool {
+pub fn is_same_in_any_spelling(name: impl AsRef<str>, other: impl AsRef<str>) -> bool {
     let name = name.as_ref();
     let other = other.as_ref();
     let is_same = |(a, b): (u8, u8)| {
@@ -28,7 +28,7 @@ pub fn is_same_for_some(name: impl AsRef<str>, other: impl AsRef<str>) -> bool {
 /// True if some servers treat the name as if it began with `prefix`.
 pub fn has_prefix_in_any_spelling(name: &str, prefix: &str) -> bool {
     name.get(..prefix.len())
-        .is_some_and(|beginning| is_same_for_some(beginning, prefix))
+        .is_some_and(|beginning| is_same_in_any_spelling(beginning, prefix))
 }
 
 /// Returns the headers that are not in `names`, but that some servers confuse with a listed name.
@@ -37,7 +37,10 @@ pub fn other_spellings<'h>(
     names: &'h [HeaderName],
 ) -> impl Iterator<Item = &'h HeaderName> {
     let is_other = move |header: &&HeaderName| {
-        names.iter().any(|name| is_same_for_some(header, name)) && !names.contains(header)
+        names
+            .iter()
+            .any(|name| is_same_in_any_spelling(header, name))
+            && !names.contains(header)
     };
     headers.keys().filter(is_other)
 }
@@ -45,7 +48,9 @@ pub fn other_spellings<'h>(
 /// Removes the headers with these names, in every spelling.
 pub fn remove_spellings(headers: &mut HeaderMap, names: &[HeaderName]) {
     super::remove_where(headers, |header| {
-        names.iter().any(|name| is_same_for_some(header, name))
+        names
+            .iter()
+            .any(|name| is_same_in_any_spelling(header, name))
     });
 }
 
@@ -64,8 +69,16 @@ mod tests {
             ("x-user", "x1user", false),
             ("x-user", "x-user-", false),
         ] {
-            assert_eq!(is_same_for_some(name, other), is_same, "{name} {other}");
-            assert_eq!(is_same_for_some(other, name), is_same, "{other} {name}");
+            assert_eq!(
+                is_same_in_any_spelling(name, other),
+                is_same,
+                "{name} {other}"
+            );
+            assert_eq!(
+                is_same_in_any_spelling(other, name),
+                is_same,
+                "{other} {name}"
+            );
         }
     }
 }

@@ -61,7 +61,7 @@ impl RawPath {
                     readings.push(reading);
                 }
                 if readings.len() > READINGS_MAX {
-                    return Err(BadPath::Intricate);
+                    return Err(BadPath::TooManyReadings);
                 }
             }
         }
@@ -301,7 +301,7 @@ mod tests {
             ("/a/%252e%252e/b/%FF", BadPath::Dots),
             (
                 "/a;b%2Fc/%3Bd%2Fe//%40%5C%252F%2540%253Bf",
-                BadPath::Intricate,
+                BadPath::TooManyReadings,
             ),
         ] {
             assert_eq!(RawPath::read(path), Err(why), "{path}");

@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 
 use super::READINGS_MAX;
 use crate::message::{
-    headers::is_same_for_some,
+    headers::is_same_in_any_spelling,
     host,
     path::{self, RawPath},
 };
@@ -95,7 +95,7 @@ pub fn is_method_override(name: &HeaderName) -> bool {
     name.as_str().starts_with('x')
         && METHOD_OVERRIDES
             .iter()
-            .any(|header| is_same_for_some(name, header))
+            .any(|header| is_same_in_any_spelling(name, header))
 }
 
 /// Returns the method that was `sent`, and its overrides in upper case.
@@ -236,7 +236,7 @@ pub fn header<'r>(headers: &'r HeaderMap, name: &str) -> Values<'r> {
     let mut exact_lines = SmallVec::<[&[u8]; 2]>::new();
     let mut lines_in_any_spelling = SmallVec::<[&[u8]; 2]>::new();
     for (key, value) in headers {
-        if !is_same_for_some(key.as_str(), name) {
+        if !is_same_in_any_spelling(key.as_str(), name) {
             continue;
         }
         lines_in_any_spelling.push(value.as_bytes());

@@ -102,7 +102,7 @@ impl Document {
 fn parse(json: Bytes, bytes_max: usize) -> Result<Value, Unreadable> {
     let is_short = json.len() <= helper::DOCUMENT_BYTES_MAX;
     if !is_short && Value::json_memory(&json) > bytes_max.max(BUDGET_BYTES_MIN) * INDEX_PER_BYTE {
-        return Err(Unreadable::Encoding(DecodeError::Larger));
+        return Err(Unreadable::Encoding(DecodeError::TooLarge));
     }
     Value::from_json(json).map_err(Unreadable::Json)
 }
@@ -332,7 +332,7 @@ mod tests {
         };
         assert_eq!(
             (read("0,"), read("[[]],")),
-            (Ok(()), Err(Unreadable::Encoding(DecodeError::Larger)))
+            (Ok(()), Err(Unreadable::Encoding(DecodeError::TooLarge)))
         );
     }
 

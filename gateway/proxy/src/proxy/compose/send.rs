@@ -251,7 +251,7 @@ impl Upstreams<'_> {
         headers::remove_where(&mut headers, |header| {
             step.headers
                 .iter()
-                .any(|(name, _)| headers::is_same_for_some(header, name))
+                .any(|(name, _)| headers::is_same_in_any_spelling(header, name))
         });
 
         let body = match self.describe_body(call.body, &mut headers) {

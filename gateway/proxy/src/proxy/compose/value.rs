@@ -83,7 +83,7 @@ impl StepValue {
 impl From<Unreadable> for StepFailure {
     fn from(why: Unreadable) -> Self {
         let text = match why {
-            Unreadable::Encoding(DecodeError::Larger) => return Cause::TooLarge.into(),
+            Unreadable::Encoding(DecodeError::TooLarge) => return Cause::TooLarge.into(),
             Unreadable::Encoding(DecodeError::Invalid) => {
                 "the response does not have the Content-Encoding or charset that its headers name"
                     .into()
