@@ -1,4 +1,5 @@
-// What all pages share. The URL has the page, its filter and the time, so that people can share what they see.
+// State shared by all pages. The URL has the page, its filter and the time, so that people can
+// share a view.
 
 /** @import * as Api from "./types.d.ts" */
 

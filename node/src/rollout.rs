@@ -191,7 +191,7 @@ fn explain(doubt: &Doubt, control: &str) -> String {
     }
 }
 
-/// Returns the responses without those of each client that is the only victim of a harm.
+/// Returns the responses, excluding each client that is the only victim of a harm.
 fn without_single_client_harm<'h>(
     responses: &Responses,
     harms: impl Iterator<Item = &'h Harm>,

@@ -187,7 +187,7 @@ fn group_by_servers<'m>(
 }
 
 /// Returns the servers of a document, path or operation, and reports invalid URLs. Without a valid
-/// server, returns one that matches all hosts.
+/// server, returns a server that matches all hosts.
 fn read_servers(node: &Node, output: &mut Output) -> Vec<Server> {
     if node.get("swagger").is_some() {
         let path = node

@@ -352,7 +352,7 @@ fn narrow(rule: &Rule, from: &Condition, to: Condition) -> Option<Rule> {
 }
 
 /// Returns a condition for the requests that match both conditions. Returns `None` unless the path
-/// of `specific` lies within that of `winner`, and their headers and query parameters agree.
+/// of `specific` lies within the path of `winner`, and their headers and query parameters agree.
 fn intersect_conditions(winner: &Condition, specific: &Condition) -> Option<Condition> {
     let is_within = match (&winner.path, &specific.path) {
         _ if winner.path == specific.path => true,

@@ -142,7 +142,7 @@ fn translate_routers(traefik: &mut Traefik<'_>) -> Vec<Rule> {
             continue;
         }
 
-        // If no entry point looks public, the unusual ones must be those that clients use.
+        // If no entry point looks public, assume that clients use the unusual ones.
         if exposure.entry_points.is_empty() && !has_public_router {
             exposure = Exposure::unrecognised(router, &sources.settings);
         }

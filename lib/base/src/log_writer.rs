@@ -99,7 +99,7 @@ impl LogWriter {
     }
 
     /// Writes the reason why the process ends, even if the queue is full. Waits up to `timeout` for
-    /// the earlier lines, and drops those that are left. Then waits up to `timeout` again for
+    /// the earlier lines, and drops any still queued. Then waits up to `timeout` again for
     /// `line`.
     pub fn write_fatal(&self, line: Vec<u8>, timeout: Duration) {
         if !self.flush(timeout) {

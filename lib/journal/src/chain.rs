@@ -206,8 +206,8 @@ impl Chain {
         Ok(())
     }
 
-    /// Returns a number above those of all segment files. If a number were reused, an old file
-    /// could be read as the next segment.
+    /// Returns a number higher than every segment file's number. If a number were reused, an old
+    /// file could be read as the next segment.
     fn unused_number(&self) -> Result<u64, Error> {
         let Some(highest) = self.segments.keys().chain(&self.leftovers).max() else {
             return Ok(0);

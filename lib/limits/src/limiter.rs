@@ -295,7 +295,7 @@ impl Limiter {
         context: Context,
     ) -> MergeEffect {
         let entries = record.entries(from, sent_at, context);
-        // A limit per node ignores the counts of peers, but not those of this node's earlier
+        // A limit per node ignores the counts of peers, but not the counts of this node's earlier
         // processes.
         let applies_to_this_node =
             from.node == Node::LOCAL || record.rule.scope() == Scope::Cluster;

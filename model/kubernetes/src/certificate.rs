@@ -20,7 +20,7 @@ use crate::{
 /// object.
 const HOSTS_MAX: usize = 100;
 /// A placeholder host for a default certificate that has no other hosts. Without `hosts`, a
-/// certificate would serve all of its DNS names, including those of other listeners.
+/// certificate would serve all of its DNS names, including the hosts of other listeners.
 const NO_HOST: &str = "default.invalid";
 const INVALID: &str = "InvalidCertificateRef";
 

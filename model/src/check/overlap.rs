@@ -53,7 +53,7 @@ fn check_tcp_routes(after: &Config, change: &Change, violations: &mut Violations
     }
 }
 
-/// Returns the routes of this kind that the change writes, except for those of controllers.
+/// Returns the routes of this kind that the change writes, except routes owned by controllers.
 fn checked_names(change: &Change, kind: Kind) -> HashSet<&Name> {
     change
         .put_names(kind)

@@ -243,7 +243,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Removes a member for good, with the join tokens that would let it join again.
+    /// Permanently removes a member, with the join tokens that would let it join again.
     fn remove_node(&mut self, id: NodeId) {
         if let Some(node) = self.nodes.remove(&id) {
             self.leaving.insert(id, node.public_key);

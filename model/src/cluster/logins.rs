@@ -159,7 +159,7 @@ mod tests {
     fn a_label_keeps_its_newest_tokens_until_they_expire() {
         let mut logins = Logins::default();
         logins.add("ana", &login("ana", 0), 0);
-        // The order of the ids is not that of the logins.
+        // The ids are not in login order.
         for id in (0..=PER_LABEL_MAX).rev() {
             logins.add(&format!("{id:03}"), &login("eve", 0), 999);
         }

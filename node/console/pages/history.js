@@ -1,4 +1,4 @@
-// Who has changed what, and the audit log.
+// The history of config changes, and the audit log.
 
 import * as api from "../api.js";
 import { card, changeButton, heading, tabs } from "../parts/blocks.js";

@@ -346,7 +346,7 @@ async function follow(dialog, { revision, warnings = [], guarded, key }, advice)
         : badge("plain", "waiting"),
     );
   for (let pause = POLL_MIN; dialog.element.open; pause = Math.min(pause * 1.3, POLL_MAX)) {
-    // If this fails, the lines stay as they are until the next attempt.
+    // If this fails, the lines stay unchanged until the next attempt.
     const cluster = document.hidden ? undefined : await api.cluster().catch(() => undefined);
     const members = cluster?.members.filter((member) => member.health !== "stopped");
     if (members) update(list, h("ul", { class: "nodes", "aria-live": "polite" }, members.map(line)));

@@ -77,7 +77,8 @@ impl Admission for Checks {
 
             let mut violations = gateway_proxy::check_applied(&self.catalog, config, after, change);
             // An undo may restore objects that a review would refuse as new. But a truncated list
-            // is kept as it is, because it may lack the errors that would prevent the installation.
+            // is kept unchanged, because it may lack the errors that would prevent the
+            // installation.
             if violations.len() < VIOLATIONS_MAX {
                 let tolerated = self.catalog.review(after, &change.ops).refusals;
                 violations.retain(|violation| !tolerated.contains(violation));

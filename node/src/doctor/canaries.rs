@@ -29,7 +29,7 @@ fn describe_failure(
     route: &Name,
     progress: &CanaryProgress,
 ) -> Option<FoundProblem> {
-    // While a change of the canary is unconfirmed, the progress is still that of the old canary.
+    // While a change of the canary is unconfirmed, the progress still belongs to the old canary.
     let canary = config.routes.get(route)?.spec.canary.as_deref()?;
     if *canary != progress.spec {
         return None;

@@ -197,7 +197,7 @@ fn has_only_failing_targets(plan: &Plan, name: &Name) -> bool {
     upstream.failing_targets().len() >= total.max(1)
 }
 
-/// Returns the upstreams to probe: those that a route uses, and whose targets all fail.
+/// Returns the upstreams to probe: each upstream that a route uses, and whose targets all fail.
 ///
 /// `unreached` are the upstreams that this node missed while a peer was ahead. They stay in the
 /// list, because a node that has lost its addresses gets no requests that could fail. In that case

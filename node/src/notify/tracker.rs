@@ -2,7 +2,7 @@
 //!
 //! The one node that sends notifications calls it once per round. A problem is `found` when it is
 //! present in two consecutive rounds, and `resolved` when it is missing in three. In between, it is
-//! *open*. Its *finders* are the nodes that report it. The ledger records what was delivered.
+//! *open*. Its *finders* are the nodes that report it. The ledger records the deliveries.
 
 #[cfg(test)]
 mod tests;

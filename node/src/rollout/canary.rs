@@ -52,7 +52,7 @@ struct StepWatch {
 /// The result of judging a step.
 #[derive(Debug, PartialEq)]
 enum Decision {
-    /// The step continues. The text says what it waits for, if that is more than its time.
+    /// The step continues. The text gives the reason, unless the step only waits for time to pass.
     Hold(Option<String>),
     /// The step has passed or failed.
     Move {

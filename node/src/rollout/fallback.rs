@@ -153,8 +153,9 @@ struct Revert<'r> {
 }
 
 impl Revert<'_> {
-    /// Returns the upstreams to check: those that would get more requests of a route, or get other
-    /// targets. The revert can't make things worse for other upstreams, or for the `dead` routes.
+    /// Returns the upstreams to check: each upstream that would get more requests of a route, or
+    /// get other targets. The revert can't make things worse for other upstreams, or for the `dead`
+    /// routes.
     fn checks(&self, catalog: &dyn PolicyCatalog, dead: &[String]) -> Checks {
         let mut used_now = Dependencies::new(self.now, catalog);
         let mut used_before = Dependencies::new(self.old, catalog);

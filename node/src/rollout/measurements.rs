@@ -72,7 +72,7 @@ pub(super) fn follow(rollouts: &Rollouts, node: &Node, past: &Past, next: &Confi
 }
 
 impl LocalMeasurements {
-    /// If the phase has changed, ends its measurements, and begins those of the new phase.
+    /// If the phase has changed, stops measuring the old phase and starts measuring the new one.
     fn follow_guard(&mut self, node: &Node, past: &Past, served: &Config, next: &Config) {
         let open = past
             .history

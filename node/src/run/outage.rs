@@ -34,7 +34,7 @@ pub(super) async fn serve_last_config(
     identity: &NodeIdentity,
     error: &raft::Error,
 ) -> anyhow::Result<ControlFlow<()>> {
-    // Without a config, the original error of the disk is the one that the operator must see.
+    // Without a config, the operator must see the original disk error.
     let config = Storage::last_config(data).map_err(|_| error.clone())?;
     let revision = config.revision;
     tracing::error!(

@@ -155,7 +155,7 @@ impl Member {
 /// Returns a declaration that holds whichever member is chosen.
 fn merge_declarations(policies: &[Arc<CompiledPolicy>], otherwise: Otherwise) -> Declaration {
     let members: Vec<&Declaration> = policies.iter().map(|policy| policy.declaration()).collect();
-    // If the facts of any member are unknown, so are those of the whole list.
+    // If the facts of any member are unknown, so are the facts of the whole list.
     let facts: Option<Vec<_>> = members.iter().map(|member| member.gives.clone()).collect();
     Declaration {
         gives: facts.map(|facts| facts.concat()),

@@ -35,7 +35,8 @@ from harness.processes import Process, check, free_port, repeating, temporary_fi
 from harness.report import print_heading, print_row, show, summarize, time_ms
 from harness.sizes import add_size, size
 
-# The port of the targets that are started and stopped, and that of the server for all other addresses.
+# The port of the targets that are started and stopped, and the port of the server for all other
+# addresses.
 POD_PORT, ECHO_PORT = 8080, 8081
 CONSUL_PORT = 8500
 STOP_AFTER_S = 1

@@ -324,7 +324,7 @@ def is_spelling_listed(spelling, route, old, new, report):
         return bool(re.search("%(25)?2F|%5C", spelling)) and not is_raw and report.has(GENERAL_NOTE)
     return (report.names(route, "nginx decodes") and (
                 decode(old) == decode(new) or list(map(str, old)) == decode(new)
-                # nginx sends a decoded space in `$1` as it is, which breaks the request line.
+                # nginx sends a decoded space in `$1` unescaped, which breaks the request line.
                 or decode(old) == [part.split(" ")[0] for part in decode(new)])
             or normalise(old) == normalise(new) and report.has(GENERAL_NOTE) and (spelling == "/a//b" or not is_raw)
             # The target decodes this escape, and RFC 3986 calls both spellings equivalent.

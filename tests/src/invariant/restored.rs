@@ -49,8 +49,8 @@ impl State {
 }
 
 impl Restored {
-    /// Returns the differences that a restore must not make, and the missing ones that it must
-    /// make.
+    /// Returns the differences that a restore must not make, and the missing differences that it
+    /// must make.
     pub fn problems(&self) -> Vec<String> {
         let before = &self.before;
         let after = &self.after;

@@ -107,7 +107,7 @@ impl Call {
     }
 }
 
-/// What has become of a request.
+/// The outcome of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Outcome {
     /// The request.

@@ -21,7 +21,7 @@ pub struct Accuracy {
     /// How many more requests the cluster has admitted in the whole run, in percent. May be
     /// negative.
     pub error: f64,
-    /// The most requests that the cluster has admitted in any window, as a multiple of the limit.
+    /// The cluster's peak number of admitted requests per window, as a multiple of the limit.
     pub peak: f64,
 }
 

@@ -300,7 +300,7 @@ impl<'n> Nginx<'n> {
 /// The prefix of a [`Class::Final`] location.
 struct FinalPrefix {
     prefix: String,
-    /// True if the prefix is that of the parent, as for a nested regex.
+    /// True if the prefix equals the parent's prefix, as for a nested regex.
     is_nested: bool,
 }
 

@@ -20,7 +20,7 @@ const HOST_VARIABLES: [&str; 3] = ["$host", "$http_host", "$ssl_server_name"];
 /// The non-standard status that makes nginx close the connection without a response.
 const CLOSE_CONNECTION_STATUS: u16 = 444;
 
-/// The parts of a URL in a redirect. A scheme or host of `None` keeps that of the request.
+/// The parts of a URL in a redirect. A scheme or host of `None` keeps the request's value.
 struct Target<'t> {
     scheme: Option<&'t str>,
     host: Option<&'t str>,

@@ -4,8 +4,8 @@
 //! upstream receives. All other forms restart nginx's search for a location. They *close* the
 //! affected rule, which then responds with 501 or forwards to the old gateway.
 //!
-//! A `rewrite` that matches all paths of its location changes the rule of that location. One that
-//! matches only some paths becomes an additional rule, which takes precedence.
+//! A `rewrite` that matches all paths of its location changes the rule of that location. A
+//! `rewrite` that matches only some paths becomes an additional rule, which takes precedence.
 
 use super::{Nginx, Scope, proxy, syntax::Directive};
 use crate::{

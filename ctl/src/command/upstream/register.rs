@@ -150,7 +150,7 @@ impl Register {
                     began + self.ttl / RENEWALS_PER_TTL
                 }
                 // Once registered, also retry refusals. They may come from a mistaken config
-                // change, and the target must come back when that change is reverted.
+                // change, and the target must be registered again when that change is reverted.
                 Err(failure)
                     if is_temporary(&failure) || (has_registered && failure.exit != AUTH) =>
                 {

@@ -122,7 +122,7 @@ impl Certificates {
     }
 
     /// Tells a new certificate whether handshakes worked with the certificates whose clients it may
-    /// take over: those that serve its hosts now, and its own previous version.
+    /// take over: the certificates that serve its hosts now, and its own previous version.
     fn inherit_handshake_history(&self, certificate: &ServerCertificate) {
         let serving_now = certificate
             .hosts

@@ -48,7 +48,7 @@ type FieldError = (&'static str, String);
 /// How client certificates are requested and verified.
 pub(super) struct ClientVerification {
     pub(super) verifier: Arc<ClientVerifier>,
-    /// A hash of the mode and the CAs, which each request compares with that of its connection. It
+    /// A hash of the mode and the CAs, which each request compares with its connection's hash. It
     /// leaves out the CRLs, so that a new CRL does not end the connections of all clients.
     pub(super) context: ClientAuthContext,
     /// Like `context`, but with the CRLs. A session can be resumed only while this hash is the

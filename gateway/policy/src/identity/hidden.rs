@@ -55,7 +55,7 @@ impl HiddenCredentials {
         matcher::parameter(Some(&self.query), name)
     }
 
-    /// Returns all hidden values, so that requests with different credentials can be told apart.
+    /// Returns all hidden values, so that requests with different credentials can be distinguished.
     pub fn values(&self) -> impl Iterator<Item = &[u8]> {
         let query = Some(self.query.as_bytes()).filter(|query| !query.is_empty());
         self.headers

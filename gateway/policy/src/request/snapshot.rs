@@ -34,8 +34,8 @@ struct CallerSummary {
 impl Snapshot {
     pub(crate) fn take(exchange: &Exchange<'_>) -> Self {
         let mut headers = exchange.headers.clone();
-        // Leave out what can't make a response personal: targets never get these cookies, and the
-        // other headers select only a form or a part of the same page.
+        // Leave out headers that can't make a response personal: targets never get these cookies,
+        // and the other headers select only a form or a part of the same page.
         exchange.directory.remove_private_cookies(&mut headers);
         headers.remove(header::ACCEPT_ENCODING);
         headers.remove(header::IF_NONE_MATCH);

@@ -77,7 +77,7 @@ impl NewPathTemplate {
         pattern: &PathPattern,
         path: &str,
     ) -> Option<(String, Option<String>)> {
-        // A captured path variable is inserted as it is, because it can span several segments.
+        // A captured path variable is inserted unchanged, because it can span several segments.
         let captured_variable = |program: &Program| {
             pattern
                 .variable(path_variable_name(program.text())?, path)

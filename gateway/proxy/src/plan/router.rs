@@ -443,7 +443,7 @@ impl Router {
         }
     }
 
-    /// Counts an added (1) or removed (-1) host, if its key is that of a wildcard.
+    /// Counts an added (1) or removed (-1) host, if its key belongs to a wildcard.
     fn update_wildcard_counts(&mut self, key: &str, change: i32) {
         let labels = key.bytes().filter(|byte| *byte == b'.').count();
         if key.starts_with('.') && labels <= LABELS_MAX {

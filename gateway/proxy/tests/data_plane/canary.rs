@@ -89,7 +89,7 @@ async fn ask(client: &mut Client, host: &str, user: usize) -> ReceivedResponse {
     client.response().await
 }
 
-/// Returns those of 400 users who get the new version from this host.
+/// Tries 400 users, and returns the users who get the new version from this host.
 async fn users_of_canary(gateway: &TestGateway, host: &str) -> BTreeSet<usize> {
     let mut client = gateway.client().await;
     let mut users = BTreeSet::new();

@@ -1,5 +1,5 @@
 //! The memory budget for open HTTP/2 requests (`request_memory`): busy clients are refused, others
-//! are served, and all memory comes back. `descriptors.rs` tests the budget of file descriptors.
+//! are served, and all memory is released. `descriptors.rs` tests the budget of file descriptors.
 
 use std::sync::atomic::Ordering::SeqCst;
 

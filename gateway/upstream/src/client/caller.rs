@@ -147,7 +147,7 @@ impl<'a> Caller<'a> {
     }
 
     /// Records a login at this target, and returns the owner of the upstream connection. A request
-    /// of the gateway itself gets the default owner, which stands for nobody, so its connection is
+    /// of the gateway itself gets the default owner, which matches no client, so its connection is
     /// not reused.
     pub(crate) fn begin_login(&self, target_id: u64) -> LoginOwner {
         if !self.is_client {

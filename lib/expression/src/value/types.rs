@@ -21,7 +21,7 @@ pub(crate) enum Type {
     Uint,
 }
 
-/// Each type with its name in expressions, and its description in errors. The order is that of the
+/// Each type with its name in expressions, and its description in errors. The order matches the
 /// enum, whose discriminants index this table.
 const TYPES: [(Type, &str, &str); 11] = [
     (Type::Bool, "bool", "a boolean"),

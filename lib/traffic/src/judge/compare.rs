@@ -37,7 +37,7 @@ pub(super) const UNKNOWN_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 /// How much lower the significance threshold is while a suspect is left out. There are fewer
 /// requests then, and the harm as such is already established.
 const Z_SCORE_DISCOUNT_WITHOUT_SUSPECT: f64 = 0.75;
-/// How much higher the significance threshold is for a change of a rate than for one of a share.
+/// How much higher the significance threshold is for a changed rate than for a changed share.
 const Z_SCORE_SURCHARGE_FOR_RATES: f64 = 0.5;
 /// A client dominates a baseline if it was served this many times as often as all others together.
 const DOMINANCE_FACTOR: u64 = 9;

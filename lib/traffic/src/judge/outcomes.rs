@@ -79,7 +79,7 @@ impl Outcomes {
         }
     }
 
-    /// The responses with this symptom, in relation to those that they could replace.
+    /// The responses with this symptom, relative to the responses that they could replace.
     pub(super) fn proportion(self, symptom: Symptom) -> Proportion {
         Proportion {
             bad: self.bad(symptom),

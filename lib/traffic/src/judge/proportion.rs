@@ -51,7 +51,7 @@ impl Proportion {
             && self.z_score_above(usual) >= z_score_min
     }
 
-    /// Returns by how many standard deviations the fraction of bad requests exceeds that of
+    /// Returns by how many standard deviations the fraction of bad requests exceeds the fraction in
     /// `earlier`, or 0 if it does not.
     ///
     /// This is the square root of the G statistic, with a continuity correction. For many errors,

@@ -74,7 +74,7 @@ fn estimate_outcomes(
         .filter(|(status, _)| is_redirect(*status))
         .map(|(_, count)| count)
         .sum();
-    // The durations include those of errors, which have their own symptom.
+    // The durations also cover errors, which have their own symptom.
     let all_slow = slow_from
         .map_or(0, |bucket| route.durations.count_from(bucket))
         .saturating_sub(route.tally.errors);

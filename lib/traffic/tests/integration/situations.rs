@@ -446,7 +446,7 @@ impl Situation {
         }
     }
 
-    /// Decides as the leader does for a change that leaves the targets as they are.
+    /// Decides as the leader does for a change that leaves the targets unchanged.
     fn judge(&self, nodes: &[Node], now_s: Option<u64>) -> Option<Harm> {
         let merge = |nodes: &[Node]| {
             let mut sum = Measurement::default();

@@ -271,7 +271,7 @@ impl Rules {
         (seconds > 0).then_some(seconds)
     }
 
-    /// Combines the windows of the policy with those that the target has sent.
+    /// Combines the policy's windows with the windows sent by the target.
     fn stale_windows(&self, directives: &Directives) -> StaleWindows {
         let by_policy = StaleWindows {
             while_revalidate_s: whole_seconds(self.while_revalidate),

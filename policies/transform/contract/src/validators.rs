@@ -135,7 +135,7 @@ impl Validators {
         let compile = |schema: &Value| build(schema, options().with_draft(Draft::Draft202012));
         let missing = &bundle.missing;
         let (validator, flaws) = size.with_stack(|| {
-            // Most documents compile as they are. Only otherwise is each schema tried on its own.
+            // Most documents compile unchanged. Only otherwise is each schema tried on its own.
             if missing.is_empty()
                 && let Ok(validator) = compile(schema)
             {

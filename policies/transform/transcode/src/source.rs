@@ -310,7 +310,7 @@ fn check_imports(files: &HashMap<String, File>) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the steps for following the public imports of a file, given those of its imports.
+/// Returns the steps for following the public imports of a file, given the steps of its imports.
 fn public_import_steps(file: &FileDescriptorProto, steps: &HashMap<&str, usize>) -> usize {
     // An estimate: one step for each import, and more if the list of public imports is long.
     let mut total = file.dependency.len() * (1 + file.public_dependency.len() / 64);

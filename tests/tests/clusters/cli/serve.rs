@@ -125,7 +125,7 @@ fn saves_are_applied_without_a_failed_request_and_keep_the_objects_of_gwctl() {
     served.wait_for_log("create route c, delete route b");
     load.stop_without_failure();
 
-    // The node remembers what came from the file, and makes no revision without a change.
+    // The node remembers which objects came from the file, and makes no revision without a change.
     let revision = served.node.admin.routes().0;
     served.node.stop();
     served.gwctl.fails("route list", 2, "no context");

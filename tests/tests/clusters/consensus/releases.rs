@@ -18,7 +18,7 @@ use tempfile::TempDir;
 
 const RELEASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/releases");
 
-/// Unpacks an archive into a temporary directory, whose name begins with that of `folder`.
+/// Unpacks an archive into a temporary directory, whose name begins with the name of `folder`.
 fn unpack(folder: &Path, name: &str) -> TempDir {
     let dir = TempDir::with_prefix(folder.file_name().unwrap()).unwrap();
     let text = fs::read_to_string(folder.join(format!("{name}.tar.gz.base64"))).unwrap();

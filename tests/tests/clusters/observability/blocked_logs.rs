@@ -75,7 +75,7 @@ fn a_node_with_a_blocked_standard_error_serves_changes_and_stops() {
     request_until_dropped(node, "phalanx_access_log_dropped_total");
     assert!(node.stop().success());
 
-    // An error at the start is not written either, and the node exits all the same.
+    // An error at the start is not written either, and the node still exits.
     let taken = std::net::TcpListener::bind(node.proxy).unwrap();
     assert_eq!(node.run_until_exit().code(), Some(1));
     drop(taken);

@@ -1,4 +1,4 @@
-//! People and pipelines log in with `gwctl login`. The `sso` objects are those of the recipe.
+//! People and pipelines log in with `gwctl login`. The `sso` objects come from the recipe.
 
 use std::{
     fs,

@@ -23,7 +23,8 @@ impl Wire {
             let has_closed_cleanly = is_closed_behind_body || ready!(self.poll_eof(cx));
             let can_detect_reset = half_closed::socket(&self.io.borrow()).is_some();
             if !has_closed_cleanly || !can_detect_reset {
-                // The connection has failed, or a half-close can't be told from a disconnect.
+                // The connection has failed, or a half-close can't be distinguished from a
+                // disconnect.
                 return Poll::Ready(());
             }
             self.probe_half_closed();

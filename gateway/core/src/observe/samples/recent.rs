@@ -252,7 +252,7 @@ struct RouteRequests {
     copies: VecDeque<StoredRequest>,
     /// A counter for each group that has a copy.
     groups: BTreeMap<u64, HourlyCounter>,
-    /// All requests of the route, including those of groups without a copy.
+    /// All requests of the route, including requests in groups without a copy.
     requests: HourlyCounter,
 }
 
@@ -310,7 +310,7 @@ pub(super) struct RecentRequests {
     by_route: BTreeMap<Option<Name>, RouteRequests>,
     /// The number of copies of all routes.
     copies: usize,
-    /// All requests, including those of routes without a copy.
+    /// All requests, including requests to routes without a copy.
     requests: HourlyCounter,
 }
 

@@ -39,14 +39,14 @@ pub(super) struct Claim<'p> {
     pub(super) spec: &'p Match,
     /// An exact name, a wildcard, or empty for all hosts.
     pub(super) host: &'p str,
-    /// True if problems that involve this route are to be reported.
+    /// True if problems that involve this route should be reported.
     pub(super) is_selected: bool,
     /// The cached result of [`Self::paths`].
     paths: OnceCell<Vec<String>>,
 }
 
 impl<'p> Claim<'p> {
-    /// Returns all claims of a route whose problems are to be reported.
+    /// Returns all claims of a route whose problems should be reported.
     pub(super) fn selected(route: &'p Arc<CompiledRoute>) -> impl Iterator<Item = Self> {
         Self::list(route, true)
     }

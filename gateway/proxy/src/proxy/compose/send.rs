@@ -138,7 +138,7 @@ impl Upstreams<'_> {
     ) -> Result<Response<Bytes>, StepFailure> {
         let step = &self.composition.steps[sending.step];
         let upstream = self.upstream(sending.step).await?;
-        // No target is chosen yet, so the default `Host` is that of the first one.
+        // No target is chosen yet, so the default `Host` comes from the first target.
         let host = upstream
             .endpoints
             .all()

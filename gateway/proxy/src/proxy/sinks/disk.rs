@@ -90,8 +90,8 @@ impl Disk {
                 return chunks;
             }
 
-            // The batch had nothing usable, so delete it. A spool that is turned off goes away once
-            // it is empty.
+            // The batch had nothing usable, so delete it. A spool that is turned off is removed
+            // once it is empty.
             self.confirm(sink).await;
             if sink.spool_bytes == 0 {
                 self.remove_if_empty(sink).await;

@@ -55,7 +55,7 @@ async fn answer_all(
                 Vec::new()
             };
 
-            // The field number of an answer is that of its message minus one.
+            // An answer's field number is its message's field number minus one.
             let answer = field(kind - 1, field(1, changes));
             let head = [0, 0, 0, 0, u8::try_from(answer.len()).unwrap()];
             output.send_data(Bytes::from([&head[..], &answer[..]].concat()), false)?;

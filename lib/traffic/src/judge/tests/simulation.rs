@@ -209,9 +209,10 @@ impl Model {
         })
     }
 
-    /// Chooses what one address sends before the change, and from some time after it: for each, any
-    /// mix of outcomes, at up to 30 times the rate of the other clients. Before the change, it has
-    /// at most as many successes as they have, or it would be the route's main client.
+    /// Chooses the traffic that one address sends before the change, and from some time after it:
+    /// for each, any mix of outcomes, at up to 30 times the rate of the other clients. Before the
+    /// change, it has at most as many successes as they have, or it would be the route's main
+    /// client.
     fn attacker(&mut self) -> impl Fn(&mut Self, &mut History, u64) + use<> {
         let mut mix = |successes_max: f64| {
             [
@@ -496,8 +497,8 @@ fn one_hostile_address_hides_at_most_2_percent_of_lockouts() {
     assert!(percentage("lockouts hidden by an attacker", run) <= 2.0);
 }
 
-/// True if a canary with a `part` of the traffic fails in a step. `weather` returns that of the
-/// stable side and of the canary, by the seconds since the start.
+/// True if a canary with a `part` of the traffic fails in a step. `weather` returns the conditions
+/// of the stable side and of the canary, by the seconds since the start.
 fn has_failed(mut model: Model, part: f64, weather: impl Fn(u64) -> [Weather; 2]) -> bool {
     let mut history = History::default();
     history.add(Timestamp::from_secs(CHANGE_S - SLICE_S), None);

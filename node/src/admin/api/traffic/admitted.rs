@@ -59,8 +59,8 @@ pub(super) async fn admitted_requests(
     if items.is_empty() {
         check_names(&query, &config)?;
     }
-    // Neither row is a consumer: `NONE` has the anonymous requests, and `OTHERS` those that the
-    // statistics could not keep by name.
+    // Neither row is a consumer: `NONE` has the anonymous requests, and `OTHERS` the consumers that
+    // the statistics could not keep by name.
     items.remove(NONE);
     let unassigned = items.remove(OTHERS).map_or(0, |others| others.admitted);
 

@@ -54,7 +54,7 @@ pub(super) async fn compare(
     ];
     let question = TrafficQuestion { sums, steps: None };
     let Answers { answers, silent } = ask(&node.traffic, member, question, &silent).await;
-    // The indices are those of the spans in `sums`.
+    // The indices refer to the spans in `sums`.
     let before = add_up(&answers, 0);
     let after = add_up(&answers, 1);
 

@@ -11,7 +11,7 @@ pub(crate) async fn read(text: &[u8], arguments: &mut Arguments) -> Result<(), U
     let mut yielding = YieldPoints::default();
     let mut bytes_read = 0;
     for pair in text.split(|byte| *byte == b'&') {
-        // `a=1;b=2` is read as it is, and then as `a=1` and `b=2`.
+        // `a=1;b=2` is read as one pair, and then as `a=1` and `b=2`.
         let has_semicolon = pair.contains(&b';');
         let parts = has_semicolon.then(|| pair.split(|byte| *byte == b';'));
         let readings = std::iter::once(pair).chain(parts.into_iter().flatten());

@@ -77,7 +77,7 @@ impl ConditionCache {
         usize::try_from(self.hasher.hash_one(key) % SLOTS as u64).unwrap_or_default()
     }
 
-    /// Returns the conditions that a value satisfies, as it is or after transformations.
+    /// Returns the conditions that a value satisfies, before or after transformations.
     pub(super) fn get(&self, key: Key<'_>) -> Option<ConditionSet> {
         let entry = self.slots.get(self.slot(key))?.as_ref()?;
         (entry.readers == key.readers && entry.value == key.value).then_some(entry.met)

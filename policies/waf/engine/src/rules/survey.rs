@@ -37,7 +37,7 @@ pub(super) struct Survey {
     /// The number of conditions.
     condition_count: usize,
     /// A word for each block of 64 values and each condition. The bit of a value is set if the
-    /// value satisfies the condition, as it is or after transformations.
+    /// value satisfies the condition, before or after transformations.
     words: Vec<u64>,
     /// The conditions that some value satisfies.
     met_by_any: ConditionSet,
@@ -174,7 +174,7 @@ impl Survey {
 }
 
 impl ValueSurvey {
-    /// Returns the conditions that a value satisfies, as it is or after transformations.
+    /// Returns the conditions that a value satisfies, before or after transformations.
     fn advance(
         &mut self,
         value: ValueContent,

@@ -371,7 +371,7 @@ impl ListBuilder<'_> {
     }
 }
 
-/// Returns the key under which a shortened name is to be added, or `None` if it is already known.
+/// Returns the key under which to add a shortened name, or `None` if it is already known.
 fn free_key(
     name: &[u8],
     known_names: &AHashMap<u32, u32>,

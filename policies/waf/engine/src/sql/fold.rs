@@ -236,7 +236,7 @@ impl<'a> Fold<'a> {
         Ok(())
     }
 
-    /// Keeps the remaining tokens as they are, because they are too few to fold.
+    /// Keeps the remaining tokens unchanged, because they are too few to fold.
     fn skip_to_next_round(&mut self) {
         self.cursor = self.len;
         self.stage = Stage::Round;

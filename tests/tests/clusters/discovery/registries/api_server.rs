@@ -273,8 +273,8 @@ impl ApiServer {
         }
     }
 
-    /// Returns the number of requests for the status of objects of this kind, also those that
-    /// have changed nothing.
+    /// Returns the number of requests for the status of objects of this kind, including requests
+    /// that have changed nothing.
     pub(crate) fn status_writes(&self, kind: &str) -> u64 {
         let metrics = String::from_utf8(self.must("GET", "/metrics", "").body).unwrap();
         let resource = format!(",resource=\"{}\"", find_kind(kind).1);

@@ -1,4 +1,4 @@
-//! A cluster beside a network for pods, and the conditions that tests of registries wait for.
+//! A cluster next to a network for pods, and the conditions that tests of registries wait for.
 
 use std::{
     collections::BTreeMap,

@@ -228,7 +228,7 @@ impl Visit<'_> for Collector {
         visit::visit_path(self, path);
     }
 
-    /// Also visits the arguments, if they are expressions, as those of `format!` are.
+    /// Also visits the arguments, if they are expressions, as in `format!`.
     fn visit_macro(&mut self, call: &Macro) {
         self.visit_path(&call.path);
         let arguments = call.parse_body_with(Punctuated::<Expr, Token![,]>::parse_terminated);

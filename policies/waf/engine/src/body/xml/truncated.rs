@@ -65,7 +65,7 @@ fn markup_len(markup: &[u8]) -> Result<usize, Repair> {
     }
 }
 
-/// Returns the length of a tag. A tag without an end is to be closed after its last attribute
+/// Returns the length of a tag. A tag without an end must be closed after its last attribute
 /// value: `<a b="1" c` and `<a b="1` both become `<a b="1"/>`. Without a value, it is removed.
 fn tag_len(tag: &[u8]) -> Result<usize, Repair> {
     let mut len = 0;
