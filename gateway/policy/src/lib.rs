@@ -92,7 +92,7 @@ pub use base::{budget::Permit, clock::Timestamp};
 pub use gateway_core::{
     client::{
         filter::{BodyEnd, BodyFilter},
-        upload::{Content, Upload},
+        upload::{BodyTooLarge, Content, Upload},
     },
     declare_reasons,
     message::{

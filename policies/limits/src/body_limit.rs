@@ -69,7 +69,7 @@ impl Policy for BodyLimit {
             && let Some(body) = exchange.body.as_ref()
         {
             body.limit(self.bytes_max)
-                .map_err(Refusal::body_too_large)?;
+                .map_err(|error| Refusal::body_too_large(error.bytes_max))?;
         }
         Ok(Verdict::Pass)
     }

@@ -39,6 +39,14 @@ pub const UNWANTED_BYTES_MAX: u64 = 64 * 1024;
 pub const UPLOAD_WAIT: Duration = Duration::from_secs(2);
 const CLOSE: HeaderValue = HeaderValue::from_static("close");
 
+/// A request body exceeds its size limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the request body exceeds the limit of {bytes_max} bytes")]
+pub struct BodyTooLarge {
+    /// The lowest limit that was set for the body.
+    pub bytes_max: u64,
+}
+
 /// How much of a request body has arrived and was forwarded.
 #[derive(Debug, Default)]
 pub struct Progress {
@@ -290,12 +298,14 @@ impl Upload {
     ///
     /// # Errors
     ///
-    /// Returns the lowest limit so far if the body is already known to exceed it.
-    pub fn limit(&self, bytes_max: u64) -> Result<(), u64> {
+    /// Fails if the body is already known to exceed the lowest limit so far.
+    pub fn limit(&self, bytes_max: u64) -> Result<(), BodyTooLarge> {
         let lowest = self.bytes_max().map_or(bytes_max, |max| max.min(bytes_max));
         self.progress.bytes_max.set(Some(lowest));
         match &self.body {
-            Some(body) if body.size_hint().lower() > lowest => Err(lowest),
+            Some(body) if body.size_hint().lower() > lowest => {
+                Err(BodyTooLarge { bytes_max: lowest })
+            }
             _ => Ok(()),
         }
     }

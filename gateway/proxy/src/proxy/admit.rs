@@ -56,10 +56,10 @@ impl<'a> Flow<'a> {
     pub(super) fn check_limits(&self, host: &str) -> Result<(), Rejection> {
         if let Some(bytes_max) = self.services.settings.limits.body_bytes_max
             && let Some(upload) = &self.upload
-            && let Err(bytes_max) = upload.limit(bytes_max)
+            && let Err(error) = upload.limit(bytes_max)
         {
             self.services.metrics.count_limit(Limit::BodyBytes);
-            return Err(ErrorResponse::body_too_large(bytes_max).into());
+            return Err(ErrorResponse::body_too_large(error.bytes_max).into());
         }
         if !self.connection.may_request(host, &self.plan.certificates) {
             // Close the connection, so that the client reconnects with a handshake for the right

@@ -417,7 +417,7 @@ async fn a_body_above_its_limit_never_ends() {
     let (head, ()) = http::Request::new(()).into_parts();
     let body = crate::client::incoming::Incoming::H1(begin(&wire));
     let mut upload = crate::client::upload::Upload::from_request(&head, body).unwrap();
-    assert_eq!(upload.limit(4), Err(4));
+    assert_eq!(upload.limit(4).unwrap_err().bytes_max, 4);
     let mut body = upload.take();
     for _ in 0..2 {
         assert!(body.frame().await.unwrap().is_err());
