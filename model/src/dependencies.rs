@@ -76,7 +76,7 @@ impl<'c> Dependencies<'c> {
         {
             // Leave out the upstreams that only mirrors use.
             let is_called =
-                |upstream: &Name| route.spec.calls().any(|(_, called)| called == upstream);
+                |upstream: &Name| route.spec.calls().any(|call| call.upstream == upstream);
             pending.retain(|(kind, name)| *kind != Kind::Upstream || is_called(name));
             for requirement in &config.policies_of(&route.spec).requirements {
                 pending.push((Kind::Requirement, requirement.name.clone()));

@@ -385,6 +385,24 @@ impl Blank for RouteTimeout {
     };
 }
 
+/// A route's use of an upstream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct UpstreamCall<'r> {
+    /// The name of the composition step, or an empty string if the route is not a composition.
+    pub step: &'r str,
+    /// The upstream that receives the requests.
+    pub upstream: &'r Name,
+}
+
+/// An [`UpstreamCall`] whose upstream can be replaced.
+#[derive(Debug)]
+pub struct UpstreamCallMut<'r> {
+    /// The name of the composition step, or an empty string if the route is not a composition.
+    pub step: &'r str,
+    /// The upstream that receives the requests.
+    pub upstream: &'r mut Name,
+}
+
 impl Route {
     /// Returns the upstreams to which the route forwards requests, including its canary.
     pub fn forwards_to(&self) -> impl Iterator<Item = &Name> {
@@ -393,17 +411,23 @@ impl Route {
         self.upstream.iter().chain(canary).chain(splits)
     }
 
-    /// Returns the route's upstreams, each with the name of the composition step that uses it, or
-    /// an empty string if the route is not a composition.
-    pub fn calls(&self) -> impl Iterator<Item = (&str, &Name)> {
-        let steps = self.compose.iter().flat_map(|compose| &compose.steps);
+    /// Returns the route's upstreams, each with the composition step that uses it.
+    pub fn calls(&self) -> impl Iterator<Item = UpstreamCall<'_>> {
+        let steps = self
+            .compose
+            .iter()
+            .flat_map(|compose| &compose.steps)
+            .map(|(name, step)| UpstreamCall {
+                step: name.as_str(),
+                upstream: &step.upstream,
+            });
         self.forwards_to()
-            .map(|upstream| ("", upstream))
-            .chain(steps.map(|(name, step)| (name.as_str(), &step.upstream)))
+            .map(|upstream| UpstreamCall { step: "", upstream })
+            .chain(steps)
     }
 
     /// Like [`calls`](Self::calls), but with mutable upstream names.
-    pub fn calls_mut(&mut self) -> impl Iterator<Item = (&str, &mut Name)> {
+    pub fn calls_mut(&mut self) -> impl Iterator<Item = UpstreamCallMut<'_>> {
         let canary = self.canary.iter_mut().map(|canary| &mut canary.upstream);
         let splits = self
             .upstreams
@@ -415,8 +439,13 @@ impl Route {
             .compose
             .iter_mut()
             .flat_map(|compose| &mut compose.steps)
-            .map(|(name, step)| (name.as_str(), &mut step.upstream));
-        upstreams.map(|upstream| ("", upstream)).chain(steps)
+            .map(|(name, step)| UpstreamCallMut {
+                step: name.as_str(),
+                upstream: &mut step.upstream,
+            });
+        upstreams
+            .map(|upstream| UpstreamCallMut { step: "", upstream })
+            .chain(steps)
     }
 
     /// Returns the references to the secrets that the route adds to requests.

@@ -166,7 +166,7 @@ impl Change {
             (Kind::Upstream, name) => config
                 .routes
                 .get(route)
-                .is_none_or(|route| route.spec.calls().all(|(_, called)| called != name)),
+                .is_none_or(|route| route.spec.calls().all(|call| call.upstream != name)),
             // A consumer could provoke the refusals of another policy.
             (Kind::Policy, name) if harm.consumer.is_some() => {
                 let Ok(policy) = Name::new(policy) else {
@@ -346,7 +346,7 @@ fn upstreams_of(route: &Route) -> impl Iterator<Item = &str> {
     let mirrors = route.mirror.iter().map(|mirror| &mirror.upstream);
     route
         .calls()
-        .map(|(_, name)| name)
+        .map(|call| call.upstream)
         .chain(mirrors)
         .map(Name::as_str)
 }

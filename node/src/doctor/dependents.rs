@@ -65,7 +65,7 @@ impl<'c> Dependents<'c> {
 
 /// True if the route sends requests to the upstream, directly or in a step.
 pub(super) fn calls(route: &Route, upstream: &Name) -> bool {
-    !has_no_weight(route, upstream) && route.calls().any(|(_, called)| called == upstream)
+    !has_no_weight(route, upstream) && route.calls().any(|call| call.upstream == upstream)
 }
 
 /// True if the upstream has the weight 0 in the route's traffic split.

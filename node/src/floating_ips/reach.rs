@@ -223,7 +223,7 @@ fn choose_upstreams(node: &Node, unreached: &[Name]) -> Vec<Name> {
         .routes
         .values()
         .flat_map(|route| route.spec.calls())
-        .map(|(_, name)| name);
+        .map(|call| call.upstream);
     let tcp = config
         .tcp_routes
         .values()

@@ -82,7 +82,7 @@ fn routes_sharing_upstreams(
     let mut routes = BTreeSet::new();
     for (name, route) in past.config.routes.iter() {
         let mut calls = route.spec.calls();
-        if calls.any(|(_, upstream)| loaded.contains(upstream.as_str())) {
+        if calls.any(|call| loaded.contains(call.upstream.as_str())) {
             routes.insert(name.to_string());
         }
     }

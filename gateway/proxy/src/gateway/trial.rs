@@ -27,7 +27,7 @@ use http_body_util::Full;
 use model::{
     Config, Entry, Name, Objects, Revision, Route,
     api::{ExplainRequest, ListFailedRequests, Trial, TrialRequest},
-    route::Listener,
+    route::{Listener, UpstreamCall, UpstreamCallMut},
 };
 use policy::Catalog;
 use serde_json::json;
@@ -317,7 +317,7 @@ async fn divert_to_recorders(
     // A trial must give the same result each time, so it uses the stable version.
     spec.canary = None;
 
-    let steps: Vec<String> = spec.calls().map(|(step, _)| step.to_owned()).collect();
+    let steps: Vec<String> = spec.calls().map(|call| call.step.to_owned()).collect();
     if let Some(unknown) = request.responses.keys().find(|step| !steps.contains(step)) {
         return Err(unknown_step(route, &steps, unknown));
     }
@@ -337,7 +337,7 @@ async fn divert_to_recorders(
         let step = entry.spec.compose.as_ref()?.steps.get(name)?;
         Some(!step.is_safe() || !matches!(step.method.as_str(), "GET" | "HEAD"))
     };
-    for (step, upstream) in spec.calls_mut() {
+    for UpstreamCallMut { step, upstream } in spec.calls_mut() {
         let response = request.responses.get(step);
         let real_upstream = config.upstreams.get(upstream).map(|entry| &*entry.spec);
         let target = real_upstream.and_then(|real_upstream| real_upstream.targets.first());
@@ -384,7 +384,7 @@ fn relay_config(config: &Config, route: &Route, secret: &str) -> Result<Config, 
     let mut relay = config_with_only_route(config, None);
     // The required policies have already run in the first gateway.
     relay.requirements = Objects::default();
-    for (_, upstream) in route.calls() {
+    for UpstreamCall { upstream, .. } in route.calls() {
         let spec = json!({
             "match": [
                 {

@@ -76,7 +76,7 @@ fn has_http_route(config: &Config, upstream: &Name) -> bool {
     config
         .routes
         .values()
-        .any(|entry| entry.spec.calls().any(|(_, called)| called == upstream))
+        .any(|entry| entry.spec.calls().any(|call| call.upstream == upstream))
 }
 
 /// Returns the fields that an upstream sets and that TCP routes ignore, each with advice.

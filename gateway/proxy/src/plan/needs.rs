@@ -4,7 +4,7 @@
 use std::{cell::LazyCell, collections::BTreeSet, sync::Arc};
 
 use gateway_core::support::violations::Violations;
-use model::{Config, Kind, Name, Op, Route, upstream::Protocol};
+use model::{Config, Kind, Name, Op, Route, route::UpstreamCall, upstream::Protocol};
 use policy::{
     Declaration, Stage,
     caller::CallerFact,
@@ -179,7 +179,7 @@ pub(super) fn missing_http2(affected: &Affected<'_>, ops: &[Op]) -> Vec<String> 
             if entry
                 .spec
                 .calls()
-                .any(|(_, called)| changed_http1_upstreams.contains(called))
+                .any(|call| changed_http1_upstreams.contains(call.upstream))
             {
                 warnings.extend(missing_http2_in_route(affected, name, &entry.spec));
             }
@@ -195,7 +195,7 @@ fn missing_http2_in_route(affected: &Affected<'_>, name: &Name, route: &Route) -
     let config = affected.kinds.config;
     let compose = route.compose.as_ref();
     let mut warnings = Vec::new();
-    for (step, upstream) in route.calls() {
+    for UpstreamCall { step, upstream } in route.calls() {
         if !lacks_http2(config, upstream) {
             continue;
         }

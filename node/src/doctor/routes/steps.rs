@@ -18,7 +18,7 @@ pub(super) fn called_upstreams(config: &Config, route: &str) -> BTreeSet<String>
     composed
         .into_iter()
         .flat_map(|route| route.spec.calls())
-        .map(|(_, name)| name.to_string())
+        .map(|call| call.upstream.to_string())
         .collect()
 }
 
