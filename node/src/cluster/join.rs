@@ -191,6 +191,27 @@ async fn request_admission(
     Ok((reply, token))
 }
 
+async fn send_request(
+    address: &str,
+    stream: TlsStream<TcpStream>,
+    request: JoinRequest,
+) -> Result<JoinReply, Error> {
+    let channel = channel_over(stream)
+        .await
+        .map_err(|error| Error::unreachable(address, error))?;
+    let mut client = JoinClient::new(channel);
+    let reply = timeout(JOIN_TIMEOUT, client.join(request))
+        .await
+        .map_err(|_| Error::unreachable(address, "no answer within 15 s"))?;
+
+    let reply = reply.map_err(|status| match status.code() {
+        // Members never answer with these codes: the other side speaks HTTP, but not this protocol.
+        tonic::Code::Internal | tonic::Code::Unimplemented => no_peer_port(address),
+        _ => Error::from(status),
+    })?;
+    Ok(reply.into_inner())
+}
+
 /// Asks the cluster at `address` for its id and epoch, without joining it. Fails unless the cluster
 /// accepts the token, the address and the feature level, and can connect back to this member.
 pub(crate) async fn dry_run(
@@ -246,27 +267,6 @@ fn server_ca_sha256(stream: &TlsStream<TcpStream>) -> Option<[u8; 32]> {
         .iter()
         .find(|issuer| identity::verify_chain(leaf, issuer, now).is_ok())
         .map(|ca| identity::sha256(ca))
-}
-
-async fn send_request(
-    address: &str,
-    stream: TlsStream<TcpStream>,
-    request: JoinRequest,
-) -> Result<JoinReply, Error> {
-    let channel = channel_over(stream)
-        .await
-        .map_err(|error| Error::unreachable(address, error))?;
-    let mut client = JoinClient::new(channel);
-    let reply = timeout(JOIN_TIMEOUT, client.join(request))
-        .await
-        .map_err(|_| Error::unreachable(address, "no answer within 15 s"))?;
-
-    let reply = reply.map_err(|status| match status.code() {
-        // Members never answer with these codes: the other side speaks HTTP, but not this protocol.
-        tonic::Code::Internal | tonic::Code::Unimplemented => no_peer_port(address),
-        _ => Error::from(status),
-    })?;
-    Ok(reply.into_inner())
 }
 
 /// Connects to a server. `ca_sha256`, if given, pins the CA, and is checked before any data is

@@ -193,6 +193,15 @@ impl PolicyType for QuotaType {
 }
 
 impl RateLimit {
+    fn into_policy(self) -> Arc<dyn Policy> {
+        let policy = Arc::new(self);
+        if matches!(policy.cost, Cost::Body(_) | Cost::Tokens) {
+            Arc::new(ReservingLimit { policy })
+        } else {
+            Arc::new(ChargingLimit { policy })
+        }
+    }
+
     fn declare(&self) -> Declaration {
         let response_headers = if self.policy_header.is_some() {
             vec![fields::RATELIMIT, fields::RATELIMIT_POLICY]
@@ -206,15 +215,6 @@ impl RateLimit {
             // Tokens are estimated from the body.
             is_early_limit: declaration.is_early_limit && !matches!(self.cost, Cost::Tokens),
             ..declaration
-        }
-    }
-
-    fn into_policy(self) -> Arc<dyn Policy> {
-        let policy = Arc::new(self);
-        if matches!(policy.cost, Cost::Body(_) | Cost::Tokens) {
-            Arc::new(ReservingLimit { policy })
-        } else {
-            Arc::new(ChargingLimit { policy })
         }
     }
 

@@ -104,6 +104,143 @@ fn is_long(body: &impl Body) -> bool {
 }
 
 impl Flow<'_> {
+    /// Forwards the request with this query, and returns the response of the target.
+    pub(super) async fn forward(
+        &mut self,
+        mut head: Box<Parts>,
+        request_target: &RequestTarget<'_>,
+        query: Option<&str>,
+        forwarding: Forwarding<'_>,
+    ) -> Result<Response<ResponseBody>, Rejection> {
+        // Read this before `prepare` changes the header.
+        let reported_host = self.reported_host(&head.headers);
+        let version = self.prepare(&mut head, request_target, query, &forwarding)?;
+        let Forwarding {
+            matched: Matched { route, .. },
+            upstream,
+            split,
+            client: address,
+            hop,
+            ..
+        } = forwarding;
+        let client = &self.services.client;
+        if let Some(in_flight) = upstream::admit(client, upstream)? {
+            self.hooks.hold(in_flight);
+        }
+
+        let began_at = timer::now();
+        let body = self
+            .upload
+            .as_mut()
+            .map_or(RequestBody::Empty, Upload::take);
+
+        // A target may answer only at the end of an upload, which can take hours. So a long upload
+        // is aborted if its caller loses access.
+        let watched_upload = if is_long(&body) {
+            self.services
+                .watch_stream(self.caller.clone(), self.connection)
+        } else {
+            None
+        };
+        let mut request = Box::new(Request::from_parts(*head, body));
+        let upgrade = if hop.upgrade {
+            requested_upgrade(&mut request, version)
+        } else {
+            None
+        };
+
+        let grpc_timeout = self.call.as_ref().and_then(|call| call.timeout);
+        let timeouts =
+            Timeouts::new(&upstream.spec.timeout, route.timeout()).capped_at(grpc_timeout);
+        let has_secrets = self.protect_secrets(route, &request)?;
+        let mirror_requests = if forwarding.is_repeat {
+            None
+        } else {
+            self.mirror(route, upstream, &mut request)
+        };
+
+        // Read this now: by the time the response arrives, the route is no longer in the CPU cache.
+        let public_urls = split
+            .and_then(|split| split.public_urls)
+            .or_else(|| route.public_urls());
+        let caller = Caller::client(self.connection, address, version)
+            .for_route(self.ending.record.trail.route_label)
+            .with_delivery(self.hooks.delivery());
+        let forwarded = {
+            let record = &mut self.ending.record;
+            let sending = pin!(upstream::forward(
+                client, upstream, timeouts, &caller, request, record
+            ));
+            unless_revoked(watched_upload, sending).await
+        };
+        let Some(forwarded) = forwarded else {
+            return Err(access_ended());
+        };
+
+        if let Some(mirror_requests) = mirror_requests {
+            mirror_requests.send(client, self.connection);
+        }
+        if is_latency_sample(&forwarded, self.is_upload(began_at)) {
+            self.hooks.responded(Timestamp::now);
+        }
+
+        let mut answer = forwarded?;
+        self.upload = None;
+        if let Some(StickyCookie(cookie)) = answer.response.extensions_mut().remove() {
+            self.hooks.add_personal_header(header::SET_COOKIE, cookie);
+        }
+        if answer.response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            let response =
+                Box::pin(self.switch_protocols(answer, upgrade, timeouts.ends_at)).await?;
+            return Ok(self.finish_target_response(route, split, response));
+        }
+
+        let sent = SentRequest {
+            version,
+            timeouts,
+            has_secrets,
+            public_urls,
+            reported_host,
+        };
+        let response = self.pass_response(*answer, &sent, request_target, &forwarding);
+        Ok(self.finish_target_response(route, split, response))
+    }
+
+    /// Forwards a range request on a route whose policies may need the whole response body.
+    ///
+    /// Whether they do depends on the content type, so the target first gets the range: a video
+    /// must not be fetched from its start. If they do, the request is repeated without the range.
+    pub(super) async fn forward_range(
+        &mut self,
+        head: Box<Parts>,
+        request_target: &RequestTarget<'_>,
+        query: Option<&str>,
+        mut forwarding: Forwarding<'_>,
+    ) -> Result<Response<ResponseBody>, Rejection> {
+        let mut without_range = head.clone();
+        changed_body::remove_byte_range(&mut without_range.headers);
+        // Only a GET without a body can be repeated.
+        if head.method == Method::GET && self.upload.is_none() {
+            // `forward` may take the caller, which the repeated request needs again.
+            let caller = self.caller.clone();
+            let response = self
+                .forward(head, request_target, query, forwarding.clone())
+                .await?;
+            // Several ranges have the type `multipart/byteranges`, and no `Content-Range`.
+            let range_headers = Some(response.headers())
+                .filter(|headers| headers.contains_key(header::CONTENT_RANGE));
+            let is_partial = response.status() == StatusCode::PARTIAL_CONTENT
+                || (response.status().is_success() && range_headers.is_some());
+            if !is_partial || !self.hooks.needs_whole_body(range_headers) {
+                return Ok(response);
+            }
+            self.caller = caller;
+            forwarding.is_repeat = true;
+        }
+        self.forward(without_range, request_target, query, forwarding)
+            .await
+    }
+
     /// Rewrites the request head for the target. Returns the client's HTTP version.
     fn prepare(
         &self,
@@ -255,143 +392,6 @@ impl Flow<'_> {
             headers.insert(X_REQUEST_ID, self.id.clone());
         }
         Ok(())
-    }
-
-    /// Forwards a range request on a route whose policies may need the whole response body.
-    ///
-    /// Whether they do depends on the content type, so the target first gets the range: a video
-    /// must not be fetched from its start. If they do, the request is repeated without the range.
-    pub(super) async fn forward_range(
-        &mut self,
-        head: Box<Parts>,
-        request_target: &RequestTarget<'_>,
-        query: Option<&str>,
-        mut forwarding: Forwarding<'_>,
-    ) -> Result<Response<ResponseBody>, Rejection> {
-        let mut without_range = head.clone();
-        changed_body::remove_byte_range(&mut without_range.headers);
-        // Only a GET without a body can be repeated.
-        if head.method == Method::GET && self.upload.is_none() {
-            // `forward` may take the caller, which the repeated request needs again.
-            let caller = self.caller.clone();
-            let response = self
-                .forward(head, request_target, query, forwarding.clone())
-                .await?;
-            // Several ranges have the type `multipart/byteranges`, and no `Content-Range`.
-            let range_headers = Some(response.headers())
-                .filter(|headers| headers.contains_key(header::CONTENT_RANGE));
-            let is_partial = response.status() == StatusCode::PARTIAL_CONTENT
-                || (response.status().is_success() && range_headers.is_some());
-            if !is_partial || !self.hooks.needs_whole_body(range_headers) {
-                return Ok(response);
-            }
-            self.caller = caller;
-            forwarding.is_repeat = true;
-        }
-        self.forward(without_range, request_target, query, forwarding)
-            .await
-    }
-
-    /// Forwards the request with this query, and returns the response of the target.
-    pub(super) async fn forward(
-        &mut self,
-        mut head: Box<Parts>,
-        request_target: &RequestTarget<'_>,
-        query: Option<&str>,
-        forwarding: Forwarding<'_>,
-    ) -> Result<Response<ResponseBody>, Rejection> {
-        // Read this before `prepare` changes the header.
-        let reported_host = self.reported_host(&head.headers);
-        let version = self.prepare(&mut head, request_target, query, &forwarding)?;
-        let Forwarding {
-            matched: Matched { route, .. },
-            upstream,
-            split,
-            client: address,
-            hop,
-            ..
-        } = forwarding;
-        let client = &self.services.client;
-        if let Some(in_flight) = upstream::admit(client, upstream)? {
-            self.hooks.hold(in_flight);
-        }
-
-        let began_at = timer::now();
-        let body = self
-            .upload
-            .as_mut()
-            .map_or(RequestBody::Empty, Upload::take);
-
-        // A target may answer only at the end of an upload, which can take hours. So a long upload
-        // is aborted if its caller loses access.
-        let watched_upload = if is_long(&body) {
-            self.services
-                .watch_stream(self.caller.clone(), self.connection)
-        } else {
-            None
-        };
-        let mut request = Box::new(Request::from_parts(*head, body));
-        let upgrade = if hop.upgrade {
-            requested_upgrade(&mut request, version)
-        } else {
-            None
-        };
-
-        let grpc_timeout = self.call.as_ref().and_then(|call| call.timeout);
-        let timeouts =
-            Timeouts::new(&upstream.spec.timeout, route.timeout()).capped_at(grpc_timeout);
-        let has_secrets = self.protect_secrets(route, &request)?;
-        let mirror_requests = if forwarding.is_repeat {
-            None
-        } else {
-            self.mirror(route, upstream, &mut request)
-        };
-
-        // Read this now: by the time the response arrives, the route is no longer in the CPU cache.
-        let public_urls = split
-            .and_then(|split| split.public_urls)
-            .or_else(|| route.public_urls());
-        let caller = Caller::client(self.connection, address, version)
-            .for_route(self.ending.record.trail.route_label)
-            .with_delivery(self.hooks.delivery());
-        let forwarded = {
-            let record = &mut self.ending.record;
-            let sending = pin!(upstream::forward(
-                client, upstream, timeouts, &caller, request, record
-            ));
-            unless_revoked(watched_upload, sending).await
-        };
-        let Some(forwarded) = forwarded else {
-            return Err(access_ended());
-        };
-
-        if let Some(mirror_requests) = mirror_requests {
-            mirror_requests.send(client, self.connection);
-        }
-        if is_latency_sample(&forwarded, self.is_upload(began_at)) {
-            self.hooks.responded(Timestamp::now);
-        }
-
-        let mut answer = forwarded?;
-        self.upload = None;
-        if let Some(StickyCookie(cookie)) = answer.response.extensions_mut().remove() {
-            self.hooks.add_personal_header(header::SET_COOKIE, cookie);
-        }
-        if answer.response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            let response =
-                Box::pin(self.switch_protocols(answer, upgrade, timeouts.ends_at)).await?;
-            return Ok(self.finish_target_response(route, split, response));
-        }
-
-        let sent = SentRequest {
-            version,
-            timeouts,
-            has_secrets,
-            public_urls,
-            reported_host,
-        };
-        let response = self.pass_response(*answer, &sent, request_target, &forwarding);
-        Ok(self.finish_target_response(route, split, response))
     }
 
     /// Returns the host that the client has requested, if a trusted proxy reports it.

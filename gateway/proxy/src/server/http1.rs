@@ -209,46 +209,6 @@ async fn exchange(
     respond(services, wire, connection, response?, &request).await
 }
 
-/// Sends a response. Returns `false` if it could not be sent completely.
-async fn send(
-    wire: &Wire,
-    connection: &Connection,
-    outbox: &mut Outbox,
-    body: &mut ClientBody,
-    trailers: bool,
-) -> bool {
-    poll_fn(|cx| {
-        if connection.must_end() {
-            return Poll::Ready(false);
-        }
-
-        let before = outbox.written_bytes();
-        let sent = outbox.poll_send(&wire.io, Pin::new(&mut *body), trailers, cx);
-        connection.record_written(outbox.written_bytes() - before, outbox.is_waiting());
-        if sent.is_pending() {
-            // A target that responds early may need more of the request to continue.
-            let _ = body.poll_upload(cx);
-            connection.wake_on_end(cx.waker());
-            if wire.poll_closed(cx).is_ready() {
-                return Poll::Ready(false);
-            }
-        }
-
-        sent.map(|sent| match sent {
-            Ok(_) => true,
-            Err(error) => {
-                tracing::debug!(
-                    peer = %connection.peer,
-                    %error,
-                    "a response could not be sent completely"
-                );
-                false
-            }
-        })
-    })
-    .await
-}
-
 /// Writes a response, and reads the rest of the request.
 async fn respond(
     services: &Services,
@@ -334,6 +294,46 @@ async fn respond(
     } else {
         Some(NextStep::Close)
     }
+}
+
+/// Sends a response. Returns `false` if it could not be sent completely.
+async fn send(
+    wire: &Wire,
+    connection: &Connection,
+    outbox: &mut Outbox,
+    body: &mut ClientBody,
+    trailers: bool,
+) -> bool {
+    poll_fn(|cx| {
+        if connection.must_end() {
+            return Poll::Ready(false);
+        }
+
+        let before = outbox.written_bytes();
+        let sent = outbox.poll_send(&wire.io, Pin::new(&mut *body), trailers, cx);
+        connection.record_written(outbox.written_bytes() - before, outbox.is_waiting());
+        if sent.is_pending() {
+            // A target that responds early may need more of the request to continue.
+            let _ = body.poll_upload(cx);
+            connection.wake_on_end(cx.waker());
+            if wire.poll_closed(cx).is_ready() {
+                return Poll::Ready(false);
+            }
+        }
+
+        sent.map(|sent| match sent {
+            Ok(_) => true,
+            Err(error) => {
+                tracing::debug!(
+                    peer = %connection.peer,
+                    %error,
+                    "a response could not be sent completely"
+                );
+                false
+            }
+        })
+    })
+    .await
 }
 
 /// True if a response with this status never has a body.

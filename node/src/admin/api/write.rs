@@ -191,24 +191,6 @@ pub(crate) async fn catch_up(
     check_still_allowed(member, call)
 }
 
-/// Makes a change, and waits for the nodes that the client named. The result lists the nodes that
-/// have not installed it in time.
-pub(crate) async fn change(
-    node: &Arc<Node>,
-    call: &Context,
-    ops: Vec<Op>,
-    expect: Vec<Expect>,
-    base: Option<Revision>,
-) -> Result<WriteResult, Refusal> {
-    let edit = Edit {
-        ops,
-        expect,
-        base,
-        ..Edit::default()
-    };
-    submit(node, call, edit).await
-}
-
 /// Makes a change for a save of the files that `gwnode serve` follows, and waits until it is
 /// installed.
 pub(crate) async fn write_served(
@@ -227,6 +209,24 @@ pub(crate) async fn write_served(
     };
     let changing = Box::pin(change(node, &call, ops, Vec::new(), Some(base)));
     crate::admin::poll_blocking(changing).await
+}
+
+/// Makes a change, and waits for the nodes that the client named. The result lists the nodes that
+/// have not installed it in time.
+pub(crate) async fn change(
+    node: &Arc<Node>,
+    call: &Context,
+    ops: Vec<Op>,
+    expect: Vec<Expect>,
+    base: Option<Revision>,
+) -> Result<WriteResult, Refusal> {
+    let edit = Edit {
+        ops,
+        expect,
+        base,
+        ..Edit::default()
+    };
+    submit(node, call, edit).await
 }
 
 /// Like [`change`], but takes an edit and fills in its remaining fields from the request.
