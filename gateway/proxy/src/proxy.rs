@@ -143,7 +143,7 @@ struct ResponseForm {
     is_http2_head: bool,
 }
 
-/// A request on its way through the gateway.
+/// A request on its way through the gateway. The module of each phase has the methods for it.
 struct Flow<'a> {
     services: &'a Rc<Services>,
     connection: &'a Rc<Connection>,

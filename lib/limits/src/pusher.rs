@@ -1,5 +1,5 @@
-//! Exchanges counts with the other nodes: pushes the keys that are due, and merges the pushes of
-//! the peers.
+//! Shares counts with the other nodes: pushes the keys that are due, and merges the pushes of the
+//! peers.
 
 mod exchange;
 mod repair;
@@ -93,7 +93,7 @@ pub struct Totals {
     pub received: u64,
 }
 
-/// Exchanges the counts of a [`Limiter`] with the peers. Each limiter has at most one.
+/// Shares the counts of a [`Limiter`] with the peers. Each limiter has at most one.
 pub struct Pusher {
     limiter: Arc<Limiter>,
     peers: Peers,
@@ -223,6 +223,7 @@ impl Pusher {
     fn merge(&mut self, from: Process, record: &Record, sent_at: Timestamp, context: Context) {
         self.totals.received += 1;
         let merged = self.limiter.merge(from, record, sent_at, context);
+        // The statistics leave out concurrency limits.
         if !record.rule.is_in_flight() {
             self.totals.admitted += merged.growth;
             self.totals.excess += merged.excess;

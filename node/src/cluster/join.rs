@@ -114,9 +114,9 @@ pub(crate) async fn join(
     let credential = Credential::parse(invitation)?;
     identity::check_address("the advertised address", &info.advertise)?;
     let key = load_or_generate_key(data)?;
-
-    // The leader connects back to this node before it replies.
     let request = request_without_token(info, key.csr()?);
+
+    // The leader connects back to this node before it replies. `answering` never completes.
     let answering = serve_handshakes(listener, &key, invitation.calls())?;
     let (reply, token) = tokio::select! {
         admitted = request_admission(address, credential, request) => admitted?,

@@ -172,7 +172,8 @@ pub(super) fn find_key<'a>(
     exchange: &Exchange<'a>,
     credential: &str,
 ) -> Result<&'a StoredKey, Reason> {
-    // The lengths of imported keys include the length of issued keys.
+    // `FOREIGN_BYTES` is the range of lengths for keys imported from other gateways. The keys that
+    // this cluster issues are within that range too.
     if !key::FOREIGN_BYTES.contains(&credential.len()) {
         return Err(reasons::KEY_MALFORMED);
     }

@@ -38,6 +38,7 @@ impl Consensus {
         // If the answer is lost, the retry uses the same key, so the change can't happen twice.
         edit.idempotency_key.get_or_insert_with(random_key);
         let edit = &edit;
+        // The local check runs only once, however many attempts there are.
         let prechecked = &OnceCell::new();
 
         // `leader` is `None` if this node is the leader.

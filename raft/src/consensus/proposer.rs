@@ -359,6 +359,8 @@ impl Worker {
         let mut jobs = jobs.into_iter();
         let mut retry = Vec::new();
         let mut applied_count = 0;
+        // openraft replicates the entries, and yields each result once `StateMachine` has applied
+        // its entry.
         let committing = async {
             let writing = self
                 .raft

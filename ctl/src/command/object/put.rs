@@ -287,6 +287,8 @@ struct Writer<'a, S: Spec> {
 }
 
 impl<S: Spec> Writer<'_, S> {
+    /// Builds the request, sends it, and reports the result. After a collision with a concurrent
+    /// change, it starts again if that is safe.
     async fn write(&self) -> Result<(), Failure> {
         let mut attempts = 1;
         loop {
@@ -296,7 +298,7 @@ impl<S: Spec> Writer<'_, S> {
                 self.prepare_object().await?
             };
 
-            if self.checks_protection() {
+            if self.needs_protection_check() {
                 let is_accepted = Box::pin(self.confirm_lost_protection(&document)).await?;
                 if !is_accepted {
                     return output::write("Nothing was changed.\n");
@@ -321,7 +323,7 @@ impl<S: Spec> Writer<'_, S> {
 
     /// Returns the request that changes only this object.
     async fn prepare_object(&self) -> Result<Write, Failure> {
-        let (before, precondition) = self.starting_point().await?;
+        let (before, precondition) = self.load_base().await?;
         let spec = self.apply_options(before)?;
 
         let name = self.name;
@@ -339,7 +341,7 @@ impl<S: Spec> Writer<'_, S> {
     }
 
     /// Returns the fields to which the options apply, and the precondition for writing them.
-    async fn starting_point(&self) -> Result<(Option<Value>, Precondition), Failure> {
+    async fn load_base(&self) -> Result<(Option<Value>, Precondition), Failure> {
         let if_match = self.options.if_match;
         if self.mode == Mode::Add {
             let spec = self.file.as_ref().map(|file| file.spec.clone());
@@ -465,7 +467,7 @@ impl<S: Spec> Writer<'_, S> {
 
     /// True if a dry run must first show whether requests lose a protection, such as
     /// authentication.
-    fn checks_protection(&self) -> bool {
+    fn needs_protection_check(&self) -> bool {
         // A new route without a policy, such as for `/health`, is usual in scripts.
         if self.mode == Mode::Add || self.options.yes || self.file.is_some() {
             return false;

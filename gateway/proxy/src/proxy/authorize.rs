@@ -128,6 +128,7 @@ impl Flow<'_> {
             self.request = Some(Box::new(RequestCopy::new(&exchange.view(), facts)));
         }
 
+        // `Ok(None)` means that all policies have passed the request on.
         let mut outcome = outcome.map_err(|refused| Rejection::Refusal(refused.refusal));
         if let Some(conditions) = route.conditions()
             && matches!(outcome, Ok(None))

@@ -68,6 +68,7 @@ impl Flow<'_> {
                 ..self.services.facts(self.id, reported.problem)
             };
             let hook_name = hook.type_name();
+            // These decide how much memory the hook gets to buffer the body.
             let client = (self.client, self.caller.is_some());
             let caught = {
                 let services = self.services;

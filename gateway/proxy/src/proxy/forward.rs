@@ -119,12 +119,12 @@ impl Flow<'_> {
             matched: Matched { route, .. },
             upstream,
             split,
-            client: address,
+            client: client_address,
             hop,
             ..
         } = forwarding;
-        let client = &self.services.client;
-        if let Some(in_flight) = upstream::admit(client, upstream)? {
+        let upstream_client = &self.services.client;
+        if let Some(in_flight) = upstream::admit(upstream_client, upstream)? {
             self.hooks.hold(in_flight);
         }
 
@@ -163,13 +163,18 @@ impl Flow<'_> {
         let public_urls = split
             .and_then(|split| split.public_urls)
             .or_else(|| route.public_urls());
-        let caller = Caller::client(self.connection, address, version)
+        let caller = Caller::client(self.connection, client_address, version)
             .for_route(self.ending.record.trail.route_label)
             .with_delivery(self.hooks.delivery());
         let forwarded = {
             let record = &mut self.ending.record;
             let sending = pin!(upstream::forward(
-                client, upstream, timeouts, &caller, request, record
+                upstream_client,
+                upstream,
+                timeouts,
+                &caller,
+                request,
+                record
             ));
             unless_revoked(watched_upload, sending).await
         };
@@ -178,7 +183,7 @@ impl Flow<'_> {
         };
 
         if let Some(mirror_requests) = mirror_requests {
-            mirror_requests.send(client, self.connection);
+            mirror_requests.send(upstream_client, self.connection);
         }
         if is_latency_sample(&forwarded, self.is_upload(began_at)) {
             self.hooks.responded(Timestamp::now);
@@ -635,7 +640,8 @@ fn clean_head(head: &mut http::response::Parts, version: Version) {
     } else {
         None
     };
-    headers::clean_response(&mut head.headers, false);
+    let is_upgrade = false;
+    headers::clean_response(&mut head.headers, is_upgrade);
     if let Some(protocols) = protocols {
         head.headers.insert(header::UPGRADE, protocols);
         head.headers.insert(header::CONNECTION, websocket::UPGRADE);

@@ -92,7 +92,9 @@ impl<'a> Flow<'a> {
                 return Box::pin(self.compose(&head, composition, request)).await;
             }
         };
-        if !decrement_max_forwards(&head.method, &mut head.headers) {
+
+        let may_forward = decrement_max_forwards(&head.method, &mut head.headers);
+        if !may_forward {
             return Ok(self.finish_route_response(route, Response::new(ResponseBody::empty())));
         }
 
@@ -116,6 +118,7 @@ impl<'a> Flow<'a> {
             hop,
             is_repeat: false,
         };
+        // There is no response yet, so the hooks must answer for a body of any type.
         if self.hooks.needs_whole_body(None) && has_byte_range(&head.headers) {
             return Box::pin(self.forward_range(head, target, query.as_deref(), forwarding)).await;
         }

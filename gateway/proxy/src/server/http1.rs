@@ -122,6 +122,7 @@ pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Conne
                 };
                 return Box::pin(tunnel.run(services, WithFirstBytes::new(buffered, io))).await;
             }
+            // The connection is broken or must end at once, so it gets no graceful close.
             None => break,
         }
     }
@@ -209,7 +210,8 @@ async fn exchange(
     respond(services, wire, connection, response?, &request).await
 }
 
-/// Writes a response, and reads the rest of the request.
+/// Writes a response, and reads the rest of the request. Returns `None` if the connection can't be
+/// used any more.
 async fn respond(
     services: &Services,
     wire: &Rc<Wire>,

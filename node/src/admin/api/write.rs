@@ -213,6 +213,9 @@ pub(crate) async fn write_served(
 
 /// Makes a change, and waits for the nodes that the client named. The result lists the nodes that
 /// have not installed it in time.
+///
+/// `expect` has the preconditions for single objects, and `base` is the precondition for the whole
+/// config: see [`Edit::base`].
 pub(crate) async fn change(
     node: &Arc<Node>,
     call: &Context,
@@ -244,7 +247,7 @@ pub(crate) async fn submit(
         .with_gateway(Gateway::plan)
         .is_ok_and(|plan| plan.config().held_back.is_none());
     let allowance = ALLOWANCES.for_objects(edit.ops.len());
-    let mut result = Box::pin(propose(node, call, edit, &allowance)).await?;
+    let mut result = Box::pin(commit_and_wait(node, call, edit, &allowance)).await?;
 
     // Report the requests that have lost a protection. For a guarded write, that is already done.
     if result.changed && !result.guarded && may_compile {
@@ -254,8 +257,8 @@ pub(crate) async fn submit(
     Ok(result)
 }
 
-/// Proposes an edit, and waits for its outcome and for the nodes that the client named.
-async fn propose(
+/// Checks an edit locally, has the leader commit it, and waits for the nodes that the client named.
+async fn commit_and_wait(
     node: &Arc<Node>,
     call: &Context,
     edit: Edit,
@@ -273,7 +276,8 @@ async fn propose(
     let mut warnings = find_early_warnings(node, member, &edit.ops);
     let mut unchecked_ops = Vec::new();
     match prepared.checked_warnings {
-        // The first node has already looked for rules that clients can bypass.
+        // The node that serves the change first has already looked for rules that clients can
+        // bypass.
         Some(bypasses) => warnings.extend(bypasses),
         None => unchecked_ops = warnings::routing_ops(&edit.ops),
     }

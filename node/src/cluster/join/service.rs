@@ -142,7 +142,7 @@ impl<G: Group> JoinService<G> {
     }
 
     /// Admits the node if this member is the leader, and forwards the request otherwise.
-    async fn answer(
+    async fn admit_or_forward(
         &self,
         request: JoinRequest,
         address: IpAddr,
@@ -239,8 +239,8 @@ impl<G: Group> JoinService<G> {
         }
         self.make_room(&public_key).await?;
 
-        // Signs a test certificate first. If no certificate can contain the node's name, this must
-        // fail before the node is admitted.
+        // Sign a test certificate first. If no certificate can contain the node's name, this must
+        // fail before the node is admitted. The node has no id yet, so the test uses the leader's.
         let node = new_member(&request, public_key);
         let sign = |id| {
             authority
@@ -377,7 +377,9 @@ impl<G: Group> Join for JoinService<G> {
         } else {
             Caller::JoiningNode
         };
-        let reply = self.answer(request.into_inner(), address, caller).await;
+        let reply = self
+            .admit_or_forward(request.into_inner(), address, caller)
+            .await;
 
         // If a member has forwarded the request, that member logs the rejection, because it knows
         // the caller's address.

@@ -87,6 +87,8 @@ impl ChargingLimit {
                     progress = self.record(progress, request, decision, exchange)?;
                 }
                 Reserving::Waiting(future) => {
+                    // The peers must be asked. Afterwards the proxy calls the inner closure, which
+                    // continues with the next limit.
                     let this = self.clone();
                     return Ok(Verdict::wait(async move {
                         let reserved = future.await;
