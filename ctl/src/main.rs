@@ -2,6 +2,9 @@
 //!
 //! Each module imports only from those after it: `cli`, `command`, `global`, `client`, `output`,
 //! `input`, `failure`, `text`.
+//!
+//! [`Cli::run`] dispatches to a module of `command`. docs/inside/life-of-a-change.md follows `gwctl
+//! route add` from here to the data plane.
 
 // These macros panic if the output cannot be written.
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]

@@ -1,5 +1,8 @@
 //! The commands `add`, `set`, `edit`, `get`, `list` and `delete`, which are the same for all kinds
 //! of objects.
+//!
+//! Each kind implements [`Spec`], which translates its options to fields. [`Verbs::run`] dispatches
+//! the commands: `add` and `set` continue in `put.rs`.
 
 pub(crate) mod edit;
 mod list;

@@ -1,5 +1,9 @@
 //! Shares counts with the other nodes: pushes the keys that are due, and merges the pushes of the
 //! peers.
+//!
+//! [`Pusher::poll`] produces the datagrams, and [`Pusher::receive`] handles them on a peer. The
+//! caller owns the socket. `repair` resends lost pushes, and `exchange` asks the peers about a
+//! request that waits.
 
 mod exchange;
 mod repair;

@@ -4,6 +4,8 @@
 //! The crate `limits` decides what to send, and when. A member that sent nothing within its timeout
 //! is unreachable. If most voters are unreachable, this node may be the isolated one. It then
 //! counts with the nodes that it still reaches, unless a policy has `on_partition: deny`.
+//!
+//! `gossip/reader.rs` owns the socket, and calls [`Counters::send_due`] and [`Counters::receive`].
 
 mod metrics;
 mod quotas;

@@ -4,6 +4,9 @@
 //! a member, and checks that the member's CA matches the join token. Only then does it send the
 //! token and a CSR. Meanwhile it listens on its own peer port. The leader connects back to that
 //! port, to check that the new node is reachable and has the private key.
+//!
+//! `join_through` in `run/forming.rs` calls [`join()`], and then starts the node as a member.
+//! [`JoinService`] is the other side of the protocol.
 
 mod calls;
 mod group;

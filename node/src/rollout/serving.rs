@@ -1,6 +1,9 @@
 //! Gives the data plane its config. That is the committed config, except while another node serves
 //! a change first. This *first node* tries the change alone, and returns to the old config by
 //! itself if it develops a fault.
+//!
+//! [`serve`] connects two watch channels: the state machine of `raft` publishes each committed
+//! change, and the `Installer` of the gateway compiles each config that is published here.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,5 +1,9 @@
 //! Policy `api-key`: accepts only requests with a valid API key, and sends the consumer's name to
 //! the target. Fails closed.
+//!
+//! `build` compiles the config, and `request` runs for each request. [`Identity`] has the steps
+//! that authentication policies share. `exchange.directory` looks up keys and consumers in the
+//! compiled config, so a request needs no IO.
 
 use std::sync::Arc;
 

@@ -1,5 +1,9 @@
 //! Requests to the Raft group that any node can make: changes, read barriers, and a transfer of the
 //! leadership.
+//!
+//! A method describes one attempt, and `call_leader` in `leader.rs` repeats it until there is a
+//! definite answer. On the leader, a change goes straight to `proposer.rs`. Other nodes send it
+//! there through `forward.rs`.
 
 use std::{pin::pin, time::Duration};
 

@@ -1,4 +1,6 @@
 //! Calls from a node to the leader, and the encoding of the leader's replies.
+//!
+//! `call.rs` makes these calls with a [`LeaderClient`], and `forward_service.rs` answers them.
 
 use std::{pin::pin, sync::atomic::Ordering, time::Duration};
 

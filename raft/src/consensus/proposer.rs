@@ -1,5 +1,9 @@
 //! The task on the leader that turns edits into Raft proposals. It checks them in order and commits
 //! them together (docs/adr/0002).
+//!
+//! [`Proposer::submit`] queues a [`Job`]. [`Worker::propose`] checks a batch of jobs, and
+//! [`Worker::commit`] hands the valid ones to openraft. On each node, openraft then calls
+//! `storage/log.rs` to write the entries, and `storage/state_machine.rs` to apply them.
 
 mod check;
 

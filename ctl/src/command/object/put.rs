@@ -1,7 +1,10 @@
 //! `add` and `set`: create an object, or change some of its fields.
 //!
-//! gwctl reads the object, applies the options, and writes the result with a precondition. A
-//! concurrent change therefore causes a retry or an error, and is never overwritten unnoticed.
+//! `set` applies the options to the stored object, and `add` to an empty one, unless `--file` gives
+//! the object. Both write the result with a precondition. A concurrent change therefore causes a
+//! retry or an error, and is never overwritten unnoticed.
+//!
+//! Start at [`Put::run`], which continues in [`Writer::write`].
 
 use std::{collections::BTreeSet, path::Path};
 

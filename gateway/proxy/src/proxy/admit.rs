@@ -1,4 +1,6 @@
 //! The phases in which a request is checked and routed.
+//!
+//! [`Flow::respond`] calls `admit`, `check_limits` and `route`, and continues with [`Flow::serve`].
 
 use std::{borrow::Cow, sync::Arc};
 

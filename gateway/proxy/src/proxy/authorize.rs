@@ -1,4 +1,8 @@
 //! The authorization phase, which runs a route's policies on a request.
+//!
+//! [`Flow::authorize`] builds the [`Exchange`], which is the request as policies see it.
+//! [`run_policies`] calls each policy, and [`decide`] drives a policy that has to wait. The result
+//! goes back to [`Flow::serve`].
 
 use std::{borrow::Cow, cell::Cell, future::poll_fn, ptr, time::Duration};
 

@@ -1,4 +1,7 @@
 //! The last phase: the response hooks of the policies run, and the response is counted.
+//!
+//! [`handle`](super::handle) calls [`Flow::run_hooks`] and then [`Flow::finish`]. The server sends
+//! the resulting [`ClientBody`].
 
 use std::pin::pin;
 

@@ -2,6 +2,9 @@
 //!
 //! In comments, a *target* is a server of an upstream. A [`RequestTarget`] is the host, path and
 //! query of the request, as in RFC 9110. A *split* is one entry of a route's `upstreams`.
+//!
+//! Start at [`Flow::forward`]. It leaves the choice of the target and all retries to the crate
+//! `upstream`.
 
 use std::{borrow::Cow, net::IpAddr, pin::pin, time::Duration};
 

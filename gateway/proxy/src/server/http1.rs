@@ -3,6 +3,9 @@
 //!
 //! The [`Wire`] is the socket with its read buffer, which this task shares with the request body.
 //! An [`Outbox`] holds the part of a response that is not written yet. Interims are 1xx responses.
+//!
+//! [`serve`] calls [`exchange`] for each request, which gets the response from [`proxy::handle`],
+//! and writes it with [`respond`].
 
 use std::{
     future::{pending, poll_fn},

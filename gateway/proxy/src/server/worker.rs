@@ -1,5 +1,8 @@
 //! A worker: a thread with its own runtime, listeners and connections. Workers share as little as
 //! possible.
+//!
+//! A connection passes `accept`, `admit`, `serve` and `spawn_connection`. Its task then runs in
+//! `connection.rs`, or in `tcp.rs` if it may be passed through.
 
 use std::{
     cell::{Cell, RefCell},

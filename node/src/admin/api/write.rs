@@ -2,7 +2,8 @@
 //! requests that.
 //!
 //! A write goes through [`submit`]: local checks, the preparation of its [`guard`], the commit on
-//! the leader, the wait for other nodes, and the warnings for the response.
+//! the leader, the wait for other nodes, and the warnings for the response. [`commit`] hands the
+//! edit to the crate `raft`. docs/inside/life-of-a-change.md describes the whole path.
 
 use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 

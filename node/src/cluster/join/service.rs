@@ -2,6 +2,9 @@
 //!
 //! Any member accepts a request, rate-limits it, and forwards it to the leader. The leader checks
 //! the token, connects back to the new node, commits its admission, and signs its certificate.
+//!
+//! A request arrives at `join` in the implementation of [`Join`], and continues in
+//! [`JoinService::admit_or_forward`].
 
 use std::{
     net::{IpAddr, Ipv4Addr},
