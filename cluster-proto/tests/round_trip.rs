@@ -314,12 +314,19 @@ proptest! {
 
     #[test]
     fn cluster_changes_survive_encoding(change in cluster_change()) {
-        prop_assert_eq!(convert::parse_cluster_change(&convert::cluster_change_bytes(&change)), Ok(change));
+        prop_assert_eq!(
+            convert::parse_cluster_change(&convert::cluster_change_bytes(&change)),
+            Ok(change)
+        );
     }
 
     #[test]
     fn outcomes_survive_encoding(outcome in outcome(), cluster in cluster_outcome()) {
-        for response in [Response::None, Response::Change(outcome), Response::Cluster(cluster)] {
+        for response in [
+            Response::None,
+            Response::Change(outcome),
+            Response::Cluster(cluster),
+        ] {
             let message = command::Response::from(&response);
             prop_assert_eq!(Response::try_from(transfer(&message)), Ok(response));
         }
@@ -345,7 +352,10 @@ proptest! {
         byte in any::<u8>(),
     ) {
         let cluster = command::request::Command::Cluster(convert::cluster_change_bytes(&cluster));
-        let request = |command| command::Request { command: Some(command), ..Default::default() };
+        let request = |command| command::Request {
+            command: Some(command),
+            ..Default::default()
+        };
         let change = command::Change::from(&change);
         for message in [
             change.encode_to_vec(),

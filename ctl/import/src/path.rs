@@ -254,7 +254,13 @@ mod tests {
                 prop_assert!(one.may_overlap(&other), "{:?} {:?} {}", one, other, text);
             }
             let regex = regex::Regex::new(&format!(r"\A(?:{})\z", one.to_regex())).unwrap();
-            prop_assert_eq!(regex.is_match(&text), one.matches(&text), "{:?} {}", one, text);
+            prop_assert_eq!(
+                regex.is_match(&text),
+                one.matches(&text),
+                "{:?} {}",
+                one,
+                text
+            );
         }
     }
 }

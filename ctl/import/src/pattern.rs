@@ -216,10 +216,19 @@ mod tests {
         ) {
             if let Some(whole) = to_full_match(&found, ignores_case) {
                 let flags = if ignores_case { "(?i)" } else { "" };
-                let finds = regex::Regex::new(&format!("{flags}{found}")).unwrap().is_match(&path);
-                let fits = regex::Regex::new(&format!(r"\A(?:{whole})\z")).unwrap().is_match(&path);
+                let finds = regex::Regex::new(&format!("{flags}{found}"))
+                    .unwrap()
+                    .is_match(&path);
+                let fits = regex::Regex::new(&format!(r"\A(?:{whole})\z"))
+                    .unwrap()
+                    .is_match(&path);
                 prop_assert_eq!(finds, fits, "{} {} {}", found, whole, path);
-                prop_assert!(!fits || path.starts_with(plain_start(&whole)), "{} {}", whole, path);
+                prop_assert!(
+                    !fits || path.starts_with(plain_start(&whole)),
+                    "{} {}",
+                    whole,
+                    path
+                );
             }
             drop(without_look_around(&found));
         }

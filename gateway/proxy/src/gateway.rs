@@ -405,7 +405,7 @@ fn register_body_memory(
     const MEMORY: (&str, &str) = (
         "phalanx_body_memory_bytes",
         "Memory for bodies that are read whole: `requests` (with compositions) or \
-     `responses`. If one reaches the setting `body_memory`, clients get 503.",
+         `responses`. If one reaches the setting `body_memory`, clients get 503.",
     );
     registry.add(MetricType::GAUGE, MEMORY, &["budget"], move || {
         let budgets = ["requests", "responses"].into_iter().zip(&memories);

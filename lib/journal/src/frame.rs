@@ -76,7 +76,10 @@ mod tests {
             elsewhere: u64
         ) {
             let frame = seal(segment, offset, &payload).unwrap();
-            prop_assert_eq!(open(segment, offset, &frame), Ok(Some((&payload[..], frame.len()))));
+            prop_assert_eq!(
+                open(segment, offset, &frame),
+                Ok(Some((&payload[..], frame.len())))
+            );
             prop_assume!(elsewhere != offset && elsewhere != segment);
             prop_assert!(open(segment, elsewhere, &frame).is_err());
             prop_assert!(open(elsewhere, offset, &frame).is_err());

@@ -72,8 +72,8 @@ impl Counts {
             .translate(route, &self.routes.names.list, &mut self.keys)
     }
 
-    /// Counts an attempt at a target. `route` is an id as in [`Record::route`]. `response` is `None`
-    /// if there was none. With retries, one client request causes several attempts.
+    /// Counts an attempt at a target. `route` is an id as in [`Record::route`]. `response` is
+    /// `None` if there was none. With retries, one client request causes several attempts.
     pub fn count_attempt(
         &mut self,
         route: u32,

@@ -249,9 +249,14 @@ mod tests {
         ) {
             let found = histogram(&durations).percentile(percent).unwrap();
             durations.sort_unstable();
-            let rank = (durations.len() * usize::try_from(percent).unwrap()).div_ceil(100).max(1);
+            let rank = (durations.len() * usize::try_from(percent).unwrap())
+                .div_ceil(100)
+                .max(1);
             let exact = durations[rank - 1].max(1) as f64;
-            prop_assert!((found - exact).abs() <= 0.044 * exact, "{found} instead of {exact}");
+            prop_assert!(
+                (found - exact).abs() <= 0.044 * exact,
+                "{found} instead of {exact}"
+            );
         }
 
         #[test]

@@ -148,10 +148,16 @@ proptest! {
         let mut other = Config::default();
         for ops in changes {
             let before = one.clone();
-            let stale = Change { base: Revision(before.revision.0 + 1), ops: ops.clone() };
+            let stale = Change {
+                base: Revision(before.revision.0 + 1),
+                ops: ops.clone(),
+            };
             prop_assert_eq!(one.apply(&stale), crate::Outcome::Conflict(before.revision));
             prop_assert_eq!(&one, &before);
-            let change = Change { base: one.revision, ops };
+            let change = Change {
+                base: one.revision,
+                ops,
+            };
             let _ = check(&one, &change);
             let outcome = one.apply(&change);
             prop_assert_eq!(outcome, other.apply(&change));

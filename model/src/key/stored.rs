@@ -325,7 +325,15 @@ mod tests {
             let issued_at_s = issued_at_s.into();
             let hint = hint.into();
             let label = label.into();
-            let key = Key { consumer, digest, pepper, hint, label, issued_at_s, expires_at_s };
+            let key = Key {
+                consumer,
+                digest,
+                pepper,
+                hint,
+                label,
+                issued_at_s,
+                expires_at_s,
+            };
             let mut config = Config::default();
             let doc = document::canonical(&serde_json::to_value(&key).unwrap());
             let stored = put(&mut config, "k1", doc);

@@ -178,9 +178,14 @@ proptest! {
                 prop_assert_eq!(&cluster.nodes, &before.nodes);
                 prop_assert_eq!(&cluster.gossip_keys, &before.gossip_keys);
             }
-            if let (ClusterChange::Admit { token_id, node, .. }, ClusterOutcome::Admitted(id)) = (change, &outcome) {
+            if let (ClusterChange::Admit { token_id, node, .. }, ClusterOutcome::Admitted(id)) =
+                (change, &outcome)
+            {
                 let token = &before.join_tokens[token_id];
-                let known = before.nodes.iter().find(|(_, known)| known.public_key == node.public_key);
+                let known = before
+                    .nodes
+                    .iter()
+                    .find(|(_, known)| known.public_key == node.public_key);
                 prop_assert_eq!(&cluster.nodes[id].public_key, &node.public_key);
                 match known {
                     Some((known, _)) => {
@@ -191,19 +196,42 @@ proptest! {
                         prop_assert!(ids.insert(*id), "an id was used twice");
                         prop_assert_eq!(*id, NodeId(index));
                         prop_assert!(token.expires_at_ms > *at_ms && token.uses_left > 0);
-                        prop_assert_eq!(cluster.join_tokens[token_id].uses_left, token.uses_left - 1);
+                        prop_assert_eq!(
+                            cluster.join_tokens[token_id].uses_left,
+                            token.uses_left - 1
+                        );
                     }
                 }
             }
-            let addresses: BTreeSet<&String> = cluster.nodes.values().map(|node| &node.address).collect();
-            prop_assert_eq!(addresses.len(), cluster.nodes.len(), "two nodes have one address");
+            let addresses: BTreeSet<&String> =
+                cluster.nodes.values().map(|node| &node.address).collect();
+            prop_assert_eq!(
+                addresses.len(),
+                cluster.nodes.len(),
+                "two nodes have one address"
+            );
             prop_assert!(cluster.nodes.keys().all(|id| ids.contains(id)));
-            let mut used_by = cluster.join_tokens.values().flat_map(|token| &token.used_by);
-            prop_assert!(used_by.all(|id| cluster.nodes.contains_key(id)), "a removed node has a valid token");
+            let mut used_by = cluster
+                .join_tokens
+                .values()
+                .flat_map(|token| &token.used_by);
+            prop_assert!(
+                used_by.all(|id| cluster.nodes.contains_key(id)),
+                "a removed node has a valid token"
+            );
             prop_assert_eq!(cluster.gossip_keys.len(), 1);
-            prop_assert!(cluster.leaving.keys().all(|id| ids.contains(id) && !cluster.nodes.contains_key(id)));
+            prop_assert!(
+                cluster
+                    .leaving
+                    .keys()
+                    .all(|id| ids.contains(id) && !cluster.nodes.contains_key(id))
+            );
             if cluster.leaving.len() < before.leaving.len() {
-                prop_assert_ne!(&cluster.gossip_keys, &before.gossip_keys, "a released node knows the gossip key");
+                prop_assert_ne!(
+                    &cluster.gossip_keys,
+                    &before.gossip_keys,
+                    "a released node knows the gossip key"
+                );
             }
             if !matches!(change, ClusterChange::ReplaceSecrets { .. }) {
                 prop_assert_eq!(&cluster.founding, &before.founding);
@@ -218,7 +246,9 @@ proptest! {
             let outcomes: Vec<_> = changes
                 .iter()
                 .zip(FORMED_AT + 1..)
-                .map(|((change, at_ms), index)| cluster.apply(change, index, Timestamp::from_millis(*at_ms)))
+                .map(|((change, at_ms), index)| {
+                    cluster.apply(change, index, Timestamp::from_millis(*at_ms))
+                })
                 .collect();
             (cluster, outcomes)
         };

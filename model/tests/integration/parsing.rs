@@ -54,7 +54,8 @@ fn json() -> impl Strategy<Value = Value> {
 proptest! {
     #[test]
     fn names_follow_the_documented_rule(text in prop_oneof![".{0,300}", "[a-z0-9._A-Z-]{0,300}"]) {
-        let edge = |at: Option<char>| at.is_some_and(|at| at.is_ascii_lowercase() || at.is_ascii_digit());
+        let edge =
+            |at: Option<char>| at.is_some_and(|at| at.is_ascii_lowercase() || at.is_ascii_digit());
         let good = text.len() <= NAME_BYTES_MAX
             && edge(text.chars().next())
             && edge(text.chars().next_back())
@@ -68,7 +69,10 @@ proptest! {
             }
             Err(error) => {
                 prop_assert!(!good);
-                prop_assert!(error.to_string().chars().count() < 1_000, "what is wrong is told shortly");
+                prop_assert!(
+                    error.to_string().chars().count() < 1_000,
+                    "what is wrong is told shortly"
+                );
             }
         }
     }
@@ -80,11 +84,18 @@ proptest! {
     }
 
     #[test]
-    fn durations_are_written_in_the_shortest_form(text in prop_oneof![".{0,24}", "[0-9]{0,22}(ms|s|m|h|d|w|)"]) {
+    fn durations_are_written_in_the_shortest_form(
+        text in prop_oneof![".{0,24}", "[0-9]{0,22}(ms|s|m|h|d|w|)"],
+    ) {
         if let Ok(read) = duration::parse(&text) {
             let written = duration::format(read);
             // A duration of 0 is always written as `0ms`.
-            prop_assert!(read.is_zero() || written.len() <= text.len(), "{} for {}", written, text);
+            prop_assert!(
+                read.is_zero() || written.len() <= text.len(),
+                "{} for {}",
+                written,
+                text
+            );
             prop_assert_eq!(duration::parse(&written), Ok(read));
         }
     }
@@ -98,7 +109,9 @@ proptest! {
         for value in [value, top] {
             let text = value.to_string();
             match Document::read(&text) {
-                Ok(document) => prop_assert!(document.objects.values().all(|doc| doc.len() <= text.len())),
+                Ok(document) => {
+                    prop_assert!(document.objects.values().all(|doc| doc.len() <= text.len()))
+                }
                 Err(violations) => prop_assert!(!violations.is_empty()),
             }
         }
@@ -110,7 +123,11 @@ proptest! {
             [a-z]|!!map|\\? )?: ?(\\*a|&a|\\[|\\{|1|~|\"|'|\\|)?", 0..12),
         text in "(.|\n){0,80}",
     ) {
-        for text in [lines.join("\n"), format!("version: 1\n{}", lines.join("\n")), text] {
+        for text in [
+            lines.join("\n"),
+            format!("version: 1\n{}", lines.join("\n")),
+            text,
+        ] {
             if let Err(violations) = Document::read(&text) {
                 prop_assert!(!violations.is_empty());
             }

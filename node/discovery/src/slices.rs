@@ -103,10 +103,10 @@ impl<'c> Follower<'c> {
         new_services.mark_changed();
         loop {
             let changed = tokio::select! {
-            Ok(()) = new_services.changed() => self.reload_queries(),
-                            Some(batch) = batches.next() => self.apply_batch(batch, &reporter),
-                            else => return,
-                        };
+                Ok(()) = new_services.changed() => self.reload_queries(),
+                Some(batch) = batches.next() => self.apply_batch(batch, &reporter),
+                else => return,
+            };
             for service in &changed {
                 self.publish(service);
             }

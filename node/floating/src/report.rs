@@ -225,7 +225,10 @@ mod tests {
             has_majority in any::<bool>(),
             entries in prop::collection::btree_map(any::<IpAddr>(), entry(), 0..=64),
         ) {
-            let report = Report { has_majority, entries };
+            let report = Report {
+                has_majority,
+                entries,
+            };
             let mut bytes = Vec::new();
             report.encode(&mut bytes);
             prop_assert_eq!(Report::decode(&bytes), Ok(report));

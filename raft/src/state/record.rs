@@ -156,7 +156,12 @@ mod tests {
 
         #[test]
         fn decoding_an_entry_reverses_encoding(term: u64, index: u64, kind: u8, body: Vec<u8>) {
-            let entry = EntryV1 { term, index, kind, body };
+            let entry = EntryV1 {
+                term,
+                index,
+                kind,
+                body,
+            };
             prop_assert_eq!(EntryV1::decode(&entry.encode().unwrap()), Ok(entry));
         }
     }

@@ -233,8 +233,15 @@ mod tests {
             let bytes = stored_membership_message(&stored).encode_to_vec();
             let encoded = stored_membership_message(&stored).encode_to_vec();
             prop_assert_eq!(encoded, bytes, "the encoding is not unique");
-            prop_assert_eq!(read_stored_membership(stored_membership_message(&stored)), Ok(stored));
-            let message = proto::Vote { term: of.0, node_id: of.1, committed: of.2 };
+            prop_assert_eq!(
+                read_stored_membership(stored_membership_message(&stored)),
+                Ok(stored)
+            );
+            let message = proto::Vote {
+                term: of.0,
+                node_id: of.1,
+                committed: of.2,
+            };
             prop_assert_eq!(vote_message(&read_vote(message)), message);
         }
 

@@ -12,7 +12,7 @@ pub const THREADS_MAX: usize = 2;
 pub const DOCUMENT_BYTES_MAX: usize = 64 << 10;
 
 thread_local! {
-/// Allows one computation of [`run`] or [`run_for`] per worker at a time.
+    /// Allows one computation of [`run`] or [`run_for`] per worker at a time.
     static HELPER_SLOT: Arc<Semaphore> = Arc::new(Semaphore::new(1));
 }
 

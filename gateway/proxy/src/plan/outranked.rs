@@ -288,7 +288,7 @@ impl Search<'_, '_> {
         } else {
             let policy = self.first_lost_policy(claim, winner, head)?;
             let advice = "add the policy there, or make the protected route more specific. For an \
-                        exception, use an exact path or a longer prefix";
+                          exception, use an exact path or a longer prefix";
             (format!("lacks policy {policy}"), advice)
         };
         let what = format!(

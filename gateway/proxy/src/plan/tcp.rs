@@ -447,7 +447,10 @@ mod tests {
                 Some(suffix) => host.len() > suffix.len() && host.ends_with(suffix),
                 None => **pattern == host,
             };
-            let best = patterns.iter().filter(takes).max_by_key(|p| (!p.starts_with('*'), p.len()));
+            let best = patterns
+                .iter()
+                .filter(takes)
+                .max_by_key(|p| (!p.starts_with('*'), p.len()));
             let best =
                 best.map(|best| format!("r{}", patterns.iter().position(|p| p == best).unwrap()));
             prop_assert_eq!(route_for(&all, PROXY_TLS, Some(&host)), best.as_deref());

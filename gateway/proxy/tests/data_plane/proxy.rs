@@ -137,7 +137,7 @@ async fn routes_redirect_respond_rewrite_and_change_headers() {
                 Kind::Route,
                 "go",
                 json!({"match": [{"path": {"prefix": "/old"}}],
-                "redirect": {"status": 308, "scheme": "https", "path": {"prefix": "/new"}}}),
+                    "redirect": {"status": 308, "scheme": "https", "path": {"prefix": "/new"}}}),
             ),
             (
                 Kind::Route,
@@ -155,9 +155,9 @@ async fn routes_redirect_respond_rewrite_and_change_headers() {
                 Kind::Route,
                 "forward",
                 json!({"match": [{"path": {"prefix": "/in"}}], "upstream": "u",
-                "request": {"path": {"prefix": "/out"}, "host": "inside", "headers":
-                    {"remove": ["X-Gone"], "set": {"X-Set": "1"}, "add": {"X-More": "2"}}},
-                "response": {"headers": {"set": {"X-Back": "3"}}}}),
+                    "request": {"path": {"prefix": "/out"}, "host": "inside", "headers":
+                        {"remove": ["X-Gone"], "set": {"X-Set": "1"}, "add": {"X-More": "2"}}},
+                    "response": {"headers": {"set": {"X-Back": "3"}}}}),
             ),
         ],
     );

@@ -223,7 +223,10 @@ mod tests {
                 prop_assert!(deviation <= SIZE as f64 / 100.0, "{count} of {want}");
             }
             let reversed: Vec<_> = some.iter().rev().cloned().collect();
-            prop_assert_eq!(labels(&table_of_some, &some), labels(&table(&reversed), &reversed));
+            prop_assert_eq!(
+                labels(&table_of_some, &some),
+                labels(&table(&reversed), &reversed)
+            );
         }
 
         #[test]
@@ -236,7 +239,9 @@ mod tests {
             let new = table(&after);
             let moved = labels(&old, &before).into_iter().zip(labels(&new, &after));
             // Keys of the removed endpoint must move. Only few others do.
-            let moved = moved.filter(|(old, new)| *old != label && old != new).count();
+            let moved = moved
+                .filter(|(old, new)| *old != label && old != new)
+                .count();
             prop_assert!(moved < SIZE / 10, "{moved} of {SIZE}");
         }
     }

@@ -48,7 +48,7 @@ impl<'c> Compiler<'c> {
         let Some(store) = &self.scope.secrets else {
             return Err(
                 "this field can't use secrets: they work in `authorize`, in the headers and \
-                        the query of a route's request, and in `request` of `transform`"
+                 the query of a route's request, and in `request` of `transform`"
                     .to_owned(),
             );
         };

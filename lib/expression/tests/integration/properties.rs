@@ -178,7 +178,9 @@ proptest! {
     fn expressions_never_panic_and_results_are_json(text in expression(), body in json()) {
         let text = format!("cel.bind(x, body, {text})");
         let message = Message(Value::from_json(body).unwrap());
-        let Ok(program) = Program::compile(&text, &scope()) else { return Ok(()) };
+        let Ok(program) = Program::compile(&text, &scope()) else {
+            return Ok(());
+        };
         let result = program.run(&message, 20_000).map(|value| value.to_json());
         if let Ok(json) = &result {
             prop_assert!(serde_json::from_slice::<serde_json::Value>(json).is_ok());
@@ -201,7 +203,10 @@ proptest! {
         prop_assert_eq!(value.to_json(), body.as_bytes());
         let program = Program::compile("{'all': [body]}", &scope()).unwrap();
         let json = program.run_json(&Message(value), 20_000).unwrap();
-        prop_assert_eq!(String::from_utf8(json).unwrap(), format!("{{\"all\":[{body}]}}"));
+        prop_assert_eq!(
+            String::from_utf8(json).unwrap(),
+            format!("{{\"all\":[{body}]}}")
+        );
     }
 
     #[test]
@@ -213,7 +218,9 @@ proptest! {
             match step / 4 {
                 0 => edit.remove(path).unwrap(),
                 1 => edit.rename(path, "b").unwrap(),
-                _ => edit.set(path, Program::compile("body.kept", &scope()).unwrap()).unwrap(),
+                _ => edit
+                    .set(path, Program::compile("body.kept", &scope()).unwrap())
+                    .unwrap(),
             }
         }
         if let Ok(json) = edit.apply(&document, &Message(document.clone()), 20_000) {

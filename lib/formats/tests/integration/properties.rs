@@ -72,8 +72,13 @@ proptest! {
     #[test]
     fn json_stays_the_same_after_a_way_through_xml(json in json()) {
         let xml = Xml::new("root").unwrap();
-        let document = xml.write(&Value::from_json(json.clone()).unwrap(), 100_000).unwrap();
-        prop_assert_eq!(String::from_utf8(xml.read(&document).unwrap()).unwrap(), json);
+        let document = xml
+            .write(&Value::from_json(json.clone()).unwrap(), 100_000)
+            .unwrap();
+        prop_assert_eq!(
+            String::from_utf8(xml.read(&document).unwrap()).unwrap(),
+            json
+        );
     }
 
     #[test]

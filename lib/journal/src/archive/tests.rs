@@ -253,7 +253,9 @@ proptest! {
             let mut archive = open(dir.path());
             for _ in 0..records {
                 let time_s = stored.len() as u64;
-                archive.append(0, Timestamp::from_secs(time_s), &record(time_s)).unwrap();
+                archive
+                    .append(0, Timestamp::from_secs(time_s), &record(time_s))
+                    .unwrap();
                 stored.push(time_s);
             }
             prop_assert_eq!(times(&archive, 0, 0..u64::MAX), stored.clone());

@@ -158,7 +158,9 @@ proptest! {
             last = Some((request, cluster.acquire(0, request)));
         }
         let (request, decision) = last.unwrap();
-        let cost = decision.admission.map_or(request.cost, |admission| admission.remaining + 1);
+        let cost = decision
+            .admission
+            .map_or(request.cost, |admission| admission.remaining + 1);
 
         if cost <= request.rule.limit() {
             cluster.advance(decision.refill_after.unwrap() - MICROSECOND);
@@ -171,7 +173,12 @@ proptest! {
     #[test]
     fn a_refused_request_passes_after_the_reported_time_in_a_cluster(steps in steps(3)) {
         let mut cluster = Cluster::new(3);
-        for Step { pause, node, request } in steps {
+        for Step {
+            pause,
+            node,
+            request,
+        } in steps
+        {
             cluster.run(pause);
             let decision = cluster.acquire(node, request);
             if decision.admission.is_none() {

@@ -101,7 +101,10 @@ proptest! {
                 bytes.truncate(keep % length);
             }
             let compressed = zstd::bulk::compress(&bytes, COMPRESSION_LEVEL).unwrap();
-            Some(Packed { size: u32::try_from(bytes.len()).unwrap(), compressed })
+            Some(Packed {
+                size: u32::try_from(bytes.len()).unwrap(),
+                compressed,
+            })
         }
         let summary = counts().summary(Timestamp::range_from_secs(0..120), Parts::ALL);
         let mut envelope = Envelope::decode(&summary.encode()[..]).unwrap();

@@ -130,7 +130,10 @@ proptest! {
         sum.add(&stored(&summarize(&some)));
         prop_assert_eq!(summarize(&sum), summarize(&together));
         prop_assert_eq!(sum.totals().stats.tally.requests, requests.len() as u64);
-        let errors = requests.iter().filter(|(_, record, _)| record.is_error()).count() as u64;
+        let errors = requests
+            .iter()
+            .filter(|(_, record, _)| record.is_error())
+            .count() as u64;
         prop_assert_eq!(sum.totals().stats.tally.errors, errors);
     }
 

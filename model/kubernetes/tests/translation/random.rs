@@ -168,7 +168,10 @@ proptest! {
         for (key, object) in last.into_iter().rev() {
             reversed.put(key, &object);
         }
-        prop_assert_eq!(&phalanx.translator().translate(&reversed, &phalanx), &translation);
+        prop_assert_eq!(
+            &phalanx.translator().translate(&reversed, &phalanx),
+            &translation
+        );
         for status in translation.statuses.values() {
             let written = status.merge(&Value::Null, true, NOW).unwrap_or_default();
             prop_assert_eq!(status.merge(&written, true, NOW), None);

@@ -164,13 +164,13 @@ impl Subscription {
 
             let request = self.request(path, index, wait)?;
             tokio::select! {
-                            response = agent.client.send(request, options) => {
-                                return response.map_err(|error| error.to_string());
-                            }
-            // Start again with a short wait. Otherwise a new service would get no connection
-            // until a long query ends.
-            () = agent.until_crowded(), if !takes_turns && is_blocking => {}
-                        }
+                response = agent.client.send(request, options) => {
+                    return response.map_err(|error| error.to_string());
+                }
+                // Start again with a short wait. Otherwise a new service would get no connection
+                // until a long query ends.
+                () = agent.until_crowded(), if !takes_turns && is_blocking => {}
+            }
         }
     }
 

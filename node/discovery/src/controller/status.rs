@@ -211,15 +211,15 @@ impl Writer {
         }
 
         tokio::select! {
-        Ok(()) = self.wanted.changed() => self.mark_pending(),
-                    Some((key, result)) = self.writes.next() => self.finish_write(key, result),
-                    () = sleep_until(self.retry_at), if !self.failed.is_empty() => {
-                        self.pending.extend(self.failed.iter().cloned());
-                        self.retries = self.retries.saturating_add(1);
-                        self.retry_at = Instant::now() + BACKOFF.jittered_delay(self.retries);
-                    }
-                    else => std::future::pending::<()>().await,
-                }
+            Ok(()) = self.wanted.changed() => self.mark_pending(),
+            Some((key, result)) = self.writes.next() => self.finish_write(key, result),
+            () = sleep_until(self.retry_at), if !self.failed.is_empty() => {
+                self.pending.extend(self.failed.iter().cloned());
+                self.retries = self.retries.saturating_add(1);
+                self.retry_at = Instant::now() + BACKOFF.jittered_delay(self.retries);
+            }
+            else => std::future::pending::<()>().await,
+        }
     }
 
     /// Returns the first pending object that has no write in flight.

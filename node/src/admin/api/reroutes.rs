@@ -36,8 +36,8 @@ pub(crate) async fn find(node: &Node, config: &Config, ops: Vec<Op>) -> Result<E
         .map_err(|_| Refusal::draining())?;
     if let Some(revision) = plan.config().held_back {
         let detail = format!(
-            "revision {revision} is on one node first, and only that node can preview a change. Ask \
-             that node, or wait: see `gwctl rollout status`"
+            "revision {revision} is on one node first, and only that node can preview a change. \
+             Ask that node, or wait: see `gwctl rollout status`"
         );
         return Err(raft::Error::Unconfirmed(detail).into());
     }

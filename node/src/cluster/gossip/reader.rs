@@ -113,7 +113,9 @@ impl Reader {
             let due_at = self.send_due();
             let mut first_datagram = None;
             tokio::select! {
-                received = self.port.socket.recv_from(&mut self.buffer) => first_datagram = Some(received),
+                received = self.port.socket.recv_from(&mut self.buffer) => {
+                    first_datagram = Some(received);
+                }
                 (node, session) = self.confirmations.next() => self.opener.confirm(node, session),
                 () = rates.due() => self.counters.make_due(),
                 () = checks.wait_for_urgent() => self.health.make_due(),

@@ -19,7 +19,8 @@ use super::{
 use crate::{provider::Endpoints, reasons};
 
 const FIRST_ATTEMPT: u8 = 1;
-/// The maximum number of attempts, and of successful logins of a browser, within [`ATTEMPT_WINDOW_S`].
+/// The maximum number of attempts, and of successful logins of a browser, within
+/// [`ATTEMPT_WINDOW_S`].
 const ATTEMPTS_MAX: u8 = 3;
 /// The window in which attempts and logins are counted, in seconds.
 const ATTEMPT_WINDOW_S: u64 = 60;

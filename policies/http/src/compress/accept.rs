@@ -135,7 +135,13 @@ mod tests {
                 .map(|((encoding, weight), _)| format!("{};q={}", encoding.name(), written(weight)))
                 .collect();
             list.extend(star.map(|weight| format!("*;q={}", written(weight))));
-            let weight = |at: usize| if named[at] { weights[at] } else { star.unwrap_or(0) };
+            let weight = |at: usize| {
+                if named[at] {
+                    weights[at]
+                } else {
+                    star.unwrap_or(0)
+                }
+            };
             let mut expected: Vec<usize> = (0..3).filter(|at| weight(*at) > 0).collect();
             expected.sort_by_key(|at| (1_000 - weight(*at), *at));
             let expected: Vec<Encoding> = expected.into_iter().map(|at| all[at]).collect();

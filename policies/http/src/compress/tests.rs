@@ -481,11 +481,21 @@ proptest! {
         encoding in prop_oneof![Just("gzip"), Just("br"), Just("zstd")],
         has_length in any::<bool>(),
     ) {
-        let all = pieces.iter().flatten().flatten().copied().collect::<Vec<u8>>();
-        let script = pieces.iter().map(|piece| piece.as_deref().and_then(data)).collect();
+        let all = pieces
+            .iter()
+            .flatten()
+            .flatten()
+            .copied()
+            .collect::<Vec<u8>>();
+        let script = pieces
+            .iter()
+            .map(|piece| piece.as_deref().and_then(data))
+            .collect();
         let mut response = response("text/plain", script);
         if has_length {
-            response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from(all.len()));
+            response
+                .headers_mut()
+                .insert(header::CONTENT_LENGTH, HeaderValue::from(all.len()));
         }
         let doc = r#"{"type": "compress", "min_size": 0}"#;
         let response = run(doc, &GET, &[(header::ACCEPT_ENCODING, encoding)], response);

@@ -45,7 +45,7 @@ struct CachedValue {
 }
 
 thread_local! {
-/// A direct-mapped cache: a new value replaces the one in its slot.
+    /// A direct-mapped cache: a new value replaces the one in its slot.
     static CACHE: RefCell<[Option<CachedValue>; CACHE_SIZE]> =
         const { RefCell::new([const { None }; CACHE_SIZE]) };
     /// The buffer that each [`LimitHeader`] of this thread reuses.

@@ -524,7 +524,10 @@ fn the_cost_is_capped_at_its_maximum() {
 #[test]
 fn reported_names_hide_credentials() {
     let node = Node::new();
-    let built = KIT.policy(r#"{"type":"rate-limit","by":["address","consumer",{"header":"x-api-token"},{"header":"x-t"}],"limit":{"requests":1,"per":"1m"}}"#).unwrap();
+    let built = KIT.policy(
+        r#"{"type":"rate-limit","by":["address","consumer",{"header":"x-api-token"},{"header":"x-t"}],"limit":{"requests":1,"per":"1m"}}"#,
+    )
+    .unwrap();
     let prepare = |exchange: &mut Exchange<'_>| {
         exchange.caller = caller("acme");
         exchange

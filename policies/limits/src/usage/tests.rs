@@ -170,14 +170,18 @@ proptest! {
     fn the_reader_agrees_with_a_simple_parser(
         lines in prop::collection::vec((
             prop::sample::select(vec![
-                "", "", ": ping", "data: [DONE]", r#"data: {"usage":null}"#, r#"data: {"usage":{"a":1}}"#,
-                r#"data:{"usage":{"a":2,"b":3}}"#, r#"data: {"usage":"#, r#"data: {"a":null,"b":4}}"#,
+                "", "", ": ping", "data: [DONE]", r#"data: {"usage":null}"#,
+                r#"data: {"usage":{"a":1}}"#, r#"data:{"usage":{"a":2,"b":3}}"#,
+                r#"data: {"usage":"#, r#"data: {"a":null,"b":4}}"#,
             ]),
             prop::sample::select(vec!["\n", "\n\n", "\r\n", "\r\n\r\n", "\r"]),
         ), 0..12),
         chunk_bytes in 1..80_usize,
     ) {
-        let body: String = lines.into_iter().flat_map(|(line, end)| [line, end]).collect();
+        let body: String = lines
+            .into_iter()
+            .flat_map(|(line, end)| [line, end])
+            .collect();
         let usage = read(Format::Events, body.as_bytes().chunks(chunk_bytes));
         let found: serde_json::Value = serde_json::from_slice(&usage.to_value().to_json()).unwrap();
         prop_assert_eq!(found, reference(&body));

@@ -40,7 +40,8 @@ impl MemoryBudget {
         }
         let limit_mib = BYTES_MAX >> 20;
         Err(format!(
-            "with all its aliases and references, the document needs more than {limit_mib} MiB: split it"
+            "with all its aliases and references, the document needs more than {limit_mib} MiB: \
+             split it"
         ))
     }
 }

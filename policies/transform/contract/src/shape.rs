@@ -37,7 +37,8 @@ struct SchemaReader<'b> {
 }
 
 impl SchemaReader<'_> {
-    /// Adds a schema to a shape. `nesting_left` limits the nesting of values, and `recursion_left` the recursion.
+    /// Adds a schema to a shape. `nesting_left` limits the nesting of values, and `recursion_left`
+    /// the recursion.
     fn read(
         &mut self,
         shape: &mut Shape,

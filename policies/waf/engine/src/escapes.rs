@@ -239,7 +239,11 @@ mod tests {
             text in r"(?:%|%27|%u0027|\\u0027|\\|[u2+\x00＜é]){0,12}",
             len in 1..8_usize,
         ) {
-            for convert in [convert_form as Convert, convert_tolerantly, convert_characters] {
+            for convert in [
+                convert_form as Convert,
+                convert_tolerantly,
+                convert_characters,
+            ] {
                 let whole = conversion::run(convert, text.as_bytes());
                 let chunked = conversion::run_in_chunks(len, convert, text.as_bytes());
                 proptest::prop_assert_eq!(chunked, whole);

@@ -179,9 +179,16 @@ proptest! {
             let chosen = choose(&cluster, &voters, None, |id| fitness[&id]);
             prop_assert!(spare(&chosen) >= spare(&voters));
             for zone in ["a", "b", "c", "d"] {
-                let in_zone =
-                    chosen.iter().filter(|id| cluster.nodes[*id].voting.zone == zone).count();
-                prop_assert!(2 * in_zone < chosen.len(), "{:?} became {:?}", voters, chosen);
+                let in_zone = chosen
+                    .iter()
+                    .filter(|id| cluster.nodes[*id].voting.zone == zone)
+                    .count();
+                prop_assert!(
+                    2 * in_zone < chosen.len(),
+                    "{:?} became {:?}",
+                    voters,
+                    chosen
+                );
             }
             voters = chosen;
         }
@@ -191,7 +198,11 @@ proptest! {
     fn only_fit_members_get_a_vote((cluster, voters, fitness) in situation()) {
         let chosen = choose(&cluster, &voters, None, |id| fitness[&id]);
         let may_vote = |id: &NodeId| !cluster.nodes[id].voting.never_votes;
-        prop_assert!(chosen.difference(&voters).all(|id| may_vote(id) && fitness[id] <= Current));
+        prop_assert!(
+            chosen
+                .difference(&voters)
+                .all(|id| may_vote(id) && fitness[id] <= Current)
+        );
         prop_assert!(chosen.len() >= voters.iter().filter(|id| may_vote(id)).count().clamp(1, 3));
         if chosen != voters || voters.iter().any(may_vote) {
             prop_assert!(chosen.iter().all(may_vote));
@@ -218,7 +229,9 @@ proptest! {
         };
         let is_allowed = voters.len() >= 3
             && voters.len() <= cluster.voters_max()
-            && voters.iter().all(|id| !cluster.nodes[id].voting.never_votes);
+            && voters
+                .iter()
+                .all(|id| !cluster.nodes[id].voting.never_votes);
         let chosen = choose(&cluster, &voters, None, |id| fitness[&id]);
         prop_assert!(!is_allowed || spare(&chosen) >= spare(&voters));
     }
@@ -229,7 +242,12 @@ proptest! {
     ) {
         let chosen = choose(&cluster, &voters, None, |id| fitness[&id]);
         let zone = |id: &NodeId| cluster.nodes[id].voting.zone.clone();
-        let beside = |id: &NodeId| chosen.iter().filter(|other| zone(other) == zone(id)).count();
+        let beside = |id: &NodeId| {
+            chosen
+                .iter()
+                .filter(|other| zone(other) == zone(id))
+                .count()
+        };
         let is_spare =
             |id: &&NodeId| !chosen.contains(*id) && fitness[*id] == Stable && zone(id) != "-";
         for spare in cluster.nodes.keys().filter(is_spare) {

@@ -315,19 +315,25 @@ proptest! {
                     let from = model.next();
                     append(&journal, term, from..=from + u64::from(count) - 1);
                     let indexes = from..from + u64::from(count);
-                    model.entries.extend(indexes.map(|index| (index, entry(term, index))));
+                    model
+                        .entries
+                        .extend(indexes.map(|index| (index, entry(term, index))));
                 }
                 Operation::Truncate(keep) => {
                     let kept = model.entries.len() * usize::from(keep) / 256;
                     let last = model.entries.values().take(kept).next_back();
-                    let last = last.map(|entry| id(entry.term, entry.index)).or(model.purged);
+                    let last = last
+                        .map(|entry| id(entry.term, entry.index))
+                        .or(model.purged);
                     let from = last.as_ref().map_or(0, |last| last.index + 1);
                     model.entries.split_off(&from);
                     journal.write(&[Record::Truncated(last)]).unwrap();
                 }
                 Operation::Purge(share) => {
                     let last = model.entries.len() * usize::from(share) / 256;
-                    let Some(upto) = model.entries.values().nth(last).cloned() else { continue };
+                    let Some(upto) = model.entries.values().nth(last).cloned() else {
+                        continue;
+                    };
                     let upto = id(upto.term, upto.index);
                     model.entries = model.entries.split_off(&(upto.index + 1));
                     journal.write(&[Record::Purged(upto)]).unwrap();
@@ -336,7 +342,11 @@ proptest! {
                     journal.remove_purged_segments().unwrap();
                 }
                 Operation::Vote => {
-                    let vote = VoteRecord { term, node_id: 1, committed: false };
+                    let vote = VoteRecord {
+                        term,
+                        node_id: 1,
+                        committed: false,
+                    };
                     journal.write(&[Record::Vote(vote)]).unwrap();
                     model.vote = Some(vote);
                 }
@@ -344,7 +354,11 @@ proptest! {
                     drop(journal);
                     let newest = segments(dir.path()).pop().unwrap();
                     let end = written(&newest).len() as u64;
-                    SystemFiles.open(&newest).unwrap().write_at(&garbage, end).unwrap();
+                    SystemFiles
+                        .open(&newest)
+                        .unwrap()
+                        .write_at(&garbage, end)
+                        .unwrap();
                     journal = begin_in(dir.path());
                 }
                 Operation::Tear(share) => {

@@ -214,7 +214,9 @@ mod tests {
                     optional: *optional,
                 })
                 .collect();
-            let Ok(order) = order(&facts) else { return Ok(()) };
+            let Ok(order) = order(&facts) else {
+                return Ok(());
+            };
             let mut done = StepSet::EMPTY;
             let mut rounds = 0;
             while done.iter().count() < facts.len() {

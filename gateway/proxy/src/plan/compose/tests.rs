@@ -361,8 +361,8 @@ proptest! {
         status in text(),
     ) {
         const FIELDS: [&str; 12] = [
-            "path", "body", "when", "method", "upstream", "add", "in", "as",
-            "query", "headers", "after", "pick",
+            "path", "body", "when", "method", "upstream", "add", "in", "as", "query", "headers",
+            "after", "pick",
         ];
         let step = |(name, (field, one, other)): (&String, &(usize, String, String))| {
             let mut step = json!({
@@ -380,10 +380,13 @@ proptest! {
             (name.clone(), step)
         };
         let steps: serde_json::Map<_, _> = steps.iter().map(step).collect();
-        violations(&json!({
-            "steps": steps,
-            "respond": {"status": status, "body": status},
-        }).to_string());
+        violations(
+            &json!({
+                "steps": steps,
+                "respond": {"status": status, "body": status},
+            })
+            .to_string(),
+        );
     }
 }
 

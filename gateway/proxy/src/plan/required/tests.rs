@@ -201,7 +201,11 @@ proptest! {
         host in select(vec!["a.x", "b.x", "b.a.x", "y"]),
     ) {
         let hosts: Vec<&str> = route_hosts.split_whitespace().collect();
-        let pattern = if start.is_empty() { "/" } else { start.as_str() };
+        let pattern = if start.is_empty() {
+            "/"
+        } else {
+            start.as_str()
+        };
         let route = json!({
             "hosts": hosts,
             "match": [{"path": {kind: pattern}}],
@@ -210,7 +214,9 @@ proptest! {
         });
         let spec = json!({"for": included, "except": except, "policies": ["ip"]});
         let requirement: Requirement = serde_json::from_value(spec.clone()).unwrap();
-        let plan = Plan::empty().install(&config(json!({"r": route}), json!({"q": spec}))).unwrap();
+        let plan = Plan::empty()
+            .install(&config(json!({"r": route}), json!({"q": spec})))
+            .unwrap();
         for sent in [pattern.to_owned(), format!("{start}{rest}/")] {
             if let Some(found) = policies(&plan, &format!("http://{host}{sent}")) {
                 let holds =

@@ -351,9 +351,12 @@ proptest! {
         for (name, created, route) in changes {
             let name = format!("r{name}");
             match route {
-                Some(route) => {
-                    put(&mut config, &name, created, &serde_json::to_string(&route).unwrap())
-                }
+                Some(route) => put(
+                    &mut config,
+                    &name,
+                    created,
+                    &serde_json::to_string(&route).unwrap(),
+                ),
                 None => {
                     config.remove(Kind::Route, &Name::new(&name).unwrap());
                 }
@@ -362,7 +365,10 @@ proptest! {
             incremental = incremental.install(&config).unwrap();
         }
         let complete = Plan::empty().install(&config).unwrap();
-        prop_assert_eq!(incremental.router.buckets.len(), complete.router.buckets.len());
+        prop_assert_eq!(
+            incremental.router.buckets.len(),
+            complete.router.buckets.len()
+        );
         prop_assert_eq!(incremental.router.hosts.len(), complete.router.hosts.len());
         for (get, host, path, headers, listener) in requests {
             let mut map = HeaderMap::new();
@@ -370,7 +376,11 @@ proptest! {
                 map.insert(name, HeaderValue::from_static("1"));
             }
             let method = if get { Method::GET } else { Method::POST };
-            let arrival = Arrival { listener, port: 80, is_trusted: false };
+            let arrival = Arrival {
+                listener,
+                port: 80,
+                is_trusted: false,
+            };
             let head = Head {
                 method: &method,
                 host,

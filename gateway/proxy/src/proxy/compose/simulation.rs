@@ -308,7 +308,9 @@ proptest! {
             memory: Memory::new(1 << 20),
         };
 
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .build()
+            .unwrap();
         let composed = runtime.block_on(run(&composition, &request, &targets, None));
         let want = oracle(&steps);
         let sent = targets.requests.borrow();
@@ -322,12 +324,20 @@ proptest! {
                 let is_incomplete = steps
                     .iter()
                     .any(|step| step.optional && !matches!(step.status(), 200 | 404));
-                prop_assert_eq!(response.headers().contains_key("incomplete-parts"), is_incomplete);
+                prop_assert_eq!(
+                    response.headers().contains_key("incomplete-parts"),
+                    is_incomplete
+                );
             }
             Err(failed) => {
                 let name = &*composition.steps[failed.step.unwrap()].name;
                 prop_assert!(want.failures.contains(name), "{} has failed", name);
-                prop_assert!(sent.is_subset(&want.requests), "{:?} {:?}", sent, want.requests);
+                prop_assert!(
+                    sent.is_subset(&want.requests),
+                    "{:?} {:?}",
+                    sent,
+                    want.requests
+                );
             }
         }
     }

@@ -217,7 +217,10 @@ mod tests {
                 hello[at] = byte;
             }
             let stream = in_records(&hello, size);
-            let HelloOutcome{server_name:whole,bytes_read:read} = read_pieces([&stream[..]]);
+            let HelloOutcome {
+                server_name: whole,
+                bytes_read: read,
+            } = read_pieces([&stream[..]]);
             let HelloOutcome {
                 server_name: again,
                 bytes_read: read_again,

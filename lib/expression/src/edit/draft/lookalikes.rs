@@ -84,7 +84,8 @@ impl EditedNames<'_> {
         Ok(())
     }
 
-    /// True if a target could read the member `sent_name` as an edited member, and the edit misses it.
+    /// True if a target could read the member `sent_name` as an edited member, and the edit misses
+    /// it.
     fn must_remove(&self, sent_name: &str, is_exact: bool) -> bool {
         let is_alike = self
             .names

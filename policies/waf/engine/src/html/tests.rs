@@ -39,11 +39,12 @@ fn harmless_texts_are_not_found() {
 /// Parts of HTML, so that random texts are often attacks.
 #[rustfmt::skip]
 const PARTS: &[&str] = &[
-    "<", "<", ">", "/", " ", " ", "=", "=", "'", "\"", "`", "!", "-", "--", "?", "%", "[", "]", "CDATA[", "]]>",
-    "<!--", "-->", "--!>", "doctype", "script", "SCRIPT", "img", "svg", "xsl:x", "iframe", "style", "a", "b", "div",
-    "onerror", "onclick", "on", "onfoo", "href", "src", "xmlns", "xlink:href", "to", "by", "from", "data:x",
-    "javascript:x", "&#x6a;ava", "&#106;", "vbscript:", "view-source:", "http://x", "\0", "\n", "\t", "x", "1",
-    "attributename", "[if", "xml", "import", "entity ", "base", "formaction", "%>", "<%",
+    "<", "<", ">", "/", " ", " ", "=", "=", "'", "\"", "`", "!", "-", "--", "?", "%", "[", "]",
+    "CDATA[", "]]>", "<!--", "-->", "--!>", "doctype", "script", "SCRIPT", "img", "svg", "xsl:x",
+    "iframe", "style", "a", "b", "div", "onerror", "onclick", "on", "onfoo", "href", "src", "xmlns",
+    "xlink:href", "to", "by", "from", "data:x", "javascript:x", "&#x6a;ava", "&#106;", "vbscript:",
+    "view-source:", "http://x", "\0", "\n", "\t", "x", "1", "attributename", "[if", "xml", "import",
+    "entity ", "base", "formaction", "%>", "<%",
 ];
 
 proptest! {

@@ -307,7 +307,10 @@ mod tests {
             };
             loop {
                 work.begin_time_slice(turn);
-                if searcher.search(text, &mut position, &mut work, &mut on_match).is_ok() {
+                if searcher
+                    .search(text, &mut position, &mut work, &mut on_match)
+                    .is_ok()
+                {
                     break;
                 }
             }
@@ -317,7 +320,11 @@ mod tests {
                     let end = start + bytes.len();
                     let part = text.get(start..end);
                     if part.is_some_and(|part| part.eq_ignore_ascii_case(bytes.as_bytes())) {
-                        expected.push(Occurrence { literal, start, end });
+                        expected.push(Occurrence {
+                            literal,
+                            start,
+                            end,
+                        });
                     }
                 }
             }

@@ -250,8 +250,8 @@ impl Compiler<'_> {
         }
     }
 
-    /// Adds the part of a rule that depends on the request. `is_never_skipped` is false if some requests
-    /// skip the rule.
+    /// Adds the part of a rule that depends on the request. `is_never_skipped` is false if some
+    /// requests skip the rule.
     fn add_rule(&mut self, rule: &Rule, is_never_skipped: bool) -> Match {
         let mut rule = rule.clone();
         self.constants.exclude(&mut rule);

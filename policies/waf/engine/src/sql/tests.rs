@@ -65,12 +65,14 @@ fn a_tolerant_search_accepts_globs_and_code_but_no_padded_attack() {
 /// libinjectionrs, unlike libinjection, finds `INTO OUTFILE` only then.
 #[rustfmt::skip]
 const PARTS: &[&str] = &[
-    " ", " ", " ", " ", "'", "\"", "`", "1", "0x1f", "1.5e3", "a", "name", "OR", "and", "=", "<", "<=>", "::", ":=", "--", "-- ", "#",
-    "/*", "*/", "/*!", "/**/", ";", ",", ".", "(", ")", "{", "}", "[", "]", "@", "@@version", "$1", "$$", "$a$", "+",
-    "-", "!", "~", "not", "in", "like", "union", "all", "select", "from", "where", "group", "by", "having", "limit",
-    "order", "INTO", "outfile", "drop", "table", "if", "user", "database", "null", "\\", "\\N", "collate",
-    "latin1_bin", "int", "binary", "x'1f'", "b'01'", "n'", "q'(", ")'", "u&'", "nq'[", "sleep(5)", "exec",
-    "sp_password", "\n", "\t", "%", "|", "||", "&&", "^", "*", "/", "?", ":", "case", "when", "then", "end", "xor",
+    " ", " ", " ", " ", "'", "\"", "`", "1", "0x1f", "1.5e3", "a", "name", "OR", "and", "=", "<",
+    "<=>", "::", ":=", "--", "-- ", "#", "/*", "*/", "/*!", "/**/", ";", ",", ".", "(", ")", "{",
+    "}", "[", "]", "@", "@@version", "$1", "$$", "$a$", "+", "-", "!", "~", "not", "in", "like",
+    "union", "all", "select", "from", "where", "group", "by", "having", "limit", "order", "INTO",
+    "outfile", "drop", "table", "if", "user", "database", "null", "\\", "\\N", "collate",
+    "latin1_bin", "int", "binary", "x'1f'", "b'01'", "n'", "q'(", ")'", "u&'", "nq'[", "sleep(5)",
+    "exec", "sp_password", "\n", "\t", "%", "|", "||", "&&", "^", "*", "/", "?", ":", "case",
+    "when", "then", "end", "xor",
 ];
 
 proptest! {
@@ -80,7 +82,12 @@ proptest! {
     fn the_results_agree_with_libinjection(parts in vec(select(PARTS), 1..12)) {
         let value = parts.concat();
         let expected = detect_sqli(value.as_bytes()).is_injection();
-        prop_assert_eq!(find_sql(value.as_bytes()).is_some(), expected, "{:?}", value);
+        prop_assert_eq!(
+            find_sql(value.as_bytes()).is_some(),
+            expected,
+            "{:?}",
+            value
+        );
     }
 
     #[test]

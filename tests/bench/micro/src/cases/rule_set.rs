@@ -16,7 +16,8 @@ use crate::{
 /// Fragments that are repeated to fill a large body.
 #[rustfmt::skip]
 const PARTS: [&str; 16] = [
-    "a", "1", " ", "'", "\\", "%", "&lt;", "/*", ";a", "(", "é", "x=x ", "or 1 ", "$(a", "<a ", "a,(b'c\"d;",
+    "a", "1", " ", "'", "\\", "%", "&lt;", "/*", ";a", "(", "é", "x=x ", "or 1 ", "$(a", "<a ",
+    "a,(b'c\"d;",
 ];
 
 const PROSE: &str = "Thanks for the quick answer! I'd like to order two more chairs, and select a \

@@ -15,12 +15,15 @@ use crate::{
 
 #[rustfmt::skip]
 const PARTS: &[&str] = &[
-    "a", "1", " ", "\n", "\t", "\0", "'", "\"", "`", "\\", "/", "%", "&", ";", "|", "$", "(", ")", "{", "}", "[", "]", "<", ">", "=",
-    ",", ".", "-", "_", "+", "*", "?", "!", "@", "#", "^", "~", ":", "é", "\u{2028}", "0x", "%25", "%u0027", "&#x27;", "&lt", "\\x41",
-    "\\u0041", "/*", "*/", "--", "../", "..\\", "${", "$(", "#{", "<?", "?>", "<%", "<!--", "<a", "on", "or", "and", "union", "select",
-    "from", "sleep(", "char(", "concat", "script", "style", "href", "src", "data:", "http://", "file:", "eval", "system", "exec", "cat",
-    "bash", "cmd", "powershell", "echo", "curl", "wget", "java", "alert", "document", "window", "x=x", "1=1", "a.b", "a[b", "a(b", "::",
-    "->", "=>", "<<", ">>", "||", "&&", "==", "!=", "\r\n", "Content-Type:", "etc/passwd", "proc/self", ".git", ".php", "localhost",
+    "a", "1", " ", "\n", "\t", "\0", "'", "\"", "`", "\\", "/", "%", "&", ";", "|", "$", "(", ")",
+    "{", "}", "[", "]", "<", ">", "=", ",", ".", "-", "_", "+", "*", "?", "!", "@", "#", "^", "~",
+    ":", "é", "\u{2028}", "0x", "%25", "%u0027", "&#x27;", "&lt", "\\x41", "\\u0041", "/*", "*/",
+    "--", "../", "..\\", "${", "$(", "#{", "<?", "?>", "<%", "<!--", "<a", "on", "or", "and",
+    "union", "select", "from", "sleep(", "char(", "concat", "script", "style", "href", "src",
+    "data:", "http://", "file:", "eval", "system", "exec", "cat", "bash", "cmd", "powershell",
+    "echo", "curl", "wget", "java", "alert", "document", "window", "x=x", "1=1", "a.b", "a[b",
+    "a(b", "::", "->", "=>", "<<", ">>", "||", "&&", "==", "!=", "\r\n", "Content-Type:",
+    "etc/passwd", "proc/self", ".git", ".php", "localhost",
 ];
 
 pub(super) fn run(bench: &Bench) {

@@ -241,6 +241,9 @@ proptest! {
     fn durations_keep_their_microseconds(us in 0..10_000_000_u64) {
         let mut text = Vec::new();
         write_millis(Duration::from_micros(us), &mut text);
-        prop_assert_eq!(String::from_utf8(text).unwrap(), json!(us as f64 / 1e3).to_string());
+        prop_assert_eq!(
+            String::from_utf8(text).unwrap(),
+            json!(us as f64 / 1e3).to_string()
+        );
     }
 }

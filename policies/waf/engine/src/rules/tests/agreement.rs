@@ -156,7 +156,12 @@ proptest! {
             .map(|(name, value)| field(name, &format!("{value}{}", "z".repeat(padding))))
             .collect();
         let headers = vec![field("referer", &referer), field(&header, "1")];
-        let request = Request { method: method.into(), query, headers, ..Request::default() };
+        let request = Request {
+            method: method.into(),
+            query,
+            headers,
+            ..Request::default()
+        };
         let expected = Oracle::new(&rules, &settings).inspect(&request);
         // The second time, the states and the names are known.
         let mut scratch = Scratch::default();

@@ -140,8 +140,13 @@ proptest! {
         pattern in r#"(?:(?:[abAB;]|\[a;\]|\[\^a\]|\(a\|bb;?\)|\(\?i:ab\)|\.|\\x5c|\["']\*)[?*+]?(?:\{2\}|\|)?){1,8}"#,
         value in r#"[abAB;'"\\x]{0,12}"#,
     ) {
-        let Ok(parsed) = Pattern::parse(&pattern) else { return Ok(()) };
+        let Ok(parsed) = Pattern::parse(&pattern) else {
+            return Ok(());
+        };
         let is_match = parsed.for_values().unwrap().is_match(value.as_bytes());
-        prop_assert!(!is_match || may_match(&parsed, value.as_bytes()), "{pattern} on {value:?}");
+        prop_assert!(
+            !is_match || may_match(&parsed, value.as_bytes()),
+            "{pattern} on {value:?}"
+        );
     }
 }

@@ -307,7 +307,10 @@ proptest! {
         let mut tables = Default::default();
         // The second time, most transitions are known.
         for text in texts.iter().chain(&texts).map(String::as_bytes) {
-            prop_assert_eq!(find(&regex, text, turn, &mut tables), expected(&other, text));
+            prop_assert_eq!(
+                find(&regex, text, turn, &mut tables),
+                expected(&other, text)
+            );
         }
     }
 
@@ -327,7 +330,10 @@ proptest! {
             .flat_map(|text| [(text.as_bytes(), 1), (text.as_bytes(), usize::MAX)]);
         for (text, turn) in cases {
             let expected = expected(&other, text);
-            prop_assert_eq!(find(&rough, text, turn, &mut tables).is_some(), expected.is_some());
+            prop_assert_eq!(
+                find(&rough, text, turn, &mut tables).is_some(),
+                expected.is_some()
+            );
             prop_assert_eq!(find(&exact, text, turn, &mut tables), expected);
         }
     }

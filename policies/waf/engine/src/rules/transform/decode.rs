@@ -60,8 +60,8 @@ pub(super) fn replace(
     position.max(chunk.end)
 }
 
-/// Copies up to the byte `escape_byte`, and returns the text after it. Copies everything if the byte does
-/// not occur.
+/// Copies up to the byte `escape_byte`, and returns the text after it. Copies everything if the
+/// byte does not occur.
 #[inline]
 pub(super) fn copy_until<'t>(
     escape_byte: u8,

@@ -113,7 +113,10 @@ proptest::proptest! {
         let mut output = b"-".to_vec();
         let rest = decode::copy_until(b'%', &text, &mut output);
         let mut parts = text.splitn(2, |byte| *byte == b'%');
-        proptest::prop_assert_eq!((output.strip_prefix(b"-"), rest), (parts.next(), parts.next()));
+        proptest::prop_assert_eq!(
+            (output.strip_prefix(b"-"), rest),
+            (parts.next(), parts.next())
+        );
     }
 
     #[test]
