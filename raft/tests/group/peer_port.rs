@@ -55,7 +55,7 @@ pub(super) fn header(cluster_id: &str, epoch: u64, from: u64) -> cluster_proto::
     }
 }
 
-/// Makes one call of each service to `to` as node `from`, and returns the errors.
+/// Makes one call of each service on `channel` with `header`, and returns the errors.
 async fn refusals(
     channel: tonic::transport::Channel,
     header: cluster_proto::common::Header,

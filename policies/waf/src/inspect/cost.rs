@@ -20,7 +20,7 @@ pub(super) fn time_factor(bytes_max: usize) -> usize {
     bytes_max.div_ceil(BASELINE_BODY_BYTES).max(1)
 }
 
-/// Returns the CPU time limit for decompressing a body, for a policy with this `max`.
+/// Returns the CPU time limit for decompressing a body. `bytes_max` is the policy's `max`.
 pub(super) fn decompression_time_max(bytes_max: usize) -> Duration {
     DECOMPRESSION_TIME_MAX * u32::try_from(time_factor(bytes_max)).unwrap_or(u32::MAX)
 }

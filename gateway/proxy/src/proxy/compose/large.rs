@@ -98,7 +98,7 @@ impl Document {
     }
 }
 
-/// Returns the value of a document, unless it has too many values for this `max`.
+/// Returns the value of a document, unless it has too many values for `bytes_max`.
 fn parse(json: Bytes, bytes_max: usize) -> Result<Value, Unreadable> {
     let is_short = json.len() <= helper::DOCUMENT_BYTES_MAX;
     if !is_short && Value::json_memory(&json) > bytes_max.max(BUDGET_BYTES_MIN) * INDEX_PER_BYTE {
