@@ -1,9 +1,12 @@
 //! Sends a request to the processor, and applies the answers.
+//!
+//! The steps are [`begin`], [`after_headers`] and, for a buffered body, [`after_body`]. Between
+//! them the policy chain waits. A request then continues in [`pass`], or ends in [`stop_request`].
 
 use std::{borrow::Cow, sync::Arc};
 
 use bytes::Bytes;
-use http::{HeaderName, HeaderValue, header};
+use http::{HeaderName, HeaderValue, StatusCode, header};
 use policy::{
     Content, Declaration, Exchange, Reason, Refusal, Upload, Verdict,
     message::headers::{is_reserved, is_same_in_any_spelling},
@@ -46,6 +49,7 @@ pub(crate) fn begin(processor: &Arc<Processor>, exchange: &mut Exchange<'_>) -> 
     })
 }
 
+/// Sends the request's head in the form of HTTP/2, where `:authority` replaces `Host`.
 fn send_headers(session: &Session, exchange: &Exchange<'_>) {
     let path = exchange.new_path.as_deref().unwrap_or(exchange.path);
     let target = match exchange.query.as_deref() {
@@ -141,6 +145,7 @@ fn send_body(session: Session, body: Bytes) -> Verdict {
     })
 }
 
+/// Applies the answer to a buffered body, which may also change the head.
 fn after_body(session: &Session, exchange: &mut Exchange<'_>, mut changes: Changes) -> Decision {
     if let Some(body) = changes.body.take() {
         replace_body(exchange, body)?;
@@ -160,22 +165,7 @@ fn change_head(exchange: &mut Exchange<'_>, mut changes: Changes) {
         return;
     }
 
-    // A processor must not forge the headers in which policies identify the caller.
-    let mut protected = Vec::new();
-    exchange
-        .remaining
-        .for_each_declaration(&mut |declaration: &Declaration| {
-            protected.extend_from_slice(&declaration.identity_headers)
-        });
-
-    let is_allowed = |name: &HeaderName| {
-        !is_reserved(name.as_str())
-            && !protected
-                .iter()
-                .any(|header| is_same_in_any_spelling(name, header))
-    };
-    changes.removed.retain(is_allowed);
-    changes.set.retain(|line| is_allowed(&line.name));
+    discard_protected_changes(exchange, &mut changes);
 
     // The client may have sent these headers in another spelling, or as trailers.
     let replaced = changes
@@ -186,6 +176,26 @@ fn change_head(exchange: &mut Exchange<'_>, mut changes: Changes) {
     let names: Vec<HeaderName> = replaced.chain(&changes.removed).cloned().collect();
     exchange.remove_headers(&names);
     changes.apply_to_headers(exchange.headers);
+}
+
+/// Discards the changes of reserved headers, and of the headers in which policies identify the
+/// caller. A processor must not forge them.
+fn discard_protected_changes(exchange: &Exchange<'_>, changes: &mut Changes) {
+    let mut identity_headers = Vec::new();
+    exchange
+        .remaining
+        .for_each_declaration(&mut |declaration: &Declaration| {
+            identity_headers.extend_from_slice(&declaration.identity_headers)
+        });
+
+    let is_protected = |name: &HeaderName| {
+        is_reserved(name.as_str())
+            || identity_headers
+                .iter()
+                .any(|header| is_same_in_any_spelling(name, header))
+    };
+    changes.removed.retain(|name| !is_protected(name));
+    changes.set.retain(|line| !is_protected(&line.name));
 }
 
 fn replace_body(exchange: &mut Exchange<'_>, body: Bytes) -> Result<(), Refusal> {
@@ -228,7 +238,7 @@ fn pass(session: &Session, exchange: &mut Exchange<'_>, processing: Processing) 
 fn stop_request(session: &Session, stop: Stop) -> Decision {
     match stop {
         Stop::Refuse(refusal) => Err(*refusal),
-        Stop::Respond(immediate) if immediate.status.as_u16() < 400 => {
+        Stop::Respond(immediate) if immediate.status < StatusCode::BAD_REQUEST => {
             Ok(Verdict::respond(session.response(*immediate)))
         }
         Stop::Respond(immediate) => {

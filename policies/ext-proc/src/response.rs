@@ -35,6 +35,7 @@ struct ProcessResponse {
     is_head: bool,
     /// `None` if the processor was not asked.
     changes: Option<Changes>,
+    /// Set if the response is refused, or replaced by the processor's own response.
     stop: Option<Stop>,
 }
 
@@ -42,13 +43,15 @@ struct ProcessResponse {
 pub(crate) fn add_hooks(session: &Session, exchange: &mut Exchange<'_>) {
     let is_head = *exchange.method == Method::HEAD;
     if session.mode(Direction::Response).includes_body() {
-        // A client must not hide the body from the processor. A later cache would serve a range
-        // too.
+        // With compression or a range, a client could hide content from the processor. Removing
+        // `Range` here also keeps a cache later in the chain from serving a part.
         exchange.headers.remove(header::ACCEPT_ENCODING);
         remove_byte_range(exchange.headers);
     }
 
+    // The target knows its ETags only without the mark that `apply` adds.
     session.processor.version.restore_tags(exchange.headers);
+
     // Hooks run in reverse order.
     for phase in [Phase::Body, Phase::Headers] {
         let session = session.clone();
@@ -89,18 +92,7 @@ impl ProcessResponse {
         }
 
         let is_personal = is_personal(&changes, mode);
-        // The response that opens a tunnel keeps its status.
-        if !response.status().is_informational() {
-            if let Some(status) = changes.status {
-                set_status(response, status);
-            }
-            let new_body = changes.body.take();
-            if let Some(body) = new_body
-                && allows_body(response.status())
-            {
-                replace_body(response, body);
-            }
-        }
+        apply_status_and_body(&mut changes, response);
 
         let is_body_next =
             self.phase == Phase::Headers && !changes.is_final && self.has_body(response);
@@ -131,6 +123,7 @@ impl ProcessResponse {
     /// large passes unprocessed.
     fn refuse_body(&mut self, response: &Response<ResponseBody>, stop: Stop) {
         let processor = &self.session.processor;
+        // A buffered body (`Ok`) is refused only if it exceeds this policy's limit.
         let is_too_large = matches!(
             response.body().content(),
             Ok(_) | Err(BufferError::TooLarge)
@@ -165,13 +158,17 @@ impl ResponseHook for ProcessResponse {
         let permit = match (self.phase, self.session.mode(Direction::Response)) {
             (Phase::Body, Mode::Buffered) => {
                 match buffered_body(response, self.session.processor.bytes_max) {
-                    Ok(body) => self.session.send_body(Direction::Response, body, true),
+                    Ok(body) => {
+                        let is_last = true;
+                        self.session.send_body(Direction::Response, body, is_last)
+                    }
                     Err(stop) => {
                         self.refuse_body(response, stop);
                         return None;
                     }
                 }
             }
+            // There is nothing to send, but a streamed body may have stopped the exchange.
             (Phase::Body, _) | (_, Mode::None) => {
                 self.stop = self.session.take_stop();
                 return None;
@@ -183,6 +180,7 @@ impl ResponseHook for ProcessResponse {
         };
 
         Some(Box::pin(async move {
+            // The error is the same `Stop` that `take_stop` returns, to only one of the two hooks.
             self.changes = self.session.answer(Direction::Response).await.ok();
             self.stop = self.session.take_stop();
             drop(permit);
@@ -237,6 +235,24 @@ fn buffered_body(response: &Response<ResponseBody>, bytes_max: usize) -> Result<
     let refusal =
         Refusal::new(Code::Unavailable, reason, text).with_status(StatusCode::BAD_GATEWAY);
     Err(Stop::Refuse(Box::new(refusal)))
+}
+
+/// Applies the new status, and moves the new body from `changes` into the response.
+fn apply_status_and_body(changes: &mut Changes, response: &mut Response<ResponseBody>) {
+    // The response that opens a tunnel keeps its status.
+    if response.status().is_informational() {
+        return;
+    }
+
+    if let Some(status) = changes.status {
+        set_status(response, status);
+    }
+    let new_body = changes.body.take();
+    if let Some(body) = new_body
+        && allows_body(response.status())
+    {
+        replace_body(response, body);
+    }
 }
 
 /// Changes the status. Empties the body if only one of the two statuses allows a body.

@@ -1,4 +1,8 @@
 //! The stream to the processor for one exchange, with its timeouts and failures.
+//!
+//! The request and the response (the two directions) share one gRPC stream. The direction that
+//! waits for an answer reads the stream, and the [`Conversation`] keeps each answer until its
+//! direction takes it.
 
 use std::{
     cell::RefCell,
@@ -91,11 +95,14 @@ struct State {
     call: Option<grpc::Call>,
     /// `None` once the processor gets no more messages.
     stream: Option<DuplexStream>,
+    /// Once set, every wait for an answer fails with this.
     stop: Option<Stop>,
+    /// True once [`Session::take_stop`] has returned `stop`.
     is_stop_taken: bool,
     /// True once the chain has let the request pass.
     has_passed: bool,
     is_finished: [bool; 2],
+    /// The timeout for the answer that a direction waits for.
     timers: [Option<Pin<Box<Sleep>>>; 2],
     wakers: Arc<Wakers>,
 }
@@ -121,19 +128,24 @@ impl fmt::Debug for Session {
     }
 }
 
+/// Builds the head of the gRPC request to the processor.
+fn grpc_request_head() -> Request<()> {
+    let mut head = Request::new(());
+    *head.method_mut() = Method::POST;
+    *head.uri_mut() = Uri::from_static(METHOD_PATH);
+
+    let headers = head.headers_mut();
+    headers.insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("application/grpc"),
+    );
+    headers.insert(header::TE, HeaderValue::from_static("trailers"));
+    head
+}
+
 impl Session {
     /// Prepares the stream. It opens with the first wait for an answer.
     pub(crate) fn new(processor: &Arc<Processor>, exchange: &Exchange<'_>) -> Self {
-        let mut head = Request::new(());
-        *head.method_mut() = Method::POST;
-        *head.uri_mut() = Uri::from_static(METHOD_PATH);
-        head.headers_mut().insert(
-            header::CONTENT_TYPE,
-            HeaderValue::from_static("application/grpc"),
-        );
-        head.headers_mut()
-            .insert(header::TE, HeaderValue::from_static("trailers"));
-
         let state = State {
             conversation: Conversation::new(processor.modes),
             decoder: Decoder::new(processor.bytes_max + ANSWER_EXTRA_BYTES),
@@ -145,7 +157,7 @@ impl Session {
             stream: Some(DuplexStream::new(
                 exchange.outbound,
                 &processor.upstream,
-                head,
+                grpc_request_head(),
             )),
             stop: None,
             is_stop_taken: false,
@@ -185,6 +197,8 @@ impl Session {
         self.mode(direction)
     }
 
+    /// Sends the head of a message, unless the stream has ended. `is_last` means that no body
+    /// follows.
     pub(crate) fn send_headers<'l>(
         &self,
         direction: Direction,
@@ -198,6 +212,8 @@ impl Session {
     }
 
     /// Sends a body or a part of it. The caller holds the permit until it has the answer.
+    /// Returns `None` if nothing was sent, because the stream has ended or memory is short. The
+    /// next wait for an answer reports the outcome.
     pub(crate) fn send_body(
         &self,
         direction: Direction,
@@ -311,14 +327,14 @@ impl State {
         match received.map_err(|reason| Fault::Processor(reason.as_str()))? {
             // A trailers-only response has the gRPC status in its head.
             Received::Head(StatusCode::OK, headers) if headers.contains_key(GRPC_STATUS) => {
-                self.end(&headers)?
+                self.receive_trailers(&headers)?
             }
             Received::Head(StatusCode::OK, _) => {}
             Received::Head(..) => {
                 return Poll::Ready(Err(Fault::Processor("the HTTP status is not 200")));
             }
             Received::Data(chunk) => self.decoder.push(chunk),
-            Received::End(trailers) => self.end(&trailers)?,
+            Received::End(trailers) => self.receive_trailers(&trailers)?,
         }
         Poll::Ready(Ok(()))
     }
@@ -335,7 +351,7 @@ impl State {
     }
 
     /// Handles the end of the processor's response. After the status OK, the exchange continues.
-    fn end(&mut self, trailers: &HeaderMap) -> Result<(), Fault> {
+    fn receive_trailers(&mut self, trailers: &HeaderMap) -> Result<(), Fault> {
         let is_ok = trailers
             .get(GRPC_STATUS)
             .is_some_and(|status| status == GRPC_OK);

@@ -115,9 +115,10 @@ impl PolicyType for Compress {
     }
 
     fn review(spec: &Spec, review: &mut Review) {
+        // The default list has all encodings.
         for encoding in encodings_default() {
-            let has_level = spec.levels.get(encoding) != Levels::default().get(encoding);
-            if has_level && !spec.encodings.contains(&encoding) {
+            let has_custom_level = spec.levels.get(encoding) != Levels::default().get(encoding);
+            if has_custom_level && !spec.encodings.contains(&encoding) {
                 let name = encoding.name();
                 review.refuse(
                     format!("levels.{name}"),
@@ -150,6 +151,7 @@ impl Policy for Compress {
         let accepted = accept::accepted_encodings(exchange.headers, &self.settings.encodings);
         let has_compressed_copy = restore_etags(exchange.headers);
         if !accepted.is_empty() {
+            // This lets a `cache` policy offer and store compressed forms of the body.
             exchange.hooks.notes.insert(MayBeCompressed);
         }
 
@@ -166,19 +168,24 @@ impl Policy for Compress {
 
 /// The end of an ETag that was strong before the body was compressed: `"abc"` becomes
 /// `W/"abc;compressed"`. The proxy removes it from `If-Match`.
-const ETAG_END: &str = ";compressed\"";
+const COMPRESSED_ETAG_SUFFIX: &str = ";compressed\"";
 
 /// Restores the target's ETags in `If-None-Match`. Returns `true` if the header had the ETag of a
 /// compressed response.
 fn restore_etags(request: &mut HeaderMap) -> bool {
-    let is_marked = |line: &HeaderValue| line.to_str().is_ok_and(|line| line.contains(ETAG_END));
+    let is_marked = |line: &HeaderValue| {
+        line.to_str()
+            .is_ok_and(|line| line.contains(COMPRESSED_ETAG_SUFFIX))
+    };
     if !request.get_all(header::IF_NONE_MATCH).iter().any(is_marked) {
         return false;
     }
 
     map_tags(request, &header::IF_NONE_MATCH, |tag| {
-        match tag.strip_prefix("W/").unwrap_or(tag).strip_suffix(ETAG_END) {
-            Some(start) => Some(format!("{start}\"")),
+        let opaque_tag = tag.strip_prefix("W/").unwrap_or(tag);
+        match opaque_tag.strip_suffix(COMPRESSED_ETAG_SUFFIX) {
+            // The suffix included the closing quote.
+            Some(unclosed_tag) => Some(format!("{unclosed_tag}\"")),
             None => Some(tag.to_owned()),
         }
     });
@@ -205,6 +212,7 @@ impl ResponseHook for CompressResponse {
         if !self.settings.should_compress(response, self.is_head) {
             return;
         }
+        // Also if this client gets no compression, because other clients do.
         vary::add(response.headers_mut(), &header::ACCEPT_ENCODING);
 
         let Some(encoding) = self.encode_body(response.body_mut(), facts.worker) else {
@@ -232,7 +240,7 @@ impl CompressResponse {
     fn update_not_modified(&self, headers: &mut HeaderMap) {
         // A 304 has the `Vary` of the 200 (RFC 9110, section 15.4.5), but often lacks its type.
         let content_type = headers.get(header::CONTENT_TYPE);
-        if content_type.is_none_or(|kind| self.settings.types.matches(kind)) {
+        if content_type.is_none_or(|media_type| self.settings.types.matches(media_type)) {
             vary::add(headers, &header::ACCEPT_ENCODING);
         }
         if self.has_compressed_copy {
@@ -282,6 +290,7 @@ impl CompressResponse {
             return Some(encoding);
         }
 
+        // The client accepts compression, but there was no memory for any encoder.
         if !self.accepted.is_empty() {
             memory.counts.skipped.add(1);
         }
@@ -300,8 +309,8 @@ fn weaken_etag(headers: &mut HeaderMap) {
         return;
     }
 
-    let start = tag.strip_suffix(b"\"").unwrap_or(tag);
-    let weak = [b"W/", start, ETAG_END.as_bytes()].concat();
+    let unclosed_tag = tag.strip_suffix(b"\"").unwrap_or(tag);
+    let weak = [b"W/", unclosed_tag, COMPRESSED_ETAG_SUFFIX.as_bytes()].concat();
     match HeaderValue::from_maybe_shared(bytes::Bytes::from(weak)) {
         Ok(weak) => {
             headers.insert(header::ETAG, weak);
@@ -325,7 +334,7 @@ impl Settings {
         }
 
         let content_type = headers.get(header::CONTENT_TYPE);
-        content_type.is_some_and(|kind| self.types.matches(kind))
+        content_type.is_some_and(|media_type| self.types.matches(media_type))
             && body_length(response, is_head).is_none_or(|length| length >= self.min_size)
             && !forbids_transformation(headers)
     }
@@ -333,14 +342,13 @@ impl Settings {
 
 /// Returns the length of the body, if it is known.
 fn body_length(response: &Response<ResponseBody>, is_head: bool) -> Option<u64> {
-    match response.headers().get(header::CONTENT_LENGTH) {
-        Some(length) => length.to_str().ok()?.parse().ok(),
+    if let Some(length) = response.headers().get(header::CONTENT_LENGTH) {
+        return length.to_str().ok()?.parse().ok();
+    }
+    match response.body().size_hint().exact() {
         // The empty body of a response to HEAD says nothing about the length.
-        None => response
-            .body()
-            .size_hint()
-            .exact()
-            .filter(|length| !is_head || *length > 0),
+        Some(0) if is_head => None,
+        length => length,
     }
 }
 

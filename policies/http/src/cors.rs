@@ -28,7 +28,7 @@ use self::origin::{OriginSpec, Origins};
 const ANY: HeaderValue = HeaderValue::from_static("*");
 const TRUE: HeaderValue = HeaderValue::from_static("true");
 /// The default of `methods` for named origins.
-const USUAL_METHODS: HeaderValue = HeaderValue::from_static("PUT, PATCH, DELETE");
+const DEFAULT_METHODS: HeaderValue = HeaderValue::from_static("PUT, PATCH, DELETE");
 
 /// The CORS response headers. The target's are removed, because the policy decides.
 const CORS_HEADERS: [HeaderName; 6] = [
@@ -180,7 +180,7 @@ impl PolicyType for Cors {
 
         let settings = CorsSettings {
             origins,
-            methods: spec.allowed(spec.methods.as_deref(), Allowed::Listed(USUAL_METHODS)),
+            methods: spec.allowed(spec.methods.as_deref(), Allowed::Listed(DEFAULT_METHODS)),
             headers: spec.allowed(spec.headers.as_deref(), Allowed::Requested),
             expose: join_names(&spec.expose),
             credentials: spec.credentials,
@@ -297,8 +297,10 @@ impl Policy for Cors {
             preflight,
             policy_headers,
         };
+        // The hook also adds the headers to the answer to a preflight below.
         exchange.hooks.on_response(hook);
 
+        // Browsers also send `Origin` with some same-origin requests, which must pass.
         if self.foreign == Foreign::Refuse && is_unlisted && exchange.is_cross_origin() {
             let text = "Requests from this origin are not allowed.";
             return Err(Refusal::new(Code::Denied, Reason::OriginDenied, text));
@@ -367,7 +369,7 @@ impl ResponseHook for AddCorsHeaders {
             settings,
             origin,
             preflight,
-            mut policy_headers,
+            policy_headers,
         } = *self;
         if settings.origins.any {
             // The same for all clients, so that caches can serve everyone (Fetch standard, section
@@ -392,24 +394,21 @@ impl ResponseHook for AddCorsHeaders {
             Some(preflight) => settings.answer_preflight(&preflight, headers),
             // The wildcard already exposes all headers.
             None if settings.expose.as_ref().is_some_and(|names| names == "*") => {}
-            None => {
-                // Expose the headers that policies and the gateway add. Pages can never read
-                // `Set-Cookie`.
-                policy_headers
-                    .retain(|name| !CORS_HEADERS.contains(name) && name != header::SET_COOKIE);
-                for name in GATEWAY_HEADERS {
-                    if headers.contains_key(&name) {
-                        policy_headers.push(name);
-                    }
-                }
-                extend_list(
-                    headers,
-                    header::ACCESS_CONTROL_EXPOSE_HEADERS,
-                    &policy_headers,
-                );
-            }
+            None => expose_generated_headers(headers, policy_headers),
         }
     }
+}
+
+/// Lets pages read the headers that the gateway has added, and the `names` that policies write.
+fn expose_generated_headers(response: &mut HeaderMap, mut names: Vec<HeaderName>) {
+    // The CORS headers are meant for the browser, and pages can never read `Set-Cookie`.
+    names.retain(|name| !CORS_HEADERS.contains(name) && name != header::SET_COOKIE);
+    for name in GATEWAY_HEADERS {
+        if response.contains_key(&name) {
+            names.push(name);
+        }
+    }
+    extend_list(response, header::ACCESS_CONTROL_EXPOSE_HEADERS, &names);
 }
 
 impl Allowed {
@@ -456,7 +455,8 @@ impl CorsSettings {
         );
 
         if !matches!(self.headers, Allowed::Requested) {
-            // `*` does not include `Authorization` (Fetch standard, section 3.2.3).
+            // Name the headers that policies read even next to `*`, because `*` does not include
+            // `Authorization` (Fetch standard, section 3.2.3).
             extend_list(
                 response,
                 header::ACCESS_CONTROL_ALLOW_HEADERS,
@@ -468,13 +468,13 @@ impl CorsSettings {
 }
 
 /// Adds names to a response header that lists header names.
-fn extend_list(response: &mut HeaderMap, list: HeaderName, more: &[HeaderName]) {
-    let allowed = response.get(&list).and_then(|value| value.to_str().ok());
-    let mut names: Vec<&str> = allowed
+fn extend_list(response: &mut HeaderMap, list: HeaderName, added: &[HeaderName]) {
+    let current = response.get(&list).and_then(|value| value.to_str().ok());
+    let mut names: Vec<&str> = current
         .into_iter()
         .flat_map(|names| names.split(", "))
         .collect();
-    for name in more.iter().map(HeaderName::as_str) {
+    for name in added.iter().map(HeaderName::as_str) {
         if !names.iter().any(|listed| listed.eq_ignore_ascii_case(name)) {
             names.push(name);
         }

@@ -1,5 +1,8 @@
 //! Cache lookup: serves a stored response, waits for another request's fetch, or forwards the
 //! request to the target.
+//!
+//! A [`Page`] holds the variants that are stored under one key. A [`Fetch`] is a request to the
+//! target whose response other requests wait for (request collapsing).
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
@@ -27,14 +30,14 @@ use crate::{
     },
 };
 
-/// The stored response for a request.
+/// The result of a lookup. [`Forwarded`] is the reason that `Cache-Status` reports (RFC 9211).
 enum StoredResponse {
     /// The client gets this response.
     Usable(Arc<Entry>, Usable),
     /// This response must be revalidated.
     Stale(Arc<Entry>, Forwarded),
     /// No stored response can be used.
-    Nothing(Forwarded),
+    Miss(Forwarded),
 }
 
 impl Cache {
@@ -76,10 +79,11 @@ impl Cache {
         let mut fetch = None;
         // The loop runs at most twice. A request that begins a fetch looks at the store again,
         // because an earlier fetch may have stored the response since the first lookup.
-        let (stale, why) = loop {
+        let (stale, reason) = loop {
             let page = self.node.store.get(&request.key);
-            let (stale, why) = match self.find(exchange, &request, page.as_deref(), now) {
+            let (stale, reason) = match self.find(exchange, &request, page.as_deref(), now) {
                 StoredResponse::Usable(entry, usable) => {
+                    // If no background revalidation can start, this request revalidates the entry.
                     let may_serve = match usable {
                         Usable::WhileRevalidating(_) => {
                             self.start_refresh(exchange, &request, &entry)
@@ -94,18 +98,19 @@ impl Cache {
                     }
                     (Some(entry), Forwarded::Stale)
                 }
-                StoredResponse::Stale(entry, why) => (Some(entry), why),
-                StoredResponse::Nothing(why) => (None, why),
+                StoredResponse::Stale(entry, reason) => (Some(entry), reason),
+                StoredResponse::Miss(reason) => (None, reason),
             };
-            if fetch.is_some() || !self.may_share(&request, page.as_deref(), now) {
-                break (stale, why);
+            if fetch.is_some() || !self.expects_shareable_response(&request, page.as_deref(), now) {
+                break (stale, reason);
             }
 
             let key = request.fetch_key(page.as_deref(), exchange.headers);
             let fetches = &self.node.fetches;
-            let role = if can_be_shared(exchange, stale.as_deref()) {
+            let role = if can_lead_fetch(exchange, stale.as_deref()) {
                 Some(fetches.join(&key))
             } else {
+                // The request can't start a shared fetch, but it can wait for a running one.
                 fetches.find(&key).map(FetchRole::Later)
             };
             match role {
@@ -113,11 +118,11 @@ impl Cache {
                 Some(FetchRole::Later(progress)) if request.may_wait(now) => {
                     return Ok(self.wait(request, progress, now));
                 }
-                _ => break (stale, why),
+                _ => break (stale, reason),
             }
         };
 
-        self.forward(exchange, request, stale, why, fetch, now);
+        self.forward(exchange, request, stale, reason, fetch, now);
         Ok(Verdict::Pass)
     }
 
@@ -130,10 +135,10 @@ impl Cache {
         now: Timestamp,
     ) -> StoredResponse {
         let Some(page) = page else {
-            return StoredResponse::Nothing(Forwarded::UriMiss);
+            return StoredResponse::Miss(Forwarded::UriMiss);
         };
         let Some(entry) = page.find(exchange.headers, request.must_be_public) else {
-            return StoredResponse::Nothing(match page.variants() {
+            return StoredResponse::Miss(match page.variants() {
                 [] => Forwarded::UriMiss,
                 // A variant matches, but may not be served to requests with credentials.
                 variants if variants.iter().any(|entry| entry.fits(exchange.headers)) => {
@@ -146,7 +151,7 @@ impl Cache {
         let usable = match entry.check_purged(&self.node.purges) {
             // Keep the entry until it is replaced. It shows that the page is public, so that
             // requests with cookies are collapsed too.
-            Purged::Hard => return StoredResponse::Nothing(Forwarded::UriMiss),
+            Purged::Hard => return StoredResponse::Miss(Forwarded::UriMiss),
             // A soft purge makes the response stale, but never extends its use.
             Purged::Soft => match entry.freshness.at(now) {
                 Usable::Fresh(_) => Usable::WhileRevalidating(Duration::ZERO),
@@ -161,14 +166,8 @@ impl Cache {
         {
             return StoredResponse::Stale(entry.clone(), Forwarded::Stale);
         }
-        if self.settings.honors_clients {
-            let directives = Directives::from_headers(exchange.headers);
-            let is_too_old = directives
-                .max_age()
-                .is_some_and(|max_age| entry.freshness.age(now) > max_age);
-            if directives.no_cache || is_too_old {
-                return StoredResponse::Stale(entry.clone(), Forwarded::Request);
-            }
+        if self.settings.honors_clients && demands_validation(exchange.headers, entry, now) {
+            return StoredResponse::Stale(entry.clone(), Forwarded::Request);
         }
 
         match usable {
@@ -178,7 +177,12 @@ impl Cache {
     }
 
     /// True if the response is likely to be shareable, judging by the request and the stored page.
-    fn may_share(&self, request: &Request, page: Option<&Page>, now: Timestamp) -> bool {
+    fn expects_shareable_response(
+        &self,
+        request: &Request,
+        page: Option<&Page>,
+        now: Timestamp,
+    ) -> bool {
         let newest = page.and_then(|page| page.variants().first());
         let is_unstorable =
             matches!(page, Some(Page::Unstorable { until, is_for_all: true, .. }) if now < *until);
@@ -201,6 +205,8 @@ impl Cache {
     ) -> Option<Verdict> {
         let mut response = entry.respond(exchange.method, exchange.headers, now)?;
         self.offer_encoded(request, entry, &mut response);
+
+        // The `ttl` of a stale response is negative (RFC 9211, section 2.4).
         let (outcome, ttl_s) = match usable {
             Usable::Fresh(left) => (CacheOutcome::Hit, left.as_secs().cast_signed()),
             Usable::WhileRevalidating(stale_for) => {
@@ -237,6 +243,7 @@ impl Cache {
         request: &Request,
         entry: &Arc<Entry>,
     ) -> bool {
+        // Each variant of a page is revalidated separately.
         let key = [&request.key[..], &entry.selected_by].concat();
         let FetchRole::First(fetch) = self.node.fetches.join(&key) else {
             return true;
@@ -265,10 +272,10 @@ impl Cache {
             repeated: None,
             is_in_background: true,
         };
-        let running = self.send_in_background(exchange, headers, Box::new(hook));
+        let revalidation = self.send_in_background(exchange, headers, Box::new(hook));
         spawn(Operation::Background, async move {
             let _permit = permit;
-            running.await;
+            revalidation.await;
         });
         true
     }
@@ -283,7 +290,8 @@ impl Cache {
         fetch: Option<Fetch>,
         now: Timestamp,
     ) {
-        let headers = exchange.headers.clone();
+        // The hook needs the client's own conditions, which are changed below.
+        let client_headers = exchange.headers.clone();
         let is_get = *exchange.method == Method::GET;
         let is_validation = is_get && stale.as_deref().is_some_and(has_validator);
         match &stale {
@@ -308,7 +316,7 @@ impl Cache {
             host: exchange.host.into(),
             path: exchange.path.into(),
             method: exchange.method.clone(),
-            headers,
+            headers: client_headers,
             requested_at: now,
             newest_known_purge: self.node.purges.newest(),
             stale,
@@ -340,6 +348,15 @@ impl Cache {
     }
 }
 
+/// True if the client's `Cache-Control` forbids serving the entry without validation.
+fn demands_validation(request: &HeaderMap, entry: &Entry, now: Timestamp) -> bool {
+    let directives = Directives::from_headers(request);
+    let is_too_old = directives
+        .max_age()
+        .is_some_and(|max_age| entry.freshness.age(now) > max_age);
+    directives.no_cache || is_too_old
+}
+
 fn has_validator(entry: &Entry) -> bool {
     entry.headers.contains_key(header::ETAG) || entry.headers.contains_key(header::LAST_MODIFIED)
 }
@@ -351,7 +368,7 @@ fn has_strong_etag(entry: &Entry) -> bool {
 
 /// True if other requests may share this fetch. A range request for an uncached page is not shared,
 /// because its client should not have to wait for the whole body.
-fn can_be_shared(exchange: &Exchange<'_>, stale: Option<&Entry>) -> bool {
+fn can_lead_fetch(exchange: &Exchange<'_>, stale: Option<&Entry>) -> bool {
     *exchange.method == Method::GET
         && (stale.is_some_and(has_validator) || !exchange.headers.contains_key(header::RANGE))
 }

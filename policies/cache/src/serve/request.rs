@@ -1,4 +1,5 @@
-//! Prepares requests for the cache.
+//! Prepares requests for the cache: decides whether the cache handles a request, normalizes the
+//! request, and builds its key.
 
 use std::sync::Arc;
 
@@ -72,12 +73,7 @@ impl Cache {
 
         // The target never sees these cookies, so they can't personalize the response.
         exchange.directory.remove_private_cookies(exchange.headers);
-        if let Some(query) = &exchange.query {
-            let keyed_query = self.settings.query.apply(query);
-            if *keyed_query != **query {
-                exchange.query = (!keyed_query.is_empty()).then(|| keyed_query.into_owned().into());
-            }
-        }
+        self.normalize_query(exchange);
         normalize_headers(exchange.headers);
 
         let owners = &self.settings.owners;
@@ -86,6 +82,7 @@ impl Cache {
         if self.settings.dependence() == Dependence::Caller {
             key::write_identity(exchange, owners, effect.dependence, &mut key);
         }
+
         Ok(Request {
             key,
             must_be_public: self.must_be_public(exchange),
@@ -97,6 +94,18 @@ impl Cache {
             may_be_compressed: exchange.hooks.notes.get::<MayBeCompressed>().is_some()
                 && exchange.headers.contains_key(header::ACCEPT_ENCODING),
         })
+    }
+
+    /// Applies the `query` setting to the request itself, so that the target sees the same query
+    /// as the key.
+    fn normalize_query(&self, exchange: &mut Exchange<'_>) {
+        let Some(query) = &exchange.query else {
+            return;
+        };
+        let keyed_query = self.settings.query.apply(query);
+        if *keyed_query != **query {
+            exchange.query = (!keyed_query.is_empty()).then(|| keyed_query.into_owned().into());
+        }
     }
 
     /// True if the request has credentials, and its response could be stored for other callers.
@@ -114,16 +123,20 @@ impl Cache {
                 has_header(header::AUTHORIZATION) && !caller.has_checked_authorization
             }
             Some(_) => true,
-            None => {
-                let names = key::identity_headers(exchange);
-                let identifies = |name| headers::identifies_client(name) || names.contains(name);
-                let changes = exchange.hooks.notes.get::<PersonalChanges>();
-                exchange.certificate.is_some()
-                    || changes.is_some_and(|changes| changes.is_identified)
-                    || exchange.headers.keys().any(identifies)
-            }
+            None => has_other_identity(exchange),
         }
     }
+}
+
+/// True if a target could identify the client although no policy has authenticated a caller: by a
+/// client certificate, by an earlier policy's changes, or by a header.
+fn has_other_identity(exchange: &Exchange<'_>) -> bool {
+    let identity_headers = key::identity_headers(exchange);
+    let identifies = |name| headers::identifies_client(name) || identity_headers.contains(name);
+    let changes = exchange.hooks.notes.get::<PersonalChanges>();
+    exchange.certificate.is_some()
+        || changes.is_some_and(|changes| changes.is_identified)
+        || exchange.headers.keys().any(identifies)
 }
 
 /// True if a stored response can answer this GET or HEAD request.

@@ -31,14 +31,14 @@ use policy::{
 
 pub(crate) use self::reader::Reader;
 
-/// The maximum size of a body chunk, in bytes.
+/// The maximum size of a part, in bytes.
 const PART_BYTES_MAX: usize = 64 * 1024;
-/// Smaller chunks are merged, to reduce the per-chunk overhead.
+/// Parts are merged if their average size is below this, to reduce the per-part overhead.
 const PART_BYTES_MIN: usize = 4 * 1024;
-/// The buffer size for the slowest reader of a body that is not stored.
+/// How many bytes the target may be ahead of the slowest reader of a body that is not stored.
 const WINDOW_BYTES: u64 = 256 * 1024;
 
-/// A body chunk, with its offset.
+/// A piece of a body: its offset in the body, and its bytes.
 type Part = (u64, Bytes);
 
 /// The body of a response that is stored, or will be.
@@ -53,11 +53,13 @@ pub(crate) struct Content {
     pub(crate) encoded: EncodedForms,
 }
 
+/// A body that has arrived completely, and no longer changes.
 #[derive(Debug)]
 struct Complete {
     parts: Box<[Part]>,
     length: u64,
     trailers: Option<HeaderMap>,
+    /// Charges the body to the memory budget until it is dropped.
     _memory: Option<Permit>,
 }
 
@@ -126,8 +128,8 @@ impl PartialBody {
         }
     }
 
-    /// Drops the chunks that all readers have read, if the body is not stored. Returns the number
-    /// of buffered bytes, or `None` if there are no readers.
+    /// Drops the parts that all readers have read. Call this only for a body that is not stored.
+    /// Returns the bytes that the slowest reader has yet to read, or `None` without readers.
     fn drop_read_parts(&mut self) -> Option<u64> {
         let readers = self.readers.iter().flatten();
         let slowest = readers.map(|reader| reader.position).min()?;
@@ -248,6 +250,7 @@ impl Content {
             }
         }
 
+        // The target has sent its last frame.
         let mut arriving = self.arriving.lock();
         if let Some(declared_length) = self.declared_length
             && declared_length != arriving.length
@@ -274,7 +277,8 @@ impl Content {
         Ok(())
     }
 
-    /// Adds a part. If the body is not stored, waits for the slowest reader.
+    /// Adds a part. If the body is not stored, waits for the slowest reader, and fails once no
+    /// reader is left.
     async fn push(
         &self,
         part: Bytes,
@@ -362,10 +366,12 @@ pub(crate) fn copy_headers(
 ) -> HeaderMap {
     let kept: Vec<_> = headers.iter().filter(|(name, _)| is_kept(name)).collect();
     let values: Vec<&[u8]> = kept.iter().map(|(_, value)| value.as_bytes()).collect();
-    let mut values = Bytes::from(values.concat());
+    // All values share one allocation.
+    let mut buffer = Bytes::from(values.concat());
+
     let mut copy = header_map::with_capacity(kept.len());
     for (name, value) in kept {
-        if let Ok(mut copied) = HeaderValue::from_maybe_shared(values.split_to(value.len())) {
+        if let Ok(mut copied) = HeaderValue::from_maybe_shared(buffer.split_to(value.len())) {
             copied.set_sensitive(value.is_sensitive());
             copy.append_line(name.clone(), copied);
         }
@@ -373,7 +379,8 @@ pub(crate) fn copy_headers(
     copy
 }
 
-/// Merges small chunks, and frees spare capacity.
+/// Repacks small parts into parts of [`PART_BYTES_MAX`]. Each new buffer has its exact size, so a
+/// stored body has no spare capacity.
 fn merge_small_parts(parts: VecDeque<Part>) -> Box<[Part]> {
     let length: usize = parts.iter().map(|(_, part)| part.len()).sum();
     // Copying is only worthwhile if the average part is small.

@@ -87,6 +87,7 @@ impl Entry {
 
     /// Checks whether the response was purged. If not, the next check skips the purges up to now.
     pub(crate) fn check_purged(&self, purges: &Purges) -> Purged {
+        // Read this first, so that a purge that arrives during the check is not skipped later.
         let newest = purges.newest();
         let purged = purges.check(&self.marks, self.last_checked_purge.load(Relaxed));
         if purged == Purged::No {
@@ -109,12 +110,14 @@ impl Entry {
 
     /// Returns roughly the memory that the response needs, in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        let lines = self
+        let header_text: usize = self
             .headers
             .iter()
-            .map(|(name, value)| name.as_str().len() + value.len());
-        let headers =
-            self.headers.capacity().max(self.headers.len()) * HEADER_BYTES + lines.sum::<usize>();
+            .map(|(name, value)| name.as_str().len() + value.len())
+            .sum();
+        let header_slots = self.headers.capacity().max(self.headers.len());
+        let headers = header_slots * HEADER_BYTES + header_text;
+
         let body = usize::try_from(self.content.bytes()).unwrap_or(usize::MAX);
         let marks = self.marks.len() * size_of::<Mark>();
         let tags = self
@@ -142,31 +145,43 @@ impl Entry {
         let age = self.freshness.age(now);
         headers.insert(header::AGE, HeaderValue::from(age.as_secs()));
 
-        // Conditions and ranges apply only to a successful response (RFC 9110, section 13.2.1).
-        let (status, body) =
-            if self.status.is_success() && condition::is_unchanged(request, &self.headers) {
-                headers.remove(header::CONTENT_LENGTH);
-                (StatusCode::NOT_MODIFIED, ResponseBody::empty())
-            } else if *method == Method::HEAD {
-                if may_have_length(self.status)
-                    && let Some(length) = self.content.length()
-                {
-                    headers.insert(header::CONTENT_LENGTH, length.into());
-                }
-                (self.status, ResponseBody::empty())
-            } else if self.status == StatusCode::OK
-                && request.contains_key(header::RANGE)
-                && let Some(length) = self.content.length()
-            {
-                self.select_range(request, length, &mut headers)?
-            } else {
-                (self.status, self.content.full_body()?)
-            };
-
+        let (status, body) = self.select_body(method, request, &mut headers)?;
         let mut response = Response::new(body);
         *response.status_mut() = status;
         *response.headers_mut() = headers;
         Some(response)
+    }
+
+    /// Returns the status and the body for a request, and adapts the response `headers`.
+    fn select_body(
+        &self,
+        method: &Method,
+        request: &HeaderMap,
+        headers: &mut HeaderMap,
+    ) -> Option<(StatusCode, ResponseBody)> {
+        // Conditions and ranges apply only to a successful response (RFC 9110, section 13.2.1).
+        if self.status.is_success() && condition::is_unchanged(request, &self.headers) {
+            headers.remove(header::CONTENT_LENGTH);
+            return Some((StatusCode::NOT_MODIFIED, ResponseBody::empty()));
+        }
+
+        if *method == Method::HEAD {
+            if may_have_length(self.status)
+                && let Some(length) = self.content.length()
+            {
+                headers.insert(header::CONTENT_LENGTH, length.into());
+            }
+            return Some((self.status, ResponseBody::empty()));
+        }
+
+        // While the length is unknown, a range request gets the whole body.
+        if self.status == StatusCode::OK
+            && request.contains_key(header::RANGE)
+            && let Some(length) = self.content.length()
+        {
+            return self.select_range(request, length, headers);
+        }
+        Some((self.status, self.content.full_body()?))
     }
 
     /// Returns the status and the body for a range request, and adapts the response `headers`.
@@ -220,7 +235,8 @@ fn insert_text(headers: &mut HeaderMap, name: HeaderName, value: &str) {
     }
 }
 
-/// True if this header is stored. `Cache-Status` is not, because it describes a single request.
+/// True if this header is stored. `Age` and `Cache-Status` are not, because they describe a single
+/// exchange. Nor are the headers of proxy authentication (RFC 9111, section 3.1).
 pub(crate) fn is_stored_header(name: &HeaderName) -> bool {
     !matches!(*name, header::AGE | header::TRAILER)
         && *name != CACHE_STATUS
@@ -235,7 +251,7 @@ impl Page {
             .find(|entry| (entry.is_public || !must_be_public) && entry.fits(request))
     }
 
-    /// Returns the variants.
+    /// Returns the variants, newest first. An unstorable page has none.
     pub(crate) fn variants(&self) -> &[Arc<Entry>] {
         match self {
             Self::Variants(variants) => variants,
@@ -244,7 +260,7 @@ impl Page {
     }
 
     /// Returns the page with another variant. It replaces the variant that answers the same
-    /// requests.
+    /// requests. Beyond [`VARIANTS_MAX`], the oldest variant is dropped.
     pub(crate) fn with(&self, new: Arc<Entry>) -> Self {
         let others = self
             .variants()

@@ -18,11 +18,11 @@ use super::{
 /// The maximum size of the header changes in one answer.
 const MUTATION_BYTES_MAX: usize = 128 * 1024;
 /// The maximum number of headers that one answer sets. A `HeaderMap` has a limited capacity.
-const SET_MAX: usize = 64;
+const SET_HEADERS_MAX: usize = 64;
 /// How many bytes of a body become the message of a gRPC status. Clients limit the size of headers.
 const GRPC_MESSAGE_BYTES_MAX: usize = 2048;
 /// Headers for routing, framing and the connection. Their changes are ignored.
-const IGNORED: [&str; 10] = [
+const IGNORED_HEADERS: [&str; 10] = [
     "connection",
     "content-length",
     "expect",
@@ -36,6 +36,7 @@ const IGNORED: [&str; 10] = [
 ];
 const INVALID_HEADER: Fault = Fault::Processor("a header is not valid");
 const INVALID_STATUS: Fault = Fault::Processor("the status is not 200 to 599");
+const TOO_MANY_HEADERS: Fault = Fault::Processor("the answer has too many or too large headers");
 const UNSAFE_PATH: Fault = Fault::Processor("the path is not safe");
 
 /// The changes in one answer.
@@ -96,20 +97,22 @@ impl Changes {
         Ok(changes)
     }
 
+    /// Decodes and checks a `HeaderMutation`. Its size is checked before it is decoded.
     fn read_headers(mutation: Bytes) -> Result<Self, Fault> {
-        let too_many = Fault::Processor("the answer has too many or too large headers");
         if mutation.len() > MUTATION_BYTES_MAX {
-            return Err(too_many);
+            return Err(TOO_MANY_HEADERS);
         }
 
         let mutation = HeaderMutation::decode(mutation).map_err(|_| INVALID_HEADER)?;
-        if mutation.set_headers.len() > SET_MAX {
-            return Err(too_many);
+        if mutation.set_headers.len() > SET_HEADERS_MAX {
+            return Err(TOO_MANY_HEADERS);
         }
 
         let mut changes = Self::default();
         for name in &mutation.remove_headers {
-            changes.removed.extend(read_name(name.as_bytes())?);
+            if let Some(name) = read_name(name.as_bytes())? {
+                changes.removed.push(name);
+            }
         }
         for option in mutation.set_headers {
             changes.add_header(option)?;
@@ -131,7 +134,10 @@ impl Changes {
 
         match line.key.as_slice() {
             b":path" => self.target = Some(read_target(&value).ok_or(UNSAFE_PATH)?),
-            b":status" => self.status = Some(check_status(StatusCode::from_bytes(&value).ok())?),
+            b":status" => {
+                let status = StatusCode::from_bytes(&value).map_err(|_| INVALID_STATUS)?;
+                self.status = Some(check_status(status)?);
+            }
             name => {
                 let Some(name) = read_name(name)? else {
                     return Ok(());
@@ -158,7 +164,7 @@ impl Changes {
             if !line.is_appended {
                 headers.remove(&line.name);
             }
-            // `SET_MAX` keeps the map below its capacity.
+            // `SET_HEADERS_MAX` keeps the map below its capacity.
             let _ = headers.try_append(line.name, line.value);
         }
     }
@@ -170,13 +176,13 @@ fn read_name(name: &[u8]) -> Result<Option<HeaderName>, Fault> {
         return Ok(None);
     }
     let name = HeaderName::from_bytes(name).map_err(|_| INVALID_HEADER)?;
-    let is_ignored = IGNORED
+    let is_ignored = IGNORED_HEADERS
         .iter()
         .any(|ignored| is_same_in_any_spelling(&name, ignored));
     Ok((!is_ignored).then_some(name))
 }
 
-/// Parses `:path` by the rules for the requests of clients.
+/// Parses `:path` by the rules for the requests of clients. Returns the path and the query.
 fn read_target(value: &[u8]) -> Option<(String, Option<String>)> {
     let text = std::str::from_utf8(value).ok()?;
     if !text.is_ascii() || text.contains('#') {
@@ -191,10 +197,12 @@ fn read_target(value: &[u8]) -> Option<(String, Option<String>)> {
     Some((path, query))
 }
 
-fn check_status(status: Option<StatusCode>) -> Result<StatusCode, Fault> {
-    status
-        .filter(|status| (200..600).contains(&status.as_u16()))
-        .ok_or(INVALID_STATUS)
+/// Accepts only the status of a final response.
+fn check_status(status: StatusCode) -> Result<StatusCode, Fault> {
+    match status.as_u16() {
+        200..600 => Ok(status),
+        _ => Err(INVALID_STATUS),
+    }
 }
 
 /// Returns the gRPC status for an HTTP status (grpc/doc/http-grpc-status-mapping.md).
@@ -210,13 +218,15 @@ fn default_grpc_status(status: StatusCode) -> u32 {
 }
 
 impl Immediate {
+    /// Checks the processor's response, and fills in the defaults.
     pub(super) fn read(response: ImmediateResponse) -> Result<Self, Fault> {
-        let status = match response.status.map_or(0, |status| status.code) {
+        let status = match response.status.map(|status| status.code) {
             // A missing or informational status becomes 200.
-            ..200 => StatusCode::OK,
-            code => {
+            None | Some(..200) => StatusCode::OK,
+            Some(code) => {
                 let code = u16::try_from(code).map_err(|_| INVALID_STATUS)?;
-                check_status(StatusCode::from_u16(code).ok())?
+                let status = StatusCode::from_u16(code).map_err(|_| INVALID_STATUS)?;
+                check_status(status)?
             }
         };
         let body = if allows_body(status) {
