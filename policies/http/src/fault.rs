@@ -35,7 +35,7 @@ use serde::Deserialize;
 use self::panic::PanicSpec;
 use crate::reasons;
 
-const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
+const GRPC_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
 const MESSAGE: &str = "This error was injected on purpose for a test.";
 /// The names of gRPC's status codes from 1 on (grpc/doc/statuscodes.md).
 const GRPC_CODES: [&str; 16] = [
@@ -125,7 +125,7 @@ fn percent_default() -> f64 {
 
 #[derive(Debug)]
 pub(crate) struct FaultInjection {
-    when: CompiledMatch,
+    conditions: CompiledMatch,
     delay: Option<DelaySpec>,
     abort: Option<Abort>,
     panic: Option<PanicSpec>,
@@ -157,22 +157,11 @@ impl PolicyType for FaultInjection {
     type Spec = Spec;
 
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
+        // This does nothing unless a cluster test has enabled test faults.
         panic::trigger_while_compiling(context.name, context.purpose == Purpose::Check);
 
         let mut violations = Violations::default();
-        let Conditions {
-            methods,
-            headers,
-            query,
-        } = spec.conditions;
-        let when = Match {
-            methods,
-            headers,
-            query,
-            ..Match::ANY
-        };
-        let is_raw_path = false;
-        let when = CompiledMatch::compile(&when, None, is_raw_path, "match", &mut violations);
+        let conditions = spec.conditions.compile(&mut violations);
         if spec.delay.is_none() && spec.abort.is_none() && spec.panic.is_none() {
             violations.add("", "needs delay, abort or panic".to_owned());
         }
@@ -181,7 +170,7 @@ impl PolicyType for FaultInjection {
             .abort
             .and_then(|abort| abort.compile("abort", &mut violations));
         Ok(Arc::new(FaultInjection {
-            when: violations.require(when)?,
+            conditions: violations.require(conditions)?,
             delay: spec.delay,
             abort,
             panic: spec.panic,
@@ -208,12 +197,34 @@ impl PolicyType for FaultInjection {
     }
 }
 
+impl Conditions {
+    fn compile(self, violations: &mut Violations) -> Option<CompiledMatch> {
+        let route_match = Match {
+            methods: self.methods,
+            headers: self.headers,
+            query: self.query,
+            ..Match::ANY
+        };
+        let is_raw_path = false;
+        CompiledMatch::compile(&route_match, None, is_raw_path, "match", violations)
+    }
+}
+
+/// Returns the number of the gRPC status with this name.
+fn grpc_code(name: &str) -> Option<u8> {
+    let (code, _) = (1..)
+        .zip(GRPC_CODES)
+        .find(|(_, code_name)| *code_name == name)?;
+    Some(code)
+}
+
 impl AbortSpec {
     fn compile(self, path: &str, violations: &mut Violations) -> Option<Abort> {
         let status = match (self.status, self.grpc) {
+            // The schema has already limited the status to a valid range.
             (Some(status), None) => AbortStatus::Http(StatusCode::from_u16(status).ok()?),
-            (None, Some(name)) => match (1..).zip(GRPC_CODES).find(|(_, known)| *known == name) {
-                Some((code, _)) => AbortStatus::Grpc(code),
+            (None, Some(name)) => match grpc_code(&name) {
+                Some(code) => AbortStatus::Grpc(code),
                 None => {
                     let message = format!(
                         "{name:?} is not a gRPC status: use one of {}",
@@ -239,7 +250,8 @@ impl AbortSpec {
 fn is_selected(percent: f64) -> bool {
     // Builds a uniform fraction in [0, 1) from as many random bits as an `f64` represents exactly.
     const BITS: u32 = f64::MANTISSA_DIGITS;
-    let fraction = (random::number() >> (u64::BITS - BITS)) as f64 / (1_u64 << BITS) as f64;
+    let random_bits = random::number() >> (u64::BITS - BITS);
+    let fraction = random_bits as f64 / (1_u64 << BITS) as f64;
     fraction * 100.0 < percent
 }
 
@@ -261,7 +273,7 @@ impl Policy for FaultInjection {
             arrival: exchange.arrival,
         };
         let reading = Reading::default();
-        if !self.when.matches_other_conditions(&head, &reading) {
+        if !self.conditions.matches_other_conditions(&head, &reading) {
             exchange.exempt_decision();
             return Ok(Verdict::Pass);
         }
@@ -272,11 +284,12 @@ impl Policy for FaultInjection {
             return Ok(panic.trigger(exchange));
         }
 
-        let status = match &self.abort {
+        // The abort and the delay are drawn independently. A request with both is delayed first.
+        let abort_status = match &self.abort {
             Some(abort) if is_selected(abort.percent) => Some(abort.status),
             _ => None,
         };
-        let finish = move || status.map_or(Ok(Verdict::Pass), AbortStatus::response);
+        let finish = move || abort_status.map_or(Ok(Verdict::Pass), AbortStatus::into_verdict);
         match self.delay {
             Some(DelaySpec { percent, duration }) if is_selected(percent) => {
                 self.delays.0.fetch_add(1, Relaxed);
@@ -291,7 +304,7 @@ impl Policy for FaultInjection {
 }
 
 impl AbortStatus {
-    fn response(self) -> Result<Verdict, Refusal> {
+    fn into_verdict(self) -> Result<Verdict, Refusal> {
         match self {
             Self::Http(status) => {
                 let mut refusal = Refusal::new(
@@ -308,7 +321,7 @@ impl AbortStatus {
                 // A trailers-only gRPC response (gRPC over HTTP/2, "Responses").
                 let mut response = Response::new(ResponseBody::empty());
                 let headers = response.headers_mut();
-                headers.insert(header::CONTENT_TYPE, GRPC);
+                headers.insert(header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
                 headers.insert(GRPC_STATUS, HeaderValue::from(u16::from(status)));
                 headers.insert(GRPC_MESSAGE, HeaderValue::from_static(MESSAGE));
                 Ok(Verdict::Deny(reasons::FAULT, Box::new(response)))
@@ -373,7 +386,7 @@ mod tests {
         let response = respond(&KIT.policy(doc).unwrap(), |_| (), nothing);
         assert_eq!(response.status(), StatusCode::OK);
         assert_eq!(response.headers()[GRPC_STATUS], "14");
-        assert_eq!(response.headers()[header::CONTENT_TYPE], GRPC);
+        assert_eq!(response.headers()[header::CONTENT_TYPE], GRPC_CONTENT_TYPE);
     }
 
     #[test]

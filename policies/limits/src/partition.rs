@@ -128,8 +128,8 @@ pub(super) fn compile(by: By, path: &str, violations: &mut Violations) -> Box<[P
             Word::Key => Property::Key,
             Word::Route => Property::Route,
             Word::Address => Property::Network {
-                v4: v4_default(),
-                v6: v6_default(),
+                v4: CLIENT_PREFIX_V4,
+                v6: CLIENT_PREFIX_V6,
             },
             Word::Network { v4, v6 } => Property::Network { v4, v6 },
             Word::Expression(text) => match Program::compile(&text, body_scope()) {
@@ -180,7 +180,8 @@ impl Property {
     /// that omit a header or an API key are still counted separately.
     ///
     /// # Errors
-    /// If targets can read several values. A client could get a new counter for each request.
+    /// If targets may read different values from the request, as with a repeated header. A client
+    /// could otherwise get a new counter for each request.
     fn value<'e>(&'e self, exchange: &'e Exchange<'_>) -> Result<Value<'e>, Ambiguous> {
         let caller = exchange.caller.as_ref();
         let value = match self {
@@ -243,13 +244,14 @@ fn network(address: IpAddr, v4: u8, v6: u8) -> Value<'static> {
     // The shift overflows for the prefix length 0, whose mask is 0.
     match address.to_canonical() {
         IpAddr::V4(address) => {
-            let bits = u32::from(address) & u32::MAX.checked_shl(32 - u32::from(v4)).unwrap_or(0);
-            Value::Network(IpAddr::V4(bits.into()), v4)
+            let mask = u32::MAX.checked_shl(u32::BITS - u32::from(v4)).unwrap_or(0);
+            Value::Network(IpAddr::V4((u32::from(address) & mask).into()), v4)
         }
         IpAddr::V6(address) => {
-            let bits =
-                u128::from(address) & u128::MAX.checked_shl(128 - u32::from(v6)).unwrap_or(0);
-            Value::Network(IpAddr::V6(bits.into()), v6)
+            let mask = u128::MAX
+                .checked_shl(u128::BITS - u32::from(v6))
+                .unwrap_or(0);
+            Value::Network(IpAddr::V6((u128::from(address) & mask).into()), v6)
         }
     }
 }
@@ -298,14 +300,14 @@ impl Partition {
                 Value::Text(_, value) => append(tag::TEXT, value),
                 Value::Header(_, value) => append(tag::HEADER, &value),
                 Value::Computed(_, value) => append(tag::COMPUTED, value.as_bytes()),
-                Value::Network(IpAddr::V4(address), bits) => {
-                    append(tag::NETWORK | bits, &address.octets());
+                Value::Network(IpAddr::V4(address), prefix_length) => {
+                    append(tag::NETWORK | prefix_length, &address.octets());
                 }
                 Value::Network(IpAddr::V6(address), 128) => {
                     append(tag::SINGLE_ADDRESS, &address.octets());
                 }
-                Value::Network(IpAddr::V6(address), bits) => {
-                    append(tag::NETWORK | bits, &address.octets());
+                Value::Network(IpAddr::V6(address), prefix_length) => {
+                    append(tag::NETWORK | prefix_length, &address.octets());
                 }
             }
         }
@@ -340,9 +342,9 @@ impl Partition {
     }
 }
 
-/// Returns the group if its variant of the policy needs separate counters. If each consumer or key
-/// has its own counter, this returns `None`: the count then stays valid when a consumer moves to
-/// another group. Otherwise one counter would have two limits.
+/// Returns the group if its variant of the policy needs separate counters, because a shared counter
+/// would have two limits. Returns `None` if each consumer or key has its own counter anyway: its
+/// count then stays valid when the consumer moves to another group.
 pub(super) fn group_with_own_counters(by: &[Property], group: Option<&Name>) -> Option<Name> {
     let is_per_caller = by
         .iter()
@@ -372,7 +374,8 @@ pub(super) fn declare(by: &[Property], mut declaration: Declaration) -> Declarat
         || !declaration.reads.is_empty()
         || declaration.variables.iter().any(needs_authentication);
     Declaration {
-        // With a counter for each address, an unauthenticated client can use up only its own limit.
+        // An early limit runs before authentication. That is safe with a counter for each address,
+        // because an unauthenticated client can use up only its own limit.
         is_early_limit: is_per_network && !follows_authentication,
         refunds_earlier_limits: true,
         ..declaration
@@ -408,6 +411,7 @@ pub(super) fn describe(by: &[Property], exchange: &Exchange<'_>) -> String {
     descriptions.join(", ")
 }
 
+/// Describes one property, but hides a value that could reveal a credential.
 fn describe_value(value: Value<'_>, exchange: &Exchange<'_>) -> String {
     match value {
         Value::Text(property, bytes) => {
@@ -417,7 +421,7 @@ fn describe_value(value: Value<'_>, exchange: &Exchange<'_>) -> String {
         Value::Network(address @ IpAddr::V4(_), 32) | Value::Network(address, 128) => {
             format!("address {address}")
         }
-        Value::Network(address, bits) => format!("network {address}/{bits}"),
+        Value::Network(address, prefix_length) => format!("network {address}/{prefix_length}"),
         Value::Header(name, value)
             if model::credential::is_credential(name.as_str())
                 || reveals_credential(&value, exchange) =>

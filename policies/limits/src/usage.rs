@@ -31,6 +31,7 @@ const BOM: &[u8] = b"\xEF\xBB\xBF";
 /// The objects of a response that have its usage.
 #[derive(Debug, Default)]
 pub(crate) struct Sources {
+    /// The member names on the way to each object, such as `["message", "usage"]`.
     paths: Vec<Vec<Box<str>>>,
     /// One substring searcher for each distinct last segment of the paths, with its JSON quotes.
     finders: Vec<Finder<'static>>,
@@ -72,8 +73,8 @@ impl Sources {
     }
 }
 
-/// False if the text after a name shows that no object follows. OpenAI sends `"usage":null` in each
-/// event. The rest of a member may be in the next line of an event.
+/// False if the text after a name shows that no object follows, as in the `"usage":null` that
+/// OpenAI sends in each event. After a line end, the object may still follow in the next line.
 fn may_precede_object(rest: &[u8]) -> bool {
     let mut bytes = rest.iter().filter(|byte| !matches!(byte, b' ' | b'\t'));
     match bytes.next() {
@@ -102,6 +103,9 @@ pub(crate) enum LastEvent {
     #[default]
     Other,
 }
+
+/// A document or an event is not JSON.
+struct NotJson;
 
 /// The usage in a response.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -152,16 +156,14 @@ impl Usage {
         Value::object(members)
     }
 
-    /// Merges the usage objects of a document. Returns `false` if the document is not JSON. If a
-    /// memory limit is reached, the usage becomes partial.
-    fn merge(&mut self, json: Bytes, sources: &Sources, memory: &Memory) -> bool {
+    /// Merges the usage objects of a document. If a memory limit is reached, the usage becomes
+    /// partial.
+    fn merge(&mut self, json: Bytes, sources: &Sources, memory: &Memory) -> Result<(), NotJson> {
         let Some(_tree_memory) = memory.charge(Value::json_memory(&json)) else {
             self.is_partial = true;
-            return true;
+            return Ok(());
         };
-        let Ok(document) = Value::from_json(json) else {
-            return false;
-        };
+        let document = Value::from_json(json).map_err(|_| NotJson)?;
 
         for path in &sources.paths {
             let object = path
@@ -182,11 +184,11 @@ impl Usage {
                 }
                 if !self.insert(name, value.to_json()) {
                     self.is_partial = true;
-                    return true;
+                    return Ok(());
                 }
             }
         }
-        true
+        Ok(())
     }
 
     /// Sets a member. Returns `false` if the usage would become too large.
@@ -269,10 +271,12 @@ impl UsageReader {
             Format::Json if self.sources.find(&self.pending).is_some() => {
                 let json = Bytes::from(std::mem::take(&mut self.pending));
                 let start = if json.starts_with(BOM) { BOM.len() } else { 0 };
-                let is_json = self
+                let merged = self
                     .usage
                     .merge(json.slice(start..), &self.sources, &self.memory);
-                self.usage.is_partial |= !is_json;
+                if merged.is_err() {
+                    self.usage.is_partial = true;
+                }
             }
             Format::Json => {}
         }
@@ -313,20 +317,24 @@ impl UsageReader {
         } else {
             events::last_event(trimmed)
         };
+
         while !self.usage.is_partial
             && let Some(offset) = self.sources.find(text)
         {
-            // Find the event around the match. The previous byte only must not be a line end.
+            // Find the event around the match. `first_end` needs the previous byte only to detect a
+            // line end, so a quote stands in for it.
             let end = events::first_end(b'"', &text[offset..])
                 .map_or(text.len(), |length| offset + length);
             let start = events::last_end(&text[..offset]);
             let event = &text[start..end];
             // Events need not be JSON, so the result is ignored.
-            self.usage
+            let _ = self
+                .usage
                 .merge(events::data(event).into(), &self.sources, &self.memory);
             text = &text[end..];
         }
 
+        // The rest of a partly read stream is skipped, so its last event is unknown.
         self.usage.last_event = if self.usage.is_partial {
             LastEvent::Other
         } else {

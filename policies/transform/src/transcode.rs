@@ -105,6 +105,7 @@ fn max_default() -> u64 {
 pub(crate) struct Transcode {
     name: Name,
     schema: Arc<Schema>,
+    /// The prefix of all JSON paths. It may be empty.
     base: String,
     addresses: Arc<Addresses>,
     allows_grpc: bool,
@@ -189,8 +190,13 @@ fn sources(files: &Files) -> Vec<(&str, &str)> {
         .collect()
 }
 
-/// The messages for the gRPC service, or `None` if the conversion exceeds its work budget.
-type Converted = Result<Option<Vec<u8>>, Refusal>;
+/// The outcome of converting a request.
+enum Converted {
+    /// The messages for the gRPC service.
+    Messages(Vec<u8>),
+    /// The conversion exceeds the work budget of its thread.
+    TooMuchWork,
+}
 
 impl Policy for Transcode {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
@@ -215,7 +221,7 @@ impl Policy for Transcode {
         // thread.
         if !is_long {
             match convert(None) {
-                Ok(None) => {}
+                Ok(Converted::TooMuchWork) => {}
                 converted => return self.finish(exchange, call, converted),
             }
         }
@@ -279,7 +285,7 @@ impl Transcode {
         call: Call,
         encoding: BodyEncoding,
         body: Bytes,
-    ) -> impl Fn(Option<&Waiter>) -> Converted + Send + 'static {
+    ) -> impl Fn(Option<&Waiter>) -> Result<Converted, Refusal> + Send + 'static {
         // Leave out the secrets that the gateway has added to the query. As a part of the message,
         // they would reach mirrors and expressions.
         let query = exchange.query.as_deref().unwrap_or_default();
@@ -287,8 +293,9 @@ impl Transcode {
         let content_type = exchange
             .headers
             .get(header::CONTENT_TYPE)
-            .and_then(|kind| kind.to_str().ok());
-        let content_type = content_type.unwrap_or_default().to_owned();
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default()
+            .to_owned();
         let options = self.options;
         let bytes_max = self.bytes_max;
         let limits = Limits::for_request(bytes_max, exchange.memory);
@@ -302,8 +309,8 @@ impl Transcode {
                 call.request(&query, &content_type, &body, options, budget)
             });
             match converted {
-                Ok(messages) => Ok(Some(messages)),
-                Err(InvalidRequest::Exceeded(Exceeded::Work)) => Ok(None),
+                Ok(messages) => Ok(Converted::Messages(messages)),
+                Err(InvalidRequest::Exceeded(Exceeded::Work)) => Ok(Converted::TooMuchWork),
                 Err(error) => Err(refusal(&error, bytes_max)),
             }
         }
@@ -314,9 +321,9 @@ impl Transcode {
         &self,
         exchange: &mut Exchange<'_>,
         call: Call,
-        converted: Converted,
+        converted: Result<Converted, Refusal>,
     ) -> Result<Verdict, Refusal> {
-        let Some(messages) = converted? else {
+        let Converted::Messages(messages) = converted? else {
             return Err(refusal(&Exceeded::Work.into(), self.bytes_max));
         };
 

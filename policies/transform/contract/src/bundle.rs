@@ -68,7 +68,7 @@ const COPIED_KEYWORDS: [&str; 21] = [
 /// The maximum `allOf` nesting depth that is searched for members.
 const ALL_OF_DEPTH_MAX: usize = 4;
 
-/// Converted schemas.
+/// Converts the schemas of one direction, and tracks the schemas that they reference.
 #[derive(Debug)]
 pub(crate) struct Bundle<'d> {
     document: &'d Document,
@@ -79,7 +79,7 @@ pub(crate) struct Bundle<'d> {
     indexes: HashMap<String, usize>,
     /// The references, by index.
     references: Vec<String>,
-    /// The problems of the references that lead nowhere, by index.
+    /// The errors of the references that can't be resolved, by their key in `$defs`.
     pub(crate) missing: HashMap<String, String>,
 }
 
@@ -95,7 +95,7 @@ impl<'d> Bundle<'d> {
         }
     }
 
-    /// Converts a schema.
+    /// Converts a schema, and charges the copy to the memory budget.
     pub(crate) fn convert(&mut self, schema: &Value) -> Value {
         if self.memory.is_exceeded() || !self.memory.spend(value_bytes(schema)) {
             // This placeholder is never used: the exceeded budget fails the compilation.
@@ -104,7 +104,7 @@ impl<'d> Bundle<'d> {
         self.convert_subschema(schema)
     }
 
-    /// Converts a subschema.
+    /// Converts a schema whose memory is already charged.
     fn convert_subschema(&mut self, schema: &Value) -> Value {
         self.convert_part(schema, schema)
     }
@@ -126,32 +126,9 @@ impl<'d> Bundle<'d> {
         }
 
         for (keyword, value) in schema {
-            let value = match (&**keyword, value) {
-                ("required", _) => self.required_members(enclosing, value),
-                ("allOf", Value::Array(parts)) => parts
-                    .iter()
-                    .map(|part| self.convert_part(part, enclosing))
-                    .collect(),
-                (keyword, _) if COPIED_KEYWORDS.contains(&keyword) => value.clone(),
-                (keyword, Value::Object(schemas)) if SCHEMA_MAP_KEYWORDS.contains(&keyword) => {
-                    schemas
-                        .iter()
-                        .map(|(name, schema)| (name.clone(), self.convert_subschema(schema)))
-                        .collect()
-                }
-                (keyword, _) if SCHEMA_MAP_KEYWORDS.contains(&keyword) => value.clone(),
-                (keyword, Value::Array(schemas)) if SUBSCHEMA_KEYWORDS.contains(&keyword) => {
-                    schemas
-                        .iter()
-                        .map(|schema| self.convert_subschema(schema))
-                        .collect()
-                }
-                (keyword, _) if SUBSCHEMA_KEYWORDS.contains(&keyword) => {
-                    self.convert_subschema(value)
-                }
-                _ => continue,
-            };
-            converted.insert(keyword.clone(), value);
+            if let Some(value) = self.convert_keyword(keyword, value, enclosing) {
+                converted.insert(keyword.clone(), value);
+            }
         }
 
         // These forms belong to OpenAPI 3.0, but real documents keep them in 3.1.
@@ -163,7 +140,39 @@ impl<'d> Bundle<'d> {
         converted.into()
     }
 
-    /// Returns a reference to the converted schema.
+    /// Converts the value of a keyword. Returns `None` for a keyword that is not copied.
+    fn convert_keyword(
+        &mut self,
+        keyword: &str,
+        value: &Value,
+        enclosing: &Value,
+    ) -> Option<Value> {
+        let has_schema_map = SCHEMA_MAP_KEYWORDS.contains(&keyword);
+        let has_subschemas = SUBSCHEMA_KEYWORDS.contains(&keyword);
+        let converted = match (keyword, value) {
+            ("required", _) => self.required_members(enclosing, value),
+            ("allOf", Value::Array(parts)) => parts
+                .iter()
+                .map(|part| self.convert_part(part, enclosing))
+                .collect(),
+            _ if COPIED_KEYWORDS.contains(&keyword) => value.clone(),
+            (_, Value::Object(schemas)) if has_schema_map => schemas
+                .iter()
+                .map(|(name, schema)| (name.clone(), self.convert_subschema(schema)))
+                .collect(),
+            // A malformed value is left for the validator to report.
+            _ if has_schema_map => value.clone(),
+            (_, Value::Array(schemas)) if has_subschemas => schemas
+                .iter()
+                .map(|schema| self.convert_subschema(schema))
+                .collect(),
+            _ if has_subschemas => self.convert_subschema(value),
+            _ => return None,
+        };
+        Some(converted)
+    }
+
+    /// Returns the reference into `$defs` that replaces this one. `finish` converts its target.
     fn intern_reference(&mut self, reference: &str) -> Value {
         let next = self.references.len();
         let index = *self.indexes.entry(reference.to_owned()).or_insert(next);
@@ -197,7 +206,7 @@ impl<'d> Bundle<'d> {
 
     /// True if a schema, or a part of its `allOf`, excludes a member in this direction (`readOnly`
     /// or `writeOnly`).
-    fn is_excluded(&self, schema: &Value, member: &str, depth: usize) -> bool {
+    fn is_excluded(&self, schema: &Value, member: &str, depth_left: usize) -> bool {
         // Allocates nothing, but the charge limits the time for mutually recursive schemas.
         if !self.memory.spend(VALUE_BYTES) {
             return false;
@@ -207,7 +216,7 @@ impl<'d> Bundle<'d> {
         {
             return true;
         }
-        if depth == 0 {
+        if depth_left == 0 {
             return false;
         }
 
@@ -216,7 +225,7 @@ impl<'d> Bundle<'d> {
                 break;
             }
             if let Ok(part) = self.document.follow(part)
-                && self.is_excluded(part, member, depth - 1)
+                && self.is_excluded(part, member, depth_left - 1)
             {
                 return true;
             }
@@ -283,8 +292,8 @@ fn convert_limit(schema: &mut Map<String, Value>, limit: &str, exclusive: &str) 
     match schema.get(exclusive) {
         Some(Value::Bool(true)) => {
             schema.remove(exclusive);
-            if let Some(limit) = schema.remove(limit) {
-                schema.insert(exclusive.to_owned(), limit);
+            if let Some(bound) = schema.remove(limit) {
+                schema.insert(exclusive.to_owned(), bound);
             }
         }
         Some(Value::Bool(false)) => {

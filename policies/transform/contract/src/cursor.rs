@@ -2,6 +2,9 @@
 //!
 //! The tree is a flat list of items, addressed by index. The children of a container follow it, and
 //! the value of a member follows its name, at `name + 1`.
+//!
+//! The [`Meter`] counts work in steps (`spend`), and memory in bytes (`reserve`). The validator's
+//! traits can't return errors, so [`budget::stop`] ends a check that costs too much by unwinding.
 
 use std::{borrow::Cow, cell::Cell, cmp::Ordering, ops::ControlFlow};
 
@@ -24,6 +27,10 @@ pub(crate) const ERRORS_BYTES_MAX: usize = 2 << 20;
 const NAME_BYTES: u32 = 64;
 /// Comparing or copying this many bytes is one step.
 const BYTES_PER_STEP: usize = 32;
+/// The same for iterating over member names. Patterns may read a name, but most are only compared.
+const NAME_BYTES_PER_STEP: usize = 4;
+/// The same for building an error.
+const ERROR_BYTES_PER_STEP: usize = 8;
 /// The validator caches results for large lists and objects if a schema is recursive. A message may
 /// have this many of them, and one more for each 12 bytes.
 const CACHED_RESULTS_MAX: usize = 10_000;
@@ -46,7 +53,9 @@ pub(crate) struct Check<'c> {
     pub(crate) has_variants: Cell<bool>,
     /// The memory of an error without its path, in bytes.
     error_bytes: usize,
+    /// The unused part of [`ERRORS_BYTES_MAX`].
     pub(crate) errors_bytes_left: Cell<usize>,
+    /// True once the memory for the validator's cache of results is reserved.
     is_cache_reserved: Cell<bool>,
 }
 
@@ -77,7 +86,24 @@ impl<'c> Check<'c> {
         }
     }
 
-    /// Returns the text at an index, for a comparison.
+    /// Reserves the memory for the validator's cache of results, once. Stops the check if the
+    /// message has too many large containers.
+    fn reserve_result_cache(&self) {
+        if self.is_cache_reserved.get() {
+            return;
+        }
+        self.is_cache_reserved.set(true);
+
+        let results_max =
+            CACHED_RESULTS_MAX + self.meter.message_bytes / MESSAGE_BYTES_PER_CACHED_RESULT;
+        if self.tree.large_count > results_max {
+            budget::stop();
+        }
+        self.meter
+            .reserve(self.tree.large_count * CACHED_RESULT_BYTES);
+    }
+
+    /// Returns the text at an index, and charges for comparing it.
     fn text(&self, index: u32) -> &'c str {
         let text = self.tree.text(index);
         self.meter.spend(1 + text.len() / BYTES_PER_STEP);
@@ -89,6 +115,7 @@ impl<'c> Check<'c> {
         self.meter.spend(1);
         let tree = self.tree;
         match (sort_key(tree.item(left)), sort_key(tree.item(right))) {
+            // A comparison ends with the shorter text, so charging for one side is enough.
             (SortKey::Text, SortKey::Text) => self.text(left).cmp(tree.text(right)),
             (SortKey::List(a), SortKey::List(b)) if a == b => {
                 self.compare_pairs(tree.elements(left).zip(tree.elements(right)))
@@ -195,13 +222,14 @@ pub(crate) struct Cursor<'c> {
 }
 
 impl<'c> Cursor<'c> {
+    /// Returns the item at the cursor, and charges one step.
     #[inline]
     fn item(self) -> &'c Item {
         self.check.meter.spend(1);
         self.check.tree.item(self.index)
     }
 
-    /// Returns the value at an index, which is a member or element of this one.
+    /// Returns a cursor for a member or an element of this value. An element has an empty `name`.
     fn child(self, index: u32, name: &str) -> Self {
         // A JSON pointer escapes `~` and `/` with two bytes each.
         let name_bytes = u32::try_from(2 * name.len()).unwrap_or(u32::MAX);
@@ -334,7 +362,7 @@ impl<'c> Node<'c, Metered> for Cursor<'c> {
             budget::stop();
         };
         errors_bytes_left.set(bytes_left);
-        meter.spend(bytes / 8);
+        meter.spend(bytes / ERROR_BYTES_PER_STEP);
         meter.reserve(bytes);
         Cow::Owned(Value::Null)
     }
@@ -345,21 +373,7 @@ impl<'c> Node<'c, Metered> for Cursor<'c> {
 
     /// The validator calls this for the key in its cache of results.
     fn container_identity(&self) -> Option<NodeIdentity> {
-        let Check {
-            tree,
-            meter,
-            is_cache_reserved,
-            ..
-        } = self.check;
-        if !is_cache_reserved.get() {
-            is_cache_reserved.set(true);
-            if tree.large_count
-                > CACHED_RESULTS_MAX + meter.message_bytes / MESSAGE_BYTES_PER_CACHED_RESULT
-            {
-                budget::stop();
-            }
-            meter.reserve(tree.large_count * CACHED_RESULT_BYTES);
-        }
+        self.check.reserve_result_cache();
 
         let identity = self.identity()?;
         let is_container = matches!(self.item(), Item::List { .. } | Item::Object { .. });
@@ -411,8 +425,10 @@ impl<'c> Iterator for Members<'c> {
     fn next(&mut self) -> Option<Self::Item> {
         let index = *self.names.next()?;
         let name = self.object.check.tree.text(index);
-        // Patterns may read the name, but most names are only compared.
-        self.object.check.meter.spend(1 + name.len() / 4);
+        self.object
+            .check
+            .meter
+            .spend(1 + name.len() / NAME_BYTES_PER_STEP);
         Some((name, self.object.child(index + 1, name)))
     }
 }

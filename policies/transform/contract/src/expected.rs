@@ -13,8 +13,8 @@ use crate::{VIOLATIONS_MAX, Violation};
 
 /// The maximum length of a name or constant in a description, in characters.
 const TEXT_CHARS_MAX: usize = 100;
-/// The maximum length of a path, in bytes.
-const LOCATION_BYTES_MAX: usize = 500;
+/// A path that is longer than this many bytes gets no further segments.
+const PATH_BYTES_MAX: usize = 500;
 /// The maximum number of `enum` values that a description lists.
 const LISTED_OPTIONS_MAX: usize = 20;
 
@@ -25,7 +25,7 @@ pub(crate) fn format_path<'s>(
 ) -> String {
     let mut path = outer.to_owned();
     for segment in segments {
-        if path.len() > LOCATION_BYTES_MAX {
+        if path.len() > PATH_BYTES_MAX {
             path.push('…');
             break;
         }
@@ -37,7 +37,7 @@ pub(crate) fn format_path<'s>(
     path
 }
 
-/// Appends a member name to a path, in the syntax of expressions.
+/// Appends a member name to a path, in the syntax of expressions: `.price` or `['unit price']`.
 fn push_name(name: &str, path: &mut String) {
     let is_plain =
         |character: char| character.is_alphanumeric() || matches!(character, '_' | '-' | '@' | '$');
@@ -106,37 +106,29 @@ fn intended_alternative<'e>(
             )
     };
 
-    let mut possible = alternatives
+    let mut candidates = alternatives
         .iter()
         .filter(|errors| !errors.iter().any(rejects_type));
-    let first = possible.next().filter(|errors| !errors.is_empty())?;
-    possible.next().is_none().then_some(first)
+    let errors = candidates.next()?;
+    if errors.is_empty() || candidates.next().is_some() {
+        return None;
+    }
+    Some(errors.as_slice())
 }
 
 /// Describes what the schema expects, such as `must be an integer`.
 fn describe(kind: &ValidationErrorKind) -> String {
-    let format_constant = |value: &Value| shorten(&value.to_string(), TEXT_CHARS_MAX);
     match kind {
         ValidationErrorKind::Type { kind } => {
             let types: Vec<&str> = match kind {
                 TypeKind::Single(json_type) => vec![describe_type(*json_type)],
-                TypeKind::Multiple(all) => all.iter().map(describe_type).collect(),
+                TypeKind::Multiple(json_types) => json_types.iter().map(describe_type).collect(),
             };
             format!("must be {}", types.join(" or "))
         }
         ValidationErrorKind::Enum { options } => {
             let options = options.as_array().map_or(&[][..], Vec::as_slice);
-            let shown: Vec<String> = options
-                .iter()
-                .take(LISTED_OPTIONS_MAX)
-                .map(format_constant)
-                .collect();
-            let ellipsis = if options.len() > shown.len() {
-                ", …"
-            } else {
-                ""
-            };
-            format!("must be one of {}{ellipsis}", shown.join(", "))
+            format!("must be one of {}", format_options(options))
         }
         ValidationErrorKind::Constant { expected_value } => {
             format!("must be {}", format_constant(expected_value))
@@ -185,6 +177,24 @@ fn describe(kind: &ValidationErrorKind) -> String {
         }
         other => format!("must match the schema (`{}`)", other.keyword()),
     }
+}
+
+/// Lists the first values of an `enum`.
+fn format_options(options: &[Value]) -> String {
+    let shown: Vec<String> = options
+        .iter()
+        .take(LISTED_OPTIONS_MAX)
+        .map(format_constant)
+        .collect();
+    let mut list = shown.join(", ");
+    if options.len() > shown.len() {
+        list.push_str(", …");
+    }
+    list
+}
+
+fn format_constant(value: &Value) -> String {
+    shorten(&value.to_string(), TEXT_CHARS_MAX)
 }
 
 fn describe_type(json_type: JsonType) -> &'static str {

@@ -1,4 +1,4 @@
-//! The rules for one operation, and how they are applied.
+//! Validates requests and responses against one operation of an OpenAPI document.
 
 mod collect;
 mod compile;
@@ -28,6 +28,8 @@ const PROTOCOL_STATUSES: [u16; 17] = [
 ];
 const OK: u16 = 200;
 const PARTIAL_CONTENT: u16 = 206;
+/// Comparing this many bytes of query names is one step of the work budget.
+const NAME_BYTES_PER_STEP: usize = 16;
 
 /// The rules for an operation.
 #[derive(Debug)]
@@ -218,6 +220,7 @@ impl Operation {
             )];
         };
 
+        // A response has neither path variables nor a query.
         let head = Head::new(&[], "", headers);
         let mut violations = check_parameters(&rules.headers, &head, &responses.validators, budget);
         if let Some(body_rules) = responses.body(status)
@@ -227,12 +230,12 @@ impl Operation {
                 .get(CONTENT_TYPE)
                 .and_then(|value| value.to_str().ok());
             violations.extend(check_metered("body", body.len(), budget, |meter| {
-                let is_expected = false;
+                let expects_body = false;
                 body_rules.check(
                     content_type,
                     body,
                     &responses.validators,
-                    is_expected,
+                    expects_body,
                     meter,
                 )
             }));
@@ -247,6 +250,7 @@ impl Responses {
     fn find(&self, status: u16) -> Option<&Response> {
         let exact = self.statuses.get(&status.to_string());
         if status == PARTIAL_CONTENT {
+            // A 206 carries a part of the 200 response, so `2XX` and `default` come after that.
             return exact.or_else(|| self.find(OK));
         }
         if PROTOCOL_STATUSES.contains(&status) {
@@ -269,7 +273,8 @@ impl Responses {
     }
 }
 
-/// Runs a metered check on one part of a message, given its location and size.
+/// Runs a check of the part of a message at `location`, whose size is `bytes`. A check that exceeds
+/// the budget counts as a violation.
 fn check_metered(
     location: &str,
     bytes: usize,
@@ -280,6 +285,7 @@ fn check_metered(
     checked.unwrap_or_else(|| vec![Violation::new(location, "is too complex to check")])
 }
 
+/// Parses the parameters from a head, and validates them against their schemas.
 fn check_parameters(
     parameters: &[Parameter],
     head: &Head<'_>,
@@ -296,7 +302,8 @@ fn check_parameters(
         // Each name in the query is compared with each name in the document.
         let declared_name_count =
             parameters.len() + parameters.iter().flat_map(Parameter::query_names).count();
-        let steps_per_name = head.query.len() + head.hidden_names.len() + name_bytes / 16;
+        let steps_per_name =
+            head.query.len() + head.hidden_names.len() + name_bytes / NAME_BYTES_PER_STEP;
         meter.spend(declared_name_count * steps_per_name + value_bytes);
 
         let mut values = Values::default();
@@ -330,6 +337,7 @@ fn check_query_names(parameters: &[Parameter], head: &Head<'_>, violations: &mut
         }
     }
 
+    // Older servers also split a query at `;`, so they would find `limit` in `a=1;limit=5`.
     let has_hidden_parameter = head
         .hidden_names
         .iter()

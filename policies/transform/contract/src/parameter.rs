@@ -1,4 +1,7 @@
 //! Parses path, query, header and cookie parameters into JSON values.
+//!
+//! The formats are those of OpenAPI's `style` and `explode`. For example, a list is `ids=1,2`, or
+//! `ids=1&ids=2` if it is exploded.
 
 use std::{borrow::Cow, collections::hash_map::Keys};
 
@@ -16,6 +19,9 @@ use crate::{
     validators::Values,
 };
 
+/// Stands for a header or cookie value that is not valid text.
+const REPLACEMENT_CHARACTER: &str = "\u{fffd}";
+
 /// A parameter of an operation.
 #[derive(Debug)]
 pub(crate) struct Parameter {
@@ -25,6 +31,7 @@ pub(crate) struct Parameter {
     pub(crate) label: String,
     /// The name of its schema.
     pub(crate) schema: String,
+    /// The types that its schema allows. They decide whether `1` is a number or a string.
     pub(crate) shape: Shape,
     pub(crate) is_required: bool,
     pub(crate) style: Style,
@@ -83,7 +90,7 @@ impl<'h> Head<'h> {
     }
 }
 
-/// Splits a query or a form.
+/// Splits a query or a form into decoded names, each with its percent-encoded value.
 pub(crate) fn pairs(query: &str) -> Vec<(Cow<'_, str>, &str)> {
     query
         .split('&')
@@ -101,6 +108,7 @@ impl Parameter {
         head: &Head<'_>,
         meter: &Meter<'_>,
     ) -> Result<(), Violation> {
+        // A JSON parameter that is missing or repeated is handled below, like any other.
         if self.style == Style::Json
             && let [json] = *self.raw_values(head)
         {
@@ -208,17 +216,7 @@ impl Parameter {
         // If the schema allows a list or a scalar, a single value is a scalar.
         let is_list = self.shape.is_list && (has_several_values || !self.shape.allows_scalar());
         if is_list && self.style != Style::Json {
-            let parts: Vec<&str> = match self.location {
-                Location::Query | Location::Cookie if self.is_exploded => raw_values,
-                _ => raw_values
-                    .iter()
-                    .flat_map(|text| self.split(text))
-                    .collect(),
-            };
-            let elements = parts
-                .into_iter()
-                .map(|part| self.shape.element_value(&self.decode(part)));
-            return Ok(Some(elements.collect()));
+            return Ok(Some(self.parse_list(raw_values)));
         }
 
         if raw_values.len() > 1 {
@@ -229,6 +227,21 @@ impl Parameter {
         }
         let text = self.decode(self.strip_style_prefix(first));
         Ok(Some(self.shape.value(&text)))
+    }
+
+    /// Returns one list with the elements of all occurrences of the parameter.
+    fn parse_list(&self, raw_values: Vec<&str>) -> Value {
+        let elements: Vec<&str> = match self.location {
+            Location::Query | Location::Cookie if self.is_exploded => raw_values,
+            _ => raw_values
+                .iter()
+                .flat_map(|text| self.split(text))
+                .collect(),
+        };
+        elements
+            .into_iter()
+            .map(|element| self.shape.element_value(&self.decode(element)))
+            .collect()
     }
 
     /// Returns the values that a request has for the parameter, still encoded.
@@ -253,14 +266,18 @@ impl Parameter {
                 let values = head.headers.get_all(&self.name).iter();
                 // Non-ASCII bytes are opaque (RFC 9110, section 5.5).
                 values
-                    .map(|value| value.to_str().unwrap_or("\u{fffd}").trim())
+                    .map(|value| value.to_str().unwrap_or(REPLACEMENT_CHARACTER).trim())
                     .collect()
             }
             Location::Cookie => {
                 let values =
                     cookie::pairs(head.headers).filter_map(|pair| cookie::value(pair, &self.name));
                 values
-                    .map(|value| std::str::from_utf8(value).unwrap_or("\u{fffd}").trim())
+                    .map(|value| {
+                        std::str::from_utf8(value)
+                            .unwrap_or(REPLACEMENT_CHARACTER)
+                            .trim()
+                    })
                     .collect()
             }
         }
@@ -307,6 +324,7 @@ impl Parameter {
             }
             Style::Separated(character) => unprefixed.split(character).map(str::trim).collect(),
             Style::Label if self.is_exploded => unprefixed.split('.').collect(),
+            // Each element repeats the name: `;ids=1;ids=2`.
             Style::Matrix if self.is_exploded => unprefixed
                 .split(';')
                 .map(|part| {

@@ -27,8 +27,8 @@ struct Pattern(Vec<Box<str>>);
 
 impl Table {
     /// Adds the operation for a method and a template such as `/orders/{id}`. One variable can
-    /// match several segments: the variable `multi_segment`, or a variable that is written
-    /// `{path+}` or `{+path}`.
+    /// match several segments: the variable with the name in `multi_segment`, or a variable that is
+    /// written `{path+}` or `{+path}`.
     pub(crate) fn add(
         &mut self,
         method: &str,
@@ -82,11 +82,11 @@ impl Table {
 
     /// Searches depth-first, with backtracking. Appends the variables of the match to `values`.
     fn search(&self, method: &str, path: &[&str], values: &mut Vec<String>) -> Option<usize> {
-        let Some((segment, after)) = path.split_first() else {
+        let Some((segment, remaining)) = path.split_first() else {
             return self.operations_by_method.get(method).copied();
         };
         if let Some(table) = self.literals.get(&*decode(segment))
-            && let Some(operation) = table.search(method, after, values)
+            && let Some(operation) = table.search(method, remaining, values)
         {
             return Some(operation);
         }
@@ -94,7 +94,7 @@ impl Table {
         let captured_before = values.len();
         for (pattern, table) in &self.patterns {
             let is_match = pattern.capture(segment, values) && !segment.is_empty();
-            if is_match && let Some(operation) = table.search(method, after, values) {
+            if is_match && let Some(operation) = table.search(method, remaining, values) {
                 return Some(operation);
             }
             values.truncate(captured_before);
@@ -104,6 +104,7 @@ impl Table {
         let table = self.multi_segment.as_ref()?;
         for length in 1..=path.len() {
             if let Some(operation) = table.search(method, &path[length..], values) {
+                // The search has already appended the variables that follow this one.
                 values.insert(captured_before, path[..length].join("/"));
                 return Some(operation);
             }
@@ -116,10 +117,10 @@ impl Pattern {
     fn parse(segment: &str) -> Self {
         let mut literals = Vec::new();
         let mut rest = segment;
-        while let Some((text, variable)) = rest.split_once('{')
+        while let Some((literal, variable)) = rest.split_once('{')
             && let Some((_, after)) = variable.split_once('}')
         {
-            literals.push(text.into());
+            literals.push(literal.into());
             rest = after;
         }
         literals.push(rest.into());
@@ -137,10 +138,11 @@ impl Pattern {
 
     /// Returns the total length of the literals.
     fn literal_len(&self) -> usize {
-        self.0.iter().map(|text| text.len()).sum()
+        self.0.iter().map(|literal| literal.len()).sum()
     }
 
-    /// Appends the values of the variables. Returns `false` if the segment doesn't match.
+    /// Appends the values of the variables. Returns `false` if the segment doesn't match. The
+    /// caller must then remove the values that were already appended.
     fn capture(&self, segment: &str, values: &mut Vec<String>) -> bool {
         let [first, between @ .., last] = &*self.0 else {
             return false;
@@ -152,8 +154,8 @@ impl Pattern {
             return false;
         };
 
-        for text in between {
-            let Some((value, after)) = rest.split_once(&**text) else {
+        for literal in between {
+            let Some((value, after)) = rest.split_once(&**literal) else {
                 return false;
             };
             values.push(value.to_owned());

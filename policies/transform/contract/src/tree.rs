@@ -1,6 +1,9 @@
 //! A compact JSON tree with 16 bytes per value. A `serde_json::Value` needs up to 130 times the
 //! size of its document.
 //!
+//! The tree is a flat list of items in document order. For example, `{"a": [1, 2]}` is the five
+//! items object, `"a"`, list, `1` and `2`.
+//!
 //! Duplicate members are rejected. Parsers disagree on which one wins, so such a body could bypass
 //! validation.
 
@@ -55,6 +58,7 @@ pub(crate) enum Item {
 #[derive(Debug)]
 pub(crate) struct Tree {
     items: Vec<Item>,
+    /// All strings and names, concatenated.
     texts: String,
     /// The indexes of the names of each object, sorted by name. A value follows its name.
     names: Vec<u32>,
@@ -75,7 +79,8 @@ impl Default for Tree {
 }
 
 impl Tree {
-    /// Adds a JSON document. The error is the unmet expectation.
+    /// Adds a JSON document as the member `name` of the root object. The error is the text of a
+    /// violation, such as `must be valid JSON: …`.
     pub(crate) fn add_json(
         &mut self,
         name: &str,
@@ -94,20 +99,20 @@ impl Tree {
         self.names.reserve_exact(members + 1);
         self.texts.reserve_exact(text_bytes);
 
-        let item_count = self.items.len();
+        let count_before = self.items.len();
         self.push_text(name);
         let mut reader = serde_json::Deserializer::from_slice(json);
         let parsed = Builder(self)
             .deserialize(&mut reader)
             .and_then(|()| reader.end());
         if let Err(error) = parsed {
-            self.items.truncate(item_count);
+            self.items.truncate(count_before);
             return Err(describe_parse_error(&error));
         }
         Ok(())
     }
 
-    /// Adds a value.
+    /// Adds a value as the member `name` of the root object.
     pub(crate) fn add_value(&mut self, name: &str, value: &Value) {
         self.push_text(name);
         Builder(self)
@@ -182,11 +187,14 @@ impl Tree {
     /// Closes the object at `index`. Returns `false` if it has a duplicate member.
     fn close_object(&mut self, index: u32) -> bool {
         let end = self.close(index);
+
+        // Take the list, because sorting it borrows the rest of the tree.
         let mut all_names = std::mem::take(&mut self.names);
         let first = all_names.len();
         let mut name = index + 1;
         while name < end {
             all_names.push(name);
+            // Skip the member's value, which follows its name.
             name = self.after(name + 1);
         }
 
@@ -283,6 +291,7 @@ impl<'de> Visitor<'de> for Builder<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<(), A::Error> {
+        // A placeholder, until `close_object`.
         let index = self.0.push(Item::Null);
         while object.next_key_seed(Builder(self.0))?.is_some() {
             object.next_value_seed(Builder(self.0))?;

@@ -37,8 +37,10 @@ const ERROR_BYTES: usize = 400;
 const ROOT_INDEX: u32 = 0;
 /// The index of the first added value, after the root object and the value's name.
 const FIRST_VALUE_INDEX: u32 = 2;
+/// The maximum length of the location and of the problem in a schema error, in characters.
+const ERROR_TEXT_CHARS_MAX: usize = 500;
 
-/// Keywords whose value is a map of schemas, and keywords whose value is plain data.
+/// Keywords whose value is a map of schemas.
 const SCHEMA_MAP_KEYWORDS: [&str; 6] = [
     "properties",
     "patternProperties",
@@ -47,6 +49,7 @@ const SCHEMA_MAP_KEYWORDS: [&str; 6] = [
     "$defs",
     "definitions",
 ];
+/// Keywords whose value is plain data, even if it looks like a schema.
 const DATA_KEYWORDS: [&str; 5] = ["const", "enum", "default", "examples", "dependentRequired"];
 
 /// Schemas that are compiled together.
@@ -74,7 +77,8 @@ struct SchemaSize {
 pub(crate) struct Values<'v> {
     tree: Tree,
     sources: Vec<ValueSource<'v>>,
-    /// True if the values come from a query or a form.
+    /// True if the values come from a query or a form, whose names targets compare differently from
+    /// the names in JSON.
     has_fields: bool,
 }
 
@@ -181,12 +185,15 @@ impl Validators {
         };
         let check = Check::new(&tree, meter, spelling, ERROR_BYTES + self.size.copied_bytes);
 
-        let root = check.root(if self.is_single_schema {
+        let root_index = if self.is_single_schema {
             FIRST_VALUE_INDEX
         } else {
             ROOT_INDEX
-        });
+        };
+        let root = check.root(root_index);
         if validator.is_valid(root) {
+            // A name in another spelling escapes its schema, but a target may still read the
+            // member.
             if check.has_variants.get()
                 && let Some(path) = spelling::find_variant(&tree, root.index)
             {
@@ -255,6 +262,7 @@ fn collect_errors<'c>(
         return errors;
     }
 
+    // The errors of the first attempt are dropped, so their memory is available again.
     root.check.errors_bytes_left.set(ERRORS_BYTES_MAX);
     attempt(|| Vec::from_iter(validator.validate(root).err())).unwrap_or_default()
 }
@@ -299,7 +307,9 @@ impl SchemaSize {
         self.schemas += 1;
         self.compiled_bytes += OBJECT_BYTES;
         for (keyword, value) in keywords.iter_mut() {
+            // Each segment of the path also has a slash.
             let path_bytes = path_bytes + keyword.len() + 1;
+            // The errors of these keywords contain a copy of the keyword's value.
             if matches!(&**keyword, "not" | "const" | "pattern") {
                 self.copied_bytes = self.copied_bytes.max(value_bytes(value));
             }
@@ -353,9 +363,9 @@ pub(crate) fn describe(bundle: &Bundle<'_>, flaw: &Flaw) -> String {
 /// it.
 fn with_location(location: &str, problem: &str) -> String {
     if location.is_empty() {
-        format!("{problem:.500}")
+        format!("{problem:.ERROR_TEXT_CHARS_MAX$}")
     } else {
-        format!("{location:.500}: {problem:.500}")
+        format!("{location:.ERROR_TEXT_CHARS_MAX$}: {problem:.ERROR_TEXT_CHARS_MAX$}")
     }
 }
 

@@ -32,14 +32,14 @@ use transcode::{Call, Exceeded, InvalidReply, Reply, Schema, Style};
 
 use super::{Transcode, budget::Limits};
 
-const DETAILS: HeaderName = HeaderName::from_static("grpc-status-details-bin");
+const GRPC_STATUS_DETAILS: HeaderName = HeaderName::from_static("grpc-status-details-bin");
 /// The gRPC status of a successful call.
 const GRPC_OK: u32 = 0;
 /// The headers that describe the gRPC response.
 const GRPC_HEADERS: [HeaderName; 6] = [
     GRPC_STATUS,
     GRPC_MESSAGE,
-    DETAILS,
+    GRPC_STATUS_DETAILS,
     grpc::GRPC_ACCEPT_ENCODING,
     header::CONTENT_LENGTH,
     header::TRAILER,
@@ -68,7 +68,7 @@ pub(super) struct ToJson {
     bytes_max: usize,
     /// True if messages are converted as they arrive.
     is_stream: bool,
-    /// `None` once the response is converted, or if it can't be.
+    /// `None` if the response is not gRPC, or if its conversion is running or has failed.
     reply: Option<Reply>,
     /// The converted response, unless it is a stream.
     json: Vec<u8>,
@@ -122,14 +122,37 @@ impl ToJson {
 
     /// Stores the result of converting a complete response.
     fn store_result(&mut self, reply: Reply, json: Result<Vec<u8>, InvalidReply>) {
-        match json.and_then(|json| Ok((json, reply.finish()?))) {
-            Ok((mut json, end)) => {
-                json.extend_from_slice(end);
+        let finished = json.and_then(|mut json| {
+            json.extend_from_slice(reply.finish()?);
+            Ok(json)
+        });
+        match finished {
+            Ok(json) => {
                 self.reply = Some(reply);
                 self.json = json;
             }
             Err(InvalidReply::Exceeded(Exceeded::Meter)) => self.error = Some(no_memory()),
             Err(problem) => self.error = Some(self.report_unreadable(&problem)),
+        }
+    }
+
+    /// Wraps a streaming body, so that its messages are converted as they arrive.
+    fn wrap_stream(
+        &self,
+        body: ResponseBody,
+        reply: Reply,
+        facts: &ResponseFacts<'_>,
+    ) -> JsonStream {
+        JsonStream {
+            body,
+            reply: Some(reply),
+            converting: None,
+            limits: Limits::for_response(self.bytes_max, facts.memory),
+            memory: facts.memory.clone(),
+            reserved: None,
+            schema: self.schema.clone(),
+            json: Vec::new(),
+            has_ended: false,
         }
     }
 
@@ -152,8 +175,10 @@ fn no_memory() -> ErrorResponse {
 
 /// Converts the next messages on this thread. Returns `None` if that takes too long.
 fn convert_here(reply: &mut Reply, limits: &Limits) -> Option<Result<Vec<u8>, InvalidReply>> {
-    let json = limits.run(None, 0, |budget| reply.convert(budget));
-    (json != Err(InvalidReply::Exceeded(Exceeded::Work))).then_some(json)
+    match limits.run(None, 0, |budget| reply.convert(budget)) {
+        Err(InvalidReply::Exceeded(Exceeded::Work)) => None,
+        result => Some(result),
+    }
 }
 
 /// A conversion on a helper thread, which gives the [`Reply`] back with the result. `None` if the
@@ -172,13 +197,13 @@ fn convert_on_helper(mut reply: Reply, part: Bytes, limits: Limits) -> Convertin
 /// The error in the headers or trailers of a gRPC response, if they have one.
 fn grpc_error(schema: &Schema, style: Style, headers: &HeaderMap) -> Option<ErrorResponse> {
     // A status that is not a number counts as an error with an unknown code.
-    let code = headers
+    let grpc_code = headers
         .get(GRPC_STATUS)?
         .to_str()
         .ok()?
         .parse()
         .unwrap_or(u32::MAX);
-    if code == GRPC_OK {
+    if grpc_code == GRPC_OK {
         return None;
     }
 
@@ -190,19 +215,19 @@ fn grpc_error(schema: &Schema, style: Style, headers: &HeaderMap) -> Option<Erro
 
     // Some libraries add padding.
     let details = headers
-        .get(DETAILS)
+        .get(GRPC_STATUS_DETAILS)
         .and_then(|details| details.to_str().ok())
         .and_then(|details| STANDARD_NO_PAD.decode(details.trim_end_matches('=')).ok());
     let status = schema.status(
-        code,
+        grpc_code,
         message.as_deref().unwrap_or_default(),
         details.as_deref(),
         style,
     );
 
-    let http = StatusCode::from_u16(status.http).unwrap_or(StatusCode::BAD_GATEWAY);
+    let http_status = StatusCode::from_u16(status.http).unwrap_or(StatusCode::BAD_GATEWAY);
     let mut form = Form {
-        status: Some(http),
+        status: Some(http_status),
         ..Form::default()
     };
     form.members
@@ -212,7 +237,7 @@ fn grpc_error(schema: &Schema, style: Style, headers: &HeaderMap) -> Option<Erro
             .insert("details".to_owned(), status.details.into());
     }
 
-    let code = Code::from_http_status(http.as_u16());
+    let code = Code::from_http_status(http_status.as_u16());
     Some(ErrorResponse::refusal(
         code,
         Reason::GrpcError,
@@ -236,8 +261,8 @@ impl ResponseHook for ToJson {
         if !is_grpc(response) {
             return None;
         }
-        // The head of a stream waits for the first message, so that an early error has its own
-        // status.
+        // With a limit of 0, the head of a stream waits only for the first bytes. So a call that
+        // fails before its first message still gets an HTTP error status.
         if self.is_streamed(response) {
             Some(0)
         } else {
@@ -308,17 +333,7 @@ impl ResponseHook for ToJson {
 
         let content_type = if self.is_stream {
             let body = mem::replace(response.body_mut(), ResponseBody::empty());
-            let mut stream = JsonStream {
-                body,
-                reply: Some(reply),
-                converting: None,
-                limits: Limits::for_response(self.bytes_max, facts.memory),
-                memory: facts.memory.clone(),
-                reserved: None,
-                schema: self.schema.clone(),
-                json: Vec::new(),
-                has_ended: false,
-            };
+            let mut stream = self.wrap_stream(body, reply, facts);
 
             // The first message has started to arrive. Poll it once without waiting, because a
             // `google.api.HttpBody` carries the content type for the head of the response.
@@ -362,7 +377,7 @@ struct JsonStream {
     has_ended: bool,
 }
 
-/// Logs why a stream ends early.
+/// Logs why a stream ends early, and returns the error that aborts the body.
 fn log_failure(problem: &dyn Display) -> BodyError {
     tracing::debug!(
         target: DIAGNOSTIC,
@@ -427,6 +442,7 @@ impl JsonStream {
         self.reserve()
     }
 
+    /// Resizes the reservation to the bytes that the stream holds now.
     fn reserve(&mut self) -> Result<(), BodyError> {
         let bytes = self.json.len() + self.reply.as_ref().map_or(0, Reply::pending_bytes);
         // Release the old permit first, so that its bytes don't count twice.

@@ -11,13 +11,15 @@ const MEMBERS_MAX: usize = 256;
 /// The maximum number of elements and members that are visited in a search.
 const VISITS_MAX: usize = 50_000;
 /// The fields with which some server limits its output.
-const MAXIMUM_FIELDS: [&str; 5] = [
+const OUTPUT_LIMIT_FIELDS: [&str; 5] = [
     "max_tokens",
     "max_completion_tokens",
     "max_output_tokens",
     "max_new_tokens",
     "n_predict",
 ];
+/// The fields with which a client asks for several choices (completions) for each prompt.
+const CHOICE_COUNT_FIELDS: [&str; 3] = ["n", "n_cmpl", "best_of"];
 /// The paths of images and audio in a part of a message.
 const MEDIA_PATHS: [&str; 4] = [
     "image_url",
@@ -55,13 +57,14 @@ impl RequestBody {
     fn values<'b>(&'b self, name: &'b str) -> impl Iterator<Item = &'b Value> {
         self.0
             .iter()
-            .filter(move |(sent, _)| Spelling::Json.matches(sent, name))
+            .filter(move |(sent_name, _)| Spelling::Json.matches(sent_name, name))
             .map(|(_, value)| value)
     }
 
-    /// Returns the value of a member that all servers read in the same way.
+    /// Returns the value of a member that all servers read in the same way: it occurs once, in
+    /// exactly this spelling.
     fn unambiguous_value(&self, name: &str) -> Option<&Value> {
-        let (_, value) = self.0.iter().find(|(sent, _)| sent == name)?;
+        let (_, value) = self.0.iter().find(|(sent_name, _)| sent_name == name)?;
         (self.values(name).count() == 1).then_some(value)
     }
 
@@ -82,7 +85,7 @@ impl RequestBody {
                 .is_some()
         });
         let floor = if is_limited { 0 } else { default };
-        MAXIMUM_FIELDS
+        OUTPUT_LIMIT_FIELDS
             .iter()
             .flat_map(|name| self.values(name))
             .filter(|value| !value.is_null())
@@ -92,7 +95,7 @@ impl RequestBody {
 
     /// Returns the number of outputs: the choices for each prompt, times the prompts.
     pub(super) fn choices(&self) -> u32 {
-        let per_prompt = ["n", "n_cmpl", "best_of"]
+        let per_prompt = CHOICE_COUNT_FIELDS
             .into_iter()
             .flat_map(|name| self.values(name))
             .filter_map(parse_positive)
@@ -114,6 +117,8 @@ impl RequestBody {
     pub(super) fn media_bytes(&self) -> u64 {
         let mut bytes = 0;
         let mut visits = 0;
+        // The lists that are yet to be searched. A message or a part can nest more parts in
+        // `content`.
         let mut lists: Vec<Value> = ["messages", "input"]
             .iter()
             .filter_map(|name| self.unambiguous_value(name))
@@ -134,18 +139,15 @@ impl RequestBody {
     /// asked for it.
     pub(super) fn ask_for_usage(&self, exchange: &mut Exchange<'_>) -> Result<bool, Refusal> {
         let options = Self::from_object(self.unambiguous_value("stream_options"))?;
-        if options
+        let include_usage = options
             .unambiguous_value("include_usage")
-            .and_then(Value::as_bool)
-            == Some(true)
-        {
+            .and_then(Value::as_bool);
+        if include_usage == Some(true) {
             return Ok(false);
         }
 
-        let body = self.to_json_with(
-            "stream_options",
-            &options.to_json_with("include_usage", b"true"),
-        );
+        let new_options = options.to_json_with("include_usage", b"true");
+        let body = self.to_json_with("stream_options", &new_options);
         let length = body.len();
         if let Some(upload) = exchange.body.as_mut() {
             upload
@@ -197,7 +199,7 @@ fn member_at(object: &Value, path: &str) -> Option<Value> {
         .try_fold(object.clone(), |value, name| value.member(name))
 }
 
-/// Returns a number of at least 1, also from a string.
+/// Parses a number or a numeric string, and rounds it up. Returns `None` if it is less than 1.
 #[expect(clippy::cast_possible_truncation, reason = "the cast saturates")]
 fn parse_positive(value: &Value) -> Option<u32> {
     let number: f64 = value.to_text()?.trim().parse().ok()?;

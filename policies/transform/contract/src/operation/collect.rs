@@ -23,6 +23,8 @@ use crate::{
 
 /// Headers that OpenAPI describes elsewhere, and not as parameters.
 const RESERVED_HEADERS: [&str; 3] = ["accept", "content-type", "authorization"];
+/// A [`Parameter`] stores its name this often: as it is, in its label, and in its schema's name.
+const NAME_COPIES: usize = 3;
 
 /// The parameters of an operation.
 pub(super) struct DeclaredParameters<'d> {
@@ -142,7 +144,8 @@ impl<'d> Collector<'d> {
         })
     }
 
-    /// Returns the object itself, or its `$ref` target. On error, records it and returns `None`.
+    /// Returns the object itself, or its `$ref` target. On error, records a problem that begins
+    /// with `name`, and returns `None`.
     pub(super) fn follow(&mut self, name: &str, value: &'d Value) -> Option<&'d Value> {
         // Charges for compiling the object again, or for recording its error.
         let reference = value["$ref"].as_str().unwrap_or_default();
@@ -186,12 +189,12 @@ impl<'d> Collector<'d> {
                     break;
                 };
                 let name = definition["name"].as_str().unwrap_or_default();
-                let part = definition["in"].as_str().unwrap_or_default();
-                // The name is stored three times, and the parameter is compared with all earlier
-                // ones.
-                self.spend(3 * name.len() + part.len() + parameters.len());
+                let in_field = definition["in"].as_str().unwrap_or_default();
+                // The last term pays for the comparison with all earlier parameters. If the budget
+                // is exceeded, the next `follow` ends the loop.
+                self.spend(NAME_COPIES * name.len() + in_field.len() + parameters.len());
 
-                let Some(location) = self.parse_location(operation, path, name, part) else {
+                let Some(location) = self.parse_location(operation, path, name, in_field) else {
                     continue;
                 };
                 if matches!(location, Location::Path(_)) && definition["x-multi-segment"] == true {
@@ -209,15 +212,15 @@ impl<'d> Collector<'d> {
         }
     }
 
-    /// Returns the location for a parameter whose `in` is `part`, or `None` if it is not checked.
+    /// Parses the `in` field of a parameter. Returns `None` if the parameter is not checked.
     fn parse_location(
         &mut self,
         operation: &str,
         path: &str,
         name: &str,
-        part: &str,
+        in_field: &str,
     ) -> Option<Location> {
-        match part {
+        match in_field {
             // No request can have a parameter that the path lacks.
             "path" => variables(path)
                 .position(|variable| variable == name)
@@ -227,8 +230,9 @@ impl<'d> Collector<'d> {
             "header" if is_reserved_header(name) => None,
             "header" => Some(Location::Header),
             _ => {
-                self.problem
-                    .get_or_insert_with(|| format!("{operation}: `in` of a parameter is `{part}`"));
+                self.problem.get_or_insert_with(|| {
+                    format!("{operation}: `in` of a parameter is `{in_field}`")
+                });
                 None
             }
         }
@@ -242,6 +246,7 @@ impl<'d> Collector<'d> {
         location: Location,
         definition: &'d Value,
     ) -> Parameter {
+        // A parameter has either a `schema` with a `style`, or a `content` with one media type.
         let content = members(definition, "content")
             .next()
             .map(|(_, content)| content);
@@ -256,13 +261,13 @@ impl<'d> Collector<'d> {
             (_, Location::Path(_) | Location::Header) => (Style::Separated(','), false),
         };
 
-        let (name, part) = match location {
+        let (name, label_prefix) = match location {
             Location::Path(_) => (name.to_owned(), "path"),
             Location::Query => (name.to_owned(), "query"),
             Location::Header => (name.to_ascii_lowercase(), "headers"),
             Location::Cookie => (name.to_owned(), "cookies"),
         };
-        let label = format!("{part}.{name}");
+        let label = format!("{label_prefix}.{name}");
 
         let schema_name = format!("{owner} {label}");
         let schema = match content.unwrap_or(definition).get("schema") {
@@ -291,6 +296,7 @@ impl<'d> Collector<'d> {
         let body = self.follow(name, body)?;
         let mut types = Vec::new();
         for (range, content) in members(body, "content") {
+            // Charges for the copies of both texts in the media type and in its schema's name.
             if !self.spend(OBJECT_BYTES + 2 * name.len() + 3 * range.len()) {
                 return None;
             }
@@ -333,13 +339,19 @@ impl<'d> Collector<'d> {
             };
 
             let mut headers = Vec::new();
-            for (header, rules) in members(response, "headers") {
-                let Some(rules) = self.follow(&name, rules) else {
+            for (header, definition) in members(response, "headers") {
+                let Some(definition) = self.follow(&name, definition) else {
                     break;
                 };
-                self.spend(3 * header.len());
+                self.spend(NAME_COPIES * header.len());
+                // OpenAPI says to ignore a response header with this name.
                 if !header.eq_ignore_ascii_case("content-type") {
-                    headers.push(self.collect_parameter(&name, header, Location::Header, rules));
+                    headers.push(self.collect_parameter(
+                        &name,
+                        header,
+                        Location::Header,
+                        definition,
+                    ));
                 }
             }
 
