@@ -50,6 +50,7 @@ const CONTEXTS: [Context; 5] = [
 
 /// Finds SQL injection in a value. Returns the range of the match.
 pub fn find_sql(value: &[u8]) -> Option<Range<usize>> {
+    // With an unlimited meter, the search never yields.
     SqlSearch::default()
         .advance(value, &mut WorkMeter::unlimited())
         .unwrap_or_default()
@@ -60,9 +61,10 @@ pub fn find_sql(value: &[u8]) -> Option<Range<usize>> {
 #[derive(Debug, Default)]
 pub(crate) struct SqlSearch {
     /// The index in [`CONTEXTS`].
-    context: usize,
+    context_index: usize,
     suspended: Option<Box<SuspendedFold>>,
-    /// True if [ordinary text](is_ordinary_text) is no attack.
+    /// True if [ordinary text](is_ordinary_text) is not reported, even with the fingerprint of an
+    /// attack.
     is_tolerant: bool,
 }
 
@@ -82,12 +84,13 @@ impl SqlSearch {
         value: &[u8],
         work: &mut WorkMeter,
     ) -> Result<Option<Range<usize>>, Yielded> {
+        // Fast path: a value of only letters and digits is not treated as an attack.
         if self.suspended.is_none() && value.iter().all(u8::is_ascii_alphanumeric) {
             work.add(value.len());
             return Ok(None);
         }
 
-        while let Some(context) = CONTEXTS.get(self.context) {
+        while let Some(context) = CONTEXTS.get(self.context_index) {
             let suspended = self.suspended.take();
             let mut fold = match &suspended {
                 Some(suspended) => suspended.resume(value),
@@ -96,7 +99,7 @@ impl SqlSearch {
                     Fold::new(value, *context)
                 }
                 None => {
-                    self.context += 1;
+                    self.context_index += 1;
                     continue;
                 }
             };
@@ -110,8 +113,12 @@ impl SqlSearch {
                 return Ok(Some(covered_range(folded.tokens)));
             }
 
-            let skips_mysql = !context.is_mysql && !folded.depends_on_dialect;
-            self.context += if skips_mysql { 2 } else { 1 };
+            self.context_index += 1;
+            // The next context is the MySQL variant of this one. Skip it if it gives the same
+            // tokens.
+            if !context.is_mysql && !folded.depends_on_dialect {
+                self.context_index += 1;
+            }
         }
         Ok(None)
     }
@@ -128,14 +135,17 @@ fn covered_range(tokens: &[Token<'_>]) -> Range<usize> {
     start..end.max(start)
 }
 
+/// True if the tokens have the fingerprint of an attack, and no exception applies.
 fn is_attack(value: &[u8], folded: &Folded<'_>) -> bool {
     let tokens = folded.tokens;
+    // `Evil` marks syntax that databases read in different ways, such as nested comments.
     if tokens.iter().any(|token| token.kind == Kind::Evil) {
         return true;
     }
 
     let mut fingerprint = [0; fold::TOKENS_MAX];
     for (letter, token) in fingerprint.iter_mut().zip(tokens) {
+        // The discriminant of a kind is its letter in a fingerprint.
         *letter = token.kind as u8;
     }
     let fingerprint = fingerprint.get(..tokens.len()).unwrap_or_default();
@@ -146,7 +156,8 @@ fn is_attack(value: &[u8], folded: &Folded<'_>) -> bool {
 /// libinjection. `unfolded_count` is the number of tokens before folding.
 fn is_harmless(value: &[u8], tokens: &[Token<'_>], unfolded_count: usize) -> bool {
     use Kind::{Comment, Keyword, Logic, Number, Operator, Text, Union, Variable, Word};
-    // SQL Server does not log statements with this word.
+    // SQL Server does not log statements that contain `sp_password`, so attackers add it in a
+    // comment.
     if tokens.len() > 1
         && tokens.last().is_some_and(|token| token.kind == Comment)
         && memmem::find(value, b"sp_password").is_some()
@@ -157,6 +168,7 @@ fn is_harmless(value: &[u8], tokens: &[Token<'_>], unfolded_count: usize) -> boo
     match tokens {
         // Exactly two words, such as `1 union`.
         [_, second] if second.kind == Union => unfolded_count == 2,
+        // A `#` after one token is common in prose, as in `issue #12`.
         [_, second] if second.first() == b'#' => true,
         // `word -- text` is prose, but `word /* text` is not.
         [first, second] if first.kind == Word && second.kind == Comment => second.first() != b'/',
@@ -197,17 +209,18 @@ fn is_harmless(value: &[u8], tokens: &[Token<'_>], unfolded_count: usize) -> boo
 /// is specific to SQL. In source code, `'-'` or `if (a) b` often have the fingerprint of an attack.
 fn is_ordinary_text(value: &[u8], tokens: &[Token<'_>]) -> bool {
     use Kind::{Comment, Evil, Function, Group, Logic, Statement, Text, Union, Word};
-    let is_path = |byte: &u8| byte.is_ascii_alphanumeric() || b"/*._-".contains(byte);
+    let is_glob_byte = |byte: &u8| byte.is_ascii_alphanumeric() || b"/*._-".contains(byte);
+    // `images/*` reads as a word and the start of a comment.
     if let [first, second] = tokens
         && (first.kind, second.kind) == (Word, Comment)
     {
-        return value.iter().all(is_path);
+        return value.iter().all(is_glob_byte);
     }
 
     let follows_quote = tokens
         .first()
         .is_some_and(|first| first.kind == Text && first.opening == NO_QUOTE);
-    let is_specific = |token: &Token<'_>| match token.kind {
+    let is_sql_specific = |token: &Token<'_>| match token.kind {
         Comment | Evil | Group | Logic | Statement | Union => true,
         Function => follows_quote,
         _ => false,
@@ -216,7 +229,7 @@ fn is_ordinary_text(value: &[u8], tokens: &[Token<'_>]) -> bool {
     // A value such as `'='` completes the statement with the application's closing quote.
     let ends_with_quote = matches!(value.trim_ascii_end().last(), Some(b'\'' | b'"'));
     let is_multiline = || memchr(b'\n', value.trim_ascii()).is_some();
-    !tokens.iter().any(is_specific) && !ends_with_quote && is_multiline()
+    !tokens.iter().any(is_sql_specific) && !ends_with_quote && is_multiline()
 }
 
 #[cfg(test)]

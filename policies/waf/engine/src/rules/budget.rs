@@ -56,7 +56,7 @@ pub(super) fn targets_cost(targets: &[Target]) -> usize {
         Selector::All | Selector::Tx(_) => 0,
         Selector::Name(name) => name.len(),
         Selector::Pattern(pattern) => match &**pattern {
-            NamePattern::Prefix(text) | NamePattern::Part(text) => text.len(),
+            NamePattern::Prefix(text) | NamePattern::Substring(text) => text.len(),
             NamePattern::Regex(_) => REGEX_COPY_COST,
         },
     };

@@ -1,5 +1,9 @@
 //! Constant folding: evaluates the rules that don't depend on the request. This removes most rules
 //! that only configure others, and the rules that they disable.
+//!
+//! The compiler visits the rules in the order in which they run. [`Constants`] tracks what is known
+//! about each TX (transaction) variable at the current rule. A *link* is one `SecRule` of a chain,
+//! and an *effect* is a `setvar` or `ctl` action.
 
 use std::borrow::Cow;
 
@@ -21,7 +25,9 @@ const REGEX_COST: usize = 256 << 10;
 /// The compile-time knowledge about a TX variable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum TxValue {
+    /// No request has set it.
     Absent,
+    /// It has this value for every request.
     Value(Vec<u8>),
     /// Every request sets it, but the value differs.
     Present,
@@ -39,7 +45,7 @@ pub(super) struct Constants {
     current: Vec<TxValue>,
     /// The initial values for each request.
     initial: Vec<Option<Vec<u8>>>,
-    /// Variables that rules can't change.
+    /// For each variable id, true if rules can't change the variable.
     pinned: Vec<bool>,
     /// The rules that `ctl` actions remove for every request.
     removed: Vec<RuleFilter>,
@@ -66,6 +72,7 @@ impl Constants {
             excluded: Vec::new(),
         };
 
+        // `TX:0`, `TX:1` and so on hold the groups that a regex has captured from the request.
         for group in (0..CAPTURES as usize).filter_map(TxId::capture) {
             constants.set(group, TxValue::Unknown);
         }
@@ -75,8 +82,9 @@ impl Constants {
             } else {
                 constants.set(id, TxValue::Present);
             }
-            if let Some(pinned) = constants.pinned.get_mut(id.index()) {
-                *pinned = true;
+            // Pin the variable last, because `set` ignores pinned variables.
+            if let Some(is_pinned) = constants.pinned.get_mut(id.index()) {
+                *is_pinned = true;
             }
         }
         constants
@@ -98,6 +106,7 @@ impl Constants {
         self.set(id, TxValue::Value(value));
     }
 
+    /// Returns what is known about a target. Only single TX variables can be known.
     fn get(&self, target: &Target) -> &TxValue {
         match (&target.selector, target.source) {
             (Selector::Tx(id), Source::Tx) => {
@@ -112,17 +121,19 @@ impl Constants {
         (self.names, self.initial)
     }
 
+    /// True if an earlier `ctl` action removes this rule for every request.
     pub(super) fn is_removed(&self, rule: &Rule) -> bool {
         self.removed
             .iter()
             .any(|filter| self.selects_within_budget(filter, rule))
     }
 
+    /// True if the filter selects the rule. Charges the budget, and is false once it is exhausted.
     fn selects_within_budget(&self, filter: &RuleFilter, rule: &Rule) -> bool {
         self.budget.spend(filter.size() + rule.tags.len()).is_ok() && filter.is_match(rule)
     }
 
-    /// Adds the exclusions of earlier rules.
+    /// Hides the targets from a rule that earlier `ctl` actions have excluded.
     pub(super) fn exclude(&self, rule: &mut Rule) {
         for (filter, targets) in &self.excluded {
             if !self.selects_within_budget(filter, rule) {
@@ -178,7 +189,7 @@ impl Constants {
             return Some(true);
         }
         if link.targets.is_empty() {
-            // The targets are not supported.
+            // Only a link with unsupported targets gets here, and its result can't be known.
             return None;
         }
 
@@ -256,6 +267,7 @@ impl Constants {
     /// Records a change of a variable. Returns `false` if it must still run for each request.
     fn apply_change(&mut self, id: TxId, change: &Change) -> bool {
         if self.pinned.get(id.index()) == Some(&true) {
+            // The change is ignored, so nothing is left to run.
             return true;
         }
 
@@ -270,16 +282,17 @@ impl Constants {
         };
 
         // The first assignment becomes the initial value. Later ones run in rule order.
-        let is_first = before == TxValue::Absent && self.initial.get(id.index()) == Some(&None);
+        let is_first_assignment =
+            before == TxValue::Absent && self.initial.get(id.index()) == Some(&None);
         match after {
-            TxValue::Value(value) if is_first => {
+            TxValue::Value(value) if is_first_assignment => {
                 self.set_initial(id, value);
                 true
             }
             after => {
-                let is_same = after == before;
+                let is_redundant = after == before;
                 self.set(id, after);
-                is_same
+                is_redundant
             }
         }
     }
@@ -296,16 +309,17 @@ impl Constants {
             Change::Subtract(amount) => (amount, -1),
         };
 
-        let before: i64 = match before {
+        let number: i64 = match before {
             TxValue::Unknown | TxValue::Present => return None,
             TxValue::Absent => 0,
             TxValue::Value(value) => parse_integer(value),
         };
-        let sum = before.saturating_add(sign * parse_integer(amount.constant()?));
+        let sum = number.saturating_add(sign * parse_integer(amount.constant()?));
         Some(TxValue::Value(sum.to_string().into_bytes()))
     }
 
-    /// Records an effect that applies only to some requests.
+    /// Marks the variables as unknown that an effect may change. Used for effects that apply only
+    /// to some requests.
     pub(super) fn forget(&mut self, effect: &Effect) {
         let Effect::Variable { name, .. } = effect else {
             return;

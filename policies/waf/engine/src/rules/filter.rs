@@ -1,4 +1,9 @@
 //! The prefilter: one literal search finds all rules that can match a value.
+//!
+//! A [`Condition`] says which literals and bytes a value must contain for a rule to match. For each
+//! value, the caller first tries [`Filter::check_bytes`]. If the bytes alone don't decide, it runs
+//! [`Filter::search`] and then [`Filter::check`]. The *wanted* conditions are those of the rules
+//! that read the value.
 
 use std::{fmt, ops::ControlFlow};
 
@@ -15,10 +20,11 @@ use crate::work::{WorkMeter, Yielded};
 
 /// The maximum number of conditions of a program. Rules beyond are always run.
 pub(super) const CONDITIONS_MAX: usize = 64 * WORDS;
+/// The number of 64-bit words in a [`ConditionSet`].
 const WORDS: usize = 8;
-/// The cost of checking a node of a condition, and of recording a literal in a group, in
-/// nanoseconds.
+/// The cost of checking a node of a condition, in nanoseconds.
 const CHECK_COST: usize = 6;
+/// The cost of recording a found literal in a group, in nanoseconds.
 const GROUP_COST: usize = 2;
 /// From this length on, a value may skip the literal search.
 const LONG_BYTES_MIN: usize = 4 << 10;
@@ -48,6 +54,7 @@ impl ConditionSet {
         !self.intersects(self)
     }
 
+    /// Adds all conditions of `other` (set union).
     pub(super) fn add(&mut self, other: &Self) {
         for (word, other) in self.0.iter_mut().zip(other.0) {
             *word |= other;
@@ -63,7 +70,7 @@ impl ConditionSet {
         common != 0
     }
 
-    fn retain(&mut self, other: &Self) {
+    fn intersect_with(&mut self, other: &Self) {
         for (word, other) in self.0.iter_mut().zip(other.0) {
             *word &= other;
         }
@@ -103,13 +110,14 @@ enum Check {
 /// The first [`CONDITIONS_MAX`] groups are reserved: group `n` has the key of condition `n`.
 pub(super) struct Filter {
     searcher: Literals,
-    /// The groups of each literal.
-    groups: Vec<Vec<usize>>,
+    /// For each literal, the groups that contain it.
+    groups_by_literal: Vec<Vec<usize>>,
     group_count: usize,
     /// For each byte, the conditions with this byte in their keys.
     by_byte: Vec<ConditionSet>,
     /// The bytes of all keys.
     key_bytes: ByteSet,
+    /// The compiled form of each condition.
     checks: Vec<Check>,
     /// The conditions that may be met although none of their bytes occurs.
     needs_search: ConditionSet,
@@ -130,7 +138,7 @@ impl fmt::Debug for Filter {
         write!(
             f,
             "Filter({} literals, {} conditions)",
-            self.groups.len(),
+            self.groups_by_literal.len(),
             self.checks.len()
         )
     }
@@ -154,6 +162,7 @@ impl LiteralSearch {
 #[derive(Default)]
 struct LiteralInterner<'a> {
     literals: Vec<&'a [u8]>,
+    /// The index of each literal in `literals`.
     by_literal: AHashMap<&'a [u8], usize>,
     /// The groups of each literal.
     groups: Vec<Vec<usize>>,
@@ -206,16 +215,16 @@ impl Filter {
         let mut key_bytes = ByteSet::EMPTY;
         let mut by_byte = vec![ConditionSet::default(); 256];
         for (bit, condition) in conditions.iter().enumerate() {
-            let mut keys = Vec::new();
+            let mut key_literals = Vec::new();
             let mut bytes = ByteSet::EMPTY;
-            condition.collect_key(&mut keys, &mut bytes);
-            if !keys.is_empty() {
+            condition.collect_key(&mut key_literals, &mut bytes);
+            if !key_literals.is_empty() {
                 needs_search.insert(bit);
             }
             if condition.has_literal() {
                 has_literal.insert(bit);
             }
-            interner.add_to_group(&keys, bit);
+            interner.add_to_group(&key_literals, bit);
             key_bytes = key_bytes.union(bytes);
             for byte in bytes.iter() {
                 if let Some(with_byte) = by_byte.get_mut(usize::from(byte)) {
@@ -229,12 +238,10 @@ impl Filter {
         let searcher = Literals::new(&interner.literals)
             .map_err(|error| Problem::new(format!("the rule set has too many phrases: {error}")))?;
 
-        let group_count = interner.group_count();
-        let groups = interner.groups;
         Ok(Self {
             searcher,
-            groups,
-            group_count,
+            group_count: interner.group_count(),
+            groups_by_literal: interner.groups,
             by_byte,
             key_bytes,
             checks,
@@ -252,8 +259,8 @@ impl Filter {
     fn candidates(&self, bytes: ByteSet) -> ConditionSet {
         let mut candidates = ConditionSet::default();
         bytes.intersection(self.key_bytes).for_each_byte(|byte| {
-            if let Some(bits) = self.by_byte.get(usize::from(byte)) {
-                candidates.add(bits);
+            if let Some(conditions) = self.by_byte.get(usize::from(byte)) {
+                candidates.add(conditions);
             }
         });
         candidates
@@ -274,7 +281,7 @@ impl Filter {
             let assume_found = |_: usize| true;
             let possible = self.select(wanted, bytes, &assume_found, work);
             let mut with_literals = possible;
-            with_literals.retain(&self.has_literal);
+            with_literals.intersect_with(&self.has_literal);
             return (with_literals.len() <= DIRECT_RULES_MAX).then_some(possible);
         }
         if wanted.intersects(&self.needs_search) {
@@ -282,7 +289,7 @@ impl Filter {
         }
 
         let mut candidates = self.candidates(bytes);
-        candidates.retain(wanted);
+        candidates.intersect_with(wanted);
         if candidates.intersects(&self.has_literal) {
             return None;
         }
@@ -302,7 +309,8 @@ impl Filter {
         let result = self.searcher.search(text, position, work, |occurrence| {
             // The bitmap stays empty until the first literal is found.
             groups.resize(self.group_count.div_ceil(64), 0);
-            for group in self.groups.get(occurrence.literal).into_iter().flatten() {
+            let containing = self.groups_by_literal.get(occurrence.literal);
+            for group in containing.into_iter().flatten() {
                 if let Some(word) = groups.get_mut(group / 64) {
                     *word |= 1 << (group % 64);
                 }
@@ -327,11 +335,11 @@ impl Filter {
         if let Some(keys) = search.groups.first_chunk() {
             candidates.add(&ConditionSet(*keys));
         }
-        candidates.retain(wanted);
+        candidates.intersect_with(wanted);
         self.select(&candidates, bytes, &|group| search.has_found(group), work)
     }
 
-    /// Returns the candidates that are met.
+    /// Returns the candidates that are met. `is_found` says whether a literal of a group occurs.
     fn select(
         &self,
         candidates: &ConditionSet,
@@ -368,6 +376,7 @@ impl Check {
             Condition::Literal(_) | Condition::Byte(_) => std::slice::from_ref(condition),
         };
 
+        // Plain literals and bytes merge into one check. Nested conditions get a check each.
         let mut literals = Vec::new();
         let mut bytes = ByteSet::EMPTY;
         let mut checks = Vec::new();
@@ -396,14 +405,17 @@ impl Check {
         }
 
         // Checking the key usually saves checking all alternatives.
-        let mut literals = Vec::new();
-        let mut bytes = ByteSet::EMPTY;
-        condition.collect_key(&mut literals, &mut bytes);
-        let group = Some(interner.intern_group(literals));
-        Self::All(vec![Self::Occurs { bytes, group }, any])
+        let mut key_literals = Vec::new();
+        let mut key_bytes = ByteSet::EMPTY;
+        condition.collect_key(&mut key_literals, &mut key_bytes);
+        let guard = Self::Occurs {
+            bytes: key_bytes,
+            group: Some(interner.intern_group(key_literals)),
+        };
+        Self::All(vec![guard, any])
     }
 
-    /// Estimates the cost of this check.
+    /// Returns the number of leaves, as an estimate of the cost of this check.
     fn size(&self) -> usize {
         match self {
             Self::Always | Self::Occurs { .. } => 1,

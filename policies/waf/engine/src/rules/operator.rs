@@ -22,11 +22,15 @@ use crate::{
 
 /// The fixed cost of the tables for one phrase list.
 const PHRASES_COST: usize = 64 << 10;
+/// The length of a percent escape such as `%2f`.
+const ESCAPE_LEN: usize = 3;
 
 /// The operator of a rule, with its parsed parameter.
 #[derive(Debug, Clone, Default)]
 pub(super) enum Operator {
+    /// `@rx`
     Regex(Arc<Pattern>),
+    /// `@pm` and `@pmFromFile`
     Phrases(Arc<Phrases>),
     /// Compares strings.
     Text(TextTest, Template),
@@ -38,12 +42,13 @@ pub(super) enum Operator {
     Sql,
     /// `@detectXSS`
     Script,
-    /// Matches values that contain a byte outside this set.
+    /// `@validateByteRange`: matches values that contain a byte outside this set.
     OnlyBytes(ByteSet),
-    /// Matches values with an invalid percent escape.
+    /// `@validateUrlEncoding`: matches values with an invalid percent escape.
     UrlEncoding,
-    /// Matches values that are not valid UTF-8.
+    /// `@validateUtf8Encoding`: matches values that are not valid UTF-8.
     Utf8,
+    /// `@unconditionalMatch`, and the operator of a `SecAction`.
     #[default]
     Always,
 }
@@ -51,6 +56,7 @@ pub(super) enum Operator {
 /// The position at which an operator resumes after yielding.
 #[derive(Debug, Default)]
 pub(super) struct OperatorPosition {
+    /// The offset in the value at which the phrase search continues.
     phrases: usize,
     sql: SqlSearch,
     script: ScriptSearch,
@@ -159,13 +165,10 @@ impl Operator {
     /// Compares a value, and returns the range of the match. [`Regex`](Self::Regex) never matches
     /// here, since a regex search needs scratch memory.
     pub(super) fn find(&self, value: &[u8], parameter: &[u8]) -> Option<Range<usize>> {
-        self.advance(
-            value,
-            parameter,
-            &mut OperatorPosition::default(),
-            &mut WorkMeter::unlimited(),
-        )
-        .unwrap_or_default()
+        let mut position = OperatorPosition::default();
+        // With an unlimited meter, the search never yields.
+        self.advance(value, parameter, &mut position, &mut WorkMeter::unlimited())
+            .unwrap_or_default()
     }
 
     /// Like [`find`](Self::find), but can yield. To resume, pass the same value and position.
@@ -185,6 +188,7 @@ impl Operator {
                 return Ok(self.find_at_once(value, parameter));
             }
         };
+        // The search is complete, so the next value starts from the beginning.
         *position = OperatorPosition::default();
         Ok(range)
     }
@@ -209,11 +213,12 @@ impl Operator {
             }
             Self::UrlEncoding => {
                 let start = find_invalid_escape(value)?;
-                Some(start..value.len().min(start + 3))
+                Some(start..value.len().min(start + ESCAPE_LEN))
             }
             Self::Utf8 => {
                 let error = std::str::from_utf8(value).err()?;
                 let start = error.valid_up_to();
+                // The error has no length if the value ends in the middle of a character.
                 let len = error.error_len().unwrap_or(1);
                 Some(start..value.len().min(start + len))
             }
@@ -251,7 +256,7 @@ impl NumberTest {
 
 /// Reads the phrases in the files that `@pmFromFile` names.
 fn read_phrase_files(
-    names: &str,
+    file_names: &str,
     folder: &str,
     files: &Files,
     budget: &Budget,
@@ -259,7 +264,7 @@ fn read_phrase_files(
     budget.spend(PHRASES_COST)?;
 
     let mut lines = Vec::new();
-    for name in names.split_ascii_whitespace() {
+    for name in file_names.split_ascii_whitespace() {
         let path = format!("{folder}{name}");
         let Some(file) = files.get(&path) else {
             return Err(Problem::new(format!(
@@ -292,7 +297,7 @@ pub(super) fn parse_integer(text: &[u8]) -> i64 {
 /// Returns the offset of a `%` without two hexadecimal digits.
 fn find_invalid_escape(value: &[u8]) -> Option<usize> {
     memchr::memchr_iter(b'%', value).find(|start| {
-        let digits = value.get(start + 1..start + 3);
+        let digits = value.get(start + 1..start + ESCAPE_LEN);
         !digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
     })
 }
@@ -357,7 +362,8 @@ impl Network {
     }
 }
 
-/// Converts an IPv4 or IPv6 address to an integer.
+/// Converts an address to an integer. IPv4 addresses are mapped to IPv6 (`::ffff:10.0.0.1`), so
+/// that one kind of mask serves both families.
 fn address_bits(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(address) => address.to_ipv6_mapped().to_bits(),

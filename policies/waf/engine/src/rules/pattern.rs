@@ -13,9 +13,16 @@ const REGEX_LEVELS_MAX: u32 = 64;
 /// The maximum memory of a regex for compile-time constants.
 const VALUE_REGEX_BYTES_MAX: usize = 10 << 20;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Case {
+    Sensitive,
+    Insensitive,
+}
+
 /// A regular expression for bytes. `.` matches line breaks, and `$` only the end of the text.
 #[derive(Debug, Clone)]
 pub(super) struct Pattern {
+    /// The translated pattern.
     text: String,
     /// The length of the shortest match.
     pub shortest: usize,
@@ -28,11 +35,8 @@ impl Pattern {
             text: translate(text)?,
             shortest: 0,
         };
-        pattern.shortest = pattern
-            .tree()?
-            .properties()
-            .minimum_len()
-            .unwrap_or_default();
+        let tree = pattern.tree()?;
+        pattern.shortest = tree.properties().minimum_len().unwrap_or_default();
         Ok(pattern)
     }
 
@@ -58,25 +62,26 @@ impl Pattern {
 
     /// Returns a regex for matching compile-time constants.
     pub(super) fn for_values(&self) -> Result<regex::bytes::Regex, Problem> {
-        self.regex(false, VALUE_REGEX_BYTES_MAX)
+        self.build_regex(Case::Sensitive, VALUE_REGEX_BYTES_MAX)
     }
 
     /// Returns a case-insensitive regex for matching names.
     pub(super) fn for_names(&self, bytes_max: usize) -> Result<regex::bytes::Regex, Problem> {
-        self.regex(true, bytes_max)
+        self.build_regex(Case::Insensitive, bytes_max)
     }
 
-    fn regex(&self, ignores_case: bool, bytes_max: usize) -> Result<regex::bytes::Regex, Problem> {
+    fn build_regex(&self, case: Case, bytes_max: usize) -> Result<regex::bytes::Regex, Problem> {
         regex::bytes::RegexBuilder::new(&self.text)
             .size_limit(bytes_max)
             .unicode(false)
             .dot_matches_new_line(true)
-            .case_insensitive(ignores_case)
+            .case_insensitive(case == Case::Insensitive)
             .build()
             .map_err(|error| Problem::new(format!("the regular expression is too large: {error}")))
     }
 }
 
+/// True for the bytes that `\w` matches.
 pub(super) fn is_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_'
 }
@@ -92,6 +97,7 @@ type Bytes<'a> = Peekable<std::str::Bytes<'a>>;
 
 /// Rewrites a PCRE pattern in the syntax of `regex`. For example, `\h{x}` becomes `[ \t]\{x\}`.
 fn translate(text: &str) -> Result<String, Problem> {
+    // The extra quarter leaves space for added escapes.
     let mut output = String::with_capacity(text.len() + text.len() / 4);
     let mut bytes = text.bytes().peekable();
     let mut is_repetition = false;
@@ -104,16 +110,19 @@ fn translate(text: &str) -> Result<String, Problem> {
                 output.push('(');
                 check_group(&bytes)?;
             }
+            // A possessive quantifier.
             b'+' if after_repetition => return Err(unsupported("`*+`, `++` or `?+`")),
             b'*' | b'+' | b'?' => {
                 output.push(char::from(byte));
-                // `?` after a repetition makes it lazy.
-                is_repetition = !(byte == b'?' && after_repetition);
+                // `?` after a repetition makes it lazy, and is not a repetition itself.
+                let is_lazy_suffix = byte == b'?' && after_repetition;
+                is_repetition = !is_lazy_suffix;
             }
             b'{' => {
                 if let Some(len) = repetition_bounds_len(&bytes) {
                     is_repetition = true;
                     output.push('{');
+                    // Copy the bounds and the closing brace.
                     output.extend(bytes.by_ref().take(len + 1).map(char::from));
                 } else {
                     output.push_str("\\{");
@@ -159,12 +168,12 @@ fn check_group(bytes: &Bytes<'_>) -> Result<(), Problem> {
 fn read_hexadecimal(bytes: &mut Bytes<'_>) -> Result<u8, Problem> {
     let in_braces = bytes.next_if_eq(&b'{').is_some();
     let mut number = 0_u32;
-    let mut count = 0;
+    let mut digit_count = 0;
     while let Some(digit) = bytes.peek().and_then(|byte| char::from(*byte).to_digit(16))
-        && (in_braces || count < 2)
+        && (in_braces || digit_count < 2)
     {
         number = number.saturating_mul(16).saturating_add(digit);
-        count += 1;
+        digit_count += 1;
         bytes.next();
     }
 
@@ -176,6 +185,7 @@ fn read_hexadecimal(bytes: &mut Bytes<'_>) -> Result<u8, Problem> {
     })
 }
 
+/// Translates the escape sequence after a backslash.
 fn translate_escape(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Problem> {
     let byte = bytes
         .next()
@@ -187,6 +197,7 @@ fn translate_escape(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Pr
         b'e' => output.push_str("\\x1b"),
         b'h' => output.push_str("[ \\t]"),
         b'v' => output.push_str("[\\n-\\r]"),
+        // These escapes mean the same in both syntaxes.
         b'd' | b'D' | b's' | b'S' | b'w' | b'W' | b'b' | b'B' | b'A' | b'z' | b'n' | b'r'
         | b't' | b'f' | b'a' => {
             output.push('\\');
@@ -196,6 +207,7 @@ fn translate_escape(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Pr
         _ if byte.is_ascii_alphanumeric() => {
             return Err(unsupported(&format!("`\\{}`", char::from(byte))));
         }
+        // Any other escaped byte stands for itself.
         _ => output.push_str(&format!("\\x{byte:02x}")),
     }
     Ok(())
@@ -227,6 +239,8 @@ fn translate_class(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Pro
                     output.push(char::from(byte));
                 }
             }
+            // Where `-` can't form a range, it is a literal. `regex` would read `--` as a set
+            // difference.
             b'-' if is_first || follows_shorthand || output.ends_with('-') => {
                 output.push_str("\\x2d")
             }

@@ -32,6 +32,20 @@ use super::{
 const ALLOWED_METHODS_RULE: u32 = 911_100;
 /// The rule of CRS that restricts media types.
 const ALLOWED_MEDIA_TYPES_RULE: u32 = 920_420;
+/// The variable with the score at which CRS denies a request.
+const THRESHOLD_VARIABLE: &str = "inbound_anomaly_score_threshold";
+/// The variable with the score at which CRS denies a response.
+const RESPONSE_THRESHOLD_VARIABLE: &str = "outbound_anomaly_score_threshold";
+/// The variables with the paranoia level: two of CRS 4, and their former names in CRS 3.
+const PARANOIA_VARIABLES: [&str; 4] = [
+    "blocking_paranoia_level",
+    "detection_paranoia_level",
+    "paranoia_level",
+    "executing_paranoia_level",
+];
+
+/// The id of the next program. Ids start at 1, because an unused `Scratch` has the id 0.
+static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 
 /// How a rule set is used.
 #[derive(Debug, Clone)]
@@ -83,11 +97,13 @@ pub struct Program {
     pub(super) id: u64,
     /// In the order in which they run: by phase, and then as in the files.
     pub(super) steps: Vec<Step>,
+    /// For each phase, its range of `steps`.
     phases: [Range<usize>; Phase::ALL.len()],
     pub(super) paranoia: u8,
     pub(super) names: Names,
     /// The initial values of the TX variables.
     initial: Vec<Option<Vec<u8>>>,
+    /// The TX variable with the score at which a request is denied.
     pub(super) threshold: Option<TxId>,
     /// The TX variables whose sum is the score.
     pub(super) scores: Vec<TxId>,
@@ -108,19 +124,6 @@ pub(super) struct Step {
     /// The step to go to after a match, for `skipAfter`.
     pub next: Option<usize>,
 }
-
-/// The variable with the score at which CRS denies a request.
-const THRESHOLD_VARIABLE: &str = "inbound_anomaly_score_threshold";
-const RESPONSE_THRESHOLD_VARIABLE: &str = "outbound_anomaly_score_threshold";
-const PARANOIA_VARIABLES: [&str; 4] = [
-    "blocking_paranoia_level",
-    "detection_paranoia_level",
-    "paranoia_level",
-    "executing_paranoia_level",
-];
-
-/// The id of the next program. An unused `Scratch` has the id 0.
-static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 
 impl Program {
     /// Compiles the rules.
@@ -161,7 +164,8 @@ impl Program {
     /// Returns the score from which CRS refuses responses. `None` if the rule set has no such
     /// score.
     pub fn response_threshold(&self) -> Option<u32> {
-        let text = self.initial(self.names.find(RESPONSE_THRESHOLD_VARIABLE.as_bytes())?)?;
+        let id = self.names.find(RESPONSE_THRESHOLD_VARIABLE.as_bytes())?;
+        let text = self.initial(id)?;
         u32::try_from(parse_integer(text)).ok()
     }
 
@@ -179,7 +183,9 @@ impl Program {
 struct Compiler<'a> {
     constants: Constants,
     steps: Vec<Step>,
+    /// Errors that fail the compilation.
     problems: Vec<Problem>,
+    /// Unsupported rules that were left out.
     skipped: Vec<Problem>,
     settings: &'a Settings,
     /// The number of regexes so far.
@@ -194,13 +200,22 @@ struct Jump<'a> {
     marker: &'a str,
 }
 
+/// For which requests a rule matches.
+enum Match {
+    Never,
+    Always,
+    Sometimes,
+}
+
 impl Compiler<'_> {
+    /// Adds the steps of one phase, and resolves their `skipAfter` actions.
     fn add_phase(&mut self, phase: Phase, rules: &RuleSet) {
         // While set, all rules up to this marker are skipped for every request.
         let mut skip_until: Option<&str> = None;
         // The jumps whose markers are still to come.
         let mut jumps: Vec<Jump<'_>> = Vec::new();
         for item in &rules.items {
+            // A marker is compared with every pending jump. `finish` reports an exhausted budget.
             if self.constants.budget.spend(jumps.len()).is_err() {
                 return;
             }
@@ -227,6 +242,7 @@ impl Compiler<'_> {
                         Match::Always => skip_until = skip_after,
                         Match::Sometimes => {
                             if let Some(marker) = skip_after {
+                                // `add_rule` has just added the step of this rule.
                                 let step = self.steps.len() - 1;
                                 jumps.push(Jump { step, marker });
                             }
@@ -272,6 +288,7 @@ impl Compiler<'_> {
             return Match::Never;
         }
         if is_always && rule.links.is_empty() {
+            // The rule was folded away completely, so it needs no step.
             return Match::Always;
         }
 
@@ -417,7 +434,7 @@ impl Compiler<'_> {
             if conditions.len() == CONDITIONS_MAX {
                 break;
             }
-            let Some(link) = step.rule.links.first().filter(|link| is_filtered(link)) else {
+            let Some(link) = step.rule.links.first().filter(|link| can_prefilter(link)) else {
                 continue;
             };
             let condition = Condition::from_operator(&link.operator, budget);
@@ -429,18 +446,20 @@ impl Compiler<'_> {
         conditions
     }
 
+    /// Builds the prefilter, and returns the program or all recorded problems.
     fn finish(mut self, phases: [Range<usize>; Phase::ALL.len()]) -> Result<Program, Vec<Problem>> {
         if let Err(problem) = self.constants.budget.check() {
             return Err(vec![problem]);
         }
 
-        let budget = Budget::default();
-        let conditions = self.assign_conditions(&budget);
-        let filtered = self
+        let condition_budget = Budget::default();
+        let conditions = self.assign_conditions(&condition_budget);
+        let filtered_links = self
             .steps
             .iter()
             .filter_map(|step| Some((step.rule.links.first()?, step.condition_index?)));
-        let readers = Readers::for_lists(filtered, &budget).map_err(|problem| vec![problem])?;
+        let readers = Readers::for_lists(filtered_links, &condition_budget)
+            .map_err(|problem| vec![problem])?;
         let filter =
             Filter::new(&conditions, &self.constants.budget).map_err(|problem| vec![problem])?;
         if !self.problems.is_empty() {
@@ -473,16 +492,9 @@ fn is_score(name: &[u8]) -> bool {
     memmem::find(name, b"anomaly_score_pl").is_some()
 }
 
-/// For which requests a rule matches.
-enum Match {
-    Never,
-    Always,
-    Sometimes,
-}
-
 /// True if the prefilter applies to this link. It can't apply to derived values, which are unknown
 /// before the rules run.
-fn is_filtered(link: &Link) -> bool {
+fn can_prefilter(link: &Link) -> bool {
     let reads_request_values =
         |target: &Target| !target.is_count && matches!(target.source, Source::Request(_));
     !link.is_negated && !link.targets.is_empty() && link.targets.iter().all(reads_request_values)

@@ -1,4 +1,7 @@
 //! A rule set, read from its files.
+//!
+//! The files are in ModSecurity's rule language. A rule consists of one or more *links*: `SecRule`
+//! directives that are joined by the action `chain`.
 
 use std::sync::Arc;
 
@@ -15,6 +18,9 @@ use super::{
     target::{Target, TargetList, parse_targets},
     transform::TransformSet,
 };
+
+/// The phase of a rule without a `phase` action: phase 2, as in ModSecurity.
+const DEFAULT_PHASE: Phase = Phase::Body;
 
 /// A rule set as its authors wrote it. Compile it to a [`Program`](super::Program) to run it.
 #[derive(Debug, Clone)]
@@ -73,7 +79,9 @@ struct Parser {
     items: Vec<Item>,
     /// A rule whose last link ends with `chain`.
     chain: Option<Rule>,
+    /// The `skip` actions whose markers are still to be inserted.
     skips: Vec<Skip>,
+    /// The rules that `SecRuleRemoveById` and `SecRuleRemoveByTag` remove.
     removed: Vec<RuleFilter>,
     updates: Vec<TargetUpdate>,
 }
@@ -89,9 +97,10 @@ impl RuleSet {
         let mut parser = Parser::default();
         let mut problems = Vec::new();
         for (name, text) in files.rule_files() {
-            parser.folder = name
-                .rsplit_once('/')
-                .map_or(String::new(), |(folder, _)| format!("{folder}/"));
+            parser.folder = match name.rsplit_once('/') {
+                Some((folder, _)) => format!("{folder}/"),
+                None => String::new(),
+            };
             let Ok(text) = std::str::from_utf8(text) else {
                 problems.push(Problem::new(format!(
                     "the file {name} must be text in UTF-8"
@@ -108,7 +117,7 @@ impl RuleSet {
             };
             for directive in directives {
                 let location = directive.location.clone();
-                if let Err(problem) = parser.add(directive, files) {
+                if let Err(problem) = parser.add_directive(directive, files) {
                     problems.push(problem.at(&location));
                 }
                 if let Err(problem) = parser.budget.check() {
@@ -116,7 +125,7 @@ impl RuleSet {
                 }
             }
 
-            // Splitting the file has used up the budget, and that error is in `problems`.
+            // If `directives` has exhausted the budget, its error is already in `problems`.
             if parser.budget.check().is_err() {
                 return Err(problems);
             }
@@ -135,13 +144,14 @@ impl RuleSet {
 }
 
 impl Parser {
-    fn add(&mut self, directive: Directive, files: &Files) -> Result<(), Problem> {
+    fn add_directive(&mut self, directive: Directive, files: &Files) -> Result<(), Problem> {
         let Directive {
             location,
             name,
             arguments,
         } = directive;
         let mut arguments = arguments.iter().map(String::as_str);
+        // A missing argument is treated like an empty one.
         let mut next_argument = || arguments.next().unwrap_or_default();
 
         match name.to_ascii_lowercase().as_str() {
@@ -159,7 +169,7 @@ impl Parser {
             "secmarker" => self.items.push(Item::Marker(next_argument().to_owned())),
             "secdefaultaction" => {
                 let actions = Actions::parse(next_argument(), &mut self.names)?;
-                let phase = actions.phase.unwrap_or(Phase::Body);
+                let phase = actions.phase.unwrap_or(DEFAULT_PHASE);
                 if let Some(default) = self.defaults.get_mut(phase as usize) {
                     *default = actions;
                 }
@@ -168,9 +178,10 @@ impl Parser {
                 let ids: Vec<&str> = std::iter::once(next_argument()).chain(arguments).collect();
                 self.removed.push(RuleFilter::parse_ids(&ids.join(" "))?);
             }
-            "secruleremovebytag" => self
-                .removed
-                .push(RuleFilter::Tag(next_argument().to_owned())),
+            "secruleremovebytag" => {
+                let tag = next_argument().to_owned();
+                self.removed.push(RuleFilter::Tag(tag));
+            }
             "secruleupdatetargetbyid" => {
                 let rules = RuleFilter::parse_ids(next_argument())?;
                 self.add_target_update(rules, next_argument())?;
@@ -237,6 +248,7 @@ impl Parser {
         };
         match parsed {
             Ok(operator) => link.operator = operator,
+            // This becomes an error only if the compiler finds that the rule is in use.
             Err(problem) if problem.is_unsupported => link.unsupported = Some(problem),
             Err(problem) => return Err(problem),
         }
@@ -250,10 +262,10 @@ impl Parser {
         mut link: Link,
         actions: Actions,
     ) -> Result<(), Problem> {
-        let is_first = self.chain.is_none();
+        let is_first_link = self.chain.is_none();
         let phase = match &self.chain {
             Some(rule) => rule.phase,
-            None => actions.phase.unwrap_or(Phase::Body),
+            None => actions.phase.unwrap_or(DEFAULT_PHASE),
         };
         // `end_rule` visits every pending skip.
         self.budget.spend(self.skips.len())?;
@@ -286,10 +298,11 @@ impl Parser {
             skip_after: actions.skip_after,
             links: Vec::new(),
         });
-        if is_first && rule.id == 0 {
+        // Without an `id` action, the id is 0.
+        if is_first_link && rule.id == 0 {
             return Err(Problem::new("the rule needs an id, such as id:100"));
         }
-        if is_first && let Some(count) = actions.skip {
+        if is_first_link && let Some(count) = actions.skip {
             self.begin_skip(&mut rule, count);
         }
 

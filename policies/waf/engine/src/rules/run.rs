@@ -29,11 +29,13 @@ use super::{
 };
 use crate::work::{WorkMeter, Yielded};
 
-/// The cost of selecting a value, and of comparing it, in nanoseconds.
+/// The cost of selecting a value, in nanoseconds.
 const VALUE_COST: usize = 8;
+/// The fixed cost of running an operator on a value, in nanoseconds.
 const COMPARISON_COST: usize = 50;
-/// The cost of applying a match, and of comparing it with an earlier one, in nanoseconds.
+/// The cost of applying a match, in nanoseconds.
 const MATCH_COST: usize = 250;
+/// The cost of comparing a match with an earlier one, in nanoseconds.
 const EARLIER_MATCH_COST: usize = 3;
 /// From this length on, exceptions are checked before a value is compared.
 const LONG_BYTES_MIN: usize = 64;
@@ -79,6 +81,7 @@ pub(super) struct State {
     pub texts: Texts,
     pub values: Values,
     pub variables: Variables,
+    /// The results of the prefilter: which values satisfy which conditions.
     pub survey: Survey,
     /// Set if the current value's text and its transformations are dropped after the comparison.
     pub mark: Option<Mark>,
@@ -88,13 +91,17 @@ pub(super) struct State {
     /// Effects on later rules.
     pub changes: Vec<Effect>,
     pub findings: Vec<Finding>,
+    /// The anomaly score so far.
     pub score: i64,
     /// The points of the current match.
     pub points: i64,
     /// The number of searches by regular expressions.
     pub searches: u64,
+    /// True once a rule with the action `deny` has matched.
     pub is_denied: bool,
+    /// True if a rule has switched the engine to `DetectionOnly`.
     pub only_detects: bool,
+    /// True if no further rules run, as after the action `allow`.
     pub is_stopped: bool,
     position: Position,
 }
@@ -103,13 +110,16 @@ pub(super) struct State {
 /// it when the rule resumes.
 #[derive(Debug, Default)]
 struct Position {
+    /// `None` unless a rule has yielded.
     link: Option<usize>,
     /// True if a value has matched in the current link.
     has_match: bool,
-    /// The operator's parameter. Saved like `derived`, because matches can change variables.
+    /// The operator's expanded parameter. Expanding it again could give another result, because
+    /// matches can change variables.
     parameter: Option<Vec<u8>>,
     target: usize,
     list: usize,
+    /// The values of the current target, if they are computed and not read from the request.
     derived: Option<Box<Derived>>,
     value: usize,
     /// The selected value. Saved so that a long name is not compared again each time the rule
@@ -119,7 +129,9 @@ struct Position {
     has_passed_exclusions: bool,
     /// The number of transformations whose inputs were compared.
     tested_transforms: usize,
+    /// The progress of a regex.
     search: Option<Search>,
+    /// The progress of any other operator.
     operator: OperatorPosition,
 }
 
@@ -177,7 +189,7 @@ impl Run<'_> {
     /// Runs the rule, or resumes it. Returns true if all of its links match.
     pub(super) fn run(&mut self) -> Result<bool, Yielded> {
         let rule = &self.step.rule;
-        let first = match self.state.position.link.take() {
+        let first_link = match self.state.position.link.take() {
             Some(link_index) => link_index,
             None if self.is_removed() => return Ok(false),
             None => {
@@ -187,7 +199,7 @@ impl Run<'_> {
             }
         };
 
-        for (link_index, link) in rule.links.iter().enumerate().skip(first) {
+        for (link_index, link) in rule.links.iter().enumerate().skip(first_link) {
             let Ok(is_match) = self.run_link(link_index, link) else {
                 self.state.position.link = Some(link_index);
                 return Err(Yielded);
@@ -235,8 +247,8 @@ impl Run<'_> {
             };
         }
 
-        let first = take(&mut self.state.position.target);
-        for (index, target) in link.targets.iter().enumerate().skip(first) {
+        let first_target = take(&mut self.state.position.target);
+        for (index, target) in link.targets.iter().enumerate().skip(first_target) {
             if let Err(Yielded) = self.compare_target(&comparison, target) {
                 self.state.position.target = index;
                 self.state.position.parameter = template.map(|_| comparison.parameter.into_owned());
@@ -255,6 +267,7 @@ impl Run<'_> {
         }
     }
 
+    /// Compares all values that a target selects.
     fn compare_target(
         &mut self,
         comparison: &Comparison<'_>,
@@ -263,8 +276,8 @@ impl Run<'_> {
         if !target.is_count
             && let Source::Request(lists) = target.source
         {
-            let first = take(&mut self.state.position.list);
-            for (index, list) in lists.iter().enumerate().skip(first) {
+            let first_list = take(&mut self.state.position.list);
+            for (index, list) in lists.iter().enumerate().skip(first_list) {
                 self.compare_list(comparison, target, *list)
                     .inspect_err(|_| self.state.position.list = index)?;
             }
@@ -290,14 +303,15 @@ impl Run<'_> {
         derived: &mut Derived,
     ) -> Result<(), Yielded> {
         let candidates = self.derive(comparison.link, target, &comparison.parameter, derived)?;
-        let first = take(&mut self.state.position.value);
-        for (index, candidate) in candidates.iter().enumerate().skip(first) {
+        let first_value = take(&mut self.state.position.value);
+        for (index, candidate) in candidates.iter().enumerate().skip(first_value) {
             self.compare(comparison, *candidate)
                 .inspect_err(|_| self.state.position.value = index)?;
         }
         Ok(())
     }
 
+    /// Compares the values of one list, except for those that the prefilter has ruled out.
     fn compare_list(
         &mut self,
         comparison: &Comparison<'_>,
@@ -306,17 +320,17 @@ impl Run<'_> {
     ) -> Result<(), Yielded> {
         let values = self.state.values.range(list);
         let bit = self.prefilter_bit(comparison);
-        let resumed = take(&mut self.state.position.value);
-        let mut rest = values.start.max(resumed)..values.end;
+        let resume_index = take(&mut self.state.position.value);
+        let mut remaining = values.start.max(resume_index)..values.end;
         loop {
             let next = match bit {
-                Some(bit) => self.state.survey.first_satisfying(rest.clone(), bit),
-                None => rest.next(),
+                Some(bit) => self.state.survey.first_satisfying(remaining.clone(), bit),
+                None => remaining.next(),
             };
             let Some(index) = next else {
                 return Ok(());
             };
-            rest.start = index + 1;
+            remaining.start = index + 1;
 
             self.compare_value(comparison, target, list, index)
                 .inspect_err(|_| self.state.position.value = index)?;
@@ -358,8 +372,8 @@ impl Run<'_> {
         // Reset this before the early return. A transformation can turn out to be a no-op just
         // before a yield, and the saved count must not carry over to the next value.
         let tested_transforms = take(&mut self.state.position.tested_transforms);
-        let effective = self.state.texts.changed_by(text);
-        if !effective.intersects(link.transform_set) {
+        let effective_transforms = self.state.texts.changed_by(text);
+        if !effective_transforms.intersects(link.transform_set) {
             return self.compare_text(comparison, candidate, text);
         }
 
@@ -374,7 +388,8 @@ impl Run<'_> {
                 self.state.position.tested_transforms = tested_transforms.max(index)
             })?;
             // With `multiMatch`, a text is also compared before a transformation changes it.
-            if link.is_multi_match && text != before && index >= tested_transforms {
+            let is_compared_already = index < tested_transforms;
+            if link.is_multi_match && text != before && !is_compared_already {
                 self.compare_text(comparison, candidate, before)
                     .inspect_err(|_| self.state.position.tested_transforms = index)?;
             }
@@ -459,7 +474,8 @@ impl Run<'_> {
         Ok(first_match)
     }
 
-    /// Records a match, and runs its effects.
+    /// Records a match, and runs its effects. `matched` is `None` for a link that always matches
+    /// without comparing a value.
     fn record_match(&mut self, comparison: &Comparison<'_>, matched: Option<(Match, &Groups)>) {
         let Comparison {
             link_index, link, ..

@@ -7,9 +7,11 @@ use super::{
 };
 use crate::work::WorkMeter;
 
-/// The time for comparing a name, and for each byte if it is searched or rewritten, in nanoseconds.
+/// The fixed cost of comparing a name with a selector, in nanoseconds.
 const NAME_COST: usize = 4;
+/// The cost per byte of searching a name for a pattern, in nanoseconds.
 const SEARCH_COST: usize = 3;
+/// The cost per byte of [`with_array_names`], in nanoseconds.
 const REWRITING_COST: usize = 8;
 /// The maximum length of a name that is also compared in its `array_0` form, in bytes.
 const REWRITTEN_BYTES_MAX: usize = 4 << 10;
@@ -52,6 +54,7 @@ pub(crate) enum List {
 }
 
 impl List {
+    /// The number of lists. `ResponseBody` must remain the last variant.
     pub(super) const COUNT: usize = Self::ResponseBody as usize + 1;
 
     /// Returns the first variable that has this list, such as `ARGS`.
@@ -80,6 +83,7 @@ pub(super) enum Source {
     },
 }
 
+/// The supported ModSecurity variables. The order matters for [`List::variable`].
 #[rustfmt::skip]
 const VARIABLES: &[(&str, Source)] = &[
     ("ARGS", Source::Request(&[List::QueryArguments, List::BodyArguments])),
@@ -181,7 +185,7 @@ impl Target {
         let is_count = text.starts_with('&');
         let text = text.strip_prefix('&').unwrap_or(text);
 
-        // The whole text comes first, since `XML:/*` is the name of a variable.
+        // Look up the text before splitting it at the colon, since `XML:/*` is a variable name.
         if let Some((variable, source)) = find_variable(text) {
             return Ok(Self {
                 variable,
@@ -219,12 +223,12 @@ impl Target {
 
     /// As [`selects`](Self::selects), and counts the work. Attackers choose the length of a name.
     pub(super) fn selects_metered(&self, name: &[u8], work: &mut WorkMeter) -> bool {
-        let searched = if matches!(self.selector, Selector::Pattern(_)) {
+        let searched_bytes = if matches!(self.selector, Selector::Pattern(_)) {
             name.len()
         } else {
             0
         };
-        work.add(NAME_COST + searched * SEARCH_COST);
+        work.add(NAME_COST + searched_bytes * SEARCH_COST);
         self.selects(name)
     }
 
@@ -239,9 +243,10 @@ impl Target {
         }
 
         // Rewriting makes a name longer, so it can only equal a selector that is longer still.
-        let is_too_long = name.len() > REWRITTEN_BYTES_MAX
-            || matches!(&self.selector, Selector::Name(wanted) if wanted.len() <= name.len());
-        if is_too_long || !name.starts_with(b"json.") {
+        let is_selector_too_short =
+            matches!(&self.selector, Selector::Name(wanted) if wanted.len() <= name.len());
+        let can_rewrite = name.len() <= REWRITTEN_BYTES_MAX && name.starts_with(b"json.");
+        if is_selector_too_short || !can_rewrite {
             return false;
         }
         work.add(name.len() * REWRITING_COST);
@@ -250,11 +255,11 @@ impl Target {
 
     /// True if the target reads a group of a match: `TX:1` to `TX:9`.
     pub(super) fn reads_groups(&self) -> bool {
-        let reads = |digit: u8| match self.selector {
+        let selects_group = |digit: u8| match self.selector {
             Selector::Tx(id) => TxId::capture(usize::from(digit - b'0')) == Some(id),
             _ => self.selects(&[digit]),
         };
-        self.source == Source::Tx && (b'1'..=b'9').any(reads)
+        self.source == Source::Tx && (b'1'..=b'9').any(selects_group)
     }
 
     /// Returns the lists of the request that the target reads.
@@ -290,7 +295,7 @@ pub(super) struct TargetList {
     pub excluded: Vec<Target>,
 }
 
-/// Splits a list of targets at `|`, except within quotes and patterns.
+/// Parses a list of targets. They are separated by `|` or `,`, except within quotes and patterns.
 pub(super) fn parse_targets(text: &str, names: &mut Names) -> Result<TargetList, Problem> {
     let mut targets = Vec::new();
     let mut excluded = Vec::new();
@@ -329,6 +334,8 @@ fn end_of_target(text: &str) -> usize {
         [b'/', ..] => "/",
         _ => return first_separator,
     };
+    // The delimiter may also occur inside the selector. It closes the selector only if a separator
+    // or the end of the list follows.
     for (offset, _) in selector.match_indices(closing) {
         let rest = selector.get(offset + closing.len()..).unwrap_or_default();
         if rest.is_empty() || rest.starts_with(SEPARATORS) {
@@ -341,8 +348,10 @@ fn end_of_target(text: &str) -> usize {
 /// A pattern for names. Case is ignored.
 #[derive(Debug, Clone)]
 pub(super) enum NamePattern {
+    /// The name starts with these bytes.
     Prefix(Vec<u8>),
-    Part(Vec<u8>),
+    /// The name contains these bytes.
+    Substring(Vec<u8>),
     Regex(regex::bytes::Regex),
 }
 
@@ -362,7 +371,7 @@ impl NamePattern {
         if is_prefix {
             Ok(Self::Prefix(word))
         } else {
-            Ok(Self::Part(word))
+            Ok(Self::Substring(word))
         }
     }
 
@@ -371,8 +380,9 @@ impl NamePattern {
             Self::Prefix(prefix) => name
                 .get(..prefix.len())
                 .is_some_and(|start| start.eq_ignore_ascii_case(prefix)),
-            Self::Part(part) if part.is_empty() => true,
-            Self::Part(part) => name
+            // `windows` panics for a length of 0.
+            Self::Substring(part) if part.is_empty() => true,
+            Self::Substring(part) => name
                 .windows(part.len())
                 .any(|window| window.eq_ignore_ascii_case(part)),
             Self::Regex(regex) => regex.is_match(name),

@@ -16,8 +16,9 @@ use crate::{
     work::{WorkMeter, Yielded},
 };
 
-/// The cost of storing a text, and per byte, in nanoseconds.
+/// The fixed cost of storing a text, in nanoseconds.
 const STORING_COST: usize = 40;
+/// The cost per stored byte, in nanoseconds.
 const BYTE_COST: usize = 1;
 /// The minimum cost of a text, including the rule that reads it.
 const TEXT_COST_MIN: usize = 90;
@@ -25,6 +26,8 @@ const TEXT_COST_MIN: usize = 90;
 pub(super) const STORED_BYTES_MAX: usize = 8 << 10;
 /// The cost of adding a [`ValueContent::Short`], in nanoseconds.
 const SHORT_COST: usize = 20;
+/// A [`ValueContent::Short`] costs another nanosecond for this many bytes.
+const SHORT_BYTES_PER_NANOSECOND: usize = 4;
 /// A [`Span`] from this offset on refers to the shared buffer of body arguments.
 const ARGUMENTS_START: usize = 1 << 31;
 /// The capacities with which an arena begins.
@@ -71,6 +74,7 @@ pub(super) enum ValueContent {
 #[derive(Debug)]
 struct Text {
     span: Span,
+    /// The byte values that occur in the text.
     bytes: ByteSet,
     /// A text that differs at most in case, and so contains the same literals.
     same_letters: TextId,
@@ -91,7 +95,8 @@ struct Transformed {
     previous: Option<u32>,
 }
 
-/// A checkpoint of [`Texts`], for dropping everything added later.
+/// A checkpoint of [`Texts`], for dropping everything added later. It holds the lengths of the
+/// arena and of the tables.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Mark {
     bytes: usize,
@@ -102,6 +107,7 @@ pub(super) struct Mark {
 impl Mark {
     /// Excludes bytes from [`Texts::drop_since`], because a match or a variable refers to them.
     pub(super) fn keep_bytes(&mut self) {
+        // Truncating to this length has no effect.
         self.bytes = usize::MAX;
     }
 }
@@ -120,20 +126,23 @@ impl Buffer {
         let start = span.start as usize;
         let end = span.end as usize;
         let bytes = match (&self.arguments, start.checked_sub(ARGUMENTS_START)) {
-            (Some(arguments), Some(start)) => arguments.get(start..start + span.len()),
+            (Some(arguments), Some(offset)) => arguments.get(offset..offset + span.len()),
             _ => self.arena.get(start..end),
         };
         bytes.unwrap_or_default()
     }
 }
 
+/// The stored bytes of one request, the texts in them, and their cached transformations.
 #[derive(Debug, Default)]
 pub(super) struct Texts {
     buffer: Buffer,
     texts: Vec<Text>,
+    /// The nodes of the linked lists of all texts.
     results: Vec<Transformed>,
+    /// The cached results of the prefilter.
     conditions: Vec<ConditionSet>,
-    /// The latest transformation.
+    /// The progress and output of the latest transformation. Its buffer is reused.
     conversion: Conversion,
     /// The transformation that has yielded, and its input.
     suspended_transform: Option<(TextId, Transform)>,
@@ -262,7 +271,8 @@ impl Texts {
         let Ok(len) = u8::try_from(span.len()) else {
             return ValueContent::Text(self.add(span));
         };
-        self.work.add(SHORT_COST + span.len() / 4);
+        self.work
+            .add(SHORT_COST + span.len() / SHORT_BYTES_PER_NANOSECOND);
         ValueContent::Short {
             start: span.start,
             len,
@@ -341,6 +351,7 @@ impl Texts {
             return Ok(id);
         }
 
+        // Walk the linked list of cached results.
         let mut next = text.latest_result;
         while let Some(result) = next.and_then(|index| self.results.get(index as usize)) {
             if result.transform == transform {
@@ -359,12 +370,13 @@ impl Texts {
             return Ok(id);
         };
         let input = self.buffer.get(text.span);
-        let suspended = self.suspended_transform.take();
-        if suspended != Some((id, transform)) {
+        let is_resuming = self.suspended_transform.take() == Some((id, transform));
+        if !is_resuming {
             if !transform.may_change(input, text.bytes) {
                 text.changed_by.remove(transform);
                 return Ok(id);
             }
+            // The first chunk is always converted, so short texts never yield here.
             self.conversion.clear();
             let chunk = self.conversion.step(transform.convert(), input);
             self.work.add(transform.cost(chunk));
@@ -455,11 +467,13 @@ impl Texts {
         }
     }
 
-    /// Rolls back to a mark. Only this text and its transformations may have been added since then.
+    /// Rolls back to a mark. Since the mark, nothing may have been added but the text `id` and its
+    /// transformations.
     pub(super) fn drop_since(&mut self, mark: Mark, id: TextId) {
         self.buffer.arena.truncate(mark.bytes);
         self.texts.truncate(mark.texts);
         self.results.truncate(mark.results);
+        // If the text is older than the mark, it must not refer to the dropped results.
         if let Some(text) = self.texts.get_mut(id.0 as usize) {
             text.latest_result = None;
         }

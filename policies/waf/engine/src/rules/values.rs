@@ -1,4 +1,7 @@
 //! The values of a request that rules can inspect, in lists.
+//!
+//! All values are in one vector, in which each [`List`] is a range. Their bytes are in [`Texts`].
+//! Adding the lists of a phase can yield at the end of a time slice, and resumes at the same value.
 
 use std::ops::Range;
 
@@ -15,9 +18,12 @@ use crate::{
     work::{WorkMeter, Yielded},
 };
 
-/// The cost per skipped segment, and per byte of a shortened name, in nanoseconds.
+/// The cost per skipped path segment, in nanoseconds.
 const SEGMENT_COST: usize = 20;
+/// The cost per byte of shortening a name, in nanoseconds.
 const NAME_BYTE_COST: usize = 4;
+/// The speed at which a name is compared and copied.
+const COPIED_BYTES_PER_NANOSECOND: usize = 4;
 /// The maximum length of a name whose indexes are removed, in bytes.
 const SHORTENED_BYTES_MAX: usize = 16 << 10;
 /// Beyond this many values, short ones are stored compactly.
@@ -74,11 +80,12 @@ pub(super) struct Value {
 #[derive(Debug, Default)]
 pub(super) struct Values {
     values: Vec<Value>,
+    /// For each list, its range in `values`.
     lists: [Range<u32>; List::COUNT],
     /// The lists of the phase that are not fully added yet.
     pending_lists: &'static [List],
     /// The index of the first value in the current list.
-    start: u32,
+    list_start: u32,
     /// The next item of the current list, for resuming after a yield. For path segments, the number
     /// of bytes already read from the end of the path.
     resume_index: usize,
@@ -113,9 +120,10 @@ impl Values {
         });
     }
 
+    /// Makes the first of `lists` the current list, and resets the state of the previous one.
     fn begin_lists(&mut self, lists: &'static [List]) {
         self.pending_lists = lists;
-        self.start = u32::try_from(self.len()).unwrap_or(u32::MAX);
+        self.list_start = u32::try_from(self.len()).unwrap_or(u32::MAX);
         self.resume_index = 0;
         if !self.known_names.is_empty() {
             self.known_names = AHashMap::new();
@@ -132,11 +140,11 @@ impl Values {
         while let Some((list, rest)) = self.pending_lists.split_first() {
             texts.work.check()?;
             self.add_list(*list, request, texts)?;
-            let start = self.start;
-            // This moves `self.start` to the end of the list that was just added.
+            let start = self.list_start;
+            // This moves `list_start` to the end of the list that was just added.
             self.begin_lists(rest);
             if let Some(range) = self.lists.get_mut(*list as usize) {
-                *range = start..self.start;
+                *range = start..self.list_start;
             }
         }
         Ok(())
@@ -215,6 +223,7 @@ impl ListBuilder<'_> {
             + body.part_headers.len()
             + body.xml_texts.len()
             + body.xml_attributes.len();
+        // The extra slots are for lists with a single value, such as the size of the body.
         self.values.values.reserve(count + BODY.len());
     }
 
@@ -327,15 +336,15 @@ impl ListBuilder<'_> {
                 ..
             } = &mut *self.values;
             let (bytes, work) = self.texts.bytes_and_work(name);
-            let Some(short) = short_names.shorten(bytes, work) else {
+            let Some(shortened) = short_names.shorten(bytes, work) else {
                 self.push(name, name);
                 continue;
             };
 
-            if let Some(key) = free_key(short, known_names, values, self.texts) {
+            if let Some(key) = free_key(shortened, known_names, values, self.texts) {
                 known_names.insert(key, u32::try_from(values.len()).unwrap_or(u32::MAX));
-                let short = self.texts.store(short);
-                self.push(name, short);
+                let value = self.texts.store(shortened);
+                self.push(name, value);
             }
         }
         Ok(())
@@ -344,13 +353,12 @@ impl ListBuilder<'_> {
     /// Adds the last path segment. Many applications have parameters in their paths, so unlike
     /// ModSecurity, this also adds earlier segments that could be an attack.
     fn add_segments(&mut self) -> Result<(), Yielded> {
-        let is_harmless_byte =
-            |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.~:@,+".contains(byte) || *byte >= 0x80;
-        let Some(path) = self.values.get(self.values.range(List::Path).start) else {
+        let Some(path_value) = self.values.get(self.values.range(List::Path).start) else {
             return Ok(());
         };
 
-        let path = self.texts.value_span(path.content);
+        // Read the segments from the last to the first.
+        let path = self.texts.value_span(path_value.content);
         while let Some(end) = path.len().checked_sub(self.values.resume_index) {
             self.texts.work.check()?;
             let before = self.texts.bytes(Texts::part(path, &(0..end)));
@@ -360,15 +368,20 @@ impl ListBuilder<'_> {
                 .unwrap_or_default();
             let len = segment.len();
             let is_last = end == path.len();
-            if is_last || !segment.iter().all(is_harmless_byte) {
+            if is_last || !segment.iter().all(is_harmless_in_segment) {
                 self.push(Span::default(), Texts::part(path, &(end - len..end)));
             } else {
                 self.texts.work.add(SEGMENT_COST);
             }
-            self.values.resume_index += len + 1;
+            self.values.resume_index += len + "/".len();
         }
         Ok(())
     }
+}
+
+/// True for the bytes of an ordinary path segment, which need not be inspected.
+fn is_harmless_in_segment(byte: &u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"-_.~:@,+".contains(byte) || !byte.is_ascii()
 }
 
 /// Returns the key under which to add a shortened name, or `None` if it is already known.
@@ -378,6 +391,7 @@ fn free_key(
     values: &[Value],
     texts: &Texts,
 ) -> Option<u32> {
+    // The key is the upper half of the hash. Collisions are resolved by linear probing.
     let hash = known_names.hasher().hash_one(name);
     let mut key = u32::try_from(hash >> 32).unwrap_or_default();
     while let Some(index) = known_names.get(&key)
@@ -412,12 +426,12 @@ fn arguments_size(request: &Request) -> usize {
 
 /// Returns ModSecurity's name for the body processor. The body may not have been read yet.
 fn syntax_name(request: &Request) -> &'static str {
-    let has_type = request
+    let has_content_type = request
         .headers
         .iter()
         .any(|header| header.name == b"content-type");
     let syntax = match request.body.syntax {
-        Syntax::None if has_type => request.body_syntax().unwrap_or_default(),
+        Syntax::None if has_content_type => request.body_syntax().unwrap_or_default(),
         syntax => syntax,
     };
     match syntax {
@@ -435,7 +449,9 @@ fn syntax_name(request: &Request) -> &'static str {
 /// document. Only the parts that differ are split again.
 #[derive(Debug, Default)]
 struct NameShortener {
+    /// The previous name in full.
     previous: Vec<u8>,
+    /// The previous name without its indexes.
     short: Vec<u8>,
     /// The end of each part of the previous name.
     ends: Vec<PartEnd>,
@@ -468,7 +484,8 @@ impl NameShortener {
             None => ("json".len(), 0),
         };
         // The shared prefix is only compared and copied, which is cheaper than splitting.
-        work.add(name.len() / 4 + (name.len() - end) * NAME_BYTE_COST);
+        let unshared_len = name.len() - end;
+        work.add(name.len() / COPIED_BYTES_PER_NANOSECOND + unshared_len * NAME_BYTE_COST);
         self.short.truncate(short_end);
         if short_end == 0 {
             self.short.extend(b"json");

@@ -14,9 +14,11 @@ use super::{
 };
 use crate::work::{WorkMeter, Yielded};
 
-/// The cost per token, per byte, and per dot in a word (where a keyword may end), in nanoseconds.
+/// The cost per token, in nanoseconds.
 const TOKEN_COST: usize = 35;
+/// The cost per byte, in nanoseconds.
 const BYTE_COST: usize = 3;
+/// The cost per dot or backtick in a word, in nanoseconds. The lexer looks for a keyword at each.
 const DOT_COST: usize = 20;
 /// The cost of trying the folding rules on a pair or a triple.
 const RULES_COST: usize = 20;
@@ -61,6 +63,14 @@ enum RuleOutcome {
     Stop,
 }
 
+/// How far the cursor moves back after a rule has folded tokens.
+#[derive(Debug, Clone, Copy)]
+enum Rewind {
+    None,
+    OneToken,
+    ToStart,
+}
+
 /// The next stage of folding.
 #[derive(Debug, Clone, Copy)]
 enum Stage {
@@ -86,6 +96,7 @@ pub(super) struct Fold<'a> {
     cursor: usize,
     /// The last comment, if no other token follows.
     comment: Option<Token<'a>>,
+    /// True once the lexer has no more tokens.
     is_at_end: bool,
 }
 
@@ -156,7 +167,8 @@ impl<'a> Fold<'a> {
         self.run(work)?;
         self.len = self.len.min(TOKENS_MAX);
 
-        // PHP applications often have a trailing backtick, which opens no name.
+        // PHP applications often have a trailing backtick, which opens no name. After at least two
+        // other tokens, it counts as a comment.
         if let Some([_, _, .., last]) = self.tokens.get_mut(..self.len)
             && last.is_lone_backtick()
         {
@@ -183,9 +195,10 @@ impl<'a> Fold<'a> {
                     let Some(token) = self.read(work) else {
                         return Ok(());
                     };
-                    if matches!(token.kind, Kind::Comment | Kind::Open | Kind::Type)
-                        || token.is_unary()
-                    {
+                    let is_insignificant =
+                        matches!(token.kind, Kind::Comment | Kind::Open | Kind::Type)
+                            || token.is_unary();
+                    if is_insignificant {
                         continue;
                     }
                     self.put(0, token);
@@ -227,6 +240,7 @@ impl<'a> Fold<'a> {
             };
         }
 
+        // Only a trailing comment is part of the fingerprint.
         if let Some(comment) = self.comment
             && self.len < TOKENS_MAX
         {
@@ -311,14 +325,16 @@ impl<'a> Fold<'a> {
         let right = self.token(self.cursor + 1);
         let is_unary = right.is_unary();
         match (left.kind, right.kind) {
-            (Text, Text) | (Semicolon, Semicolon) => return self.drop_right(self.cursor),
-            (Operator | Logic, _) if is_unary || right.kind == Type => return self.drop_right(0),
-            (Open, _) if is_unary => return self.drop_right(self.cursor.saturating_sub(1)),
+            (Text, Text) | (Semicolon, Semicolon) => return self.drop_last(Rewind::None),
+            (Operator | Logic, _) if is_unary || right.kind == Type => {
+                return self.drop_last(Rewind::ToStart);
+            }
+            (Open, _) if is_unary => return self.drop_last(Rewind::OneToken),
             _ => {}
         }
         let is_phrase = self.join_words(left, right);
         if is_phrase {
-            return self.drop_right(self.cursor.saturating_sub(1));
+            return self.drop_last(Rewind::OneToken);
         }
 
         match (left.kind, right.kind) {
@@ -329,10 +345,12 @@ impl<'a> Fold<'a> {
             (Word | Variable, Open) if left.is_any(&FUNCTIONS) => {
                 self.set_kind(self.cursor, Function)
             }
-            (Keyword, _) if left.is_any(&["in", "not in"]) => self.set_kind(
-                self.cursor,
-                if right.kind == Open { Operator } else { Word },
-            ),
+            // `IN` is an operator only before a list.
+            (Keyword, _) if left.is_any(&["in", "not in"]) => {
+                let kind = if right.kind == Open { Operator } else { Word };
+                self.set_kind(self.cursor, kind)
+            }
+            // `LIKE(a, b)` is a function call.
             (Operator, _) if left.is_any(&["like", "not like"]) => {
                 if right.kind == Open {
                     self.set_kind(self.cursor, Function);
@@ -355,7 +373,7 @@ impl<'a> Fold<'a> {
                 RuleOutcome::Changed
             }
             (Backslash, _) => self.drop_left(),
-            (Open, Open) | (Close, Close) => self.drop_right(0),
+            (Open, Open) | (Close, Close) => self.drop_last(Rewind::ToStart),
             // MySQL reads "{``.``.id}" as a name.
             (OpenBrace, Word) if right.text().is_empty() => {
                 // The first token is certain to be kept.
@@ -364,7 +382,7 @@ impl<'a> Fold<'a> {
             }
             // `{d '2000-01-01'}` is a value.
             (OpenBrace, Word) => self.drop_last_two(),
-            (_, CloseBrace) => self.drop_right(0),
+            (_, CloseBrace) => self.drop_last(Rewind::ToStart),
             _ => RuleOutcome::NotFolded,
         }
     }
@@ -381,6 +399,8 @@ impl<'a> Fold<'a> {
         let third = self.token(self.cursor + 2);
         let is_unary = second.is_unary();
         match (first.kind, second.kind, third.kind) {
+            // Expressions, lists and qualified names fold to their first token: `1 + 2`, `a, b`,
+            // `a.b`.
             (Number, Operator, Number)
             | (Logic, _, Logic)
             | (Variable, Operator, Variable | Number | Word)
@@ -388,9 +408,11 @@ impl<'a> Fold<'a> {
             | (Word | Number | Text | Variable, Comma, Number | Word | Text | Variable)
             | (Word, Dot, Word) => self.drop_last_two(),
             (Operator, middle, Operator) if middle != Open => self.drop_last_two(),
+            // A cast in PostgreSQL: `1::text`.
             (Word | Number | Variable | Text, Operator, Type) if second.text() == b"::" => {
                 self.drop_last_two()
             }
+            // A unary operator is dropped: `SELECT -(1)`, `SELECT -1`.
             (Statement | Group | Comma, _, Open) if is_unary => self.drop_second(third),
             (Keyword | Statement | Group, _, Number | Word | Variable | Text | Function)
                 if is_unary =>
@@ -415,7 +437,8 @@ impl<'a> Fold<'a> {
         }
     }
 
-    /// Joins two words that are a phrase, such as `UNION ALL`.
+    /// Joins two words that are a phrase, such as `UNION ALL`, in the left token. Returns `false`
+    /// if they are not a phrase.
     fn join_words(&mut self, left: Token<'a>, right: Token<'a>) -> bool {
         let kinds_fit = left.kind.may_begin_phrase()
             && (right.kind.may_begin_phrase() || right.kind == Kind::Logic);
@@ -451,23 +474,27 @@ impl<'a> Fold<'a> {
         RuleOutcome::Changed
     }
 
-    /// Removes the last token, and continues with the token at `cursor`.
-    fn drop_right(&mut self, cursor: usize) -> RuleOutcome {
+    /// Removes the last token, and moves the cursor back.
+    fn drop_last(&mut self, rewind: Rewind) -> RuleOutcome {
         self.len = self.len.saturating_sub(1);
-        self.cursor = cursor;
+        self.cursor = match rewind {
+            Rewind::None => self.cursor,
+            Rewind::OneToken => self.cursor.saturating_sub(1),
+            Rewind::ToStart => 0,
+        };
         RuleOutcome::Changed
     }
 
     /// Replaces the first of the next two tokens by the second.
     fn drop_left(&mut self) -> RuleOutcome {
         self.put(self.cursor, self.token(self.cursor + 1));
-        self.drop_right(0)
+        self.drop_last(Rewind::ToStart)
     }
 
     /// Replaces the second of the next three tokens by the third.
     fn drop_second(&mut self, third: Token<'a>) -> RuleOutcome {
         self.put(self.cursor + 1, third);
-        self.drop_right(0)
+        self.drop_last(Rewind::ToStart)
     }
 
     fn drop_last_two(&mut self) -> RuleOutcome {

@@ -1,4 +1,8 @@
 //! Splits a value into the tokens of SQL.
+//!
+//! The lexer follows libinjection, and accepts the syntax of several databases at once. The
+//! `read_*` methods don't move the offset: they return a token and the offset after it to
+//! [`Lexer::next`].
 
 use memchr::{memchr, memchr_iter, memchr2, memmem};
 
@@ -28,7 +32,7 @@ pub(super) struct Lexer<'a> {
     offset: usize,
     /// True if MySQL would see different comments than other databases.
     pub(super) depends_on_dialect: bool,
-    /// The number of tokens.
+    /// The number of tokens read so far.
     pub(super) count: usize,
 }
 
@@ -68,10 +72,10 @@ impl<'a> Lexer<'a> {
             self.offset = next.max(1);
             token
         } else {
-            while is_skipped(self.byte(self.offset)?) {
+            while is_skipped(self.byte_at(self.offset)?) {
                 self.offset += 1;
             }
-            let (token, next) = self.read_token(self.byte(self.offset)?);
+            let (token, next) = self.read_token(self.byte_at(self.offset)?);
             self.offset = next.max(self.offset + 1);
             token
         };
@@ -92,29 +96,29 @@ impl<'a> Lexer<'a> {
                 if self.context.is_mysql {
                     self.read_line_comment()
                 } else {
-                    self.take(Kind::Operator, 1)
+                    self.token_of_len(Kind::Operator, 1)
                 }
             }
             b'!' | b'&' | b'*' | b':' | b'<' | b'=' | b'>' | b'|' => self.read_operator(first),
-            b'%' | b'+' | b'^' | b'~' => self.take(Kind::Operator, 1),
-            b'(' => self.take(Kind::Open, 1),
-            b')' => self.take(Kind::Close, 1),
-            b'{' => self.take(Kind::OpenBrace, 1),
-            b'}' => self.take(Kind::CloseBrace, 1),
-            b',' => self.take(Kind::Comma, 1),
-            b';' => self.take(Kind::Semicolon, 1),
-            b'?' | b']' => self.take(Kind::Unknown, 1),
+            b'%' | b'+' | b'^' | b'~' => self.token_of_len(Kind::Operator, 1),
+            b'(' => self.token_of_len(Kind::Open, 1),
+            b')' => self.token_of_len(Kind::Close, 1),
+            b'{' => self.token_of_len(Kind::OpenBrace, 1),
+            b'}' => self.token_of_len(Kind::CloseBrace, 1),
+            b',' => self.token_of_len(Kind::Comma, 1),
+            b';' => self.token_of_len(Kind::Semicolon, 1),
+            b'?' | b']' => self.token_of_len(Kind::Unknown, 1),
             b'@' => self.read_variable(),
             b'$' => self.read_dollar(),
             b'[' => {
                 // A bracketed identifier in SQL Server.
                 let len = memchr(b']', self.rest(offset))
                     .map_or(self.value.len() - offset, |end| end + 1);
-                self.take(Kind::Word, len)
+                self.token_of_len(Kind::Word, len)
             }
             // An alias of NULL in MySQL.
-            b'\\' if self.byte(offset + 1) == Some(b'N') => self.take(Kind::Number, 2),
-            b'\\' => self.take(Kind::Backslash, 1),
+            b'\\' if self.byte_at(offset + 1) == Some(b'N') => self.token_of_len(Kind::Number, 2),
+            b'\\' => self.token_of_len(Kind::Backslash, 1),
             b'`' => self.read_backticks(offset),
             _ => self.read_word_or_literal(first),
         }
@@ -123,8 +127,8 @@ impl<'a> Lexer<'a> {
     /// A word, or a literal that begins with a letter: `x'1f'`, `b'01'`, `n'text'`, `q'(text)'`.
     fn read_word_or_literal(&mut self, first: u8) -> Lexed<'a> {
         let offset = self.offset;
-        let second = self.byte(self.offset + 1);
-        let third = self.byte(self.offset + 2);
+        let second = self.byte_at(offset + 1);
+        let third = self.byte_at(offset + 2);
         match (first.to_ascii_lowercase(), second, third) {
             (b'e' | b'n', Some(b'\''), Some(_)) => self.read_quoted(offset + 2, b'\'', b'\''),
             (b'b', Some(b'\''), Some(_)) => {
@@ -142,7 +146,7 @@ impl<'a> Lexer<'a> {
                 (token, next)
             }
             (b'q', Some(b'\''), Some(delimiter)) => self.read_oracle_literal(offset + 2, delimiter),
-            (b'n', Some(b'q' | b'Q'), Some(b'\'')) => match self.byte(offset + 3) {
+            (b'n', Some(b'q' | b'Q'), Some(b'\'')) => match self.byte_at(offset + 3) {
                 Some(delimiter) => self.read_oracle_literal(offset + 3, delimiter),
                 None => self.read_word(),
             },
@@ -150,6 +154,7 @@ impl<'a> Lexer<'a> {
         }
     }
 
+    /// Reads a keyword or an identifier.
     fn read_word(&self) -> Lexed<'a> {
         let rest = self.rest(self.offset);
         let mut len = 0;
@@ -162,12 +167,12 @@ impl<'a> Lexer<'a> {
                 && let Some(kind) = rest.get(..len).and_then(words::kind)
                 && kind != Kind::Word
             {
-                return self.take(kind, len);
+                return self.token_of_len(kind, len);
             }
             len += 1;
         }
 
-        let (mut token, next) = self.take(Kind::Word, len);
+        let (mut token, next) = self.token_of_len(Kind::Word, len);
         if len <= TEXT_BYTES_MAX {
             token.kind = words::kind(token.text()).unwrap_or(Kind::Word);
         }
@@ -178,8 +183,9 @@ impl<'a> Lexer<'a> {
     /// `opening` is recorded as the opening quote of the token.
     fn read_quoted(&self, start: usize, quote: u8, opening: u8) -> Lexed<'a> {
         let mut offset = start;
-        while let Some(byte) = self.byte(offset) {
-            if byte == b'\\' || (byte == quote && self.byte(offset + 1) == Some(quote)) {
+        while let Some(byte) = self.byte_at(offset) {
+            let is_doubled_quote = byte == quote && self.byte_at(offset + 1) == Some(quote);
+            if byte == b'\\' || is_doubled_quote {
                 offset += 2;
             } else if byte == quote {
                 let token = Token::new(Kind::Text, self.value, start, offset);
@@ -213,7 +219,7 @@ impl<'a> Lexer<'a> {
     }
 
     /// Reads an Oracle quoted literal: `q'[text]'`.
-    fn read_oracle_literal(&self, delimiter_at: usize, delimiter: u8) -> Lexed<'a> {
+    fn read_oracle_literal(&self, delimiter_offset: usize, delimiter: u8) -> Lexed<'a> {
         if delimiter <= b' ' || !delimiter.is_ascii() {
             return self.read_word();
         }
@@ -224,7 +230,7 @@ impl<'a> Lexer<'a> {
             b'<' => b'>',
             _ => delimiter,
         };
-        self.read_delimited(delimiter_at + 1, &[closing, b'\''], b'q')
+        self.read_delimited(delimiter_offset + 1, &[closing, b'\''], b'q')
     }
 
     /// Reads a string literal up to this delimiter. `mark` is recorded as the quotes of the token.
@@ -241,8 +247,8 @@ impl<'a> Lexer<'a> {
     fn read_quoted_digits(&self, is_digit: fn(u8) -> bool) -> Lexed<'a> {
         let digits_start = self.offset + "x'".len();
         let digits = self.count_from(digits_start, is_digit);
-        if self.byte(digits_start + digits) == Some(b'\'') {
-            self.take(Kind::Number, digits + "x''".len())
+        if self.byte_at(digits_start + digits) == Some(b'\'') {
+            self.token_of_len(Kind::Number, digits + "x''".len())
         } else {
             self.read_word()
         }
@@ -254,30 +260,31 @@ impl<'a> Lexer<'a> {
         let digits = self.count_from(offset + 1, |byte| {
             byte.is_ascii_digit() || matches!(byte, b'.' | b',')
         });
-        if digits == 1 && self.byte(offset + 1) == Some(b'.') {
+        // `$.` is not an amount of money.
+        if digits == 1 && self.byte_at(offset + 1) == Some(b'.') {
             return self.read_word();
         }
         if digits > 0 {
-            return self.take(Kind::Number, 1 + digits);
+            return self.token_of_len(Kind::Number, 1 + digits);
         }
 
         let letters = self.count_from(offset + 1, |byte| byte.is_ascii_alphabetic());
-        let tag_end = offset + 2 + letters;
+        let tag_end = offset + letters + "$$".len();
         match self.value.get(offset..tag_end) {
             Some(tag @ [.., b'$']) => self.read_delimited(tag_end, tag, b'$'),
-            _ => self.take(Kind::Word, 1),
+            _ => self.token_of_len(Kind::Word, 1),
         }
     }
 
     /// Reads `@name` or `@@name`. The name may be quoted.
     fn read_variable(&self) -> Lexed<'a> {
-        let prefix_len = if self.byte(self.offset + 1) == Some(b'@') {
+        let prefix_len = if self.byte_at(self.offset + 1) == Some(b'@') {
             2
         } else {
             1
         };
         let start = self.offset + prefix_len;
-        let (mut token, next) = match self.byte(start) {
+        let (mut token, next) = match self.byte_at(start) {
             Some(b'`') => self.read_backticks(start),
             Some(quote @ (b'\'' | b'"')) => self.read_quoted(start + 1, quote, quote),
             _ => {
@@ -301,64 +308,68 @@ impl<'a> Lexer<'a> {
 
     /// Reads `0x1f` or `0b01`. A prefix without digits is a word.
     fn read_prefixed_number(&self, is_digit: impl Fn(u8) -> bool) -> Lexed<'a> {
-        match self.count_from(self.offset + 2, is_digit) {
-            0 => self.take(Kind::Word, 2),
-            digits => self.take(Kind::Number, 2 + digits),
+        let prefix_len = "0x".len();
+        match self.count_from(self.offset + prefix_len, is_digit) {
+            0 => self.token_of_len(Kind::Word, prefix_len),
+            digits => self.token_of_len(Kind::Number, prefix_len + digits),
         }
     }
 
     /// Reads a number such as `1.5e3`, or a single dot.
     fn read_decimal_number(&self) -> Lexed<'a> {
         let offset = self.offset;
-        let digits = |from| self.count_from(from, |byte| byte.is_ascii_digit());
-        let mut end = offset + digits(offset);
-        if self.byte(end) == Some(b'.') {
-            end += 1 + digits(end + 1);
+        let count_digits = |from| self.count_from(from, |byte| byte.is_ascii_digit());
+        let mut end = offset + count_digits(offset);
+        if self.byte_at(end) == Some(b'.') {
+            end += 1 + count_digits(end + 1);
             if end == offset + 1 {
-                return self.take(Kind::Dot, 1);
+                return self.token_of_len(Kind::Dot, 1);
             }
         }
 
         let mut kind = Kind::Number;
-        if let Some(b'e' | b'E') = self.byte(end) {
+        if let Some(b'e' | b'E') = self.byte_at(end) {
             end += 1;
-            if let Some(b'+' | b'-') = self.byte(end) {
+            if let Some(b'+' | b'-') = self.byte_at(end) {
                 end += 1;
             }
-            let exponent = digits(end);
-            end += exponent;
-            if exponent == 0 {
+            let exponent_len = count_digits(end);
+            end += exponent_len;
+            if exponent_len == 0 {
                 kind = Kind::Word;
             }
         }
 
         // Oracle's float suffixes: `1.5f`, also in `1fUNION`. But `1from` is a number and a word.
         let ends_suffix = |next: u8| is_space(next) || matches!(next, b';' | b'u' | b'U');
-        if let Some(b'd' | b'D' | b'f' | b'F') = self.byte(end)
-            && self.byte(end + 1).is_none_or(ends_suffix)
+        if let Some(b'd' | b'D' | b'f' | b'F') = self.byte_at(end)
+            && self.byte_at(end + 1).is_none_or(ends_suffix)
         {
             end += 1;
         }
-        self.take(kind, end - offset)
+        self.token_of_len(kind, end - offset)
     }
 
+    /// Reads a minus sign or a `--` comment. MySQL requires a space after `--`.
     fn read_dash(&mut self) -> Lexed<'a> {
-        if self.byte(self.offset + 1) != Some(b'-') {
-            return self.take(Kind::Operator, 1);
+        if self.byte_at(self.offset + 1) != Some(b'-') {
+            return self.token_of_len(Kind::Operator, 1);
         }
-        if self.byte(self.offset + 2).is_none_or(is_space) {
+        if self.byte_at(self.offset + 2).is_none_or(is_space) {
             return self.read_line_comment();
         }
         if self.context.is_mysql {
-            return self.take(Kind::Operator, 1);
+            return self.token_of_len(Kind::Operator, 1);
         }
         self.depends_on_dialect = true;
         self.read_line_comment()
     }
 
+    /// Reads a division sign or a `/* */` comment. A comment that some databases don't simply skip
+    /// is [`Kind::Evil`].
     fn read_slash(&self) -> Lexed<'a> {
-        if self.byte(self.offset + 1) != Some(b'*') {
-            return self.take(Kind::Operator, 1);
+        if self.byte_at(self.offset + 1) != Some(b'*') {
+            return self.token_of_len(Kind::Operator, 1);
         }
 
         let rest = self.rest(self.offset + 2);
@@ -366,7 +377,7 @@ impl<'a> Lexer<'a> {
         let is_code = rest.starts_with(b"!");
         let Some(end) = find_pair(rest, *b"*/") else {
             let kind = if is_code { Kind::Evil } else { Kind::Comment };
-            return self.take(kind, self.value.len() - self.offset);
+            return self.token_of_len(kind, self.value.len() - self.offset);
         };
 
         // PostgreSQL nests comments.
@@ -376,13 +387,14 @@ impl<'a> Lexer<'a> {
         } else {
             Kind::Comment
         };
-        self.take(kind, end + "/**/".len())
+        self.token_of_len(kind, end + "/**/".len())
     }
 
     fn read_line_comment(&self) -> Lexed<'a> {
         let rest = self.rest(self.offset);
         let len = memchr(b'\n', rest).unwrap_or(rest.len());
-        let (token, next) = self.take(Kind::Comment, len);
+        let (token, next) = self.token_of_len(Kind::Comment, len);
+        // Continue after the line break.
         (token, next + 1)
     }
 
@@ -390,22 +402,23 @@ impl<'a> Lexer<'a> {
     fn read_operator(&self, first: u8) -> Lexed<'a> {
         let rest = self.rest(self.offset);
         if rest.starts_with(b"<=>") {
-            return self.take(Kind::Operator, 3);
+            return self.token_of_len(Kind::Operator, 3);
         }
         match rest.get(..2).map(words::kind) {
-            Some(Some(kind)) => self.take(kind, 2),
-            Some(None) if first == b':' => self.take(Kind::Colon, 1),
-            _ => self.take(Kind::Operator, 1),
+            Some(Some(kind)) => self.token_of_len(kind, 2),
+            // A colon at the very end of the value is an operator, as in libinjection.
+            Some(None) if first == b':' => self.token_of_len(Kind::Colon, 1),
+            _ => self.token_of_len(Kind::Operator, 1),
         }
     }
 
     /// Returns a token that consists of the next bytes.
-    fn take(&self, kind: Kind, len: usize) -> Lexed<'a> {
+    fn token_of_len(&self, kind: Kind, len: usize) -> Lexed<'a> {
         let end = self.offset + len;
         (Token::new(kind, self.value, self.offset, end), end)
     }
 
-    fn byte(&self, offset: usize) -> Option<u8> {
+    fn byte_at(&self, offset: usize) -> Option<u8> {
         self.value.get(offset).copied()
     }
 
@@ -413,6 +426,7 @@ impl<'a> Lexer<'a> {
         self.value.get(from..).unwrap_or_default()
     }
 
+    /// Counts the consecutive bytes that satisfy a predicate, starting at the offset `from`.
     fn count_from(&self, from: usize, is_counted: impl Fn(u8) -> bool) -> usize {
         self.rest(from)
             .iter()
@@ -448,6 +462,7 @@ fn ends_variable(byte: u8) -> bool {
 }
 
 const fn is_separator(byte: u8) -> bool {
+    // A manual loop, because `contains` is not a `const fn`.
     let mut marks: &[u8] = b"<>:\\?=@!#~+-*/&|^%(),';\"`";
     while let [mark, rest @ ..] = marks {
         if *mark == byte {

@@ -14,8 +14,9 @@ use crate::work::{WorkMeter, Yielded};
 const BYTE_COST: usize = 2;
 /// The cost of a transition that stops the fast loop.
 const STOP_COST: usize = 10;
-/// The number of lanes (slices of the text that are scanned at once), and their length limits.
+/// The number of lanes: slices of the text that are scanned at once.
 const LANES: usize = 4;
+/// The minimum length of a lane. Shorter texts are scanned byte by byte.
 const LANE_BYTES_MIN: usize = 48;
 const LANE_BYTES_MAX: usize = 512;
 /// The number of bytes before a lane from which its first state is guessed.
@@ -41,7 +42,8 @@ pub(in crate::rules) struct Scan {
     /// The end of the best match so far.
     end: Option<usize>,
     goal: Goal,
-    /// The key of the DFA state in which the scan yielded.
+    /// The key of the DFA state in which the scan yielded. The state's id would be invalid if the
+    /// cache is cleared before the scan resumes.
     suspended: Option<Vec<u32>>,
 }
 
@@ -86,7 +88,7 @@ impl Scan {
 
             if transition & MATCHES != 0 {
                 // Many patterns end with `.*`, after which each byte is the end of a longer match.
-                let is_matching_loop = cached == state | MATCHES;
+                let is_matching_loop = cached == (state | MATCHES);
                 if is_matching_loop && !is_backward && self.goal == Goal::BestMatch {
                     let later = text.iter().skip(self.position + 1).take(len_max);
                     let count = Walk::new(automaton, tables, state).count_matching_loops(later);
@@ -95,7 +97,8 @@ impl Scan {
                 }
                 self.end = Some(self.position);
             }
-            if transition & ENDS != 0 || (self.goal == Goal::AnyMatch && self.end.is_some()) {
+            let has_reached_goal = self.goal == Goal::AnyMatch && self.end.is_some();
+            if transition & ENDS != 0 || has_reached_goal {
                 return Ok(self.end);
             }
 
@@ -120,14 +123,14 @@ impl Scan {
         if let Some(key) = self.suspended.take() {
             return tables.state(automaton, &key, work);
         }
-        let before = self
+        let previous_byte = self
             .position
             .checked_sub(1)
             .and_then(|previous| byte_at(automaton, text, previous))
             .map_or(PreviousByte::Nothing, |byte| {
                 automaton.classify_previous(byte)
             });
-        tables.start_state(automaton, before, work)
+        tables.start_state(automaton, previous_byte, work)
     }
 }
 
@@ -145,6 +148,7 @@ fn byte_at(automaton: &Automaton, text: &[u8], position: usize) -> Option<u8> {
 /// Returns the transition from a state for a byte class, or [`UNKNOWN`] if it is not cached.
 #[inline]
 fn cached_transition(transitions: &[u32], state: u32, class: usize) -> u32 {
+    // The id of a state is the offset of its row in the table.
     transitions
         .get(state as usize + class)
         .copied()
@@ -172,9 +176,11 @@ pub(super) fn is_known_mismatch(
     for byte in text {
         state = cached_transition(transitions, state, automaton.class(*byte));
         if state >= ENDS {
+            // `ENDS` alone means that the scan ends without a match. Anything else needs a `Scan`.
             return state == ENDS;
         }
     }
+    // Take the transition for the end of the text.
     cached_transition(transitions, state, automaton.class_count) == ENDS
 }
 
@@ -231,7 +237,8 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Returns false if it has stopped before the end of the bytes.
+    /// Follows the bytes one by one. Returns `false` if a transition stops the walk before their
+    /// end.
     #[inline]
     fn follow<'t>(&mut self, bytes: impl Iterator<Item = &'t u8>) -> bool {
         for byte in bytes {
@@ -276,7 +283,7 @@ impl<'a> Walk<'a> {
 
     /// Follows all lanes until a lane stops. Returns their states, and the number of steps.
     #[inline(never)]
-    fn follow_all(
+    fn follow_in_lockstep(
         &self,
         mut states: [u32; LANES],
         [a, b, c, d]: [&[u8]; LANES],
@@ -310,13 +317,18 @@ impl<'a> Walk<'a> {
     ///
     /// The start state of a later slice is a guess. Most automata depend only on the last few
     /// bytes, so the guess is usually right. If not, the slice is scanned again.
-    fn follow_lanes(&mut self, block: &[u8], len: usize) -> bool {
-        let lanes: [&[u8]; LANES] =
-            std::array::from_fn(|lane| block.get(lane * len..(lane + 1) * len).unwrap_or_default());
-        let guesses = self.guess_start_states(lanes, len);
-        let (states, lane_offset) = self.follow_all(guesses, lanes);
+    fn follow_lanes(&mut self, block: &[u8], lane_len: usize) -> bool {
+        let lanes: [&[u8]; LANES] = std::array::from_fn(|lane| {
+            block
+                .get(lane * lane_len..(lane + 1) * lane_len)
+                .unwrap_or_default()
+        });
+        let guesses = self.guess_start_states(lanes, lane_len);
+        let (states, lane_offset) = self.follow_in_lockstep(guesses, lanes);
         self.steps += (GUESSING_BYTES + lane_offset) * 3 / 2;
 
+        // Join the lanes in order. The progress of a lane counts only if the previous lane has
+        // ended in the guessed state.
         for ((lane, guess), state) in lanes.into_iter().zip(guesses).zip(states) {
             let scanned = if self.state == guess { lane_offset } else { 0 };
             if scanned > 0 {
@@ -334,6 +346,7 @@ impl<'a> Walk<'a> {
     /// Guesses the start state of each lane of `len` bytes from the end of the lane before.
     #[inline]
     fn guess_start_states(&self, lanes: [&[u8]; LANES], len: usize) -> [u32; LANES] {
+        // The first lane starts in the current state, and no lane follows the last one.
         let [a, b, c, _] = lanes;
         let mut guesses = [self.state; LANES];
         for ((a, b), c) in a.iter().zip(b).zip(c).skip(len - GUESSING_BYTES) {

@@ -15,6 +15,12 @@ use crate::{
     escapes::lenient_utf8,
 };
 
+/// Base64 encodes each group of three bytes as four digits.
+const BASE64_GROUP_BYTES: usize = 3;
+const BASE64_GROUP_DIGITS: usize = 4;
+/// The maximum number of continuation bytes of a UTF-8 sequence, including overlong forms.
+const CONTINUATION_BYTES_MAX: usize = 5;
+
 /// A decoded escape.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Escape {
@@ -57,6 +63,7 @@ pub(super) fn replace(
         output.extend(escape.byte);
         position += escape.len;
     }
+    // The last escape may have reached beyond the chunk.
     position.max(chunk.end)
 }
 
@@ -77,6 +84,7 @@ pub(super) fn copy_until<'t>(
         let zeros =
             differences.wrapping_sub(0x0101_0101_0101_0101) & !differences & 0x8080_8080_8080_8080;
         let len = zeros.trailing_zeros() as usize / 8;
+        // Copying a fixed size and then truncating avoids a call of `memcpy`.
         output.extend(block);
         if zeros != 0 {
             output.truncate(output.len() - block.len() + len);
@@ -85,7 +93,8 @@ pub(super) fn copy_until<'t>(
         rest = after;
     }
 
-    let (before, rest) = rest.split_at(memchr::memchr(escape_byte, rest).unwrap_or(rest.len()));
+    let len = memchr::memchr(escape_byte, rest).unwrap_or(rest.len());
+    let (before, rest) = rest.split_at(len);
     output.extend(before);
     rest.get(1..)
 }
@@ -104,25 +113,25 @@ pub(super) fn digit(byte: Option<&u8>) -> Option<u8> {
 }
 
 /// Returns the value of the two digits at the start of a text.
-pub(super) fn two_digits(text: &[u8]) -> Option<u8> {
-    Some(digit(text.first())? << 4 | digit(text.get(1))?)
+pub(super) fn parse_hex_byte(text: &[u8]) -> Option<u8> {
+    let high = digit(text.first())?;
+    let low = digit(text.get(1))?;
+    Some((high << 4) | low)
 }
 
 /// Decodes a leading four-digit hexadecimal code point to one byte. Fullwidth forms (U+FF01 to
 /// U+FF5E) become ASCII, and other characters are truncated to their low byte.
-pub(super) fn four_digits(text: &[u8]) -> Option<u8> {
-    let high = two_digits(text)?;
-    let low = two_digits(text.get(2..)?)?;
+pub(super) fn parse_hex_code_point(text: &[u8]) -> Option<u8> {
+    let high = parse_hex_byte(text)?;
+    let low = parse_hex_byte(text.get(2..)?)?;
     Some(narrow(high, low))
 }
 
 /// Maps a fullwidth form to ASCII, and truncates any other code point to its low byte.
 pub(super) fn narrow(high: u8, low: u8) -> u8 {
-    if high == 0xff && (1..0x5f).contains(&low) {
-        low + 0x20
-    } else {
-        low
-    }
+    // U+FF01 to U+FF5E correspond to `!` (0x21) to `~` (0x7e).
+    let is_fullwidth = high == 0xff && (0x01..=0x5e).contains(&low);
+    if is_fullwidth { low + 0x20 } else { low }
 }
 
 /// Decodes `%2f`, `+`, and with `UNICODE` also `%u002f`. Leaves invalid escapes unchanged.
@@ -138,18 +147,19 @@ pub(super) fn url<const UNICODE: bool>(
         .map(|byte| if *byte == b'+' { b' ' } else { *byte })
         .collect();
 
-    let read = replace(b'%', &with_spaces, 0..chunk.len(), output, |text| {
+    let consumed = replace(b'%', &with_spaces, 0..chunk.len(), output, |text| {
         let escape = match text {
             [b'u' | b'U', digits @ ..] if UNICODE => {
-                four_digits(digits).map(|byte| Escape::new(byte, "u002f".len()))
+                parse_hex_code_point(digits).map(|byte| Escape::new(byte, "u002f".len()))
             }
-            _ => two_digits(text).map(|byte| Escape::new(byte, 2)),
+            _ => parse_hex_byte(text).map(|byte| Escape::new(byte, 2)),
         };
         escape.unwrap_or(Escape::literal(b'%'))
     });
-    chunk.start + read
+    chunk.start + consumed
 }
 
+/// Percent-encodes all bytes except letters, digits and `*`. A space becomes `+`.
 pub(super) fn url_encode(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     for_each_token(value, chunk, |byte, after| {
         match byte {
@@ -193,9 +203,12 @@ fn decode_entity(text: &[u8]) -> Option<(u8, usize)> {
         number = number.wrapping_mul(radix).wrapping_add(digit);
         len += 1;
     }
-    (len > 0).then_some((number.to_le_bytes()[0], start + len))
+    // As in ModSecurity, a code point is truncated to its low byte.
+    let [low_byte, ..] = number.to_le_bytes();
+    (len > 0).then_some((low_byte, start + len))
 }
 
+/// Like [`decode_entity`], for a name such as `lt`.
 fn named_entity(text: &[u8]) -> Option<(u8, usize)> {
     const ENTITIES: [(&[u8], u8); 5] = [
         (b"quot", b'"'),
@@ -206,6 +219,7 @@ fn named_entity(text: &[u8]) -> Option<(u8, usize)> {
     ];
     const NAME_BYTES_MAX: usize = 4;
 
+    // Read one byte more, so that a longer name such as `quote` does not match.
     let len = text
         .iter()
         .take(NAME_BYTES_MAX + 1)
@@ -235,11 +249,11 @@ fn push_escape(code: u32, output: &mut Vec<u8>) {
 /// Replaces non-ASCII characters with escapes such as `%u00e9`, also overlong forms and
 /// surrogates. Leaves other invalid UTF-8 unchanged.
 pub(super) fn utf8(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
-    // The last character may reach beyond the chunk. An overlong form has up to six bytes.
+    // The last character may reach beyond the chunk.
     let after = value.get(chunk.end..).unwrap_or_default();
     let continuations = after
         .iter()
-        .take(5)
+        .take(CONTINUATION_BYTES_MAX)
         .take_while(|byte| matches!(byte, 0x80..0xc0))
         .count();
     let end = chunk.end + continuations;
@@ -256,8 +270,9 @@ pub(super) fn utf8(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> u
             }
         }
 
-        let Some((&first, after)) = rest.get(run.valid().len()..).and_then(<[u8]>::split_first)
-        else {
+        // Strict UTF-8 ends here. An overlong form or a surrogate may follow.
+        let invalid = rest.get(run.valid().len()..).unwrap_or_default();
+        let Some((&first, after)) = invalid.split_first() else {
             break;
         };
         rest = match lenient_utf8(first, after) {
@@ -295,7 +310,7 @@ fn round_up<'v>(value: &'v [u8], chunk: &Range<usize>, unit: usize) -> &'v [u8] 
 
 /// Decodes base64 up to the first invalid character.
 pub(super) fn base64(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
-    let text = round_up(value, &chunk, 4);
+    let text = round_up(value, &chunk, BASE64_GROUP_DIGITS);
     let digits = text
         .split(|byte| !is_base64(byte))
         .next()
@@ -322,7 +337,7 @@ pub(super) fn base64_skipping_invalid(
         .collect();
 
     // Complete the last group of four digits from the text after the chunk.
-    let missing = digits.len().next_multiple_of(4) - digits.len();
+    let missing = digits.len().next_multiple_of(BASE64_GROUP_DIGITS) - digits.len();
     let mut rest = value.get(chunk.end..).unwrap_or_default().iter();
     digits.extend(rest.by_ref().filter(|byte| is_base64(byte)).take(missing));
 
@@ -333,27 +348,28 @@ pub(super) fn base64_skipping_invalid(
 fn append_base64(digits: &[u8], output: &mut Vec<u8>) {
     // A single trailing digit encodes no byte. Without it, decoding can't fail.
     let mut len = digits.len();
-    if len % 4 == 1 {
+    if len % BASE64_GROUP_DIGITS == 1 {
         len -= 1;
     }
     let _ = BASE64.decode_vec(slice(digits, 0..len), output);
 }
 
 pub(super) fn base64_encode(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
-    let bytes = round_up(value, &chunk, 3);
+    let bytes = round_up(value, &chunk, BASE64_GROUP_BYTES);
     output.extend(BASE64.encode(bytes).as_bytes());
     chunk.start + bytes.len()
 }
 
-/// Decodes pairs of hexadecimal digits.
+/// Decodes pairs of hexadecimal digits. An invalid digit counts as 0, and an unpaired last digit is
+/// dropped.
 pub(super) fn hex(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     let digits = round_up(value, &chunk, 2);
-    let digit = |byte: &u8| digit(Some(byte)).unwrap_or_default();
+    let nibble = |byte: &u8| digit(Some(byte)).unwrap_or_default();
     let (pairs, _) = digits.as_chunks::<2>();
     output.extend(
         pairs
             .iter()
-            .map(|[high, low]| digit(high) << 4 | digit(low)),
+            .map(|[high, low]| (nibble(high) << 4) | nibble(low)),
     );
     chunk.start + digits.len()
 }
@@ -364,7 +380,7 @@ pub(super) fn hex_encode(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>
 
 /// Returns the two hexadecimal digits of a byte.
 fn to_hex_digits(byte: u8) -> [u8; 2] {
-    [byte >> 4, byte & 15].map(|digit| {
+    [byte >> 4, byte & 0x0f].map(|digit| {
         b"0123456789abcdef"
             .get(usize::from(digit))
             .copied()
@@ -375,10 +391,10 @@ fn to_hex_digits(byte: u8) -> [u8; 2] {
 /// Decodes SQL hexadecimal literals such as `0x414243`.
 pub(super) fn sql_hex(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     for_each_token(value, chunk, |first, after| match (first, after) {
-        (b'0', [b'x' | b'X', digits @ ..]) if two_digits(digits).is_some() => {
-            let before = output.len();
-            output.extend(digits.chunks(2).map_while(two_digits));
-            let decoded_len = output.len() - before;
+        (b'0', [b'x' | b'X', digits @ ..]) if parse_hex_byte(digits).is_some() => {
+            let len_before = output.len();
+            output.extend(digits.chunks(2).map_while(parse_hex_byte));
+            let decoded_len = output.len() - len_before;
             digits.get(decoded_len * 2..).unwrap_or_default()
         }
         _ => {
@@ -388,6 +404,7 @@ pub(super) fn sql_hex(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -
     })
 }
 
+/// Replaces the whole value with its binary SHA-1 digest.
 pub(super) fn sha1(value: &[u8], _: Range<usize>, output: &mut Vec<u8>) -> usize {
     append_whole(value, &sha1::Sha1::digest(value), output)
 }

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::decode::{Escape, four_digits, narrow, replace, two_digits};
+use super::decode::{Escape, narrow, parse_hex_byte, parse_hex_code_point, replace};
 
 /// Returns the byte for the letter of an escape such as `\n`.
 fn control_character(byte: u8) -> Option<u8> {
@@ -46,8 +46,8 @@ pub(super) fn javascript(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>
             return Escape::literal(b'\\');
         };
         let number = match first {
-            b'u' => four_digits(digits).map(|byte| Escape::new(byte, "u003c".len())),
-            b'x' => two_digits(digits).map(|byte| Escape::new(byte, "x3c".len())),
+            b'u' => parse_hex_code_point(digits).map(|byte| Escape::new(byte, "u003c".len())),
+            b'x' => parse_hex_byte(digits).map(|byte| Escape::new(byte, "x3c".len())),
             // A third digit would not fit into a byte.
             b'4'..=b'7' => decode_octal(text, 2),
             _ => decode_octal(text, 3),
@@ -84,7 +84,7 @@ pub(super) fn c(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usiz
             return Escape::literal(b'\\');
         };
         let escape = match first {
-            b'x' | b'X' => two_digits(digits).map(|byte| Escape::new(byte, "x3c".len())),
+            b'x' | b'X' => parse_hex_byte(digits).map(|byte| Escape::new(byte, "x3c".len())),
             b'\\' | b'?' | b'\'' | b'"' => Some(Escape::new(*first, 1)),
             b'0'..=b'7' => decode_octal(text, 3),
             _ => control_character(*first).map(|byte| Escape::new(byte, 1)),

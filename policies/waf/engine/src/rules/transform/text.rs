@@ -57,13 +57,15 @@ pub(super) fn remove_spaces(value: &[u8], chunk: Range<usize>, output: &mut Vec<
     map_and_filter(value, chunk, output, |byte| (byte, !is_space(byte)))
 }
 
-/// Maps each byte, and keeps it if `change` returns true. This is branchless, since the CPU can't
-/// predict where spaces occur.
+/// Appends the bytes of a chunk. For each byte, `convert` returns its replacement and whether to
+/// keep it.
+///
+/// The loop is branchless, since the CPU can't predict where spaces occur.
 fn map_and_filter(
     value: &[u8],
     chunk: Range<usize>,
     output: &mut Vec<u8>,
-    mut change: impl FnMut(u8) -> (u8, bool),
+    mut convert: impl FnMut(u8) -> (u8, bool),
 ) -> usize {
     let text = slice(value, chunk.clone());
     let mut len = output.len();
@@ -72,9 +74,9 @@ fn map_and_filter(
 
     let slots = output.as_mut_slice();
     for byte in text {
-        let (changed, is_kept) = change(*byte);
+        let (replacement, is_kept) = convert(*byte);
         if let Some(slot) = slots.get_mut(len) {
-            *slot = changed;
+            *slot = replacement;
         }
         len += usize::from(is_kept);
     }
@@ -90,9 +92,11 @@ pub(super) fn replace_nulls(value: &[u8], chunk: Range<usize>, output: &mut Vec<
 
 /// Collapses each run of white space into one space.
 pub(super) fn compress_spaces(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    // A run may continue from the previous chunk.
     let mut after_space = output.ends_with(b" ");
     map_and_filter(value, chunk, output, |byte| {
         let is_space = is_space(byte);
+        // Unlike `&&`, `&` needs no branch.
         let is_repeated = after_space & is_space;
         after_space = is_space;
         (if is_space { b' ' } else { byte }, !is_repeated)
@@ -103,16 +107,19 @@ pub(super) fn compress_spaces(value: &[u8], chunk: Range<usize>, output: &mut Ve
 pub(super) fn replace_comments(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     replace(b'/', value, chunk, output, |text| {
         match text.strip_prefix(b"*") {
-            Some(comment) => Escape::new(b' ', text.len() - skip_comment(comment, b"*/").len()),
+            Some(comment) => {
+                let rest = skip_comment(comment, b"*/");
+                Escape::new(b' ', text.len() - rest.len())
+            }
             None => Escape::literal(b'/'),
         }
     })
 }
 
-/// Returns the text after the end of a comment.
-fn skip_comment<'t>(comment: &'t [u8], end: &[u8]) -> &'t [u8] {
-    memmem::find(comment, end)
-        .and_then(|start| comment.get(start + end.len()..))
+/// Returns the text after the end of a comment. It is empty if the comment is unterminated.
+fn skip_comment<'t>(comment: &'t [u8], terminator: &[u8]) -> &'t [u8] {
+    memmem::find(comment, terminator)
+        .and_then(|start| comment.get(start + terminator.len()..))
         .unwrap_or_default()
 }
 
@@ -149,6 +156,7 @@ pub(super) fn remove_comment_delimiters(
     })
 }
 
+/// [`command_line`] can change only values that contain one of these bytes.
 pub(super) const COMMAND_LINE_TRIGGERS: ByteSet =
     ByteSet::from_const(b"\"'\\^,;\t\r\n ").union(ByteSet::range(b'A', b'Z'));
 
@@ -189,6 +197,7 @@ pub(super) fn command_line(value: &[u8], chunk: Range<usize>, output: &mut Vec<u
             .get(usize::from(*byte))
             .copied()
             .unwrap_or_default();
+        // Step back to overwrite the space before `/` or `(`.
         len -= usize::from(rule.removes_space_before & after_space);
         if let Some(slot) = slots.get_mut(len) {
             *slot = rule.replacement;
@@ -224,10 +233,12 @@ pub(super) fn normalize_path<const WINDOWS: bool>(
         match segment {
             b"" | b"." => {}
             b".." if output.len() > root_len && !ends_with_parent(output) => {
+                // Remove the last segment, beginning with the slash after it.
                 output.pop();
                 let parent_len = memchr::memrchr(b'/', output).map_or(0, |slash| slash + 1);
                 output.truncate(parent_len);
             }
+            // The root has no parent. A relative path keeps its leading `..`.
             b".." if is_absolute => {}
             _ => {
                 output.extend_from_slice(segment);
