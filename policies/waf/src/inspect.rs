@@ -2,7 +2,11 @@
 //!
 //! A request is inspected in two parts: its head, and then its body. A short part gets one *turn*
 //! (a time slice) on the worker thread. Longer work continues on helper threads. In shadow mode, a
-//! streamed body is forwarded at once, and a copy is inspected afterwards.
+//! streamed body is forwarded at once, and a copy is inspected afterwards. (Shadow mode only logs
+//! what the policy would refuse.)
+//!
+//! An *obstacle* is a reason why a request can't be inspected, such as a body that is too large.
+//! Such a request is refused too.
 
 mod body;
 mod cost;
@@ -98,7 +102,9 @@ impl Waf {
         part: Part,
         next: Continuation,
     ) -> Result<Verdict, Refusal> {
-        let unstarted_part = if part.is_long(&inspection.request) {
+        // A long part starts on a helper thread. A short part moves there only if one turn is not
+        // enough.
+        let unstarted_part = if part.needs_helper_thread(&inspection.request) {
             Some(part)
         } else {
             let turn = Turn::first();
@@ -191,6 +197,7 @@ impl Waf {
             return Ok(Verdict::Pass);
         }
 
+        // Wait for more of the body, and then decide again.
         let policy = self.clone();
         Ok(Verdict::read_body(bytes_max, move |exchange| {
             policy.read_body(exchange, inspection, need)
@@ -204,13 +211,14 @@ impl Waf {
         mut inspection: Inspection,
         need: BodyNeed,
     ) {
+        // `finish_deferred` counts the decision, so the provisional pass must not be counted.
         exchange.exempt_decision();
         let (score, findings) = inspection.findings();
         add_log_fields(exchange, score, &findings);
 
         let policy = Arc::new(self.clone());
         // `finish_deferred` fills in the real outcome and score.
-        let record = self.record(exchange, WafOutcome::Passed, 0);
+        let record = self.build_record(exchange, WafOutcome::Passed, 0);
         let headers = exchange.headers.clone();
         let memory = exchange.memory.clone();
         let reserved = memory.reserve_for(exchange.client.single(), exchange.caller.is_some());
@@ -257,7 +265,7 @@ impl Waf {
         let (score, findings) = inspection.findings();
         add_log_fields(exchange, score, &findings);
         let refusal = self.conclude(&inspection, findings, |outcome| {
-            self.record(exchange, outcome, score)
+            self.build_record(exchange, outcome, score)
         });
 
         if refusal.is_none() || self.is_shadow {
@@ -275,7 +283,7 @@ impl Waf {
         &self,
         inspection: &Inspection,
         findings: Vec<ReportedFinding>,
-        record: impl FnOnce(WafOutcome) -> log::Inspection,
+        build_record: impl FnOnce(WafOutcome) -> log::Inspection,
     ) -> Option<Refusal> {
         let refusal = match inspection.obstacle {
             Some(obstacle) => Some(refusal_for(obstacle)),
@@ -292,12 +300,12 @@ impl Waf {
             self.attacks.count_uninspected();
         }
         if !findings.is_empty() {
-            self.attacks.add(record(outcome), findings);
+            self.attacks.add(build_record(outcome), findings);
         }
         refusal
     }
 
-    /// Arranges the inspection of the response.
+    /// Registers the hook that inspects the response. Only a rule set has rules for responses.
     fn prepare_response(&self, exchange: &mut Exchange<'_>) {
         if self.inspects_responses
             && let Engine::Rules(program) = &self.engine
@@ -320,7 +328,12 @@ impl Waf {
     }
 
     /// Describes the request for the log of findings.
-    fn record(&self, exchange: &Exchange<'_>, outcome: WafOutcome, score: u32) -> log::Inspection {
+    fn build_record(
+        &self,
+        exchange: &Exchange<'_>,
+        outcome: WafOutcome,
+        score: u32,
+    ) -> log::Inspection {
         log::Inspection {
             id: exchange.id.clone(),
             policy: self.name.clone(),

@@ -39,18 +39,20 @@ impl BodyNeed {
         let syntax = request.body_syntax().unwrap_or_default();
         let is_compressed = is_compressed(headers);
         let has_files = syntax == Syntax::Multipart && !is_compressed;
+        let file_bytes_max = if has_files { policy.file_bytes_max } else { 0 };
         Self {
             is_guessed: syntax == Syntax::None && !is_compressed,
-            bytes_max: policy.bytes_max + if has_files { policy.file_bytes_max } else { 0 },
+            bytes_max: policy.bytes_max + file_bytes_max,
         }
     }
 
     /// True if a body that begins with these bytes is inspected.
     pub(super) fn includes(self, bytes: &[u8]) -> bool {
-        let beginning = beginning(bytes);
-        !self.is_guessed
-            || Syntax::needs_more(beginning)
-            || Syntax::guess(beginning) != Syntax::None
+        if !self.is_guessed {
+            return true;
+        }
+        let prefix = sniffed_prefix(bytes);
+        Syntax::needs_more(prefix) || Syntax::guess(prefix) != Syntax::None
     }
 
     /// Returns the size up to which the body must be read, or `None` if these bytes are enough.
@@ -63,11 +65,14 @@ impl BodyNeed {
             _ if is_undecided => SNIFFED_BYTES_MAX,
             _ => self.bytes_max,
         };
-        (bytes.len() <= limit && self.includes(bytes)).then_some(limit)
+        // Reading continues until the limit is exceeded, or the body turns out not to be inspected.
+        let needs_more = bytes.len() <= limit && self.includes(bytes);
+        needs_more.then_some(limit)
     }
 }
 
-fn beginning(bytes: &[u8]) -> &[u8] {
+/// Returns the bytes from which the syntax of a body is guessed.
+fn sniffed_prefix(bytes: &[u8]) -> &[u8] {
     bytes.get(..SNIFFED_BYTES_MAX).unwrap_or(bytes)
 }
 
@@ -107,9 +112,11 @@ pub(super) struct ParsedBody {
     pub is_too_large: bool,
 }
 
-/// Why the rules get nothing of a body.
+/// Why no part of a body can be inspected.
 pub(super) enum Unreadable {
+    /// The memory budget for bodies is exhausted.
     NoMemory,
+    /// The `Content-Encoding` is not supported, or does not match the bytes.
     Encoding,
     /// The decompressed body exceeds the policy's size limit.
     TooLarge,
@@ -133,6 +140,8 @@ impl RawBody {
         }
     }
 
+    /// Decompresses and parses the body, and reserves memory for its values. With `passes_larger`,
+    /// a body of more than `bytes_max` bytes is inspected up to this limit.
     async fn read_into(
         self,
         request: &mut Request,
@@ -153,6 +162,7 @@ impl RawBody {
             Err(DecodeError::Invalid) => return Err(Unreadable::Encoding),
         };
 
+        // An uncompressed body is already cut to its limit, which is higher if it has files.
         let exceeds_limit = bytes.len() > bytes_max;
         let is_truncated_here = exceeds_limit && is_compressed;
         if is_truncated_here {
@@ -165,6 +175,7 @@ impl RawBody {
         let mut reserved =
             charge(&self.memory, bytes.len().min(bytes_max)).ok_or(Unreadable::NoMemory)?;
         let syntax = request.body_syntax().unwrap_or_default();
+        // Only the multipart parser checks the limit itself, because files don't count towards it.
         let is_within_limit = match syntax {
             Syntax::Multipart if !bytes.is_empty() => {
                 request.read_multipart(&bytes, bytes_max).await
@@ -173,12 +184,7 @@ impl RawBody {
             _ => request.read_body(bytes.into()).await.map(|()| true),
         };
 
-        let body = &request.body;
-        let value_count = body.arguments.len()
-            + body.part_headers.len()
-            + body.xml_texts.len()
-            + body.xml_attributes.len();
-        if !reserved.grow(value_count * VALUE_BYTES) {
+        if !reserved.grow(count_body_values(request) * VALUE_BYTES) {
             request.body = Default::default();
             return Err(Unreadable::NoMemory);
         }
@@ -188,6 +194,14 @@ impl RawBody {
             is_too_large: is_truncated_here || is_within_limit == Ok(false),
         })
     }
+}
+
+fn count_body_values(request: &Request) -> usize {
+    let body = &request.body;
+    body.arguments.len()
+        + body.part_headers.len()
+        + body.xml_texts.len()
+        + body.xml_attributes.len()
 }
 
 /// True if `Content-Encoding` names a compression that web frameworks decode. Only the decoded body
@@ -227,7 +241,7 @@ pub(super) fn check_compression(
     // Many frameworks ignore `Content-Encoding`, and would parse a field hidden in a gzip comment.
     let is_ambiguous = match request.body_syntax().ok()? {
         Syntax::Form | Syntax::Multipart => true,
-        Syntax::None => Syntax::guess(beginning(bytes)) != Syntax::None,
+        Syntax::None => Syntax::guess(sniffed_prefix(bytes)) != Syntax::None,
         Syntax::Json | Syntax::Xml | Syntax::GraphQl => false,
     };
     is_ambiguous.then_some(Unclear::Unsupported(

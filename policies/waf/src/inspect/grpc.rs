@@ -37,7 +37,7 @@ pub(super) fn check_body(policy: &Waf, exchange: &mut Exchange<'_>) {
     };
 
     let is_denied = true;
-    let record = policy.record(exchange, policy.outcome(is_denied), waf_engine::CRITICAL);
+    let record = policy.build_record(exchange, policy.outcome(is_denied), waf_engine::CRITICAL);
     let report = Some((record, to_reported(&finding)));
     let attacks = policy.attacks.clone();
     if let Some(body) = exchange.body {

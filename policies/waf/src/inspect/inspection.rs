@@ -40,7 +40,7 @@ pub(super) enum Obstacle {
     TooLarge(usize),
     /// The memory for bodies is used up.
     NoMemory,
-    /// The inspection has failed.
+    /// An internal error: the job on the helper thread was lost.
     Failed,
 }
 
@@ -69,7 +69,7 @@ pub(super) struct Inspection {
     /// True once the last part has begun.
     is_last_part: bool,
     /// The gateway's own findings, for requests that can't be inspected.
-    findings: Vec<ReportedFinding>,
+    obstacle_findings: Vec<ReportedFinding>,
     pub obstacle: Option<Obstacle>,
     /// True if the body was not inspected to its end, and the request may pass nevertheless.
     pub is_partial: bool,
@@ -88,6 +88,7 @@ struct PartJob {
     policy: Arc<Waf>,
     /// `None` once the part has begun.
     part: Option<Part>,
+    /// True once the rules have finished, so that only freeing the values remains.
     is_inspected: bool,
 }
 
@@ -125,7 +126,7 @@ impl PartJob {
 
 impl Part {
     /// True if this part is too large to start on a worker thread.
-    pub(super) fn is_long(&self, request: &Request) -> bool {
+    pub(super) fn needs_helper_thread(&self, request: &Request) -> bool {
         let header_bytes: usize = request
             .headers
             .iter()
@@ -153,14 +154,14 @@ impl Part {
 
 impl Inspection {
     pub(super) fn new(policy: &Waf, request: Request) -> Self {
-        let factor = time_factor(policy.bytes_max);
+        let work_factor = time_factor(policy.bytes_max);
         let engine = match &policy.engine {
-            Engine::BuiltIn => EngineState::BuiltIn(Box::new(Detection::new(factor))),
+            Engine::BuiltIn => EngineState::BuiltIn(Box::new(Detection::new(work_factor))),
             Engine::Rules(program) => {
                 let exceptions = policy.exceptions.all.clone();
                 let inspection =
                     rules::Inspection::new(program.clone(), exceptions, policy.threshold.into())
-                        .with_work_factor(factor);
+                        .with_work_factor(work_factor);
                 EngineState::Rules(Box::new(inspection), program.clone())
             }
         };
@@ -170,7 +171,7 @@ impl Inspection {
             reserved: None,
             engine,
             is_last_part: false,
-            findings: Vec::new(),
+            obstacle_findings: Vec::new(),
             obstacle: None,
             is_partial: false,
         }
@@ -228,6 +229,7 @@ impl Inspection {
         }
 
         let is_too_large = bytes.len() > need.bytes_max;
+        // The body was aborted. For a body that is too large, `record_too_large` decides.
         self.is_partial |= !is_whole && !is_too_large;
         if is_too_large {
             self.record_too_large(policy, need.bytes_max);
@@ -237,7 +239,8 @@ impl Inspection {
             bytes.truncate(need.bytes_max);
         }
 
-        // Frameworks don't decode other encodings, such as the `snappy` of Prometheus.
+        // A guessed body is inspected as it is. Its encoding, if any, is one that frameworks don't
+        // decode, such as the `snappy` of Prometheus.
         let mut encoding = BodyEncoding::default();
         if !need.is_guessed {
             if let Some(unclear) = check_compression(headers, &bytes, &self.request) {
@@ -359,6 +362,7 @@ impl Inspection {
                 progress
             }
         };
+        // Exceeding the work limit matters only if the request would otherwise pass.
         if progress == Progress::TooMuch && !self.is_denied(policy) {
             self.record_too_slow();
         }
@@ -390,7 +394,7 @@ impl Inspection {
             Some(_) if self.obstacle == Some(Obstacle::Unclear(unclear)) => {}
             Some(finding) => {
                 self.obstacle = Some(Obstacle::Unclear(unclear));
-                self.findings.push(to_reported(&finding));
+                self.obstacle_findings.push(to_reported(&finding));
             }
             None => self.is_partial = true,
         }
@@ -407,7 +411,7 @@ impl Inspection {
         self.obstacle = Some(obstacle);
         let message = "Inspecting the request would take too long";
         let finding = limit_finding("DURATION", String::new(), message);
-        self.findings.push(finding);
+        self.obstacle_findings.push(finding);
     }
 
     /// Records that the body has more than `bytes_max` bytes.
@@ -426,7 +430,8 @@ impl Inspection {
         } else {
             "REQUEST_BODY_LENGTH"
         };
-        self.findings.push(limit_finding(target, size, message));
+        self.obstacle_findings
+            .push(limit_finding(target, size, message));
     }
 
     /// True if the findings so far are enough to refuse the request.
@@ -440,7 +445,10 @@ impl Inspection {
     }
 
     fn obstacle_score(&self) -> u32 {
-        self.findings.iter().map(|finding| finding.score).sum()
+        self.obstacle_findings
+            .iter()
+            .map(|finding| finding.score)
+            .sum()
     }
 
     /// Returns the number of regex searches.
@@ -462,7 +470,7 @@ impl Inspection {
             EngineState::Rules(rules, _) => collect_findings(rules),
         };
         let score = score.saturating_add(self.obstacle_score());
-        findings.extend_from_slice(&self.findings);
+        findings.extend_from_slice(&self.obstacle_findings);
         (score, findings)
     }
 }

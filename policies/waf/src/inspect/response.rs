@@ -1,4 +1,8 @@
 //! Looks for leaks in a response on its way to the client.
+//!
+//! A text body is buffered up to the policy's size limit, and inspected before the client gets it.
+//! The work runs in *turns* (time slices): at most one on the worker thread, and the rest on helper
+//! threads. Shadow mode never refuses, so there a stream passes at once and a copy is inspected.
 
 use std::{pin::Pin, sync::Arc};
 
@@ -66,7 +70,7 @@ struct Job {
     /// An empty request that holds the response.
     request: Request,
     /// Decompresses the body. `None` once the rules have the body.
-    body: Option<Reading<Option<Bytes>>>,
+    decompression: Option<Reading<Option<Bytes>>>,
     /// True if the inspection can take many milliseconds.
     is_large: bool,
     /// True if some rules have not seen all of the body.
@@ -75,6 +79,7 @@ struct Job {
     memory: Arc<Memory>,
     /// The memory for inspecting the body.
     reserved: Option<Permit>,
+    /// True if the inspection has stopped because the memory budget is exhausted.
     lacks_memory: bool,
 }
 
@@ -177,7 +182,7 @@ impl Job {
                 response,
                 ..Request::default()
             },
-            body: Some(Box::pin(async move {
+            decompression: Some(Box::pin(async move {
                 turns::decompress(decompression, time_max).await.ok()?
             })),
             is_large,
@@ -211,13 +216,13 @@ impl Job {
                 Progress::Done => {}
             }
 
-            let Some(reading) = &mut self.body else {
+            let Some(reading) = &mut self.decompression else {
                 return true;
             };
             let Some(body) = turn.read(reading) else {
                 return false;
             };
-            self.body = None;
+            self.decompression = None;
             self.begin_body(body);
             if self.lacks_memory {
                 return true;
@@ -242,15 +247,16 @@ impl Job {
     }
 }
 
-/// Removes the request headers by which a client could get a text that the rules can't read.
-pub(super) fn ask_for_readable_text(request: &mut HeaderMap) {
-    const READABLE: [&[u8]; 5] = [b"gzip", b"deflate", b"br", b"zstd", b"identity"];
-    let lines = request.get_all(header::ACCEPT_ENCODING).iter();
+/// Removes `Accept-Charset`, and an `Accept-Encoding` that lists an unsupported coding. Otherwise a
+/// client could hide a leak by requesting an encoding that the rules can't read.
+pub(super) fn ask_for_readable_text(request_headers: &mut HeaderMap) {
+    const SUPPORTED_CODINGS: [&[u8]; 5] = [b"gzip", b"deflate", b"br", b"zstd", b"identity"];
+    let lines = request_headers.get_all(header::ACCEPT_ENCODING).iter();
     let mut codings = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
-    if codings.any(|coding| !READABLE.contains(&media_type::essence(coding))) {
-        request.remove(header::ACCEPT_ENCODING);
+    if codings.any(|coding| !SUPPORTED_CODINGS.contains(&media_type::essence(coding))) {
+        request_headers.remove(header::ACCEPT_ENCODING);
     }
-    request.remove(header::ACCEPT_CHARSET);
+    request_headers.remove(header::ACCEPT_CHARSET);
 }
 
 /// True for text content types, which can be inspected for leaks. Event streams can't be buffered.
@@ -271,7 +277,7 @@ fn is_text(headers: &HeaderMap) -> bool {
     is_plain || is_json || is_xml
 }
 
-fn read_head(response: &Response<ResponseBody>) -> ResponseHead {
+fn copy_head(response: &Response<ResponseBody>) -> ResponseHead {
     let headers = response.headers();
     let fields = headers.iter().map(|(name, value)| Field {
         name: name.as_str().into(),
@@ -303,6 +309,7 @@ impl ResponseHook for InspectResponse {
         facts: &ResponseFacts<'_>,
     ) -> Option<Pin<Box<dyn Future<Output = ()> + 'h>>> {
         let status = response.status();
+        // The gateway's own error responses and protocol upgrades are not inspected.
         if facts.problem.is_some() || status == StatusCode::SWITCHING_PROTOCOLS {
             return None;
         }
@@ -315,19 +322,21 @@ impl ResponseHook for InspectResponse {
 
         let content = has_text.then(|| response.body().content());
         let body = match content {
+            // Without a text body, only the head is inspected.
             None => ReceivedBody::whole(Bytes::new()),
             Some(Ok(bytes)) => ReceivedBody::whole(bytes.clone()),
             Some(Err(BufferError::NoMemory)) => {
                 self.failure = (!self.policy.is_shadow).then_some(Failure::NoMemory);
                 return None;
             }
+            // Inspect the part that was buffered.
             Some(Err(BufferError::TooLarge | BufferError::Broken)) => ReceivedBody {
                 bytes: response.body().beginning().cloned().unwrap_or_default(),
                 is_whole: false,
             },
         };
 
-        let head = read_head(response);
+        let head = copy_head(response);
         let len = body.bytes.len();
         let is_long = len > WORKER_BYTES_MAX || head.encoding.is_long(len);
         let mut job = Box::new(Job::new(self, head, body, facts.memory.clone()));
@@ -363,7 +372,7 @@ impl ResponseHook for InspectResponse {
             return;
         }
 
-        let head = read_head(response);
+        let head = copy_head(response);
         let memory = facts.memory.clone();
         let attacks = self.policy.attacks.clone();
         let id = facts.id.clone();
