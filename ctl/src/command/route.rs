@@ -183,7 +183,10 @@ Examples:
         if self.to.is_empty() {
             return Ok(false);
         }
-        UpstreamSpec::from_targets(&self.to, self.protocol.clone()).change("", upstream)?;
+
+        let options = UpstreamSpec::from_targets(&self.to, self.protocol.clone());
+        // The options of an upstream don't use its name.
+        options.change("", upstream)?;
         Ok(true)
     }
 
@@ -239,8 +242,12 @@ impl RouteSpec {
         field::put_option(&mut matcher, &["path"], path);
         field::put_option(&mut matcher, &["methods"], &self.method);
         for header in &self.header {
-            let (name, value) = field::split_option(header)?;
-            field::put(&mut matcher, &["headers", name], json!({ "exact": value }));
+            let (header_name, value) = field::split_option(header)?;
+            field::put(
+                &mut matcher,
+                &["headers", header_name],
+                json!({ "exact": value }),
+            );
         }
         field::put(spec, &["match"], json!([matcher]));
         Ok(())
@@ -257,10 +264,10 @@ impl RouteSpec {
     }
 
     /// Replaces the action of the route, if an option names one.
-    fn change_action(&self, name: &str, spec: &mut Value) -> Result<(), Failure> {
+    fn change_action(&self, route_name: &str, spec: &mut Value) -> Result<(), Failure> {
         if !self.to.is_empty() {
             // `change_upstream` writes the targets to the upstream with the name of the route.
-            set_action(spec, "upstream", json!(name));
+            set_action(spec, "upstream", json!(route_name));
         } else if let [upstream] = &self.upstream[..]
             && !has_weight(upstream)
         {
@@ -291,6 +298,7 @@ impl RouteSpec {
     }
 }
 
+/// Sets one of the [`ACTIONS`], and removes the others.
 fn set_action(spec: &mut Value, action: &str, value: Value) {
     for previous in ACTIONS {
         field::drop_field(spec, previous);
@@ -312,17 +320,18 @@ fn set_headers(spec: &mut Value, message: &str, options: &[String]) -> Result<()
     Ok(())
 }
 
+/// True for `NAME:WEIGHT`, and false for `NAME`.
 fn has_weight(upstream: &str) -> bool {
     upstream.contains(':')
 }
 
 /// Parses options of the form `NAME[:WEIGHT]`. Either all have a weight, or none.
 pub(crate) fn parse_weighted(upstreams: &[String]) -> Result<Value, Failure> {
-    let weights = upstreams
+    let weighted_count = upstreams
         .iter()
         .filter(|upstream| has_weight(upstream))
         .count();
-    if weights != 0 && weights != upstreams.len() {
+    if weighted_count != 0 && weighted_count != upstreams.len() {
         return Err(
             Failure::usage("some upstreams have a weight and others do not")
                 .hint("write --upstream NAME:WEIGHT for each"),
@@ -332,6 +341,7 @@ pub(crate) fn parse_weighted(upstreams: &[String]) -> Result<Value, Failure> {
     upstreams.iter().map(|text| parse_upstream(text)).collect()
 }
 
+/// Parses `NAME[:WEIGHT]`. The default weight is 1.
 fn parse_upstream(text: &str) -> Result<Value, Failure> {
     let (name, weight) = text.split_once(':').unwrap_or((text, "1"));
     let Ok(weight) = weight.parse::<u16>() else {
@@ -375,7 +385,8 @@ fn parse_redirect(url: &str, status: u64) -> Result<Value, Failure> {
             .hint("write https://HOST/PATH or /PATH")
     };
     let (scheme, rest) = url.split_once("://").ok_or_else(invalid)?;
-    let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    let path_start = rest.find('/').unwrap_or(rest.len());
+    let (authority, path) = rest.split_at(path_start);
     let authority: Authority = authority.parse().map_err(|_| invalid())?;
 
     let mut redirect = json!({"status": status, "scheme": scheme, "host": authority.host()});

@@ -31,11 +31,38 @@ const CALLER_WIDTH: usize = 15;
 /// The indent of the detail lines below a request.
 const INDENT: &str = "  ";
 /// The fields shown below a request that failed or is printed with its content.
-const DETAIL_FIELDS: &str = "reason policy host client target retries request_id trace_id";
+const DETAIL_FIELDS: &[&str] = &[
+    "reason",
+    "policy",
+    "host",
+    "client",
+    "target",
+    "retries",
+    "request_id",
+    "trace_id",
+];
 /// The other fields that the proxy writes. Any further field comes from a policy, and follows the
 /// details.
-const OTHER_FIELDS: &str = "timestamp method path status code bytes_in bytes_out duration_ms \
-    route consumer auth upstream target_ms hedges hedge_won steps revision headers";
+const OTHER_FIELDS: &[&str] = &[
+    "timestamp",
+    "method",
+    "path",
+    "status",
+    "code",
+    "bytes_in",
+    "bytes_out",
+    "duration_ms",
+    "route",
+    "consumer",
+    "auth",
+    "upstream",
+    "target_ms",
+    "hedges",
+    "hedge_won",
+    "steps",
+    "revision",
+    "headers",
+];
 
 /// The options of the command.
 #[derive(Debug, Args)]
@@ -93,6 +120,7 @@ impl Tap {
             return self.when.clone();
         }
         if let Some(when) = &self.when {
+            // The parentheses keep an `||` in `--when` from bypassing the other filters.
             parts.insert(0, format!("({when})"));
         }
         Some(parts.join(" && "))
@@ -247,6 +275,7 @@ fn log_field(request: &TappedRequest, name: &str) -> Option<String> {
     }
 }
 
+/// Formats the duration of the request, such as `2.5 ms`, `250 ms` or `25 s`.
 fn format_duration(request: &TappedRequest) -> String {
     let duration_ms = request.line.get("duration_ms").and_then(Value::as_f64);
     match duration_ms.unwrap_or_default() {
@@ -257,8 +286,7 @@ fn format_duration(request: &TappedRequest) -> String {
 }
 
 fn is_from_policy(field: &str) -> bool {
-    let mut proxy_fields = DETAIL_FIELDS.split(' ').chain(OTHER_FIELDS.split(' '));
-    proxy_fields.all(|name| name != field)
+    !DETAIL_FIELDS.contains(&field) && !OTHER_FIELDS.contains(&field)
 }
 
 /// Formats [`DETAIL_FIELDS`] and the fields of policies as `NAME=VALUE`.
@@ -269,7 +297,8 @@ fn format_details(request: &TappedRequest, width: usize) -> String {
         .map(String::as_str)
         .filter(|name| is_from_policy(name));
     let details = DETAIL_FIELDS
-        .split(' ')
+        .iter()
+        .copied()
         .chain(policy_fields)
         .filter_map(|name| {
             let value = log_field(request, name)?;
@@ -278,6 +307,7 @@ fn format_details(request: &TappedRequest, width: usize) -> String {
     wrap(details, width)
 }
 
+/// Formats the row of a request, followed by its details and captured messages, if any.
 fn describe(request: &TappedRequest, zone: TimeZone, layout: &Layout) -> String {
     let cell = |name: &str| log_field(request, name).unwrap_or_else(|| "-".to_owned());
     let time = match cell("timestamp").parse::<Timestamp>() {
@@ -296,7 +326,8 @@ fn describe(request: &TappedRequest, zone: TimeZone, layout: &Layout) -> String 
         &request_line,
     ]);
 
-    let has_failed = request.line.contains_key("reason") || cell("status").starts_with('5');
+    let is_server_error = cell("status").starts_with('5');
+    let has_failed = request.line.contains_key("reason") || is_server_error;
     let has_captured_content = request.request.is_some();
     if has_failed || has_captured_content {
         text.push_str(&format_details(request, layout.width.unwrap_or(LINE_WIDTH)));
@@ -337,8 +368,9 @@ fn describe_message(mark: char, start_line: Option<&str>, message: &TappedMessag
         (false, true) => Some("(the rest of the body is not shown)"),
         (false, false) => None,
     };
+    let has_body = !message.body.is_empty() || remark.is_some();
     // As in HTTP, an empty line separates the head from the body.
-    if !lines.is_empty() && (!message.body.is_empty() || remark.is_some()) {
+    if !lines.is_empty() && has_body {
         lines.push(String::new());
     }
     for line in message.body.lines().chain(remark) {
@@ -347,7 +379,8 @@ fn describe_message(mark: char, start_line: Option<&str>, message: &TappedMessag
 
     let mut text = String::new();
     for line in &lines {
-        text.push_str(format!("{INDENT}{mark} {}", sanitize(line)).trim_end());
+        let marked = format!("{INDENT}{mark} {}", sanitize(line));
+        text.push_str(marked.trim_end());
         text.push('\n');
     }
     text

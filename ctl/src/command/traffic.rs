@@ -99,18 +99,19 @@ pub(crate) struct Traffic {
 
 /// Parses a local time, or a time with an offset. Returns seconds since the Unix epoch.
 fn parse_time(text: &str) -> Result<u64, String> {
-    let local = || {
-        text.parse::<DateTime>()?
-            .to_zoned(TimeZone::system())
-            .map(|time| time.timestamp())
-    };
     let time = text
         .parse::<Timestamp>()
-        .or_else(|_| local())
+        .or_else(|_| parse_local_time(text))
         .map_err(|_| {
             format!("{text:?} is not a time: write 2026-12-24T14:00 or 2026-12-24T14:00Z")
         })?;
     u64::try_from(time.as_second()).map_err(|_| format!("{text:?} is before 1970"))
+}
+
+/// Parses a time without an offset, in the time zone of this machine.
+fn parse_local_time(text: &str) -> Result<Timestamp, jiff::Error> {
+    let time: DateTime = text.parse()?;
+    Ok(time.to_zoned(TimeZone::system())?.timestamp())
 }
 
 impl Traffic {
@@ -149,7 +150,7 @@ impl Traffic {
         names: NodeNames,
     ) -> Result<(), Failure> {
         let node = self.node.map(|node| names.id(&node)).transpose()?;
-        let traffic = GetTraffic {
+        let query = GetTraffic {
             period: TrafficPeriod {
                 since: Some(self.since),
                 from_s: self.from,
@@ -162,8 +163,9 @@ impl Traffic {
             upstream: self.upstream.as_ref().map(Name::to_string),
             node,
         };
-        let mut report = client.call(&traffic).await?;
+        let mut report = client.call(&query).await?;
 
+        // The report may count requests of nodes that have since left the cluster.
         let names = names.with_former(&report.former);
         if report.by == "node" {
             replace_node_ids(&mut report, &names);
@@ -177,7 +179,7 @@ impl Traffic {
         // Current problems say nothing about a period that has ended.
         let includes_now = self.to.is_none();
         if global.output != Format::Json && includes_now {
-            for problem in related_problems(client, traffic).await? {
+            for problem in related_problems(client, query).await? {
                 problems += &doctor::headline(&problem, line_width());
             }
         }
@@ -205,18 +207,19 @@ fn replace_node_ids(report: &mut TrafficReport, names: &NodeNames) {
 /// Returns the problems of the selected route, consumer or upstream, or else all critical problems.
 async fn related_problems(
     client: &Client,
-    traffic: GetTraffic,
+    query: GetTraffic,
 ) -> Result<Vec<FoundProblem>, Failure> {
     let mut problems = client.call(&ListProblems {}).await?.problems;
 
-    let upstream = traffic.upstream.clone();
-    let routes: BTreeSet<String> = if let Some(route) = &traffic.route {
+    let upstream = query.upstream.clone();
+    let routes: BTreeSet<String> = if let Some(route) = &query.route {
         BTreeSet::from([route.clone()])
-    } else if upstream.is_some() || traffic.consumer.is_some() {
+    } else if upstream.is_some() || query.consumer.is_some() {
+        // Problems name routes, so find the routes that had the selected requests.
         let by_route = GetTraffic {
             by: Some("route".to_owned()),
             limit: Some(ROUTES_MAX),
-            ..traffic
+            ..query
         };
         let report = client.call(&by_route).await?;
         report.rows.into_iter().flat_map(|row| row.keys).collect()
@@ -232,6 +235,7 @@ async fn related_problems(
 /// True if the problem affects any of the routes. But if `upstream` is selected, a problem of an
 /// upstream must have that name, because a route can have several upstreams.
 fn is_related(problem: &FoundProblem, routes: &BTreeSet<String>, upstream: Option<&str>) -> bool {
+    // The subject is `NAME` for unhealthy targets, and `upstream NAME` for other problems.
     let blamed_upstream = if problem.problem == ProblemKind::TargetsOut {
         Some(problem.subject.as_str())
     } else {

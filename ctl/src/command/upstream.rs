@@ -130,7 +130,8 @@ Examples:
         if let Some(path) = &self.health_path {
             field::put(spec, &["health", "active", "http", "path"], json!(path));
             // An upstream can only have one kind of health check.
-            let active = field::object_or_insert(field::object_or_insert(spec, "health"), "active");
+            let health = field::object_or_insert(spec, "health");
+            let active = field::object_or_insert(health, "active");
             field::drop_field(active, "tcp");
             field::drop_field(active, "grpc");
         }
@@ -167,6 +168,7 @@ Examples:
     }
 }
 
+/// Formats a target for the list, with its weight unless that is the default.
 fn format_target(target: &Value) -> String {
     let Ok(target) = serde_json::from_value::<Target>(target.clone()) else {
         return String::new();
@@ -177,7 +179,7 @@ fn format_target(target: &Value) -> String {
     }
 }
 
-/// Returns the path of an HTTP health check, or the protocol of another check.
+/// Returns the path of an HTTP health check, the protocol of another check, or an empty cell.
 fn describe_health_check(active: &Value) -> &str {
     if active["http"].is_object() {
         active["http"]["path"].as_str().unwrap_or("/")
@@ -253,27 +255,30 @@ fn put_targets(spec: &mut Value, addresses: &[String]) {
 fn parse_address(url: &str, default_port: u16) -> Result<String, Failure> {
     let invalid =
         |reason: &str| Failure::usage(format!("{url:?}: {reason}")).hint("write http://HOST:PORT");
-    let rest = url
+    let without_scheme = url
         .strip_prefix("https://")
         .or_else(|| url.strip_prefix("http://"))
         .unwrap_or(url);
-    if rest.contains("://") {
+    if without_scheme.contains("://") {
         return Err(invalid("only http and https are supported"));
     }
 
-    let rest = rest.strip_suffix('/').unwrap_or(rest);
-    if rest.contains('/') {
+    let authority = without_scheme.strip_suffix('/').unwrap_or(without_scheme);
+    if authority.contains('/') {
         return Err(invalid(
             "the URL of a target cannot have a path; see --rewrite-prefix",
         ));
     }
 
-    // An IPv6 address has colons within its brackets.
-    let has_port = rest.rsplit(']').next().is_some_and(|end| end.contains(':'));
+    // An IPv6 address such as `[::1]` has colons of its own, so look only after the bracket.
+    let has_port = authority
+        .rsplit(']')
+        .next()
+        .is_some_and(|end| end.contains(':'));
     let with_port = if has_port {
-        rest.to_owned()
+        authority.to_owned()
     } else {
-        format!("{rest}:{default_port}")
+        format!("{authority}:{default_port}")
     };
     if client::host(&with_port).is_none() {
         return Err(invalid("not an address"));

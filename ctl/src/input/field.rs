@@ -1,5 +1,9 @@
 //! Reads and changes fields of an object by their paths, for example `timeout.request` or
 //! `targets[0].weight`.
+//!
+//! A path selects a list item by its index (`targets[0]`, `targets.0`) or by its identifying field
+//! (`targets.10.0.1.11:8080`). [`set`], [`add`] and [`remove`] take such paths from the user, and
+//! can fail. [`put`] takes a list of keys from gwctl itself.
 
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -109,13 +113,19 @@ pub(crate) fn scalar(text: &str) -> Value {
 
 /// True for a map such as `{secret: NAME}`, but not for an expression such as `{request.path}`.
 fn is_yaml_map(text: &str) -> bool {
-    let inside = text
+    let Some(inside) = text
         .strip_prefix('{')
-        .and_then(|text| text.strip_suffix('}'));
-    let is_plain = |char: char| char.is_ascii_alphanumeric() || matches!(char, '-' | '_');
-    inside
-        .and_then(|inside| inside.split_once(':'))
-        .is_some_and(|(key, _)| key.trim().chars().all(is_plain))
+        .and_then(|text| text.strip_suffix('}'))
+    else {
+        return false;
+    };
+    let Some((first_key, _)) = inside.split_once(':') else {
+        return false;
+    };
+    first_key
+        .trim()
+        .chars()
+        .all(|char| char.is_ascii_alphanumeric() || matches!(char, '-' | '_'))
 }
 
 /// True if a text is a list in brackets. A regular expression such as `[a-z]` is never a list.
@@ -135,7 +145,7 @@ pub(crate) fn set(spec: &mut Value, path: &str, value: Value) -> Result<(), Fail
 /// Adds a value to the list at `path`, unless the list already contains it.
 pub(crate) fn add(spec: &mut Value, path: &str, value: Value) -> Result<(), Failure> {
     match find_or_create(spec, path, path)? {
-        Value::Array(items) if items.iter().any(|item| is_item(path, item, &value)) => {}
+        Value::Array(items) if items.iter().any(|item| identifies_item(path, item, &value)) => {}
         Value::Array(items) => items.push(value),
         empty @ Value::Null => *empty = json!([value]),
         other => {
@@ -149,6 +159,8 @@ pub(crate) fn add(spec: &mut Value, path: &str, value: Value) -> Result<(), Fail
 /// Removes the field at `path`, or only `value` from the list at `path`.
 pub(crate) fn remove(spec: &mut Value, path: &str, value: Option<&Value>) -> Result<(), Failure> {
     let missing = || Failure::not_found(format!("there is no {path} to remove"));
+
+    // Walk down to the parent of the last key.
     let mut parent = spec;
     let (mut key, mut rest) = split_first_key(parent, path);
     while !rest.is_empty() {
@@ -196,14 +208,14 @@ fn remove_value(list: &mut Value, path: &str, value: &Value) -> Result<(), Failu
         );
     };
 
-    let before = items.len();
+    let len_before = items.len();
     // `--remove FIELD=7` parses as a number, but must also remove the string "7".
     let text = match value {
         Value::String(text) => text.clone(),
         _ => value.to_string(),
     };
-    items.retain(|item| !is_item(path, item, value) && *item != text);
-    if items.len() == before {
+    items.retain(|item| !identifies_item(path, item, value) && *item != text);
+    if items.len() == len_before {
         return Err(Failure::not_found(format!(
             "{path} does not contain {text}"
         )));
@@ -212,8 +224,9 @@ fn remove_value(list: &mut Value, path: &str, value: &Value) -> Result<(), Failu
 }
 
 /// True if `value` is this item of the list at `path`, or its identifying field.
-fn is_item(path: &str, item: &Value, value: &Value) -> bool {
-    item == value || identifier(last_key(path)).and_then(|field| item.get(field)) == Some(value)
+fn identifies_item(path: &str, item: &Value, value: &Value) -> bool {
+    let id = identifier(last_key(path)).and_then(|field| item.get(field));
+    item == value || id == Some(value)
 }
 
 /// Fails if the last value of a list was removed. A route without hosts matches all hosts, and a
@@ -241,13 +254,12 @@ fn find_or_create<'a>(
     }
 
     let field = if let Some(length) = parent.as_array().map(Vec::len) {
-        let index = item_index(parent, name)
-            .filter(|index| *index < length)
-            .ok_or_else(|| {
-                Failure::usage(format!("{full_path}: the list has no item {name}")).hint(format!(
-                    "the list has {length} items, numbered from 0; to add an item, use --add"
-                ))
-            })?;
+        let Some(index) = item_index(parent, name).filter(|index| *index < length) else {
+            let text = format!("{full_path}: the list has no item {name}");
+            let hint =
+                format!("the list has {length} items, numbered from 0; to add an item, use --add");
+            return Err(Failure::usage(text).hint(hint));
+        };
         &mut parent[index]
     } else if path.starts_with('[') {
         return Err(Failure::usage(format!(
@@ -256,6 +268,7 @@ fn find_or_create<'a>(
     } else {
         &mut ensure_object(parent)[name]
     };
+
     if rest.is_empty() {
         Ok(field)
     } else {
@@ -265,6 +278,9 @@ fn find_or_create<'a>(
 
 /// Splits a path into its first key and the rest. Keys such as header names and target addresses
 /// may contain dots, so the longest existing key wins.
+///
+/// For example, `10.0.1.11:80.weight` splits into `10.0.1.11:80` and `weight` if `parent` has that
+/// target, and `[0].weight` into `0` and `weight`.
 fn split_first_key<'a>(parent: &Value, path: &'a str) -> (&'a str, &'a str) {
     if let Some((name, rest)) = path.strip_prefix('[').and_then(|path| path.split_once(']')) {
         return (name, rest.strip_prefix('.').unwrap_or(rest));
@@ -292,8 +308,8 @@ fn split_first_key<'a>(parent: &Value, path: &'a str) -> (&'a str, &'a str) {
     (name, rest.strip_prefix('.').unwrap_or(rest))
 }
 
-/// Returns the index of the list item with this name or number. Returns `None` if `list` is not a
-/// list or has no such item.
+/// Returns the index of the list item with this name, or else the name as a number, which may be
+/// out of bounds. Returns `None` if `list` is not a list.
 fn item_index(list: &Value, name: &str) -> Option<usize> {
     let items = list.as_array()?;
     let named = items

@@ -19,6 +19,7 @@ pub(crate) struct Shape(Vec<&'static Value>);
 
 impl Shape {
     fn new(schemas: impl Iterator<Item = &'static Value>) -> Self {
+        // Skip the boolean schemas, as in `additionalProperties: false`. They describe no fields.
         let objects = schemas.filter(|schema| schema.is_object());
         Self(objects.flat_map(expand).collect())
     }
@@ -27,6 +28,7 @@ impl Shape {
     pub(crate) fn for_object(kind: Kind, spec: &Value) -> Self {
         let schema = &SCHEMA["properties"][kind.plural()]["additionalProperties"];
         let general = Self::new(std::iter::once(schema));
+        // Each type of policy has an `{if, then}` case in `allOf`.
         let case = general
             .list("allOf")
             .find(|case| case["if"]["properties"]["type"]["const"] == spec["type"]);
@@ -62,29 +64,24 @@ impl Shape {
         Self::new(named.chain(patterns).chain(additional))
     }
 
+    /// Returns the shape of the items of a list.
     pub(crate) fn items(&self) -> Self {
         Self::new(self.values("items"))
     }
 
+    /// True if any of the schemas has this JSON Schema `type`, such as `array`.
     fn allows(&self, json_type: &str) -> bool {
         self.list("type").any(|allowed| allowed == json_type)
     }
 
     /// True if an alternative has the value's type. An enum must also list the value.
     fn accepts(&self, value: &Value) -> bool {
-        let has_type = |allowed: &Value| match value {
-            Value::Null => true,
-            Value::Bool(_) => allowed == "boolean",
-            Value::Number(_) => allowed == "integer" || allowed == "number",
-            Value::String(_) => allowed == "string",
-            Value::Array(_) => allowed == "array",
-            Value::Object(_) => allowed == "object",
-        };
         self.0.iter().any(|schema| {
-            as_slice(&schema["type"]).iter().any(has_type)
-                && schema["enum"]
-                    .as_array()
-                    .is_none_or(|words| words.contains(value))
+            let types = as_slice(&schema["type"]);
+            let is_listed = schema["enum"]
+                .as_array()
+                .is_none_or(|variants| variants.contains(value));
+            is_listed && types.iter().any(|json_type| has_type(value, json_type))
         })
     }
 
@@ -96,6 +93,7 @@ impl Shape {
         {
             *value = converted;
         }
+
         match value {
             Value::Object(fields) => {
                 for (name, value) in fields {
@@ -117,6 +115,7 @@ impl Shape {
             Value::Null | Value::Array(_) => None,
             // `GET,PUT` becomes `["GET", "PUT"]`.
             Value::String(text) if self.allows("array") => split_list(text),
+            // A single value becomes a list with one item.
             _ if self.allows("array") => Some(json!([value])),
             // In `targets`, `a:80` becomes `{"address": "a:80"}`.
             Value::String(text) if self.allows("object") => {
@@ -127,25 +126,39 @@ impl Shape {
                 .ok()
                 .filter(|number: &Value| number.is_number() && self.accepts(number)),
             Value::Object(_) => None,
-            _ if self.allows("string") => Some(Value::from(value.to_string())),
-            _ => None,
+            // `8080` becomes `"8080"`.
+            Value::Bool(_) | Value::Number(_) => self
+                .allows("string")
+                .then(|| Value::from(value.to_string())),
         }
+    }
+}
+
+/// True if `value` has this JSON Schema `type`. Null is never converted, so it fits every type.
+fn has_type(value: &Value, json_type: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Bool(_) => json_type == "boolean",
+        Value::Number(_) => json_type == "integer" || json_type == "number",
+        Value::String(_) => json_type == "string",
+        Value::Array(_) => json_type == "array",
+        Value::Object(_) => json_type == "object",
     }
 }
 
 /// Returns a schema, followed by the schema it refers to and by its alternatives.
 fn expand(schema: &'static Value) -> Vec<&'static Value> {
-    let target = schema["$ref"]
-        .as_str()
-        .and_then(|path| SCHEMA.pointer(path.strip_prefix('#')?));
-    let alternatives = schema["anyOf"]
-        .as_array()
-        .or(schema["oneOf"].as_array())
-        .into_iter()
-        .flatten();
-    std::iter::once(schema)
-        .chain(target.into_iter().chain(alternatives).flat_map(expand))
-        .collect()
+    let mut schemas = vec![schema];
+    if let Some(reference) = schema["$ref"].as_str()
+        && let Some(pointer) = reference.strip_prefix('#')
+        && let Some(target) = SCHEMA.pointer(pointer)
+    {
+        schemas.extend(expand(target));
+    }
+    if let Some(alternatives) = schema["anyOf"].as_array().or(schema["oneOf"].as_array()) {
+        schemas.extend(alternatives.iter().flat_map(expand));
+    }
+    schemas
 }
 
 /// Returns the items of a list, or else the value as the only item.

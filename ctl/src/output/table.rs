@@ -9,6 +9,12 @@ use crate::text::{LINE_WIDTH, sanitize, shorten_cell, wrap};
 
 /// The maximum number of list items in a table cell.
 const ITEMS_MAX: usize = 4;
+/// The minimum width of a wrapped column.
+const WRAPPED_WIDTH_MIN: usize = 16;
+/// The headings of columns that are never hidden, besides the first column.
+const KEY_HEADINGS: [&str; 5] = ["ID", "NAME", "REASON", "REQUEST ID", "TARGET"];
+/// The headings of keys that are useless if cut. Each may take half of the terminal.
+const UNCUT_HEADINGS: [&str; 3] = ["ID", "REASON", "REQUEST ID"];
 
 /// Formats a list for a table cell: the first items, then the number of omitted items.
 pub(crate) fn join_items(items: impl IntoIterator<Item = String>) -> String {
@@ -52,6 +58,7 @@ impl<'i, T> Columns<'i, T> {
         Self {
             items,
             table: Table {
+                // The additional row is for the headings.
                 rows: vec![Vec::new(); 1 + items.len()],
                 ..Table::default()
             },
@@ -97,14 +104,6 @@ fn format_cell(cell: String) -> String {
         sanitize(&cell)
     }
 }
-
-/// The minimum width of a wrapped column.
-const WRAPPED_WIDTH_MIN: usize = 16;
-
-/// The headings of columns that are never hidden, besides the first column.
-const KEY_HEADINGS: [&str; 5] = ["ID", "NAME", "REASON", "REQUEST ID", "TARGET"];
-/// The headings of keys that are useless if cut. Each may take half of the terminal.
-const UNCUT_HEADINGS: [&str; 3] = ["ID", "REASON", "REQUEST ID"];
 
 /// A table with headings. Each column is as wide as its widest cell, if the terminal has room.
 #[derive(Debug, Default)]
@@ -187,13 +186,13 @@ impl Table {
     /// Chooses the columns to show in a line of `line_width`. `widths` are their uncut widths.
     fn fit_columns(&self, widths: &[usize], line_width: usize) -> Vec<Column> {
         let headings = self.headings();
-        let code_width_max = line_width.saturating_sub(GAP) / 2;
+        let uncut_width_max = line_width.saturating_sub(GAP) / 2;
         let mut columns = Vec::new();
         for (index, (heading, &width)) in headings.iter().zip(widths).enumerate() {
             let width_min = if self.numbers.contains(&index) {
                 width
             } else if UNCUT_HEADINGS.contains(&heading.as_str()) {
-                width.min(code_width_max)
+                width.min(uncut_width_max)
             } else {
                 heading.chars().count()
             };
@@ -213,9 +212,10 @@ impl Table {
         fit(columns, &optional, line_width)
     }
 
-    /// Formats the table with lines of at most `width` characters.
+    /// Formats the table with lines of at most `width` characters. The `wrapped` columns and the
+    /// last column continue on further lines, and the others are cut.
     fn fitted_text(&self, width: usize, wrapped: &[usize]) -> String {
-        let head = self.headings();
+        let headings = self.headings();
         let mut widths = self.widths();
         let mut shown = Vec::new();
         for column in self.fit_columns(&widths, width) {
@@ -224,7 +224,8 @@ impl Table {
         }
 
         let split_cell = |column: usize, cell: &str| {
-            let is_wrapped = wrapped.contains(&column) || column + 1 == head.len();
+            let is_last = column + 1 == headings.len();
+            let is_wrapped = is_last || wrapped.contains(&column);
             let lines = if is_wrapped {
                 wrap(cell, widths[column])
             } else {
@@ -235,7 +236,7 @@ impl Table {
                 .map(|line| shorten_cell(line, widths[column]))
                 .collect::<Vec<String>>()
         };
-        let note = if shown.len() < head.len() {
+        let note = if shown.len() < headings.len() {
             "More columns: -o wide\n"
         } else {
             ""
@@ -248,9 +249,12 @@ impl Table {
     fn select(&self, columns: &[usize], split_cell: impl Fn(usize, &str) -> Vec<String>) -> Self {
         let mut rows: Vec<Vec<String>> = Vec::new();
         for row in &self.rows {
-            let cell =
-                |column: &usize| split_cell(*column, row.get(*column).map_or("", String::as_str));
-            let cells: Vec<Vec<String>> = columns.iter().map(cell).collect();
+            let mut cells: Vec<Vec<String>> = Vec::new();
+            for &column in columns {
+                let cell = row.get(column).map_or("", String::as_str);
+                cells.push(split_cell(column, cell));
+            }
+
             let height = cells.iter().map(Vec::len).max().unwrap_or(0);
             for line in 0..height {
                 let parts = cells
@@ -277,13 +281,14 @@ impl Table {
             let mut line = String::new();
             for (column, (cell, width)) in row.iter().zip(&widths).enumerate() {
                 // Pad by hand, because `format!` panics if a width exceeds 65,535.
-                let space = " ".repeat(width - cell.chars().count());
-                let parts = if self.numbers.contains(&column) {
-                    [&space, cell]
+                let padding = " ".repeat(width - cell.chars().count());
+                if self.numbers.contains(&column) {
+                    line.push_str(&padding);
+                    line.push_str(cell);
                 } else {
-                    [cell, &space]
-                };
-                line.extend(parts.map(String::as_str));
+                    line.push_str(cell);
+                    line.push_str(&padding);
+                }
                 line.push_str(&" ".repeat(GAP));
             }
             text.push_str(line.trim_end());

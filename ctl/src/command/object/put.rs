@@ -88,38 +88,43 @@ impl Fields {
     /// Applies `--remove`, `--set` and `--add`, in this order.
     fn change<S: Spec>(&self, spec: &mut Value) -> Result<(), Failure> {
         for text in &self.remove {
-            match field::pair(text) {
-                Ok((path, value)) => field::remove(spec, &S::expand_path(path), Some(&value))?,
+            let (path, value) = match field::pair(text) {
+                Ok((path, value)) => (path, Some(value)),
                 // Without `=VALUE`, the whole field is removed.
-                Err(_) => field::remove(spec, &S::expand_path(text), None)?,
-            }
+                Err(_) => (text.as_str(), None),
+            };
+            field::remove(spec, &S::expand_path(path), value.as_ref())?;
         }
 
-        let mut paths = BTreeSet::new();
+        let mut seen_paths = BTreeSet::new();
         for text in &self.set {
             let (path, value) = field::pair_or_file(text)?;
-            if !paths.insert(path) {
+            if !seen_paths.insert(path) {
                 let hint = format!("for a list, use --add {path}=VALUE for each value");
                 return Err(Failure::usage(format!("--set has the field {path} twice")).hint(hint));
             }
             field::set(spec, &S::expand_path(path), value)?;
-            // Convert the new value to the type that the schema expects.
-            Shape::for_object(S::KIND, spec).coerce("", spec);
+            coerce_to_schema(S::KIND, spec);
         }
 
         for text in &self.add {
             let (path, value) = field::pair_or_file(text)?;
             field::add(spec, &S::expand_path(path), value)?;
-            Shape::for_object(S::KIND, spec).coerce("", spec);
+            coerce_to_schema(S::KIND, spec);
         }
         Ok(())
     }
 
-    /// True if the options say that this policy should no longer apply.
+    /// True if the options say that this policy should no longer apply: they remove it from a list,
+    /// or turn on shadow mode, in which a policy rejects nothing.
     fn disables(&self, policy: &Name) -> bool {
-        let mut removed = self.remove.iter().filter_map(|text| text.split_once('='));
-        removed.any(|(_, value)| value == policy.as_str())
-            || self.set.iter().any(|text| text == "shadow=true")
+        let is_removed = self
+            .remove
+            .iter()
+            .filter_map(|text| text.split_once('='))
+            .any(|(_, value)| value == policy.as_str());
+        let is_shadowed = self.set.iter().any(|text| text == "shadow=true");
+        is_removed || is_shadowed
     }
 
     /// Adds a hint if a field was refused because it has the name of a file instead of its content.
@@ -140,6 +145,12 @@ impl Fields {
         }
         failure
     }
+}
+
+/// Converts the values in `spec` to the types that the schema expects.
+fn coerce_to_schema(kind: Kind, spec: &mut Value) {
+    // The object itself is not a field, so it has no field name.
+    Shape::for_object(kind, spec).coerce("", spec);
 }
 
 /// True for a single word without the `@` that reads a file.
@@ -228,10 +239,10 @@ enum Precondition {
     Revision(Option<u64>),
 }
 
-/// A write request.
-struct Write {
+/// A write request that is ready to send.
+struct PreparedWrite {
     call: Call<WriteResult>,
-    /// The objects of the request, as a document.
+    /// The objects of the request, as a config document for the dry run and for error messages.
     document: Value,
 }
 
@@ -295,7 +306,7 @@ impl<S: Spec> Writer<'_, S> {
     async fn write(&self) -> Result<(), Failure> {
         let mut attempts = 1;
         loop {
-            let Write { call, document } = if self.changes_upstream {
+            let PreparedWrite { call, document } = if self.changes_upstream {
                 self.prepare_with_upstream().await?
             } else {
                 self.prepare_object().await?
@@ -310,14 +321,11 @@ impl<S: Spec> Writer<'_, S> {
 
             match self.client.send(call).await {
                 Ok(applied) => {
-                    return self
-                        .options
-                        .guard_options
-                        .report(self.global, &applied)
-                        .await;
+                    let guard = &self.options.guard_options;
+                    return guard.report(self.global, &applied).await;
                 }
                 Err(failure) if attempts < ATTEMPTS_MAX && self.may_retry(&failure) => {
-                    attempts += 1
+                    attempts += 1;
                 }
                 Err(failure) => return Err(self.explain(failure, &document)),
             }
@@ -325,7 +333,7 @@ impl<S: Spec> Writer<'_, S> {
     }
 
     /// Returns the request that changes only this object.
-    async fn prepare_object(&self) -> Result<Write, Failure> {
+    async fn prepare_object(&self) -> Result<PreparedWrite, Failure> {
         let (before, precondition) = self.load_base().await?;
         let spec = self.apply_options(before)?;
 
@@ -340,7 +348,7 @@ impl<S: Spec> Writer<'_, S> {
             Precondition::Missing => call.if_missing(),
             Precondition::Revision(revision) => call.if_match(revision),
         };
-        Ok(Write { call, document })
+        Ok(PreparedWrite { call, document })
     }
 
     /// Returns the fields to which the options apply, and the precondition for writing them.
@@ -368,7 +376,7 @@ impl<S: Spec> Writer<'_, S> {
     }
 
     /// Returns the request that changes this object and the upstream of the same name together.
-    async fn prepare_with_upstream(&self) -> Result<Write, Failure> {
+    async fn prepare_with_upstream(&self) -> Result<PreparedWrite, Failure> {
         let name = self.name;
 
         // Fetch the revision first. If it is still current when the document is applied, both
@@ -405,7 +413,7 @@ impl<S: Spec> Writer<'_, S> {
             dry_run: false,
         };
         let call = Call::new(&Apply {}, &request, &self.parameters()).if_match(Some(revision));
-        Ok(Write { call, document })
+        Ok(PreparedWrite { call, document })
     }
 
     /// Fetches the revision of the whole config, which each page of a list has.
@@ -422,7 +430,9 @@ impl<S: Spec> Writer<'_, S> {
     /// Fetches the object. Options that change only a part need an existing object, so that a
     /// mistyped name creates nothing.
     async fn fetch(&self) -> Result<Option<Object>, Failure> {
-        if self.mode == Mode::Add || self.file.is_some() || self.options.spec.is_complete_object() {
+        let may_create =
+            self.mode == Mode::Add || self.file.is_some() || self.options.spec.is_complete_object();
+        if may_create {
             return fetch_latest(self.client, S::KIND, self.name).await;
         }
         let object = fetch_existing(self.client, S::KIND, self.name).await?;
@@ -515,6 +525,7 @@ impl<S: Spec> Writer<'_, S> {
             .map_err(|failure| failure.hint(hint))
     }
 
+    /// True if the write collided with a concurrent change, and the options can be applied again.
     fn may_retry(&self, failure: &Failure) -> bool {
         if !failure.is_collision() {
             return false;
@@ -523,6 +534,8 @@ impl<S: Spec> Writer<'_, S> {
         if self.changes_upstream {
             return true;
         }
+
+        // With `--if-match` or `--file`, a retry would send the same precondition again.
         let is_pinned = self.options.if_match.is_some() || self.file.is_some();
         // A retry applies the options again, but standard input (`--chain -`) can be read only
         // once.

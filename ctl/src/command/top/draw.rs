@@ -1,4 +1,8 @@
 //! Draws the screen. It fits in 80 × 24 characters, and never relies on colour alone.
+//!
+//! From top to bottom, the screen has a summary, tabs, warnings, a table or an overlay, and key
+//! hints. A table row has an alert mark, a name, numbers with a sparkline, and a note: the state of
+//! a target or node, or the busiest consumer of a route.
 
 use std::collections::VecDeque;
 
@@ -13,7 +17,7 @@ use ratatui::{
 
 use super::{
     load::{Row, Scope, Snapshot, View},
-    state::{Sort, State, TREND_LENGTH},
+    state::{Overlay, Sort, State, TREND_LENGTH},
 };
 use crate::{
     output::{
@@ -42,12 +46,14 @@ const TREND_WIDTH: usize = TREND_LENGTH + 1;
 const TREND_COLUMN: usize = 3;
 const BOLD: Style = Style::new().add_modifier(Modifier::BOLD);
 const SELECTED: Style = Style::new().add_modifier(Modifier::REVERSED);
-const BAD: Style = Style::new().fg(Color::Red);
+const ALERT: Style = Style::new().fg(Color::Red);
 
 /// A numeric column.
 struct Column {
     heading: &'static str,
+    /// The sort order that uses this column, if any.
     sort: Option<Sort>,
+    /// Formats the value of a row. Returns `None` if the row has no such value.
     cell: fn(&Row) -> Option<String>,
 }
 
@@ -99,12 +105,15 @@ fn columns(scope: &Scope) -> Vec<Column> {
     columns
 }
 
-/// Returns the heading of the last column, the note. Empty if the view has no such column.
-fn note_heading(scope: &Scope) -> &'static str {
+/// Returns the heading of the last column, or `None` if the rows have no notes.
+fn note_heading(scope: &Scope) -> Option<&'static str> {
+    // Statistics per consumer have neither a state nor a busiest consumer.
+    if scope.has_averages() {
+        return None;
+    }
     match scope.view {
-        _ if scope.has_averages() => "",
-        View::Upstreams | View::Nodes => "STATE",
-        View::Routes | View::Consumers => "BUSIEST CONSUMER",
+        View::Upstreams | View::Nodes => Some("STATE"),
+        View::Routes | View::Consumers => Some("BUSIEST CONSUMER"),
     }
 }
 
@@ -139,7 +148,7 @@ fn summary(snapshot: &Snapshot) -> String {
     parts.join("  ")
 }
 
-fn describe(problem: &FoundProblem) -> String {
+fn describe_problem(problem: &FoundProblem) -> String {
     let text = sanitize(&problem.what);
     if problem.ended_ms.is_some() {
         format!("ended: {text}")
@@ -148,7 +157,8 @@ fn describe(problem: &FoundProblem) -> String {
     }
 }
 
-fn silent_nodes(snapshot: &Snapshot) -> Option<String> {
+/// Returns a warning if some nodes did not respond to the query for statistics.
+fn describe_silent_nodes(snapshot: &Snapshot) -> Option<String> {
     let nodes = snapshot.silent.join(", ");
     (!nodes.is_empty()).then(|| format!("node {nodes}: no response, so its requests are missing"))
 }
@@ -164,7 +174,7 @@ impl Tone {
     fn style(self) -> Style {
         match self {
             Self::Normal => Style::new(),
-            Self::Alert => BAD,
+            Self::Alert => ALERT,
         }
     }
 
@@ -180,6 +190,7 @@ impl Tone {
 fn wrap_warning(text: &str, tone: Tone, width: usize) -> Vec<Line<'static>> {
     let mut parts = wrap(text, width);
     if parts.len() > PROBLEM_LINES_MAX {
+        // The last line takes all remaining text, so that `shorten` marks the cut.
         let rest = parts.split_off(PROBLEM_LINES_MAX - 1).join(" ");
         parts.push(rest);
     }
@@ -208,14 +219,14 @@ fn warnings(state: &State, width: usize) -> Vec<Line<'static>> {
             Some(_) => Tone::Normal,
             None => Tone::Alert,
         };
-        lines.extend(wrap_warning(&describe(problem), tone, width));
+        lines.extend(wrap_warning(&describe_problem(problem), tone, width));
     }
     if problems.len() > PROBLEMS_MAX {
         let text = format!("{} more: gwctl doctor", problems.len() - PROBLEMS_MAX);
         lines.extend(wrap_warning(&text, Tone::Normal, width));
     }
 
-    if let Some(text) = silent_nodes(&state.snapshot) {
+    if let Some(text) = describe_silent_nodes(&state.snapshot) {
         lines.extend(wrap_warning(&text, Tone::Alert, width));
     }
     lines
@@ -228,7 +239,7 @@ pub(super) fn as_text(snapshot: &Snapshot, scope: &Scope) -> String {
     let note = note_heading(scope);
     let mut headings = vec![name.as_str()];
     headings.extend(columns.iter().map(|column| column.heading));
-    if !note.is_empty() {
+    if let Some(note) = note {
         headings.push(note);
     }
 
@@ -238,15 +249,15 @@ pub(super) fn as_text(snapshot: &Snapshot, scope: &Scope) -> String {
         for column in &columns {
             cells.push((column.cell)(row).unwrap_or_default());
         }
-        if !note.is_empty() {
+        if note.is_some() {
             cells.push(row.note.clone());
         }
         table.row(cells);
     }
 
     let head: String = std::iter::once(summary(snapshot))
-        .chain(snapshot.problems.iter().map(describe))
-        .chain(silent_nodes(snapshot))
+        .chain(snapshot.problems.iter().map(describe_problem))
+        .chain(describe_silent_nodes(snapshot))
         .map(|line| paragraph("", &line, line_width()))
         .collect();
     format!("{head}\n{}", table.text())
@@ -266,28 +277,31 @@ pub(super) fn screen(frame: &mut Frame<'_>, state: &mut State) {
     let text_width = usize::from(frame.area().width).saturating_sub(" ! ".len());
     head.extend(warnings(state, text_width));
 
+    // One more line leaves a gap above the table.
     let height = u16::try_from(head.len() + 1).unwrap_or(u16::MAX);
-    let areas = [
+    let heights = [
         Constraint::Length(height),
         Constraint::Fill(1),
         Constraint::Length(1),
     ];
-    let [top, middle, bottom] = Layout::vertical(areas).areas(frame.area());
+    let [top, middle, bottom] = Layout::vertical(heights).areas(frame.area());
 
     frame.render_widget(Paragraph::new(head), top);
     frame.render_widget(Line::raw(key_hints(state)), bottom);
     match &state.overlay {
-        Some(overlay) => {
-            let text = sanitize_lines(overlay.text.as_deref().unwrap_or("Loading …"));
-            let text = Paragraph::new(text)
-                .wrap(Wrap { trim: false })
-                .scroll((overlay.scroll, 0));
-            let [_, indented] =
-                Layout::horizontal([Constraint::Length(1), Constraint::Fill(1)]).areas(middle);
-            frame.render_widget(text, indented);
-        }
+        Some(overlay) => draw_overlay(frame, middle, overlay),
         None => draw_table(frame, middle, state),
     }
+}
+
+fn draw_overlay(frame: &mut Frame<'_>, area: Rect, overlay: &Overlay) {
+    let text = sanitize_lines(overlay.text.as_deref().unwrap_or("Loading …"));
+    let widget = Paragraph::new(text)
+        .wrap(Wrap { trim: false })
+        .scroll((overlay.scroll, 0));
+    let [_margin, indented] =
+        Layout::horizontal([Constraint::Length(1), Constraint::Fill(1)]).areas(area);
+    frame.render_widget(widget, indented);
 }
 
 fn tabs(state: &State) -> Line<'static> {
@@ -349,17 +363,18 @@ struct Widths {
 impl Widths {
     /// Hides P50, then the sparkline, then the busiest consumer, until the names fit.
     fn fit(scope: &Scope, rows: &[&Row], width: usize) -> Self {
-        let note_heading_width = note_heading(scope).len();
-        let mut name = scope.view.singular().len() + 1;
-        let mut note = note_heading_width;
+        let note_heading_width = note_heading(scope).map_or(0, str::len);
+        // The heading of the names needs room for the mark of the sort order.
+        let mut widest_name = scope.view.singular().len() + 1;
+        let mut widest_note = note_heading_width;
         for row in rows {
-            name = name.max(row.name.chars().count());
+            widest_name = widest_name.max(row.name.chars().count());
             if note_heading_width > 0 {
-                note = note.max(row.note.chars().count());
+                widest_note = widest_note.max(row.note.chars().count());
             }
         }
 
-        let full_width = name + note + TREND_WIDTH;
+        let full_width = widest_name + widest_note + TREND_WIDTH;
         let mut numbers = columns(scope);
         if room_beside(&numbers, width) < full_width {
             numbers.retain(|column| column.heading != Column::P50.heading);
@@ -372,15 +387,16 @@ impl Widths {
 
         // Long names may displace the busiest consumer, but not the state.
         let has_state = matches!(scope.view, View::Upstreams | View::Nodes);
-        let reserved = if has_state {
-            note.min(STATE_WIDTH).min(room / 2)
+        let reserved_for_state = if has_state {
+            widest_note.min(STATE_WIDTH).min(room / 2)
         } else {
             0
         };
-        let name = name.min(room - reserved);
+        let name = widest_name.min(room - reserved_for_state);
+
         // Hide the note if not even its heading fits.
         let note = if room - name >= note_heading_width {
-            note.min(room - name)
+            widest_note.min(room - name)
         } else {
             0
         };
@@ -400,7 +416,7 @@ fn room_beside(numbers: &[Column], width: usize) -> usize {
 }
 
 fn constraints(fitted: &Widths) -> Vec<Constraint> {
-    let mut widths = vec![1, fitted.name];
+    let mut widths = vec![Tone::Alert.mark().len(), fitted.name];
     widths.extend(fitted.numbers.iter().map(Column::width));
     if fitted.has_trend {
         widths.insert(TREND_COLUMN, TREND_LENGTH);
@@ -429,15 +445,22 @@ fn header_row(state: &State, widths: &Widths) -> widgets::Row<'static> {
     if widths.has_trend {
         cells.insert(TREND_COLUMN, Line::default());
     }
-    if widths.note > 0 {
-        cells.push(Line::raw(note_heading(&state.scope)));
+    if widths.note > 0
+        && let Some(note) = note_heading(&state.scope)
+    {
+        cells.push(Line::raw(note));
     }
     widgets::Row::new(cells).style(BOLD)
 }
 
 fn body_row(row: &Row, state: &State, widths: &Widths) -> widgets::Row<'static> {
-    let is_bad = row.is_unhealthy || row.errors.is_some_and(|errors| errors >= ERROR_THRESHOLD);
-    let tone = if is_bad { Tone::Alert } else { Tone::Normal };
+    let needs_attention =
+        row.is_unhealthy || row.errors.is_some_and(|errors| errors >= ERROR_THRESHOLD);
+    let tone = if needs_attention {
+        Tone::Alert
+    } else {
+        Tone::Normal
+    };
 
     let name = shorten_cell(&sanitize(&row.name), widths.name);
     let mut cells = vec![Line::raw(tone.mark()), Line::raw(name)];

@@ -25,6 +25,7 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(8);
 /// The recent period whose traffic is shown.
 const PERIOD: Duration = Duration::from_secs(10);
+/// The maximum number of rows in a traffic report.
 const ROWS_MAX: usize = 1_000;
 
 /// The kind of object that the table lists.
@@ -56,7 +57,7 @@ impl View {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Scope {
     pub(super) view: View,
-    /// Counts only the requests of this route, consumer or node.
+    /// Counts only the requests of one route, consumer or node: its view and its [`Row::id`].
     pub(super) only: Option<(View, String)>,
 }
 
@@ -66,12 +67,14 @@ impl Scope {
         Self { view, only: None }
     }
 
-    /// True if the rows have an average duration instead of quantiles.
+    /// True if the rows have an average duration instead of quantiles, as all statistics per
+    /// consumer do.
     pub(super) fn has_averages(&self) -> bool {
         self.view == View::Consumers || matches!(self.only, Some((View::Consumers, _)))
     }
 
-    fn operation(&self, names: &NodeNames) -> Result<GetTraffic, Failure> {
+    fn traffic_query(&self, names: &NodeNames) -> Result<GetTraffic, Failure> {
+        // The view of upstreams has a row for each target.
         let by = if self.view == View::Upstreams {
             "target"
         } else {
@@ -81,6 +84,7 @@ impl Scope {
             Some((view, id)) if *view == wanted => Some(id.clone()),
             _ => None,
         };
+
         Ok(GetTraffic {
             period: TrafficPeriod {
                 since: Some(PERIOD),
@@ -175,8 +179,8 @@ pub(super) async fn fetch(client: &Client, request: &Request) -> Result<Loaded, 
 /// Fetches the data for a table.
 pub(super) async fn fetch_snapshot(client: &Client, scope: &Scope) -> Result<Snapshot, Failure> {
     let status = client.call(&GetCluster {}).await?;
-    let traffic = scope.operation(&NodeNames::from(&status))?;
-    let report = client.call(&traffic).await?;
+    let query = scope.traffic_query(&NodeNames::from(&status))?;
+    let report = client.call(&query).await?;
     let problems = client.call(&ListProblems {}).await?.problems;
     let targets = match scope.view {
         View::Upstreams => {
@@ -188,6 +192,7 @@ pub(super) async fn fetch_snapshot(client: &Client, scope: &Scope) -> Result<Sna
         }
         _ => Vec::new(),
     };
+
     Ok(Snapshot {
         problems,
         ..combine(scope.view, &status, &report, &targets)
@@ -245,6 +250,7 @@ async fn fetch_change(client: &Client, revision: Revision) -> Result<String, Fai
     ))
 }
 
+/// Returns `part / total`, or `None` if the part is unknown or the total is 0.
 fn share(part: Option<u64>, total: u64) -> Option<f64> {
     if total == 0 {
         return None;
@@ -262,7 +268,7 @@ pub(super) fn combine(
 ) -> Snapshot {
     let names = NodeNames::from(status);
     let seconds = report.to_s.saturating_sub(report.from_s).max(1) as f64;
-    let traffic = |keys: &[&str]| match report.rows.iter().find(|row| row.keys == keys) {
+    let traffic_for = |keys: &[&str]| match report.rows.iter().find(|row| row.keys == keys) {
         Some(row) => traffic_row(row, seconds),
         None => Row::default(),
     };
@@ -277,7 +283,7 @@ pub(super) fn combine(
             .iter()
             .map(|target| {
                 let keys = [target.target.as_str(), target.upstream.as_str()];
-                target_row(target, traffic(&keys))
+                target_row(target, traffic_for(&keys))
             })
             .collect(),
         View::Nodes => status
@@ -285,7 +291,7 @@ pub(super) fn combine(
             .iter()
             .map(|node| {
                 let key = node.id.to_string();
-                node_row(node, names.name(node.id), traffic(&[key.as_str()]))
+                node_row(node, names.name(node.id), traffic_for(&[key.as_str()]))
             })
             .collect(),
     };
@@ -308,6 +314,7 @@ pub(super) fn combine(
     }
 }
 
+/// Converts the counts of a period of `seconds` to rates.
 fn traffic_row(row: &TrafficRow, seconds: f64) -> Row {
     let name = row.keys.first().cloned().unwrap_or_default();
     let busiest = row.busiest.as_ref().map(|busiest| {
@@ -328,6 +335,7 @@ fn traffic_row(row: &TrafficRow, seconds: f64) -> Row {
     }
 }
 
+/// Adds the name and the state of a target to its `traffic`.
 fn target_row(target: &TargetHealth, traffic: Row) -> Row {
     let note = match &target.why {
         Some(reason) => format!("{}: {reason}", target.summary),
@@ -337,17 +345,21 @@ fn target_row(target: &TargetHealth, traffic: Row) -> Row {
         name: format!("{} {}", target.upstream, target.target),
         id: target.upstream.to_string(),
         note,
+        // Drained and terminating targets are out of service on purpose.
         is_unhealthy: !matches!(target.state.as_str(), "in_use" | "drained" | "terminating"),
         ..traffic
     }
 }
 
+/// Adds the name and the state of a node to its `traffic`.
 fn node_row(node: &MemberStatus, name: String, traffic: Row) -> Row {
     let is_unhealthy = node.health != "healthy";
-    let note = match node.installed {
-        _ if is_unhealthy => node.health.clone(),
-        Some(revision) => format!("{}, revision {revision}", node.role),
-        None => node.role.clone(),
+    let note = if is_unhealthy {
+        node.health.clone()
+    } else if let Some(revision) = node.installed {
+        format!("{}, revision {revision}", node.role)
+    } else {
+        node.role.clone()
     };
     Row {
         id: name.clone(),

@@ -36,6 +36,7 @@ pub(super) enum Sort {
 pub(super) struct Overlay {
     /// `None` for the help.
     request: Option<Request>,
+    /// `None` while the text is loading.
     pub(super) text: Option<String>,
     /// The first visible line.
     pub(super) scroll: u16,
@@ -67,6 +68,7 @@ q              quit";
 /// The state of `gwctl top`.
 #[derive(Debug, Default)]
 pub(super) struct State {
+    /// The name of the gwctl context, which identifies the cluster on the screen.
     pub(super) context: Option<String>,
     pub(super) scope: Scope,
     /// The latest snapshot, with its rows in display order.
@@ -78,8 +80,10 @@ pub(super) struct State {
     /// The recent request rates of each row, oldest first.
     pub(super) trends: HashMap<String, VecDeque<f64>>,
     pub(super) sort: Sort,
+    /// When a snapshot last changed the order of the rows. See [`RESORT_INTERVAL`].
     sorted_at: Option<Instant>,
     pub(super) filter: String,
+    /// True while keys edit the filter.
     pub(super) is_typing: bool,
     pub(super) is_paused: bool,
     /// The name of the selected row. The selection follows its row when the order changes.
@@ -133,7 +137,7 @@ impl State {
         self.failure = None;
         self.record_trends();
 
-        // Sort even if the old order is restored: that sort is stable, so new rows stay sorted.
+        // Sort in any case. `restore_order` is stable, so it leaves new rows in this order.
         self.sort_rows();
         if let Some(sorted_at) = self.sorted_at
             && now.duration_since(sorted_at) < RESORT_INTERVAL
@@ -245,25 +249,12 @@ impl State {
             }
             Key::Char('\n') => return self.open_details(),
             Key::Char('d') => return self.open_overlay(self.last_change_request()),
-            Key::Char('?') => {
-                self.overlay = Some(Overlay {
-                    request: None,
-                    text: Some(HELP.to_owned()),
-                    scroll: 0,
-                });
-            }
+            Key::Char('?') => self.open_help(),
             Key::Char('/') => self.is_typing = true,
             Key::Char('s') => self.cycle_sort(),
             Key::Char(' ') => self.is_paused = !self.is_paused,
             Key::Esc if !self.filter.is_empty() => self.filter.clear(),
-            Key::Esc => {
-                // Leave the details, and select the row from which they were opened.
-                if let Some((view, id)) = self.scope.only.clone() {
-                    self.open(Scope::all(view));
-                    self.selected = Some(id);
-                    return Reaction::Load;
-                }
-            }
+            Key::Esc => return self.close_details(),
             _ => {}
         }
         Reaction::Draw
@@ -326,6 +317,7 @@ impl State {
         self.selected = row.map(|row| row.name.clone());
     }
 
+    /// Switches the table to `scope`, and forgets everything about the previous rows.
     fn open(&mut self, scope: Scope) -> Reaction {
         self.scope = scope;
         self.has_rows = false;
@@ -346,6 +338,15 @@ impl State {
         Reaction::Load
     }
 
+    fn open_help(&mut self) {
+        self.overlay = Some(Overlay {
+            request: None,
+            text: Some(HELP.to_owned()),
+            scroll: 0,
+        });
+    }
+
+    /// Drills down into the selected row, for example from a route to its consumers.
     fn open_details(&mut self) -> Reaction {
         let Some(id) = self.selected_id() else {
             return Reaction::Draw;
@@ -361,6 +362,18 @@ impl State {
         })
     }
 
+    /// Leaves the details, and selects the row from which they were opened.
+    fn close_details(&mut self) -> Reaction {
+        let Some((view, id)) = self.scope.only.clone() else {
+            return Reaction::Draw;
+        };
+        self.open(Scope::all(view));
+        self.selected = Some(id);
+        Reaction::Load
+    }
+
+    /// Requests the change that has made the selected route worse, or else the last change of the
+    /// selected object.
     fn last_change_request(&self) -> Request {
         let id = self.selected_id();
         let kind = match self.scope.view {

@@ -22,13 +22,13 @@ use crate::{
 const RECENT_END_S: u64 = 60;
 
 fn format_silent_nodes(nodes: &[NodeId], names: &NodeNames) -> String {
-    let line = |id: &NodeId| {
-        format!(
-            "node {}: no response, so its newest requests are missing here\n",
-            names.name(*id)
-        )
-    };
-    nodes.iter().map(line).collect()
+    let mut text = String::new();
+    for node in nodes.iter().map(|id| names.name(*id)) {
+        text.push_str(&format!(
+            "node {node}: no response, so its newest requests are missing here\n"
+        ));
+    }
+    text
 }
 
 /// Returns notes on the rows and the nodes that are missing from the report.
@@ -106,6 +106,7 @@ fn summary(report: &TrafficReport) -> String {
 
 /// Returns the headings of the key columns.
 pub(super) fn headings(by: &str) -> Vec<String> {
+    // Upstreams can share a target, so the key of a target includes its upstream.
     let by = if by == "target" {
         "target,upstream"
     } else {
@@ -118,14 +119,16 @@ pub(super) fn headings(by: &str) -> Vec<String> {
 
 /// Returns the headings of the columns that follow the keys.
 pub(super) fn columns(report: &TrafficReport) -> Vec<&'static str> {
+    let has_bytes = report.rows.iter().any(|row| row.bytes.is_some());
+    let has_averages = report.rows.iter().any(|row| row.average_ms.is_some());
     let mut columns = match report.by.as_str() {
         "status" | "reason" | "reason,policy" => vec!["REQUESTS", "SHARE"],
         "address" | "path" => vec!["REQUESTS (APPROXIMATE)"],
-        _ if report.rows.iter().all(|row| row.bytes.is_none()) => {
+        _ if !has_bytes => {
             vec!["REQUESTS", "4XX", "ERRORS", "P50", "P95", "P99"]
         }
         // Per-consumer rows, also with `--consumer`, have averages instead of quantiles.
-        _ if report.rows.iter().any(|row| row.average_ms.is_some()) => {
+        _ if has_averages => {
             vec![
                 "REQUESTS", "REFUSED", "4XX", "ERRORS", "AVERAGE", "BYTES", "LAST",
             ]
@@ -141,6 +144,7 @@ pub(super) fn columns(report: &TrafficReport) -> Vec<&'static str> {
             "BUSIEST CONSUMER",
         ],
     };
+
     if report.rows.iter().any(|row| row.cost > 0) {
         let position = columns
             .iter()
@@ -160,6 +164,8 @@ fn table(report: &TrafficReport) -> String {
         .map(String::as_str)
         .chain(columns.iter().copied())
         .collect();
+
+    // The busiest consumer is always last, and is the only text after the keys.
     let mut numeric_columns = keys.len()..head.len();
     if columns.contains(&"BUSIEST CONSUMER") {
         numeric_columns.end -= 1;
@@ -217,17 +223,7 @@ pub(super) fn comparison(compared: &TrafficComparison, names: &NodeNames) -> Str
         "revision {revision}, installed at {}: ",
         local_time(*installed_s)
     );
-    match routes.iter().filter(|route| route.worse.is_some()).count() {
-        0 if routes.iter().all(|route| route.before.requests == 0) => {
-            text.push_str("there were no requests before it to compare with\n");
-        }
-        0 if routes.iter().all(|route| route.after.requests == 0) => {
-            text.push_str("no requests to compare yet; they count from the next full minute\n");
-        }
-        0 => text.push_str("no route has become worse\n"),
-        1 => text.push_str("1 route has become worse\n"),
-        worse => text.push_str(&format!("{worse} routes have become worse\n")),
-    }
+    text.push_str(&format_verdict(routes));
 
     if !routes.is_empty() {
         let head = [
@@ -243,6 +239,22 @@ pub(super) fn comparison(compared: &TrafficComparison, names: &NodeNames) -> Str
         text.push_str("Each pair of columns has up to 10 minutes before and after the revision.\n");
     }
     text + &format_silent_nodes(&compared.silent, names)
+}
+
+/// Returns a line that says how many routes have become worse, or why that is unknown.
+fn format_verdict(routes: &[ComparedRoute]) -> String {
+    let worse = routes.iter().filter(|route| route.worse.is_some()).count();
+    match worse {
+        0 if routes.iter().all(|route| route.before.requests == 0) => {
+            "there were no requests before it to compare with\n".to_owned()
+        }
+        0 if routes.iter().all(|route| route.after.requests == 0) => {
+            "no requests to compare yet; they count from the next full minute\n".to_owned()
+        }
+        0 => "no route has become worse\n".to_owned(),
+        1 => "1 route has become worse\n".to_owned(),
+        _ => format!("{worse} routes have become worse\n"),
+    }
 }
 
 fn compared_row(compared: &ComparedRoute) -> [String; 10] {

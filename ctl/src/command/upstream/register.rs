@@ -1,5 +1,7 @@
-//! `gwctl upstream register` and `deregister`. Both use only the operations that a registrar may
-//! call.
+//! `gwctl upstream register` and `deregister`.
+//!
+//! A target registers itself with a lease, which expires unless it is renewed. Both commands use
+//! only the operations that a token with the registrar role may call.
 
 use std::time::Duration;
 
@@ -60,7 +62,7 @@ pub(crate) struct LeasedTarget {
 #[derive(Debug, Args)]
 pub(crate) struct Register {
     #[command(flatten)]
-    host: LeasedTarget,
+    leased: LeasedTarget,
     /// The lease expires after this time without a renewal, from 2s to 1h. gwctl renews after a
     /// third of it.
     #[arg(long, default_value = "30s", value_name = "DURATION", value_parser = duration::parse)]
@@ -84,6 +86,7 @@ impl StopSignals {
         })
     }
 
+    /// Waits for the next SIGTERM or SIGINT.
     async fn requested(&mut self) {
         tokio::select! {
             _ = self.terminate.recv() => {}
@@ -107,7 +110,7 @@ impl Register {
 
         let client = client.with_timeout(ATTEMPT_TIMEOUT_MAX);
         tokio::select! {
-            result = Box::pin(self.host.wait_until_idle(global, &client, None)) => result,
+            result = Box::pin(self.leased.wait_until_idle(global, &client, None)) => result,
             () = stop.requested() => {
                 Err(Failure::unknown("interrupted while the target may still have requests"))
             }
@@ -122,7 +125,7 @@ impl Register {
     async fn renew_until(&self, client: &Client, stop: &mut StopSignals) -> Result<(), Failure> {
         let LeasedTarget {
             upstream, target, ..
-        } = &self.host;
+        } = &self.leased;
         let operation = RegisterTarget {
             name: upstream.clone(),
             address: target.clone(),
@@ -130,7 +133,9 @@ impl Register {
         let registration = Registration {
             ttl: Some(self.ttl),
         };
-        let call = Call::new(&operation, &registration, &self.host.common());
+        let call = Call::new(&operation, &registration, &self.leased.parameters());
+        let renewal_interval = self.ttl / RENEWALS_PER_TTL;
+        let backoff = (self.ttl / RETRIES_PER_TTL).clamp(POLL_INTERVAL, BACKOFF_MAX);
 
         let mut may_have_arrived = false;
         let mut has_registered = false;
@@ -138,7 +143,10 @@ impl Register {
         loop {
             let began = Instant::now();
             let result = client.send(call.clone()).await;
-            may_have_arrived |= !result.as_ref().is_err_and(is_unreachable);
+            if !result.as_ref().is_err_and(is_unreachable) {
+                may_have_arrived = true;
+            }
+
             let next_attempt = match result {
                 Ok(_) => {
                     if is_failing || !has_registered {
@@ -147,22 +155,25 @@ impl Register {
                     }
                     has_registered = true;
                     is_failing = false;
-                    began + self.ttl / RENEWALS_PER_TTL
+                    began + renewal_interval
                 }
-                // Once registered, also retry refusals. They may come from a mistaken config
-                // change, and the target must be registered again when that change is reverted.
-                Err(failure)
-                    if is_temporary(&failure) || (has_registered && failure.exit != AUTH) =>
-                {
+                Err(failure) => {
+                    // Once registered, also retry refusals. They may come from a mistaken config
+                    // change, and the target must be registered again when that is reverted.
+                    let is_retryable_refusal = has_registered && failure.exit != AUTH;
+                    if !is_temporary(&failure) && !is_retryable_refusal {
+                        return Err(failure);
+                    }
+
                     if !is_failing {
                         output::note(&format!("{}\ntrying again", failure.to_string().trim_end()));
                     }
                     is_failing = true;
                     client.addresses.rotate();
-                    began + (self.ttl / RETRIES_PER_TTL).clamp(POLL_INTERVAL, BACKOFF_MAX)
+                    began + backoff
                 }
-                Err(failure) => return Err(failure),
             };
+
             tokio::select! {
                 biased;
                 () = stop.requested() => break,
@@ -222,20 +233,22 @@ impl LeasedTarget {
             }
             Ok(())
         });
+
         let waited = timeout(global.timeout, polling).await;
         match waited {
             Ok(outcome) => outcome?,
             Err(_) => {
-                return Err(self
-                    .timed_out(global.timeout, result.as_ref())
-                    .with_lines(pending_reasons));
+                let failure = self.timeout_failure(global.timeout, result.as_ref());
+                return Err(failure.with_lines(pending_reasons));
             }
         }
 
-        let result = DeregisterResult {
-            pending: Vec::new(),
-            ..result.unwrap_or_default()
-        };
+        self.print_idle(global, result.unwrap_or_default())
+    }
+
+    /// Prints the result of the deregistration, now that nothing is pending any more.
+    fn print_idle(&self, global: &Global, mut result: DeregisterResult) -> Result<(), Failure> {
+        result.pending.clear();
         let state = if result.was_registered {
             "is deregistered"
         } else {
@@ -247,7 +260,7 @@ impl LeasedTarget {
         })
     }
 
-    fn timed_out(&self, limit: Duration, result: Option<&DeregisterResult>) -> Failure {
+    fn timeout_failure(&self, limit: Duration, result: Option<&DeregisterResult>) -> Failure {
         let Self {
             upstream, target, ..
         } = self;
@@ -270,10 +283,10 @@ impl LeasedTarget {
             address: self.target.clone(),
             dry_run: earlier.is_some().then_some(true),
         };
-        Call::new(&operation, &NoBody, &self.common())
+        Call::new(&operation, &NoBody, &self.parameters())
     }
 
-    fn common(&self) -> CommonParameters {
+    fn parameters(&self) -> CommonParameters {
         CommonParameters {
             message: self.message.clone(),
             ..CommonParameters::default()
