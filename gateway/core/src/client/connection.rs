@@ -3,6 +3,10 @@
 //! An *exchange* is one request with its response. A connection has no timers for its timeouts:
 //! reads and writes record their times in a [`Watch`], and the worker calls [`Connection::sweep`]
 //! periodically to compare them with the limits.
+//!
+//! Other code only requests the end of a connection, and the task that serves it then closes it.
+//! From gentle to abrupt, the requests are [`Connection::end_soon`], [`Connection::finish`] and
+//! [`Connection::end_now`].
 
 use std::{
     cell::{Cell, OnceCell, RefCell},
@@ -46,9 +50,11 @@ const NOT_WAITING: u64 = 0;
 /// Tracks a connection's activity to detect timeouts. Times come from [`timer::now`].
 #[derive(Debug, Default)]
 pub struct Watch {
+    /// True after an upgrade. The timeouts for HTTP no longer apply then.
     is_tunnel: Cell<bool>,
     /// The lingering close of the connection.
     pub linger: Linger,
+    /// The first framing error in the data from the client.
     parse_error: OnceCell<h1::ParseError>,
     /// When the client closed its sending side while it waited for a response.
     half_closed_at: OnceCell<Instant>,
@@ -138,6 +144,7 @@ impl Watch {
 /// When a connection must be closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ending {
+    /// No end was requested.
     None,
     /// Close after the next response, which announces the close. Until then, the connection stays
     /// open.
@@ -181,6 +188,7 @@ pub struct Connection {
     exchanges: Cell<u32>,
     /// True once the connection has carried a request.
     is_used: Cell<bool>,
+    /// When the last exchange ended, or when the connection was accepted.
     idle_since_ms: Cell<u64>,
     /// When the end of the connection was requested, or [`NOT_WAITING`].
     finish_since_ms: Cell<u64>,
@@ -192,6 +200,8 @@ pub struct Connection {
 impl Connection {
     /// Creates the state of a new connection. `trusted` is true if the peer is a trusted proxy,
     /// `rate_min` is the lowest allowed rate in bytes per second, and `secure` is true for TLS.
+    ///
+    /// The caller sets `local`, `port` and `is_identity_trusted` afterwards.
     pub fn new(peer: SocketAddr, trusted: bool, rate_min: u64, secure: bool) -> Self {
         let address = peer.ip().to_canonical().to_string();
         Self {
@@ -304,16 +314,17 @@ impl Connection {
 
     /// True if the connection is new and has not carried a request.
     pub fn is_fresh(&self) -> bool {
-        !self.is_used.get()
-            && timer::now_ms().saturating_sub(self.idle_since_ms.get()) < NEW_CONNECTION_GRACE_MS
+        !self.is_used.get() && self.idle_ms() < NEW_CONNECTION_GRACE_MS
+    }
+
+    fn idle_ms(&self) -> u64 {
+        timer::now_ms().saturating_sub(self.idle_since_ms.get())
     }
 
     /// True if the connection has had no exchange for this long, and no request is arriving.
     pub fn is_idle_for(&self, time: Duration) -> bool {
-        let idle_ms = timer::now_ms().saturating_sub(self.idle_since_ms.get());
-        self.exchanges.get() == 0
-            && self.watch.head_since_ms.get() == NOT_WAITING
-            && idle_ms >= timer::millis(time)
+        let is_head_arriving = self.watch.head_since_ms.get() != NOT_WAITING;
+        self.exchanges.get() == 0 && !is_head_arriving && self.idle_ms() >= timer::millis(time)
     }
 
     /// Marks the connection as busy until the guard is dropped. For work other than requests.
@@ -371,6 +382,8 @@ impl Connection {
         if watch.is_tunnel() {
             return None;
         }
+
+        // During a lingering close, only its own deadline applies.
         if let Some(end_ms) = watch.linger.end_ms(self.is_finishing()) {
             if now_ms > end_ms {
                 self.request_end(Ending::Now);

@@ -1,4 +1,7 @@
 //! The body of a request: it is forwarded to a target, or discarded if no target needs it.
+//!
+//! An [`Upload`] owns the body while policies read, filter or replace it. Its [`Progress`] is
+//! shared with the body, so that timeouts and logs can follow the body after it has been taken.
 
 mod request_body;
 
@@ -64,13 +67,13 @@ pub struct Progress {
     waited_until: Cell<CoarseInstant>,
     /// True if the client did not send the body completely, or sent an invalid one.
     is_broken: Cell<bool>,
-    /// Why a filter or the gateway itself has rejected the body.
+    /// The error for the client if a filter or the gateway itself has rejected the body.
     rejection: OnceCell<Box<ErrorResponse>>,
     /// The HTTP/2 stream, which needs to know about progress for its timeouts.
     stream: OnceCell<Rc<Stream>>,
     /// The part of an HTTP/1.1 body that has not arrived.
     unread: OnceCell<UnreadBody>,
-    /// The maximum size.
+    /// The lowest size limit that was set for the body, if any.
     bytes_max: Cell<Option<u64>>,
     /// The copy for taps, which show live requests to an operator.
     copy: OnceCell<Rc<BodyCopy>>,
@@ -101,7 +104,7 @@ impl Progress {
         self.moved_at.set(timer::now());
     }
 
-    /// Resets the progress, because the body will be sent again.
+    /// Forgets that the body has ended, because it will be sent again.
     pub(crate) fn begin_again(&self) {
         self.ended_at.set(CoarseInstant::ZERO);
     }
@@ -228,6 +231,7 @@ impl Body for InMemory {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
         let mut frame = ready!(Pin::new(&mut self.0).poll_frame(cx));
+
         // The list of withheld names may have grown since the trailers were read.
         if let Some(Ok(frame)) = &mut frame
             && let Some(trailers) = frame.trailers_mut()
@@ -235,6 +239,7 @@ impl Body for InMemory {
         {
             progress.clean_trailers(trailers);
         }
+
         if self.0.is_end_stream()
             && let Some(progress) = self.0.source().progress()
         {
@@ -380,13 +385,16 @@ impl Upload {
     /// Returns [`BufferError::NoMemory`] if the memory budget can't cover a longer body.
     pub fn replace(&mut self, bytes: Bytes) -> Result<(), BufferError> {
         self.progress.end();
+
+        // The new body takes over the reservation of the old one, and extends it if it is longer.
         if let Some(RequestBody::Changed(body)) = &mut self.body {
             self.memory = body.take_memory().or(self.memory.take());
         }
-        if let Some(memory) = &mut self.memory
-            && !memory.grow(bytes.len().saturating_sub(memory.amount()))
-        {
-            return Err(BufferError::NoMemory);
+        if let Some(memory) = &mut self.memory {
+            let extra_bytes = bytes.len().saturating_sub(memory.amount());
+            if !memory.grow(extra_bytes) {
+                return Err(BufferError::NoMemory);
+            }
         }
 
         self.beginning = bytes.clone();
@@ -413,6 +421,8 @@ impl Upload {
         if self.progress.ended_at().is_some() {
             return;
         }
+
+        // A client that waits for `100 Continue` may never send the body.
         let can_drain = !self.expects_continue && !self.progress.is_broken();
         if can_drain
             && let Some(rest) = self.progress.unread.get()

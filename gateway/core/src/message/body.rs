@@ -93,6 +93,10 @@ enum Source {
 }
 
 /// A streaming body: from a target, or a wrapper that transforms another body.
+///
+/// All methods have defaults. A wrapper overrides [`Self::inner`], through which the methods about
+/// the connection reach the wrapped body. The methods about content are not delegated, because a
+/// wrapper may change the content.
 pub trait BodyStream: Body<Data = Bytes, Error = BodyError> + Unpin {
     /// Returns the wrapped body, or `None` if no more of it is needed.
     fn inner(&mut self) -> Option<&mut ResponseBody> {
@@ -327,7 +331,9 @@ impl Body for Omitted {
 
 /// A body that replaces a buffered body.
 struct ReplacedBody {
+    /// `None` once the bytes have been sent.
     bytes: Option<Bytes>,
+    /// Charges the bytes to the memory budget until the body is dropped.
     _memory: Permit,
 }
 
@@ -367,7 +373,7 @@ impl BodyStream for InMemory {
     }
 
     fn content(&self) -> Result<&Bytes, BufferError> {
-        self.content.as_ref().map_err(|missing| *missing)
+        self.content.as_ref().map_err(|error| *error)
     }
 
     fn beginning(&self) -> Option<&Bytes> {

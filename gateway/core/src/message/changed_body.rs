@@ -1,4 +1,8 @@
 //! Corrects the headers of messages whose body was changed, for all policies.
+//!
+//! A change invalidates digests, byte ranges and ETags, and may make a response unfit for shared
+//! caches. Policies append a *mark* such as `;compressed` to the ETag of a changed body. The mark
+//! is removed again when a client sends the ETag back.
 
 use base::media_type;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
@@ -23,6 +27,9 @@ pub const CDN_DIRECTIVES: [HeaderName; 3] = [
     HeaderName::from_static("surrogate-control"),
     HeaderName::from_static("x-accel-expires"),
 ];
+
+/// The number of hexadecimal digits in a [`version`].
+const VERSION_DIGITS: usize = 8;
 
 /// The kind of content in a body, by its `Content-Type`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,11 +64,7 @@ impl ContentKind {
 
     fn from_content_type(value: &HeaderValue) -> Self {
         let essence = media_type::essence(value.as_bytes());
-        let ends_with = |suffix: &[u8]| {
-            essence.len() > suffix.len()
-                && essence[essence.len() - suffix.len()..].eq_ignore_ascii_case(suffix)
-        };
-        if ends_with(b"/json") || ends_with(b"+json") {
+        if has_type_suffix(essence, b"/json") || has_type_suffix(essence, b"+json") {
             Self::Json
         } else if starts_with_ignore_case(essence, b"text/") {
             Self::Text
@@ -75,6 +78,12 @@ impl ContentKind {
 /// for pagination, as in `items=0-24`. Such a page is a complete document, unlike a range of bytes.
 pub fn counts_bytes(range: &HeaderValue) -> bool {
     starts_with_ignore_case(range.as_bytes(), b"bytes")
+}
+
+/// True if the media type ends with `suffix`, ignoring case, and has something before it.
+fn has_type_suffix(essence: &[u8], suffix: &[u8]) -> bool {
+    essence.len() > suffix.len()
+        && essence[essence.len() - suffix.len()..].eq_ignore_ascii_case(suffix)
 }
 
 fn starts_with_ignore_case(text: &[u8], prefix: &[u8]) -> bool {
@@ -97,6 +106,8 @@ pub fn is_byte_range(status: StatusCode, headers: &HeaderMap) -> bool {
     if ranges.iter().any(counts_bytes) {
         return true;
     }
+
+    // With several ranges, `Content-Range` is in the parts of a multipart body.
     headers
         .get(header::CONTENT_TYPE)
         .is_some_and(|content_type| {
@@ -186,8 +197,11 @@ pub fn remove_charset(headers: &mut HeaderMap) {
 /// bytes of the result are eight hexadecimal digits in ASCII, so that an ETag can contain them.
 pub fn version(description: &[u8]) -> u64 {
     let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, description);
-    let hex_digit = |index: usize| b"0123456789abcdef"[usize::from(digest.as_ref()[index] & 0x0f)];
-    u64::from_le_bytes(std::array::from_fn(hex_digit))
+    let mut digits = [0_u8; VERSION_DIGITS];
+    for (digit, byte) in digits.iter_mut().zip(digest.as_ref()) {
+        *digit = b"0123456789abcdef"[usize::from(*byte & 0x0f)];
+    }
+    u64::from_le_bytes(digits)
 }
 
 /// Replaces each ETag in a conditional header, or removes it if `map` returns `None`.
@@ -238,12 +252,14 @@ pub fn restore_if_match(request: &mut HeaderMap) {
 /// | `W/"abc;s0123abcd"`: `s` (strong) and a [`version`] | `"abc"` |
 /// | `W/"abc;w0123abcd"`: `w` (weak) and a [`version`] | `W/"abc"` |
 fn original_tag(tag: &str) -> Option<String> {
-    let is_version = |digits: &[u8]| digits.len() == 8 && digits.iter().all(u8::is_ascii_hexdigit);
+    let is_version =
+        |digits: &[u8]| digits.len() == VERSION_DIGITS && digits.iter().all(u8::is_ascii_hexdigit);
     let mut rest = tag.strip_prefix("W/").unwrap_or(tag).strip_suffix('"')?;
-    let mut prefix = None;
+    let mut weak_prefix = None;
+
     // Marks are removed from the right. The leftmost mark has the strength of the original.
     while let Some((start, mark)) = rest.rsplit_once(';') {
-        prefix = Some(match mark.as_bytes() {
+        weak_prefix = Some(match mark.as_bytes() {
             b"compressed" => "",
             [b's', digits @ ..] if is_version(digits) => "",
             [b'w', digits @ ..] if is_version(digits) => "W/",
@@ -251,14 +267,16 @@ fn original_tag(tag: &str) -> Option<String> {
         });
         rest = start;
     }
-    prefix.map(|prefix| format!("{prefix}{rest}\""))
+    weak_prefix.map(|weak_prefix| format!("{weak_prefix}{rest}\""))
 }
 
 /// Splits a list of ETags (RFC 9110, section 13.1.2). A tag may contain commas.
 fn split_tags(line: &str) -> impl Iterator<Item = &str> {
     let mut is_quoted = false;
     let members = line.split(move |character| {
-        is_quoted ^= character == '"';
+        if character == '"' {
+            is_quoted = !is_quoted;
+        }
         character == ',' && !is_quoted
     });
     members.map(str::trim).filter(|tag| !tag.is_empty())

@@ -1,4 +1,8 @@
 //! Compiled changes to headers, whose values may have expressions.
+//!
+//! The config is compiled once to [`CompiledHeaders`]. Fixed values are applied directly. Values
+//! with expressions are first evaluated for one message to [`RenderedHeaders`], because they may
+//! read the headers that they change.
 
 mod ineffective;
 
@@ -16,6 +20,12 @@ use crate::{
     },
     support::{DIAGNOSTIC, violations::Violations},
 };
+
+/// The maximum number of values of a header or parameter whose expression returns a list.
+const VALUES_MAX: usize = 100;
+/// The maximum number of bytes of all values of a header or parameter with expressions. Clients can
+/// choose their content, and a head that is too long would break the connection to a target.
+const VALUE_BYTES_MAX: usize = 8 * 1024;
 
 /// Changes to headers, applied in this order: remove, set, add. Boxed because most routes have
 /// none.
@@ -74,9 +84,6 @@ impl CompiledHeaders {
         }
         ineffective::check(spec, scope, path, violations);
 
-        let scope_with_secrets =
-            stored_secrets.map(|stored_secrets| secrets::extend_scope(scope, stored_secrets));
-        let scope = scope_with_secrets.as_ref().unwrap_or(scope);
         let count = spec.set.len() + spec.add.len();
         if count > header_map::CONFIGURED_MAX {
             violations.add(
@@ -92,20 +99,14 @@ impl CompiledHeaders {
                 removed.push(name);
             }
         }
-        let set = compile_list(
-            &spec.set,
-            scope,
-            stored_secrets,
-            &format!("{path}.set"),
-            violations,
-        );
-        let add = compile_list(
-            &spec.add,
-            scope,
-            stored_secrets,
-            &format!("{path}.add"),
-            violations,
-        );
+
+        let scope_with_secrets = stored_secrets.map(|stored| secrets::extend_scope(scope, stored));
+        let scope = scope_with_secrets.as_ref().unwrap_or(scope);
+        let set_path = format!("{path}.set");
+        let set = compile_list(&spec.set, scope, stored_secrets, &set_path, violations);
+        let add_path = format!("{path}.add");
+        let add = compile_list(&spec.add, scope, stored_secrets, &add_path, violations);
+        // Setting a header removes its old lines, and then appends the new ones.
         removed.extend(set.iter().map(|(name, _)| name.clone()));
 
         let has_expressions = set
@@ -177,7 +178,8 @@ impl CompiledHeaders {
     ) {
         let Some(lists) = &self.0 else { return };
         if lists.has_expressions {
-            return render(self, headers).apply(headers);
+            render(self, headers).apply(headers);
+            return;
         }
 
         for name in &lists.removed {
@@ -273,16 +275,11 @@ fn variable_names(texts: &[(HeaderName, HeaderText)]) -> impl Iterator<Item = &N
     })
 }
 
-/// The maximum number of values of a header or parameter whose expression returns a list.
-const VALUES_MAX: usize = 100;
-/// The maximum number of bytes of all values of a header or parameter with expressions. Clients can
-/// choose their content, and a head that is too long would break the connection to a target.
-const VALUE_BYTES_MAX: usize = 8 * 1024;
-
 /// Returns the values of a header or query parameter.
 ///
 /// # Errors
-/// If an expression fails, or the values are too many or too long.
+///
+/// Fails if an expression fails, or if the values are too many or too long.
 pub fn render_limited(
     template: &Template,
     facts: &dyn Facts,
@@ -297,7 +294,8 @@ pub fn render_limited(
     Ok(values)
 }
 
-/// What makes messages differ between clients that request the same URL.
+/// What makes messages differ between clients that request the same URL. Each variant restricts
+/// caching more than the previous one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Dependence {
     /// Nothing.
@@ -347,9 +345,11 @@ impl HeaderText {
     fn compile(text: &str, scope: &Scope, path: &str, violations: &mut Violations) -> Option<Self> {
         let is_json =
             text.starts_with(['[', '{']) && serde_json::from_str::<IgnoredAny>(text).is_ok();
-        if is_json || !text.contains(['{', '}']) {
+        let has_braces = text.contains(['{', '}']);
+        if is_json || !has_braces {
             return header_value(text, path, violations).map(Self::Fixed);
         }
+
         match Template::compile(text, scope) {
             Ok(template) => Self::from_template(template, path, violations),
             Err(problems) => {
@@ -431,6 +431,7 @@ pub fn header(
     Some((header_name(name, path, violations)?, value))
 }
 
+/// Parses a fixed header value in the config.
 pub(super) fn header_value(
     value: &str,
     path: &str,

@@ -91,7 +91,10 @@ impl Overrides {
 
 /// Adds the headers that inform a target about the client. Existing ones come from a trusted proxy
 /// or from the config, because `clean_request` has removed all others. Lists are extended, and
-/// other values stay. Returns `false` if the request is in a loop.
+/// other values stay.
+///
+/// `peer` is the IP address of the connection's peer, and `secure` is true if it uses TLS. Returns
+/// `false` if the request is in a forwarding loop.
 #[must_use]
 pub fn add(
     headers: &mut HeaderMap,
@@ -135,6 +138,7 @@ fn add_peer(headers: &mut HeaderMap, peer: &HeaderValue) {
             }
             chain.extend_from_slice(peer.as_bytes());
             let chain = HeaderValue::from_maybe_shared(bytes::Bytes::from(chain));
+            // Valid values stay valid when they are joined, so the fallback is never used.
             entry.insert(chain.unwrap_or_else(|_| peer.clone()));
         }
     }
@@ -207,7 +211,8 @@ pub struct RequestIds {
 
 impl Default for RequestIds {
     fn default() -> Self {
-        // The random keys of the standard library make prefixes unique. They need not be secret.
+        // A hasher without input yields a number that depends only on its random keys.
+        // That makes prefixes unique. They need not be secret.
         let random = RandomState::new().build_hasher().finish();
         let mut prefix = [0; ID_PREFIX_DIGITS];
         write_hex(&mut prefix, random);
@@ -245,6 +250,7 @@ impl RequestIds {
             *buffer = BytesMut::with_capacity(IDS_PER_ALLOCATION * ID_BYTES);
         }
         buffer.extend_from_slice(&text);
+        // Digits and a hyphen are always valid, so the fallback is never used.
         HeaderValue::from_maybe_shared(buffer.split().freeze())
             .unwrap_or(HeaderValue::from_static("-"))
     }
@@ -253,7 +259,7 @@ impl RequestIds {
 /// Fills `digits` with the lowest hexadecimal digits of `number`.
 fn write_hex(digits: &mut [u8], mut number: u64) {
     for digit in digits.iter_mut().rev() {
-        *digit = b"0123456789abcdef"[(number & 15) as usize];
+        *digit = b"0123456789abcdef"[(number & 0xf) as usize];
         number >>= 4;
     }
 }
@@ -262,7 +268,9 @@ fn write_hex(digits: &mut [u8], mut number: u64) {
 /// send `X-Forwarded-Host`.
 pub fn requested_authority(headers: &HeaderMap) -> Option<String> {
     [X_FORWARDED_HOST, header::HOST].iter().find_map(|name| {
-        let first = headers.get(name)?.to_str().ok()?.split(',').next()?.trim();
+        let list = headers.get(name)?.to_str().ok()?;
+        // If several proxies have added a host, the first is the client's.
+        let first = list.split(',').next()?.trim();
         let is_valid = super::host::canonical(first).is_some();
         is_valid.then(|| first.to_ascii_lowercase())
     })

@@ -27,17 +27,23 @@ pub const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 /// The header or trailer with the percent-encoded error message of a call.
 pub const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
-const CONTENT_TYPE: &[u8] = b"application/grpc";
-/// The status for an unknown method (grpc/doc/statuscodes.md).
+/// The maximum number of digits in `grpc-timeout`.
+const TIMEOUT_DIGITS_MAX: usize = 8;
+/// The prefix of all content types of gRPC and gRPC-Web.
+const CONTENT_TYPE_PREFIX: &[u8] = b"application/grpc";
+
+// The gRPC statuses for which `Code` has no equivalent (grpc/doc/statuscodes.md).
+const CANCELLED: u8 = 1;
 const UNIMPLEMENTED: u8 = 12;
+
+// The values of `grpc-message` for incomplete responses.
 const TIMED_OUT: &str = "The upstream did not respond in time";
 const INCOMPLETE: &str = "The upstream ended the response early";
-/// The gRPC status for a stream that a target cancels. [`Code`] has no equivalent.
-const CANCELLED: u8 = 1;
 
 /// A gRPC or gRPC-Web request. Its errors are sent as gRPC statuses.
 #[derive(Debug, Clone)]
 pub struct Call {
+    /// The content type of the request, which error responses repeat.
     content_type: HeaderValue,
     /// The client's timeout, from the arrival of the request.
     pub timeout: Option<Duration>,
@@ -89,7 +95,9 @@ impl Call {
     /// True if a call of this duration has reached the client's deadline. The target's timer may be
     /// a bit early, so 90% of the timeout is enough.
     pub fn is_past_deadline(&self, duration: Duration) -> bool {
-        self.has_deadline && duration >= self.timeout.unwrap_or_default() / 10 * 9
+        // An invalid timeout counts as zero, because the target may have read any value from it.
+        let timeout = self.timeout.unwrap_or_default();
+        self.has_deadline && duration >= timeout / 10 * 9
     }
 
     /// True if a target may have ended its response with this error because of the client's
@@ -162,26 +170,33 @@ impl Call {
 
 /// Returns the gRPC status for an error of the gateway (grpc/doc/statuscodes.md).
 fn status_for_refusal(error: &ErrorResponse) -> u8 {
-    match error.reason {
-        Reason::BodyTooLarge => Code::Exhausted.grpc_status(),
-        _ if *error == ErrorResponse::NO_ROUTE => UNIMPLEMENTED,
-        _ => error.code.grpc_status(),
+    if matches!(error.reason, Reason::BodyTooLarge) {
+        Code::Exhausted.grpc_status()
+    } else if *error == ErrorResponse::NO_ROUTE {
+        // gRPC servers report an unknown method with this status.
+        UNIMPLEMENTED
+    } else {
+        error.code.grpc_status()
     }
 }
 
 /// True for `application/grpc`, with or without a message format, and for gRPC-Web.
 fn is_grpc(content_type: &HeaderValue) -> bool {
-    let Some((prefix, rest)) = content_type.as_bytes().split_at_checked(CONTENT_TYPE.len()) else {
+    let Some((prefix, rest)) = content_type
+        .as_bytes()
+        .split_at_checked(CONTENT_TYPE_PREFIX.len())
+    else {
         return false;
     };
-    prefix.eq_ignore_ascii_case(CONTENT_TYPE)
+    // The rest is, for example, `+proto`, `; charset=utf-8` or `-web`.
+    prefix.eq_ignore_ascii_case(CONTENT_TYPE_PREFIX)
         && matches!(rest.first(), None | Some(b'+' | b';' | b' ' | b'-'))
 }
 
 /// Parses `grpc-timeout`: at most eight digits and a unit, such as `250m` for 250 milliseconds.
 fn parse_timeout(headers: &HeaderMap) -> Option<Duration> {
     let (unit, digits) = headers.get(GRPC_TIMEOUT)?.as_bytes().split_last()?;
-    if !(1..=8).contains(&digits.len()) || !digits.iter().all(u8::is_ascii_digit) {
+    if !(1..=TIMEOUT_DIGITS_MAX).contains(&digits.len()) || !digits.iter().all(u8::is_ascii_digit) {
         return None;
     }
 
@@ -202,12 +217,15 @@ fn parse_timeout(headers: &HeaderMap) -> Option<Duration> {
 /// A response body that always ends with a gRPC status. If the target's response is incomplete, the
 /// client gets an error status instead of an aborted stream.
 #[derive(Debug)]
-pub struct WithStatus<B>(Option<B>);
+pub struct WithStatus<B> {
+    /// `None` after an error was converted to trailers.
+    body: Option<B>,
+}
 
 impl<B> WithStatus<B> {
     /// Wraps the body of a response to a gRPC call.
     pub fn new(body: B) -> Self {
-        Self(Some(body))
+        Self { body: Some(body) }
     }
 }
 
@@ -219,7 +237,7 @@ where
     type Error = BodyError;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
-        let Some(body) = &mut self.0 else {
+        let Some(body) = &mut self.body else {
             return Poll::Ready(None);
         };
         let frame = ready!(Pin::new(body).poll_frame(cx));
@@ -227,8 +245,8 @@ where
             return Poll::Ready(frame);
         };
 
-        // This also ends the stream to the target.
-        self.0 = None;
+        // Dropping the body also ends the stream to the target.
+        self.body = None;
         let (status, text) = status_for_error(&error);
         let mut trailers = header_map::with_capacity(2);
         trailers.insert(GRPC_STATUS, HeaderValue::from(u16::from(status)));
@@ -237,11 +255,11 @@ where
     }
 
     fn is_end_stream(&self) -> bool {
-        self.0.as_ref().is_none_or(Body::is_end_stream)
+        self.body.as_ref().is_none_or(Body::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
-        match &self.0 {
+        match &self.body {
             Some(body) => body.size_hint(),
             None => SizeHint::with_exact(0),
         }
@@ -250,12 +268,12 @@ where
 
 impl BodyStream for WithStatus<ResponseBody> {
     fn inner(&mut self) -> Option<&mut ResponseBody> {
-        self.0.as_mut()
+        self.body.as_mut()
     }
 }
 
-/// Returns the gRPC status for an incomplete response (grpc/doc/PROTOCOL-HTTP2.md, "HTTP2 Transport
-/// Mapping").
+/// Returns the gRPC status and message for an incomplete response (grpc/doc/PROTOCOL-HTTP2.md,
+/// "HTTP2 Transport Mapping").
 fn status_for_error(error: &BodyError) -> (u8, &str) {
     let reset_reason = match error {
         BodyError::Timeout => return (Code::Timeout.grpc_status(), TIMED_OUT),

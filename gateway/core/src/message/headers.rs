@@ -1,5 +1,8 @@
-//! Removes headers that must not be forwarded: hop-by-hop headers, and headers with which a client
-//! could spoof its identity. Also sets multi-valued headers.
+//! Removes headers that must not be forwarded: hop-by-hop headers, and *protected* headers, with
+//! which a client could spoof its identity. Also sets multi-valued headers.
+//!
+//! Some servers treat `_` and other punctuation in a name like `-`. So names are compared in any
+//! such *spelling*: `content_length` is as dangerous as `content-length`.
 
 mod protected;
 mod spelling;
@@ -212,8 +215,8 @@ const NEVER_IN_TRAILERS: [HeaderName; 17] = [
 ];
 
 /// Removes request trailers that are dangerous as headers, because some servers merge both (RFC
-/// 9110, section 6.5.1): protected headers, even from trusted peers, and headers that control
-/// authentication, framing or routing, and all names with punctuation.
+/// 9110, section 6.5.1). Protected headers are removed even if the peer is trusted. Names with
+/// punctuation are removed because they may be other spellings of such headers.
 pub fn clean_trailers(trailers: &mut HeaderMap) {
     let is_removed = |name: &HeaderName| {
         is_hop_by_hop(name)
@@ -306,6 +309,7 @@ impl ConnectionOptions {
     }
 
     fn add(&mut self, option: &[u8]) {
+        // These options describe the connection, and need no entry in `listed`.
         if option.eq_ignore_ascii_case(b"keep-alive") || option.eq_ignore_ascii_case(b"close") {
             return;
         }
@@ -372,7 +376,8 @@ pub fn has_ambiguous_framing(headers: &HeaderMap) -> bool {
             }
             has_encoding = true;
         } else if name == header::CONTENT_LENGTH {
-            if has_length || value.is_empty() || !value.as_bytes().iter().all(u8::is_ascii_digit) {
+            let is_number = !value.is_empty() && value.as_bytes().iter().all(u8::is_ascii_digit);
+            if has_length || !is_number {
                 return true;
             }
             has_length = true;

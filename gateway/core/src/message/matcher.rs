@@ -99,6 +99,7 @@ struct OtherConditions {
 enum ValueMatcher {
     Exact(Box<str>),
     Regex(Box<Regex>),
+    /// The header or parameter must be present (`true`) or absent (`false`).
     Present(bool),
 }
 
@@ -322,15 +323,16 @@ impl OtherConditions {
     }
 
     fn matches_connection(&self, head: &Head<'_>) -> bool {
-        let Head {
-            arrival, headers, ..
-        } = *head;
-        self.listener
-            .is_none_or(|expected| expected == arrival.listener)
-            && self.port.is_none_or(|expected| expected == arrival.port)
-            && self
-                .scheme
-                .is_none_or(|expected| expected == arrival.scheme(headers))
+        let arrival = head.arrival;
+        let matches_listener = self
+            .listener
+            .is_none_or(|expected| expected == arrival.listener);
+        let matches_port = self.port.is_none_or(|expected| expected == arrival.port);
+        if !matches_listener || !matches_port {
+            return false;
+        }
+        self.scheme
+            .is_none_or(|expected| expected == arrival.scheme(head.headers))
     }
 
     fn matches_headers(&self, head: &Head<'_>, reading: &Reading) -> bool {
@@ -347,7 +349,8 @@ impl OtherConditions {
         })
     }
 
-    fn explain_mismatch(&self, head: &Head<'_>, role: Role) -> Option<String> {
+    /// Explains the first unmet condition for the scheme, the listener or the port.
+    fn explain_connection_mismatch(&self, head: &Head<'_>) -> Option<String> {
         let scheme = head.arrival.scheme(head.headers);
         let listener = head.arrival.listener;
         if let Some(expected) = self.scheme.filter(|expected| *expected != scheme) {
@@ -366,6 +369,13 @@ impl OtherConditions {
         }
         if let Some(expected) = self.port.filter(|expected| *expected != head.arrival.port) {
             return Some(format!("port: want {expected}, have {}", head.arrival.port));
+        }
+        None
+    }
+
+    fn explain_mismatch(&self, head: &Head<'_>, role: Role) -> Option<String> {
+        if let Some(mismatch) = self.explain_connection_mismatch(head) {
+            return Some(mismatch);
         }
         if !self.methods.is_empty() && !self.methods.contains(head.method) {
             return Some(format!(

@@ -12,12 +12,15 @@ use crate::support::violations::Violations;
 
 /// The maximum size of all extra parameters of a request. Providers limit the length of URLs.
 const PARAMETERS_BYTES_MAX: usize = 2 * 1024;
+/// The parameters with the client's credentials (RFC 6749, section 2.3.1), which the gateway sets.
+const CREDENTIAL_PARAMETERS: [&str; 2] = ["client_id", "client_secret"];
 
 /// Gets access tokens from identity providers (RFC 6749, section 4.4).
 pub trait TokenSource: Send + Sync {
     /// Sends an `Authorization` header with a valid token to `header`, or `None` while there is no
-    /// token. Renews the token until all receivers are dropped. The result has the error while
-    /// renewals fail.
+    /// token. Renews the token until all receivers are dropped.
+    ///
+    /// Returns a channel that holds the error while renewals fail, and `None` otherwise.
     fn supply(
         &self,
         request: &TokenRequest,
@@ -137,16 +140,16 @@ fn split_origin(url: &str) -> Option<(&str, &str)> {
     Some(url.split_at(end))
 }
 
-/// Checks the field `internal_url`, which has this path.
+/// Checks that `internal_url` is only an HTTP or HTTPS origin. `path` locates it in the config.
 pub fn check_internal_url(internal_url: Option<&str>, path: &str, violations: &mut Violations) {
     let Some(url) = internal_url else { return };
-    let has_host = url.parse::<Uri>().is_ok_and(|uri| {
+    let is_http_url = url.parse::<Uri>().is_ok_and(|uri| {
         matches!(uri.scheme_str(), Some("http" | "https"))
             && uri.host().is_some_and(|host| !host.is_empty())
     });
     let has_user_info = url.contains('@');
     let is_only_origin = matches!(split_origin(url), Some((_, "" | "/")));
-    if !has_host || has_user_info || !is_only_origin {
+    if !is_http_url || has_user_info || !is_only_origin {
         let message = "must have only a scheme, a host and a port, as http://keycloak:8080; the \
                        paths of the provider stay the same";
         violations.add(path, message.to_owned());
@@ -160,8 +163,8 @@ pub fn is_loopback(host: &str) -> bool {
         || address.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-/// Encodes further parameters for the end of a form or query. `reserved` are the names that the
-/// config must not set. Errors are reported below this path.
+/// Encodes extra parameters as `&a=1&b=2`, to be appended to a form or query. `reserved` are the
+/// names that the config must not set. Violations are reported below `path`.
 pub fn encode_parameters(
     parameters: &BTreeMap<String, String>,
     reserved: &[&str],
@@ -170,11 +173,11 @@ pub fn encode_parameters(
 ) -> String {
     let mut encoded = String::new();
     for (name, value) in parameters {
+        let is_reserved =
+            CREDENTIAL_PARAMETERS.contains(&name.as_str()) || reserved.contains(&name.as_str());
         if name.is_empty() {
             violations.add(path.to_owned(), "has a parameter without a name".to_owned());
-        } else if ["client_id", "client_secret"].contains(&name.as_str())
-            || reserved.contains(&name.as_str())
-        {
+        } else if is_reserved {
             let message = "is chosen by the gateway, or by another field: remove it here";
             violations.add(format!("{path}.{name}"), message.to_owned());
         }

@@ -2,6 +2,9 @@
 //!
 //! Paths that some servers read differently are rejected. The rules come from known ways to bypass
 //! the policies of other gateways. `gateway/proxy/tests/data_plane/known_paths.rs` lists them.
+//!
+//! A route with `raw_path` forwards the path as the client sent it. A *reading* is one way in
+//! which a target may interpret a path.
 
 mod raw;
 
@@ -165,6 +168,7 @@ fn is_overlong(rest: &[u8]) -> bool {
     let [b'%', high, low, b'%', next_high, next_low, ..] = rest else {
         return false;
     };
+    // For each lead byte: the second bytes with which a shorter sequence would have sufficed.
     matches!(
         (decode_hex(*high, *low), decode_hex(*next_high, *next_low)),
         (Some(0xc0 | 0xc1), Some(0x80..=0xbf))
@@ -257,8 +261,8 @@ fn decode(bytes: &[u8]) -> Result<String, BadPath> {
     Ok(out)
 }
 
-/// Rejects a path that servers read differently. It must be [decoded](decode), because `%25%32%66`
-/// is encoded twice, like `%252f`.
+/// Rejects a path that servers read differently. Unreserved characters must be decoded already, so
+/// that `%25%32%66` is recognised as `%252f`.
 fn reject_ambiguous(path: &str) -> Result<(), BadPath> {
     if path.as_bytes().windows("%252F".len()).any(is_encoded_twice) {
         return Err(BadPath::Double);
@@ -281,16 +285,17 @@ fn is_dot_segment_with_parameter(segment: &str) -> bool {
     matches!(name, "." | "..") && name.len() < segment.len()
 }
 
-/// True if the path has an upper-case letter or a trailing slash.
+/// True if the path may have [`loose_readings`]. This check does not allocate.
 #[inline]
 pub fn has_loose_readings(path: &str) -> bool {
-    matches!(path.as_bytes(), [_, .., b'/']) || path.bytes().any(|byte| byte.is_ascii_uppercase())
+    let has_trailing_slash = path.len() > 1 && path.ends_with('/');
+    has_trailing_slash || path.bytes().any(|byte| byte.is_ascii_uppercase())
 }
 
 /// Returns the variants that differ from the path: in lower case, without trailing slash, and both.
 /// Express, ASP.NET and others serve the same page for all of them.
 pub fn loose_readings(path: &str) -> Vec<String> {
-    // Escapes stay in upper case.
+    // `equivalent` puts the escapes back into upper case.
     let lower = equivalent(&path.to_ascii_lowercase()).into_owned();
     let mut readings = vec![
         without_trailing_slash(path).to_owned(),
@@ -341,6 +346,8 @@ fn remove_dot_segments(path: &str) -> String {
             }
         }
     }
+
+    // A final dot segment names a directory: `/a/b/..` becomes `/a/`.
     if path.ends_with("/.") || path.ends_with("/..") {
         out.push('/');
     }
@@ -350,7 +357,8 @@ fn remove_dot_segments(path: &str) -> String {
 fn merge_slashes(path: &str) -> String {
     let mut out = String::with_capacity(path.len());
     for character in path.chars() {
-        if character != '/' || !out.ends_with('/') {
+        let is_repeated_slash = character == '/' && out.ends_with('/');
+        if !is_repeated_slash {
             out.push(character);
         }
     }

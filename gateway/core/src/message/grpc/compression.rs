@@ -36,7 +36,7 @@ const PREFIX_BYTES: usize = 5;
 const COMPRESSED: u8 = 1;
 const UNCOMPRESSED: u8 = 0;
 /// The maximum size of a compressed message that a worker thread tries to decompress itself.
-const WORKER_BYTES_MAX: usize = 8 << 10;
+const WORKER_BYTES_MAX: usize = 8 * 1024;
 
 /// Makes a gRPC response carry only uncompressed messages. A compressed message may have at most
 /// `bytes_max` bytes, before and after decompression, and counts towards `memory`. Otherwise the
@@ -124,9 +124,15 @@ impl DecompressedBody {
             return Ok(Some(part));
         }
 
-        // Otherwise collect first the prefix, and then the message whose length it announces.
-        let wanted = PREFIX_BYTES + read_prefix(&self.partial).map_or(0, |prefix| prefix.length);
-        let part = self.take_input(wanted - self.partial.len());
+        self.buffer_input()
+    }
+
+    /// Moves input to `partial`: first a prefix, and then the message whose length it announces.
+    /// Returns the next part of the output, if there is one.
+    fn buffer_input(&mut self) -> Result<Option<Bytes>, BodyError> {
+        let message_bytes = read_prefix(&self.partial).map_or(0, |prefix| prefix.length);
+        let missing_bytes = PREFIX_BYTES + message_bytes - self.partial.len();
+        let part = self.take_input(missing_bytes);
         self.reserve(part.len())?;
         self.partial.extend_from_slice(&part);
 
@@ -150,12 +156,14 @@ impl DecompressedBody {
     /// Decompresses the complete message in `partial`, or passes it to a helper thread.
     fn decompress_message(&mut self) -> Result<Option<Bytes>, BodyError> {
         let message = Bytes::from(take(&mut self.partial)).slice(PREFIX_BYTES..);
-        // Try a small message on this thread first. Not in other formats than gzip and deflate,
-        // where a few bytes can cause much work.
+
+        // Try a small message on this thread first, but only in gzip and deflate. In other formats,
+        // a few bytes can cause much work.
         let is_cheap_format = self.encoding == "gzip" || self.encoding == "deflate";
         if is_cheap_format && message.len() <= WORKER_BYTES_MAX {
             let bytes_max = self.bytes_max.min(helper::DOCUMENT_BYTES_MAX);
             let decoded = decoding::decompress(Some(&self.encoding), message.clone(), bytes_max);
+            // A message that exceeds this lower limit gets a second try on a helper thread.
             if decoded != Err(DecodeError::TooLarge) {
                 return self.add_prefix(decoded).map(Some);
             }
@@ -230,11 +238,13 @@ impl Body for DecompressedBody {
             // The client has taken the previous message. An empty reservation releases its memory.
             this.reserved = this.memory.reserve(None);
         }
+
         loop {
             if let Some(helper_job) = &mut this.helper_job {
                 let decoded = ready!(helper_job.as_mut().poll(cx));
                 this.helper_job = None;
-                let message = this.add_prefix(decoded.ok_or(BodyError::Short)?);
+                let decoded = decoded.ok_or(BodyError::Short)?;
+                let message = this.add_prefix(decoded);
                 return Poll::Ready(Some(message.map(Frame::data)));
             }
 
@@ -245,9 +255,10 @@ impl Body for DecompressedBody {
                 continue;
             }
 
-            match ready!(Pin::new(&mut this.inner).poll_frame(cx)).transpose()? {
+            let frame = ready!(Pin::new(&mut this.inner).poll_frame(cx)).transpose()?;
+            match frame {
                 Some(frame) if frame.is_data() => {
-                    this.input = frame.into_data().unwrap_or_default()
+                    this.input = frame.into_data().unwrap_or_default();
                 }
                 trailers => return Poll::Ready(this.end(trailers)),
             }

@@ -1,4 +1,7 @@
 //! Parses the head of a response from a target (RFC 9112, section 4).
+//!
+//! A head is first parsed strictly. If that fails because of its line ends, white space or
+//! `Content-Length`, it is repaired and parsed again, and the connection is not reused.
 
 use bytes::{Bytes, BytesMut};
 use http::{Method, Response, StatusCode, Version, response::Parts};
@@ -38,7 +41,7 @@ impl Head {
 }
 
 /// Removes a head from `buf`, or returns `None` if it is incomplete. `method` is the method of the
-/// request.
+/// request. `lines` keeps the progress of the scan between calls for the same head.
 ///
 /// # Errors
 ///
@@ -60,10 +63,13 @@ pub fn read(
         scanned?
     } else {
         // The lines may end with LF alone, which can be repaired.
-        let searched = buf.len().min(bytes_max.saturating_add(1));
-        repair::end(&buf[..searched])?
+        let search_len = buf.len().min(bytes_max.saturating_add(1));
+        repair::end(&buf[..search_len])?
     };
-    if end.unwrap_or(buf.len()) > bytes_max {
+
+    // While the head is incomplete, all buffered bytes belong to it.
+    let head_len = end.unwrap_or(buf.len());
+    if head_len > bytes_max {
         return Err(ParseError::HeadTooLarge);
     }
     let Some(end) = end else { return Ok(None) };
@@ -75,6 +81,7 @@ pub fn read(
         Err(ParseError::LineEnd)
     };
     lines.clear();
+
     match parsed {
         Err(ParseError::LineEnd | ParseError::WhiteSpace | ParseError::ContentLength) => {
             repair_and_parse(&head, method, bytes_max).map(Some)
@@ -111,6 +118,7 @@ fn reject_other_protocols(bytes: &[u8]) -> Result<(), ParseError> {
     }
 }
 
+/// Parses a complete head whose `lines` have been scanned, and chooses the framing of the body.
 fn parse(
     head: &Bytes,
     lines: &Lines,
@@ -120,6 +128,7 @@ fn parse(
     let status_line = lines.bounds().next().ok_or(ParseError::Syntax)?;
     let (version, status) = parse_status_line(&head[status_line])?;
     let (headers, framing) = fields::read(head, lines, START_LINES, ADDED_LINES)?;
+    // HTTP/1.0 has no transfer codings (RFC 9112, section 6.1).
     if framing.chunked && version == Version::HTTP_10 {
         return Err(ParseError::TransferEncoding);
     }
@@ -142,11 +151,12 @@ fn parse(
     // A 204 response that announces a body may really have one. The connection is not reused, so
     // that this body can't be taken for the next response (RFC 9110, section 8.6; RFC 9112,
     // section 6.1).
-    let announces_body =
-        status == StatusCode::NO_CONTENT && (framing.chunked || framing.length.unwrap_or(0) > 0);
-    let keep_alive =
-        framing.allows_keep_alive(version) && !announces_body && !matches!(decoder, Decoder::Close);
+    let announces_body = framing.chunked || framing.length.is_some_and(|length| length > 0);
+    let may_have_stray_body = status == StatusCode::NO_CONTENT && announces_body;
+    let ends_with_close = matches!(decoder, Decoder::Close);
+    let keep_alive = framing.allows_keep_alive(version) && !may_have_stray_body && !ends_with_close;
 
+    // `Parts` has no public constructor.
     let (mut parts, ()) = Response::new(()).into_parts();
     parts.status = status;
     parts.headers = headers;
