@@ -1,4 +1,7 @@
 //! Policy `transform`: changes JSON bodies, headers, queries and statuses with expressions.
+//!
+//! The `request` and `response` sections each compile to a [`Mapping`]. This module runs the
+//! mapping of requests, and [`TransformResponse`] runs the mapping of responses.
 
 mod error;
 mod format;
@@ -40,13 +43,44 @@ pub(crate) struct Transform {
     name: Name,
     request: Option<Arc<Mapping>>,
     response: Option<Arc<Mapping>>,
-    /// The versions that mark the ETags of changed responses: for an unconverted body, and for
-    /// JSON, XML and forms.
-    versions: [ChangeVersion; 4],
+    versions: Versions,
     /// Set if requests become SOAP envelopes.
     soap: Option<Arc<SoapRequest>>,
     is_shadow: bool,
     stats: Arc<PolicyStats>,
+}
+
+/// The versions that mark the ETags of changed responses. Each output format has its own, because
+/// different representations need different ETags.
+#[derive(Debug, Clone)]
+struct Versions {
+    unconverted: ChangeVersion,
+    json: ChangeVersion,
+    xml: ChangeVersion,
+    form: ChangeVersion,
+}
+
+impl Versions {
+    /// Derives the versions from the policy's settings, so that they change with the settings.
+    fn new(settings: &[u8]) -> Self {
+        let version = |format: &str| ChangeVersion::new(&[settings, format.as_bytes()].concat());
+        Self {
+            unconverted: version(""),
+            json: version("json"),
+            xml: version("xml"),
+            form: version("form"),
+        }
+    }
+
+    /// Returns the version of responses that are converted to this format.
+    fn for_format(&self, output_format: Option<Format>) -> ChangeVersion {
+        match output_format {
+            None => self.unconverted,
+            Some(Format::Json) => self.json,
+            Some(Format::Xml | Format::Soap) => self.xml,
+            Some(Format::Form) => self.form,
+        }
+    }
 }
 
 impl PolicyType for Transform {
@@ -119,14 +153,11 @@ pub(super) fn compile(
     });
     violations.into_result()?;
 
-    let description = context.fields_json();
-    let versions = ["", "json", "xml", "form"]
-        .map(|format| ChangeVersion::new(&[&*description, format.as_bytes()].concat()));
     Ok(Arc::new(Transform {
         name: context.name.clone(),
         request: request.map(Arc::new),
         response: response.map(Arc::new),
-        versions,
+        versions: Versions::new(&context.fields_json()),
         soap: soap.map(Arc::new),
         is_shadow: context.is_shadow,
         stats: context.stats.clone(),
@@ -166,8 +197,8 @@ impl Policy for Transform {
         } else {
             None
         };
-        let to = mapping.formats.choose(exchange.headers);
-        let input = InputBody::new(exchange.headers, format, to, body);
+        let output_format = mapping.formats.choose(exchange.headers);
+        let input = InputBody::new(exchange.headers, format, output_format, body);
 
         // Try a small body on this thread first. If that is too much work, start again on a helper
         // thread.
@@ -260,7 +291,9 @@ impl Transform {
 
     /// Applies the changes to the request, and registers the response hook.
     fn apply(&self, exchange: &mut Exchange<'_>, changes: Changes) -> Result<Verdict, Refusal> {
+        // This comes first, so that the response's expressions see the unchanged request.
         self.prepare_response(exchange);
+
         let Changes {
             body,
             format,
@@ -269,23 +302,7 @@ impl Transform {
             ..
         } = changes;
         if let Some(body) = body {
-            correct_request(exchange.headers, body.len());
-            if let Some(format) = format {
-                exchange
-                    .headers
-                    .insert(header::CONTENT_TYPE, format.content_type());
-            }
-            if format == Some(Format::Soap)
-                && let Some(soap) = &self.soap
-            {
-                soap.prepare(exchange);
-            }
-            match exchange.body {
-                Some(upload) => upload
-                    .replace(body.into())
-                    .map_err(|_| refusal(MappingError::NoMemory))?,
-                None => *exchange.body = Some(Upload::from_bytes(body.into())),
-            }
+            self.replace_body(exchange, body, format)?;
         }
 
         if let Some(mapping) = &self.request {
@@ -299,29 +316,49 @@ impl Transform {
         Ok(Verdict::Pass)
     }
 
-    /// Returns the version of responses that are converted to this format.
-    fn version(&self, to: Option<Format>) -> ChangeVersion {
-        let [unchanged, json, xml, form] = self.versions;
-        match to {
-            None => unchanged,
-            Some(Format::Json) => json,
-            Some(Format::Xml | Format::Soap) => xml,
-            Some(Format::Form) => form,
+    /// Replaces the request body. With `format`, the `Content-Type` changes too.
+    fn replace_body(
+        &self,
+        exchange: &mut Exchange<'_>,
+        body: Vec<u8>,
+        format: Option<Format>,
+    ) -> Result<(), Refusal> {
+        correct_request(exchange.headers, body.len());
+        if let Some(format) = format {
+            exchange
+                .headers
+                .insert(header::CONTENT_TYPE, format.content_type());
         }
+        if format == Some(Format::Soap)
+            && let Some(soap) = &self.soap
+        {
+            soap.prepare(exchange);
+        }
+
+        match exchange.body {
+            Some(upload) => upload
+                .replace(body.into())
+                .map_err(|_| refusal(MappingError::NoMemory))?,
+            None => *exchange.body = Some(Upload::from_bytes(body.into())),
+        }
+        Ok(())
     }
 
-    /// Registers the response hook.
+    /// Registers the response hook, and adapts the request so that the response can be mapped.
     fn prepare_response(&self, exchange: &mut Exchange<'_>) {
         let Some(mapping) = &self.response else {
             return;
         };
         let request = RequestCopy::new(&exchange.view(), mapping.facts);
-        let to = mapping.formats.choose(exchange.headers);
-        let version = mapping.reads_body.then_some(self.version(to));
+        let output_format = mapping.formats.choose(exchange.headers);
+        let version = mapping
+            .reads_body
+            .then_some(self.versions.for_format(output_format));
+
         if let Some(version) = version {
             version.prepare_request(exchange.headers);
         }
-        if to.is_some() {
+        if output_format.is_some() {
             // The client gets another format than the target sends.
             exchange.headers.insert(header::ACCEPT, ACCEPT_CONVERTIBLE);
         }
@@ -336,7 +373,7 @@ impl Transform {
             .as_ref()
             .unwrap_or(exchange.method)
             .clone();
-        let hook = TransformResponse::new(self, mapping, request, method, version, to);
+        let hook = TransformResponse::new(self, mapping, request, method, version, output_format);
         exchange.hooks.on_response(hook);
     }
 }
@@ -347,7 +384,7 @@ fn refusal(error: MappingError) -> Refusal {
         |text: &str| Refusal::new(Code::Invalid, Reason::TransformFailed, text.to_owned());
     match error {
         MappingError::TooLarge(bytes_max) => Refusal::body_too_large(bytes_max as u64),
-        MappingError::Ambiguous(why) => why.refusal(),
+        MappingError::Ambiguous(ambiguous) => ambiguous.refusal(),
         MappingError::NoMemory => Refusal::no_memory("to transform the request"),
         MappingError::UnsupportedType => Refusal {
             reason: Reason::TransformFailed,

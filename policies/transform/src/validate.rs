@@ -84,11 +84,11 @@ impl PolicyType for Validate {
             base: spec.base,
             has_responses: spec.responses,
         };
-        let compiled = schemas::load(&spec.schema, context, &mut violations, |files, set| {
+        let compiled = schemas::load(&spec.schema, context, &mut violations, |files, schema| {
             let contract = compile_files(files, &options).map_err(|problem| vec![problem])?;
             // Check again for unsupported operations: when the description was stored, only its
             // requests were checked, and not its responses.
-            if contract.unsupported().is_empty() || set.skip_unsupported {
+            if contract.unsupported().is_empty() || schema.skip_unsupported {
                 return Ok(contract);
             }
             let problems = contract.unsupported().iter().take(VIOLATIONS_MAX).cloned();
@@ -135,6 +135,7 @@ impl PolicyType for Validate {
     }
 }
 
+/// Compiles an API description, which must consist of exactly one file.
 fn compile_files(files: &Files, options: &Options) -> Result<Contract, String> {
     let [document] = files.values().collect::<Vec<_>>()[..] else {
         return Err(format!(
@@ -164,32 +165,7 @@ impl Policy for Validate {
             remove_lookalikes(exchange, &operation);
         }
 
-        // Check the query as the client has sent it, before other policies changed it.
-        let query = match exchange.received {
-            Some(received) => received.query.as_deref(),
-            None => exchange.query.as_deref(),
-        };
-        let headers = headers_as_sent(exchange, &operation);
-        let check = |budget: &Budget<'_>| {
-            reject_if_violated(&operation.check_head(query, &headers, budget))
-        };
-        if let Some(outcome) = budget::try_here(exchange.memory, check) {
-            return self.after_head(exchange, operation, outcome);
-        }
-
-        let operation_copy = operation.clone();
-        let query = query.map(str::to_owned);
-        let headers = headers.into_owned();
-        let checking = budget::run_on_helper(exchange.memory.clone(), move |budget| {
-            reject_if_violated(&operation_copy.check_head(query.as_deref(), &headers, budget))
-        });
-
-        // Clone the policy, because the config may change during the check.
-        let policy = self.clone();
-        Ok(Verdict::wait(async move {
-            let outcome = checking.await;
-            move |exchange: &mut Exchange<'_>| policy.after_head(exchange, operation, outcome)
-        }))
+        self.check_head(exchange, operation)
     }
 
     fn declare(&self) -> Declaration {
@@ -211,7 +187,7 @@ impl Policy for Validate {
 }
 
 /// Removes the headers, trailers and cookies that a target can confuse with parameters of the
-/// operation. A refusal would lock out browsers, which also send the cookies of other applications.
+/// operation. They are not refused, because browsers also send the cookies of other applications.
 fn remove_lookalikes(exchange: &mut Exchange<'_>, operation: &Operation) {
     let headers: Vec<HeaderName> = operation
         .header_names()
@@ -232,9 +208,8 @@ fn headers_as_sent<'e>(exchange: &'e Exchange<'_>, operation: &Operation) -> Cow
     };
 
     let cookies: Vec<&str> = operation.cookie_names().collect();
-    let names = operation
-        .header_names()
-        .chain((!cookies.is_empty()).then_some("cookie"));
+    let cookie_header = (!cookies.is_empty()).then_some("cookie");
+    let names = operation.header_names().chain(cookie_header);
     for name in names.filter_map(|name| name.parse::<HeaderName>().ok()) {
         let sent = received.headers.get_all(&name);
         if sent.iter().next().is_some() && sent != headers.get_all(&name) {
@@ -242,6 +217,7 @@ fn headers_as_sent<'e>(exchange: &'e Exchange<'_>, operation: &Operation) -> Cow
                 headers.to_mut(),
                 sent.iter().map(|value| (name.clone(), value.clone())),
             );
+            // Restoring `Cookie` also brings back the lookalikes.
             credential_source::remove_cookie_lookalikes(headers.to_mut(), &cookies);
         }
     }
@@ -278,6 +254,40 @@ impl Validate {
         }
     }
 
+    /// Checks the path, the query and the headers, and then continues with the body.
+    fn check_head(
+        &self,
+        exchange: &mut Exchange<'_>,
+        operation: Operation,
+    ) -> Result<Verdict, Refusal> {
+        // Check the query as the client has sent it, before other policies changed it.
+        let query = match exchange.received {
+            Some(received) => received.query.as_deref(),
+            None => exchange.query.as_deref(),
+        };
+        let headers = headers_as_sent(exchange, &operation);
+        let check = |budget: &Budget<'_>| {
+            reject_if_violated(&operation.check_head(query, &headers, budget))
+        };
+        if let Some(outcome) = budget::try_here(exchange.memory, check) {
+            return self.after_head(exchange, operation, outcome);
+        }
+
+        let operation_copy = operation.clone();
+        let query = query.map(str::to_owned);
+        let headers = headers.into_owned();
+        let checking = budget::run_on_helper(exchange.memory.clone(), move |budget| {
+            reject_if_violated(&operation_copy.check_head(query.as_deref(), &headers, budget))
+        });
+
+        // Clone the policy, because the config may change during the check.
+        let policy = self.clone();
+        Ok(Verdict::wait(async move {
+            let outcome = checking.await;
+            move |exchange: &mut Exchange<'_>| policy.after_head(exchange, operation, outcome)
+        }))
+    }
+
     /// Continues after the check of the path, the query and the headers.
     fn after_head(
         &self,
@@ -286,6 +296,7 @@ impl Validate {
         outcome: Outcome,
     ) -> Result<Verdict, Refusal> {
         let outcome = outcome.unwrap_or_else(overloaded);
+        // A missing body is always checked, because the operation may require one.
         let skips_body =
             exchange.body.is_some() && !operation.reads_body(content_type(exchange.headers));
         if outcome.is_err() || skips_body {
@@ -343,7 +354,8 @@ impl Validate {
         }))
     }
 
-    /// Turns the result of a check into the verdict for the request.
+    /// Turns the result of a check into the verdict. If the request passes, also registers the
+    /// check of its response.
     fn finish(
         &self,
         exchange: &mut Exchange<'_>,

@@ -86,7 +86,7 @@ pub(super) struct Converter {
     /// True if XML and forms are read, too.
     reads_xml_and_forms: bool,
     /// The output formats that clients can choose from.
-    to: Vec<Format>,
+    output_formats: Vec<Format>,
     /// Set if bodies are wrapped in or unwrapped from SOAP envelopes.
     soap: Option<SoapVersion>,
 }
@@ -148,7 +148,8 @@ impl Format {
         }
     }
 
-    /// Returns the format that a `Content-Type` names.
+    /// Returns the format that a `Content-Type` names. A body of unknown kind is assumed to be
+    /// JSON.
     fn from_headers(headers: &HeaderMap) -> Option<Self> {
         if matches!(
             ContentKind::from_headers(headers),
@@ -167,10 +168,10 @@ impl Format {
     }
 }
 
-/// True if a body may be another format of a JSON document. That is anything except media, web
-/// pages, downloads and events.
+/// True if a body may hold the data of a JSON document in another format, such as CSV or YAML.
+/// That is any type except media, web pages, downloads and events.
 pub(super) fn is_data(headers: &HeaderMap) -> bool {
-    const TEXT_SUBTYPES: [&str; 7] = [
+    const NON_DATA_TEXT_SUBTYPES: [&str; 7] = [
         "css",
         "event-stream",
         "html",
@@ -192,9 +193,10 @@ pub(super) fn is_data(headers: &HeaderMap) -> bool {
     let content_type = headers
         .get(header::CONTENT_TYPE)
         .and_then(|content_type| content_type.to_str().ok());
-    match media_type::lowercase_essence(content_type.unwrap_or_default()).split_once('/') {
+    let essence = media_type::lowercase_essence(content_type.unwrap_or_default());
+    match essence.split_once('/') {
         Some(("audio" | "font" | "image" | "video", _)) => false,
-        Some(("text", subtype)) => !TEXT_SUBTYPES.contains(&subtype),
+        Some(("text", subtype)) => !NON_DATA_TEXT_SUBTYPES.contains(&subtype),
         Some(("application", subtype)) if subtype.starts_with("grpc") => false,
         Some(("application", subtype)) => !FILE_SUFFIXES
             .iter()
@@ -253,12 +255,12 @@ impl Converter {
     pub(super) fn compile(
         xml: Option<XmlSpec>,
         form: Option<FormSpec>,
-        to: Vec<Format>,
+        output_formats: Vec<Format>,
         soap: Option<SoapVersion>,
         path: &str,
         violations: &mut Violations,
     ) -> Self {
-        let reads_xml_and_forms = xml.is_some() || form.is_some() || !to.is_empty();
+        let reads_xml_and_forms = xml.is_some() || form.is_some() || !output_formats.is_empty();
         let xml = xml.unwrap_or_default();
         Self {
             xml: xml.compile(&format!("{path}.xml"), violations),
@@ -267,19 +269,19 @@ impl Converter {
                 .unwrap_or_default()
                 .compile(&format!("{path}.form"), violations),
             reads_xml_and_forms,
-            to,
+            output_formats,
             soap,
         }
     }
 
     /// True if bodies may be converted to another format.
     pub(super) fn changes_format(&self) -> bool {
-        !self.to.is_empty()
+        !self.output_formats.is_empty()
     }
 
     /// True if the client chooses the format.
     pub(super) fn is_negotiated(&self) -> bool {
-        self.to.len() > 1
+        self.output_formats.len() > 1
     }
 
     /// Returns the format of a body if it can be read.
@@ -294,14 +296,14 @@ impl Converter {
     /// True if all input bodies are SOAP envelopes. That holds for the responses of a `soap`
     /// policy, whereas its requests have envelopes as their output.
     pub(super) fn reads_envelopes(&self) -> bool {
-        self.soap.is_some() && !self.to.contains(&Format::Soap)
+        self.soap.is_some() && !self.output_formats.contains(&Format::Soap)
     }
 
     /// Negotiates the output format from these request headers. Returns `None` if it does not
     /// change.
     pub(super) fn choose(&self, headers: &HeaderMap) -> Option<Format> {
         // `max_by_key` returns the last maximum, so reverse: the first of equal formats must win.
-        self.to
+        self.output_formats
             .iter()
             .copied()
             .rev()
@@ -347,7 +349,7 @@ impl Converter {
         };
         drop(conversion_permit);
 
-        // An edit copies the document.
+        // The text counts twice, because an edit copies the document.
         if let Some(budget) = budget {
             budget.reserve(2 * json.len() + Value::json_memory(&json))?;
         }

@@ -2,6 +2,7 @@
 
 use std::{pin::Pin, sync::Arc};
 
+use bytes::Bytes;
 use expression::COST_ON_HELPER;
 use http::{HeaderMap, Method, Response, StatusCode, header};
 use http_body::Body;
@@ -81,38 +82,43 @@ impl TransformResponse {
     fn has_input_body(&self, response: &Response<ResponseBody>) -> bool {
         self.mapping.reads_body
             && changed_body::has_whole_body(&self.method, response)
-            && self
-                .mapping
-                .formats
-                .readable_format(response.headers())
-                .is_some()
+            && self.is_readable(response.headers())
             && self.may_apply(response)
+    }
+
+    /// True if the mapping can parse a body with these headers.
+    fn is_readable(&self, headers: &HeaderMap) -> bool {
+        self.mapping.formats.readable_format(headers).is_some()
+    }
+
+    /// Returns the buffered body, or `None` if it is empty, or too large and may pass unchanged.
+    fn buffered_body(
+        &self,
+        response: &Response<ResponseBody>,
+    ) -> Result<Option<Bytes>, MappingError> {
+        match response.body().content() {
+            Ok(body) if body.is_empty() => Ok(None),
+            Ok(body) => Ok(Some(body.clone())),
+            Err(BufferError::TooLarge) if self.mapping.passes_larger => Ok(None),
+            Err(BufferError::TooLarge) => Err(MappingError::TooLarge(self.mapping.bytes_max)),
+            Err(BufferError::NoMemory) => Err(MappingError::NoMemory),
+            // The truncated body may contain members that the mapping must remove.
+            Err(BufferError::Broken) => Err(MappingError::Incomplete),
+        }
     }
 
     /// Returns the body that the mapping reads, if the response has one.
     fn input_body(&self, response: &Response<ResponseBody>) -> Result<InputBody, MappingError> {
         let body = if self.has_input_body(response) {
-            match response.body().content() {
-                Ok(body) if body.is_empty() => None,
-                Ok(body) => Some(body.clone()),
-                Err(BufferError::TooLarge) if self.mapping.passes_larger => None,
-                Err(BufferError::TooLarge) => {
-                    return Err(MappingError::TooLarge(self.mapping.bytes_max));
-                }
-                Err(BufferError::NoMemory) => return Err(MappingError::NoMemory),
-                // The truncated body may contain members that the mapping must remove.
-                Err(BufferError::Broken) => return Err(MappingError::Incomplete),
-            }
+            self.buffered_body(response)?
         } else {
             None
         };
 
         let format = self.mapping.formats.readable_format(response.headers());
-        let has_body = changed_body::has_whole_body(&self.method, response);
-        if has_body
-            && !response.body().is_end_stream()
-            && self.mapping.refuses_response(response.headers())
-        {
+        let has_body = changed_body::has_whole_body(&self.method, response)
+            && !response.body().is_end_stream();
+        if has_body && self.mapping.refuses_response(response.headers()) {
             return Err(MappingError::UnsupportedType);
         }
         Ok(InputBody::new(
@@ -142,12 +148,12 @@ impl ResponseHook for TransformResponse {
             .then_some(self.mapping.bytes_max)
     }
 
+    /// A range can't be mapped, and must not bypass the refusal of its type either.
     fn needs_whole_body(&self, partial: Option<&HeaderMap>) -> bool {
-        let mapping = &self.mapping;
-        let is_needed = |headers| {
-            mapping.formats.readable_format(headers).is_some() || mapping.refuses_response(headers)
+        let is_mapped_or_refused = |headers: &HeaderMap| {
+            self.is_readable(headers) || self.mapping.refuses_response(headers)
         };
-        mapping.reads_body && partial.is_none_or(is_needed)
+        self.mapping.reads_body && partial.is_none_or(is_mapped_or_refused)
     }
 
     fn prepare<'h>(
@@ -155,6 +161,7 @@ impl ResponseHook for TransformResponse {
         response: &Response<ResponseBody>,
         facts: &ResponseFacts<'_>,
     ) -> Option<Pin<Box<dyn Future<Output = ()> + 'h>>> {
+        // The gateway's own error responses are not transformed.
         if facts.problem.is_some() || !self.may_apply(response) {
             return None;
         }
@@ -167,9 +174,11 @@ impl ResponseHook for TransformResponse {
             }
         };
 
+        // Try a small body on this thread first. If that is too much work, start again on a helper
+        // thread.
         if !input.is_long() {
-            let facts = head_facts(&self.request, status, response.headers());
-            let run = |cost_max| self.mapping.run(&input, facts, cost_max);
+            let message_facts = head_facts(&self.request, status, response.headers());
+            let run = |cost_max| self.mapping.run(&input, message_facts, cost_max);
             self.outcome = helper::try_here(COST_ON_HELPER, run);
             if self.outcome.is_some() {
                 return None;
@@ -181,8 +190,8 @@ impl ResponseHook for TransformResponse {
         let headers = response.headers().clone();
         let memory = facts.memory.clone();
         let running = helper::run_for(move |waiter| {
-            let facts = head_facts(&request, status, &headers);
-            mapping.run_on_helper(&input, facts, memory, waiter)
+            let message_facts = head_facts(&request, status, &headers);
+            mapping.run_on_helper(&input, message_facts, memory, waiter)
         });
         Some(Box::pin(async {
             self.outcome = Some(running.await.unwrap_or(Err(MappingError::TooMuchWork)));
@@ -209,32 +218,35 @@ impl ResponseHook for TransformResponse {
                     "The gateway has no memory left to transform the response. Try again later.";
                 ErrorResponse::refusal(Code::Unavailable, Reason::Overloaded, text, None)
             }
-            MappingError::Ambiguous(why) => {
-                ErrorResponse::refusal(Code::Invalid, Reason::Invalid, why.refusal().detail, None)
-            }
+            MappingError::Ambiguous(ambiguous) => ErrorResponse::refusal(
+                Code::Invalid,
+                Reason::Invalid,
+                ambiguous.refusal().detail,
+                None,
+            ),
             MappingError::SoapFault(fault) => soap::problem(fault),
             _ => ErrorResponse::from_target(Reason::TransformFailed),
         })
     }
 
-    fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
+    fn respond(
+        mut self: Box<Self>,
+        response: &mut Response<ResponseBody>,
+        facts: &ResponseFacts<'_>,
+    ) {
         if facts.problem.is_some() {
             return;
         }
 
         let may_apply = self.may_apply(response);
-        let changes = match self.outcome {
+        let changes = match self.outcome.take() {
             Some(Ok(changes)) => changes,
             _ => Changes::default(),
         };
         if self.mapping.changes_body()
             && let Some(version) = self.version
         {
-            let is_readable = self
-                .mapping
-                .formats
-                .readable_format(response.headers())
-                .is_some();
+            let is_readable = self.is_readable(response.headers());
             match changes.body {
                 Some(body) => {
                     version.correct_response(response.headers_mut(), Some(body.len()));

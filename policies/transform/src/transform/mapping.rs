@@ -32,7 +32,7 @@ use super::{
     spec::Otherwise,
 };
 
-/// The memory budget of a mapping, per byte of `max`.
+/// The memory budget of a mapping, per byte of its maximum body size (the setting `max`).
 const MEMORY_PER_BYTE: usize = 16;
 /// The lower bound on `max` when the memory budget is computed.
 const BUDGET_BYTES_MIN: usize = 1 << 20;
@@ -62,18 +62,20 @@ pub(super) struct Mapping {
     pub(super) passes_larger: bool,
     /// True if bodies that don't match their `Content-Type` pass unchanged.
     passes_invalid: bool,
-    /// The configured handling of bodies with another type.
+    /// The setting `other`: whether bodies of a type that the mapping can't read pass or are
+    /// refused.
     other: Option<Otherwise>,
     counts: Arc<MappingCounts>,
 }
 
+/// The `when` expression of a mapping.
 #[derive(Debug)]
 struct Condition {
     program: Program,
     reads: Reads,
 }
 
-/// The inputs of a condition, which determine when it can be evaluated.
+/// The inputs of a condition, in the order in which they become available.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reads {
     Request,
@@ -107,6 +109,7 @@ pub(super) enum Applicability {
     Failed,
 }
 
+/// How a mapping changes the content of a body, apart from converting its format.
 #[derive(Debug)]
 enum BodyChange {
     None,
@@ -122,7 +125,7 @@ pub(super) struct InputBody {
     body: Option<Bytes>,
     format: Format,
     /// The new format, or `None` if it does not change.
-    to: Option<Format>,
+    output_format: Option<Format>,
     /// True if the body is only assumed to be JSON. If parsing fails, it counts as another type.
     is_assumed_json: bool,
     /// True if the `Content-Type` is ambiguous, so that receivers could assume different formats.
@@ -148,7 +151,7 @@ impl InputBody {
     pub(super) fn new(
         headers: &HeaderMap,
         format: Option<Format>,
-        to: Option<Format>,
+        output_format: Option<Format>,
         body: Option<Bytes>,
     ) -> Self {
         let is_assumed_json = ContentKind::from_headers(headers) == ContentKind::Unknown;
@@ -160,7 +163,7 @@ impl InputBody {
             encoding: BodyEncoding::from_headers(headers),
             body,
             format,
-            to,
+            output_format,
             is_assumed_json,
             is_type_ambiguous,
         }
@@ -168,7 +171,7 @@ impl InputBody {
 
     /// True if a SOAP envelope is sent, which happens even if the request has no body.
     fn needs_envelope(&self) -> bool {
-        self.to == Some(Format::Soap)
+        self.output_format == Some(Format::Soap)
     }
 
     /// True if the mapping would take too long for a worker thread.
@@ -258,8 +261,9 @@ impl Mapping {
     /// Returns the changes to a message.
     ///
     /// # Errors
-    /// If the body can't be read, or an expression for the body fails. If others fail, their
-    /// header, parameter or status is left out, and a condition counts as false.
+    /// If the body can't be read, or an expression for the body fails. Other expressions cause no
+    /// error: the header, parameter or status of a failed one is left out, and a failed condition
+    /// results in the [removals](Self::removals).
     pub(super) fn run(
         &self,
         input: &InputBody,
@@ -341,7 +345,9 @@ impl Mapping {
         }
 
         let has_output = body.is_some() || input.needs_envelope();
-        let new_format = input.to.filter(|to| has_output && *to != input.format);
+        let new_format = input
+            .output_format
+            .filter(|format| has_output && *format != input.format);
         let new_body = self.new_body(input, body.as_ref(), new_format, &facts, cost_max)?;
 
         // A JSON string can smuggle form fields, so the target must not guess the type.
@@ -355,7 +361,9 @@ impl Mapping {
 
     /// True if the mapping may forward the bytes of the body unchanged.
     fn may_keep_body(&self, input: &InputBody) -> bool {
-        let is_converted = input.to.is_some_and(|to| to != input.format);
+        let is_converted = input
+            .output_format
+            .is_some_and(|format| format != input.format);
         self.when.is_some() || (matches!(self.body, BodyChange::None) && !is_converted)
     }
 
@@ -377,7 +385,7 @@ impl Mapping {
             (BodyChange::Edit(edit), Some(document)) if is_request => {
                 // A client could spell a name differently, so edit all spellings that the target
                 // accepts.
-                let spelling = input.to.unwrap_or(input.format).spelling();
+                let spelling = input.output_format.unwrap_or(input.format).spelling();
                 edit.apply_untrusted(document, spelling, facts, cost_max)?
             }
             (BodyChange::Edit(edit), Some(document)) => edit.apply(document, facts, cost_max)?,

@@ -35,26 +35,25 @@ pub(crate) struct Rewriter<'s> {
 impl<'s> Rewriter<'s> {
     /// Returns the replacement for the next token. `after` is the text that follows the token.
     pub(crate) fn rewrite(&mut self, token: &'s str, after: &str) -> Result<Cow<'s, str>, String> {
+        // White space and the byte order mark don't count as tokens.
         if token.trim_start_matches('\u{feff}').trim_ascii().is_empty() {
             return Ok(token.into());
         }
 
         let previous = std::mem::replace(&mut self.previous, token);
         self.token_count += 1;
-        self.is_edition |= self.token_count == 1 && token == "edition";
+        if self.token_count == 1 && token == "edition" {
+            self.is_edition = true;
+        }
 
-        let is_name = token
-            .starts_with(|character: char| character.is_ascii_alphabetic() || character == '_');
-        let is_reserved_name = self.is_in_reserved && is_name;
-        let continues_reserved = self.is_in_reserved && (is_name || token == ",");
-        let begins_reserved = token == "reserved" && matches!(previous, ";" | "{" | "}");
-        self.is_in_reserved = continues_reserved || begins_reserved;
+        let is_reserved_name = self.track_reserved(previous, token);
         if !self.is_edition {
             return Ok(token.into());
         }
 
         // The first three tokens are `edition = "2023"`.
         Ok(match (self.token_count, token) {
+            // With the space, the replacement has the same length, so errors keep their columns.
             (1, _) => "syntax ".into(),
             (3, "\"2023\"" | "'2023'") => "'proto3'".into(),
             (3, _) => {
@@ -64,8 +63,8 @@ impl<'s> Rewriter<'s> {
             }
             // Editions write `reserved foo;`, where proto3 needs `reserved 'foo';`.
             _ if is_reserved_name => format!("'{token}'").into(),
-            // A default value never appears in a message or in JSON, so it is dropped with the
-            // features.
+            // proto3 forbids `[default = …]`. A default value never appears in a message or in
+            // JSON, so it is disguised as a feature, which `lower` drops.
             (_, "default")
                 if matches!(previous, "[" | ",") && after.trim_ascii_start().starts_with('=') =>
             {
@@ -74,13 +73,28 @@ impl<'s> Rewriter<'s> {
             _ => token.into(),
         })
     }
+
+    /// Tracks statements such as `reserved foo, bar;`. Returns `true` if the token is a name in
+    /// one.
+    fn track_reserved(&mut self, previous: &str, token: &str) -> bool {
+        let is_name = token
+            .starts_with(|character: char| character.is_ascii_alphabetic() || character == '_');
+        let is_reserved_name = self.is_in_reserved && is_name;
+        let continues_reserved = self.is_in_reserved && (is_name || token == ",");
+        let begins_reserved = token == "reserved" && matches!(previous, ";" | "{" | "}");
+        self.is_in_reserved = continues_reserved || begins_reserved;
+        is_reserved_name
+    }
 }
 
 /// The features of a file, a message or a field. `Default` has the defaults of edition 2023.
 #[derive(Debug, Clone, Copy, Default)]
 struct Features {
+    /// `field_presence = IMPLICIT`: a default value counts as unset.
     is_implicit: bool,
+    /// `repeated_field_encoding = EXPANDED`: lists are not packed.
     is_expanded: bool,
+    /// `message_encoding = DELIMITED`: messages are encoded as groups.
     is_delimited: bool,
 }
 
@@ -106,6 +120,8 @@ impl Features {
             .aggregate_value()
             .split(is_separator)
             .filter(|word| !word.is_empty());
+        // Tries each pair of adjacent words. `set` ignores the pairs that don't begin with a
+        // feature.
         for (feature, value) in words.clone().zip(words.skip(1)) {
             self.set(feature, value);
         }

@@ -2,6 +2,9 @@
 //!
 //! Each field gets its value from one source. Otherwise a rule of the route could check one value,
 //! while the service reads another.
+//!
+//! [`Parameters`] is the tree of the values from the path and the query. The [`Encoder`] walks it
+//! together with the JSON. A *record* is one key and value on the wire.
 
 mod parameters;
 mod scalar;
@@ -128,6 +131,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
                 self.append_members(message, json, parameters, skips_type)
             }
             (Form::Object | Form::Empty, _) => Err(wrong_form(message)),
+            // The other forms have no members in JSON, so parameters can't be merged into them.
             _ if !parameters.is_empty() => Err(Violation::new("also has a value in the path")),
             (Form::Wrapper, token) => {
                 let field = message.wrapped_field().ok_or_else(|| wrong_form(message))?;
@@ -154,6 +158,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
         let mut seen = SeenFields::new();
         while let Some((name, token)) = self.next_member(json)? {
             if skips_type && name == well_known::TYPE && matches!(token, Token::Text(_)) {
+                // Only the first one is skipped. A second `@type` is an unknown member.
                 skips_type = false;
                 continue;
             }
@@ -179,6 +184,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
         &mut self,
         json: &mut Tokens<'j>,
     ) -> Result<Option<(Cow<'j, str>, Token<'j>)>> {
+        // The name and the value each count.
         self.output.spend(2 * VALUE_WORK)?;
         let Some(name) = json.next() else {
             return Ok(None);
@@ -213,6 +219,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
             Some(parameter) if !parameter.texts.is_empty() => {
                 self.append_from_both(field, token, json, parameter)
             }
+            // Any parameters here are for fields within this field's message.
             _ => self.append_field(field, token, json, parameter.unwrap_or(&NO_PARAMETERS)),
         }
     }
@@ -260,6 +267,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
         has_value: bool,
         seen: &mut SeenFields,
     ) -> Result {
+        // Charges for the linear search below.
         self.output.spend(seen.len())?;
 
         let oneof = message.fields[index].oneof;
@@ -299,6 +307,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
 
     /// Appends a field that is set only by the path or the query.
     fn append_parameter(&mut self, field: &Field, parameter: &Parameters) -> Result {
+        // Each parameter is a single token, so no JSON follows.
         let json = &mut Tokens::default();
         let result = match (&*parameter.texts, self.types.message_type(field)) {
             // Only fields within this message have values, as in `?book.id=1`.
@@ -312,6 +321,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
                 &NO_PARAMETERS,
             ),
             (texts, _) => {
+                // Collected, because `append_list` borrows `self` mutably.
                 let mut tokens = texts
                     .iter()
                     .map(|text| self.token_for_text(field, text))
@@ -323,6 +333,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
         result.map_err(|error| error.about(&parameter.subject))
     }
 
+    /// Appends all records of a field, whose JSON value begins with this token.
     fn append_field(
         &mut self,
         field: &Field,
@@ -374,6 +385,8 @@ impl<'e, 'b> Encoder<'e, 'b> {
         let mut packed_start = None;
         while let Some(token) = next(json) {
             self.output.spend(VALUE_WORK)?;
+            // A packed list is one record. It begins with the first element, so an empty list has
+            // none.
             if field.is_packed && packed_start.is_none() {
                 wire::write_key(self.output, field.number, WireType::LengthDelimited)?;
                 packed_start = Some(self.output.len());
@@ -397,16 +410,16 @@ impl<'e, 'b> Encoder<'e, 'b> {
     /// value, as JSON parsers do.
     fn append_map(&mut self, field: &Field, json: &mut Tokens<'_>) -> Result {
         let entry = self.types.message_type(field);
-        let Some((key, value)) = entry.and_then(Message::map_key_and_value) else {
+        let Some((key_field, value_field)) = entry.and_then(Message::map_key_and_value) else {
             return Err(Violation::new("is not a valid map in the schema"));
         };
 
         while let Some((name, token)) = self.next_member(json)? {
             let result = self.append_nested(field, |this| {
-                let key_token = this.token_for_text(key, &name);
-                this.append_value(key, key_token, &mut Tokens::default(), &NO_PARAMETERS)
+                let key_token = this.token_for_text(key_field, &name);
+                this.append_value(key_field, key_token, &mut Tokens::default(), &NO_PARAMETERS)
                     .map_err(Violation::in_key)?;
-                this.append_value(value, token, json, &NO_PARAMETERS)
+                this.append_value(value_field, token, json, &NO_PARAMETERS)
             });
             result.map_err(|error| error.in_member(&name))?;
         }

@@ -27,7 +27,7 @@ const STRING_BYTES_MAX: usize = 64 << 10;
 /// which it reaches a file.
 const IMPORT_STEPS_MAX: usize = 1_000_000;
 
-/// Parses files with their names.
+/// Parses files, each given as its name and its text.
 ///
 /// # Errors
 ///
@@ -57,19 +57,10 @@ pub(crate) fn parse(sources: &[(&str, &str)]) -> Result<HashMap<String, File>, V
         }
 
         let file = match scanned {
-            // Only the `Debug` format has the file, line and column.
-            Ok(text) => File::from_source(name, &text).map_err(|error| format!("{error:?}")),
+            Ok(text) => parse_file(name, &text, &scanner.rewriter),
             Err(problem) => Err(format!("{name}:{}: {problem}", scanner.line())),
         };
         match file {
-            Ok(file) if longest_name(file.file_descriptor_proto()) > NAME_BYTES_MAX => {
-                problems.push(format!(
-                    "{name}: a full name has more than {NAME_BYTES_MAX} bytes"
-                ));
-            }
-            Ok(file) if scanner.rewriter.is_edition => {
-                files.insert((*name).to_owned(), editions::lower(file.into()).into());
-            }
             Ok(file) => {
                 files.insert((*name).to_owned(), file);
             }
@@ -87,7 +78,22 @@ pub(crate) fn parse(sources: &[(&str, &str)]) -> Result<HashMap<String, File>, V
     }
 }
 
-/// Checks the limits of one file.
+/// Parses the text that a [`Scanner`] has produced with this `rewriter`.
+fn parse_file(name: &str, text: &str, rewriter: &Rewriter<'_>) -> Result<File, String> {
+    // Only the `Debug` format has the file, line and column.
+    let file = File::from_source(name, text).map_err(|error| format!("{error:?}"))?;
+    if longest_name(file.file_descriptor_proto()) > NAME_BYTES_MAX {
+        return Err(format!(
+            "{name}: a full name has more than {NAME_BYTES_MAX} bytes"
+        ));
+    }
+    if rewriter.is_edition {
+        return Ok(editions::lower(file.into()).into());
+    }
+    Ok(file)
+}
+
+/// Checks the limits of one file, and prepares its text for the compiler.
 #[derive(Default)]
 struct Scanner<'s> {
     source: &'s str,
@@ -110,6 +116,7 @@ impl Scanner<'_> {
         while let Some(first) = self.source[self.offset..].chars().next() {
             let rest = &self.source[self.offset..];
             if let Some(length) = comment_length(rest)? {
+                // Line breaks stay, so that the compiler's errors have the right line numbers.
                 for byte in rest[..length].bytes() {
                     text.push(if byte == b'\n' { '\n' } else { ' ' });
                 }
@@ -225,8 +232,10 @@ fn comment_length(rest: &str) -> Result<Option<usize>, String> {
 fn string_length(rest: &[u8]) -> Result<usize, String> {
     let mut end = 1;
     while end <= STRING_BYTES_MAX {
+        // True if this many hex digits follow the backslash and the letter at `end`.
         let has_digits = |count: usize| {
-            rest.get(end + 2..end + 2 + count)
+            let digits_start = end + 2;
+            rest.get(digits_start..digits_start + count)
                 .is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
         };
         // An escape skips its backslash and letter. Its digits are then read as ordinary bytes.
@@ -276,7 +285,7 @@ fn check_imports(files: &HashMap<String, File>) -> Result<(), String> {
         .iter()
         .map(|(name, file)| (&**name, file.file_descriptor_proto()))
         .collect();
-    let mut total = 0usize;
+    let mut total_steps = 0usize;
 
     // Each round handles the files whose imports are all handled, which is one level.
     for _ in 0..DEPTH_MAX {
@@ -290,7 +299,7 @@ fn check_imports(files: &HashMap<String, File>) -> Result<(), String> {
         for (name, file) in ready {
             for import in &file.dependency {
                 let import_steps = steps.get(import.as_str()).copied().unwrap_or_default();
-                total = total.saturating_add(import_steps);
+                total_steps = total_steps.saturating_add(import_steps);
             }
             let file_steps = public_import_steps(file, &steps);
             steps.insert(name, file_steps);
@@ -302,7 +311,7 @@ fn check_imports(files: &HashMap<String, File>) -> Result<(), String> {
             "{name}: its imports form a cycle, or are more than {DEPTH_MAX} levels deep"
         ));
     }
-    if total > IMPORT_STEPS_MAX {
+    if total_steps > IMPORT_STEPS_MAX {
         return Err(
             "public imports reach the same files by too many paths: use plain imports".to_owned(),
         );

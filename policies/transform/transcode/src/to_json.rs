@@ -38,8 +38,8 @@ pub(crate) struct Decoder<'d, 'b> {
     output: &'d mut Output<'b>,
     style: Style,
     depth: usize,
-    /// The number of runs in memory.
-    runs: usize,
+    /// The number of runs in memory, for this message and its parents.
+    run_count: usize,
 }
 
 impl<'d, 'b> Decoder<'d, 'b> {
@@ -49,7 +49,7 @@ impl<'d, 'b> Decoder<'d, 'b> {
             output,
             style,
             depth: 0,
-            runs: 0,
+            run_count: 0,
         }
     }
 
@@ -65,6 +65,7 @@ impl<'d, 'b> Decoder<'d, 'b> {
                 return this.append_message(message, runs);
             };
             match (&message.fields[index], runs_of(runs, Some(index))) {
+                // The body must be JSON even if the field is unset.
                 (field, []) if field.has_presence => this.push(b"{}"),
                 (field, runs) => this.append_field(field, runs).map(drop),
             }
@@ -147,23 +148,23 @@ impl<'d, 'b> Decoder<'d, 'b> {
         let mut run_number = None;
         let mut run_start = part;
         while !rest.is_empty() {
-            let start = rest;
+            let record_start = rest;
             let number = self.read_record(&mut rest)?.number;
             if run_number == Some(number)
                 && let Some(run) = runs.last_mut()
             {
                 run.bytes = wire::consumed(run_start, rest);
             } else if let Some(field) = message.index(number) {
-                self.runs += 1;
-                if self.runs > RUNS_MAX {
+                self.run_count += 1;
+                if self.run_count > RUNS_MAX {
                     return Err(Exceeded::Size.into());
                 }
                 runs.push(Run {
                     field,
-                    bytes: wire::consumed(start, rest),
+                    bytes: wire::consumed(record_start, rest),
                 });
                 run_number = Some(number);
-                run_start = start;
+                run_start = record_start;
             } else {
                 run_number = None;
             }
@@ -193,7 +194,7 @@ impl<'d, 'b> Decoder<'d, 'b> {
         self.depth += 1;
         let result = visit(self, &runs);
         self.depth -= 1;
-        self.runs -= count;
+        self.run_count -= count;
         result
     }
 
@@ -209,7 +210,8 @@ impl<'d, 'b> Decoder<'d, 'b> {
         Ok(record)
     }
 
-    /// Returns the last record of a field, or its default value.
+    /// Returns the last record of a field, which overrides the earlier ones. Without records,
+    /// returns the default value.
     fn read_last_record<'m>(
         &mut self,
         runs: &[Run<'m>],
@@ -305,27 +307,7 @@ impl<'d, 'b> Decoder<'d, 'b> {
 
         let start = self.output.len();
         for run in runs {
-            let mut rest = run.bytes;
-            while !rest.is_empty() {
-                let before = rest;
-                let record = self.read_record(&mut rest)?;
-                if field.message.is_none() {
-                    self.append_scalars(field, record)?;
-                    continue;
-                }
-
-                let element = Run {
-                    bytes: wire::consumed(before, rest),
-                    ..*run
-                };
-                let write = if field.shape == Shape::Map {
-                    Self::append_map_entry
-                } else {
-                    Self::append_message
-                };
-                self.read_field(field, &[element], write)?;
-                self.push(b",")?;
-            }
+            self.append_elements(field, run)?;
         }
 
         let is_empty = self.output.len() == start;
@@ -333,12 +315,38 @@ impl<'d, 'b> Decoder<'d, 'b> {
         Ok(is_empty)
     }
 
+    /// Appends the list elements or map entries in a run, each with a comma.
+    fn append_elements(&mut self, field: &Field, run: &Run<'_>) -> Result {
+        let mut rest = run.bytes;
+        while !rest.is_empty() {
+            let record_start = rest;
+            let record = self.read_record(&mut rest)?;
+            if field.message.is_none() {
+                self.append_scalars(field, record)?;
+                continue;
+            }
+
+            // Each record becomes a run of its own, because `read_field` would merge them.
+            let element = Run {
+                bytes: wire::consumed(record_start, rest),
+                ..*run
+            };
+            let write = if field.shape == Shape::Map {
+                Self::append_map_entry
+            } else {
+                Self::append_message
+            };
+            self.read_field(field, &[element], write)?;
+            self.push(b",")?;
+        }
+        Ok(())
+    }
+
     /// Appends a single value. Returns true if it is the default value.
     fn append_value(&mut self, field: &Field, runs: &[Run<'_>]) -> Result<bool> {
         if field.message.is_some() {
-            return self
-                .read_field(field, runs, Self::append_message)
-                .map(|()| false);
+            self.read_field(field, runs, Self::append_message)?;
+            return Ok(false);
         }
         let record = self.read_last_record(runs, field.kind.wire_type())?;
         self.append_scalar(field, record)
@@ -395,6 +403,7 @@ fn remove_overridden_oneofs(message: &Message, runs: &mut Vec<Run<'_>>) {
         return;
     }
 
+    // Move the remaining runs to the front, in their order.
     let mut kept_len = 0;
     for position in 0..runs.len() {
         let oneof = message.fields[runs[position].field].oneof;

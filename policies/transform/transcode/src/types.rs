@@ -13,6 +13,7 @@ const LEVELS_MAX: usize = 32;
 #[derive(Debug)]
 pub(crate) struct Types {
     pub(crate) messages: Vec<Message>,
+    /// The indexes in `messages`, by full name.
     indexes: HashMap<Box<str>, usize>,
 }
 
@@ -115,19 +116,19 @@ impl Types {
         has_strict_names: bool,
     ) -> Option<(Vec<usize>, &'t Field)> {
         let mut indexes = Vec::new();
-        let mut last = None::<&Field>;
+        let mut last_field = None::<&Field>;
         for name in path.split('.') {
-            let message = match last {
+            let parent = match last_field {
                 None => message,
                 Some(_) if indexes.len() == LEVELS_MAX => return None,
                 Some(field) => self.single_message_type(field)?,
             };
-            let index = message.find(name, has_strict_names)?;
+            let index = parent.find(name, has_strict_names)?;
             indexes.push(index);
-            last = message.fields.get(index);
+            last_field = parent.fields.get(index);
         }
 
-        let field = last?;
+        let field = last_field?;
         self.takes_text(field).then_some((indexes, field))
     }
 
@@ -166,7 +167,7 @@ impl Form {
 }
 
 impl Message {
-    fn new(descriptor: MessageDescriptor, types: &HashMap<Box<str>, usize>) -> Self {
+    fn new(descriptor: MessageDescriptor, type_indexes: &HashMap<Box<str>, usize>) -> Self {
         // Fields and extensions have the same methods, but no common trait.
         macro_rules! field {
             ($field:ident) => {
@@ -178,7 +179,7 @@ impl Message {
                     message: $field
                         .kind()
                         .as_message()
-                        .and_then(|message| types.get(message.full_name()))
+                        .and_then(|message| type_indexes.get(message.full_name()))
                         .copied(),
                     shape: if $field.is_map() {
                         Shape::Map
@@ -227,7 +228,10 @@ impl Message {
     /// `.proto` file.
     pub(crate) fn find(&self, name: &str, has_strict_names: bool) -> Option<usize> {
         let index = *self.indexes.get(name)?;
-        (!has_strict_names || *self.fields[index].json_name == *name).then_some(index)
+        if has_strict_names && *self.fields[index].json_name != *name {
+            return None;
+        }
+        Some(index)
     }
 
     /// Returns the index of the field with this number.
@@ -279,6 +283,6 @@ impl Field {
     pub(crate) fn is_null_value(&self) -> bool {
         self.kind
             .as_enum()
-            .is_some_and(|values| values.full_name() == "google.protobuf.NullValue")
+            .is_some_and(|enum_type| enum_type.full_name() == "google.protobuf.NullValue")
     }
 }

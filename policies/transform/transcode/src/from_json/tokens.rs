@@ -1,4 +1,7 @@
-//! Reads JSON token by token.
+//! Reads JSON token by token, without building a tree.
+//!
+//! [`Tokens::new`] validates the syntax once. After that, the first byte of a token identifies it,
+//! and commas and colons are skipped like white space.
 
 use std::borrow::Cow;
 
@@ -65,6 +68,7 @@ impl<'j> Tokens<'j> {
             match self.next() {
                 Some(Token::List | Token::Object) => depth += 1,
                 Some(_) => {}
+                // A closing bracket.
                 None => depth -= 1,
             }
             count += 1;
@@ -78,26 +82,27 @@ impl<'j> Tokens<'j> {
         taken
     }
 
+    /// Takes the string that begins with the next byte. Only a string with escapes is copied.
     fn take_string(&mut self) -> Token<'j> {
         let bytes = self.0.as_bytes();
-        let mut end = 1;
+        let mut closing_quote = 1;
         let mut has_escapes = false;
         loop {
-            match bytes.get(end) {
+            match bytes.get(closing_quote) {
                 None | Some(b'"') => break,
                 Some(b'\\') => {
                     has_escapes = true;
-                    end += 2;
+                    closing_quote += 2;
                 }
-                Some(_) => end += 1,
+                Some(_) => closing_quote += 1,
             }
         }
 
-        let quoted = self.take_bytes(end + 1);
+        let quoted = self.take_bytes(closing_quote + 1);
         let text = if has_escapes {
             serde_json::from_str(quoted).ok().map(Cow::Owned)
         } else {
-            quoted.get(1..end).map(Cow::Borrowed)
+            quoted.get(1..closing_quote).map(Cow::Borrowed)
         };
         text.map_or(Token::Invalid, Token::Text)
     }
@@ -118,7 +123,8 @@ impl<'j> Iterator for Tokens<'j> {
 
     fn next(&mut self) -> Option<Token<'j>> {
         let is_separator = |byte: &u8| matches!(byte, b',' | b':') || byte.is_ascii_whitespace();
-        self.take_bytes(self.0.bytes().take_while(is_separator).count());
+        let separator_count = self.0.bytes().take_while(is_separator).count();
+        self.take_bytes(separator_count);
 
         let (token, length) = match self.0.as_bytes().first()? {
             b'"' => return Some(self.take_string()),
