@@ -1,4 +1,8 @@
 //! Inspects requests without a rule set, for SQL injection and cross-site scripting.
+//!
+//! An inspection runs in time slices. It consists of nested loops, whose positions are stored so
+//! that they can resume: [`Detection`] goes through the values, `ValueSearch` through the rules and
+//! both forms of a value (raw and decoded), and `RuleSearch` through one text.
 
 use std::{mem::take, ops::Range};
 
@@ -179,14 +183,14 @@ impl Detection {
         self.current = None;
     }
 
-    /// Continues the current part for about `work` nanoseconds.
+    /// Continues the current part for about `slice_ns` nanoseconds.
     pub fn advance(
         &mut self,
         request: &Request,
         exceptions: &[Exception],
-        work: usize,
+        slice_ns: usize,
     ) -> Progress {
-        self.work.begin_time_slice(work);
+        self.work.begin_time_slice(slice_ns);
         // Values borrow from the path while `inspect` changes `self`.
         let path = take(&mut self.path);
         let inspected = self.inspect(request, &path, exceptions);
@@ -218,6 +222,7 @@ impl Detection {
             };
             self.work.check()?;
             self.inspect_value(value, *section, exceptions)?;
+            // A segment is skipped together with its slash.
             self.index += if *section == Section::Segments {
                 value.bytes.len() + 1
             } else {
@@ -311,6 +316,7 @@ impl Section {
                     bytes: value,
                 }
             }
+            // In the next three sections, each field has two indexes: see `Value::from_field`.
             Self::Cookies => {
                 let cookie = request.cookies.get(index / 2)?.parts();
                 Value::from_field(cookie, index, List::CookieNames, List::Cookies)
@@ -442,10 +448,12 @@ fn looks_like_password(value: &[u8]) -> bool {
 
 /// Returns the finding for a match at `range` of the value.
 fn finding(rule: Rule, list: List, name: &[u8], value: &[u8], range: Range<usize>) -> Finding {
-    let end = range.start.saturating_add(EXCERPT_BYTES_MAX).min(range.end);
-    // Show some text before the match if there is room.
-    let context_len = EXCERPT_BYTES_MAX.saturating_sub(end - range.start.min(end));
-    let start = range.start.saturating_sub(context_len / 2);
+    // The match is cut to the size of an excerpt. Half of any spare room shows the text before it.
+    let match_end = range.start.saturating_add(EXCERPT_BYTES_MAX).min(range.end);
+    let match_len = match_end.saturating_sub(range.start);
+    let context_len = EXCERPT_BYTES_MAX.saturating_sub(match_len);
+    let context_start = range.start.saturating_sub(context_len / 2);
+
     let excerpt = |start: usize, end: usize| {
         value
             .get(start..end.min(value.len()))
@@ -455,8 +463,8 @@ fn finding(rule: Rule, list: List, name: &[u8], value: &[u8], range: Range<usize
     Finding {
         rule: rule.id,
         target: format_target(list.variable(), name),
-        value: excerpt(start, start + EXCERPT_BYTES_MAX),
-        matched: excerpt(range.start, end),
+        value: excerpt(context_start, context_start + EXCERPT_BYTES_MAX),
+        matched: excerpt(range.start, match_end),
         score: CRITICAL.into(),
         message: rule.message.to_owned(),
         has_macros: false,

@@ -1,4 +1,7 @@
-//! Escapes: `%27`, `%u0027`, `\u0027`.
+//! Decodes the escapes that can hide an attack: `%27`, `%u0027`, `\u0027` and overlong UTF-8.
+//!
+//! Long texts are decoded in chunks, so that the work can yield. Each `convert_*` function decodes
+//! one chunk of the text, and returns the offset at which the next chunk begins.
 
 use std::ops::Range;
 
@@ -28,10 +31,7 @@ pub(crate) fn decode_path(text: &[u8]) -> Vec<u8> {
     if !text.contains(&b'%') {
         return text.to_vec();
     }
-    conversion::run(
-        |text, chunk, output| convert_percent(text, chunk, output, b'+'),
-        text,
-    )
+    conversion::run(convert_path, text)
 }
 
 /// Decodes a value a second time. Returns `None` if nothing changes. Some applications decode
@@ -68,6 +68,10 @@ fn convert_form(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize
     convert_percent(text, chunk, output, b' ')
 }
 
+fn convert_path(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    convert_percent(text, chunk, output, b'+')
+}
+
 /// Decodes `%27`, and replaces `+` by `plus`.
 #[inline]
 fn convert_percent(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>, plus: u8) -> usize {
@@ -83,7 +87,7 @@ fn convert_percent(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>, plus:
     })
 }
 
-/// Also decodes non-standard escapes, and removes null bytes.
+/// Decodes `%27`, `%u0027` and fullwidth forms, and removes null bytes.
 fn convert_tolerantly(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     for_each_token(text, chunk, |first, after| {
         let escape = match (first, after) {
@@ -112,6 +116,7 @@ fn convert_characters(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) ->
                 let character = char::from_u32(code.into()).unwrap_or(char::REPLACEMENT_CHARACTER);
                 (character, after)
             }),
+            // The first byte of a multi-byte sequence.
             (0xc0.., _) => lenient_utf8(first, after)
                 .and_then(|(code, after)| Some((char::from_u32(code)?, after))),
             _ => None,
@@ -128,6 +133,8 @@ fn convert_characters(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) ->
 /// Reads a UTF-8 sequence of 2 to 6 bytes as old decoders do, which accept overlong forms and
 /// surrogates. Returns the code point and the rest.
 pub(crate) fn lenient_utf8(first: u8, after: &[u8]) -> Option<(u32, &[u8])> {
+    // The leading ones of the first byte give the length. Its other bits begin the code point, and
+    // each continuation byte (`10xxxxxx`) adds six more.
     let len = first.leading_ones();
     if !(2..=6).contains(&len) {
         return None;
@@ -147,7 +154,9 @@ pub(crate) fn lenient_utf8(first: u8, after: &[u8]) -> Option<(u32, &[u8])> {
 
 /// Reads two hexadecimal digits.
 fn escaped_byte(text: &[u8]) -> Option<(u8, &[u8])> {
-    read_hex(text, 2).map(|(code, after)| (code.to_be_bytes()[1], after))
+    let (code, after) = read_hex(text, 2)?;
+    let [_, low] = code.to_be_bytes();
+    Some((low, after))
 }
 
 /// Reads exactly `len` hexadecimal digits, at most four. Returns their value and the rest.
@@ -165,6 +174,7 @@ pub(crate) fn read_hex(text: &[u8], len: usize) -> Option<(u16, &[u8])> {
 /// to ASCII.
 fn narrow(code: u16) -> u8 {
     let [high, low] = code.to_be_bytes();
+    // The fullwidth forms up to U+FF5E are in the order of ASCII: U+FF01 is `!` (0x21).
     let is_fullwidth = high == 0xff && low <= 0x5e;
     if is_fullwidth {
         low.wrapping_add(0x20)

@@ -1,5 +1,5 @@
-//! GraphQL queries, as lists of their strings and comments. Their syntax looks like shell commands
-//! to many rules.
+//! Extracts the strings and comments of GraphQL queries, so that rules inspect only those. To many
+//! rules, the syntax of GraphQL itself looks like shell commands.
 
 use crate::{
     escapes::read_hex,
@@ -21,14 +21,19 @@ const BATCH_INDEX_DIGITS_MAX: usize = 9;
 pub(crate) fn is_query_name(name: &[u8]) -> bool {
     match name.strip_suffix(b"query") {
         Some(b"" | b"json.") => true,
-        Some(before) => before
-            .strip_prefix(b"json.")
-            .and_then(|rest| rest.strip_suffix(b"."))
-            .is_some_and(|index| {
-                index.len() <= BATCH_INDEX_DIGITS_MAX && index.iter().all(u8::is_ascii_digit)
-            }),
+        Some(prefix) => is_batch_prefix(prefix),
         None => false,
     }
+}
+
+/// True for the beginning of a name in a JSON batch, such as `json.0.`.
+fn is_batch_prefix(prefix: &[u8]) -> bool {
+    let index = prefix
+        .strip_prefix(b"json.")
+        .and_then(|rest| rest.strip_suffix(b"."));
+    index.is_some_and(|index| {
+        index.len() <= BATCH_INDEX_DIGITS_MAX && index.iter().all(u8::is_ascii_digit)
+    })
 }
 
 /// Returns the strings and comments of a document, which are its only free text. Returns `None` if
@@ -42,8 +47,8 @@ pub(crate) async fn values(text: &[u8]) -> Option<Vec<Vec<u8>>> {
     };
     let mut grammar = Grammar::default();
     let mut values = Vec::new();
-    let mut first_opening = None;
-    let mut span = None;
+    let mut foreign_start = None;
+    let mut foreign_span = None;
     while let Some(&first) = text.get(lexer.position) {
         lexer.yielding.reach(lexer.position).await;
         let start = lexer.position;
@@ -69,34 +74,40 @@ pub(crate) async fn values(text: &[u8]) -> Option<Vec<Vec<u8>>> {
         // The application may not know GraphQL. An attack on it could begin in one value, and
         // continue in later ones. So the raw text from the first value that opens foreign syntax
         // to the last value becomes an additional value.
-        match first_opening {
-            Some(opening_start) => span = text.get(opening_start..lexer.position),
-            None => first_opening = opens_foreign_syntax(&value).then_some(start),
+        match foreign_start {
+            Some(opening_start) => foreign_span = text.get(opening_start..lexer.position),
+            None => foreign_start = opens_foreign_syntax(&value).then_some(start),
         }
         if !value.is_empty() {
             values.push(value);
         }
     }
 
-    values.extend(span.map(<[u8]>::to_vec));
+    values.extend(foreign_span.map(<[u8]>::to_vec));
     if !grammar.is_complete() {
         return None;
     }
 
-    // A quote or a comment can end the string of another language, and make code of the syntax
-    // after it.
-    if memchr::memchr2(b'"', b'#', text).is_some() {
-        let mut sql = SqlSearch::tolerant();
-        let mut script = ScriptSearch::default();
-        let is_code = run_search(|work| sql.advance(text, work)).await.is_some()
-            || run_search(|work| script.advance(text, work))
-                .await
-                .is_some();
-        if is_code {
-            return None;
-        }
+    // In another language, a quote or a comment can end a string, so that the GraphQL syntax after
+    // it becomes code.
+    let has_free_text = memchr::memchr2(b'"', b'#', text).is_some();
+    if has_free_text && is_sql_or_script(text).await {
+        return None;
     }
     Some(values)
+}
+
+/// True if the whole text is detected as SQL injection or cross-site scripting.
+async fn is_sql_or_script(text: &[u8]) -> bool {
+    let mut sql = SqlSearch::tolerant();
+    if run_search(|work| sql.advance(text, work)).await.is_some() {
+        return true;
+    }
+
+    let mut script = ScriptSearch::default();
+    run_search(|work| script.advance(text, work))
+        .await
+        .is_some()
 }
 
 /// Runs a search to its end, and yields at regular intervals.
@@ -183,10 +194,11 @@ impl<'a> Lexer<'a> {
         while !self.skip(quotes) {
             self.yielding.reach(self.position).await;
             match self.next_byte()? {
+                // The only escape in a block string is `\"""`.
                 b'\\' if is_block && self.skip(quotes) => value.extend_from_slice(quotes),
                 b'\\' if !is_block => {
-                    value
-                        .extend_from_slice(self.read_escape()?.encode_utf8(&mut [0; 4]).as_bytes());
+                    let character = self.read_escape()?;
+                    value.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
                 }
                 b'\n' | b'\r' if !is_block => return None,
                 byte => value.push(byte),
@@ -297,6 +309,7 @@ impl Grammar {
                 });
             }
             Token::Punctuator(b'{') => self.closing_brackets.push(b'}'),
+            // A definition begins only with a keyword or `{`.
             _ if is_top_level && self.names_left.is_none() => return None,
             Token::Punctuator(b'(') => self.closing_brackets.push(b')'),
             Token::Punctuator(b'[') if is_in_arguments => self.closing_brackets.push(b']'),
@@ -311,6 +324,7 @@ impl Grammar {
                 }
             }
             Token::Name(_) | Token::Directive => {}
+            // An alias (`a: b`), an argument, or a fragment spread.
             Token::Punctuator(b':' | b'.') if !is_top_level => {}
             Token::Variable | Token::Literal | Token::Punctuator(b'!' | b'=')
                 if is_in_arguments => {}

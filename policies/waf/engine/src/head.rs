@@ -64,7 +64,8 @@ impl Request {
 
     /// Reads the arguments and cookies. The future does no I/O, but yields in long heads.
     pub async fn read_head(&mut self) {
-        let mut query = Arguments::new(0).tolerant(self.is_tolerant);
+        let earlier_arguments = 0;
+        let mut query = Arguments::new(earlier_arguments).tolerant(self.is_tolerant);
         let parse_arguments = async {
             form::read(self.raw_query(), &mut query).await?;
             read_path_parameters(self.path(), &mut query).await
@@ -82,6 +83,7 @@ impl Request {
         self.read_cookies();
     }
 
+    /// Reads the cookies as both modern and old applications do, so a cookie can appear twice.
     fn read_cookies(&mut self) {
         let headers = self
             .headers
@@ -115,8 +117,8 @@ impl Request {
     }
 }
 
-/// Reads the parameters in a path: `/cars;color=red/1`. Behind rewrite rules such as
-/// `index.php?url=$1`, also the ones in `/cars&color=red` are arguments.
+/// Reads the parameters in a path: `/cars;color=red/1`. A rewrite rule such as `index.php?url=$1`
+/// moves the path into a query, so `color` in `/cars&color=red` is an argument too.
 async fn read_path_parameters(path: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
     if memchr::memchr2(b'=', b'%', path).is_none() {
         return Ok(());
@@ -138,12 +140,13 @@ fn parse_quoted_cookies(header: &[u8]) -> impl Iterator<Item = Field> {
     let mut rest = header;
     std::iter::from_fn(move || {
         loop {
+            // Find the next `="`.
             let equals = memchr::memchr_iter(b'=', rest)
                 .find(|equals| rest.get(equals + 1) == Some(&b'"'))?;
             let before = rest.get(..equals)?;
-            let text = rest.get(equals + 2..)?;
-            let (value, after) = unquote(text);
-            let raw = text.get(..text.len() - after.len())?;
+            let after_quote = rest.get(equals + 2..)?;
+            let (value, after) = unquote(after_quote);
+            let raw = after_quote.get(..after_quote.len() - after.len())?;
             rest = after;
             // Without an escape or separator, the default reading gives the same result.
             let has_escape = raw.strip_suffix(b"\"").unwrap_or(raw) != value;
@@ -158,7 +161,7 @@ fn parse_quoted_cookies(header: &[u8]) -> impl Iterator<Item = Field> {
     })
 }
 
-/// Returns the text up to the next quote, and the rest.
+/// Returns the unescaped text up to the closing quote, and the text after that quote.
 fn unquote(text: &[u8]) -> (Vec<u8>, &[u8]) {
     let mut value = Vec::new();
     let mut rest = text;
@@ -169,12 +172,12 @@ fn unquote(text: &[u8]) -> (Vec<u8>, &[u8]) {
             // An octal escape, such as `\074` for `<`.
             [
                 b'\\',
-                a @ b'0'..=b'3',
-                b @ b'0'..=b'7',
-                c @ b'0'..=b'7',
+                high @ b'0'..=b'3',
+                middle @ b'0'..=b'7',
+                low @ b'0'..=b'7',
                 after @ ..,
             ] => {
-                value.push((a - b'0') << 6 | (b - b'0') << 3 | (c - b'0'));
+                value.push(((high - b'0') << 6) | ((middle - b'0') << 3) | (low - b'0'));
                 after
             }
             [b'\\', byte, after @ ..] | [byte, after @ ..] => {

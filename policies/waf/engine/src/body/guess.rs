@@ -1,4 +1,7 @@
 //! Guesses the syntax of bodies whose `Content-Type` may be wrong.
+//!
+//! *Wide* text is UTF-16 or UTF-32. *Padding* is the white space, or the `&` of empty form fields,
+//! that parsers skip at the beginning.
 
 use crate::{request::Syntax, yielding::YieldPoints};
 
@@ -7,6 +10,15 @@ const NAME_BYTES_MAX: usize = 64;
 /// The number of leading bytes that identify UTF-16 and UTF-32.
 const ENCODING_PREFIX_BYTES: usize = 4;
 const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
+/// The sizes of a code unit, in bytes.
+const UTF16_WIDTH: usize = 2;
+const UTF32_WIDTH: usize = 4;
+
+#[derive(Clone, Copy)]
+enum ByteOrder {
+    BigEndian,
+    LittleEndian,
+}
 
 impl Syntax {
     /// Guesses the syntax from the start of a body: form, JSON, XML, or else `None`. Many
@@ -56,6 +68,7 @@ fn skip_padding(text: &[u8]) -> &[u8] {
 /// Decodes enough of a UTF-16 or UTF-32 body, after its padding, to guess its syntax.
 fn decode_wide_prefix(characters: impl Iterator<Item = char>) -> String {
     let mut characters = characters.peekable();
+    // Skip the byte order mark.
     characters.next_if_eq(&'\u{feff}');
     let text = characters.skip_while(|character| u8::try_from(*character).is_ok_and(is_padding));
     text.take(NAME_BYTES_MAX + 1).collect()
@@ -77,27 +90,28 @@ pub(super) async fn decode_wide(bytes: &[u8]) -> Option<String> {
 /// by its first four bytes (RFC 4627, section 3). Returns `None` for other bytes.
 fn wide_characters(bytes: &[u8]) -> Option<impl Iterator<Item = char>> {
     // Each arm accepts an ASCII character, or the byte order mark of its encoding.
-    let (width, is_big_endian) = match bytes {
-        [0, 0, 0, 1..=127, ..] | [0, 0, 0xfe, 0xff, ..] => (4, true),
-        [1..=127, 0, 0, 0, ..] | [0xff, 0xfe, 0, 0, ..] => (4, false),
-        [0, 1..=127, ..] | [0xfe, 0xff, ..] => (2, true),
-        [1..=127, 0, ..] | [0xff, 0xfe, ..] => (2, false),
+    let (width, byte_order) = match bytes {
+        [0, 0, 0, 1..=127, ..] | [0, 0, 0xfe, 0xff, ..] => (UTF32_WIDTH, ByteOrder::BigEndian),
+        [1..=127, 0, 0, 0, ..] | [0xff, 0xfe, 0, 0, ..] => (UTF32_WIDTH, ByteOrder::LittleEndian),
+        [0, 1..=127, ..] | [0xfe, 0xff, ..] => (UTF16_WIDTH, ByteOrder::BigEndian),
+        [1..=127, 0, ..] | [0xff, 0xfe, ..] => (UTF16_WIDTH, ByteOrder::LittleEndian),
         _ => return None,
     };
     let characters = bytes.chunks_exact(width).map(move |unit| {
         let append = |code: u32, byte: &u8| code << 8 | u32::from(*byte);
-        let code = if is_big_endian {
-            unit.iter().fold(0, append)
-        } else {
-            unit.iter().rev().fold(0, append)
+        let code = match byte_order {
+            ByteOrder::BigEndian => unit.iter().fold(0, append),
+            ByteOrder::LittleEndian => unit.iter().rev().fold(0, append),
         };
+        // Surrogate pairs are not combined: each half becomes a replacement character.
         char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER)
     });
 
-    // Binary formats, such as MP4, begin with a number that looks like one character.
+    // Binary formats, such as MP4, begin with a number that looks like one character. So the
+    // second character must be plausible too.
     match characters.clone().nth(1) {
         Some('\0') => None,
-        Some(char::REPLACEMENT_CHARACTER) if width == 4 => None,
+        Some(char::REPLACEMENT_CHARACTER) if width == UTF32_WIDTH => None,
         _ => Some(characters),
     }
 }

@@ -1,4 +1,7 @@
-//! JSON (RFC 8259), as a list of its values.
+//! Flattens a JSON body (RFC 8259) into the named arguments that rules inspect.
+//!
+//! The reader keeps its own stack instead of recursing. Its functions are `async` only so that a
+//! large body yields to other requests.
 
 use super::{DEPTH_MAX, TOO_DEEP};
 use crate::{
@@ -199,7 +202,7 @@ impl<'a> Reader<'a> {
     /// Reads a value. Returns `true` if it opened an object or array, whose first value is next.
     async fn read_value(&mut self, arguments: &mut Arguments) -> Result<bool, Unclear> {
         let first = self.skip_spaces_and_peek().ok_or(INVALID)?;
-        let text = match first {
+        match first {
             b'{' | b'[' => {
                 let is_array = first == b'[';
                 let closing = if is_array { b']' } else { b'}' };
@@ -225,25 +228,28 @@ impl<'a> Reader<'a> {
                 }
                 return Ok(true);
             }
-            b'"' => Some(self.read_string().await?),
+            b'"' => {
+                let text = self.read_string().await?;
+                arguments.add(&self.name, &text).await?;
+            }
             _ => {
                 let text = match first {
                     b'-' | b'0'..=b'9' => self.read_number()?,
                     _ => self.read_literal()?,
                 };
-                (!self.is_later_element()).then(|| text.to_vec())
+                if !self.is_later_element() {
+                    arguments.add(&self.name, text).await?;
+                }
             }
-        };
-
-        if let Some(text) = text {
-            arguments.add(&self.name, &text).await?;
         }
+
         self.value_end = self.position;
         Ok(false)
     }
 
-    /// True for an array element after the first whose name differs only in the index. Numbers
-    /// there are harmless, and can be numerous, such as coordinates.
+    /// True for an array element after the first, also in nested arrays. Its name differs from the
+    /// first element's only in the indexes. Numbers and literals there are skipped: they are
+    /// harmless, and can be numerous, such as coordinates.
     fn is_later_element(&self) -> bool {
         self.containers
             .iter()
@@ -267,6 +273,7 @@ impl<'a> Reader<'a> {
                 break;
             }
         }
+        // The digits were pushed from last to first.
         self.name.get_mut(start..).unwrap_or_default().reverse();
     }
 
@@ -286,6 +293,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
+    /// Reads and unescapes a string. The reader must be at its opening quote.
     async fn read_string(&mut self) -> Result<Vec<u8>, Unclear> {
         self.position += 1;
         let mut value = Vec::new();
@@ -298,6 +306,7 @@ impl<'a> Reader<'a> {
                 .unwrap_or(rest.len());
             let (plain, after) = rest.split_at_checked(len).ok_or(INVALID)?;
             value.extend_from_slice(plain);
+            // Also consume the quote or backslash that ends the plain text.
             self.position += len + 1;
 
             match after {
@@ -365,19 +374,19 @@ impl<'a> Reader<'a> {
 
     fn read_number(&mut self) -> Result<&'a [u8], Unclear> {
         let start = self.position;
-        self.skip(|byte| byte == b'-', 1);
+        self.skip_one(|byte| byte == b'-');
         // No digit may follow a leading zero.
         let is_zero = self.rest().starts_with(b"0");
         self.require_digits(if is_zero { 1 } else { usize::MAX })?;
 
-        let has_fraction = self.skip(|byte| byte == b'.', 1) == 1;
+        let has_fraction = self.skip_one(|byte| byte == b'.');
         if has_fraction {
             self.require_digits(usize::MAX)?;
         }
 
-        let has_exponent = self.skip(|byte| matches!(byte, b'e' | b'E'), 1) == 1;
+        let has_exponent = self.skip_one(|byte| matches!(byte, b'e' | b'E'));
         if has_exponent {
-            self.skip(|byte| matches!(byte, b'+' | b'-'), 1);
+            self.skip_one(|byte| matches!(byte, b'+' | b'-'));
             self.require_digits(usize::MAX)?;
         }
         Ok(self.text.get(start..self.position).unwrap_or_default())
@@ -401,6 +410,12 @@ impl<'a> Reader<'a> {
             .ok_or(INVALID)?;
         self.position += literal.len();
         Ok(literal)
+    }
+
+    /// Skips the next byte if it matches. Returns `true` if it did.
+    #[inline]
+    fn skip_one(&mut self, is_skipped: impl Fn(u8) -> bool) -> bool {
+        self.skip(is_skipped, 1) == 1
     }
 
     /// Skips up to `max` matching bytes, and returns their count.

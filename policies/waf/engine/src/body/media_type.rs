@@ -1,4 +1,5 @@
-//! The value of `Content-Type`.
+//! Parses `Content-Type` strictly. A value that parsers could read differently is an error, because
+//! the target might then see another body than the WAF.
 
 use crate::unclear::Unclear;
 
@@ -106,6 +107,7 @@ fn parse_parameters(text: &str) -> Result<Vec<(String, String)>, Unclear> {
 /// takes the first occurrence and Rack the last, up to `;` or `,`.
 fn is_only_boundary(content_type: &str, boundary: &str) -> bool {
     let lower = content_type.to_ascii_lowercase();
+    // Like PHP, prefer an occurrence in lower case.
     let first_offset = content_type
         .find("boundary")
         .or_else(|| lower.find("boundary"))
@@ -113,10 +115,12 @@ fn is_only_boundary(content_type: &str, boundary: &str) -> bool {
     let first_parameter = content_type
         .get(first_offset..)
         .and_then(|rest| rest.split_once('='));
+    // That occurrence must be the parameter's name, unlike in `a=boundary; b=c; boundary=d`.
     let is_first_occurrence =
         first_parameter.is_none_or(|(name, _)| name.eq_ignore_ascii_case("boundary"));
     let has_clear_end = !boundary.contains([';', ',']) && !boundary.ends_with(' ');
-    lower.matches("boundary=").count() == 1 && has_clear_end && is_first_occurrence
+    let is_assigned_once = lower.matches("boundary=").count() == 1;
+    is_assigned_once && has_clear_end && is_first_occurrence
 }
 
 /// Returns an error for charsets in which attacks can hide, such as UTF-7.
@@ -132,7 +136,8 @@ pub(super) fn check_charset(charset: &[u8]) -> Result<(), Unclear> {
     ))
 }
 
-/// Returns the value of a parameter, and the text after its `;`.
+/// Returns the value of a parameter, and the text with the remaining parameters. Returns `None` if
+/// parsers could disagree about the value.
 fn split_parameter_value(text: &str) -> Option<(&str, &str)> {
     if let Some(quoted) = text.strip_prefix('"') {
         let (value, after) = quoted.split_once('"')?;

@@ -44,7 +44,8 @@ pub(super) struct Parts<'a> {
 }
 
 impl Parts<'_> {
-    /// Reads a body. Returns `false` if it has more than `bytes_left` bytes.
+    /// Reads a body. Returns `false` if it has more than `bytes_left` bytes. With `is_truncated`,
+    /// `raw` is only the beginning of the body, and may end anywhere.
     pub(super) async fn read(
         mut self,
         raw: &[u8],
@@ -66,28 +67,27 @@ impl Parts<'_> {
                 return Ok(true);
             }
             if let Some(epilogue) = rest.strip_prefix(b"--") {
-                let is_end = matches!(epilogue, b"" | b"\r\n");
-                return if is_end {
-                    Ok(true)
-                } else {
-                    Err(Unclear::Malformed("its body continues after its end"))
+                return match epilogue {
+                    b"" | b"\r\n" => Ok(true),
+                    _ => Err(Unclear::Malformed("its body continues after its end")),
                 };
             }
 
-            let after = rest.strip_prefix(b"\r\n").ok_or(MISPLACED_BOUNDARY)?;
+            let remaining_parts = rest.strip_prefix(b"\r\n").ok_or(MISPLACED_BOUNDARY)?;
             // Each occurrence counts, because some parsers accept a boundary anywhere.
-            let Some(end) = find_delimiter(&finder, after).await else {
+            let Some(end) = find_delimiter(&finder, remaining_parts).await else {
                 if !is_truncated {
                     return Err(Unclear::Malformed("its multipart body has no end"));
                 }
-                return match split_part(after) {
+                return match split_part(remaining_parts) {
                     // The body was cut within the headers of this part.
                     Err(MALFORMED_HEADER) => Ok(true),
-                    _ => self.read_part(after, 0).await,
+                    // No boundary follows this part, so none is counted.
+                    _ => self.read_part(remaining_parts, 0).await,
                 };
             };
 
-            let part = after
+            let part = remaining_parts
                 .get(..end)
                 .and_then(|part| part.strip_suffix(b"\r\n"))
                 .ok_or(MISPLACED_BOUNDARY)?;
@@ -96,7 +96,9 @@ impl Parts<'_> {
             if !is_within_limit {
                 return Ok(false);
             }
-            rest = after.get(end + delimiter.len()..).unwrap_or_default();
+            rest = remaining_parts
+                .get(end + delimiter.len()..)
+                .unwrap_or_default();
         }
     }
 
@@ -116,10 +118,10 @@ impl Parts<'_> {
         } = interpret_headers(&lines)?;
         let name = disposition.name.unwrap_or_default().into_bytes();
         for (header, value) in lines {
-            let name = self.arguments.count_name(&name)?;
+            let counted_name = self.arguments.count_name(&name)?;
             self.body
                 .part_headers
-                .push(name, format!("{header}: {value}").as_bytes());
+                .push(counted_name, format!("{header}: {value}").as_bytes());
         }
 
         // Some frameworks also read unnamed parts, and multipart types other than `form-data`.
@@ -132,6 +134,7 @@ impl Parts<'_> {
             self.arguments.add(&name, inspected).await?;
         }
         if is_file {
+            // A file counts toward the limit of arguments.
             self.arguments.count()?;
             self.body.files.push(File {
                 field: name,
@@ -196,6 +199,8 @@ fn split_part(part: &[u8]) -> Result<(&[u8], &[u8]), Unclear> {
     }
 }
 
+/// Extracts the disposition and the type of a part. Refuses an encoding that would hide the
+/// content.
 fn interpret_headers(lines: &[(String, String)]) -> Result<PartHead, Unclear> {
     let mut head = PartHead {
         disposition: Disposition::default(),
@@ -257,13 +262,13 @@ fn read_head(head: &[u8]) -> Result<Vec<(String, String)>, Unclear> {
 
 /// Reads `form-data; name="a"; filename="b"`.
 fn parse_disposition(value: &str) -> Result<Disposition, Unclear> {
-    let (kind, mut rest) = value.split_once(';').unwrap_or((value, ""));
-    if !is_token(kind.trim_ascii()) {
+    let (disposition_type, mut rest) = value.split_once(';').unwrap_or((value, ""));
+    if !is_token(disposition_type.trim_ascii()) {
         return Err(MALFORMED_HEADER);
     }
 
     let mut disposition = Disposition {
-        may_be_field: kind != "form-data",
+        may_be_field: disposition_type != "form-data",
         ..Disposition::default()
     };
     let mut encoded_file = None;
@@ -309,6 +314,7 @@ fn parse_disposition(value: &str) -> Result<Disposition, Unclear> {
 
     // Go and Node.js take a part with an empty `filename` for a field.
     disposition.may_be_field |= disposition.file.as_deref() == Some("");
+    // A part without a name can't be a form field.
     disposition.may_be_field &= disposition.name.is_some();
     Ok(disposition)
 }

@@ -1,4 +1,4 @@
-//! XML, as lists of its text nodes and attribute values.
+//! Collects the text nodes and attribute values of an XML body, which rules then inspect.
 //!
 //! Parsers that build a tree and resolve namespaces need quadratic time for elements with many
 //! attributes. So this is a streaming parser.
@@ -82,12 +82,13 @@ async fn read_document(
     request: &Request,
     body: &mut Body,
 ) -> Result<(), Unclear> {
-    let closed = if request.is_truncated {
+    // The parser would reject markup that is cut off, so a truncated body is repaired first.
+    let repaired = if request.is_truncated {
         Some(truncated::close(raw).await)
     } else {
         None
     };
-    let text = decode(closed.as_deref().unwrap_or(raw), charset).await?;
+    let text = decode(repaired.as_deref().unwrap_or(raw), charset).await?;
 
     let mut collector = ValueCollector {
         body,
@@ -99,8 +100,12 @@ async fn read_document(
     result.and(collector.flush_text())
 }
 
-/// Returns the document in UTF-8.
-async fn decode<'r>(raw: &'r [u8], charset: Option<&str>) -> Result<Cow<'r, str>, Unclear> {
+/// Returns the document without its byte order mark, and its encoding. The mark, the `charset` of
+/// `Content-Type` and the XML declaration must agree, because parsers differ in which one wins.
+fn detect_encoding<'r>(
+    raw: &'r [u8],
+    charset: Option<&str>,
+) -> Result<(&'r [u8], &'static Encoding), Unclear> {
     let (raw, from_bom) = match raw.strip_prefix(b"\xef\xbb\xbf") {
         Some(raw) => (raw, Some(UTF_8)),
         None => (raw, None),
@@ -114,6 +119,12 @@ async fn decode<'r>(raw: &'r [u8], charset: Option<&str>) -> Result<Cow<'r, str>
     if encodings.any(|other| other != encoding) {
         return Err(CHARSET_CONFLICT);
     }
+    Ok((raw, encoding))
+}
+
+/// Returns the document in UTF-8.
+async fn decode<'r>(raw: &'r [u8], charset: Option<&str>) -> Result<Cow<'r, str>, Unclear> {
+    let (raw, encoding) = detect_encoding(raw, charset)?;
 
     // Parsers would read a document with null bytes as UTF-16.
     if raw.contains(&0) {
@@ -143,13 +154,15 @@ async fn decode<'r>(raw: &'r [u8], charset: Option<&str>) -> Result<Cow<'r, str>
     Ok(text.into())
 }
 
+/// Parses the document, and passes its values to the collector. A DTD is refused, because its
+/// entities could hide values from the rules.
 async fn read_events(
-    text: &str,
+    document: &str,
     dialect: Dialect,
     is_truncated: bool,
     collector: &mut ValueCollector<'_>,
 ) -> Result<(), Unclear> {
-    let mut reader = Reader::from_reader(YieldingInput::new(text.as_bytes()));
+    let mut reader = Reader::from_reader(YieldingInput::new(document.as_bytes()));
     let mut buffer = Vec::new();
     let mut depth = 0usize;
     loop {
@@ -179,7 +192,7 @@ async fn read_events(
             }
             // A comment does not split a text node.
             Event::Comment(_) | Event::PI(_) | Event::Decl(_) => {}
-            // Such a body may really be JSON or a form.
+            // Text outside the root element: the body may really be JSON or a form.
             Event::Text(text) if depth == 0 && !text.trim_ascii().is_empty() => {
                 return Err(INVALID);
             }
@@ -281,6 +294,7 @@ async fn append_normalized(text: &str, kind: TextKind, output: &mut String) -> R
         let normalized = match kind {
             TextKind::Content => BytesText::from_escaped(chunk).xml10_content(),
             TextKind::Attribute => {
+                // The library normalises only whole attributes. The name doesn't matter.
                 let attribute = Attribute {
                     key: QName(""),
                     value: chunk.into(),

@@ -53,6 +53,12 @@ static EVENTS_BY_LETTER: LazyLock<[Vec<&[u8]>; 26]> = LazyLock::new(|| {
     events
 });
 
+/// Attributes whose value is a style sheet, a document or a data binding, which can hold a script.
+const SCRIPT_ATTRIBUTES: [&[u8]; 5] = [b"style", b"filter", b"srcdoc", b"dataformatas", b"datasrc"];
+
+/// The beginnings of comments that old browsers interpret, such as `<!--[if IE]>`.
+const ACTIVE_COMMENT_PREFIXES: [&[u8]; 4] = [b"[if", b"xml", b"import", b"entity"];
+
 /// Attributes with a URL, which a browser may load or run.
 const URL_ATTRIBUTES: [&[u8]; 16] = [
     b"action",
@@ -131,19 +137,25 @@ impl NamePrefix {
     fn from_bytes(bytes: impl Iterator<Item = u8>) -> Self {
         let mut letters = [0; Self::MAX];
         let mut len = 0;
-        for (to, from) in letters.iter_mut().zip(bytes) {
-            *to = from.to_ascii_lowercase();
+        for (letter, byte) in letters.iter_mut().zip(bytes) {
+            *letter = byte.to_ascii_lowercase();
             len += 1;
         }
         Self { letters, len }
     }
 
-    fn get(&self) -> &[u8] {
+    fn as_bytes(&self) -> &[u8] {
         self.letters.get(..self.len).unwrap_or_default()
     }
 
     fn is_any(&self, names: &[&[u8]]) -> bool {
-        names.contains(&self.get())
+        names.contains(&self.as_bytes())
+    }
+
+    fn starts_with_any(&self, prefixes: &[&[u8]]) -> bool {
+        prefixes
+            .iter()
+            .any(|prefix| self.as_bytes().starts_with(prefix))
     }
 }
 
@@ -158,7 +170,7 @@ fn begins_event(name: &[u8]) -> bool {
 pub(super) fn is_dangerous_element(name: &[u8]) -> bool {
     let name = NamePrefix::new(name);
     // Everything in SVG and XSL can run scripts.
-    name.get().starts_with(b"svg") || name.get().starts_with(b"xsl") || name.is_any(&ELEMENTS)
+    name.starts_with_any(&[b"svg", b"xsl"]) || name.is_any(&ELEMENTS)
 }
 
 /// Classifies an attribute by its name.
@@ -168,7 +180,8 @@ pub(super) fn classify_attribute(name: &[u8]) -> AttributeRisk {
         return risk;
     }
 
-    // Some browsers ignored null bytes, and others began a new attribute at them.
+    // Some browsers ignored null bytes, and others began a new attribute at them. No risky name has
+    // only one letter.
     let parts = name.split(|byte| *byte == 0).filter(|part| part.len() > 1);
     for (index, part) in parts.enumerate() {
         if index == NAME_PARTS_MAX {
@@ -185,16 +198,13 @@ pub(super) fn classify_attribute(name: &[u8]) -> AttributeRisk {
 fn classify_name(name: &[u8]) -> AttributeRisk {
     let letters = NamePrefix::new(name);
     if name.len() >= EVENT_HANDLER_BYTES_MIN
-        && let Some(event) = letters.get().strip_prefix(b"on")
+        && let Some(event) = letters.as_bytes().strip_prefix(b"on")
         && begins_event(event)
     {
         return AttributeRisk::Script;
     }
 
-    if letters.get().starts_with(b"xmlns")
-        || letters.get().starts_with(b"xlink")
-        || letters.is_any(&[b"style", b"filter", b"srcdoc", b"dataformatas", b"datasrc"])
-    {
+    if letters.starts_with_any(&[b"xmlns", b"xlink"]) || letters.is_any(&SCRIPT_ATTRIBUTES) {
         AttributeRisk::Script
     } else if letters.is_any(&URL_ATTRIBUTES) {
         AttributeRisk::Url
@@ -222,21 +232,18 @@ pub(super) fn is_dangerous_url(url: &[u8]) -> bool {
     let characters = characters.filter(|character| *character > u32::from(b' '));
     let letters =
         NamePrefix::from_bytes(characters.map_while(|character| u8::try_from(character).ok()));
-    SCHEMES
-        .iter()
-        .any(|scheme| letters.get().starts_with(scheme))
+    letters.starts_with_any(&SCHEMES)
 }
 
 /// True for comments that old browsers read as code.
 pub(super) fn is_dangerous_comment(comment: &[u8]) -> bool {
     let letters = NamePrefix::new(comment);
-    comment.contains(&b'`')
-        || [&b"[if"[..], b"xml", b"import", b"entity"]
-            .iter()
-            .any(|start| letters.get().starts_with(start))
+    // Internet Explorer accepted a backtick as a quote.
+    comment.contains(&b'`') || letters.starts_with_any(&ACTIVE_COMMENT_PREFIXES)
 }
 
-/// Returns the first character in lower case, and the text after it.
+/// Returns the code point of the first character or character reference in lower case, and the text
+/// after it.
 fn decode_first_character(text: &[u8]) -> Option<(u32, &[u8])> {
     let (first, after) = text.split_first()?;
     let reference = if *first == b'&' {
@@ -271,6 +278,7 @@ pub(crate) fn character_reference(text: &[u8]) -> Option<(u32, &[u8])> {
         return None;
     }
 
+    // Browsers accept a numeric reference without its semicolon.
     let after = digits.get(len..)?;
     Some((code, after.strip_prefix(b";").unwrap_or(after)))
 }

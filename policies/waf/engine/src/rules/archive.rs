@@ -1,4 +1,4 @@
-//! Reads rule sets from archives.
+//! Reads rule sets from `.tar.gz` archives with the layout of the OWASP Core Rule Set (CRS).
 
 use std::{
     collections::BTreeMap,
@@ -23,19 +23,7 @@ impl Files {
     ///
     /// If the archive is malformed, or is larger than [`UNPACKED_BYTES_MAX`].
     pub fn from_archive(archive: &[u8]) -> Result<Self, Problem> {
-        let corrupt_archive = |error: io::Error| {
-            Problem::new(format!(
-                "the file is no complete .tar.gz archive ({error}); download it again"
-            ))
-        };
-        let mut unpacked = Vec::new();
-        let mut reader = flate2::read::MultiGzDecoder::new(archive).take(UNPACKED_BYTES_MAX + 1);
-        reader.read_to_end(&mut unpacked).map_err(corrupt_archive)?;
-        if unpacked.len() as u64 > UNPACKED_BYTES_MAX {
-            return Err(Problem::new(
-                "the archive has more than 16 MiB when unpacked; leave out files that are no rules",
-            ));
-        }
+        let unpacked = decompress(archive)?;
 
         let mut files = Self::default();
         let mut tar = tar::Archive::new(unpacked.as_slice());
@@ -111,6 +99,26 @@ impl Files {
     }
 }
 
+/// Decompresses an archive, up to [`UNPACKED_BYTES_MAX`].
+fn decompress(archive: &[u8]) -> Result<Vec<u8>, Problem> {
+    let mut unpacked = Vec::new();
+    // One byte beyond the limit shows that the limit is exceeded.
+    let mut reader = flate2::read::MultiGzDecoder::new(archive).take(UNPACKED_BYTES_MAX + 1);
+    reader.read_to_end(&mut unpacked).map_err(corrupt_archive)?;
+    if unpacked.len() as u64 > UNPACKED_BYTES_MAX {
+        return Err(Problem::new(
+            "the archive has more than 16 MiB when unpacked; leave out files that are no rules",
+        ));
+    }
+    Ok(unpacked)
+}
+
+fn corrupt_archive(error: io::Error) -> Problem {
+    Problem::new(format!(
+        "the file is no complete .tar.gz archive ({error}); download it again"
+    ))
+}
+
 /// The groups of rule files, in the order in which they are included.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum IncludeStage {
@@ -125,6 +133,8 @@ enum IncludeStage {
 }
 
 impl IncludeStage {
+    /// Classifies a file by the naming conventions of CRS. Besides the setup file, only files that
+    /// were added with [`Files::insert`] can lack a directory.
     fn from_name(name: &str) -> Self {
         match name.split_once('/') {
             None if name.starts_with("crs-setup.conf") => Self::Setup,
@@ -133,6 +143,7 @@ impl IncludeStage {
             None | Some(("plugins", _)) if name.ends_with("-after.conf") => Self::PluginAfter,
             None => Self::Custom,
             Some(("plugins", _)) => Self::PluginConfig,
+            // CRS has exclusions in its file 900, and sets its variables in 901.
             Some((_, file)) if file.starts_with("REQUEST-900") => Self::Initialization,
             Some((_, file)) if file.starts_with("REQUEST-901") => Self::Initialization,
             Some(_) => Self::Rules,

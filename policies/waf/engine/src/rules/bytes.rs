@@ -1,4 +1,5 @@
-//! Sets of bytes.
+//! Sets of bytes as 256-bit bitmaps. Prefilters use them to skip the rules that can't match a
+//! value.
 
 use std::fmt;
 
@@ -7,7 +8,7 @@ const LONG_TEXT_BYTES: usize = 256;
 /// The byte that the lowest bit of each word of a set stands for.
 const WORD_STARTS: [u8; 4] = [0, 64, 128, 192];
 
-/// A set of bytes, with a bit for each.
+/// A set of bytes. Byte `n` is bit `n % 64` of word `n / 64`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(super) struct ByteSet([u64; 4]);
 
@@ -15,6 +16,7 @@ impl ByteSet {
     pub(super) const EMPTY: Self = Self([0; 4]);
     pub(super) const ALL: Self = Self([u64::MAX; 4]);
 
+    /// Returns the set with this byte added.
     pub(super) const fn with(self, byte: u8) -> Self {
         let [a, b, c, d] = self.0;
         let bit = 1 << (byte % 64);
@@ -26,7 +28,7 @@ impl ByteSet {
         }
     }
 
-    /// The bytes from `first` to `last`.
+    /// Returns the bytes from `first` to `last`, inclusive.
     pub(super) const fn range(first: u8, last: u8) -> Self {
         let mut set = Self::EMPTY;
         let mut byte = first;
@@ -34,10 +36,11 @@ impl ByteSet {
             set = set.with(byte);
             byte += 1;
         }
+        // `last` is added outside the loop, where `byte` would overflow after 255.
         if first <= last { set.with(last) } else { set }
     }
 
-    /// The bytes of a text.
+    /// Returns the bytes that occur in a text. It can be used in constants.
     pub(super) const fn from_const(text: &[u8]) -> Self {
         let mut set = Self::EMPTY;
         let mut rest = text;
@@ -48,13 +51,13 @@ impl ByteSet {
         set
     }
 
-    /// The bytes of a text. It is faster than [`from_const`](Self::from_const).
+    /// Returns the bytes that occur in a text. It is faster than [`from_const`](Self::from_const).
     pub(super) fn scan(text: &[u8]) -> Self {
         let mut words = [0_u64; 4];
         let mut insert = |byte: u8| {
             // Always in range. The compiler removes the check.
-            if let Some(word) = words.get_mut(usize::from(byte >> 6)) {
-                *word |= 1 << (byte & 63);
+            if let Some(word) = words.get_mut(usize::from(byte / 64)) {
+                *word |= 1 << (byte % 64);
             }
         };
 
@@ -93,7 +96,7 @@ impl ByteSet {
     pub(super) const fn intersects(self, other: Self) -> bool {
         let [a, b, c, d] = self.0;
         let [e, f, g, h] = other.0;
-        (a & e) | (b & f) | (c & g) | (d & h) != 0
+        ((a & e) | (b & f) | (c & g) | (d & h)) != 0
     }
 
     #[inline]
@@ -106,16 +109,16 @@ impl ByteSet {
     /// Calls a function for each byte. It is faster than [`iter`](Self::iter).
     #[inline]
     pub(super) fn for_each_byte(self, mut callback: impl FnMut(u8)) {
-        for (word, first) in self.0.into_iter().zip(WORD_STARTS) {
+        for (word, word_start) in self.0.into_iter().zip(WORD_STARTS) {
             for bit in bits(word) {
-                callback(first + bit);
+                callback(word_start + bit);
             }
         }
     }
 
     pub(super) fn iter(self) -> impl Iterator<Item = u8> {
         let words = self.0.into_iter().zip(WORD_STARTS);
-        words.flat_map(|(word, first)| bits(word).map(move |bit| first + bit))
+        words.flat_map(|(word, word_start)| bits(word).map(move |bit| word_start + bit))
     }
 }
 

@@ -25,11 +25,13 @@ const NAME_BYTE_COST: usize = 2;
 /// A value that a link compares.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Candidate {
+    /// The variable and the name within it: `ARGS` and `id` for `ARGS:id`.
     pub variable: &'static str,
     pub name: Span,
     pub text: TextId,
     /// `None` for a value that rules have computed.
     list: Option<List>,
+    /// The request value from which this value comes. Exceptions refer to that.
     pub origin: Origin,
 }
 
@@ -39,7 +41,7 @@ pub(super) struct Derived {
     candidates: SmallVec<[Candidate; 1]>,
     /// The number of values that the target selects.
     count: usize,
-    /// The index of the next value, match or variable.
+    /// The index of the value, match or variable at which collecting resumes after a yield.
     next: usize,
     is_complete: bool,
 }
@@ -93,6 +95,7 @@ impl Run<'_> {
     }
 
     /// Collects a target's derived values. After a yield, call it again with the same `derived`.
+    /// `parameter` is the argument of the link's operator.
     pub(super) fn derive<'d>(
         &mut self,
         link: &Link,
@@ -128,6 +131,7 @@ impl Run<'_> {
         Ok(&derived.candidates)
     }
 
+    /// Counts the request values that a target such as `&ARGS` selects.
     fn count_values(
         &mut self,
         target: &Target,
@@ -155,8 +159,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Adds the last match, or all matches. With `uses_names`, adds their names instead of their
-    /// values.
+    /// Adds the last match (`MATCHED_VAR`), or all matches (`MATCHED_VARS`). With `uses_names`,
+    /// adds their names instead of their values.
     fn add_matches(
         &mut self,
         target: &Target,
@@ -227,6 +231,8 @@ impl Run<'_> {
         count: usize,
     ) -> Option<Candidate> {
         let count = i64::try_from(count).unwrap_or(i64::MAX);
+        // A numeric test can be decided here. If the link would not match, nothing needs to be
+        // stored.
         if let Operator::Number(test, _) = &link.operator
             && test.is_match(count, parse_integer(parameter)) == link.is_negated
         {
@@ -282,6 +288,7 @@ impl Run<'_> {
         };
 
         let (name, work) = self.state.texts.bytes_and_work(candidate.name);
+        // Earlier rules can exclude targets for this request, as with `ctl:ruleRemoveTargetById`.
         let excluded_by_ctl = self.state.changes.iter().flat_map(|effect| match effect {
             Effect::Exclude(filter, targets) if filter.is_match(rule) => targets.as_ref(),
             _ => &[][..],
@@ -292,6 +299,7 @@ impl Run<'_> {
     }
 }
 
+/// Stores a `TX` variable as a candidate. Returns `None` if it has no value.
 fn store_variable(
     target: &Target,
     name: &[u8],

@@ -27,6 +27,10 @@ const FREQUENCY_MAX: u32 = 1_000_000;
 const USELESS_FREQUENCY_MIN: u32 = 700_000;
 /// A byte is rare if at most this many of a million typical values contain it.
 const RARE_BYTE_FREQUENCY_MAX: u32 = 59_000;
+/// The estimated frequency of a literal before its length is considered.
+const LITERAL_BASE_FREQUENCY: u32 = 64_000;
+/// Each byte of a literal makes it four times as rare, up to this length.
+const LITERAL_SIGNIFICANT_BYTES: usize = 6;
 
 /// A necessary condition for a match. Literals are in lower case, and their case is ignored.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,6 +71,7 @@ impl Condition {
                     .map(|phrase| phrase.to_ascii_lowercase());
                 Self::any(literals.map(Self::from_text).collect())
             }
+            // With `@within`, the value is a part of the parameter, and need not contain it.
             Operator::Text(test, parameter) if *test != TextTest::Within => {
                 match parameter.constant() {
                     Some(text) => Self::from_text(text.to_ascii_lowercase()),
@@ -79,6 +84,7 @@ impl Condition {
                 let letters = ByteSet::range(b'a', b'z').union(ByteSet::range(b'A', b'Z'));
                 Self::Byte(letters.union(ByteSet::range(b'0', b'9')).complement())
             }
+            // A script needs a tag or an attribute.
             Operator::Script => Self::Byte(ByteSet::from_const(b"<=")),
             Operator::UrlEncoding => Self::Byte(ByteSet::from_const(b"%")),
             Operator::Utf8 => Self::Byte(ByteSet::range(0x80, 0xff)),
@@ -142,8 +148,9 @@ impl Condition {
     fn frequency(&self) -> u32 {
         match self {
             Self::Always => FREQUENCY_MAX,
-            // Each of the first six bytes makes a literal four times as rare.
-            Self::Literal(text) => 64_000 >> (text.len() * 2).min(12),
+            Self::Literal(text) => {
+                LITERAL_BASE_FREQUENCY >> (2 * text.len().min(LITERAL_SIGNIFICANT_BYTES))
+            }
             Self::Byte(set) => set
                 .iter()
                 .map(byte_frequency)
@@ -196,6 +203,7 @@ impl Condition {
                 }
             }
             Self::All(children) => {
+                // A match satisfies all children, so the key of one is enough.
                 if let Some(rarest) = children.iter().min_by_key(|part| part.frequency()) {
                     rarest.collect_key(literals, bytes);
                 }
@@ -248,7 +256,9 @@ impl Matches {
                 let repeated = Self::from_hir(&repetition.sub, budget);
                 match (repetition.min, repetition.max) {
                     (0, max) => repeated.into_optional(max),
+                    // Exactly once.
                     (_, Some(1)) => repeated,
+                    // At least once, so the condition of one repetition still holds.
                     _ => Self::Many(repeated.into_condition()),
                 }
             }
@@ -290,8 +300,8 @@ impl Matches {
         let mut conditions = Vec::new();
         for part in parts {
             match Self::from_hir(part, budget) {
-                Self::Texts(more, more_rare_bytes) => {
-                    texts.extend(more);
+                Self::Texts(more_texts, more_rare_bytes) => {
+                    texts.extend(more_texts);
                     rare_bytes = rare_bytes.union(more_rare_bytes);
                 }
                 Self::Many(condition) => conditions.push(condition),
@@ -311,6 +321,7 @@ impl Matches {
     /// Concatenates adjacent literals, since long literals are rare in typical values.
     fn from_sequence(parts: &[Hir], budget: &Budget) -> Self {
         let mut conditions = Vec::new();
+        // The possible texts of the current run of literals. A run begins with the empty text.
         let mut joined = vec![Vec::new()];
         let mut rare_bytes = ByteSet::EMPTY;
         for part in parts {
