@@ -1,5 +1,6 @@
-//! Warns about fields that another object or a setting cancels. They are not refused, because the
-//! same upstream or policy may work on other routes and nodes.
+//! Warns about fields that have no effect because of another object or a node setting, such as
+//! `sticky` on an upstream that only TCP routes use. Such fields are not refused, because the same
+//! upstream or policy may work on other routes and nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,14 +22,26 @@ pub(super) fn warnings(
 ) -> Vec<String> {
     let config = affected.kinds.config;
     let mut warnings = http_fields_for_tcp(config, changed);
-    let mut upstreams = config.upstreams.values();
-    if upstreams.any(|entry| entry.spec.sticky.is_some()) {
+    let has_sticky_upstream = config
+        .upstreams
+        .values()
+        .any(|entry| entry.spec.sticky.is_some());
+    if has_sticky_upstream {
         warnings.extend(broken_sessions(config, changed));
     }
+    if let Some(node_limit) = body_bytes_max {
+        warnings.extend(unreachable_body_limits(affected, changed, node_limit));
+    }
+    warnings
+}
 
-    let Some(node_limit) = body_bytes_max else {
-        return warnings;
-    };
+/// Finds the changed policies that allow larger bodies than the node does.
+fn unreachable_body_limits(
+    affected: &Affected<'_>,
+    changed: &Changed<'_>,
+    node_limit: u64,
+) -> Vec<String> {
+    let mut warnings = Vec::new();
     for (_, name) in changed.iter().filter(|(kind, _)| *kind == Kind::Policy) {
         let limit = affected
             .policy(name)
@@ -128,7 +141,7 @@ fn broken_sessions(config: &Config, changed: &Changed<'_>) -> Vec<String> {
         let route: &Route = &entry.spec;
         let Some(cookie) = route
             .forwards_to()
-            .find_map(|upstream| sticky(config, upstream))
+            .find_map(|upstream| sticky_config(config, upstream))
         else {
             continue;
         };
@@ -142,12 +155,12 @@ fn broken_sessions(config: &Config, changed: &Changed<'_>) -> Vec<String> {
         }
 
         let scope = (&route.hosts, &cookie.cookie, &cookie.path);
-        let (other_name, other) = *first_routes.entry(scope).or_insert((name, route));
-        if (is_changed(name, route) || is_changed(other_name, other))
-            && are_separate_services(route, other)
+        let (first_name, first_route) = *first_routes.entry(scope).or_insert((name, route));
+        if (is_changed(name, route) || is_changed(first_name, first_route))
+            && are_separate_services(route, first_route)
         {
             warnings.push(format!(
-                "routes {other_name} and {name} overwrite each other's sticky cookie {}: give \
+                "routes {first_name} and {name} overwrite each other's sticky cookie {}: give \
                  their upstreams different cookies",
                 cookie.cookie
             ));
@@ -156,7 +169,7 @@ fn broken_sessions(config: &Config, changed: &Changed<'_>) -> Vec<String> {
     warnings
 }
 
-fn sticky<'c>(config: &'c Config, upstream: &Name) -> Option<&'c Sticky> {
+fn sticky_config<'c>(config: &'c Config, upstream: &Name) -> Option<&'c Sticky> {
     config.upstreams.get(upstream)?.spec.sticky.as_ref()
 }
 
@@ -167,7 +180,9 @@ fn split_without_sticky<'r>(config: &Config, route: &'r Route) -> Option<&'r Nam
     let mut non_sticky_splits = Vec::new();
     for split in route.upstreams.iter().filter(|split| split.weight > 0) {
         match &split.upstream {
-            Some(name) if sticky(config, name).is_some() => sticky_conditions.push(&split.when),
+            Some(name) if sticky_config(config, name).is_some() => {
+                sticky_conditions.push(&split.when)
+            }
             Some(_) => non_sticky_splits.push(split),
             None => {}
         }

@@ -55,7 +55,7 @@ pub fn check_applied(
 ) -> Vec<Violation> {
     let mut violations = Violations::default();
     let mut policies_to_check = dependent_policies(catalog, after, &change.ops, &REFERENCED_KINDS);
-    let mut has_changed_sinks = false;
+    let mut must_check_sinks = false;
     for op in &change.ops {
         let Op::Put { kind, name, .. } = op else {
             continue;
@@ -72,7 +72,10 @@ pub fn check_applied(
         match kind {
             Kind::Upstream => check_upstream(after, name, &mut violations),
             Kind::Policy => policies_to_check.extend([name]),
-            Kind::Group => policies_to_check.extend(check_group(after, name, &mut violations)),
+            Kind::Group => {
+                let overridden = check_group(after, name, &mut violations);
+                policies_to_check.extend(overridden);
+            }
             Kind::Route => check_route(catalog, config, after, name, &mut violations),
             Kind::Registry => check_registry(after, name, &mut violations),
             Kind::TcpRoute => {
@@ -83,7 +86,8 @@ pub fn check_applied(
             Kind::Schema => check_schema(after, name, &mut violations),
             // Checked below, with the routes that they concern.
             Kind::Requirement | Kind::Certificate => {}
-            Kind::Sink | Kind::Secret => has_changed_sinks = true,
+            // Headers of sinks can contain secrets.
+            Kind::Sink | Kind::Secret => must_check_sinks = true,
             Kind::Consumer
             | Kind::Key
             | Kind::Revocation
@@ -98,8 +102,8 @@ pub fn check_applied(
         check_policy(catalog, after, name, &mut violations);
     }
     violations.extend(review_policies(catalog, config, after, &change.ops));
-    if has_changed_sinks {
-        // Headers of sinks can contain secrets.
+    if must_check_sinks {
+        // The sinks are compiled only for their errors, and then dropped.
         Sinks::default().install(after, catalog.log_fields(), &mut violations);
     }
     check_users_of_secrets(catalog, after, change, &mut violations);
@@ -115,8 +119,10 @@ pub fn check_applied(
     violations
 }
 
-/// Returns the refusals of the policy types. An error in a stored policy does not block an addition
-/// to its deny list, because a freeze allows that addition, but not the correction.
+/// Returns the violations that the policy types find in their own review of a change.
+///
+/// If the change only revokes access, for example by extending a deny list, errors that existed
+/// before are ignored. A config freeze allows the revocation, but not the fix of those errors.
 fn review_policies(
     catalog: &Catalog,
     before: &Config,
@@ -127,8 +133,8 @@ fn review_policies(
     // The time only decides whether a deleted revocation has expired. At the epoch, none has.
     let only_revokes = |op: &Op| before.only_revokes_access(op, catalog, Timestamp::EPOCH);
     if !refusals.is_empty() && ops.iter().all(only_revokes) {
-        let stored = catalog.review(before, ops).refusals;
-        refusals.retain(|refusal| !stored.contains(refusal));
+        let old_refusals = catalog.review(before, ops).refusals;
+        refusals.retain(|refusal| !old_refusals.contains(refusal));
     }
     refusals
 }
@@ -145,8 +151,8 @@ fn check_route(
     };
     generated::check_headers(name, &entry.spec, violations);
     passed_canary::check(before, after, name, violations);
-    if let Err(more) = install::compile_route(catalog, name, entry, after) {
-        violations.extend(more);
+    if let Err(errors) = install::compile_route(catalog, name, entry, after) {
+        violations.extend(errors);
     }
 }
 
@@ -204,11 +210,12 @@ fn check_upstream(after: &Config, name: &Name, violations: &mut Violations) {
         compiled.ok().map(|compiled| compiled.key)
     };
     violations.extend(transport::check(name, &entry.spec, certificate_key));
+
     if let Some(spec) = &entry.spec.token {
         token::check(name, spec, &after.secrets, violations);
     }
-    if let Err(more) = UpstreamHeaders::compile(name, &entry.spec, &after.secrets) {
-        violations.extend(more);
+    if let Err(errors) = UpstreamHeaders::compile(name, &entry.spec, &after.secrets) {
+        violations.extend(errors);
     }
 }
 
@@ -230,8 +237,8 @@ fn check_users_of_secrets(
         }
     }
     for (name, entry) in install::routes_with_secrets(after, &changed_secrets) {
-        if let Err(more) = install::compile_route(catalog, name, entry, after) {
-            violations.extend(more);
+        if let Err(errors) = install::compile_route(catalog, name, entry, after) {
+            violations.extend(errors);
         }
     }
 }
@@ -246,7 +253,10 @@ fn check_policy(catalog: &Catalog, after: &Config, name: &Name, violations: &mut
     // Keep the base policy alive, so that its overrides share its compiled files.
     let base = match compiler.build(name, &entry.spec) {
         Ok(base) => base,
-        Err(more) => return violations.extend(more),
+        Err(errors) => {
+            violations.extend(errors);
+            return;
+        }
     };
     for upstream in &base.declaration().http2_upstreams {
         if let Some(called) = after.upstreams.get(upstream)
@@ -260,9 +270,9 @@ fn check_policy(catalog: &Catalog, after: &Config, name: &Name, violations: &mut
 
     for (group, group_entry) in &after.groups {
         if let Some(fields) = group_entry.spec.policies.get(name)
-            && let Err(more) = build_override(name, &entry.spec, group, fields, compiler)
+            && let Err(errors) = build_override(name, &entry.spec, group, fields, compiler)
         {
-            violations.extend(more);
+            violations.extend(errors);
         }
     }
 }
@@ -284,8 +294,8 @@ fn check_routes_of_policies(
     }
 
     required::check(&PolicyKinds::new(catalog, after), violations);
-    if let Err(more) = OwnRoutes::compile(catalog, after) {
-        violations.extend(more);
+    if let Err(errors) = OwnRoutes::compile(catalog, after) {
+        violations.extend(errors);
     }
 
     let policy_type =
@@ -304,8 +314,8 @@ fn check_routes_of_policies(
                     .iter()
                     .any(|requirement| requirement.concerns(&entry.spec))
         };
-        if is_affected && let Err(more) = install::compile_route(catalog, name, entry, after) {
-            violations.extend(more);
+        if is_affected && let Err(errors) = install::compile_route(catalog, name, entry, after) {
+            violations.extend(errors);
         }
     }
 }

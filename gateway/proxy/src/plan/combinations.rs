@@ -36,13 +36,15 @@ pub(super) fn closed_routes(
         if entry.spec.kubernetes.is_none() || changed.contains(&(Kind::Route, name)) {
             continue;
         }
+
         let mut violations = Violations::default();
         affected.check_route(name, &entry.spec, &mut violations);
-        if let Err(more) =
+        if let Err(errors) =
             install::compile_route(affected.kinds.catalog, name, entry, affected.kinds.config)
         {
-            violations.extend(more);
+            violations.extend(errors);
         }
+
         if let Some(first) = violations.into_vec().first() {
             warnings.push(format!(
                 "route {name} will answer 500 until it changes in Kubernetes: {first}"
@@ -98,10 +100,10 @@ impl Affected<'_> {
         let changes = &route.response.headers;
         for (field, headers) in [("set", &changes.set), ("add", &changes.add)] {
             for header in headers.keys() {
-                for policy in edge_policies
-                    .iter()
-                    .filter(|policy| self.writes(policy, header))
-                {
+                for policy in &edge_policies {
+                    if !self.writes_response_header(policy, header) {
+                        continue;
+                    }
                     let policy = policies.describe(policy);
                     violations.add(
                         format!("routes.{name}.response.headers.{field}.{header}"),
@@ -112,8 +114,7 @@ impl Affected<'_> {
         }
     }
 
-    /// True if the policy writes this response header.
-    fn writes(&self, policy: &Name, header: &str) -> bool {
+    fn writes_response_header(&self, policy: &Name, header: &str) -> bool {
         let written = self.declaration(policy).response_headers;
         written
             .iter()
@@ -122,24 +123,24 @@ impl Affected<'_> {
 
     /// Says why no request can pass both policies. `first` runs before `second`.
     fn find_credential_conflict(&self, first: &Name, second: &Name) -> Option<String> {
-        let earlier = self.declaration(first);
-        let later = self.declaration(second);
-        if !later.requires_credential {
+        let first_declaration = self.declaration(first);
+        let second_declaration = self.declaration(second);
+        if !second_declaration.requires_credential {
             return None;
         }
 
-        let source = later.credentials.first()?;
+        let source = second_declaration.credentials.first()?;
         // True if `first` reads every source from which `second` could get a credential.
-        let shares_all_sources = later
+        let shares_all_sources = second_declaration
             .credentials
             .iter()
-            .all(|source| earlier.credentials.contains(source));
+            .all(|source| first_declaration.credentials.contains(source));
         let issuer = |name: &Name| {
             let spec = &self.kinds.config.policies.get(name)?.spec;
             self.kinds.catalog.credentials(name, spec)?.issuer
         };
         if shares_all_sources
-            && earlier.requires_credential
+            && first_declaration.requires_credential
             && let Some(first_issuer) = issuer(first)
             && issuer(second).is_some_and(|second_issuer| second_issuer != first_issuer)
         {
@@ -148,7 +149,7 @@ impl Affected<'_> {
             ));
         }
 
-        if shares_all_sources && earlier.hides_credential {
+        if shares_all_sources && first_declaration.hides_credential {
             return Some(format!(
                 "{first} removes the credential in {source} that {second} needs, unless it has \
                  `hide: false`"
@@ -156,15 +157,19 @@ impl Affected<'_> {
         }
 
         let schemes_differ = matches!(
-            (&earlier.credentials[..], &later.credentials[..]),
+            (
+                &first_declaration.credentials[..],
+                &second_declaration.credentials[..]
+            ),
             ([CredentialSource::Basic], [CredentialSource::Bearer])
                 | ([CredentialSource::Bearer], [CredentialSource::Basic])
         );
-        (schemes_differ && earlier.requires_credential)
+        (schemes_differ && first_declaration.requires_credential)
             .then(|| "both need the header `Authorization`, but with different schemes".to_owned())
     }
 
-    /// An invalid policy declares nothing. It is reported elsewhere.
+    /// Returns the declaration of a policy. An invalid policy gets an empty declaration, because
+    /// its errors are reported elsewhere.
     fn declaration(&self, name: &Name) -> Declaration {
         self.policy(name)
             .map(|policy| policy.declaration().clone())

@@ -37,7 +37,7 @@ struct ExaminedMatch<'p> {
     /// The index of the match in its route.
     index: usize,
     /// Why the match does not get the request. `None` for the winner.
-    failed: Option<String>,
+    failure: Option<String>,
     distance: Distance,
 }
 
@@ -77,7 +77,7 @@ impl Plan {
             Ok(parsed) => parsed,
             Err((reason, refused)) => {
                 explanation.refused = Some(refused);
-                explanation.reason = reason_name(reason);
+                explanation.reason = Some(reason.as_str().to_owned());
                 return explanation;
             }
         };
@@ -92,12 +92,13 @@ impl Plan {
             ),
             Err(refused) => {
                 explanation.refused = Some(refused.to_string());
-                explanation.reason = reason_name(Reason::Invalid);
+                explanation.reason = Some(Reason::Invalid.as_str().to_owned());
                 return explanation;
             }
         };
 
-        // The patterns of routes with `raw_path` are compared with an equivalent path.
+        // Routes with `raw_path` are matched against the equivalent form of the path, so the
+        // candidates must be compared with that form too.
         let is_raw = matched.is_some_and(|matched| matched.route.raw_path);
         let equivalent_path = match RawPath::read(&path) {
             Ok(raw) if is_raw => Some(raw.equivalent),
@@ -106,8 +107,8 @@ impl Plan {
 
         // A HEAD request can fall back to the route for GET.
         let get = Method::GET;
-        let methods = matched.map(|matched| matched.route.matches[matched.index].methods());
-        let falls_back_to_get = methods
+        let route_methods = matched.map(|matched| matched.route.matches[matched.index].methods());
+        let falls_back_to_get = route_methods
             .is_some_and(|methods| methods.contains(&get) && !methods.contains(&parsed.method));
         let method = if falls_back_to_get {
             &get
@@ -122,7 +123,7 @@ impl Plan {
 
         match matched {
             Some(matched) => self.explain_route(matched, &parsed, &path, role, &mut explanation),
-            None => explanation.reason = reason_name(Reason::NoRoute),
+            None => explanation.reason = Some(Reason::NoRoute.as_str().to_owned()),
         }
         (explanation.candidates, explanation.candidates_left_out) = self.candidates(&head, role);
         if parsed.arrival.listener == Listener::ProxyTls {
@@ -151,7 +152,7 @@ impl Plan {
             explanation.action = Some("redirect to https with 308".to_owned());
         } else if self.bypasses_mtls(&request.head(), matched) {
             explanation.refused = Some("the host needs HTTPS with a client certificate".to_owned());
-            explanation.reason = reason_name(Reason::MtlsRequired);
+            explanation.reason = Some(Reason::MtlsRequired.as_str().to_owned());
         } else {
             explanation.policies = self.unchecked_policies(matched, &request.host, path);
             explanation.action = Some(route.describe_action(role));
@@ -200,7 +201,7 @@ impl Plan {
                         host: host.clone(),
                         route,
                         index,
-                        failed: None,
+                        failure: None,
                         distance,
                     });
                 }
@@ -213,30 +214,26 @@ impl Plan {
     fn candidates(&self, head: &Head<'_>, role: Role) -> (Vec<Candidate>, usize) {
         let mut examined = self.examine(head);
         // The distance decides which matches are kept, and the precedence how they are listed.
-        examined.sort_by(|a, b| a.distance.cmp(&b.distance).then_with(|| a.order(b)));
+        examined.sort_by(|a, b| {
+            a.distance
+                .cmp(&b.distance)
+                .then_with(|| a.cmp_precedence(b))
+        });
         let left_out = examined.len().saturating_sub(CANDIDATES_MAX);
         examined.truncate(CANDIDATES_MAX);
-        examined.sort_by(ExaminedMatch::order);
+        examined.sort_by(ExaminedMatch::cmp_precedence);
 
         for candidate in &mut examined {
-            candidate.failed =
-                candidate.route.matches[candidate.index].explain_mismatch(head, role);
-            if !candidate.route.is_attached(head) {
-                let listener = head.arrival.listener.as_str();
-                let host = head.host;
-                candidate.failed = Some(format!(
-                    "not attached to a Gateway's listener that owns {host} on {listener}"
-                ));
-            }
+            candidate.failure = candidate.explain_mismatch(head, role);
         }
 
         // The first match wins. Later ones are outranked.
-        let mut winner: Option<String> = None;
-        for candidate in &mut examined {
-            match (&winner, &candidate.failed) {
-                (None, None) => winner = Some(candidate.route.name.to_string()),
-                (Some(winner), None) => candidate.failed = Some(format!("outranked by {winner}")),
-                _ => {}
+        let mut matching = examined
+            .iter_mut()
+            .filter(|candidate| candidate.failure.is_none());
+        if let Some(winner) = matching.next() {
+            for candidate in matching {
+                candidate.failure = Some(format!("outranked by {}", winner.route.name));
             }
         }
 
@@ -249,7 +246,20 @@ impl Plan {
 }
 
 impl ExaminedMatch<'_> {
-    fn order(&self, other: &Self) -> Ordering {
+    /// Returns why the request does not fit this match, or `None` if it does.
+    fn explain_mismatch(&self, head: &Head<'_>, role: Role) -> Option<String> {
+        if !self.route.is_attached(head) {
+            let listener = head.arrival.listener.as_str();
+            let host = head.host;
+            return Some(format!(
+                "not attached to a Gateway's listener that owns {host} on {listener}"
+            ));
+        }
+        self.route.matches[self.index].explain_mismatch(head, role)
+    }
+
+    /// Orders matches as the router does: the winner comes first.
+    fn cmp_precedence(&self, other: &Self) -> Ordering {
         // Exact hosts come first, then the longest wildcard, then any host.
         let rank = |host: &str| (host.is_empty(), host.starts_with('*'), Reverse(host.len()));
         rank(&self.host)
@@ -269,13 +279,9 @@ impl ExaminedMatch<'_> {
             index: self.index,
             matcher,
             is_close: self.distance != Distance::Unrelated,
-            failed: self.failed,
+            failed: self.failure,
         }
     }
-}
-
-fn reason_name(reason: Reason) -> Option<String> {
-    Some(reason.as_str().to_owned())
 }
 
 /// True if an exact, wildcard or empty pattern matches this host.
@@ -350,8 +356,9 @@ impl ParsedRequest {
         let from_header = headers
             .get(header::HOST)
             .and_then(|value| value.to_str().ok());
-        let authority = authority.or(request.host.as_deref()).or(from_header);
         let authority = authority
+            .or(request.host.as_deref())
+            .or(from_header)
             .ok_or_else(|| invalid("the URL needs a host: write https://HOST/PATH".to_owned()))?;
         let host = host::canonical(authority)
             .ok_or_else(|| invalid(format!("{authority:?} is not a valid host")))?
@@ -366,6 +373,7 @@ impl ParsedRequest {
         let path = if path.is_empty() { "/" } else { path };
         let arrival = simulated_arrival(&request.url, authority);
 
+        // Add the headers that a real client would send.
         headers.insert(header::HOST, host_value);
         if !request.body.is_empty() {
             headers

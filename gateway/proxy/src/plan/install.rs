@@ -42,10 +42,13 @@ fn summary(violations: &[Violation]) -> String {
 
 impl Plan {
     /// Creates the Plan of `config`, and reuses everything that has not changed. The time is
-    /// proportional to the changes, with two exceptions: all routes are examined if a policy or
-    /// upstream was deleted, a policy has a new type or stage, or a requirement or secret has
-    /// changed. All upstreams are examined if a certificate or secret has changed. With
-    /// `http_proxy`, a change of a route, policy or sink examines the references of all of these.
+    /// proportional to the changes, with these exceptions:
+    ///
+    /// - All routes are examined if a policy or upstream was deleted, a policy has a new type or
+    ///   stage, or a requirement or secret has changed.
+    /// - All upstreams are examined if a certificate or secret has changed.
+    /// - With `http_proxy`, a change of a route, policy or sink examines the references of all
+    ///   routes, policies and sinks.
     ///
     /// # Errors
     /// Returns all violations if any object can't be compiled, or was written by a newer version.
@@ -72,10 +75,8 @@ impl Plan {
         // sinks, policies, and then routes.
         let renewed_certificates = next.install_certificates(config, &mut violations);
         let has_removed_upstream = next.install_upstreams(config, &mut violations);
-        next.recompile_named(&upstreams_with_changed_drains_or_leases(
-            &self.config,
-            config,
-        ));
+        let outdated_upstreams = upstreams_with_changed_drains_or_leases(&self.config, config);
+        next.recompile_named(&outdated_upstreams);
         if !renewed_certificates.is_empty() {
             next.recompile(|upstream| upstream.uses_certificate(&renewed_certificates));
         }
@@ -88,13 +89,15 @@ impl Plan {
             .diff(&config.secrets)
             .map(|diff| diff.name())
             .collect();
-        let has_same_secrets = changed_secrets.is_empty();
-        if !has_same_secrets {
+        if !changed_secrets.is_empty() {
             next.recompile(|upstream| {
                 names_any(&upstream.spec.secret_references(), &changed_secrets)
             });
         }
-        if !has_same_secrets || !self.config.sinks.ptr_eq(&config.sinks) {
+
+        // Configs share their unchanged maps, so equal pointers prove that nothing has changed.
+        let has_changed_sinks = !self.config.sinks.ptr_eq(&config.sinks);
+        if has_changed_sinks || !changed_secrets.is_empty() {
             next.sinks = self
                 .sinks
                 .install(config, self.catalog.log_fields(), &mut violations);
@@ -111,14 +114,16 @@ impl Plan {
             next.put_route(name, entry, config, &mut violations);
         }
 
-        // Configs share their unchanged maps, so equal pointers prove that nothing has changed.
-        let has_same_policies = self.config.policies.ptr_eq(&config.policies);
-        if !has_same_policies || !self.config.rotating_keys.ptr_eq(&config.rotating_keys) {
-            next.install_own_routes_and_cookies(config, &mut violations);
+        let has_changed_policies = !self.config.policies.ptr_eq(&config.policies);
+        let has_changed_rotating_keys = !self.config.rotating_keys.ptr_eq(&config.rotating_keys);
+        if has_changed_policies || has_changed_rotating_keys {
+            next.install_own_routes(config, &mut violations);
+            next.install_private_cookies(config);
         }
         next.install_consumers(config);
         next.install_revocations(config);
 
+        // A caller may have lost access.
         if !has_same_callers(&self.config, config) || !renewed_certificates.is_empty() {
             next.access_version += 1;
         }
@@ -139,25 +144,26 @@ impl Plan {
         Ok(next)
     }
 
-    /// Installs the routes that policies add, and the names of the cookies that only the gateway
-    /// may see.
-    fn install_own_routes_and_cookies(&mut self, config: &Config, violations: &mut Violations) {
+    /// Installs the routes that policies add.
+    fn install_own_routes(&mut self, config: &Config, violations: &mut Violations) {
         match OwnRoutes::compile(&self.catalog, config) {
             Ok(routes) => self.own_routes = routes,
-            Err(more) => violations.extend(more),
+            Err(errors) => violations.extend(errors),
         }
+    }
 
+    /// Collects the prefixes of the cookies that only the gateway may see.
+    fn install_private_cookies(&mut self, config: &Config) {
         let is_used = |kind: &str| {
             config
                 .policies
                 .values()
                 .any(|policy| policy.spec.kind == kind)
         };
-        let kinds = self
+        self.private_cookies = self
             .catalog
             .iter()
-            .filter(|kind| !kind.private_cookies.is_empty() && is_used(kind.name));
-        self.private_cookies = kinds
+            .filter(|kind| !kind.private_cookies.is_empty() && is_used(kind.name))
             .flat_map(|kind| kind.private_cookies)
             .copied()
             .collect();
@@ -181,11 +187,11 @@ impl Plan {
         self.rate_secret = derive(b"phalanx rate limits 1");
         self.compile_context.secret = derive(b"phalanx choice of targets 1");
 
-        let secret = config
+        let ticket_secret = config
             .cluster_secrets
             .as_ref()
             .map(|secrets| &secrets.tickets);
-        self.certificates.tickets = self.certificates.tickets.with_secret(secret);
+        self.certificates.tickets = self.certificates.tickets.with_secret(ticket_secret);
     }
 
     /// Returns a Plan that finds the routes of `config`, but can't serve requests. Routes that
@@ -197,8 +203,8 @@ impl Plan {
         next
     }
 
-    /// Returns a Plan in which these upstreams are compiled again, with the current answers of
-    /// their sources.
+    /// Returns a Plan in which these upstreams are compiled again, with the current results of
+    /// service discovery.
     pub(crate) fn refreshed(&self, outdated: &BTreeSet<Name>) -> Plan {
         let mut next = self.clone();
         next.recompile_named(outdated);
@@ -207,11 +213,12 @@ impl Plan {
 
     /// Compiles the selected upstreams again. Their specs have not changed.
     fn recompile(&mut self, is_selected: impl Fn(&CompiledUpstream) -> bool) {
-        let selected = self
+        let names: BTreeSet<Name> = self
             .upstreams
             .values()
-            .filter(|upstream| is_selected(upstream));
-        let names: BTreeSet<Name> = selected.map(|upstream| upstream.name.clone()).collect();
+            .filter(|upstream| is_selected(upstream))
+            .map(|upstream| upstream.name.clone())
+            .collect();
         self.recompile_named(&names);
     }
 
@@ -231,13 +238,14 @@ impl Plan {
         }
     }
 
-    /// Returns `true` if an upstream was deleted.
+    /// Compiles new and changed upstreams, and removes deleted ones. Returns `true` if an upstream
+    /// was deleted.
     fn install_upstreams(&mut self, config: &Config, violations: &mut Violations) -> bool {
         let rerouted = self.select_proxied_upstreams(config);
         let mut has_removed_upstream = false;
         let old_specs = self.config.upstreams.clone();
-        for item in old_specs.diff(&config.upstreams) {
-            match item {
+        for diff in old_specs.diff(&config.upstreams) {
+            match diff {
                 Diff::Removed(name, _) => {
                     has_removed_upstream = true;
                     self.put_upstream(name, None);
@@ -247,7 +255,7 @@ impl Plan {
                     let old = self.upstreams.get(name).map(|old| &**old);
                     match self.compile_upstream(name, &entry.spec, old) {
                         Ok(upstream) => self.put_upstream(name, Some(Arc::new(upstream))),
-                        Err(more) => violations.extend(more),
+                        Err(errors) => violations.extend(errors),
                     }
                 }
             }
@@ -270,7 +278,8 @@ impl Plan {
         })
     }
 
-    /// Inserts or replaces an upstream, or removes it with `None`.
+    /// Inserts or replaces an upstream, or removes it with `None`. Also updates the number of
+    /// upstreams with the PROXY protocol, and the set of upstreams with active health checks.
     fn put_upstream(&mut self, name: &Name, upstream: Option<Arc<CompiledUpstream>>) {
         if let Some(new) = &upstream
             && new.transport.proxy_protocol.is_some()
@@ -294,14 +303,16 @@ impl Plan {
         }
     }
 
+    /// Compiles the policies that have changed, or whose overrides or dependencies have.
+    ///
     /// Returns `true` if a policy was deleted, or has a new type or stage. This changes the order
     /// of policies in routes.
     fn install_policies(&mut self, config: &Config, violations: &mut Violations) -> bool {
         let mut is_reordered = false;
         let mut stale = policies_with_changed_overrides(&self.config, config);
         let old_specs = self.config.policies.clone();
-        for item in old_specs.diff(&config.policies) {
-            match item {
+        for diff in old_specs.diff(&config.policies) {
+            match diff {
                 Diff::Removed(name, _) => {
                     is_reordered = true;
                     self.policies.remove(name);
@@ -334,15 +345,15 @@ impl Plan {
                     is_reordered |= before.is_some_and(|before| before.stage != policy.stage);
                     self.policies.insert(name.clone(), Arc::new(policy));
                 }
-                Err(more) => violations.extend(more),
+                Err(errors) => violations.extend(errors),
             }
         }
         is_reordered
     }
 
     fn install_consumers(&mut self, config: &Config) {
-        for item in self.config.consumers.diff(&config.consumers) {
-            match item {
+        for diff in self.config.consumers.diff(&config.consumers) {
+            match diff {
                 Diff::Removed(name, _) => self.consumers.remove(name),
                 Diff::Put(name, _, entry) => {
                     self.consumers.insert(name.clone(), entry.spec.clone())
@@ -352,8 +363,8 @@ impl Plan {
     }
 
     fn install_revocations(&mut self, config: &Config) {
-        for item in self.config.revocations.diff(&config.revocations) {
-            match item {
+        for diff in self.config.revocations.diff(&config.revocations) {
+            match diff {
                 Diff::Removed(name, old) => self.revocations.remove(name, &old.spec),
                 Diff::Put(name, old, new) => {
                     if let Some(old) = old {
@@ -365,15 +376,15 @@ impl Plan {
         }
     }
 
-    /// Returns the names of new and changed certificates.
+    /// Compiles new and changed certificates, and returns their names. Removes deleted ones.
     pub(super) fn install_certificates(
         &mut self,
         config: &Config,
         violations: &mut Violations,
     ) -> BTreeSet<Name> {
         let mut renewed = BTreeSet::new();
-        for item in self.config.certificates.diff(&config.certificates) {
-            match item {
+        for diff in self.config.certificates.diff(&config.certificates) {
+            match diff {
                 Diff::Removed(name, _) => self.certificates.remove(name),
                 Diff::Put(name, ..) => {
                     renewed.insert(name.clone());
@@ -394,7 +405,7 @@ impl Plan {
             };
             match tls::certificate::compile(name, &entry.spec, &self.certificates.tickets) {
                 Ok(certificate) => self.certificates.insert(Arc::new(certificate)),
-                Err(more) => violations.extend(more),
+                Err(errors) => violations.extend(errors),
             }
         }
         renewed
@@ -447,12 +458,12 @@ fn derive_secret(pepper: &hmac::Key, purpose: &[u8]) -> HashSecret {
     let big_endian = |bytes: &[u8]| {
         bytes
             .iter()
-            .fold(0, |number, byte| number << 8 | u64::from(*byte))
+            .fold(0, |number, byte| (number << 8) | u64::from(*byte))
     };
-    let (first, rest) = tag.as_ref().split_at(8);
+    let (first, rest) = tag.as_ref().split_at(size_of::<u64>());
     HashSecret {
         key0: big_endian(first),
-        key1: big_endian(&rest[..8]),
+        key1: big_endian(&rest[..size_of::<u64>()]),
     }
 }
 

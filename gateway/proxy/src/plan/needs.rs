@@ -1,5 +1,5 @@
-//! Finds policies and expressions that need something which their route does not provide. See
-//! ADR 0102.
+//! Finds policies and expressions that need something which their route does not provide: a fact
+//! about the caller, such as the consumer or the groups, or HTTP/2 to the upstream. See ADR 0102.
 
 use std::{cell::LazyCell, collections::BTreeSet, sync::Arc};
 
@@ -49,19 +49,8 @@ pub(super) fn missing_facts(affected: &Affected<'_>, plan: &Plan) -> Vec<String>
     let is_installed = plan.config.routes.ptr_eq(&config.routes)
         && plan.config.policies.ptr_eq(&config.policies)
         && plan.config.requirements.ptr_eq(&config.requirements);
-    let authenticates = |policy_name: &Name| {
-        affected.kinds.enforcing_stage(policy_name) == Some(Stage::Authenticate)
-    };
-    // The policies that some route with authentication uses. This visits all routes, so it is lazy.
-    let on_authenticated_routes = LazyCell::new(|| {
-        let mut policies = BTreeSet::<&Name>::new();
-        for entry in config.routes.values() {
-            if config.all_policies_of(&entry.spec).any(authenticates) {
-                policies.extend(config.all_policies_of(&entry.spec));
-            }
-        }
-        policies
-    });
+    // This visits all routes, so it is lazy.
+    let on_authenticated_routes = LazyCell::new(|| policies_on_authenticated_routes(affected));
 
     for &(name, entry) in &affected.routes {
         let route = if is_installed && let Some(route) = plan.routes.get(name) {
@@ -73,7 +62,8 @@ pub(super) fn missing_facts(affected: &Affected<'_>, plan: &Plan) -> Vec<String>
             }
         };
 
-        // The policies of steps run after all policies of the route.
+        // Each policy is paired with the `reader` for `find_missing`. The policies of steps have
+        // none, because they run after all policies of the route.
         let route_policies = route.policies.iter().map(|policy| (policy, Some(policy)));
         let step_policies = route
             .steps()
@@ -91,10 +81,14 @@ pub(super) fn missing_facts(affected: &Affected<'_>, plan: &Plan) -> Vec<String>
 
             // Overrides by group need the caller's groups. The exception is a public route that
             // shares the policy with authenticated routes, for which the overrides are meant.
-            if policy.has_variants()
-                && (route.policies.iter().any(authenticates)
-                    || !on_authenticated_routes.contains(policy_name))
-            {
+            let is_shared_public_route = || {
+                let is_public = !route
+                    .policies
+                    .iter()
+                    .any(|name| authenticates(affected, name));
+                is_public && on_authenticated_routes.contains(policy_name)
+            };
+            if policy.has_variants() && !is_shared_public_route() {
                 needs.push(CallerFact::Groups);
             }
             let problem = find_missing(affected, &entry.spec, reader, &needs, variables);
@@ -109,6 +103,25 @@ pub(super) fn missing_facts(affected: &Affected<'_>, plan: &Plan) -> Vec<String>
         }
     }
     warnings
+}
+
+fn authenticates(affected: &Affected<'_>, policy: &Name) -> bool {
+    affected.kinds.enforcing_stage(policy) == Some(Stage::Authenticate)
+}
+
+/// Returns the policies that some route with authentication uses.
+fn policies_on_authenticated_routes<'c>(affected: &Affected<'c>) -> BTreeSet<&'c Name> {
+    let config = affected.kinds.config;
+    let mut policies = BTreeSet::<&Name>::new();
+    for entry in config.routes.values() {
+        let is_authenticated = config
+            .all_policies_of(&entry.spec)
+            .any(|name| authenticates(affected, name));
+        if is_authenticated {
+            policies.extend(config.all_policies_of(&entry.spec));
+        }
+    }
+    policies
 }
 
 /// Describes the first of these facts and variables that no policy sets before the policy `reader`
@@ -176,11 +189,11 @@ pub(super) fn missing_http2(affected: &Affected<'_>, ops: &[Op]) -> Vec<String> 
     let mut warnings = Vec::new();
     if !changed_http1_upstreams.is_empty() {
         for (name, entry) in &config.routes {
-            if entry
+            let calls_changed_upstream = entry
                 .spec
                 .calls()
-                .any(|call| changed_http1_upstreams.contains(call.upstream))
-            {
+                .any(|call| changed_http1_upstreams.contains(call.upstream));
+            if calls_changed_upstream {
                 warnings.extend(missing_http2_in_route(affected, name, &entry.spec));
             }
         }

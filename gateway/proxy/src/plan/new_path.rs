@@ -35,6 +35,7 @@ impl NewPathTemplate {
         let PathRewrite::Full(text) = spec else {
             return None;
         };
+        // Braces enclose expressions, and `?` begins a query.
         if !text.contains(['{', '}', '?']) {
             return None;
         }
@@ -106,10 +107,10 @@ impl NewPathTemplate {
         }
 
         // An expression must not allow path traversal.
-        if rendered
+        let has_dot_segment = rendered
             .split('/')
-            .any(|segment| matches!(segment, "." | ".."))
-        {
+            .any(|segment| matches!(segment, "." | ".."));
+        if has_dot_segment {
             return None;
         }
         path::normalise(&rendered).ok().map(Cow::into_owned)
@@ -129,9 +130,10 @@ fn path_variable_name(expression: &str) -> Option<&str> {
         .strip_prefix('.')
         .or_else(|| quoted('\''))
         .or_else(|| quoted('"'))?;
-    name.bytes()
-        .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
-        .then_some(name)
+    let is_identifier = name
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    is_identifier.then_some(name)
 }
 
 /// Joins the rewritten query with the client's query. A client parameter is dropped if the
@@ -140,13 +142,14 @@ pub(crate) fn join_queries(new: Option<String>, client: Option<&str>) -> Option<
     let Some(mut joined) = new.filter(|new| !new.is_empty()) else {
         return client.map(Cow::Borrowed);
     };
-    let names: Vec<Cow<'_, str>> = joined.split('&').map(query_edit::name).collect();
-    let is_set = |sent: &str| {
-        names
+
+    let new_names: Vec<Cow<'_, str>> = joined.split('&').map(query_edit::name).collect();
+    let is_overridden = |sent: &str| {
+        new_names
             .iter()
             .any(|name| Spelling::Parameter.matches(sent, name))
     };
-    let client_pairs = query_edit::without(client.unwrap_or_default(), is_set);
+    let client_pairs = query_edit::without(client.unwrap_or_default(), is_overridden);
     for pair in client_pairs {
         joined.push('&');
         joined.push_str(&pair);

@@ -76,11 +76,7 @@ impl Plan {
     pub fn unprotected_requests(&self, selected: &BTreeSet<&Name>) -> Vec<LostRequests> {
         let kinds = PolicyKinds::new(&self.catalog, &self.config);
         let policies = Affected::new(kinds, &[], Some(self));
-        let mut search = Search {
-            plan: self,
-            policies: &policies,
-            steps: 0,
-        };
+        let mut search = Search::new(self, &policies);
         search.find_all_unprotected(&overlaps::related_claims(self, selected))
     }
 }
@@ -93,14 +89,11 @@ pub(super) fn find(
     selected: &BTreeSet<&Name>,
 ) -> Vec<LostRequests> {
     let claims = overlaps::related_claims(plan, selected);
-    let mut search = Search {
-        plan,
-        policies,
-        steps: 0,
-    };
+    let mut search = Search::new(plan, policies);
     let mut losses = search.find_all_unprotected(&claims);
     let reported: BTreeSet<Name> = losses.iter().map(|lost| lost.route.clone()).collect();
 
+    // The claims of one route are adjacent.
     let routes = claims.chunk_by(|a, b| a.route.name == b.route.name);
     let (changed, unchanged): (Vec<_>, Vec<_>) = routes.partition(|claims| claims[0].is_selected);
     for claim in changed.iter().copied().flatten() {
@@ -108,12 +101,13 @@ pub(super) fn find(
     }
     let unchanged = unchanged.into_iter().take(UNCHANGED_ROUTES_MAX);
     for claims in changed.into_iter().chain(unchanged) {
-        if !reported.contains(&claims[0].route.name) {
-            for claim in claims {
-                losses.extend(search.find_open_subpath(claim));
-            }
-            losses.extend(find_unreachable(plan, claims, selected));
+        if reported.contains(&claims[0].route.name) {
+            continue;
         }
+        for claim in claims {
+            losses.extend(search.find_open_subpath(claim));
+        }
+        losses.extend(find_unreachable(plan, claims, selected));
     }
 
     // A route with several hosts has each finding once for each host.
@@ -129,7 +123,21 @@ struct Search<'p, 'c> {
     steps: usize,
 }
 
-impl Search<'_, '_> {
+impl<'p, 'c> Search<'p, 'c> {
+    fn new(plan: &'p Plan, policies: &'p Affected<'c>) -> Self {
+        Self {
+            plan,
+            policies,
+            steps: 0,
+        }
+    }
+
+    fn is_over_budget(&self) -> bool {
+        self.steps > STEPS_MAX
+    }
+
+    /// Returns examples of requests that fit a protected claim, but go to a route without its
+    /// protection.
     fn find_all_unprotected(&mut self, claims: &[Claim<'_>]) -> Vec<LostRequests> {
         // The claims of a group have the same competitors, so each group needs only one look-up.
         let mut groups = BTreeMap::<_, Vec<&Claim<'_>>>::new();
@@ -159,7 +167,7 @@ impl Search<'_, '_> {
                 }
             }
 
-            if self.steps > STEPS_MAX {
+            if self.is_over_budget() {
                 let what =
                     "too many routes overlap to find all requests that avoid a protected route";
                 let advice = "check important requests with `gwctl route explain`";
@@ -183,7 +191,7 @@ impl Search<'_, '_> {
         competitors: &[&Claim<'_>],
     ) -> Vec<LostRequests> {
         self.steps += competitors.len();
-        if self.steps > STEPS_MAX {
+        if self.is_over_budget() {
             return Vec::new();
         }
 
@@ -191,7 +199,9 @@ impl Search<'_, '_> {
             .iter()
             .copied()
             .filter(|competitor| competitor.may_take_from(claim));
-        if !claim.is_selected && !winners.clone().any(|competitor| competitor.is_selected) {
+        let involves_selected_route =
+            claim.is_selected || winners.clone().any(|competitor| competitor.is_selected);
+        if !involves_selected_route {
             return Vec::new();
         }
 
@@ -204,9 +214,9 @@ impl Search<'_, '_> {
             if !competitor.is_selected && !claim.is_selected {
                 continue;
             }
-            self.steps +=
-                STEPS_PER_PATH * claim.paths().len() * competitor.paths().len() + exceptions.len();
-            if self.steps > STEPS_MAX {
+            let path_pairs = claim.paths().len() * competitor.paths().len();
+            self.steps += STEPS_PER_PATH * path_pairs + exceptions.len();
+            if self.is_over_budget() {
                 break;
             }
 
@@ -228,11 +238,13 @@ impl Search<'_, '_> {
             return None;
         };
         let (_, last_segment) = regex.rsplit_once('/')?;
+        // Alternatives of words count too, as in `/(admin|staff)`.
         let ends_with_word = last_segment
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || "-_(|)".contains(c));
         let is_relevant = claim.is_selected && claim.may_protect();
-        if !is_relevant || !ends_with_word || find_plain_regex(claim).is_some() {
+        let is_already_reported = || find_plain_regex(claim).is_some();
+        if !is_relevant || !ends_with_word || is_already_reported() {
             return None;
         }
 
@@ -347,6 +359,7 @@ fn find_unreachable(
             }
             None
         });
+        // Without example paths, nothing proves that the route is unreachable.
         if reached.is_some() || claim.paths().is_empty() {
             return None;
         }
@@ -360,6 +373,7 @@ fn find_plain_regex(claim: &Claim<'_>) -> Option<LostRequests> {
     let Some(PathMatch::Regex(regex)) = &claim.spec.path else {
         return None;
     };
+    // Neither the flag that ignores case nor an escaped dot counts as an operator.
     let path = regex.trim_start_matches("(?i)").replace(r"\.", ".");
     let is_literal = |c: char| c.is_ascii_alphanumeric() || "/-_.".contains(c);
     if !path.chars().all(is_literal) {

@@ -54,10 +54,10 @@ pub(crate) enum Unrouted {
 }
 
 impl From<BadPath> for Unrouted {
-    fn from(why: BadPath) -> Self {
-        match why {
-            BadPath::Encoded | BadPath::Double => Self::NotRaw(why),
-            _ => Self::Path(why),
+    fn from(error: BadPath) -> Self {
+        match error {
+            BadPath::Encoded | BadPath::Double => Self::NotRaw(error),
+            _ => Self::Path(error),
         }
     }
 }
@@ -108,21 +108,21 @@ impl Plan {
         sent: &'h str,
         reading: &Reading,
     ) -> Result<(Matched<'_>, Cow<'h, str>), Unrouted> {
-        let normal = path::normalise(sent);
-        // An owned result does not prove a difference, so the path is also compared with `sent`
-        // below.
-        let may_differ = !matches!(normal, Ok(Cow::Borrowed(_)));
+        let normalised = path::normalise(sent);
+        // A borrowed result equals `sent`. An owned one may equal it too, which is tested below.
+        let may_differ = !matches!(normalised, Ok(Cow::Borrowed(_)));
         let mut raw_error = None;
         if may_differ && self.raw_routes > 0 {
             match self.find_raw(head, sent, reading) {
                 Ok(Some(matched)) => return Ok((matched, Cow::Borrowed(sent))),
                 Ok(None) => {}
                 // Another route may still match the normalised path.
-                Err(why) => raw_error = Some(why),
+                Err(error) => raw_error = Some(error),
             }
         }
 
-        let path = normal.map_err(|why| raw_error.take().unwrap_or(why.into()))?;
+        // If both forms fail, the error of the route with `raw_path` is reported.
+        let path = normalised.map_err(|error| raw_error.take().unwrap_or(error.into()))?;
         let head = with_path(head, &path);
         let Some(matched) = self.route_in(&head, reading) else {
             return Err(Unrouted::NoRoute);
@@ -140,7 +140,7 @@ impl Plan {
                 return Ok((matched, Cow::Borrowed(sent)));
             }
         } else if memchr::memchr2(b';', b'%', path.as_bytes()).is_some() {
-            // Most paths contain neither character.
+            // Only parameters and escapes need this check, and most paths have neither.
             self.check_normal(&head, matched, reading)?;
         }
         Ok((matched, path))
@@ -183,8 +183,10 @@ impl Plan {
             && (!pattern.contains(';') || pattern.matches(&path))
         {
             let stripped = with_path(head, &path);
-            let other = self.route_in(&stripped, reading);
-            if !other.is_some_and(|other| Arc::ptr_eq(other.route, matched.route)) {
+            let keeps_route = self
+                .route_in(&stripped, reading)
+                .is_some_and(|other| Arc::ptr_eq(other.route, matched.route));
+            if !keeps_route {
                 return Err(Unrouted::Parameters);
             }
             if self.bypasses_route_loosely(&stripped, matched, reading) {
@@ -215,19 +217,19 @@ impl Plan {
         let pattern = &matched.route.matches[matched.index].path;
         while reading.advance()? {
             let path = reading.path(head.path, &[]);
-            let other = with_path(head, &path);
+            let alternative = with_path(head, &path);
             let action = &matched.route.action;
             let is_refused = if matches!(action, Action::Respond(_) | Action::Redirect(_)) {
                 // The request reaches no target, so only policies matter.
-                self.route_in(&other, reading)
+                self.route_in(&alternative, reading)
                     .is_some_and(|other| other.route.has_more_policies_than(matched.route))
             } else if path == head.path {
                 // Only the method, a header or the query differs in this reading.
-                self.route_in(&other, reading).is_none()
-                    || self.bypasses_route(&other, matched, reading)
+                self.route_in(&alternative, reading).is_none()
+                    || self.bypasses_route(&alternative, matched, reading)
             } else {
-                (matched.route.raw_path || !is_exempt(pattern, &path))
-                    && self.bypasses_route(&other, matched, reading)
+                let must_check_path = matched.route.raw_path || !is_exempt(pattern, &path);
+                must_check_path && self.bypasses_route(&alternative, matched, reading)
             };
             if is_refused {
                 return Err(reading.ambiguous().into());
@@ -291,8 +293,11 @@ fn is_exempt(pattern: &PathPattern, path: &str) -> bool {
 /// True if the route `other` protects its requests in a way that `route` does not: by a policy, or
 /// because the gateway itself answers them.
 fn guards(other: &Arc<CompiledRoute>, route: &Arc<CompiledRoute>) -> bool {
-    !Arc::ptr_eq(other, route)
-        && (!matches!(other.action, Action::Forward(_)) || other.has_more_policies_than(route))
+    if Arc::ptr_eq(other, route) {
+        return false;
+    }
+    let is_answered_by_gateway = !matches!(other.action, Action::Forward(_));
+    is_answered_by_gateway || other.has_more_policies_than(route)
 }
 
 /// Like [`guards`], for paths that differ only in case or in a trailing slash.
@@ -300,6 +305,7 @@ fn guards_loosely(other: &Arc<CompiledRoute>, route: &Arc<CompiledRoute>) -> boo
     match &other.action {
         // `/docs` often redirects to `/docs/`.
         Action::Redirect(_) => false,
+        // A fixed error (4xx or 5xx) closes its paths.
         Action::Respond(fixed) if fixed.status.as_u16() >= 400 => true,
         _ => other.has_more_policies_than(route),
     }

@@ -25,9 +25,17 @@ use siphasher::sip::SipHasher13;
 
 use crate::plan::{Matched, Plan, paths::Unrouted, route::PolicyKinds};
 
-/// A set of a route's partial requirements, with one bit for each.
+/// A set of a route's partial requirements, with one bit for each. The sum of distinct bits is
+/// their union.
 pub(crate) type RequirementSet = u128;
 const _: () = assert!(REQUIREMENTS_MAX <= RequirementSet::BITS as usize);
+
+/// True if a policy runs for a request. It is skipped only if the request is `exempt` from all
+/// requirements that name the policy, which are `required_by`.
+#[inline]
+fn policy_runs(required_by: RequirementSet, exempt: RequirementSet) -> bool {
+    (required_by & !exempt) != 0
+}
 
 /// The requirements that hold for only some requests of a route.
 #[derive(Debug)]
@@ -69,13 +77,13 @@ impl PartialRequirements {
             if policies.always_runs(name) {
                 continue;
             }
-            let requiring = compiled
+            let required_by: RequirementSet = compiled
                 .requirements
                 .iter()
-                .filter(|(spec, _)| spec.policies.contains(name));
-            // Each requirement has its own bit, so the sum is the union.
-            let set: RequirementSet = requiring.map(|(_, bit)| *bit).sum();
-            compiled.policies.push((name.clone(), set));
+                .filter(|(spec, _)| spec.policies.contains(name))
+                .map(|(_, bit)| *bit)
+                .sum();
+            compiled.policies.push((name.clone(), required_by));
         }
 
         for (role, first, second) in kinds.conflicts(&names) {
@@ -86,6 +94,7 @@ impl PartialRequirements {
             } else if let Some(first) = compiled.requiring(first)
                 && let Some(second) = compiled.requiring(second)
             {
+                // An ambiguous path can still need both policies. `find_exemptions` refuses it.
                 compiled.conflicts.push([first, second]);
             }
         }
@@ -103,16 +112,18 @@ impl PartialRequirements {
     /// Returns the requirements that do not hold for a request.
     fn find_exemptions(&self, host: &str, path: &str) -> Result<RequirementSet, Unrouted> {
         let exempt: RequirementSet = with_readings(path, |readings| {
-            let exempting = self
-                .requirements
+            self.requirements
                 .iter()
-                .filter(|(spec, _)| !spec.holds(host, readings));
-            exempting.map(|(_, bit)| *bit).sum::<RequirementSet>()
+                .filter(|(spec, _)| !spec.holds(host, readings))
+                .map(|(_, bit)| *bit)
+                .sum::<RequirementSet>()
         })?;
 
-        // A policy runs unless the request is exempt from all requirements that name it.
-        let runs = |set: &RequirementSet| (*set & !exempt) != 0;
-        if self.conflicts.iter().any(|pair| pair.iter().all(runs)) {
+        let has_conflict = self
+            .conflicts
+            .iter()
+            .any(|&[first, second]| policy_runs(first, exempt) && policy_runs(second, exempt));
+        if has_conflict {
             return Err(Unrouted::Requirements);
         }
         Ok(exempt)
@@ -183,14 +194,17 @@ impl<'p> Matched<'p> {
     #[inline]
     pub(crate) fn policies(self) -> impl Iterator<Item = &'p Name> {
         let Self { route, exempt, .. } = self;
-        // A policy is skipped only if the request is exempt from all requirements that name it.
+        // Without exemptions, the look-up of each policy can be skipped.
         route.policies.iter().filter(move |name| {
-            exempt == 0 || route.requiring(name).is_none_or(|set| (set & !exempt) != 0)
+            exempt == 0
+                || route
+                    .requiring(name)
+                    .is_none_or(|set| policy_runs(set, exempt))
         })
     }
 
-    /// Returns a version that differs between requests whose responses the config changes in
-    /// different ways.
+    /// Returns the version of the route, mixed with the match and the exemptions of the request.
+    /// Both can change the response.
     pub(crate) fn version(self) -> u64 {
         // The match decides which prefix of the path is replaced.
         let version = self.route.version().wrapping_add(self.index as u64);
@@ -203,9 +217,12 @@ impl<'p> Matched<'p> {
     /// True if the request is exempt from a requirement that may hold for these other paths of the
     /// route. `*` stands for any text.
     pub(crate) fn evades_requirement(self, host: &str, paths: &str) -> bool {
-        self.route.partial_requirements().is_some_and(|partial| {
-            let mut requirements = partial.requirements.iter();
-            requirements.any(|(spec, bit)| (*bit & self.exempt) != 0 && spec.may_hold(host, paths))
+        let Some(partial) = self.route.partial_requirements() else {
+            return false;
+        };
+        partial.requirements.iter().any(|(spec, bit)| {
+            let is_exempt = (*bit & self.exempt) != 0;
+            is_exempt && spec.may_hold(host, paths)
         })
     }
 }

@@ -53,8 +53,8 @@ impl Plan {
             old_policies: Affected::new(PolicyKinds::new(&self.catalog, before), &[], None),
             new_policies: Affected::new(PolicyKinds::new(&self.catalog, after), &[], None),
             has_same_policies,
-            moved: BTreeMap::new(),
-            opened: BTreeMap::new(),
+            rerouted: BTreeMap::new(),
+            unprotected: BTreeMap::new(),
         };
         for request in requests {
             comparison.add(request, Origin::Sampled);
@@ -86,10 +86,17 @@ struct Comparison<'c> {
     old_policies: Affected<'c>,
     new_policies: Affected<'c>,
     has_same_policies: bool,
-    /// The requests that get another route.
-    moved: BTreeMap<(Option<Name>, Option<Name>), Tally>,
-    /// The lost policies, and the requests that lose them.
-    opened: BTreeMap<(Name, Name), (BTreeSet<Name>, Tally)>,
+    /// The requests that get another route, by old and new route. `None` stands for no route.
+    rerouted: BTreeMap<(Option<Name>, Option<Name>), Tally>,
+    /// The requests that lose a protection, by old and new route.
+    unprotected: BTreeMap<(Name, Name), ProtectionLoss>,
+}
+
+/// Lost policies, and the requests that lose them.
+#[derive(Default)]
+struct ProtectionLoss {
+    policies: BTreeSet<Name>,
+    tally: Tally,
 }
 
 impl Comparison<'_> {
@@ -100,10 +107,11 @@ impl Comparison<'_> {
         let old_name = from.map(|matched| matched.route.name.clone());
         let new_name = to.map(|matched| matched.route.name.clone());
         if origin == Origin::Sampled && old_name != new_name {
-            let tally = self.moved.entry((old_name, new_name)).or_default();
+            let tally = self.rerouted.entry((old_name, new_name)).or_default();
             tally.add(request, origin);
         }
 
+        // Only a request that has a route in both configs can lose a protection.
         let Some(from) = from else { return };
         let Some(to) = to else { return };
         if self.has_same_policies && from.policies().eq(to.policies()) {
@@ -116,30 +124,33 @@ impl Comparison<'_> {
         );
         if !lost.is_empty() {
             let names = (from.route.name.clone(), to.route.name.clone());
-            let (policies, tally) = self.opened.entry(names).or_default();
-            policies.extend(lost);
-            tally.add(request, origin);
+            let loss = self.unprotected.entry(names).or_default();
+            loss.policies.extend(lost);
+            loss.tally.add(request, origin);
         }
     }
 
     /// `total` is the weight of all sampled requests.
     fn into_effects(self, total: f64) -> Effects {
-        let reroutes = self.moved.into_iter().map(|((from, to), tally)| Reroute {
-            from,
-            to,
-            samples: tally.samples,
-            share: tally.share(total),
-            examples: tally.examples(),
-        });
-        let unprotected = self
-            .opened
+        let reroutes = self
+            .rerouted
             .into_iter()
-            .map(|((from, to), (policies, tally))| Unprotected {
+            .map(|((from, to), tally)| Reroute {
                 from,
                 to,
-                policies: policies.into_iter().collect(),
+                samples: tally.samples,
                 share: tally.share(total),
-                examples: tally.examples(),
+                examples: tally.into_examples(),
+            });
+        let unprotected = self
+            .unprotected
+            .into_iter()
+            .map(|((from, to), loss)| Unprotected {
+                from,
+                to,
+                policies: loss.policies.into_iter().collect(),
+                share: loss.tally.share(total),
+                examples: loss.tally.into_examples(),
             });
         Effects {
             reroutes: most_frequent(reroutes.collect(), |pair| pair.share),
@@ -191,6 +202,7 @@ fn routes_alike(old: &Route, new: &Route) -> bool {
     }
 }
 
+/// Returns the [`PAIRS_MAX`] entries with the largest share, in descending order.
 fn most_frequent<T>(mut pairs: Vec<T>, share: fn(&T) -> f64) -> Vec<T> {
     pairs.sort_by(|a, b| share(b).total_cmp(&share(a)));
     pairs.truncate(PAIRS_MAX);
@@ -260,7 +272,10 @@ pub(super) fn find_lost(before: Protections, after: &Protections) -> Vec<Name> {
             names.len()
         };
         if let Some(remaining) = after.get(&protection) {
-            names.retain(|name| remaining.len() < needed && !remaining.contains(name));
+            if remaining.len() >= needed {
+                continue;
+            }
+            names.retain(|name| !remaining.contains(name));
         }
         lost.extend(names);
     }
@@ -270,7 +285,9 @@ pub(super) fn find_lost(before: Protections, after: &Protections) -> Vec<Name> {
 /// The requests of one pair of routes.
 #[derive(Default)]
 struct Tally {
+    /// The number of sampled requests.
     samples: usize,
+    /// The total weight of the requests. Invented requests weigh nothing.
     weight: f64,
     /// The weight of each description of a request.
     descriptions: BTreeMap<String, f64>,
@@ -301,7 +318,8 @@ impl Tally {
         }
     }
 
-    fn examples(self) -> Vec<String> {
+    /// Returns the descriptions of the most frequent requests.
+    fn into_examples(self) -> Vec<String> {
         most_frequent(Vec::from_iter(self.descriptions), |(_, weight)| *weight)
             .into_iter()
             .take(EXAMPLES_MAX)

@@ -1,4 +1,5 @@
-//! A compiled route.
+//! Compiles a route into the form that requests use: its matches, its policies in their order, its
+//! header changes and its action.
 
 mod canary;
 mod conditions;
@@ -73,6 +74,7 @@ pub struct CompiledRoute {
     // need is stored inline and not behind pointers, and rare data is boxed. The whole route fits
     // into three cache lines.
     pub(crate) matches: SmallVec<[CompiledMatch; 1]>,
+    /// The parts that most routes don't have.
     rare: Option<Box<RareParts>>,
     timeout: Rare<RouteTimeout>,
     /// True if the spec has mirrors. The flag saves a cache miss on `spec`.
@@ -119,7 +121,7 @@ impl CompiledResponse {
     /// Compiles the field `respond` of the route or split at `path`.
     fn compile(spec: &Respond, path: &str, violations: &mut Violations) -> Option<Self> {
         let mut headers = HeaderMap::new();
-        // Validation in `model` rejects any further headers.
+        // Nothing is lost here, because validation in `model` rejects more headers than this.
         for (name, value) in spec.headers.iter().take(header_map::CONFIGURED_MAX) {
             let location = format!("{path}.respond.headers.{name}");
             if let Some((name, value)) = changes::header(name, value, location, violations) {
@@ -160,14 +162,15 @@ impl CompiledRoute {
         let mut rare =
             RareParts::compile(spec, &path, [&request, &response], kinds, &mut violations);
 
-        let effective = RoutePolicies::new(spec, requirements);
+        let route_policies = RoutePolicies::new(spec, requirements);
         kinds.check_list(&spec.policies, &format!("{path}.policies"), &mut violations);
-        let policies = kinds.sort(effective.names());
-        let partial = PartialRequirements::compile(&effective, &path, kinds, &mut violations);
+        let policies = kinds.sort(route_policies.names());
+        let partial = PartialRequirements::compile(&route_policies, &path, kinds, &mut violations);
 
+        // `rare` is allocated only if the route needs one of its fields.
         let policy_types = || policies.iter().filter_map(|name| kinds.get(name));
         if policy_types().any(|kind| kind.stage == Stage::Cache) {
-            rare.get_or_insert_default().version = hash_response_config(spec, &effective);
+            rare.get_or_insert_default().version = hash_response_config(spec, &route_policies);
         }
         if policy_types().any(|kind| kind.reads_received_request) {
             rare.get_or_insert_default().keeps_received_request = true;
@@ -209,13 +212,13 @@ impl CompiledRoute {
 
     /// Returns the input, besides the URL, on which the route's expressions depend.
     pub(crate) fn dependence(&self) -> Dependence {
-        let of_changes = match &self.rare {
+        let changes_dependence = match &self.rare {
             Some(rare) => rare.dependence,
             None => Dependence::None,
         };
         match &self.action {
-            Action::Compose(composition) => composition.dependence.max(of_changes),
-            _ => of_changes,
+            Action::Compose(composition) => composition.dependence.max(changes_dependence),
+            _ => changes_dependence,
         }
     }
 
@@ -322,7 +325,12 @@ impl CompiledRoute {
         self.spec
             .policies
             .iter()
-            .any(|name| !other.policies.contains(name) || other.requiring(name).is_some())
+            .any(|name| !other.always_runs(name))
+    }
+
+    /// True if this policy runs for all requests of the route.
+    fn always_runs(&self, policy: &Name) -> bool {
+        self.policies.contains(policy) && self.requiring(policy).is_none()
     }
 
     /// Returns the condition that a request must fulfil to appear in the access log.
@@ -449,16 +457,19 @@ fn hash_response_config(spec: &Route, policies: &RoutePolicies<'_>) -> u64 {
         .iter()
         .map(|required| (&required.spec.policies, required.is_partial))
         .collect();
-    let upstreams = spec.upstreams.iter().map(|choice| {
-        (
-            &choice.upstream,
-            &choice.respond,
-            &choice.when,
-            &*choice.request,
-            &*choice.response,
-        )
-    });
-    let upstreams: Vec<_> = upstreams.collect();
+    let upstreams: Vec<_> = spec
+        .upstreams
+        .iter()
+        .map(|split| {
+            (
+                &split.upstream,
+                &split.respond,
+                &split.when,
+                &*split.request,
+                &*split.response,
+            )
+        })
+        .collect();
     let action = (
         &spec.upstream,
         upstreams,
@@ -466,12 +477,13 @@ fn hash_response_config(spec: &Route, policies: &RoutePolicies<'_>) -> u64 {
         &spec.respond,
         &spec.compose,
     );
-    let text = serde_json::to_vec(&(&*spec.request, &*spec.response, action, required))
+    let json = serde_json::to_vec(&(&*spec.request, &*spec.response, action, required))
         .unwrap_or_default();
-    SipHasher13::new().hash(&text)
+    SipHasher13::new().hash(&json)
 }
 
 impl Action {
+    /// Compiles the action of the route at `path`. Returns `None` if it is invalid.
     fn compile(
         spec: &Route,
         path: &str,

@@ -135,7 +135,7 @@ impl Candidate {
     }
 
     /// Returns the order of candidates whose hosts are equally specific.
-    fn order(&self, other: &Self) -> Ordering {
+    fn cmp_precedence(&self, other: &Self) -> Ordering {
         precedence(
             (&self.route, self.match_index.into()),
             (&other.route, other.match_index.into()),
@@ -259,11 +259,10 @@ impl Router {
     /// at least `suffix_bytes_min` bytes after `*.`.
     pub(crate) fn has_user_route(&self, host: &str, suffix_bytes_min: usize) -> bool {
         // A key includes the leading dot, so it is one byte longer than its suffix.
-        let keys = self
-            .wildcard_keys(host)
+        self.wildcard_keys(host)
             .filter(|key| key.len() > suffix_bytes_min)
-            .chain([host]);
-        keys.filter_map(|key| self.host(key))
+            .chain([host])
+            .filter_map(|key| self.host(key))
             .any(|entry| entry.user_route_count > 0)
     }
 
@@ -274,7 +273,8 @@ impl Router {
         let host = if self.wildcard_count > 0 { host } else { "" };
         let dots = (0..host.len()).filter(move |position| host.as_bytes()[*position] == b'.');
 
-        // A suffix has as many labels as dots.
+        // A suffix has as many labels as dots. A dot at position 0 is skipped, because `*` must
+        // match at least one byte.
         let label_counts = (1..=dots.clone().count()).rev();
         dots.zip(label_counts)
             .filter(move |(position, labels)| *position > 0 && self.has_wildcard(*labels))
@@ -352,6 +352,7 @@ impl Router {
                 hash_lowercase(&mut hasher, segments.path.get(..usize::from(len))?)
             }
             Shape::Template(code) => {
+                // `code` encodes the kind of each segment of the template.
                 let mut position = 0;
                 for kind in Shape::kinds(code) {
                     let segment = segments.get(position)?;
@@ -364,8 +365,9 @@ impl Router {
                     }
                     position += 1;
                 }
-                // The path must not have more segments than the template.
-                if segments.get(position).is_some() {
+
+                let has_extra_segments = segments.get(position).is_some();
+                if has_extra_segments {
                     return None;
                 }
             }
@@ -455,7 +457,7 @@ impl Router {
 }
 
 fn insert_sorted(candidates: &mut Vec<Candidate>, candidate: Candidate) {
-    let index = candidates.partition_point(|other| other.order(&candidate).is_lt());
+    let index = candidates.partition_point(|other| other.cmp_precedence(&candidate).is_lt());
     candidates.insert(index, candidate);
 }
 
@@ -536,18 +538,15 @@ impl<'a> Segments<'a> {
             count: 0,
         };
         // Each slash but the leading one ends a segment, and so does the end of the path.
-        let slashes = path
+        let ends = path
             .bytes()
             .enumerate()
             .skip(1)
             .filter(|(_, byte)| *byte == b'/')
-            .map(|(position, _)| position);
-        for (end, position) in segments
-            .end_offsets
-            .iter_mut()
-            .zip(slashes.chain([path.len()]))
-        {
-            *end = u32::try_from(position).unwrap_or(u32::MAX);
+            .map(|(position, _)| position)
+            .chain([path.len()]);
+        for (offset, end) in segments.end_offsets.iter_mut().zip(ends) {
+            *offset = u32::try_from(end).unwrap_or(u32::MAX);
             segments.count += 1;
         }
         segments

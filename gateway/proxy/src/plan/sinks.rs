@@ -1,4 +1,5 @@
-//! The sinks of a Plan: their request filters and their destinations.
+//! Compiles the sinks of a Plan. A sink is a destination for traces, log lines, audit records or
+//! notifications: an OTLP collector, a syslog server or a webhook.
 
 use std::{fmt, sync::Arc};
 
@@ -22,7 +23,7 @@ use model::{
 };
 
 /// Headers that the gateway sets itself, and that a sink therefore can't configure.
-const RESERVED: [HeaderName; 6] = [
+const RESERVED_HEADERS: [HeaderName; 6] = [
     header::HOST,
     header::CONTENT_TYPE,
     header::CONTENT_LENGTH,
@@ -31,7 +32,7 @@ const RESERVED: [HeaderName; 6] = [
     header::CONNECTION,
 ];
 /// Request headers that always carry credentials, and so must not be logged.
-const CREDENTIALS: [&str; 4] = [
+const CREDENTIAL_HEADERS: [&str; 4] = [
     "authorization",
     "proxy-authorization",
     "cookie",
@@ -41,7 +42,7 @@ const CREDENTIALS: [&str; 4] = [
 const SPOOL_BYTES_MIN: u64 = 1 << 20;
 /// The maximum number of bytes in flight to a sink.
 const IN_FLIGHT_BYTES_MAX: usize = 2 << 20;
-/// Requests in flight may use one in this many bytes of a sink's buffer.
+/// Requests in flight may use at most the size of a sink's buffer divided by this number.
 const IN_FLIGHT_DIVISOR: usize = 8;
 
 /// All sinks of a Plan.
@@ -80,7 +81,7 @@ pub(crate) struct CompiledSink {
     pub(crate) spool_bytes: u64,
 }
 
-/// A sink for notifications. It has no `Debug` output of its path, which may be a secret.
+/// A sink for notifications. Its `Debug` output omits the path, which may be a secret.
 #[derive(Clone)]
 pub struct Webhook {
     /// The name of the sink.
@@ -126,10 +127,11 @@ impl Sinks {
             }
         }
 
-        let percents = queued
+        let trace_percent = queued
             .iter()
-            .filter_map(|sink| Some(sink.rules.traces.as_ref()?.percent));
-        let trace_percent = percents.reduce(f64::max);
+            .filter_map(|sink| sink.rules.traces.as_ref())
+            .map(|rule| rule.percent)
+            .reduce(f64::max);
         let log_rules = || queued.iter().filter_map(|sink| sink.rules.logs.as_ref());
         let mut headers: Vec<HeaderName> = log_rules()
             .flat_map(|rule| rule.headers.iter().cloned())
@@ -155,11 +157,12 @@ impl Sinks {
 
     /// Fills `hidden_headers`. Policies read credentials from `credential_headers`.
     pub(crate) fn hide_credentials(&mut self, credential_headers: &[HeaderName]) {
-        let hidden = self
+        self.hidden_headers = self
             .headers
             .iter()
-            .filter(|name| redact::is_credential(name, credential_headers));
-        self.hidden_headers = hidden.cloned().collect();
+            .filter(|name| redact::is_credential(name, credential_headers))
+            .cloned()
+            .collect();
     }
 }
 
@@ -172,15 +175,15 @@ fn compile(
     old: Option<&CompiledSink>,
     violations: &mut Violations,
 ) -> Option<CompiledSink> {
-    let path = format!("sinks.{name}");
+    let location = format!("sinks.{name}");
     let earlier_violations = violations.len();
-    check_fields(spec, &path, violations);
+    check_fields(spec, &location, violations);
 
     let traces = spec.traces.as_ref().and_then(|traces| {
         let always = Condition::compile(
             &traces.always,
             policy_fields,
-            &format!("{path}.traces.always"),
+            &format!("{location}.traces.always"),
             violations,
         )?;
         Some(TraceRule {
@@ -191,26 +194,30 @@ fn compile(
     let logs = spec
         .logs
         .as_ref()
-        .map(|logs| compile_log_rule(logs, policy_fields, &format!("{path}.logs"), violations));
-    let headers = compile_headers(spec, config, &path, violations);
+        .map(|logs| compile_log_rule(logs, policy_fields, &format!("{location}.logs"), violations));
+    let headers = compile_headers(spec, config, &location, violations);
 
-    let prefix = resolve_path(spec, config, &path, violations)?;
+    let prefix = resolve_path(spec, config, &location, violations)?;
     let uri = |suffix: &str| parse_path(&format!("{}{suffix}", prefix.trim_end_matches('/')));
     let Some((traces_uri, logs_uri)) = uri("/v1/traces").zip(uri("/v1/logs")) else {
         violations.add(
-            format!("{path}.path"),
+            format!("{location}.path"),
             "must be a path that begins with a slash, as /otlp".to_owned(),
         );
         return None;
     };
+    if violations.len() != earlier_violations {
+        return None;
+    }
 
     let buffer_bytes = usize::try_from(spec.buffer).unwrap_or(usize::MAX);
     let in_flight_bytes_max = (buffer_bytes / IN_FLIGHT_DIVISOR).min(IN_FLIGHT_BYTES_MAX);
     // Inherited data is charged to the old budget, so that budget is kept unless its size changes.
-    let old_memory = old
-        .filter(|old| old.buffer_bytes == buffer_bytes)
-        .map(|old| old.memory.clone());
-    (violations.len() == earlier_violations).then(|| CompiledSink {
+    let memory = match old {
+        Some(old) if old.buffer_bytes == buffer_bytes => old.memory.clone(),
+        _ => Memory::new(buffer_bytes - in_flight_bytes_max),
+    };
+    Some(CompiledSink {
         name: name.clone(),
         upstream: spec.upstream.clone(),
         rules: SinkRules {
@@ -223,7 +230,7 @@ fn compile(
         headers,
         queue: old.map(|old| old.queue.clone()).unwrap_or_default(),
         buffer_bytes,
-        memory: old_memory.unwrap_or_else(|| Memory::new(buffer_bytes - in_flight_bytes_max)),
+        memory,
         in_flight_bytes_max,
         spool_bytes: spec.spool,
     })
@@ -236,8 +243,8 @@ fn compile_webhook(
     config: &Config,
     violations: &mut Violations,
 ) -> Option<Webhook> {
-    let path = format!("sinks.{name}");
-    check_fields(spec, &path, violations);
+    let location = format!("sinks.{name}");
+    check_fields(spec, &location, violations);
 
     let valid_names: Vec<&str> = ProblemKind::ALL
         .iter()
@@ -250,17 +257,17 @@ fn compile_webhook(
                 "there is no problem {problem:?}. The problems are {}",
                 valid_names.join(", ")
             );
-            violations.add(format!("{path}.ignore[{index}]"), message);
+            violations.add(format!("{location}.ignore[{index}]"), message);
         }
     }
 
-    let headers = compile_headers(spec, config, &path, violations);
-    let target = resolve_path(spec, config, &path, violations)?;
+    let headers = compile_headers(spec, config, &location, violations);
+    let target = resolve_path(spec, config, &location, violations)?;
     let target = if target.is_empty() { "/" } else { &target };
     let Some(uri) = parse_path(target) else {
         let message =
             "must be a path that begins with a slash, as /alerts, without spaces or line breaks";
-        violations.add(format!("{path}.path"), message.to_owned());
+        violations.add(format!("{location}.path"), message.to_owned());
         return None;
     };
     Some(Webhook {
@@ -299,14 +306,18 @@ fn parse_path(path: &str) -> Option<Uri> {
 }
 
 /// Checks that the fields are valid for the sink's type.
-fn check_fields(spec: &Sink, path: &str, violations: &mut Violations) {
+fn check_fields(spec: &Sink, location: &str, violations: &mut Violations) {
     let is_webhook = spec.kind == SinkType::Webhook;
-    if !is_webhook && spec.traces.is_none() && spec.logs.is_none() && !spec.audit {
-        violations.add(path.to_owned(), "needs traces, logs or audit".to_owned());
+    let exports_data = spec.traces.is_some() || spec.logs.is_some() || spec.audit;
+    if !is_webhook && !exports_data {
+        violations.add(
+            location.to_owned(),
+            "needs traces, logs or audit".to_owned(),
+        );
     }
 
     let mut refuse = |field: &str, message: &str| {
-        violations.add(format!("{path}.{field}"), message.to_owned());
+        violations.add(format!("{location}.{field}"), message.to_owned());
     };
     if spec.kind != SinkType::Otlp && spec.traces.is_some() {
         refuse("traces", "only sinks of the type otlp have it");
@@ -343,6 +354,7 @@ fn check_fields(spec: &Sink, path: &str, violations: &mut Violations) {
             refuse("headers", message);
         }
     }
+    // A size of 0 is valid, and turns the spool off.
     if (1..SPOOL_BYTES_MIN).contains(&spec.spool) {
         refuse("spool", "must be at least 1MiB");
     }
@@ -351,13 +363,14 @@ fn check_fields(spec: &Sink, path: &str, violations: &mut Violations) {
 fn compile_log_rule(
     spec: &SinkLogs,
     policy_fields: &[LogField],
-    path: &str,
+    location: &str,
     violations: &mut Violations,
 ) -> LineRule {
     let when = spec.when.as_ref().and_then(|when| {
-        Condition::compile(when, policy_fields, &format!("{path}.when"), violations)
+        Condition::compile(when, policy_fields, &format!("{location}.when"), violations)
     });
 
+    // Built-in fields are removed from `fields`. Fields of policies are listed in `omitted`.
     let mut fields = Fields::ALL;
     let mut omitted = Vec::new();
     let policy_field_names = || policy_fields.iter().map(|field| field.name());
@@ -376,22 +389,22 @@ fn compile_log_rule(
                 "a log line has no field {name:?}. Its fields are {}",
                 valid_names.join(", ")
             );
-            violations.add(format!("{path}.omit[{index}]"), message);
+            violations.add(format!("{location}.omit[{index}]"), message);
         }
     }
 
     let mut headers = Vec::new();
     for (index, name) in spec.headers.iter().enumerate() {
         let mut refuse =
-            |message: String| violations.add(format!("{path}.headers[{index}]"), message);
-        match HeaderName::try_from(name.as_str()).ok() {
-            Some(name) if CREDENTIALS.contains(&name.as_str()) => {
+            |message: String| violations.add(format!("{location}.headers[{index}]"), message);
+        match HeaderName::try_from(name.as_str()) {
+            Ok(name) if CREDENTIAL_HEADERS.contains(&name.as_str()) => {
                 refuse(format!(
                     "{name} contains credentials. The field consumer says who has sent a request"
                 ));
             }
-            Some(name) => headers.push(name),
-            None => refuse("must be the name of a header".to_owned()),
+            Ok(name) => headers.push(name),
+            Err(_) => refuse("must be the name of a header".to_owned()),
         }
     }
 
@@ -407,21 +420,21 @@ fn compile_log_rule(
 fn compile_headers(
     spec: &Sink,
     config: &Config,
-    path: &str,
+    location: &str,
     violations: &mut Violations,
 ) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for (name, value) in spec.headers.iter().take(sink::HEADERS_MAX) {
-        let path = format!("{path}.headers.{name}");
+        let location = format!("{location}.headers.{name}");
         let name = match HeaderName::try_from(name.as_str()) {
-            Ok(name) if !RESERVED.contains(&name) => name,
+            Ok(name) if !RESERVED_HEADERS.contains(&name) => name,
             _ => {
-                violations.add(path, "can't be set".to_owned());
+                violations.add(location, "can't be set".to_owned());
                 continue;
             }
         };
         if let Some(mut value) =
-            secrets::fixed_header_value(value, &config.secrets, &path, violations)
+            secrets::fixed_header_value(value, &config.secrets, &location, violations)
         {
             // Most of these headers carry credentials.
             value.set_sensitive(true);

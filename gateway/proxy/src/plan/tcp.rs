@@ -27,6 +27,7 @@ use super::{route::Weighted, router::Router};
 pub(crate) struct CompiledTcpRoute {
     pub(crate) name: Name,
     pub(crate) spec: Arc<model::TcpRoute>,
+    /// The upstreams that get the connections.
     pub(crate) to: Weighted,
     /// State that is kept when the Plan changes.
     pub(crate) state: Arc<TcpState>,
@@ -123,11 +124,12 @@ pub(crate) struct Listener {
 }
 
 /// The key of the routes for all hosts.
-const ANY: &str = "";
+const ANY_HOST_KEY: &str = "";
 /// The specificity of the routes for all hosts, which is the lowest.
 const CATCH_ALL: Specificity = 0;
 
-/// Returns the key of a host pattern. `*.example` becomes `.example`, and `*` becomes [`ANY`].
+/// Returns the key of a host pattern. `*.example` becomes `.example`, and `*` becomes
+/// [`ANY_HOST_KEY`].
 fn host_key(pattern: &str) -> &str {
     pattern.strip_prefix('*').unwrap_or(pattern)
 }
@@ -195,10 +197,14 @@ impl TcpRoutes {
     }
 
     /// Returns the TCP route for a connection to the TLS listener, or `None` if the gateway must
-    /// terminate TLS itself. Between a route and a certificate, the more specific host pattern
-    /// wins. A catch-all route applies only if no certificate matches. In a tie, an object from
-    /// Kubernetes yields to one from `gwctl`. A route from Kubernetes also yields if `gwctl` has
-    /// set a certificate for the host, and an HTTP route that is at least as specific.
+    /// terminate TLS itself. The first of these rules that applies decides:
+    ///
+    /// 1. A route from Kubernetes loses if `gwctl` has set a certificate for the host, and an HTTP
+    ///    route that is at least as specific.
+    /// 2. The route wins if no certificate matches.
+    /// 3. Between the route and the certificate, the more specific host pattern wins.
+    /// 4. An object from `gwctl` wins against one from Kubernetes.
+    /// 5. The route wins, unless it is a catch-all route.
     pub(crate) fn for_tls(
         &self,
         host: Option<&str>,
@@ -210,8 +216,11 @@ impl TcpRoutes {
         let is_served_by_user = |host: &str| {
             certificates.has_user_managed_for(host) && router.has_user_route(host, specificity)
         };
-        let wins = match certificates.best_match(host) {
-            _ if is_generated && host.is_some_and(is_served_by_user) => false,
+        if is_generated && host.is_some_and(is_served_by_user) {
+            return None;
+        }
+
+        let route_wins = match certificates.best_match(host) {
             None => true,
             Some(certificate) if certificate.specificity != specificity => {
                 certificate.specificity < specificity
@@ -219,10 +228,9 @@ impl TcpRoutes {
             Some(certificate) if certificate.is_generated != is_generated => {
                 certificate.is_generated
             }
-            // The route wins any remaining tie, except against a default certificate.
             Some(_) => specificity > CATCH_ALL,
         };
-        wins.then_some(route)
+        route_wins.then_some(route)
     }
 }
 
@@ -243,20 +251,27 @@ impl Listener {
 
     /// Returns the catch-all route.
     pub(crate) fn any(&self) -> Option<&Arc<CompiledTcpRoute>> {
-        self.by_host.get(ANY)?.first()
+        self.by_host.get(ANY_HOST_KEY)?.first()
     }
 
     /// Returns the route with the most specific pattern for this host, and how specific the pattern
     /// is.
     fn best_match(&self, host: Option<&str>) -> Option<(&Arc<CompiledTcpRoute>, Specificity)> {
         // A host with a leading dot must not be taken for the key of a wildcard.
-        let host = host.filter(|host| !host.starts_with('.')).unwrap_or(ANY);
+        let host = host
+            .filter(|host| !host.starts_with('.'))
+            .unwrap_or(ANY_HOST_KEY);
         let exact = (!host.is_empty()).then_some((host, EXACT));
         // The specificity of a wildcard is the length of its suffix after the dot.
         let wildcards = host
             .match_indices('.')
             .map(|(dot, _)| (&host[dot..], host.len() - dot - 1));
-        for (key, specificity) in exact.into_iter().chain(wildcards).chain([(ANY, CATCH_ALL)]) {
+        let keys = exact
+            .into_iter()
+            .chain(wildcards)
+            .chain([(ANY_HOST_KEY, CATCH_ALL)]);
+
+        for (key, specificity) in keys {
             if let Some(routes) = self.by_host.get(key)
                 && let Some(route) = routes.iter().find(|route| route.is_attached(host))
             {

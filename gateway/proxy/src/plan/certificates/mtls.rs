@@ -20,6 +20,7 @@ pub(super) struct Problems {
 }
 
 impl Problems {
+    /// Adds a refusal at the config path `path`, or else a warning.
     fn add(&mut self, is_refused: bool, path: String, message: String) {
         if is_refused {
             self.refusals.push(Violation { path, message });
@@ -72,6 +73,8 @@ pub(super) fn review(before: &Config, affected: &Affected<'_>, ops: &[Op]) -> Pr
             let is_refused = !is_rotation;
             problems.add(is_refused, format!("routes.{route}.hosts"), message);
         }
+
+        // Warn only about routes that this change opens to hosts without mTLS.
         if changes_certificate && old.describe_wider_route(route).is_none() {
             problems.warnings.extend(new.describe_wider_route(route));
         }
@@ -128,9 +131,9 @@ fn find_conflicts(
 ) {
     let mut reported = BTreeSet::new();
     for (host, candidates) in &new.hosts.by_host {
-        let earlier = old.hosts.by_host.get(host);
+        let old_candidates = old.hosts.by_host.get(host);
         for certificate in candidates {
-            let is_unchanged = earlier.into_iter().flatten().any(|earlier| {
+            let is_unchanged = old_candidates.into_iter().flatten().any(|earlier| {
                 earlier.name == certificate.name && differing_field(earlier, certificate).is_none()
             });
             if is_unchanged {
@@ -141,7 +144,8 @@ fn find_conflicts(
                 let Some(field) = differing_field(certificate, other) else {
                     continue;
                 };
-                if !reported.insert([certificate.name, other.name]) {
+                let is_new_pair = reported.insert([certificate.name, other.name]);
+                if !is_new_pair {
                     continue;
                 }
 
@@ -166,14 +170,14 @@ fn differing_field(
     first: &HostCertificate<'_>,
     second: &HostCertificate<'_>,
 ) -> Option<&'static str> {
-    let forwards = |certificate: &HostCertificate<'_>| {
+    let forward_setting = |certificate: &HostCertificate<'_>| {
         Some(certificate.spec.client.as_ref()?.forward_certificate)
     };
     if first.mode != second.mode {
         Some("client")
     } else if first.authorities != second.authorities {
         Some("client.ca")
-    } else if forwards(first) != forwards(second) {
+    } else if forward_setting(first) != forward_setting(second) {
         Some("client.forward_certificate")
     } else if first.spec.min_version != second.spec.min_version {
         Some("min_version")
@@ -210,10 +214,15 @@ fn find_losses(old: &ConfigView<'_, '_>, new: &ConfigView<'_, '_>, problems: &mu
         let successors = new.hosts.candidates(host);
         let is_deleted = successors.is_empty() && !new.config.certificates.contains_key(name);
         let is_explicit = is_deleted || successors.iter().any(|next| next.name == name);
-        let exposed_route = new.config.routes.iter().find(|(_, route)| {
-            names_host(&route.spec, host) || (route.spec.hosts.is_empty() && !successors.is_empty())
-        });
-        let Some((route, _)) = exposed_route.filter(|_| !is_explicit) else {
+        let exposed_route = if is_explicit {
+            None
+        } else {
+            new.config.routes.iter().find(|(_, route)| {
+                let matches_any_host = route.spec.hosts.is_empty();
+                names_host(&route.spec, host) || (matches_any_host && !successors.is_empty())
+            })
+        };
+        let Some((route, _)) = exposed_route else {
             problems.warnings.push(format!(
                 "host {host} loses mTLS: it no longer requires a client certificate"
             ));
@@ -251,8 +260,8 @@ impl<'a, 'c> ConfigView<'a, 'c> {
 
     /// Returns the policies that authenticate the requests of a route.
     fn authenticators(&self, route: &'c Route) -> Vec<&'c Name> {
-        let names = self.config.all_policies_of(route);
-        names
+        self.config
+            .all_policies_of(route)
             .filter(|name| self.policies.kinds.enforcing_stage(name) == Some(Stage::Authenticate))
             .collect()
     }
@@ -296,26 +305,31 @@ impl<'a, 'c> ConfigView<'a, 'c> {
             return None;
         }
         let hosts = self.hosts.of_route(route);
-        if !hosts.contains(DEFAULT_HOST) || self.hosts.requiring(DEFAULT_HOST).is_some() {
+        let matches_hosts_without_mtls =
+            hosts.contains(DEFAULT_HOST) && self.hosts.requiring(DEFAULT_HOST).is_none();
+        if !matches_hosts_without_mtls {
             return None;
         }
 
-        let has_exact_host =
-            |route: &Route, host: &str| route.hosts.iter().any(|listed| listed == host);
-        let mut protected = hosts
+        let host = hosts
             .into_iter()
-            .filter(|host| self.hosts.requiring(host).is_some());
-        let routes = &self.config.routes;
-        let host = protected.find(|host| {
-            has_exact_host(route, host)
-                || !routes
-                    .values()
-                    .any(|other| has_exact_host(&other.spec, host))
-        })?;
+            .filter(|host| self.hosts.requiring(host).is_some())
+            .find(|host| has_exact_host(route, host) || !self.has_route_with_exact_host(host))?;
         Some(format!(
             "host {host} requires a client certificate, but its route {name} also takes host \
              names without mTLS. Give the route exact hosts, or a policy of type \
              client-certificate"
         ))
     }
+
+    fn has_route_with_exact_host(&self, host: &str) -> bool {
+        self.config
+            .routes
+            .values()
+            .any(|entry| has_exact_host(&entry.spec, host))
+    }
+}
+
+fn has_exact_host(route: &Route, host: &str) -> bool {
+    route.hosts.iter().any(|listed| listed == host)
 }

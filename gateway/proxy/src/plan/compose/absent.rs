@@ -27,7 +27,7 @@ enum Part {
     All,
     /// The status and the headers.
     Response,
-    /// Elements of the list.
+    /// The elements of a fan-out (`each`) whose requests have failed.
     Elements,
 }
 
@@ -52,7 +52,7 @@ impl<'c> Absences<'c> {
         // A condition that fails without a value counts as false, so it proves that the value is
         // present. That does not hold with `?:`, `.?` or `||`, which may avoid the failing part.
         let has_alternatives = condition.text().contains(['?', '|']);
-        for step in self.steps(condition).iter() {
+        for step in self.referenced_steps(condition).iter() {
             let effect = self.effect(condition, step, Part::All);
             if effect.tests_presence || (effect.fails && !has_alternatives) {
                 self.present.insert(step);
@@ -64,7 +64,7 @@ impl<'c> Absences<'c> {
     pub(super) fn check(&self, program: &Program, must_not_be_null: bool) -> Vec<String> {
         let is_error = |effect: AbsenceEffect| effect.fails || (must_not_be_null && effect.is_null);
         let mut messages = Vec::new();
-        for index in self.steps(program).iter() {
+        for index in self.referenced_steps(program).iter() {
             let Some((name, step)) = self.spec.steps.iter().nth(index) else {
                 continue;
             };
@@ -80,11 +80,10 @@ impl<'c> Absences<'c> {
             if self.current_step.is_some_and(|current| current.optional) {
                 continue;
             }
-            if self.may_be_absent(step, program)
-                && !self.present.contains(index)
-                && is_error(self.effect(program, index, Part::All))
-            {
-                messages.push(if self.effect(program, index, Part::Response).fails {
+            let is_unguarded = self.may_be_absent(step, program) && !self.present.contains(index);
+            if is_unguarded && is_error(self.effect(program, index, Part::All)) {
+                let needs_response = self.effect(program, index, Part::Response).fails;
+                let message = if needs_response {
                     format!(
                         "needs the response of {name}, which may be missing: ask \
                          has(steps.{name}.status) first, as has(steps.{name}.status) && \
@@ -95,7 +94,8 @@ impl<'c> Absences<'c> {
                         "needs {name}, which may be null: write {name}.?MEMBER.orValue(…), ask \
                          {name} != null first, or give {name} a default"
                     )
-                });
+                };
+                messages.push(message);
             } else if is_error(self.effect(program, index, Part::Elements)) {
                 messages.push(format!(
                     "needs all elements of {name}, but those whose request has failed are null: \
@@ -106,8 +106,7 @@ impl<'c> Absences<'c> {
         messages
     }
 
-    /// Returns the steps that an expression references.
-    fn steps(&self, program: &Program) -> StepSet {
+    fn referenced_steps(&self, program: &Program) -> StepSet {
         let mut steps = StepSet::EMPTY;
         for name in program.names() {
             if let Source::Step(step) | Source::StepStatus(step) | Source::StepHeaders(step) =
@@ -120,8 +119,10 @@ impl<'c> Absences<'c> {
     }
 
     fn reads_response(&self, program: &Program, step: usize) -> bool {
-        let is_response = |name: &Name| is_response(source(self.sources, name), step);
-        program.names().iter().any(is_response)
+        program
+            .names()
+            .iter()
+            .any(|name: &Name| is_response(source(self.sources, name), step))
     }
 
     /// True if the step may have no response when the expression runs.
@@ -146,11 +147,18 @@ impl<'c> Absences<'c> {
             .default
             .as_ref()
             .is_some_and(|value| *value != Value::Null);
+        // An optional fan-out yields `null` for each failed request. With `add`, the responses
+        // become members of the elements, so the elements themselves remain.
         let has_null_elements =
             step.optional && step.each.as_ref().is_some_and(|each| each.add.is_none());
+
         program.absence_effect(&|name| match (source(self.sources, name), part) {
-            (Source::Step(step), Part::All) if step == index && !has_default => Some(Absence::Null),
-            (Source::Step(step), Part::Elements) if step == index && has_null_elements => {
+            (Source::Step(referenced), Part::All) if referenced == index && !has_default => {
+                Some(Absence::Null)
+            }
+            (Source::Step(referenced), Part::Elements)
+                if referenced == index && has_null_elements =>
+            {
                 Some(Absence::NullElements)
             }
             (source, Part::All | Part::Response) if is_response(source, index) => {

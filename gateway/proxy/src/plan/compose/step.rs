@@ -1,4 +1,4 @@
-//! The parts of a step that are known when the config is applied.
+//! Compiles one step of a composition: its condition, fan-out, target, headers and body.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -74,7 +74,9 @@ pub(crate) struct Each {
     pub(crate) is_client_controlled: bool,
     /// The member under which the response is added to each element.
     pub(crate) add: Option<Box<str>>,
+    /// The maximum number of requests. At least 1.
     pub(crate) calls_max: usize,
+    /// The maximum number of concurrent requests. At least 1.
     pub(crate) parallel: usize,
 }
 
@@ -115,7 +117,7 @@ impl PlannedStep {
         &self.policies[position.map_or(0, |index| index + 1)..]
     }
 
-    /// Compiles a step. `path` is its path in the config.
+    /// Compiles a step. `path` is its path in the config. Errors are reported to `reader`.
     pub(super) fn compile(
         name: &str,
         spec: &Step,
@@ -148,16 +150,16 @@ impl PlannedStep {
         let default = spec
             .default
             .as_ref()
-            .map(|value| Value::from_json(value.to_string()));
+            .and_then(|value| Value::from_json(value.to_string()).ok())
+            .unwrap_or_else(Value::null);
         let send: Box<[HeaderName]> = spec
             .send
             .iter()
             .filter_map(|name| HeaderName::from_bytes(name.as_bytes()).ok())
             .collect();
-        let computed = headers
+        let chosen_headers = headers
             .iter()
-            .filter(|(_, text)| matches!(text, HeaderText::Expressions(_)));
-        let chosen_headers = computed
+            .filter(|(_, text)| matches!(text, HeaderText::Expressions(_)))
             .map(|(name, _)| name)
             .chain(send.iter())
             .cloned()
@@ -178,7 +180,7 @@ impl PlannedStep {
             each,
             pick: spec.pick.iter().map(|name| name.as_str().into()).collect(),
             optional: spec.optional,
-            default: default.and_then(Result::ok).unwrap_or_else(Value::null),
+            default,
             timeout: spec.timeout,
             pass_errors: spec.pass_errors,
             writes: !spec.is_safe(),
@@ -213,9 +215,10 @@ fn names_of_secrets(values: &BTreeMap<String, TextOrSecret>) -> impl Iterator<It
         .map(|(name, _)| name)
 }
 
+/// Computes [`PlannedStep::secret_query`].
 fn compile_secret_query(
     spec: &Step,
-    path: &str,
+    step_path: &str,
     reader: &mut Reader<'_, '_>,
 ) -> Option<Secret<String>> {
     let mut pairs = Vec::new();
@@ -223,7 +226,7 @@ fn compile_secret_query(
         let Some(secret) = value.secret() else {
             continue;
         };
-        if let Some(value) = reader.secret(&format!("{path}.query.{name}"), secret) {
+        if let Some(value) = reader.secret(&format!("{step_path}.query.{name}"), secret) {
             pairs.push(format!("{}={}", path::encode(name), path::encode(&value)));
         }
     }
@@ -242,6 +245,7 @@ fn compile_target(spec: &Step, step_path: &str, reader: &mut Reader<'_, '_>) -> 
         query.push((path::encode(name).into(), value));
     }
 
+    // Checked only now, so that an invalid path does not hide errors in the query.
     let template = template?;
     if let Some(message) = find_literal_error(&spec.path) {
         reader.add(location, message);

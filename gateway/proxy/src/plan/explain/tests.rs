@@ -260,5 +260,8 @@ fn only_the_closest_candidates_are_returned() {
 #[test]
 fn a_target_has_the_same_limit_as_on_the_proxy() {
     let explanation = explain_url(&plan(&[]), &format!("http://a{}", "/a".repeat(10_000)));
-    assert_eq!(explanation.reason, reason_name(Reason::TargetTooLong));
+    assert_eq!(
+        explanation.reason.as_deref(),
+        Some(Reason::TargetTooLong.as_str())
+    );
 }

@@ -20,6 +20,7 @@ use crate::plan::Plan;
 /// The maximum number of upstreams with their own metrics. All others are added up.
 const UPSTREAMS_MAX: usize = 1_000;
 
+/// Selects one counter from the statistics of a worker.
 type SelectCount = fn(&UpstreamStats) -> &Count;
 
 /// The name, help text and value of each counter whose only label is the upstream.
@@ -94,30 +95,30 @@ const COUNTERS: [(&str, &str, SelectCount); 13] = [
 /// Returns the upstreams with traffic or health checks, in the order of their names. The first
 /// [`UPSTREAMS_MAX`] have their own entries, and all others share one.
 fn group_active_upstreams(plan: &Plan) -> Vec<(&str, Vec<&CompiledUpstream>)> {
-    let upstreams = plan
+    let mut active = plan
         .config()
         .upstreams
         .keys()
-        .filter_map(|name| plan.upstream(name));
-    let is_used = |upstream: &&CompiledUpstream| {
-        upstream.state.stats.is_used() || upstream.spec.health.active.is_some()
-    };
-    let mut used = upstreams.map(|upstream| &**upstream).filter(is_used);
-    let mut groups: Vec<_> = used
+        .filter_map(|name| plan.upstream(name))
+        .map(|upstream| &**upstream)
+        .filter(|upstream| upstream.state.stats.is_used() || upstream.spec.health.active.is_some());
+
+    let mut groups: Vec<_> = active
         .by_ref()
         .take(UPSTREAMS_MAX)
         .map(|upstream| (upstream.name.as_str(), vec![upstream]))
         .collect();
-    let rest: Vec<_> = used.collect();
+    let rest: Vec<_> = active.collect();
     if !rest.is_empty() {
         groups.push((OTHERS, rest));
     }
     groups
 }
 
+/// Adds up one counter over all workers of these upstreams.
 fn sum(upstreams: &[&CompiledUpstream], read: impl Fn(&UpstreamStats) -> u64) -> u64 {
-    upstreams.iter().fold(0, |sum, upstream| {
-        sum.wrapping_add(upstream.state.stats.sum(&read))
+    upstreams.iter().fold(0, |total, upstream| {
+        total.wrapping_add(upstream.state.stats.sum(&read))
     })
 }
 
@@ -151,6 +152,7 @@ impl TargetCounts {
     }
 }
 
+/// Returns the metric families of all active upstreams.
 pub(super) fn collect(plan: &Plan) -> Vec<Family> {
     let mut retries = Family::counter(
         "phalanx_upstream_retries_total",

@@ -23,7 +23,7 @@ use crate::plan::{
 };
 
 /// The methods that are tried for a match without methods. `TRACE` stands for all others.
-static METHODS: [Method; 5] = [
+static EXAMPLE_METHODS: [Method; 5] = [
     Method::GET,
     Method::POST,
     Method::PUT,
@@ -124,9 +124,11 @@ impl<'p> Claim<'p> {
     pub(super) fn is_exception_to(&self, wider: &Claim<'_>) -> bool {
         let is_inside = |path: &String| wider.path().matches(path);
         let is_path_inside = match self.path() {
-            // Until 0.2.0 such a regex got no requests, so it may be a forgotten one.
+            // Until 0.2.0, a regex below a prefix got no requests, so it may be a forgotten route
+            // rather than a deliberate exception.
             PathPattern::Regex(_) if wider.path().prefix().is_some() && !wider.denies() => false,
             PathPattern::Regex(_) => self.paths().iter().all(is_inside),
+            // An exact path inside a wider pattern is always deliberate.
             PathPattern::Exact(_) if !matches!(wider.path(), PathPattern::Exact(_)) => return true,
             _ => self.paths().first().is_some_and(is_inside),
         };
@@ -148,9 +150,13 @@ impl<'p> Claim<'p> {
     /// False if this claim adds no literal to the paths of `wider`. `/admin/{id}` adds none to the
     /// prefix `/admin`, and `/staff` takes a whole alternative of `/(admin|staff).*`.
     fn has_fewer_paths_than(&self, wider: &Claim<'_>) -> bool {
-        let mut examples = wider.paths().iter();
-        !examples
-            .any(|path| self.path().matches(path) && self.path().matches(&with_rare_values(path)))
+        // The rare values rule out that a literal of this claim matches an invented value by
+        // chance.
+        let takes_whole_example = wider
+            .paths()
+            .iter()
+            .any(|path| self.path().matches(path) && self.path().matches(&with_rare_values(path)));
+        !takes_whole_example
     }
 
     /// False if `wider` selects requests by a method, header, parameter or port that this claim
@@ -180,9 +186,10 @@ impl<'p> Claim<'p> {
         })
     }
 
+    /// Returns the methods of the match, or examples if it allows all methods.
     fn methods(&self) -> &'p [Method] {
         if self.spec.methods.is_empty() {
-            &METHODS
+            &EXAMPLE_METHODS
         } else {
             self.matcher().methods()
         }
@@ -214,6 +221,7 @@ impl<'p> Claim<'p> {
     /// Returns examples of the paths that both claims match, the shortest first.
     pub(super) fn shared_paths(&self, other: &Claim<'_>) -> Vec<String> {
         let mut paths = [self.paths(), other.paths()].concat();
+        // Mix the examples, because a shared path may need the literals of both patterns.
         for ours in self.paths() {
             for theirs in other.paths() {
                 paths.extend([overlay(ours, theirs), overlay(theirs, ours)]);
@@ -300,13 +308,14 @@ type Conditions = BTreeMap<String, ValueMatch>;
 
 /// True if all values that meet `premises` also meet `conclusions`, given that one example does.
 fn implies(premises: &Conditions, conclusions: &Conditions) -> bool {
-    conclusions.iter().all(
-        |(name, conclusion)| match (premises.get(name), conclusion) {
+    conclusions.iter().all(|(name, conclusion)| {
+        let premise = premises.get(name);
+        match (premise, conclusion) {
             // An exact premise allows only the example's value.
             (Some(ValueMatch::Exact(_)), _) | (Some(_), ValueMatch::Present(true)) => true,
-            (premise, conclusion) => premise == Some(conclusion),
-        },
-    )
+            _ => premise == Some(conclusion),
+        }
+    })
 }
 
 /// Returns the conditions of both maps. For the same name, it prefers an exact value.

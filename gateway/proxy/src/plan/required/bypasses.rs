@@ -27,6 +27,7 @@ use crate::plan::{
 
 /// The search ends after this many ways and requests, because their number can be quadratic.
 const STEPS_MAX: usize = 4_000_000;
+/// The warning for a search that has reached [`STEPS_MAX`].
 const INCOMPLETE: &str = "too many routes share a target to find all ways around requirements: \
     check important requests with `gwctl route explain`";
 /// For each path and policy, at most this many requests that need it are compared with the others.
@@ -57,12 +58,7 @@ pub(in crate::plan) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> boo
     let config = &plan.config;
     let all_ways = Way::by_upstream(plan, is_new);
     let tcp_routes = tcp_routes_by_upstream(config);
-    // The path prefixes that requirements name. The empty prefix stands for the root.
-    let shares = config
-        .requirements
-        .values()
-        .flat_map(|entry| entry.spec.listed_shares());
-    let prefixes: BTreeSet<&str> = shares.map(|share| share.prefix).chain([""]).collect();
+    let prefixes = requirement_prefixes(config);
     let has_new_requirement = config
         .requirements
         .keys()
@@ -80,32 +76,36 @@ pub(in crate::plan) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> boo
             .find_map(|name| tcp_routes.get(name).copied());
         let is_tcp_new = tcp_route.is_some_and(|name| is_new(Kind::TcpRoute, name));
         let is_touched = |way: &Way<'_>| has_new_requirement || is_tcp_new || way.is_new;
-        let ways = upstreams
+        let ways_to_target = upstreams
             .iter()
             .filter_map(|name| all_ways.get(name))
             .flatten();
-        if !ways.clone().any(is_touched) {
+        if !ways_to_target.clone().any(is_touched) {
             continue;
         }
 
         let mut by_start = BTreeMap::<&str, Vec<&Way<'_>>>::new();
-        for way in ways.clone() {
+        for way in ways_to_target.clone() {
             by_start.entry(way.start()).or_default().push(way);
         }
-        for path in target_paths(ways, &prefixes) {
-            let ways = segment_prefixes(&path)
+        for path in target_paths(ways_to_target, &prefixes) {
+            let ways_to_path = segment_prefixes(&path)
                 .filter_map(|start| by_start.get(start))
                 .flatten()
                 .copied();
             let mut probes = Vec::new();
-            if ways.clone().any(is_touched) {
-                probes.extend(ways.clone().flat_map(|way| invent_probes(plan, way, &path)));
+            if ways_to_path.clone().any(is_touched) {
+                probes.extend(
+                    ways_to_path
+                        .clone()
+                        .flat_map(|way| invent_probes(plan, way, &path)),
+                );
             }
             // Changed ways come first, because `compare` looks only at the first guarded probes.
             probes.sort_by_key(|probe| !probe.way.is_new);
             report.compare(&probes, &path, tcp_route);
 
-            steps += ways.count() + probes.len();
+            steps += ways_to_path.count() + probes.len();
             if steps > STEPS_MAX {
                 let warnings = report.warnings.into_values();
                 return warnings.chain([INCOMPLETE.to_owned()]).collect();
@@ -113,6 +113,17 @@ pub(in crate::plan) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> boo
         }
     }
     report.warnings.into_values().collect()
+}
+
+/// Returns the path prefixes that requirements name, and the empty prefix for the root.
+fn requirement_prefixes(config: &Config) -> BTreeSet<&str> {
+    config
+        .requirements
+        .values()
+        .flat_map(|entry| entry.spec.listed_shares())
+        .map(|share| share.prefix)
+        .chain([""])
+        .collect()
 }
 
 /// Returns the prefixes of a path that end with a whole segment: `""`, `/a` and `/a/b` for
@@ -165,9 +176,11 @@ impl Report<'_> {
         let is_new = self.is_new;
         for ((requirement, policy), guarded) in by_required_policy(self.plan, probes) {
             let is_requirement_new = is_new(Kind::Requirement, &requirement);
-            let is_reported = |probe: &Probe<'_>| is_requirement_new || probe.way.is_new;
+            let should_report = |probe: &Probe<'_>| is_requirement_new || probe.way.is_new;
+
+            // A TCP route runs no policies, so it bypasses every guarded probe.
             if let Some(tcp_route) = tcp_route
-                && (is_new(Kind::TcpRoute, tcp_route) || is_reported(guarded[0]))
+                && (is_new(Kind::TcpRoute, tcp_route) || should_report(guarded[0]))
             {
                 let loss = describe_loss(guarded[0], path, policy);
                 let text = format!("TCP route {tcp_route} {loss}. Use an HTTP route instead");
@@ -178,10 +191,10 @@ impl Report<'_> {
                 let bypassed = guarded
                     .iter()
                     .take(GUARDED_MAX)
-                    .filter(|probe| is_reported(open) || is_reported(probe))
+                    .filter(|probe| should_report(open) || should_report(probe))
                     .find(|probe| !is_deliberate(open.way, probe.way));
                 if let Some(bypassed) = bypassed {
-                    let text = describe(open, &describe_loss(bypassed, path, policy));
+                    let text = describe_bypass(open, &describe_loss(bypassed, path, policy));
                     self.warn(&requirement, &open.matched.route.name, &text);
                 }
             }
@@ -195,7 +208,7 @@ impl Report<'_> {
     }
 }
 
-fn describe(open: &Probe<'_>, loss: &str) -> String {
+fn describe_bypass(open: &Probe<'_>, loss: &str) -> String {
     let Probe {
         matched: Matched { route, index, .. },
         request,
@@ -223,11 +236,11 @@ fn invent_probes<'p>(plan: &'p Plan, way: &'p Way<'p>, target_path: &str) -> Vec
         return Vec::new();
     };
     let Matched { route, index, .. } = way.matched;
-    let listed = route.matches[index].methods();
-    let methods = if listed.is_empty() {
+    let listed_methods = route.matches[index].methods();
+    let methods = if listed_methods.is_empty() {
         &METHODS[..]
     } else {
-        listed
+        listed_methods
     };
     let conditions = meet_conditions(way.matcher);
     let mut hosts = hosts_to_examine(&plan.config, way.spec);
@@ -296,7 +309,8 @@ fn by_required_policy<'p>(
     required
 }
 
-/// True if the config shows that `open` is meant to pass without a policy that `guarded` needs.
+/// True if the config shows that `open` is meant to pass without a policy that `guarded` needs:
+/// the target gets different `Host` headers, or the ways have no method in common.
 fn is_deliberate(open: &Way<'_>, guarded: &Way<'_>) -> bool {
     let is_other_site = open.host.is_some() && guarded.host.is_some() && open.host != guarded.host;
     let open_methods = &open.matcher.methods;

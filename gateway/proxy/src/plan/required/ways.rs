@@ -84,11 +84,13 @@ impl<'p> Way<'p> {
         };
 
         let rewrite = spec.request.path.as_ref();
-        let unsplit = spec
+        let main_and_canary = spec
             .upstream
             .iter()
             .chain(spec.canary.iter().map(|canary| &canary.upstream));
-        let mut ways: Vec<Self> = unsplit.map(|upstream| new_way(upstream, rewrite)).collect();
+        let mut ways: Vec<Self> = main_and_canary
+            .map(|upstream| new_way(upstream, rewrite))
+            .collect();
         for split in &spec.upstreams {
             let Some(upstream) = &split.upstream else {
                 continue;
@@ -118,7 +120,8 @@ impl<'p> Way<'p> {
         ways
     }
 
-    /// Returns the segments with which all paths for the upstream begin.
+    /// Returns the literal segments with which all paths for the upstream begin: `/v1` for
+    /// `/v1/{id}`.
     pub(super) fn start(&self) -> &str {
         self.to.split("/{").next().unwrap_or_default()
     }
@@ -127,8 +130,12 @@ impl<'p> Way<'p> {
     pub(super) fn client_path(&self, path: &str) -> Option<String> {
         // `translate` completes a path that ends early, so only a complete path stays the same.
         let is_complete = translate(path, &self.to, &self.to)? == path;
+        if !is_complete {
+            return None;
+        }
+
         let pattern = &self.matched.route.matches[self.matched.index].path;
-        translate(path, &self.to, &self.from).filter(|sent| is_complete && pattern.matches(sent))
+        translate(path, &self.to, &self.from).filter(|sent| pattern.matches(sent))
     }
 }
 
@@ -183,31 +190,46 @@ pub(in crate::plan) fn translate(path: &str, from: &str, to: &str) -> Option<Str
     // The last variable gets the whole rest of the path.
     let segments = path.splitn(from.split('/').count(), '/');
     for (part, segment) in from.split('/').zip(segments) {
-        if part.starts_with('{') {
+        if is_variable(part) {
             values.push((part, segment));
         } else if part != segment {
             return None;
         }
     }
 
-    let filled = to.split('/').filter_map(|part| {
-        if !part.starts_with('{') {
-            return Some(part);
-        }
-        let is_same =
-            |name: &str| name == REST || part == REST || variable_name(name) == variable_name(part);
-        match values.iter().rfind(|(name, _)| is_same(name)) {
-            Some((_, value)) => Some(*value),
-            None if part == REST => None,
-            None => Some(ANY_VALUE),
-        }
-    });
     // The first part is the empty text before the leading slash.
-    Some(format!("/{}", filled.skip(1).collect::<Vec<_>>().join("/")))
+    let filled: Vec<&str> = to
+        .split('/')
+        .filter_map(|part| fill_segment(part, &values))
+        .skip(1)
+        .collect();
+    Some(format!("/{}", filled.join("/")))
+}
+
+/// Returns the text for one segment of a pattern. `values` has pairs of a variable and its value.
+///
+/// [`REST`] fits every variable, and is left out if it has no value. Any other variable without a
+/// value gets an invented one.
+fn fill_segment<'a>(part: &'a str, values: &[(&str, &'a str)]) -> Option<&'a str> {
+    if !is_variable(part) {
+        return Some(part);
+    }
+
+    let fits =
+        |name: &str| name == REST || part == REST || variable_name(name) == variable_name(part);
+    match values.iter().rfind(|(name, _)| fits(name)) {
+        Some((_, value)) => Some(*value),
+        None if part == REST => None,
+        None => Some(ANY_VALUE),
+    }
+}
+
+fn is_variable(part: &str) -> bool {
+    part.starts_with('{')
 }
 
 /// Returns `id` for `{id}`, `{id...}` and `{request.params.id}`.
 fn variable_name(part: &str) -> Option<&str> {
-    part.split(|char: char| !char.is_alphanumeric() && char != '_')
+    part.split(|c: char| !c.is_alphanumeric() && c != '_')
         .rfind(|word| !word.is_empty())
 }

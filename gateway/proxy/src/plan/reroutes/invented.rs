@@ -43,8 +43,8 @@ pub(super) fn for_each(before: &Config, after: &Config, mut visit: impl FnMut(&R
     // Both versions of a route usually get the same requests.
     let has_same_requests =
         |a: &&Route, b: &&Route| a.hosts == b.hosts && a.matches_or_any().eq(b.matches_or_any());
-    for route in routes.chunk_by(has_same_requests).filter_map(<[_]>::first) {
-        visit_route(route, None, None, &mut visit);
+    for versions in routes.chunk_by(has_same_requests) {
+        visit_route(versions[0], None, None, &mut visit);
     }
 
     // The policies of a route change at the borders of its partial requirements.
@@ -83,17 +83,23 @@ fn touched_routes<'c>(before: &'c Config, after: &'c Config) -> Vec<&'c Route> {
         .diff(&after.routes)
         .map(|diff| diff.name())
         .collect();
-    let policies: BTreeSet<&Name> = before
+    let changed_policies: BTreeSet<&Name> = before
         .policies
         .diff(&after.policies)
         .map(|diff| diff.name())
         .collect();
-    let requirements = required::changed(before, after);
-    if !policies.is_empty() || !requirements.is_empty() {
+    let changed_requirements = required::changed(before, after);
+    if !changed_policies.is_empty() || !changed_requirements.is_empty() {
         for (name, entry) in &before.routes {
             let used = before.policies_of(&entry.spec).names();
-            let has_changed_policy = used.into_iter().any(|policy| policies.contains(policy));
-            if has_changed_policy || requirements.iter().any(|spec| spec.concerns(&entry.spec)) {
+            let has_changed_policy = used
+                .into_iter()
+                .any(|policy| changed_policies.contains(policy));
+            if has_changed_policy
+                || changed_requirements
+                    .iter()
+                    .any(|spec| spec.concerns(&entry.spec))
+            {
                 names.insert(name);
             }
         }
@@ -119,11 +125,11 @@ fn visit_route(
     visit: &mut impl FnMut(&RecentRequest),
 ) {
     let hosts: Vec<String> = match host {
-        None if !route.hosts.is_empty() => {
-            route.hosts.iter().map(|host| example_host(host)).collect()
-        }
-        _ => vec![example_host(host.unwrap_or_default())],
+        Some(host) => vec![example_host(host)],
+        None if route.hosts.is_empty() => vec![ANY_HOST.to_owned()],
+        None => route.hosts.iter().map(|host| example_host(host)).collect(),
     };
+
     for matcher in route.matches_or_any() {
         let Some(ConditionValues {
             headers,
@@ -142,6 +148,7 @@ fn visit_route(
             .iter()
             .filter_map(|method| Method::from_bytes(method.as_bytes()).ok());
         let default_method = matcher.methods.is_empty().then_some(Method::GET);
+
         for method in methods.chain(default_method) {
             for host in &hosts {
                 for path in &paths {
@@ -214,6 +221,7 @@ pub(in crate::plan) fn with_rare_values(path: &str) -> String {
     segments.collect::<Vec<_>>().join("/")
 }
 
+/// Returns up to `variants` example paths for a regular expression.
 fn regex_paths(regex: &str, variants: usize) -> Vec<String> {
     let Ok(hir) = regex_syntax::parse(regex) else {
         return Vec::new();
@@ -249,7 +257,7 @@ pub(in crate::plan) struct ConditionValues {
 pub(in crate::plan) fn meet_conditions(matcher: &Match) -> Option<ConditionValues> {
     let mut headers = HeaderMap::new();
     for (name, condition) in &matcher.headers {
-        if let Some(value) = matching_value(condition)? {
+        if let ExampleValue::Present(value) = matching_value(condition)? {
             let name = HeaderName::from_bytes(name.as_bytes()).ok()?;
             let value = HeaderValue::from_bytes(value.as_bytes()).ok()?;
             headers.try_append(name, value).ok()?;
@@ -258,7 +266,7 @@ pub(in crate::plan) fn meet_conditions(matcher: &Match) -> Option<ConditionValue
 
     let mut pairs = Vec::new();
     for (name, condition) in &matcher.query {
-        if let Some(value) = matching_value(condition)? {
+        if let ExampleValue::Present(value) = matching_value(condition)? {
             let name = encode_component(name);
             pairs.push(format!("{name}={}", encode_component(&value)));
         }
@@ -289,12 +297,19 @@ pub(in crate::plan) fn meet_conditions(matcher: &Match) -> Option<ConditionValue
     })
 }
 
-/// Returns `Some(None)` if the value must be absent, and `None` if no value is found.
-fn matching_value(condition: &ValueMatch) -> Option<Option<String>> {
+/// How a header or query parameter meets its condition.
+enum ExampleValue {
+    Present(String),
+    Absent,
+}
+
+/// Returns a value that meets a condition, or `None` if none is found.
+fn matching_value(condition: &ValueMatch) -> Option<ExampleValue> {
     match condition {
-        ValueMatch::Exact(value) => Some(Some(value.clone())),
-        ValueMatch::Present(is_present) => Some(is_present.then(|| ANY_VALUE.to_owned())),
-        ValueMatch::Regex(regex) => matching_text(regex).map(Some),
+        ValueMatch::Exact(value) => Some(ExampleValue::Present(value.clone())),
+        ValueMatch::Present(true) => Some(ExampleValue::Present(ANY_VALUE.to_owned())),
+        ValueMatch::Present(false) => Some(ExampleValue::Absent),
+        ValueMatch::Regex(regex) => matching_text(regex).map(ExampleValue::Present),
     }
 }
 
@@ -326,13 +341,14 @@ fn example(hir: &Hir, variant: usize) -> Option<String> {
         }
         HirKind::Repetition(repetition) => {
             let text = example(&repetition.sub, variant)?;
+            // The variants alternate between one repetition, the minimum, and a few more.
             let counts = [
                 repetition.min.max(1),
                 repetition.min,
                 repetition.min.saturating_add(2),
             ];
-            let count =
-                counts[variant % counts.len()].min(repetition.max.unwrap_or(u32::MAX)) as usize;
+            let count_max = repetition.max.unwrap_or(u32::MAX);
+            let count = counts[variant % counts.len()].min(count_max) as usize;
             (text.len().saturating_mul(count) <= EXAMPLE_BYTES_MAX).then(|| text.repeat(count))
         }
         HirKind::Capture(capture) => example(&capture.sub, variant),

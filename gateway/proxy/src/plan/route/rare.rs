@@ -16,7 +16,7 @@ use gateway_core::{
 use http::HeaderValue;
 use model::{
     Route,
-    route::{RequestChanges, ResponseChanges, SplitUpstream},
+    route::{PathRewrite, RequestChanges, ResponseChanges, SplitUpstream},
 };
 use policy::facts::{self, FactSet};
 
@@ -110,14 +110,14 @@ impl RareParts {
             &format!("{path}.access_log"),
             violations,
         );
-        let location = format!("{path}.request");
+        let request_location = format!("{path}.request");
         let mut parts = Self {
             log_condition,
             target: NewTarget::compile(
                 &spec.request,
                 spec.raw_path,
                 secrets,
-                &location,
+                &request_location,
                 violations,
             ),
             redirect_path: compile_redirect_path(spec, path, violations),
@@ -144,7 +144,7 @@ impl RareParts {
         parts.is_needed().then(|| Box::new(parts))
     }
 
-    /// True if [`Self::compile`] has found any part.
+    /// True if any field that [`Self::compile`] sets is in use.
     fn is_needed(&self) -> bool {
         let target = &self.target;
         let changes_target =
@@ -152,6 +152,7 @@ impl RareParts {
         let has_expressions =
             self.log_condition.is_some() || self.facts.is_some() || self.conditions.is_some();
         let differs_by_upstream = !self.splits.is_empty() || !self.mirrors.is_empty();
+        // Added secrets are removed from the URLs in responses.
         let changes_response_urls = !self.secrets.is_empty() || self.public_urls.is_some();
         changes_target || has_expressions || differs_by_upstream || changes_response_urls
     }
@@ -159,13 +160,9 @@ impl RareParts {
     /// Returns the request facts that the expressions read, or `None` if there are no expressions.
     /// `headers` are the route's own changes.
     fn facts_read(&self, headers: [&CompiledHeaders; 2]) -> Option<FactSet> {
-        let split_headers = self
-            .splits
-            .iter()
-            .flat_map(|split| [&split.request, &split.response]);
         let headers: Vec<&CompiledHeaders> = headers
             .into_iter()
-            .chain(split_headers)
+            .chain(self.split_headers())
             .chain(self.mirrors.iter())
             .collect();
         let has_expressions = self.path_templates().next().is_some()
@@ -181,13 +178,9 @@ impl RareParts {
         &'r self,
         headers: [&'r CompiledHeaders; 2],
     ) -> impl Iterator<Item = &'r Name> {
-        let split_headers = self
-            .splits
-            .iter()
-            .flat_map(|split| [&split.request, &split.response]);
         let header_variables = headers
             .into_iter()
-            .chain(split_headers)
+            .chain(self.split_headers())
             .flat_map(CompiledHeaders::names);
         let condition_variables = self.conditions.iter().flat_map(UpstreamConditions::names);
         self.url_variables()
@@ -195,6 +188,14 @@ impl RareParts {
             .chain(condition_variables)
     }
 
+    /// Returns the changes of all splits to request headers and to response headers.
+    fn split_headers(&self) -> impl Iterator<Item = &CompiledHeaders> {
+        self.splits
+            .iter()
+            .flat_map(|split| [&split.request, &split.response])
+    }
+
+    /// Returns the rewrites of all splits, and of the route itself.
     fn targets(&self) -> impl Iterator<Item = &NewTarget> {
         self.splits
             .iter()
@@ -315,6 +316,23 @@ pub(super) fn compile_headers(
     [request, response]
 }
 
+impl NewPath {
+    fn compile(
+        rewrite: &PathRewrite,
+        is_raw: bool,
+        location: &str,
+        violations: &mut Violations,
+    ) -> Option<Self> {
+        if CompiledRedirect::is_fixed(rewrite) {
+            CompiledRewrite::compile(rewrite, is_raw, location, violations).map(Self::Rewrite)
+        } else {
+            let scope = facts::head_scope();
+            NewPathTemplate::compile(rewrite, is_raw, scope, location, violations)
+                .map(Self::Template)
+        }
+    }
+}
+
 impl NewTarget {
     fn compile(
         spec: &RequestChanges,
@@ -324,31 +342,17 @@ impl NewTarget {
         violations: &mut Violations,
     ) -> Self {
         let path = spec.path.as_ref().and_then(|rewrite| {
-            let location = format!("{location}.path");
-            if CompiledRedirect::is_fixed(rewrite) {
-                CompiledRewrite::compile(rewrite, is_raw, &location, violations)
-                    .map(NewPath::Rewrite)
-            } else {
-                NewPathTemplate::compile(
-                    rewrite,
-                    is_raw,
-                    facts::head_scope(),
-                    &location,
-                    violations,
-                )
-                .map(NewPath::Template)
-            }
+            NewPath::compile(rewrite, is_raw, &format!("{location}.path"), violations)
         });
         let host = spec
             .host
             .as_deref()
             .and_then(|host| compile_host(host, location, violations));
-        let location = format!("{location}.query");
         let query = CompiledQuery::compile(
             &spec.query,
             facts::head_scope(),
             secrets,
-            &location,
+            &format!("{location}.query"),
             violations,
         );
         Self { path, query, host }

@@ -17,6 +17,7 @@ pub struct Weighted {
     choices: SmallVec<[Choice; 1]>,
 }
 
+/// One entry of the split.
 #[derive(Debug)]
 struct Choice {
     /// `None` for a fixed response.
@@ -39,9 +40,11 @@ impl Candidates {
     }
 
     fn contains(self, index: usize) -> bool {
-        self.0 & Self::bit(index) != 0
+        (self.0 & Self::bit(index)) != 0
     }
 
+    /// Returns the bit of an index. An index beyond the limit gets none, so the shift can't
+    /// overflow.
     fn bit(index: usize) -> u64 {
         if index < u64::BITS as usize {
             1 << index
@@ -116,8 +119,8 @@ impl Weighted {
             .filter_map(|index| self.upstream(index))
     }
 
-    /// Returns the indexes of the entries with a weight above 0, but only the candidates if there
-    /// are any.
+    /// Returns the indexes of the `candidates` whose weight is above 0. With `None`, all entries
+    /// are candidates.
     pub(crate) fn entries_among(
         &self,
         candidates: Option<Candidates>,
@@ -127,7 +130,7 @@ impl Weighted {
             .map(|(index, _)| index)
     }
 
-    /// Returns the indexes of the candidates, or else of all entries, with their weights.
+    /// Returns the index and the weight of each candidate. With `None`, all entries are candidates.
     fn shares(&self, candidates: Option<Candidates>) -> impl Iterator<Item = (usize, u32)> {
         self.choices
             .iter()
@@ -160,7 +163,10 @@ impl Weighted {
 
         // An entry that sets no cookie keeps its share. Otherwise it would lose all its clients.
         let picked_upstream = self.upstream(picked)?;
-        plan.upstream(picked_upstream)?.spec.sticky.as_ref()?;
+        let is_sticky = plan.upstream(picked_upstream)?.spec.sticky.is_some();
+        if !is_sticky {
+            return None;
+        }
 
         for index in self.entries_among(candidates) {
             if let Some(name) = self.upstream(index)
@@ -176,6 +182,7 @@ impl Weighted {
     /// candidates if there are any.
     #[inline]
     pub(crate) fn pick_among(&self, candidates: Option<Candidates>, turn: u64) -> Option<usize> {
+        // Most routes have a single upstream.
         if let [only] = &*self.choices
             && only.weight > 0
             && candidates.is_none()
@@ -183,12 +190,13 @@ impl Weighted {
             return Some(0);
         }
 
+        // Each entry owns a range that is as long as its weight. Find the range with the point.
         let total = self.shares(candidates).map(|(_, weight)| weight).sum();
         let point = spread(turn, total);
-        let mut sum = 0;
+        let mut range_end = 0;
         for (index, weight) in self.shares(candidates) {
-            sum += u64::from(weight);
-            if point < sum {
+            range_end += u64::from(weight);
+            if point < range_end {
                 return Some(index);
             }
         }

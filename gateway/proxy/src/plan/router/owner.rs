@@ -62,7 +62,7 @@ impl Router {
             .filter(|(_, coverage)| *coverage != Coverage::None)
             .map(|(candidate, coverage)| (candidate.clone(), coverage))
             .collect();
-        overlapping.sort_by(|(a, _), (b, _)| a.order(b));
+        overlapping.sort_by(|(a, _), (b, _)| a.cmp_precedence(b));
 
         let overlapping = Overlapping::from(overlapping);
         let mut cache = self.overlaps.write();

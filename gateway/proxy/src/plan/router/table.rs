@@ -9,7 +9,8 @@
 
 use std::{array, sync::Arc};
 
-// Small in tests, so that tables grow quickly.
+// The following sizes are small in tests, so that tables grow quickly.
+
 /// The number of leaves in a branch.
 const LEAVES: usize = if cfg!(test) { 4 } else { 64 };
 /// The minimum number of branches, a power of two. Every change copies the array of branches.
@@ -38,15 +39,17 @@ struct Slot<T> {
 }
 
 /// Splits the hash space into equal ranges. Returns the index of this hash's range, and its
-/// position within that range, rescaled to a full hash.
+/// position within that range, rescaled to a full hash. For example, with 4 ranges, these are the
+/// top two bits of the hash, and the hash shifted left by two.
+#[expect(
+    clippy::cast_possible_truncation,
+    reason = "the upper half is below `ranges`, and the lower half is 64 bits"
+)]
 fn split_hash(hash: u64, ranges: usize) -> (usize, u64) {
     let product = u128::from(hash) * ranges as u128;
-    #[expect(
-        clippy::cast_possible_truncation,
-        reason = "the upper half is below `ranges`, and the lower half is 64 bits"
-    )]
-    let halves = ((product >> u64::BITS) as usize, product as u64);
-    halves
+    let range_index = (product >> u64::BITS) as usize;
+    let position = product as u64;
+    (range_index, position)
 }
 
 impl<T: Clone> Table<T> {
@@ -75,8 +78,8 @@ impl<T: Clone> Table<T> {
     /// Returns the values with this hash.
     pub(super) fn get(&self, hash: u64) -> impl Iterator<Item = &T> {
         let (leaf, begin) = self.find(hash);
-        let slots = leaf[begin..].iter();
-        slots
+        leaf[begin..]
+            .iter()
             .take_while(move |slot| slot.hash == hash)
             .map(|slot| &slot.value)
     }
@@ -84,9 +87,9 @@ impl<T: Clone> Table<T> {
     /// Returns the leaf of a hash, and the position of the first value with this hash or a higher
     /// one.
     fn find(&self, hash: u64) -> (&[Slot<T>], usize) {
-        let (branch, rest) = split_hash(hash, self.root.len());
+        let (branch_index, rest) = split_hash(hash, self.root.len());
         let (leaf_index, rest) = split_hash(rest, LEAVES);
-        let Some(leaf) = self.root[branch]
+        let Some(leaf) = self.root[branch_index]
             .as_ref()
             .and_then(|leaves| leaves[leaf_index].as_ref())
         else {
@@ -120,6 +123,7 @@ impl<T: Clone> Table<T> {
         if self.len >= self.root.len() * LEAVES * LEAF_MEAN_MAX {
             self.grow();
         }
+
         let (old, index) = self.find(hash);
         let (before, after) = old.split_at(index);
         let new = before
@@ -145,12 +149,15 @@ impl<T: Clone> Table<T> {
         }
     }
 
+    /// Returns the leaf of a hash. Creates its branch if necessary, and copies the root and the
+    /// branch if they are shared with clones.
     fn leaf_mut(&mut self, hash: u64) -> &mut Option<Leaf<T>> {
-        let (branch, rest) = split_hash(hash, self.root.len());
-        let branch = &mut Arc::make_mut(&mut self.root)[branch];
+        let (branch_index, rest) = split_hash(hash, self.root.len());
+        let (leaf_index, _) = split_hash(rest, LEAVES);
+
+        let branch = &mut Arc::make_mut(&mut self.root)[branch_index];
         let leaves = branch.get_or_insert_with(|| Arc::new(array::from_fn(|_| None)));
-        let (leaf, _) = split_hash(rest, LEAVES);
-        &mut Arc::make_mut(leaves)[leaf]
+        &mut Arc::make_mut(leaves)[leaf_index]
     }
 
     /// Doubles the number of branches. Each new branch gets half of the leaves of an old one, and
@@ -173,8 +180,8 @@ fn split_branch<T: Clone>(old: &Branch<T>, half: usize, branches: usize) -> Bran
         let old_leaf = old[(half * LEAVES + index) / 2].as_ref()?;
         let slots = old_leaf.iter().filter(|slot| {
             let (_, rest) = split_hash(slot.hash, branches);
-            let (leaf, _) = split_hash(rest, LEAVES);
-            leaf % 2 == index % 2
+            let (new_index, _) = split_hash(rest, LEAVES);
+            new_index % 2 == index % 2
         });
         into_leaf(slots.cloned().collect())
     }))

@@ -2,7 +2,8 @@
 //! path, or both as a gRPC call and as a JSON request.
 //!
 //! An operation is a gRPC method that a policy exposes, and an [`Address`] is an HTTP method and a
-//! path pattern at which clients can call it.
+//! path pattern at which clients can call it. Of two requests for one operation, the *guarded* one
+//! gets a policy that the *open* one avoids.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -51,6 +52,7 @@ struct Search<'s, 'c> {
     affected: &'s Affected<'c>,
     /// The routes that are worth a warning.
     changed: BTreeSet<&'s Name>,
+    /// The policy that offers the operations.
     policy: &'s Name,
     operations: &'s dyn Operations,
 }
@@ -87,8 +89,11 @@ impl Search<'_, '_> {
 
             let hosts = hosts_to_examine(config, &entry.spec);
             for host in hosts.into_iter().take(HOSTS_MAX) {
-                let mut grpc_hosts = [&host].into_iter().chain(&required_hosts);
-                let gap = grpc_hosts.find_map(|grpc| self.find_protocol_gap(route, host, grpc));
+                // The gRPC call may use the same host, or any host that a requirement names.
+                let gap = [&host]
+                    .into_iter()
+                    .chain(&required_hosts)
+                    .find_map(|grpc_host| self.find_protocol_gap(route, host, grpc_host));
                 warnings.extend(gap);
 
                 for (operation, addresses) in self.operations.addresses() {
@@ -104,9 +109,11 @@ impl Search<'_, '_> {
     /// Describes the policies of a route that the operations get around.
     fn find_bypassed_policies(&self, name: &Name, route: &Route) -> Vec<String> {
         let mut warnings = Vec::new();
-        for other in self.plan.config.policies_of(route).names() {
-            if let Some(policy) = self.affected.policy(other)
-                && let Some(sentence) = self.operations.describe_bypass(other, policy.declaration())
+        for policy_name in self.plan.config.policies_of(route).names() {
+            if let Some(policy) = self.affected.policy(policy_name)
+                && let Some(sentence) = self
+                    .operations
+                    .describe_bypass(policy_name, policy.declaration())
             {
                 warnings.push(format!("route {name}: {sentence}"));
             }
@@ -120,20 +127,7 @@ impl Search<'_, '_> {
             return None;
         }
 
-        // One address for each distinct route and set of exemptions.
-        let mut routes: Vec<(&Address, Matched<'_>)> = Vec::new();
-        for address in addresses {
-            let Some(matched) = self.route_address(host, address) else {
-                continue;
-            };
-            let is_listed = routes.iter().any(|(_, listed)| {
-                Arc::ptr_eq(listed.route, matched.route) && listed.exempt == matched.exempt
-            });
-            if !is_listed {
-                routes.push((address, matched));
-            }
-        }
-
+        let routes = self.distinct_routes(host, addresses);
         for &(open_address, open) in &routes {
             if !runs(open, self.policy) {
                 continue;
@@ -156,6 +150,27 @@ impl Search<'_, '_> {
         None
     }
 
+    /// Routes the addresses, and keeps one for each distinct route and set of exemptions.
+    fn distinct_routes<'a>(
+        &self,
+        host: &str,
+        addresses: &'a [Address],
+    ) -> Vec<(&'a Address, Matched<'_>)> {
+        let mut routes: Vec<(&Address, Matched<'_>)> = Vec::new();
+        for address in addresses {
+            let Some(matched) = self.route_address(host, address) else {
+                continue;
+            };
+            let is_listed = routes.iter().any(|(_, listed)| {
+                Arc::ptr_eq(listed.route, matched.route) && listed.exempt == matched.exempt
+            });
+            if !is_listed {
+                routes.push((address, matched));
+            }
+        }
+        routes
+    }
+
     /// Describes an operation whose gRPC calls and whose JSON requests on `route` reach the same
     /// upstream with different access control.
     fn find_protocol_gap(&self, route: &Name, json_host: &str, grpc_host: &str) -> Option<String> {
@@ -169,8 +184,9 @@ impl Search<'_, '_> {
                 continue;
             };
             let grpc_route = &matched.route.name;
-            if !self.is_either_changed(route, grpc_route) || !self.share_upstream(route, grpc_route)
-            {
+            let is_relevant =
+                self.is_either_changed(route, grpc_route) && self.share_upstream(route, grpc_route);
+            if !is_relevant {
                 continue;
             }
 
