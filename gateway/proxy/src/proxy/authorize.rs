@@ -84,6 +84,8 @@ impl Flow<'_> {
     ) -> Result<Authorized, Rejection> {
         let route = matched.route;
         self.client = client.single();
+
+        // With this, a policy can run the rest of the chain itself, as a background request.
         let remaining = RouteChain {
             services: self.services,
             connection: self.connection,
@@ -156,7 +158,8 @@ impl Flow<'_> {
         Ok(authorized)
     }
 
-    /// Records that the policy that has run last, or its hook, has refused or failed the request.
+    /// Attributes a refusal or failure of the request to the policy that ran last, or whose hook
+    /// did.
     #[cold]
     pub(super) fn blame_running_policy(&mut self) {
         let Some(matched) = self.matched else { return };
@@ -196,6 +199,7 @@ fn record_decision(
         ending.record.trail.add_wait(policy, waited);
     }
 
+    // Only the result of the last policy counts.
     ending.denial = None;
     match decided {
         Ok(Verdict::Deny(reason, _)) => ending.denial = Some(*reason),
@@ -257,7 +261,7 @@ fn policies_to_run<'p>(
     after: Option<&Name>,
     exchange: &Exchange<'_>,
 ) -> impl Iterator<Item = Option<&'p GroupedPolicy>> + use<'p> {
-    let limiting = plan.limiting_route(&Head {
+    let limiting_route = plan.limiting_route(&Head {
         method: exchange.method,
         host: exchange.host,
         path: exchange.path,
@@ -265,7 +269,7 @@ fn policies_to_run<'p>(
         headers: &*exchange.headers,
         arrival: exchange.arrival,
     });
-    let inherited_limits = limiting
+    let inherited_limits = limiting_route
         .into_iter()
         .flat_map(Matched::policies)
         .filter_map(move |name| plan.policies.get(name))
@@ -324,11 +328,11 @@ pub(crate) async fn run_policies<'p, 'e>(
 ) -> Result<Option<Box<Response<ResponseBody>>>, Refused<'p>> {
     for policy in policies {
         // Fail closed: a route is never served without all its policies.
-        let policy = policy.ok_or_else(Refused::missing_policy)?;
-        exchange.hooks.running = policy_id(policy);
+        let grouped = policy.ok_or_else(Refused::missing_policy)?;
+        exchange.hooks.running = policy_id(grouped);
 
-        let policy = policy.for_groups(exchange.groups());
-        let name = || policy.name().as_str();
+        let policy = grouped.for_groups(exchange.groups());
+        let policy_name = || policy.name().as_str();
         let snapshot = policy.snapshot(exchange);
         let mut step = |exchange: &mut Exchange<'e>, resume: Option<Resume>| {
             let decided = match resume {
@@ -340,7 +344,7 @@ pub(crate) async fn run_policies<'p, 'e>(
         };
 
         // Most policies decide at once. Only a policy that waits needs a boxed future.
-        let decided = match panics::with_label("policy", name, || step(exchange, None)) {
+        let decided = match panics::with_label("policy", policy_name, || step(exchange, None)) {
             Ok(Verdict::Pass) => Ok(None),
             Ok(Verdict::Respond(response) | Verdict::Deny(_, response)) => Ok(Some(response)),
             Ok(wait) => {
@@ -352,8 +356,10 @@ pub(crate) async fn run_policies<'p, 'e>(
                     exchange.hooks.settle_charges();
                 }
                 let mut deciding = Box::pin(decide(deadlines, exchange, wait, step));
-                poll_fn(|cx| panics::with_label("policy", name, || deciding.as_mut().poll(cx)))
-                    .await
+                poll_fn(|cx| {
+                    panics::with_label("policy", policy_name, || deciding.as_mut().poll(cx))
+                })
+                .await
             }
             Err(refusal) => Err(refusal),
         };
@@ -373,8 +379,8 @@ pub(crate) async fn run_policies<'p, 'e>(
 }
 
 /// Drives a policy until it decides, performing each operation that it waits for. Returns the
-/// response if the policy answers the request. `step` continues with the given closure of the
-/// policy, or else calls the policy again.
+/// response if the policy answers the request. After each wait, `step` runs the policy's
+/// continuation ([`Resume`]), or calls the policy again if there is none.
 pub(super) async fn decide<'e>(
     deadlines: &Deadlines,
     exchange: &mut Exchange<'e>,
@@ -402,6 +408,7 @@ pub(super) async fn decide<'e>(
         verdict = step(exchange, resume)?;
     }
 
+    // A wait has timed out, or the policy has waited too often.
     let text = "The request could not be checked in time. Try again later.";
     Err(Refusal::new(Code::Timeout, Reason::PolicyTimeout, text))
 }

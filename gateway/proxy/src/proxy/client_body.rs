@@ -1,4 +1,7 @@
-//! The response body sent to the client. The exchange ends with it.
+//! The response body sent to the client, and the bookkeeping at the end of an exchange.
+//!
+//! An exchange is a request with its response. Its [`Ending`] moves into the [`ClientBody`], so the
+//! metrics and the log record are written when the body is dropped, whether it is complete or not.
 
 use std::{
     pin::Pin,
@@ -66,8 +69,15 @@ pub(crate) struct Ending {
     latency: Option<Duration>,
     /// Set for a gRPC call, once it has a response.
     pub(super) call: Option<Call>,
-    /// True for a client's request. Background requests are not counted.
-    has_client: bool,
+    initiator: Initiator,
+}
+
+/// Who has begun an exchange.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Initiator {
+    Client,
+    /// The gateway itself, in the background. Such an exchange is not counted or logged.
+    Gateway,
 }
 
 impl Ending {
@@ -79,8 +89,7 @@ impl Ending {
         stream: Option<Rc<Stream>>,
     ) -> Self {
         connection.begin_exchange();
-        let has_client = true;
-        Self::new(services, connection, stream, has_client)
+        Self::new(services, connection, stream, Initiator::Client)
     }
 
     /// Begins a background exchange that a request on this connection has triggered.
@@ -88,12 +97,11 @@ impl Ending {
         services: &Rc<Services>,
         connection: &Rc<Connection>,
     ) -> Box<Self> {
-        let has_client = false;
         Box::new(Self::new(
             services.clone(),
             connection.clone(),
             None,
-            has_client,
+            Initiator::Gateway,
         ))
     }
 
@@ -102,14 +110,14 @@ impl Ending {
         services: Rc<Services>,
         connection: Rc<Connection>,
         stream: Option<Rc<Stream>>,
-        has_client: bool,
+        initiator: Initiator,
     ) -> Self {
         Self {
             services,
             connection,
             stream,
             status: StatusCode::REQUEST_TIMEOUT,
-            reason: has_client.then_some(Reason::ClientGone),
+            reason: (initiator == Initiator::Client).then_some(Reason::ClientGone),
             denial: None,
             wait_began: None,
             record: ExchangeRecord::default(),
@@ -120,7 +128,7 @@ impl Ending {
             began: timer::refresh(),
             latency: None,
             call: None,
-            has_client,
+            initiator,
         }
     }
 
@@ -128,12 +136,12 @@ impl Ending {
     /// client.
     #[cold]
     pub(super) fn fail(&mut self, panic: Panic, id: &HeaderValue) -> ErrorResponse {
-        self.report(panic.label("request_id", id.to_str().unwrap_or_default()));
+        self.report_panic(panic.label("request_id", id.to_str().unwrap_or_default()));
         ErrorResponse::panic()
     }
 
     #[cold]
-    fn report(&mut self, mut panic: Panic) {
+    fn report_panic(&mut self, mut panic: Panic) {
         if let Some(route) = self.record.trail.route() {
             panic = panic.label("route", route);
         }
@@ -195,7 +203,7 @@ impl Ending {
 
 impl Drop for Ending {
     fn drop(&mut self) {
-        if !self.has_client {
+        if self.initiator == Initiator::Gateway {
             return;
         }
         if std::thread::panicking() {
@@ -309,7 +317,7 @@ impl Body for ClientBody {
         let frame = match panics::catch(|| Pin::new(&mut *body).poll_frame(cx)) {
             Ok(polled) => ready!(polled),
             Err(panic) => {
-                exchange.report(panic);
+                exchange.report_panic(panic);
                 return Poll::Ready(Some(Err(BodyError::Panic)));
             }
         };

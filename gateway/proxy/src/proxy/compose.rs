@@ -108,12 +108,12 @@ impl Flow<'_> {
         let client_body = self
             .read_client_body(composition, &budget, new_permit())
             .await?;
-        let body = match &client_body {
+        let json_body = match &client_body {
             Some(body) if composition.client_body.is_json => {
                 if let Some(upload) = &self.upload {
-                    let checking =
-                        decoded_size::check(upload, &head.headers, composition.bytes_max);
-                    checking.await.map_err(Rejection::Refusal)?;
+                    decoded_size::check(upload, &head.headers, composition.bytes_max)
+                        .await
+                        .map_err(Rejection::Refusal)?;
                 }
                 Some(read_json(&head.headers, body, composition.bytes_max, &budget).await?)
             }
@@ -134,8 +134,12 @@ impl Flow<'_> {
             caller: caller.as_deref(),
             now: Timestamp::now(),
         };
-        let request = ClientRequest { view, body };
+        let client_request = ClientRequest {
+            view,
+            body: json_body,
+        };
 
+        // A step may name a credential in `send`, even if a policy has hidden it.
         let client_headers = match &caller {
             Some(caller) => caller.hidden.restore_headers(&head.headers),
             None => Cow::Borrowed(&head.headers),
@@ -162,9 +166,9 @@ impl Flow<'_> {
         // A timeout of zero means no limit.
         let timeout = route.timeout().request.filter(|limit| !limit.is_zero());
         let ends_at = timeout.map(|limit| deadline_after(self.ending.began, limit));
-        let composed = run(composition, &request, &upstreams, ends_at).await;
+        let composed = run(composition, &client_request, &upstreams, ends_at).await;
         let reservation = upstreams.budget.into_reservation();
-        self.record(composition, &composed);
+        self.record_composition(composition, &composed);
 
         let response = match composed.response {
             Ok(response) => response,
@@ -173,6 +177,7 @@ impl Flow<'_> {
         self.hooks.hold(reservation);
 
         let mut response = self.finish_route_response(route, response.map(ResponseBody::full));
+        // Other clients must not get a response that lacks a part.
         if response.headers().contains_key(INCOMPLETE_PARTS) {
             response.extensions_mut().insert(NotShared);
         }
@@ -189,10 +194,11 @@ impl Flow<'_> {
         let mut headers = header_map::with_capacity(COMMON_HEADERS_CAPACITY);
         // A step gets a credential only if its `send` names it.
         let describes_caller = |name: &HeaderName| {
-            self.plan
+            let is_identity = self
+                .plan
                 .declarations(matched)
-                .any(|policy| policy.identity_headers.contains(name))
-                && !model::credential::is_credential(name.as_str())
+                .any(|policy| policy.identity_headers.contains(name));
+            is_identity && !model::credential::is_credential(name.as_str())
         };
         for (name, value) in &head.headers {
             if headers::is_for_every_target(name) || describes_caller(name) {
@@ -206,9 +212,9 @@ impl Flow<'_> {
 
     /// Records the outcome of the steps in the metrics and the access log, and reports the response
     /// time to adaptive policies.
-    fn record(&mut self, composition: &Composition, composed: &Composed) {
+    fn record_composition(&mut self, composition: &Composition, composed: &Composed) {
         let Composed { response, steps } = composed;
-        self.count(composition, composed);
+        self.count_outcomes(composition, composed);
         if response.is_err() || self.ending.record.details.is_some() {
             let lines = composition
                 .steps
@@ -229,7 +235,7 @@ impl Flow<'_> {
     }
 
     /// Counts the request and its steps.
-    fn count(&self, composition: &Composition, composed: &Composed) {
+    fn count_outcomes(&self, composition: &Composition, composed: &Composed) {
         let client = &self.services.client;
         let reports = &composed.steps;
         let is_incomplete = reports
@@ -272,8 +278,8 @@ impl Flow<'_> {
         }
 
         let bytes_max = composition.bytes_max;
-        if let Err(missing) = upload.read(bytes_max, memory).await {
-            let refusal = unreadable(missing, upload.progress().exceeded());
+        if let Err(error) = upload.read(bytes_max, memory).await {
+            let refusal = unreadable(error, upload.progress().exceeded());
             return Err(Rejection::Refusal(refusal));
         }
         if !is_needed {
@@ -303,9 +309,9 @@ async fn read_json(
     bytes_max: usize,
     budget: &Budget,
 ) -> Result<Value, Rejection> {
-    if ContentKind::from_headers(headers) != ContentKind::Json
-        || !reading::is_json_only(headers, body)
-    {
+    let is_json = ContentKind::from_headers(headers) == ContentKind::Json
+        && reading::is_json_only(headers, body);
+    if !is_json {
         return Err(Rejection::Refusal(Refusal::not_json()));
     }
 
@@ -318,7 +324,7 @@ async fn read_json(
     let (value, decoded_bytes) = document
         .read(bytes_max)
         .await
-        .map_err(|why| Rejection::Refusal(invalid_body(why, bytes_max)))?;
+        .map_err(|error| Rejection::Refusal(invalid_body(error, bytes_max)))?;
 
     // The body itself is counted already.
     budget
@@ -331,8 +337,8 @@ async fn read_json(
 }
 
 /// Returns the refusal for a request body that can't be parsed.
-fn invalid_body(why: Unreadable, bytes_max: usize) -> Refusal {
-    match why {
+fn invalid_body(error: Unreadable, bytes_max: usize) -> Refusal {
+    match error {
         Unreadable::Encoding(DecodeError::TooLarge) => Refusal::body_too_large(bytes_max as u64),
         Unreadable::Encoding(DecodeError::Invalid) | Unreadable::Text => {
             let text =
@@ -373,10 +379,10 @@ fn respond_to_failed_step(
         "a step of a composition has failed"
     );
 
+    let status = failure.client_status();
     let form = Form {
-        status: Some(failure.client_status()),
-        title: (failure.client_status() != StatusCode::BAD_REQUEST)
-            .then_some("A part of the response is missing"),
+        status: Some(status),
+        title: (status != StatusCode::BAD_REQUEST).then_some("A part of the response is missing"),
         members: [("step".to_owned(), name.unwrap_or(RESPOND).into())]
             .into_iter()
             .collect(),

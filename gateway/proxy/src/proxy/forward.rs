@@ -59,7 +59,9 @@ use crate::{
     proxy::owned_streams::{OwnedBody, unless_revoked},
 };
 
+/// The value in `TE: trailers`.
 const TRAILERS: HeaderValue = HeaderValue::from_static("trailers");
+/// The value in `Connection: te`, which must accompany `TE` (RFC 9110, section 10.1.4).
 const TE: HeaderValue = HeaderValue::from_static("te");
 /// Bodies up to this size are not aborted when their caller loses access.
 const SHORT_BODY_BYTES_MAX: u64 = 1024 * 1024;
@@ -446,7 +448,7 @@ impl Flow<'_> {
         let deadlines = self.services.client.deadlines.clone();
         let timeout = BodyTimeout::new(deadlines, idle, sent.timeouts.ends_at);
         let mut body = ResponseBody::stream(TargetBody::new(body, timeout, open_request, None));
-        // `finish` does this for a shared response, after the hooks.
+        // A shared response is watched later, by `finish`, after the hooks have run.
         if !self.hooks.is_response_shared() {
             self.watch_access(&mut body);
         }
@@ -541,11 +543,11 @@ fn rewrite_public_urls(
     forwarding: &Forwarding<'_>,
     target_id: u64,
 ) {
-    let public_hosts = header_text(
-        sent.reported_host
-            .as_ref()
-            .or(request_target.authority.as_ref()),
-    );
+    let host_header = sent
+        .reported_host
+        .as_ref()
+        .or(request_target.authority.as_ref());
+    let public_hosts = header_text(host_header);
     // Each proxy may append to `X-Forwarded-Host`, so the first entry is the client's.
     let authority = public_hosts.split(',').next().unwrap_or_default().trim();
     if authority.is_empty() {
@@ -596,7 +598,7 @@ fn access_ended() -> Rejection {
 }
 
 impl Forwarding<'_> {
-    /// The new path that the target gets.
+    /// Returns the path rewrite of the split, or else of the route.
     fn changed_path(&self) -> Option<&NewPath> {
         let from_split = self.split.and_then(|split| split.target.path.as_ref());
         from_split.or_else(|| self.matched.route.new_target()?.path.as_ref())

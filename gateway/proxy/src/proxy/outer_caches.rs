@@ -23,14 +23,16 @@ enum Audience {
     Nobody,
     /// Shared caches store it, unless the request has `Authorization` (RFC 9111, section 3.5).
     Unstated,
+    /// The response is explicitly `public`.
     Public,
 }
 
 impl Audience {
     fn from_headers(headers: &HeaderMap) -> Self {
-        // These headers can allow what `Cache-Control` forbids.
+        // Headers for CDNs can allow what `Cache-Control` forbids, so the response may be stored
+        // after all.
         let is_for_cdn = CDN_DIRECTIVES.iter().any(|name| headers.contains_key(name));
-        let narrowest = if is_for_cdn {
+        let if_uncacheable = if is_for_cdn {
             Self::Unstated
         } else {
             Self::Nobody
@@ -47,13 +49,13 @@ impl Audience {
         let mut audience = if has_lifetime {
             Self::Unstated
         } else {
-            narrowest
+            if_uncacheable
         };
         for directive in directives.map(<[u8]>::trim_ascii) {
             if directive.eq_ignore_ascii_case(b"private")
                 || directive.eq_ignore_ascii_case(b"no-store")
             {
-                return narrowest;
+                return if_uncacheable;
             }
             if directive.eq_ignore_ascii_case(b"public") {
                 audience = Self::Public;
@@ -66,6 +68,8 @@ impl Audience {
 /// Adds the headers by which policies distinguish callers to `Vary`. If the response depends on
 /// something that no other cache can compare, such as a header that the gateway has computed, it
 /// becomes `private`.
+///
+/// `changes` are the changes of policies that no declaration covers. They count as personal.
 pub(super) fn describe<B>(
     plan: &Plan,
     matched: Matched<'_>,
@@ -80,7 +84,8 @@ pub(super) fn describe<B>(
     // These responses become private even without a lifetime, because many caches have a default.
     let has_private_changes = changes.is_some_and(|changes| changes.is_private || !is_public);
     if route.selects_by_request() || has_private_changes {
-        return make_private(response);
+        make_private(response);
+        return;
     }
     if audience == Audience::Nobody || vary::is_wildcard(headers) {
         return;
@@ -92,14 +97,17 @@ pub(super) fn describe<B>(
         }
     }
 
-    let dependence = policy_dependence(plan, matched);
+    let by_policies = policy_dependence(plan, matched);
+    let by_route = route.dependence();
     // Only an explicit `public` says that all callers get the same response.
-    let is_per_caller = !is_public || dependence.max(route.dependence()) != Dependence::None;
-    let is_per_request = dependence == Dependence::Request
-        || (route.dependence() == Dependence::Request && !is_public);
+    let is_per_caller = !is_public || by_policies.max(by_route) != Dependence::None;
+    // `public` overrules the route's own dependence on the request, but not that of a policy.
+    let is_per_request =
+        by_policies == Dependence::Request || (by_route == Dependence::Request && !is_public);
     let is_personalised = is_per_caller && changes.is_some();
     if is_per_request || is_personalised || varies_by_computed(plan, matched, changes, headers) {
-        return make_private(response);
+        make_private(response);
+        return;
     }
 
     if is_per_caller {

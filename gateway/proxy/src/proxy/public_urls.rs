@@ -34,49 +34,27 @@ impl PublicUrls<'_> {
     /// Replaces the URLs in the headers of a response.
     pub(super) fn apply(&self, headers: &mut HeaderMap, target: &Endpoint) {
         for name in [header::LOCATION, header::CONTENT_LOCATION] {
-            self.replace(headers, &name, |url| self.rewrite_url(url, target));
+            rewrite_values(headers, &name, |url| self.rewrite_url(url, target));
         }
-        // For example, `Refresh: 5; url=/next`.
-        self.replace(headers, &REFRESH, |value| {
-            let url_start = value.to_ascii_lowercase().find("url=")? + "url=".len();
-            let (before, url) = value.split_at(url_start);
-            let public_url = self.rewrite_url(url.trim_matches(['"', '\'', ' ']), target)?;
-            Some(format!("{before}{public_url}"))
+        rewrite_values(headers, &REFRESH, |value| {
+            self.rewrite_refresh(value, target)
         });
         if self.is_complete {
-            self.replace(headers, &header::LINK, |value| {
+            rewrite_values(headers, &header::LINK, |value| {
                 self.rewrite_links(value, target)
             });
-            self.replace(headers, &header::SET_COOKIE, |cookie| {
+            rewrite_values(headers, &header::SET_COOKIE, |cookie| {
                 self.rewrite_cookie(cookie, target)
             });
         }
     }
 
-    /// Replaces each value of a header for which `rewrite` returns `Some`.
-    fn replace(
-        &self,
-        headers: &mut HeaderMap,
-        name: &HeaderName,
-        rewrite: impl Fn(&str) -> Option<String>,
-    ) {
-        let changed =
-            |value: &HeaderValue| HeaderValue::try_from(rewrite(value.to_str().ok()?)?).ok();
-        let values: Vec<_> = headers
-            .get_all(name)
-            .iter()
-            .map(|value| (value, changed(value)))
-            .collect();
-        if values.iter().any(|(_, new)| new.is_some()) {
-            let values: Vec<_> = values
-                .into_iter()
-                .map(|(old, new)| new.unwrap_or_else(|| old.clone()))
-                .collect();
-            headers::replace(
-                headers,
-                values.into_iter().map(|value| (name.clone(), value)),
-            );
-        }
+    /// Replaces the URL in a `Refresh` header, such as `5; url=/next`.
+    fn rewrite_refresh(&self, value: &str, target: &Endpoint) -> Option<String> {
+        let url_start = value.to_ascii_lowercase().find("url=")? + "url=".len();
+        let (before, url) = value.split_at(url_start);
+        let public_url = self.rewrite_url(url.trim_matches(['"', '\'', ' ']), target)?;
+        Some(format!("{before}{public_url}"))
     }
 
     /// Returns the public form of a URL of the target, or `None` if it stays unchanged.
@@ -132,8 +110,8 @@ impl PublicUrls<'_> {
             return true;
         }
 
-        // A URL with the public host already leads to the gateway, so it is only rewritten on
-        // request.
+        // A URL with the public host already leads to the gateway, so it is rewritten only with
+        // `public_urls: true`.
         if host.eq_ignore_ascii_case(public_host) {
             self.is_complete && (port == public_port || points_to(sent_host, sent_port))
         } else {
@@ -144,6 +122,7 @@ impl PublicUrls<'_> {
     /// Returns the path that a client must request for this path of the target.
     fn rewrite_path(&self, path: &str) -> String {
         let (path, suffix) = path.split_at(path.find(['?', '#']).unwrap_or(path.len()));
+        // A prefix must end at a segment boundary: `/v1` is no prefix of `/v10`.
         let strip = |prefix: &str| {
             path.strip_prefix(prefix)
                 .filter(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -200,21 +179,57 @@ impl PublicUrls<'_> {
                 };
                 parts.push(format!(" {name}={path}"));
             } else if is_attribute && name.eq_ignore_ascii_case("domain") {
-                let domain = value.trim_start_matches('.');
-                let has_domain = |authority: &str| {
-                    let (host, _) = split_port(authority, "http");
-                    host.eq_ignore_ascii_case(domain)
-                };
-                let is_internal = has_domain(&target.authority) || has_domain(self.sent_host);
-                if !is_internal || has_domain(self.authority) {
+                if !self.is_internal_domain(value.trim_start_matches('.'), target) {
                     parts.push(part.to_owned());
                 }
             } else {
                 parts.push(part.to_owned());
             }
         }
-        Some(parts.join(";")).filter(|new| new != cookie)
+
+        let rewritten = parts.join(";");
+        (rewritten != cookie).then_some(rewritten)
     }
+
+    /// True if the domain of a cookie names the target, and is not also the public host.
+    fn is_internal_domain(&self, domain: &str, target: &Endpoint) -> bool {
+        let has_domain = |authority: &str| {
+            // The scheme only selects the default port, which is not used.
+            let (host, _) = split_port(authority, "http");
+            host.eq_ignore_ascii_case(domain)
+        };
+        let names_target = has_domain(&target.authority) || has_domain(self.sent_host);
+        names_target && !has_domain(self.authority)
+    }
+}
+
+/// Replaces each value of a header for which `rewrite` returns `Some`.
+fn rewrite_values(
+    headers: &mut HeaderMap,
+    name: &HeaderName,
+    rewrite: impl Fn(&str) -> Option<String>,
+) {
+    let rewrite_value = |value: &HeaderValue| {
+        let text = rewrite(value.to_str().ok()?)?;
+        HeaderValue::try_from(text).ok()
+    };
+    let old_and_new: Vec<_> = headers
+        .get_all(name)
+        .iter()
+        .map(|value| (value, rewrite_value(value)))
+        .collect();
+    if old_and_new.iter().all(|(_, new)| new.is_none()) {
+        return;
+    }
+
+    let values: Vec<_> = old_and_new
+        .into_iter()
+        .map(|(old, new)| new.unwrap_or_else(|| old.clone()))
+        .collect();
+    headers::replace(
+        headers,
+        values.into_iter().map(|value| (name.clone(), value)),
+    );
 }
 
 /// Splits `host:port`. Without a port, returns the default port of the scheme.

@@ -30,21 +30,22 @@ use crate::proxy::{
 /// Protocols that clients can't upgrade to, by their names without a version. Requests in a tunnel
 /// for HTTP or TLS would bypass all routes and policies (h2c smuggling). All protocols that begin
 /// with `h2` are refused too.
-const REFUSED: [&[u8]; 2] = [b"http", b"tls"];
+const REFUSED_PROTOCOLS: [&[u8]; 2] = [b"http", b"tls"];
 
-/// True if clients can upgrade to this protocol.
+/// True if clients can upgrade to this protocol, which has the form `name` or `name/version`.
 fn is_permitted(protocol: &[u8]) -> bool {
     let name = protocol
         .split(|byte| *byte == b'/')
         .next()
         .unwrap_or_default();
+    // The characters of a token (RFC 9110, section 5.6.2), and the slash before the version.
     let is_token = |byte: &u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~/".contains(byte);
     if name.is_empty() || !protocol.iter().all(is_token) {
         return false;
     }
 
     let is_http2 = matches!(name, [b'h' | b'H', b'2', ..]);
-    let is_refused = REFUSED
+    let is_refused = REFUSED_PROTOCOLS
         .iter()
         .any(|refused| name.eq_ignore_ascii_case(refused));
     !is_http2 && !is_refused
@@ -68,7 +69,8 @@ pub(crate) struct RequestedUpgrade {
 }
 
 /// Returns the upgrade that the request asks for, over HTTP/1.1 or by an extended CONNECT over
-/// HTTP/2. Removes the `Upgrade` header if it names no permitted protocol.
+/// HTTP/2. Also prepares the headers for the target: `Upgrade` keeps only the permitted protocols,
+/// and is removed if there are none.
 pub(crate) fn requested<B>(request: &mut Request<B>) -> Option<RequestedUpgrade> {
     let key = request.extensions_mut().remove::<Key>();
     let can_upgrade = request.version() == Version::HTTP_11 || key.is_some();
@@ -118,6 +120,7 @@ impl RequestedUpgrade {
 pub(crate) struct Tunnel {
     /// The id of the request that asked for the upgrade.
     pub(crate) id: Option<HeaderValue>,
+    /// The connection to the target, with the bytes that were read after its response head.
     target: WithFirstBytes,
     /// The permit, if the upstream limits its connections.
     permit: Option<Rc<ConnectionPermit>>,
@@ -125,7 +128,7 @@ pub(crate) struct Tunnel {
     resources: Vec<Box<dyn HeldResource>>,
     open_request: OpenRequest,
     /// Closes the tunnel when the caller loses access.
-    owned: Option<Rc<OwnedStream>>,
+    watched_stream: Option<Rc<OwnedStream>>,
 }
 
 impl Tunnel {
@@ -138,15 +141,15 @@ impl Tunnel {
             permit,
             resources,
             open_request,
-            owned,
+            watched_stream,
             ..
         } = self;
         // These guards count the tunnel until it ends.
         let _in_flight = (permit, resources, open_request);
 
         let revoked = async {
-            match owned {
-                Some(owned) => owned.revoked().await,
+            match watched_stream {
+                Some(watched_stream) => watched_stream.revoked().await,
                 None => std::future::pending().await,
             }
         };
@@ -177,7 +180,7 @@ pub(super) fn open(
     response: Response<RawBody>,
     open_request: OpenRequest,
     resources: Vec<Box<dyn HeldResource>>,
-    owned: Option<Rc<OwnedStream>>,
+    watched_stream: Option<Rc<OwnedStream>>,
 ) -> Option<(Response<ResponseBody>, Box<Tunnel>)> {
     let (mut head, body) = response.into_parts();
     let (target, permit) = match body {
@@ -194,10 +197,11 @@ pub(super) fn open(
         permit,
         resources,
         open_request,
-        owned,
+        watched_stream,
     };
 
-    headers::clean_response(&mut head.headers, true);
+    let is_upgrade = true;
+    headers::clean_response(&mut head.headers, is_upgrade);
     head.headers.insert(header::CONNECTION, UPGRADE);
     let response = Response::from_parts(head, ResponseBody::empty());
     Some((response, Box::new(tunnel)))

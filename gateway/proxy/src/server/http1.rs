@@ -49,8 +49,10 @@ use crate::{
 enum NextStep {
     /// Wait for another request.
     Request,
-    /// Close the connection.
+    /// Close the connection gracefully.
     Close,
+    /// Drop the connection at once.
+    Abort,
     /// Upgrade the connection to another protocol.
     Tunnel(Box<Tunnel>),
 }
@@ -60,8 +62,7 @@ struct RequestProperties {
     is_head: bool,
     version: Version,
     keep_alive: bool,
-    /// True if the client accepts trailers.
-    trailers: bool,
+    accepts_trailers: bool,
 }
 
 impl RequestProperties {
@@ -106,27 +107,27 @@ pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Conne
             NextRequest::Valid(head) => {
                 task::pin_in_place(|| exchange(services, &wire, connection, head)).await
             }
-            NextRequest::End => Some(NextStep::Close),
+            NextRequest::End => NextStep::Close,
             NextRequest::Invalid(error) => {
                 let message = refuse_head(connection, services, error);
                 Box::pin(send_error(services, &wire, connection, error, &message)).await;
-                Some(NextStep::Close)
+                NextStep::Close
             }
         };
         match next_step {
-            Some(NextStep::Request) => {}
-            Some(NextStep::Close) => {
+            NextStep::Request => {}
+            NextStep::Close => {
                 close(&wire, connection).await;
                 break;
             }
-            Some(NextStep::Tunnel(tunnel)) => {
+            NextStep::Tunnel(tunnel) => {
                 let Some((io, buffered)) = Rc::into_inner(wire).map(Wire::into_parts) else {
                     return;
                 };
                 return Box::pin(tunnel.run(services, WithFirstBytes::new(buffered, io))).await;
             }
             // The connection is broken or must end at once, so it gets no graceful close.
-            None => break,
+            NextStep::Abort => break,
         }
     }
 
@@ -157,13 +158,13 @@ async fn next_request(services: &Services, wire: &Wire, connection: &Connection)
     .await
 }
 
-/// Handles one request. Returns `None` if the connection has ended in the meantime.
+/// Handles one request, and sends its response.
 async fn exchange(
     services: &Rc<Services>,
     wire: &Rc<Wire>,
     connection: &Rc<Connection>,
     head: Head,
-) -> Option<NextStep> {
+) -> NextStep {
     let Head {
         parts,
         decoder,
@@ -175,7 +176,7 @@ async fn exchange(
         is_head: parts.method == Method::HEAD,
         version: parts.version,
         keep_alive,
-        trailers,
+        accepts_trailers: trailers,
     };
     let body = wire
         .begin(decoder, expects)
@@ -184,7 +185,7 @@ async fn exchange(
     let response = {
         let mut handling = pin!(proxy::handle(services, connection, parts, body, None));
         let mut next_check = None;
-        poll_fn(|cx| {
+        let handled = poll_fn(|cx| {
             if connection.must_end() {
                 return Poll::Ready(None);
             }
@@ -200,28 +201,31 @@ async fn exchange(
                 let _ = Pin::new(check).poll(cx);
             }
 
-            let has_left = matches!(wire.poll_write_interims(cx), Poll::Ready(Err(_)))
+            let has_client_left = matches!(wire.poll_write_interims(cx), Poll::Ready(Err(_)))
                 || wire.poll_left(cx).is_ready();
-            if has_left {
+            if has_client_left {
                 Poll::Ready(None)
             } else {
                 Poll::Pending
             }
         })
-        .await
+        .await;
+        match handled {
+            Some(response) => response,
+            None => return NextStep::Abort,
+        }
     };
-    respond(services, wire, connection, response?, &request).await
+    respond(services, wire, connection, response, &request).await
 }
 
-/// Writes a response, and reads the rest of the request. Returns `None` if the connection can't be
-/// used any more.
+/// Writes a response, and reads the rest of the request.
 async fn respond(
     services: &Services,
     wire: &Rc<Wire>,
     connection: &Connection,
     response: Response<ClientBody>,
     request: &RequestProperties,
-) -> Option<NextStep> {
+) -> NextStep {
     wire.queue_interims(&connection.interims.take());
     let (mut head, mut body) = response.into_parts();
     let is_upgrade = head.status == StatusCode::SWITCHING_PROTOCOLS;
@@ -236,7 +240,7 @@ async fn respond(
             .unwrap_or_else(|| services.ids.create());
         let message = ErrorResponse::from_head(error).message(&id);
         send_error(services, wire, connection, error, &message).await;
-        return Some(NextStep::Close);
+        return NextStep::Close;
     }
 
     let framing = request.framing(head.status, &body);
@@ -270,22 +274,31 @@ async fn respond(
     buffers::recycle_headers(&mut head.headers);
     drop(head);
 
-    let reset = (framing == Framing::Close).then(|| ResetOnDrop(wire));
-    if !send(wire, connection, &mut outbox, &mut body, request.trailers).await {
+    let reset_guard = (framing == Framing::Close).then(|| ResetOnDrop(wire));
+    let is_sent = send(
+        wire,
+        connection,
+        &mut outbox,
+        &mut body,
+        request.accepts_trailers,
+    )
+    .await;
+    if !is_sent {
         body.record_truncation(Reason::ClientGone);
-        return None;
+        return NextStep::Abort;
     }
     // The response is complete, so disarm the guard.
-    std::mem::forget(reset);
+    std::mem::forget(reset_guard);
 
     if is_upgrade {
         connection.watch.become_tunnel();
-        return body.take_tunnel().map(NextStep::Tunnel);
+        return body.take_tunnel().map_or(NextStep::Abort, NextStep::Tunnel);
     }
     drop(outbox);
 
-    // If a target has responded early, it still gets the rest of the request.
-    let should_read_rest = !(will_close && wire.is_body_unwanted());
+    // If a target has responded early, it still gets the rest of the request. An unwanted body is
+    // read only to keep the connection usable.
+    let should_read_rest = !will_close || !wire.is_body_unwanted();
     let is_upload_done = wire.is_body_read()
         && body
             .poll_upload(&mut Context::from_waker(Waker::noop()))
@@ -295,9 +308,9 @@ async fn respond(
     drop(body);
 
     if is_request_complete && !will_close && connection.watch.parse_error().is_none() {
-        Some(NextStep::Request)
+        NextStep::Request
     } else {
-        Some(NextStep::Close)
+        NextStep::Close
     }
 }
 
@@ -307,16 +320,16 @@ async fn send(
     connection: &Connection,
     outbox: &mut Outbox,
     body: &mut ClientBody,
-    trailers: bool,
+    allows_trailers: bool,
 ) -> bool {
     poll_fn(|cx| {
         if connection.must_end() {
             return Poll::Ready(false);
         }
 
-        let before = outbox.written_bytes();
-        let sent = outbox.poll_send(&wire.io, Pin::new(&mut *body), trailers, cx);
-        connection.record_written(outbox.written_bytes() - before, outbox.is_waiting());
+        let written_before = outbox.written_bytes();
+        let sent = outbox.poll_send(&wire.io, Pin::new(&mut *body), allows_trailers, cx);
+        connection.record_written(outbox.written_bytes() - written_before, outbox.is_waiting());
         if sent.is_pending() {
             // A target that responds early may need more of the request to continue.
             let _ = body.poll_upload(cx);
@@ -401,7 +414,7 @@ async fn read_rest(
             wire.poll_body_read(cx)
         });
         match services.deadlines.within(UPLOAD_WAIT, reading).await {
-            Some(read) => return read,
+            Some(is_complete) => return is_complete,
             None if progress_before == (discard_budget, body.upload_moved_at()) => return false,
             None => {}
         }
@@ -429,10 +442,10 @@ async fn send_error(
         if connection.must_end() {
             return Poll::Ready(());
         }
-        let before = outbox.written_bytes();
+        let written_before = outbox.written_bytes();
         let allows_trailers = false;
         let sent = outbox.poll_send(&wire.io, body.as_mut(), allows_trailers, cx);
-        connection.record_written(outbox.written_bytes() - before, outbox.is_waiting());
+        connection.record_written(outbox.written_bytes() - written_before, outbox.is_waiting());
         connection.wake_on_end(cx.waker());
         sent.map(drop)
     })
@@ -455,7 +468,7 @@ async fn close(wire: &Wire, connection: &Connection) {
             Io::Tcp(socket) if wire.is_sending() => connection.watch.linger.poll_close(socket, cx),
             // Closing the socket is enough.
             Io::Tcp(socket) => socket.poll_sent(cx),
-            // The socket below TLS lingers.
+            // With TLS, the underlying socket does the lingering during the shutdown.
             tls @ Io::Layered(_) => Pin::new(tls).poll_shutdown(cx),
         };
         closed.map(drop)

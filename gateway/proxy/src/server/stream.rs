@@ -1,4 +1,8 @@
 //! Serves one HTTP/2 stream of a client.
+//!
+//! Each connection has an *allowance* of cancelled requests, against rapid reset attacks. A rapid
+//! reset spends from it, and a response earns some back. When the allowance is used up, the
+//! connection takes no new requests.
 
 use std::{
     future::poll_fn,
@@ -57,24 +61,24 @@ pub(super) fn accept(
     (request, mut respond): (Request<RecvStream>, SendResponse<Chunk>),
 ) {
     if connection.streams.is_refusing() {
-        return respond.send_reset(h2::Reason::REFUSED_STREAM);
+        respond.send_reset(h2::Reason::REFUSED_STREAM);
+        return;
     }
     // The reset may have arrived together with the request.
     let reset = respond.poll_reset(&mut Context::from_waker(Waker::noop()));
     if matches!(reset, Poll::Ready(Ok(_))) {
-        return count_rapid_reset(services, connection);
+        count_rapid_reset(services, connection);
+        return;
     }
 
     let (head, received) = request.into_parts();
     let client = proxy::client_address(services, connection, &head.headers).single();
-    let account = Account::new(
-        &services.client.request_budget,
-        client,
-        connection.streams.is_empty(),
-    );
+    let is_only_stream = connection.streams.is_empty();
+    let account = Account::new(&services.client.request_budget, client, is_only_stream);
     let Ok(memory) = account.admit(head_bytes(&head.uri, &head.headers)) else {
         services.metrics.count_limit(Limit::RequestMemory);
-        return respond.send_reset(h2::Reason::REFUSED_STREAM);
+        respond.send_reset(h2::Reason::REFUSED_STREAM);
+        return;
     };
 
     let has_body = !received.is_end_stream() || head.method == Method::CONNECT;
@@ -97,7 +101,8 @@ pub(super) fn accept(
     };
     let head = Box::new(head);
     let serving = task::pin_in_place(|| stream.serve(head, body));
-    state.set_task(task::spawn(Operation::Connection, serving).abort_handle());
+    let handle = task::spawn(Operation::Connection, serving);
+    state.set_task(handle.abort_handle());
 }
 
 /// Returns the memory of a head. With HPACK, a client can repeat a large head in a few bytes on
@@ -175,11 +180,11 @@ impl OpenStream {
     fn send_head(&mut self, response: Response<ClientBody>) -> (ClientBody, Option<BodySender>) {
         self.connection.streams.allowance.earn();
         let (mut head, body) = response.into_parts();
-        let has_no_body = matches!(
+        let status_forbids_body = matches!(
             head.status,
             StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED
         );
-        let is_empty = (has_no_body || body.is_end_stream()) && !body.has_tunnel();
+        let is_empty = (status_forbids_body || body.is_end_stream()) && !body.has_tunnel();
         let length = if is_empty || body.has_tunnel() {
             None
         } else {
@@ -202,6 +207,7 @@ impl OpenStream {
         (body, Some(sender))
     }
 
+    /// Sends the body of the response. Resets the stream if that fails.
     async fn send_body(&self, body: &mut ClientBody, sender: &BodySender) {
         let sending = |cx: &mut Context<'_>| {
             let sent = sender.poll_send(body, cx);
@@ -213,7 +219,8 @@ impl OpenStream {
         };
 
         let Err(error) = poll_fn(sending).await else {
-            return self.state.complete_response();
+            self.state.complete_response();
+            return;
         };
         tracing::debug!(
             peer = %self.connection.peer,
@@ -230,6 +237,7 @@ impl OpenStream {
         sender.reset(h2::Reason::INTERNAL_ERROR);
     }
 
+    /// Relays the stream's data until the tunnel ends or the client resets the stream.
     async fn run_tunnel(
         &self,
         tunnel: Box<Tunnel>,
@@ -277,7 +285,8 @@ async fn write_before_reset(sender: &BodySender) {
 /// client almost nothing, but a target may already have worked on it.
 fn count_rapid_reset(services: &Services, connection: &Connection) {
     services.count_for_address(connection, 1);
-    if !connection.streams.allowance.spend(timer::now()) {
+    let is_within_allowance = connection.streams.allowance.spend(timer::now());
+    if !is_within_allowance {
         end_flood(services, connection);
     }
 }

@@ -95,7 +95,7 @@ impl Phase {
     }
 }
 
-/// Warns regularly that the node closes new connections.
+/// Warns that the node closes new connections, at most once per [`WARNING_INTERVAL`].
 fn warn_about_refused_connections(connections_max: usize) {
     static LIMIT: LogLimit = LogLimit::new(1, WARNING_INTERVAL);
     if LIMIT.admit() {
@@ -117,6 +117,7 @@ struct ListenerInfo {
 /// A worker: one thread, its listeners, and the client connections that it has accepted.
 struct Worker {
     services: Rc<Services>,
+    /// The open client connections, by id.
     connections: RefCell<HashMap<u64, Rc<Connection>, ahash::RandomState>>,
     /// `None` if the node holds no floating IPs.
     local_connections: Option<LocalConnections>,
@@ -124,20 +125,20 @@ struct Worker {
     /// How often the node had run out of file descriptors at the last sweep.
     descriptor_shortages: Cell<usize>,
     /// Notified when a connection is added or removed.
-    changed: Notify,
+    connections_changed: Notify,
     shared: Shared,
 }
 
 impl Worker {
-    fn new(number: usize, shared: Shared, counts: WorkerCounts) -> Self {
+    fn new(worker_index: usize, shared: Shared, counts: WorkerCounts) -> Self {
         let handovers = shared.services.settings.handovers.clone();
         Self {
-            services: Services::new(number, shared.services.clone(), counts),
+            services: Services::new(worker_index, shared.services.clone(), counts),
             connections: RefCell::default(),
             local_connections: handovers.map(LocalConnections::new),
             next_connection_id: Cell::new(0),
             descriptor_shortages: Cell::new(0),
-            changed: Notify::new(),
+            connections_changed: Notify::new(),
             shared,
         }
     }
@@ -150,8 +151,11 @@ impl Worker {
     fn admit(self: &Rc<Self>, stream: TcpStream, peer: SocketAddr, listener: &ListenerInfo) {
         self.services.metrics.connections_total.add(1);
         let limits = &self.services.settings.limits;
-        let open = self.shared.connections.fetch_add(1, Relaxed);
-        if open >= limits.connections_max || !self.services.client.admit_socket(&stream) {
+        // Count first and undo on refusal, so that concurrent workers can't exceed the limit.
+        let open_before = self.shared.connections.fetch_add(1, Relaxed);
+        let is_admitted =
+            open_before < limits.connections_max && self.services.client.admit_socket(&stream);
+        if !is_admitted {
             self.shared.connections.fetch_sub(1, Relaxed);
             self.services.metrics.connections_refused.add(1);
             self.services.metrics.count_limit(Limit::Connections);
@@ -170,7 +174,7 @@ impl Worker {
         timer::refresh();
 
         if let Some(version) = self.services.settings.options.proxy_protocol
-            && self.trusts(peer.ip())
+            && self.is_trusted_proxy(peer.ip())
         {
             let worker = self.clone();
             let listener = listener.clone();
@@ -184,7 +188,7 @@ impl Worker {
         }
     }
 
-    fn trusts(&self, peer: IpAddr) -> bool {
+    fn is_trusted_proxy(&self, peer: IpAddr) -> bool {
         let proxies = &self.services.settings.options.trusted_proxies;
         proxies.iter().any(|range| range.contains(peer))
     }
@@ -226,7 +230,8 @@ impl Worker {
         peer: SocketAddr,
         listener: &ListenerInfo,
     ) {
-        let trusted = self.trusts(peer.ip());
+        // A trusted proxy carries many clients, so the limit for each address does not apply.
+        let trusted = self.is_trusted_proxy(peer.ip());
         if !trusted && let Some(addresses) = &self.shared.addresses {
             let Some(slot) = addresses.acquire(peer.ip()) else {
                 self.services.metrics.connections_refused.add(1);
@@ -260,7 +265,7 @@ impl Worker {
         let id = guard.id;
         let replaced = self.connections.borrow_mut().insert(id, connection.clone());
         if replaced.is_none() {
-            self.changed.notify_waiters();
+            self.connections_changed.notify_waiters();
         }
 
         let task = self.spawn_connection(guard, stream, connection.clone(), &listener.kind, &plan);
@@ -295,8 +300,8 @@ impl Worker {
 
     /// Runs periodic work: deadlines at every tick, idle connections and pools less often. Sleeps
     /// while there are no connections.
-    async fn run_periodic_work(&self, number: usize) {
-        let due_ms = &self.shared.ticks_due_ms[number];
+    async fn run_periodic_work(&self, worker_index: usize) {
+        let due_ms = &self.shared.ticks_due_ms[worker_index];
         let mut ticks = 0_u32;
         loop {
             if self.is_empty() && self.services.deadlines.is_empty() {
@@ -304,7 +309,8 @@ impl Worker {
                 // time.
                 let idle_interval = TICKS_PER_SWEEP * 2 * timer::TICK;
                 due_ms.store(timer::after(idle_interval).as_millis(), Relaxed);
-                let _ = tokio::time::timeout(idle_interval, self.changed.notified()).await;
+                let _ =
+                    tokio::time::timeout(idle_interval, self.connections_changed.notified()).await;
                 // The count 0 causes a sweep below.
                 ticks = 0;
             } else {
@@ -440,7 +446,7 @@ impl Worker {
                 return;
             }
             tokio::select! {
-                () = self.changed.notified() => {}
+                () = self.connections_changed.notified() => {}
                 () = tokio::time::sleep(timer::TICK) => {}
                 _ = phase.wait_for(|phase| *phase == Phase::Stop) => {
                     let connections = self.connections.borrow().len();
@@ -471,7 +477,7 @@ impl Drop for ConnectionGuard {
         }
         self.worker.shared.connections.fetch_sub(1, Relaxed);
         self.worker.services.metrics.connections.sub(1);
-        self.worker.changed.notify_waiters();
+        self.worker.connections_changed.notify_waiters();
     }
 }
 
@@ -492,7 +498,7 @@ fn concerns_one_connection(error: &io::Error) -> bool {
 
 /// Runs a worker on this thread until it ends.
 pub(crate) fn run(
-    number: usize,
+    worker_index: usize,
     shared: Shared,
     counts: WorkerCounts,
     listeners: Listeners,
@@ -505,12 +511,12 @@ pub(crate) fn run(
         .build_local(LocalOptions::default())?;
     let log = shared.services.settings.log.as_ref();
     let _log_guard = log.map(tracing::dispatcher::set_default);
-    runtime.block_on(serve_listeners(number, shared, counts, listeners))
+    runtime.block_on(serve_listeners(worker_index, shared, counts, listeners))
 }
 
 /// The main task of a worker. Returns after a shutdown has closed all connections.
 async fn serve_listeners(
-    number: usize,
+    worker_index: usize,
     shared: Shared,
     counts: WorkerCounts,
     listeners: Listeners,
@@ -518,7 +524,7 @@ async fn serve_listeners(
     timer::refresh();
     tokio::task::spawn_local(socket::batch_writes(shared.has_io_uring));
     let mut phase = shared.phase.clone();
-    let worker = Rc::new(Worker::new(number, shared, counts));
+    let worker = Rc::new(Worker::new(worker_index, shared, counts));
 
     let mut accept_tasks = Vec::new();
     for (listener, kind) in listeners {
@@ -537,10 +543,10 @@ async fn serve_listeners(
     // Only `serving` ends. The first worker also runs the health checks for the whole node.
     tokio::select! {
         served = serving => served,
-        () = worker.run_periodic_work(number) => Ok(()),
+        () = worker.run_periodic_work(worker_index) => Ok(()),
         () = worker.announce_end(worker.shared.phase.clone()) => Ok(()),
         () = worker.follow_handovers() => Ok(()),
-        () = check_targets(&worker.services), if number == 0 => Ok(()),
+        () = check_targets(&worker.services), if worker_index == 0 => Ok(()),
     }
 }
 

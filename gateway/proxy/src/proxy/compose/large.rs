@@ -98,11 +98,13 @@ impl Document {
     }
 }
 
-/// Returns the value of a document, unless it has too many values for `bytes_max`.
+/// Parses JSON, unless the index of its values would need too much memory for `bytes_max`.
 fn parse(json: Bytes, bytes_max: usize) -> Result<Value, Unreadable> {
-    let is_short = json.len() <= helper::DOCUMENT_BYTES_MAX;
-    if !is_short && Value::json_memory(&json) > bytes_max.max(BUDGET_BYTES_MIN) * INDEX_PER_BYTE {
-        return Err(Unreadable::Encoding(DecodeError::TooLarge));
+    if json.len() > helper::DOCUMENT_BYTES_MAX {
+        let index_bytes_max = bytes_max.max(BUDGET_BYTES_MIN) * INDEX_PER_BYTE;
+        if Value::json_memory(&json) > index_bytes_max {
+            return Err(Unreadable::Encoding(DecodeError::TooLarge));
+        }
     }
     Value::from_json(json).map_err(Unreadable::Json)
 }
@@ -159,16 +161,18 @@ pub(super) async fn run_json(
     .await
 }
 
-/// Calls `run` on the worker first, and again on a helper thread if the expression costs too much.
+/// Calls `evaluate` with a cost limit: on the worker first, and again on a helper thread if the
+/// expression costs too much.
 async fn run_with<T: Send + 'static>(
     program: &Program,
     facts: &StepFacts<'_>,
     cpu_budget: &CpuBudget,
-    run: fn(&Program, &dyn Facts, u64) -> Result<T, Failure>,
+    evaluate: fn(&Program, &dyn Facts, u64) -> Result<T, Failure>,
 ) -> Result<T, StepFailure> {
     cpu_budget.yield_if_due().await;
     let cost_max = cpu_budget.body_cost_max;
-    if let Some(result) = helper::try_here(cost_max, |cost_max| run(program, facts, cost_max)) {
+    if let Some(result) = helper::try_here(cost_max, |cost_max| evaluate(program, facts, cost_max))
+    {
         return result.map_err(|failure| facts.explain(&failure));
     }
 
@@ -179,33 +183,39 @@ async fn run_with<T: Send + 'static>(
     let running = helper::run_for(move |waiter| {
         let budget = Budget::new(memory, bytes_max, waiter);
         let facts = HelperFacts {
-            facts: &snapshot,
+            snapshot: &snapshot,
             budget: &budget,
         };
-        let result = run(&program, &facts, cost_max);
+        let result = evaluate(&program, &facts, cost_max);
         match budget.shortage() {
             Some(Shortage::Memory) => Err(Cause::Gateway(Reason::Overloaded)),
             _ => Ok(result),
         }
     });
-    let result = running.await.ok_or_else(shutdown_failure)??;
+
+    // The errors, from the outside in: a shutdown, a lack of memory, and the expression's own.
+    let completed = running.await.ok_or_else(shutdown_failure)?;
+    let result = completed?;
     result.map_err(|failure| facts.explain(&failure))
 }
 
-/// Serialises a value as JSON. `bytes` is its estimated size.
-pub(super) async fn write_json(value: Value, bytes: usize) -> Result<Vec<u8>, StepFailure> {
-    compute(bytes <= COPIED_BYTES_MAX, move || value.to_json())
+/// Serialises a value as JSON.
+pub(super) async fn write_json(
+    value: Value,
+    estimated_bytes: usize,
+) -> Result<Vec<u8>, StepFailure> {
+    compute(estimated_bytes <= COPIED_BYTES_MAX, move || value.to_json())
         .await
         .ok_or_else(shutdown_failure)
 }
 
-/// Adds a member with this name to each element of a list. `bytes` is the estimated size of the
-/// result.
+/// Adds each of the `values` to the corresponding element, under the name `member`.
+/// `estimated_bytes` is the expected size of the result.
 pub(super) async fn add_members(
     elements: Vec<Value>,
     values: Vec<Value>,
     member: &str,
-    bytes: usize,
+    estimated_bytes: usize,
     bytes_max: usize,
 ) -> Result<Value, StepFailure> {
     let member = member.to_owned();
@@ -215,14 +225,15 @@ pub(super) async fn add_members(
             if index > 0 {
                 json.push(b',');
             }
-            if !element.write_with_member(&member, value, &mut json) {
+            let is_object = element.write_with_member(&member, value, &mut json);
+            if !is_object {
                 return Err(StepFailure::expression("`add` needs a list of objects"));
             }
         }
         json.push(b']');
         Ok(parse(json.into(), bytes_max)?)
     };
-    compute(bytes <= helper::DOCUMENT_BYTES_MAX, add)
+    compute(estimated_bytes <= helper::DOCUMENT_BYTES_MAX, add)
         .await
         .ok_or_else(shutdown_failure)?
 }
@@ -248,6 +259,7 @@ impl Snapshot {
                         headers.push((name.index(), value.headers.clone()));
                     }
                 }
+                // These are read from the copy of the request below.
                 _ if name.is_lookup() => {}
                 _ => values.push((name.index(), facts.value(name))),
             }
@@ -264,31 +276,31 @@ impl Snapshot {
 
 /// A copy of facts for a run on a helper thread.
 struct HelperFacts<'r> {
-    facts: &'r Snapshot,
+    snapshot: &'r Snapshot,
     budget: &'r Budget,
 }
 
 impl Facts for HelperFacts<'_> {
     fn value(&self, name: &Name) -> Option<Value> {
-        let values = &self.facts.values;
+        let values = &self.snapshot.values;
         let (_, value) = values.iter().find(|(index, _)| *index == name.index())?;
         value.clone()
     }
 
     fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, Failure> {
         let step_headers = self
-            .facts
+            .snapshot
             .headers
             .iter()
             .find(|(index, _)| *index == name.index());
         match step_headers {
             Some((_, headers)) => Ok(header(headers, key)),
-            None => MessageFacts::head(self.facts.request.view()).entry(name, key),
+            None => MessageFacts::head(self.snapshot.request.view()).entry(name, key),
         }
     }
 
     fn search_size(&self, name: &Name) -> usize {
-        MessageFacts::head(self.facts.request.view()).search_size(name)
+        MessageFacts::head(self.snapshot.request.view()).search_size(name)
     }
 
     fn is_cancelled(&self) -> bool {

@@ -108,19 +108,20 @@ pub(crate) async fn run<T: Targets>(
     targets: &T,
     ends_at: Option<CoarseInstant>,
 ) -> Composed {
-    let steps = composition.steps.len();
+    let step_count = composition.steps.len();
+    // The response is private if there is a caller, because every target sees its identity.
+    let is_private =
+        composition.dependence != policy::Dependence::None || request.view.caller.is_some();
     let run = Run {
         composition,
         request,
         targets,
         ends_at,
-        values: (0..steps).map(|_| OnceCell::new()).collect(),
-        reports: RefCell::new(vec![StepReport::default(); steps]),
-        // The response is private if there is a caller, because every target sees its identity.
-        cache_control: Cell::new(MergedCacheControl::new(
-            composition.dependence != policy::Dependence::None || request.view.caller.is_some(),
-        )),
+        values: (0..step_count).map(|_| OnceCell::new()).collect(),
+        reports: RefCell::new(vec![StepReport::default(); step_count]),
+        cache_control: Cell::new(MergedCacheControl::new(is_private)),
     };
+
     let response = match run.run_steps().await {
         Ok(()) => run.respond().await.map_err(|failure| FailedStep {
             step: None,
@@ -168,12 +169,14 @@ impl<T: Targets> Run<'_, T> {
             let Some((step, result)) = running.next().await else {
                 return Ok(());
             };
+            let value = result?;
             // Each step ends once, so the cell is empty.
-            let _ = self.values[step].set(result?);
+            let _ = self.values[step].set(value);
             schedule.finish(step);
         }
     }
 
+    /// Returns the inputs for expressions. `item` is the current element of a fan-out.
     pub(super) fn facts<'f>(&'f self, item: Option<Item<'f>>) -> StepFacts<'f> {
         StepFacts {
             composition: self.composition,
@@ -197,11 +200,11 @@ impl<T: Targets> Run<'_, T> {
         let report = &mut reports[index];
         report.duration = timer::refresh().saturating_duration_since(began);
 
-        let default = || StepValue::from(step.default.clone());
+        let default_value = || StepValue::from(step.default.clone());
         let result = match result {
             Ok(None) => {
                 report.outcome = Some(StepOutcome::Skipped);
-                Ok(default())
+                Ok(default_value())
             }
             Ok(Some(Finished { value, failure })) => {
                 report.outcome = Some(if failure.is_none() {
@@ -214,13 +217,13 @@ impl<T: Targets> Run<'_, T> {
             }
             Err(failure) if step.optional && failure.is_not_found() => {
                 report.outcome = Some(StepOutcome::Absent);
-                Ok(default())
+                Ok(default_value())
             }
             Err(failure) => {
                 report.outcome = Some(StepOutcome::Failed);
                 report.failure = Some(failure.clone());
                 if step.optional {
-                    Ok(default())
+                    Ok(default_value())
                 } else {
                     Err(FailedStep {
                         step: Some(index),
@@ -241,16 +244,7 @@ impl<T: Targets> Run<'_, T> {
         step: &PlannedStep,
         error_response: &mut Option<Response<Bytes>>,
     ) -> Result<Option<Finished>, StepFailure> {
-        let ends_at = match step.timeout {
-            None => self.ends_at,
-            Some(timeout) => {
-                let step_deadline = timer::after(timeout);
-                Some(
-                    self.ends_at
-                        .map_or(step_deadline, |overall| overall.min(step_deadline)),
-                )
-            }
-        };
+        let ends_at = self.step_deadline(step);
         let facts = self.facts(None);
         if !self.is_enabled(step, &facts)? {
             return Ok(None);
@@ -272,6 +266,18 @@ impl<T: Targets> Run<'_, T> {
             value,
             failure: None,
         }))
+    }
+
+    /// Returns the deadline of a step that begins now. It is no later than the overall deadline.
+    fn step_deadline(&self, step: &PlannedStep) -> Option<CoarseInstant> {
+        let Some(timeout) = step.timeout else {
+            return self.ends_at;
+        };
+        let deadline = timer::after(timeout);
+        Some(
+            self.ends_at
+                .map_or(deadline, |overall| overall.min(deadline)),
+        )
     }
 
     /// Evaluates the condition (`when`) of a step.
@@ -341,9 +347,11 @@ impl<T: Targets> Run<'_, T> {
         let response = response?;
         report.status = Some(response.status());
         report.bytes += response.body().len() as u64;
+
         // An optional step that gets 404 or 410 is a part of a complete response, which may be
         // cached.
-        if response.status().is_success() || matches!(response.status().as_u16(), 404 | 410) {
+        let is_absent = matches!(response.status(), StatusCode::NOT_FOUND | StatusCode::GONE);
+        if response.status().is_success() || is_absent {
             let mut strictest = self.cache_control.get();
             strictest.add(response.headers());
             self.cache_control.set(strictest);

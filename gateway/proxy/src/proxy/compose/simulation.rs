@@ -29,32 +29,41 @@ use super::{
 };
 use crate::plan::compose::Composition;
 
+/// The pseudo status of a request that gets no response in time.
+const TIMED_OUT: u16 = 0;
+
 /// A random step. It depends only on earlier steps in the list, but names sort in a different
 /// order.
 #[derive(Debug, Clone)]
 struct RandomStep {
-    name: u16,
+    /// The random part of the name.
+    sort_key: u16,
     /// A bit for each earlier step whose value the request contains.
     needs: u32,
     optional: bool,
     writes: bool,
-    /// Selects the simulated response.
-    fate: u8,
+    /// Selects the status of the simulated response.
+    status_roll: u8,
     /// How often the task is woken before the response arrives.
     delay: u8,
 }
 
 impl RandomStep {
     fn name(&self, index: usize) -> String {
-        format!("s{}_{index}", self.name)
+        format!("s{}_{index}", self.sort_key)
     }
 
-    /// Returns the status of the response, or 0 if there is none in time.
+    /// Returns the earlier steps whose values the request contains. `index` is this step's own.
+    fn referenced_steps(&self, index: usize) -> impl Iterator<Item = usize> {
+        (0..index).filter(move |other| (self.needs & (1_u32 << *other)) != 0)
+    }
+
+    /// Returns the status of the response. About one request in eight fails.
     fn status(&self) -> u16 {
-        match self.fate {
+        match self.status_roll {
             0..=12 => 404,
             13..=24 => 500,
-            25..=32 => 0,
+            25..=32 => TIMED_OUT,
             _ => 200,
         }
     }
@@ -71,12 +80,13 @@ fn random_steps() -> impl Strategy<Value = Vec<RandomStep>> {
         0..20_u8,
     );
     let step = step.prop_map(
-        |(name, one, other, optional, writes, fate, delay)| RandomStep {
-            name,
-            needs: one & other,
+        |(sort_key, bits, mask, optional, write_roll, status_roll, delay)| RandomStep {
+            sort_key,
+            // Each bit is set with a probability of 1/4.
+            needs: bits & mask,
             optional,
-            writes: writes == 0,
-            fate,
+            writes: write_roll == 0,
+            status_roll,
             delay,
         },
     );
@@ -85,7 +95,7 @@ fn random_steps() -> impl Strategy<Value = Vec<RandomStep>> {
 
 /// The steps that the step at this index names, and the last writing step before it if it writes.
 fn needs(steps: &[RandomStep], index: usize) -> BTreeSet<usize> {
-    let named = (0..index).filter(|other| steps[index].needs & 1 << other != 0);
+    let named = steps[index].referenced_steps(index);
     let write_before = (0..index)
         .rev()
         .find(|other| steps[index].writes && steps[*other].writes);
@@ -94,8 +104,8 @@ fn needs(steps: &[RandomStep], index: usize) -> BTreeSet<usize> {
 
 fn config(steps: &[RandomStep]) -> Route {
     let spec = |(index, step): (usize, &RandomStep)| {
-        let named = (0..index)
-            .filter(|other| step.needs & 1 << other != 0)
+        let named = step
+            .referenced_steps(index)
             .map(|other| steps[other].name(other));
         let query: BTreeMap<_, _> = named
             .map(|name| (name.clone(), format!("{{{name}}}")))
@@ -124,16 +134,17 @@ fn config(steps: &[RandomStep]) -> Route {
 /// The response to a request: its value depends on everything that was sent.
 fn answer(steps: &[RandomStep], target: &str) -> (u16, Value) {
     let index: usize = target[1..].split('?').next().unwrap().parse().unwrap();
-    let sum = target.bytes().fold(7_u32, |sum, byte| {
-        sum.wrapping_mul(31).wrapping_add(byte.into())
+    let checksum = target.bytes().fold(7_u32, |checksum, byte| {
+        checksum.wrapping_mul(31).wrapping_add(byte.into())
     });
-    (steps[index].status(), sum.into())
+    (steps[index].status(), checksum.into())
 }
 
 /// Answers requests after a random delay, and records them.
 struct Simulated<'s> {
     steps: &'s [RandomStep],
     requests: RefCell<BTreeSet<String>>,
+    /// The number of writing requests in progress.
     writing: RefCell<usize>,
     memory: Arc<Memory>,
 }
@@ -158,10 +169,8 @@ impl Targets for Simulated<'_> {
     async fn send(&self, _: usize, call: Call, _: Option<CoarseInstant>) -> Received {
         let target = call.target.to_string();
         let index: usize = call.target.path()[1..].parse().unwrap();
-        assert!(
-            self.requests.borrow_mut().insert(target.clone()),
-            "{target} was sent twice"
-        );
+        let is_new = self.requests.borrow_mut().insert(target.clone());
+        assert!(is_new, "{target} was sent twice");
 
         let writes = usize::from(self.steps[index].writes);
         *self.writing.borrow_mut() += writes;
@@ -174,7 +183,7 @@ impl Targets for Simulated<'_> {
         *self.writing.borrow_mut() -= writes;
         let (status, value) = answer(self.steps, &target);
         let response = match status {
-            0 => Err(Cause::Gateway(Reason::ResponseTimeout).into()),
+            TIMED_OUT => Err(Cause::Gateway(Reason::ResponseTimeout).into()),
             status => Ok(Response::builder()
                 .status(status)
                 .body(Bytes::from(value.to_string()))
@@ -207,6 +216,25 @@ struct Expected {
     failures: BTreeSet<String>,
 }
 
+/// Returns the path and query that a step must send, given the values of the finished steps.
+fn expected_target(steps: &[RandomStep], index: usize, values: &BTreeMap<usize, Value>) -> String {
+    // The parameters are sorted by the names of the steps, as in the config.
+    let parameters: BTreeMap<_, _> = steps[index]
+        .referenced_steps(index)
+        .map(|other| (steps[other].name(other), &values[&other]))
+        .collect();
+    let pairs: Vec<_> = parameters
+        .iter()
+        .filter(|(_, value)| !value.is_null())
+        .map(|(name, value)| format!("{name}={value}"))
+        .collect();
+    if pairs.is_empty() {
+        format!("/{index}")
+    } else {
+        format!("/{index}?{}", pairs.join("&"))
+    }
+}
+
 /// Runs one step after the other. A writing step waits for all required steps that can run without
 /// it.
 fn oracle(steps: &[RandomStep]) -> Expected {
@@ -235,21 +263,7 @@ fn oracle(steps: &[RandomStep]) -> Expected {
             break;
         }
 
-        // The expressions are sorted by the names of the steps, as in the config.
-        let named = (0..index).filter(|other| steps[index].needs & 1 << other != 0);
-        let query: BTreeMap<_, _> = named
-            .map(|other| (steps[other].name(other), &values[&other]))
-            .collect();
-        let pairs = query
-            .iter()
-            .filter(|(_, value)| !value.is_null())
-            .map(|(name, value)| format!("{name}={value}"));
-        let query = pairs.collect::<Vec<_>>().join("&");
-        let target = if query.is_empty() {
-            format!("/{index}")
-        } else {
-            format!("/{index}?{query}")
-        };
+        let target = expected_target(steps, index, &values);
         let (status, value) = answer(steps, &target);
         requests.insert(target);
         if status == 200 {
