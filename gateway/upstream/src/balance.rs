@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use base::random;
 use gateway_core::support::timer;
-use http::{HeaderMap, HeaderValue, Request, Response};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use model::upstream::Balance;
 use smallvec::SmallVec;
 
@@ -37,6 +37,7 @@ pub struct Choice<'u> {
     affinity: Affinity,
     /// The index of the endpoint at which the client is logged in.
     login: Option<usize>,
+    /// The indexes of the endpoints that earlier attempts have used.
     tried: SmallVec<[usize; 4]>,
 }
 
@@ -52,6 +53,7 @@ pub struct PickedEndpoint<'u> {
 impl<'u> Choice<'u> {
     /// Reads the request's [`Affinity`] from its extensions.
     pub(crate) fn new<B>(upstream: &'u CompiledUpstream, request: &Request<B>) -> Self {
+        // Most upstreams have no affinity, and skip the look-up.
         let affinity = match upstream.affinity {
             Some(_) => request.extensions().get().copied().unwrap_or_default(),
             None => Affinity::default(),
@@ -81,9 +83,11 @@ impl<'u> Choice<'u> {
         let endpoints = &self.upstream.endpoints;
         let index = match (endpoints.all(), endpoints.levels()) {
             ([], _) => {
+                // Have the DNS names resolved again, in case they have addresses by now.
                 self.upstream.suspect_names();
                 return None;
             }
+            // A single endpoint is used even if it is unhealthy, so there is nothing to choose.
             ([only], [_]) if !is_drained(only) => 0,
             _ => self.choose()?,
         };
@@ -125,7 +129,10 @@ impl<'u> Choice<'u> {
     /// Adds this endpoint's [`StickyCookie`] to its response, if the upstream uses sticky cookies
     /// and the client lacks this one. A response that counts as a failure gets no cookie.
     pub(crate) fn bind<B>(&self, endpoint: &Endpoint, response: &mut Response<B>) {
-        let is_failure = matches!(response.status().as_u16(), 502..=504);
+        let is_failure = matches!(
+            response.status(),
+            StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT
+        );
         if let Some(cookie) = self.cookie(endpoint)
             && !is_failure
         {
@@ -134,8 +141,9 @@ impl<'u> Choice<'u> {
     }
 
     fn cookie(&self, endpoint: &Endpoint) -> Option<HeaderValue> {
-        let affinity = self.upstream.affinity.as_ref()?;
-        affinity.cookie(self.affinity, self.upstream.endpoints.index_of(endpoint)?)
+        let rules = self.upstream.affinity.as_ref()?;
+        let index = self.upstream.endpoints.index_of(endpoint)?;
+        rules.cookie(self.affinity, index)
     }
 
     /// Prefers an available endpoint, then any untried one, and then any at all.
@@ -159,12 +167,12 @@ impl<'u> Choice<'u> {
         let is_eligible = |index: usize, in_panic: bool| {
             self.is_untried(index) && (in_panic || is_available(&endpoints[index]))
         };
-        let window_ms = timer::millis(self.upstream.spec.slow_start);
+        let slow_start_ms = timer::millis(self.upstream.spec.slow_start);
         // Slow start does not apply to hashed requests: a key must always lead to the same target.
-        if window_ms > 0 && self.affinity.hash.is_none() {
+        if slow_start_ms > 0 && self.affinity.hash.is_none() {
             let is_accepted = |index: usize, in_panic| {
                 is_eligible(index, in_panic)
-                    && slow_start::accepts(&endpoints[index].state, window_ms)
+                    && slow_start::accepts(&endpoints[index].state, slow_start_ms)
             };
             if let Some(index) = self.draw(is_accepted) {
                 return Some(index);
@@ -195,13 +203,13 @@ impl<'u> Choice<'u> {
             return self.draw_from_level(levels.first()?, |index| is_eligible(index, false));
         };
 
-        let number = match self.affinity.hash {
+        let level_draw = match self.affinity.hash {
             // Draws within a level count from 0, so `u64::MAX` gives an unrelated number for the
             // level.
             Some(hash) => maglev::next_choice(hash, u64::MAX),
             None => random::number(),
         };
-        let first = shares.pick(number);
+        let first = shares.pick(level_draw);
         let fallbacks = (0..levels.len()).filter(|level| *level != first);
         std::iter::once(first).chain(fallbacks).find_map(|level| {
             let in_panic = shares.is_in_panic(level);
@@ -209,18 +217,20 @@ impl<'u> Choice<'u> {
         })
     }
 
+    /// Applies the strategy within one level. `is_eligible` and the result use indexes into all
+    /// endpoints of the upstream, while [`Candidates`] counts from the start of the level.
     fn draw_from_level(&self, level: &Level, is_eligible: impl Fn(usize) -> bool) -> Option<usize> {
         let endpoints = self.upstream.endpoints.in_level(level);
         let candidates = Candidates {
             endpoints,
             level,
-            is_eligible: |index: usize| {
-                !is_drained(&endpoints[index]) && is_eligible(level.first + index)
+            is_eligible: |offset: usize| {
+                !is_drained(&endpoints[offset]) && is_eligible(level.first + offset)
             },
         };
 
         let strategy = &self.upstream.spec.balance;
-        let index = match (strategy, self.affinity.hash, &level.table) {
+        let offset = match (strategy, self.affinity.hash, &level.table) {
             (Balance::Maglev(_), Some(hash), Some(table)) => {
                 candidates.first_eligible(|draw| table.at(maglev::next_choice(hash, draw)))
             }
@@ -234,7 +244,7 @@ impl<'u> Choice<'u> {
             (Balance::P2c, ..) => candidates
                 .better_of_two(|first, second| load::is_faster(first, second, level.mean_weight)),
         };
-        Some(level.first + index?)
+        Some(level.first + offset?)
     }
 }
 

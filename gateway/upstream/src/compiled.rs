@@ -80,7 +80,7 @@ pub struct CompiledUpstream {
     pub(crate) names: Box<[Subscription]>,
     /// The services of the targets.
     pub(crate) services: Box<[Subscription]>,
-    /// Applies `dns_refresh` to these names.
+    /// Guards that apply `dns_refresh` to the `names` until they are dropped.
     _interval_limits: Box<[IntervalLimit]>,
 }
 
@@ -142,6 +142,7 @@ impl CompiledUpstream {
             old.map(|old| (&*old.spec, &old.transport)),
             certificates,
         );
+        // If both parts are invalid, the errors of both are reported.
         let (gathered, transport) = match (gathered, transport) {
             (Ok(gathered), Ok(transport)) => (gathered, transport),
             (gathered, transport) => {
@@ -164,6 +165,10 @@ impl CompiledUpstream {
         let headers = UpstreamHeaders::compile(name, spec, &context.secrets)?;
         let token = token::compile(name, spec, old, context)?;
         let old_connections = old.and_then(|old| old.connections.as_ref());
+        let targets_changed_at = match old {
+            Some(old) => old.next_targets_changed_at(spec, &endpoints),
+            None => Timestamp::EPOCH,
+        };
 
         Ok(Self {
             name: name.clone(),
@@ -171,9 +176,7 @@ impl CompiledUpstream {
             transport,
             is_resolving: has_pending_source && endpoints.all().is_empty(),
             has_pending_source,
-            targets_changed_at: old.map_or(Timestamp::EPOCH, |old| {
-                old.next_targets_changed_at(spec, &endpoints)
-            }),
+            targets_changed_at,
             endpoints,
             drained,
             hold,
@@ -186,7 +189,7 @@ impl CompiledUpstream {
             token,
             _interval_limits: names
                 .iter()
-                .map(|name| name.entry.schedule.limit_interval(spec.dns_refresh))
+                .map(|dns_name| dns_name.entry.schedule.limit_interval(spec.dns_refresh))
                 .collect(),
             names,
             services,
@@ -195,12 +198,11 @@ impl CompiledUpstream {
 
     /// True if the upstream uses any of these client certificates.
     pub fn uses_certificate(&self, certificates: &BTreeSet<Name>) -> bool {
-        let certificate = self
-            .spec
+        self.spec
             .tls
             .as_ref()
-            .and_then(|tls| tls.certificate.as_ref());
-        certificate.is_some_and(|certificate| certificates.contains(certificate))
+            .and_then(|tls| tls.certificate.as_ref())
+            .is_some_and(|certificate| certificates.contains(certificate))
     }
 
     /// Returns [`Self::targets_changed_at`] for the next version, which has this config and these
@@ -235,9 +237,9 @@ pub struct CompileContext {
     pub secret: HashSecret,
     /// The secrets of the config.
     pub secrets: Objects<NamedSecret>,
-    /// The drains of the cluster.
+    /// The targets that are drained in the whole cluster.
     pub drains: Drains,
-    /// The leases of the cluster.
+    /// The leases of targets that register themselves.
     pub leases: Leases,
     /// Gets the access tokens of upstreams. Without it, upstreams that need a token refuse
     /// requests.

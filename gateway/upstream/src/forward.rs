@@ -1,5 +1,9 @@
 //! Forwards requests to upstreams: chooses a target, obtains a connection, sends the request, and
 //! retries if that is safe.
+//!
+//! An *attempt* sends the request to one target. A *hedge* is an attempt that begins while an
+//! earlier one is still running. A request is *unsent* if the target has not seen it, so that it is
+//! safe to repeat whatever its method.
 
 pub mod body_timeout;
 mod evaluate;
@@ -80,9 +84,11 @@ impl Client {
         request: Request<RequestBody>,
     ) -> Result<Response<ResponseBody>, ErrorResponse> {
         let route_timeout: RouteTimeout = request.extensions().get().cloned().unwrap_or_default();
-        let timeouts = match request.extensions().get::<Duplex>() {
-            Some(_) => Timeouts::default(),
-            None => Timeouts::new(&upstream.spec.timeout, &route_timeout),
+        let is_duplex = request.extensions().get::<Duplex>().is_some();
+        let timeouts = if is_duplex {
+            Timeouts::default()
+        } else {
+            Timeouts::new(&upstream.spec.timeout, &route_timeout)
         };
 
         let caller = Caller::gateway(&self.own_connection);
@@ -94,7 +100,7 @@ impl Client {
     }
 
     /// Sends a request to an upstream. The request counts as in flight until its response ends.
-    /// `record` gets the target and its time.
+    /// `record` gets the target and the duration of each attempt.
     ///
     /// # Errors
     /// The upstream has reached its limit of requests, or [`forward`] fails.
@@ -149,7 +155,7 @@ pub async fn forward(
     // A policy that converts a request to gRPC replaces its method, and leaves a `ClientMethod`.
     let is_grpc_client = call.is_some() && request.extensions().get::<ClientMethod>().is_none();
     let (repeat, saved_body) = repeat::prepare(client, upstream, &mut request, is_grpc_client);
-    let start = timer::last();
+    let began = timer::last();
     let forwarding = Forwarding {
         client,
         upstream,
@@ -182,7 +188,7 @@ pub async fn forward(
         Ok(answer) => (answer.status, timer::last()),
         Err(error) => (error.status, timer::refresh()),
     };
-    let latency = now.saturating_duration_since(start);
+    let latency = now.saturating_duration_since(began);
     stats.responses.add(status, latency);
     answer
 }
@@ -202,6 +208,7 @@ struct Forwarding<'a> {
     is_grpc_client: bool,
     /// When the request may be sent again after a target has received it.
     repeat: Repeat,
+    /// A copy of the request body for further attempts.
     saved_body: Option<SavedBody>,
     /// The target of the current attempt; with hedging, of the oldest attempt in progress.
     current_target: Cell<Option<&'a Endpoint>>,
@@ -272,9 +279,10 @@ impl<'a> Forwarding<'a> {
                     self.attempt(self.caller, next, request).await
                 }
                 Some(hedge) => {
-                    let attempted;
                     let racing = hedge::race(self, hedge, &mut choice, next, request, record);
-                    (target, attempted) = Box::pin(racing).await;
+                    // Boxed, so that requests without hedging have a small future.
+                    let (winner, attempted) = Box::pin(racing).await;
+                    target = winner;
                     attempted
                 }
             };
@@ -377,6 +385,7 @@ impl<'a> Forwarding<'a> {
     }
 
     /// Returns the backoff before the next attempt, or `None` if the request must not be retried.
+    /// Charges the retry to the retry budget, unless the request is unsent.
     fn delay_after_failure(
         &self,
         failed: &FailedAttempt,
@@ -390,7 +399,8 @@ impl<'a> Forwarding<'a> {
             // A retry would only wait for the old address again.
             return None;
         }
-        if !self.has_retries_left() || !self.has_time_for(Duration::ZERO) {
+        let has_time_left = self.has_time_for(Duration::ZERO);
+        if !self.has_retries_left() || !has_time_left {
             return None;
         }
         if !self.can_resend(failed) || !self.upstream.retry.allows_failure(failed.kind) {

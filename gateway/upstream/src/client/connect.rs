@@ -158,6 +158,7 @@ impl ConnectError {
         }
     }
 
+    /// Classifies an error of the TLS handshake. tokio-rustls wraps the cause in an I/O error.
     fn from_handshake(error: io::Error) -> Self {
         let tls_error = error
             .get_ref()
@@ -207,6 +208,7 @@ pub(crate) async fn connect_raw(to: Destination<'_>) -> Result<Io, Reason> {
 
         let name = match &tls.sni {
             Sni::Name(name) => Some(name.clone()),
+            // There is no request whose host could be used.
             Sni::Target | Sni::Host => transport::server_name(&to.target.authority),
         };
         // This connection does not carry HTTP, so it offers no protocol.
@@ -214,8 +216,11 @@ pub(crate) async fn connect_raw(to: Destination<'_>) -> Result<Io, Reason> {
         config.alpn_protocols.clear();
 
         let connector = TlsConnector::from(Arc::new(config));
-        let connecting = connector.connect(name.ok_or(ConnectError::NoServerName)?, stream);
-        let stream = connecting.await.map_err(ConnectError::from_handshake)?;
+        let name = name.ok_or(ConnectError::NoServerName)?;
+        let stream = connector
+            .connect(name, stream)
+            .await
+            .map_err(ConnectError::from_handshake)?;
         Ok(Io::Layered(Box::new(stream)))
     };
     with_connect_timeout(to, &to.pool(), Box::pin(connecting)).await
@@ -273,7 +278,8 @@ pub(crate) fn report(to: Destination<'_>, pool: &Pool, error: &ConnectError) {
         target,
     } = to;
     client.counts.count_connect_failure(error);
-    if !matches!(error, ConnectError::Exhausted(_)) {
+    let is_fault_of_target = !matches!(error, ConnectError::Exhausted(_));
+    if is_fault_of_target {
         upstream.suspect_address(target);
         upstream.drop_if_held(target);
         let failure = Arc::new(error.to_failure());
@@ -425,7 +431,7 @@ async fn begin_http2(
     // The handshake only writes into the transport's buffer, so the preface leaves with the first
     // request.
     let handshake = http2::builder(&client.limits, spec).handshake(transport.clone());
-    let (sender, mut h2) = handshake.await.map_err(ConnectError::Http)?;
+    let (sender, mut driver) = handshake.await.map_err(ConnectError::Http)?;
 
     let keep_alive = upstream.spec.timeout.keep_alive;
     let connection = Http2Connection::new(
@@ -436,30 +442,34 @@ async fn begin_http2(
         keep_alive,
     );
 
-    let streams = connection.streams();
+    let open_streams = connection.streams();
     let ping_timeout = spec.ping_timeout;
     let pings = if spec.ping_interval.is_zero() {
         None
     } else {
-        h2.ping_pong()
+        driver
+            .ping_pong()
             .map(|ping_pong| (ping_pong, spec.ping_interval))
     };
+
     let task_settings = settings.clone();
     let running = async move {
+        // The permit is released when this task ends.
         let _permit = permit;
         let serving = poll_fn(|cx| {
-            let polled = transport.poll_turn(cx, |cx| Pin::new(&mut h2).poll(cx));
-            task_settings.update(h2.max_concurrent_send_streams());
+            let polled = transport.poll_turn(cx, |cx| Pin::new(&mut driver).poll(cx));
+            task_settings.update(driver.max_concurrent_send_streams());
             polled
         });
+        let is_busy = || open_streams.get() > 0;
         let ended = tokio::select! {
             biased;
             ended = serving => ended,
-            () = transport.watch_with_pings(pings, ping_timeout, || streams.get() > 0) => return,
+            () = transport.watch_with_pings(pings, ping_timeout, is_busy) => return,
         };
 
         tracing::trace!(?ended, "an HTTP/2 connection to a target has ended");
-        drop(h2);
+        drop(driver);
         task_settings.end();
         // If the target stops reading, the socket is closed without the last frames.
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, poll_fn(|cx| transport.poll_close(cx))).await;

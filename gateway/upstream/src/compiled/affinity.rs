@@ -84,6 +84,7 @@ impl Key {
         query: Option<&str>,
         client: impl FnOnce() -> IpAddr,
     ) -> Option<u64> {
+        // `h1` is the first half of the 128-bit digest.
         let hash = |bytes: &[u8]| {
             SipHasher13::new_with_keys(secret.key0, secret.key1)
                 .hash(bytes)
@@ -139,9 +140,14 @@ impl Cookie {
         values.sort_unstable();
         Self {
             name: sticky.cookie.as_str().into(),
-            attributes: attributes(sticky).into(),
+            attributes: format_attributes(sticky).into(),
             values: values.into(),
         }
+    }
+
+    /// True if the name and the attributes are allowed in a header. The values always are.
+    fn is_valid_in_header(&self) -> bool {
+        HeaderValue::from_str(&format!("{}={}", self.name, self.attributes)).is_ok()
     }
 }
 
@@ -173,7 +179,7 @@ impl AffinityRules {
             .as_ref()
             .map(|sticky| Cookie::new(sticky, name, endpoints, secret));
         if let Some(cookie) = &sticky
-            && HeaderValue::from_str(&format!("{}={}", cookie.name, cookie.attributes)).is_err()
+            && !cookie.is_valid_in_header()
         {
             let message = "the cookie's name, path or attributes are not valid in a header";
             return Err(invalid("sticky", message.to_owned()));
@@ -235,19 +241,21 @@ impl AffinityRules {
     }
 }
 
-/// Returns the cookie's value for the endpoint with this label.
+/// Returns the cookie's value for the endpoint with this label. As a keyed digest, it does not
+/// reveal the endpoint's address.
 fn cookie_value(secret: HashSecret, upstream: &Name, label: &str) -> CookieValue {
     let text = format!("{upstream}\n{label}");
     let digest = SipHasher13::new_with_keys(secret.key0, secret.key1)
         .hash(text.as_bytes())
         .as_u128();
-    let mut value = [b'A'; COOKIE_VALUE_BYTES];
-    // Always fits: 16 bytes are 22 characters.
+    let mut value = [0; COOKIE_VALUE_BYTES];
+    // This can't fail: 16 bytes are exactly 22 characters.
     let _ = URL_SAFE_NO_PAD.encode_slice(digest.to_be_bytes(), &mut value);
     value
 }
 
-fn attributes(sticky: &Sticky) -> String {
+/// Returns the attributes for `Set-Cookie`, such as `; Path=/; Secure`.
+fn format_attributes(sticky: &Sticky) -> String {
     let mut text = format!("; Path={}", sticky.path);
     if let Some(ttl) = sticky.ttl {
         text.push_str(&format!("; Max-Age={}", ttl.as_secs()));
@@ -302,7 +310,7 @@ mod tests {
 
     #[test]
     fn the_cookie_has_the_configured_attributes() {
-        let render = |text: &str| attributes(&serde_json::from_str(text).unwrap());
+        let render = |text: &str| format_attributes(&serde_json::from_str(text).unwrap());
         assert_eq!(render(r#"{"cookie":"c"}"#), "; Path=/; HttpOnly");
         let all = r#"{"cookie":"c","ttl":"1h","path":"/a","same_site":"none","secure":true,"http_only":false}"#;
         assert_eq!(

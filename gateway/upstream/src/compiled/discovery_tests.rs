@@ -1,4 +1,7 @@
 //! Tests of targets from registries and leases.
+//!
+//! Instances have the addresses `10.0.0.N:80`, and tests refer to them by `N`. A *hold* keeps the
+//! former targets in use for a while after their source has become empty.
 
 use std::time::Duration;
 
@@ -19,7 +22,7 @@ use crate::{
     sources::{NoInstance, Resolution, ServiceError, SourceAnswers, UsedService},
 };
 
-/// An upstream `u` that is compiled again like by the installer.
+/// An upstream `u`, which is recompiled in the same way as on a running node.
 struct Fixture {
     context: CompileContext,
     upstream: Arc<CompiledUpstream>,
@@ -71,22 +74,22 @@ impl Fixture {
         self.upstream = new.unwrap().into();
     }
 
-    /// Returns the last byte of each address that gets requests.
+    /// Recompiles the upstream if it is outdated. Returns the last byte of each address that gets
+    /// requests.
     fn refresh(&mut self) -> Vec<u8> {
         if self.context.sources.take_outdated().contains(&name()) {
             self.compile();
         }
-        let hosts = self
-            .upstream
+        self.upstream
             .endpoints
             .all()
             .iter()
-            .map(|one| one.address.ip().to_string());
-        hosts
+            .map(|endpoint| endpoint.address.ip().to_string())
             .map(|ip| ip.rsplit('.').next().unwrap().parse().unwrap())
             .collect()
     }
 
+    /// Lets the registry answer with these instances, and then calls [`Self::refresh`].
     fn publish(&mut self, instances: &[(u8, Readiness)]) -> Vec<u8> {
         let instances = instances
             .iter()
@@ -97,6 +100,13 @@ impl Fixture {
         self.refresh()
     }
 
+    /// Lets the registry answer with an error.
+    fn publish_error(&self, kind: NoInstance, message: &str) {
+        let error = ServiceError::new(kind, message.to_owned());
+        self.context.sources.publish(&service(), Err(error));
+    }
+
+    /// Returns the health report, with the source, the name and the state of each target.
     fn rows(&self) -> Vec<String> {
         let items = targets_health(std::iter::once(&self.upstream), None).items;
         items
@@ -138,11 +148,10 @@ fn requests_wait_for_the_first_answer_and_a_failure_keeps_the_last_one() {
             is_answered: false
         }]
     );
-    fixture.context.sources.publish(
-        &service(),
-        Err(ServiceError::new(NoInstance::Failure, "403\n".to_owned())),
-    );
-    assert!(fixture.refresh().is_empty() && !fixture.upstream.is_resolving);
+
+    fixture.publish_error(NoInstance::Failure, "403\n");
+    assert!(fixture.refresh().is_empty());
+    assert!(!fixture.upstream.is_resolving);
     assert_eq!(fixture.rows(), ["kubernetes prod:shop/orders unresolved"]);
 
     let report = targets_health(std::iter::once(&fixture.upstream), None);
@@ -153,10 +162,7 @@ fn requests_wait_for_the_first_answer_and_a_failure_keeps_the_last_one() {
     assert!(report.empty.is_empty());
 
     fixture.publish(&[(1, Ready)]);
-    fixture.context.sources.publish(
-        &service(),
-        Err(ServiceError::new(NoInstance::Failure, "403\n".to_owned())),
-    );
+    fixture.publish_error(NoInstance::Failure, "403\n");
     assert_eq!(fixture.refresh(), [1]);
     assert_eq!(
         fixture.context.sources.services(),
@@ -177,6 +183,7 @@ fn an_empty_answer_holds_the_ready_targets_until_a_connection_fails() {
         "the first answer is no change"
     );
 
+    // A failed connection drops nothing before the hold begins.
     fixture
         .upstream
         .drop_if_held(&fixture.upstream.endpoints.all()[0]);
@@ -201,13 +208,7 @@ fn held_targets_and_an_empty_source_have_the_reason_of_the_registry() {
     let [held, empty] = ["2m", "0s"].map(|hold| {
         let mut fixture = Fixture::with_hold(hold);
         fixture.publish(&[(1, Ready)]);
-        fixture.context.sources.publish(
-            &service(),
-            Err(ServiceError::new(
-                NoInstance::WrongPort,
-                "two ports".to_owned(),
-            )),
-        );
+        fixture.publish_error(NoInstance::WrongPort, "two ports");
         fixture.refresh();
 
         let report = targets_health(std::iter::once(&fixture.upstream), None);
@@ -220,25 +221,21 @@ fn held_targets_and_an_empty_source_have_the_reason_of_the_registry() {
         assert_eq!(fixture.upstream.no_instance("prod:shop/orders"), None);
         report
     });
-    assert_eq!(
-        (held.items[0].why.as_deref(), held.empty.len()),
-        (Some("it is held: two ports"), 0)
-    );
-    assert_eq!(
-        (
-            empty.targets,
-            empty.items.len(),
-            empty.empty[0].why.as_str()
-        ),
-        (0, 0, "two ports")
-    );
+
+    assert_eq!(held.items[0].why.as_deref(), Some("it is held: two ports"));
+    assert!(held.empty.is_empty());
+
+    assert_eq!(empty.targets, 0);
+    assert!(empty.items.is_empty());
+    assert_eq!(empty.empty[0].why.as_str(), "two ports");
 }
 
 #[test]
 fn nothing_is_held_without_a_hold() {
     let mut fixture = Fixture::with_hold("0s");
     fixture.publish(&[(1, Ready)]);
-    assert!(fixture.publish(&[]).is_empty() && fixture.rows().is_empty());
+    assert!(fixture.publish(&[]).is_empty());
+    assert!(fixture.rows().is_empty());
 }
 
 #[test]
@@ -271,6 +268,7 @@ fn the_downtime_of_a_node_counts_towards_the_hold_until_the_registry_lists_insta
         let mut before = Fixture::with_hold("2m");
         let mut after = Fixture::with_hold("2m");
         before.publish(&[(1, Ready)]);
+
         let mut stored = before.context.sources.take_unstored();
         let Resolution::Listed(listing) = &mut stored[0].1 else {
             panic!("no listing")
@@ -278,6 +276,7 @@ fn the_downtime_of_a_node_counts_towards_the_hold_until_the_registry_lists_insta
         listing.add_downtime(Duration::from_secs(downtime_s));
         after.context.sources.adopt(&stored);
         assert_eq!(after.refresh(), [1]);
+
         if is_confirmed {
             after.publish(&[(1, Ready)]);
         }
@@ -346,6 +345,7 @@ fn only_leases_in_the_networks_are_targets() {
     fixture.compile();
     assert_eq!(fixture.refresh(), [1, 2]);
     assert_eq!(fixture.upstream.held_targets(), ["registered/10.0.0.2:80"]);
+
     // A request can still begin with the old version while the new one is installed.
     let old = fixture.upstream.clone();
     fixture.context.leases = Leases::default();

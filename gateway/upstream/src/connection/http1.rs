@@ -50,8 +50,8 @@ pub(crate) struct Http1Connection {
     permit: Option<Rc<ConnectionPermit>>,
     /// How long it may be idle.
     pub(crate) idle_ms_max: u64,
-    /// True if it has carried a response.
-    is_used: bool,
+    /// True after the `Keep-Alive` header of the first response was read.
+    has_read_keep_alive: bool,
 }
 
 impl Http1Connection {
@@ -68,17 +68,17 @@ impl Http1Connection {
             reservation,
             permit,
             idle_ms_max,
-            is_used: false,
+            has_read_keep_alive: false,
         }
     }
 
     /// Reads the target's announced idle timeout, such as `Keep-Alive: timeout=5`, so that the
     /// gateway closes the connection first. It is read only once, because the value rarely changes.
     pub(crate) fn read_keep_alive(&mut self, response: &HeaderMap) {
-        if self.is_used {
+        if self.has_read_keep_alive {
             return;
         }
-        self.is_used = true;
+        self.has_read_keep_alive = true;
 
         if let Some(seconds) = keep_alive_seconds(response) {
             let announced_ms = u64::from(seconds) * 1_000;
@@ -177,8 +177,9 @@ pub(crate) struct Exchange {
     buf: BytesMut,
     /// The parser's progress in an incomplete response head.
     lines: Lines,
-    /// The number of interim responses, and their size.
+    /// The number of interim (1xx) responses so far.
     interims: u8,
+    /// The total size of these responses.
     interim_bytes: usize,
     /// True if any byte of the request was sent.
     has_sent_bytes: bool,
@@ -290,9 +291,14 @@ impl Exchange {
         }
         self.has_sent_bytes |= outbox.written_bytes() > 0;
 
-        let sent = ready!(sent);
+        let result = ready!(sent);
+        Poll::Ready(self.end_upload(result))
+    }
+
+    /// Records that no more of the request will be sent. Fails if no response can be expected.
+    fn end_upload(&mut self, result: Result<(), SendError>) -> Result<(), ExchangeError> {
         self.outbox = None;
-        Poll::Ready(match sent {
+        match result {
             Ok(()) => {
                 // All bytes of the body are sent. Its sender may never signal the end separately.
                 if let Some(progress) = self.request.body().progress()
@@ -310,7 +316,7 @@ impl Exchange {
             }
             Err(SendError::Body(error)) => Err(ExchangeError::RequestBody(error)),
             Err(SendError::Length) => Err(ExchangeError::RequestBody(BodyError::Short)),
-        })
+        }
     }
 
     /// Reads the next response head: the final one, or an interim response before it. The number of
@@ -345,6 +351,7 @@ impl Exchange {
         }
     }
 
+    /// Counts an interim response of this size, and enforces the limits for all of them together.
     fn count_interim(&mut self, bytes: usize, bytes_max: usize) -> Result<(), ParseError> {
         self.interims += 1;
         self.interim_bytes += bytes;
@@ -443,7 +450,8 @@ impl ResponseBytes {
     pub fn into_tunnel(mut self) -> Option<(WithFirstBytes, Option<Rc<ConnectionPermit>>)> {
         let exchange = self.exchange.take()?;
         // If the body was not sent completely, the target would read tunnel data as the rest of it.
-        (exchange.outbox.is_none() && exchange.is_reusable).then(|| exchange.into_tunnel())
+        let is_request_sent = exchange.outbox.is_none() && exchange.is_reusable;
+        is_request_sent.then(|| exchange.into_tunnel())
     }
 
     /// Releases the connection if both the request and the response have ended.
@@ -455,6 +463,7 @@ impl ResponseBytes {
         }
     }
 
+    /// Decodes the next frame, and reads from the connection as needed.
     fn poll_data(&mut self, cx: &mut Context<'_>) -> FramePoll {
         loop {
             let Some(exchange) = &mut self.exchange else {
@@ -497,6 +506,7 @@ impl Body for ResponseBytes {
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
         let this = self.get_mut();
+        // The response may have begun before the end of the request, so keep sending.
         let _ = this.poll_upload(cx);
         let mut frame = this.poll_data(cx);
         // The target may wait for the rest of a request that will never come.

@@ -111,6 +111,7 @@ impl Http2Connection {
         resets.push_back(timer::now());
     }
 
+    /// True if the last [`RESETS_MAX`] resets all happened within [`RESETS_WINDOW`].
     fn has_many_resets(&self) -> bool {
         let resets = self.resets_at.borrow();
         resets.len() == RESETS_MAX && resets[0] + RESETS_WINDOW >= timer::now()
@@ -151,13 +152,12 @@ impl Http2Connection {
         let mut cx = Context::from_waker(Waker::noop());
         let readiness = self.sender.borrow_mut().poll_ready(&mut cx);
         let is_broken = matches!(readiness, Poll::Ready(Err(_)));
-        let is_expired = self.is_idle() && self.is_expired();
-        !is_broken && !is_expired
+        !is_broken && !self.is_expired()
     }
 
-    /// True if the connection's idle timeout has passed since its last request ended.
+    /// True if the connection has been idle for longer than its idle timeout.
     fn is_expired(&self) -> bool {
-        timer::now().since(self.ended_at.get()) > self.keep_alive
+        self.is_idle() && timer::now().since(self.ended_at.get()) > self.keep_alive
     }
 
     fn is_idle(&self) -> bool {
@@ -226,6 +226,7 @@ impl Drop for StreamSlot {
 #[derive(Debug)]
 pub(crate) struct Http2Connections {
     connections: RefCell<Vec<Rc<Http2Connection>>>,
+    /// The connections that are being opened.
     openings: RefCell<Vec<Rc<PendingConnection>>>,
     /// The number of concurrent streams that the target permits on a connection, as last announced.
     pub(crate) streams_max: Rc<Cell<usize>>,
@@ -237,9 +238,11 @@ pub(crate) struct Http2Connections {
 #[derive(Debug, Default)]
 pub(crate) struct PendingConnection {
     reservation: Option<Box<Reservation>>,
+    /// The number of requests that have begun to wait for the connection.
     waiting: Cell<usize>,
     /// Why it could not be opened.
-    failed: Cell<Option<Reason>>,
+    failure: Cell<Option<Reason>>,
+    /// Notified when the attempt has succeeded, failed or been cancelled.
     ended: Notify,
 }
 
@@ -252,7 +255,8 @@ pub(crate) struct PendingConnectionGuard<'a> {
 impl PendingConnectionGuard<'_> {
     /// Wakes the waiting requests. They fail with `failure`, if there is one.
     pub(crate) fn end(self, failure: Option<Reason>) {
-        self.opening.failed.set(failure);
+        // Dropping `self` does the waking.
+        self.opening.failure.set(failure);
     }
 }
 
@@ -309,17 +313,17 @@ impl Http2Connections {
     }
 
     /// Reserves a stream on a connection with this reservation. If none has room and no more
-    /// connections may be opened, uses the one with the fewest requests.
-    /// Returns `None` if the caller should open a connection.
+    /// connections may be opened, uses the one with the fewest requests. Returns `None` if the
+    /// caller should open a connection.
     ///
-    /// If the upstream's limit has connections to spare, the request avoids
-    /// connections that other requests have strained.
+    /// With `has_spare_permits`, the request avoids connections that other requests have strained.
     pub(crate) fn take(
         &self,
         reservation: Option<&Reservation>,
         has_spare_permits: bool,
     ) -> Option<StreamSlot> {
         let mut connections = self.connections.borrow_mut();
+        // A connection with many resets is closed as soon as it is idle.
         connections.retain(|connection| {
             connection.is_usable() && !(connection.is_idle() && connection.has_many_resets())
         });
@@ -354,7 +358,7 @@ impl Http2Connections {
     }
 
     /// Returns a connection that is being opened with this reservation, unless it already has as
-    /// many waiting requests as it can take.
+    /// many waiting requests as it can take. `limit` caps the target's own limit of streams.
     pub(crate) fn find_pending(
         &self,
         reservation: Option<&Reservation>,
@@ -402,6 +406,9 @@ impl PendingConnection {
     pub(crate) async fn wait(&self) -> Result<(), Reason> {
         self.waiting.set(self.waiting.get() + 1);
         self.ended.notified().await;
-        self.failed.get().map_or(Ok(()), Err)
+        match self.failure.get() {
+            Some(reason) => Err(reason),
+            None => Ok(()),
+        }
     }
 }

@@ -3,6 +3,8 @@
 //! If an upstream limits its connections, each one holds a *permit*, even while it is idle. So an
 //! idle connection may have to be closed for a request that waits for another target or on another
 //! worker. An *authenticated* connection has a login by NTLM or Negotiate.
+//!
+//! Dropping a connection closes it.
 
 use std::{
     cell::{Cell, RefCell},
@@ -75,9 +77,16 @@ impl Reservation {
 /// A worker's idle connections, by target and transport.
 #[derive(Debug)]
 pub struct Pools {
-    /// The key is the id of the target and the id of the transport.
-    by_target: RefCell<HashMap<(u64, u64), Rc<Pool>, ahash::RandomState>>,
+    by_target: RefCell<HashMap<PoolKey, Rc<Pool>, ahash::RandomState>>,
+    /// The maximum number of idle HTTP/1.1 connections in each pool.
     idle_max: usize,
+}
+
+/// Identifies a pool by the ids of its target and its transport.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct PoolKey {
+    target: u64,
+    transport: u64,
 }
 
 /// A worker's connections to one target. The most recently used idle connection is last.
@@ -85,6 +94,7 @@ pub struct Pools {
 pub(crate) struct Pool {
     idle: RefCell<Vec<Idle>>,
     idle_max: usize,
+    /// The idle time after which the target closes connections, as learned from earlier ones.
     idle_limit: IdleLimit,
     pub(crate) http2: Http2Connections,
     /// Limits the warnings about failed connections.
@@ -97,6 +107,7 @@ pub(crate) struct Pool {
     returned_count: Cell<u32>,
 }
 
+/// An idle HTTP/1.1 connection.
 #[derive(Debug)]
 struct Idle {
     connection: Http1Connection,
@@ -122,16 +133,16 @@ impl Pools {
 
     /// Returns the pool for the target and transport with these ids.
     pub(crate) fn get(&self, target: u64, transport: u64) -> Rc<Pool> {
-        if let Some(pool) = self.by_target.borrow().get(&(target, transport)) {
+        let key = PoolKey { target, transport };
+        if let Some(pool) = self.by_target.borrow().get(&key) {
             return pool.clone();
         }
+
         let pool = Rc::new(Pool {
             idle_max: self.idle_max,
             ..Pool::default()
         });
-        self.by_target
-            .borrow_mut()
-            .insert((target, transport), pool.clone());
+        self.by_target.borrow_mut().insert(key, pool.clone());
         pool
     }
 
@@ -172,7 +183,7 @@ impl Pool {
         loop {
             let index = idle
                 .iter()
-                .rposition(|idle| idle.connection.reservation.as_deref() == reservation)?;
+                .rposition(|entry| entry.connection.reservation.as_deref() == reservation)?;
             let taken = idle.remove(index);
             if !self.is_expired(&taken, now_ms) && self.check_open(&taken, now_ms) {
                 return Some(taken.connection);
@@ -185,7 +196,7 @@ impl Pool {
         let now_ms = timer::now().as_millis();
         let mut idle = self.idle.borrow_mut();
         let is_evictable =
-            |idle: &Idle| idle.connection.reservation.is_some() && idle.can_be_closed(now_ms);
+            |entry: &Idle| entry.connection.reservation.is_some() && entry.can_be_closed(now_ms);
         let index = idle.iter().position(is_evictable)?;
         Some(idle.remove(index).connection)
     }
@@ -194,14 +205,14 @@ impl Pool {
     pub(crate) fn clear(&self) {
         self.idle
             .borrow_mut()
-            .retain(|idle| idle.connection.has_login());
+            .retain(|entry| entry.connection.has_login());
     }
 
     /// Closes the idle connections that are broken, too old or useless.
     fn sweep(&self, now_ms: u64) {
         self.idle_limit.expire(now_ms);
         let mut idle = self.idle.borrow_mut();
-        idle.retain(|idle| self.check_open(idle, now_ms) && !self.should_close(idle, now_ms));
+        idle.retain(|entry| self.check_open(entry, now_ms) && !self.should_close(entry, now_ms));
         self.http2.sweep();
     }
 
@@ -210,41 +221,42 @@ impl Pool {
     }
 
     fn oldest_idle_since_ms(&self) -> Option<u64> {
-        self.idle.borrow().first().map(|idle| idle.since_ms)
+        self.idle.borrow().first().map(|entry| entry.since_ms)
     }
 
     /// True if the connection has been idle for too long. Its target may close it at any moment.
-    fn is_expired(&self, idle: &Idle, now_ms: u64) -> bool {
-        let idle_ms = now_ms.saturating_sub(idle.since_ms);
+    fn is_expired(&self, entry: &Idle, now_ms: u64) -> bool {
+        let idle_ms = now_ms.saturating_sub(entry.since_ms);
         // The learned limit spares authenticated connections, to avoid another login.
-        idle_ms > idle.connection.idle_ms_max
-            || (self.idle_limit.is_exceeded(idle_ms) && !idle.connection.has_login())
+        idle_ms > entry.connection.idle_ms_max
+            || (self.idle_limit.is_exceeded(idle_ms) && !entry.connection.has_login())
     }
 
     /// True if the target has not closed this idle connection. Otherwise, learns its idle limit.
-    fn check_open(&self, idle: &Idle, now_ms: u64) -> bool {
-        let is_open = idle.connection.is_quiet();
+    fn check_open(&self, entry: &Idle, now_ms: u64) -> bool {
+        let is_open = entry.connection.is_quiet();
         if !is_open {
             self.idle_limit
-                .record_close(now_ms.saturating_sub(idle.since_ms), now_ms);
+                .record_close(now_ms.saturating_sub(entry.since_ms), now_ms);
         }
         is_open
     }
 
     /// True if an idle connection is too old or useless, or if its permit is needed.
-    fn should_close(&self, idle: &Idle, now_ms: u64) -> bool {
-        if self.is_expired(idle, now_ms) {
+    fn should_close(&self, entry: &Idle, now_ms: u64) -> bool {
+        if self.is_expired(entry, now_ms) {
             return true;
         }
-        match &idle.connection.reservation {
-            None => idle.connection.is_needed_elsewhere(self.waiting.get()),
+        match &entry.connection.reservation {
+            None => entry.connection.is_needed_elsewhere(self.waiting.get()),
             Some(reservation) if reservation.is_obsolete() => true,
             // None of the waiting requests is assumed to have this reservation.
-            Some(_) => idle.can_be_closed(now_ms) && idle.connection.is_needed_elsewhere(0),
+            Some(_) => entry.can_be_closed(now_ms) && entry.connection.is_needed_elsewhere(0),
         }
     }
 
-    /// Returns a connection to the pool after its request has ended.
+    /// Returns a connection to the pool after its request has ended. Closes the connection instead
+    /// if it is useless, if its permit is needed elsewhere, or if the pool is full.
     pub(crate) fn put(&self, connection: Http1Connection) {
         let waiting = self.waiting.get();
         let returned_count = self.returned_count.get().wrapping_add(1);
@@ -264,7 +276,8 @@ impl Pool {
 
         // Requests that wait for this target usually take priority, so that connections are reused.
         let is_permit_needed = protection.is_none() && connection.is_needed_elsewhere(waiting);
-        if is_permit_needed && (waiting == 0 || returned_count.is_multiple_of(YIELD_INTERVAL)) {
+        let is_turn_of_others = waiting == 0 || returned_count.is_multiple_of(YIELD_INTERVAL);
+        if is_permit_needed && is_turn_of_others {
             return;
         }
 
@@ -286,8 +299,8 @@ impl Pool {
     fn make_room(&self, idle: &mut Vec<Idle>, reservation: Option<&Reservation>) {
         if reservation.is_some_and(Reservation::is_for_one_client) {
             let is_same_client =
-                |idle: &Idle| idle.connection.reservation.as_deref() == reservation;
-            let count = idle.iter().filter(|idle| is_same_client(idle)).count();
+                |entry: &Idle| entry.connection.reservation.as_deref() == reservation;
+            let count = idle.iter().filter(|entry| is_same_client(entry)).count();
             if count >= IDLE_BY_CLIENT_MAX
                 && let Some(oldest) = idle.iter().position(is_same_client)
             {
@@ -295,8 +308,8 @@ impl Pool {
             }
         }
 
-        // Few requests can use a reserved connection, so the latest one is the most likely to be
-        // needed.
+        // In a full pool, the oldest connection gives way if either one is reserved. Few requests
+        // can use a reserved connection, so the latest one is the most likely to be needed.
         if idle.len() >= self.idle_max
             && let Some(oldest) = idle.first()
             && (reservation.is_some() || oldest.connection.reservation.is_some())

@@ -70,6 +70,7 @@ pub(crate) enum Protocols {
 
 /// TLS settings for connections to targets.
 pub(crate) struct Tls {
+    /// Offers all protocols of the upstream by ALPN.
     pub(crate) config: Arc<ClientConfig>,
     /// The same, but offers only HTTP/1.1.
     pub(crate) http1: Arc<ClientConfig>,
@@ -117,15 +118,18 @@ impl Transport {
         login: Option<LoginOwner>,
     ) -> Option<Box<Reservation>> {
         let is_sni_from_host = matches!(&self.tls, Some(Tls { sni: Sni::Host, .. }));
-        if !is_sni_from_host && self.proxy_protocol.is_none() && login.is_none() {
+        let needs_reservation =
+            is_sni_from_host || self.proxy_protocol.is_some() || login.is_some();
+        if !needs_reservation {
             return None;
         }
 
         let host = is_sni_from_host.then(|| {
-            let host = headers
+            headers
                 .get(header::HOST)
-                .and_then(|host| host.to_str().ok());
-            host.unwrap_or_default().to_ascii_lowercase()
+                .and_then(|value| value.to_str().ok())
+                .unwrap_or_default()
+                .to_ascii_lowercase()
         });
         let addresses = (connection.peer, connection.local.unwrap_or(UNKNOWN_ADDRESS));
         let client = self.proxy_protocol.is_some().then_some(addresses);
@@ -136,7 +140,9 @@ impl Transport {
         }))
     }
 
-    /// Compiles the settings, or returns `old` if they have not changed.
+    /// Compiles the settings. `old` is the previous config with its transport, which is returned if
+    /// the settings have not changed, so that pooled connections stay in use. `certificates` looks
+    /// up a client certificate by name.
     pub(crate) fn compile(
         name: &Name,
         spec: &Upstream,
@@ -237,7 +243,7 @@ impl Tls {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(build_verifier(spec)?));
 
-        let mut http1 = match (&spec.certificate, &client_certificate) {
+        let mut http1_config = match (&spec.certificate, &client_certificate) {
             (None, _) => builder.with_no_client_auth(),
             (Some(_), Some(key)) => {
                 builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key.clone())))
@@ -247,9 +253,9 @@ impl Tls {
                 return Err(InvalidField::new("certificate", message));
             }
         };
-        http1.alpn_protocols = vec![HTTP1.to_vec()];
+        http1_config.alpn_protocols = vec![HTTP1.to_vec()];
 
-        let mut config = http1.clone();
+        let mut config = http1_config.clone();
         config.alpn_protocols = match protocols {
             Protocols::Http1 => vec![HTTP1.to_vec()],
             Protocols::Http2 => vec![HTTP2.to_vec()],
@@ -263,7 +269,7 @@ impl Tls {
         };
         Ok(Self {
             config: Arc::new(config),
-            http1: Arc::new(http1),
+            http1: Arc::new(http1_config),
             sni,
             client_certificate,
         })
@@ -300,7 +306,8 @@ fn parse_sni(text: &str) -> Result<ServerName<'static>, InvalidField> {
         .map_err(|_| InvalidField::new("sni", format!("{text:?} is not a DNS name")))
 }
 
-/// Finds settings that can't work on this node, although they may work on others.
+/// Returns the errors in the settings. These include settings that can't work on this node,
+/// although they may work on others.
 pub fn check(
     name: &Name,
     spec: &Upstream,
@@ -324,9 +331,11 @@ pub fn check(
 /// Returns the name or address without the port. Accepts `host:port`, a `Host` header, or a plain
 /// host.
 pub fn server_name(authority: &str) -> Option<ServerName<'static>> {
-    let (host, port) = authority.rsplit_once(':').unwrap_or((authority, ""));
-    // The last colon may be inside an IPv6 address.
-    let host = if port.contains(']') { authority } else { host };
+    let host = match authority.rsplit_once(':') {
+        // The last colon may be inside an IPv6 address, as in `[::1]`.
+        Some((host, port)) if !port.contains(']') => host,
+        _ => authority,
+    };
     let host = base::address::without_brackets(host);
     if let Ok(address) = host.parse::<IpAddr>() {
         return Some(ServerName::from(address));
