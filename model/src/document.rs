@@ -96,13 +96,14 @@ pub fn read_object(kind: Kind, path: &str, value: &Value) -> Result<Arc<[u8]>, I
     let mut violations: Vec<_> = removed::find(kind, value)
         .map(|feature| feature.violation(path))
         .collect();
-    if let Err((mut errors, rest)) = parsed {
+    if let Err(invalid) = parsed {
+        let mut errors = invalid.violations;
         // The message about a removed feature is more helpful than the parser's message.
         errors.retain(|error| violations.iter().all(|removed| removed.path != error.path));
         violations.append(&mut errors);
         return Err(InvalidObject {
             violations,
-            rest: canonical(&rest),
+            rest: canonical(&invalid.valid_parts),
         });
     }
 

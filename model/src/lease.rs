@@ -22,13 +22,16 @@ pub struct Lease {
     /// The lease expires after this time without a renewal.
     pub ttl: Duration,
     /// True if the lease has expired, but the leader keeps it, because no host of the upstream has
-    /// renewed. The leader ends it after `hold`.
+    /// renewed its lease. The leader ends it after the `hold` time in the upstream's config.
     pub is_held: bool,
 }
 
+/// The leases of one upstream, by the address of the target.
+type UpstreamLeases = BTreeMap<SocketAddr, Lease>;
+
 /// The leases of each upstream, by address. Cheap to clone.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Leases(Arc<BTreeMap<Name, Arc<BTreeMap<SocketAddr, Lease>>>>);
+pub struct Leases(Arc<BTreeMap<Name, Arc<UpstreamLeases>>>);
 
 impl Leases {
     /// Returns the leases of an upstream, or `None` if it has none.
@@ -48,11 +51,9 @@ impl Leases {
 
     /// Returns all leases, each with its upstream and address.
     pub fn iter(&self) -> impl Iterator<Item = (&Name, SocketAddr, Lease)> {
-        self.0.iter().flat_map(|(upstream, leases)| {
-            leases
-                .iter()
-                .map(move |(address, lease)| (upstream, *address, *lease))
-        })
+        self.0
+            .iter()
+            .flat_map(|(upstream, leases)| with_upstream(upstream, leases))
     }
 
     /// Returns the leases that `other` lacks, or has with another value.
@@ -65,11 +66,7 @@ impl Leases {
             .0
             .iter()
             .filter(move |(upstream, leases)| other.get(upstream) != Some(*leases));
-        let leases = changed.flat_map(|(upstream, leases)| {
-            leases
-                .iter()
-                .map(move |(address, lease)| (upstream, *address, *lease))
-        });
+        let leases = changed.flat_map(|(upstream, leases)| with_upstream(upstream, leases));
         leases.filter(move |(upstream, address, lease)| {
             other.find(upstream, *address) != Some(*lease)
         })
@@ -108,7 +105,8 @@ impl Leases {
         Ok(())
     }
 
-    /// Holds or ends these leases. Addresses without a lease are ignored.
+    /// Handles expired leases: marks them as [held](Lease::is_held) if `is_held` is true, and
+    /// otherwise removes them. Addresses without a lease are ignored.
     pub(crate) fn expire(&mut self, upstream: &Name, addresses: &[SocketAddr], is_held: bool) {
         for &address in addresses {
             if is_held && let Some(lease) = self.find(upstream, address) {
@@ -133,6 +131,16 @@ impl Leases {
         }
         by_upstream.retain(|_, leases| !leases.is_empty());
     }
+}
+
+/// Returns the leases of one upstream, each with the upstream's name and its address.
+fn with_upstream<'l>(
+    upstream: &'l Name,
+    leases: &'l UpstreamLeases,
+) -> impl Iterator<Item = (&'l Name, SocketAddr, Lease)> {
+    leases
+        .iter()
+        .map(move |(address, lease)| (upstream, *address, *lease))
 }
 
 impl Upstream {

@@ -14,7 +14,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::share::Share;
-use self::share::{Case, Region};
+use self::share::{Case, Extent, Region};
 use crate::{Name, Objects, Route, pattern, policy::POLICIES_MAX};
 
 /// The maximum number of requirements in a cluster.
@@ -62,10 +62,10 @@ impl Requirement {
             && !regions().all(|region| self.exempts(region))
     }
 
-    /// True if the requirement may hold for one of these paths, in which `*` stands for any text.
-    pub fn may_hold(&self, host: &str, paths: &str) -> bool {
-        let is_exact = true;
-        self.coverage(Region::from_pattern(host, paths, is_exact)) != Coverage::None
+    /// True if the requirement may hold for a path of this pattern, in which `*` stands for any
+    /// text.
+    pub fn may_hold(&self, host: &str, path_pattern: &str) -> bool {
+        self.coverage(Region::from_pattern(host, path_pattern, Extent::Exact)) != Coverage::None
     }
 
     /// True if the requirement may hold for a request of this route.
@@ -125,9 +125,10 @@ impl Requirement {
 
     /// Returns the coverage that all hosts and matches of a route have in common, or else `Part`.
     fn route_coverage(&self, route: &Route) -> Coverage {
-        let mut parts = Region::of_route(route).map(|region| self.coverage(region));
-        let first = parts.next().unwrap_or(Coverage::Part);
-        if parts.all(|part| part == first) {
+        let mut coverages = Region::of_route(route).map(|region| self.coverage(region));
+        // Every route has a region, so the fallback is never used.
+        let first = coverages.next().unwrap_or(Coverage::Part);
+        if coverages.all(|coverage| coverage == first) {
             first
         } else {
             Coverage::Part
@@ -139,7 +140,8 @@ impl Requirement {
             return Coverage::None;
         }
 
-        if self.includes(region) && !self.except_shares().any(|share| share.overlaps(region)) {
+        let is_partly_exempt = || self.except_shares().any(|share| share.overlaps(region));
+        if self.includes(region) && !is_partly_exempt() {
             Coverage::All
         } else {
             Coverage::Part
@@ -173,7 +175,7 @@ impl Requirement {
 #[derive(Debug, Clone)]
 pub struct RoutePolicies<'c> {
     /// The policies that the route itself lists.
-    own: &'c [Name],
+    listed: &'c [Name],
     /// The requirements that may hold for requests of the route, sorted by name.
     pub requirements: Vec<RouteRequirement<'c>>,
 }
@@ -185,7 +187,8 @@ pub struct RouteRequirement<'c> {
     pub name: &'c Name,
     /// The requirement.
     pub spec: &'c Arc<Requirement>,
-    /// True if the route lies only partly inside, so that each request needs a test.
+    /// True if the requirement may hold for only some requests of the route, so that each request
+    /// needs a test.
     pub is_partial: bool,
 }
 
@@ -205,7 +208,7 @@ impl<'c> RoutePolicies<'c> {
         }
 
         Self {
-            own: &route.policies,
+            listed: &route.policies,
             requirements: relevant,
         }
     }
@@ -216,23 +219,23 @@ impl<'c> RoutePolicies<'c> {
         let mut names: Vec<&'c Name> = Vec::new();
         for &RouteRequirement { spec, .. } in &self.requirements {
             for name in &spec.policies {
-                if !self.own.contains(name) && !names.contains(&name) {
+                if !self.listed.contains(name) && !names.contains(&name) {
                     names.push(name);
                 }
             }
         }
-        names.extend(self.own);
+        names.extend(self.listed);
         names
     }
 
     /// True if the policy runs for some request of the route.
     pub fn contains(&self, policy: &Name) -> bool {
-        self.own.contains(policy) || self.required_by(policy).next().is_some()
+        self.listed.contains(policy) || self.required_by(policy).next().is_some()
     }
 
     /// True if the policy runs for every request of the route.
     pub fn always_runs(&self, policy: &Name) -> bool {
-        self.own.contains(policy)
+        self.listed.contains(policy)
             || self
                 .required_by(policy)
                 .any(|requirement| !requirement.is_partial)

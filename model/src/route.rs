@@ -35,6 +35,9 @@ pub(crate) const MATCHES_MAX: usize = 64;
 /// The maximum number of methods, of headers and of query parameters in a match.
 const PREDICATES_MAX: usize = 16;
 const LABELS_MAX: usize = 16;
+const LABEL_VALUE_LENGTH_MAX: usize = 253;
+/// The `step` of an [`UpstreamCall`] that is not part of a composition.
+const NO_STEP: &str = "";
 pub(crate) const REDIRECT_STATUSES: [u16; 5] = [301, 302, 303, 307, 308];
 /// Less than half of the maximum object size, so that the body still fits when it is escaped.
 const BODY_BYTES_MAX: usize = 24 << 10;
@@ -160,7 +163,12 @@ pub(crate) fn declare_labels(schema: &mut Schema) {
         return;
     };
     for value in patterns.values_mut() {
-        *value = json!({"type": "string", "minLength": 1, "maxLength": 253, "x-text": "plain"});
+        *value = json!({
+            "type": "string",
+            "minLength": 1,
+            "maxLength": LABEL_VALUE_LENGTH_MAX,
+            "x-text": "plain",
+        });
     }
 }
 
@@ -170,9 +178,9 @@ impl Blank for Labels {
 
 /// Deserializes a list without spare capacity: most have one element, but `Vec` allocates four.
 fn exact_size_vec<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
-    from: D,
+    deserializer: D,
 ) -> Result<Vec<T>, D::Error> {
-    let mut list = Vec::deserialize(from)?;
+    let mut list = Vec::deserialize(deserializer)?;
     list.shrink_to_fit();
     Ok(list)
 }
@@ -422,7 +430,10 @@ impl Route {
                 upstream: &step.upstream,
             });
         self.forwards_to()
-            .map(|upstream| UpstreamCall { step: "", upstream })
+            .map(|upstream| UpstreamCall {
+                step: NO_STEP,
+                upstream,
+            })
             .chain(steps)
     }
 
@@ -444,7 +455,10 @@ impl Route {
                 upstream: &mut step.upstream,
             });
         upstreams
-            .map(|upstream| UpstreamCallMut { step: "", upstream })
+            .map(|upstream| UpstreamCallMut {
+                step: NO_STEP,
+                upstream,
+            })
             .chain(steps)
     }
 
@@ -469,7 +483,7 @@ impl Route {
         references
     }
 
-    /// The matches of the route. If it has none, one match that takes every request.
+    /// Returns the matches of the route, or [`Match::ANY`] if it has none.
     pub fn matches_or_any(&self) -> impl Iterator<Item = &Match> {
         static ANY: Match = Match::ANY;
         self.matches

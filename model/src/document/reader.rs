@@ -2,6 +2,8 @@
 //!
 //! serde stops at the first error, so deserialization is repeated without the invalid part until no
 //! more errors are found.
+//!
+//! In all types, `'v` borrows the JSON value, and `'r` borrows the state of the current attempt.
 
 mod error;
 
@@ -29,21 +31,26 @@ const ERRORS_MAX: usize = 32;
 /// # Errors
 /// Returns all errors in the value, including unknown fields.
 pub fn read_as<T: DeserializeOwned>(path: &str, value: &Value) -> Result<T, Vec<Violation>> {
-    read::<T>(path, value).map_err(|(violations, _)| violations)
+    read::<T>(path, value).map_err(|invalid| invalid.violations)
+}
+
+/// A value that could not be deserialized.
+pub(super) struct InvalidValue {
+    pub(super) violations: Vec<Violation>,
+    /// The value without its invalid parts, or `null` if nothing remains.
+    pub(super) valid_parts: Value,
 }
 
 /// Like [`read_as`], but on failure also returns the valid parts of the value.
-pub(super) fn read<T: DeserializeOwned>(
-    path: &str,
-    value: &Value,
-) -> Result<T, (Vec<Violation>, Value)> {
+pub(super) fn read<T: DeserializeOwned>(path: &str, value: &Value) -> Result<T, InvalidValue> {
     let state = ReadState::new(path);
     for _ in 0..ERRORS_MAX {
         match T::deserialize(state.reader(value, &Location::Top)) {
-            Ok(read) if state.violations.borrow().is_empty() => return Ok(read),
+            Ok(parsed) if state.violations.borrow().is_empty() => return Ok(parsed),
+            // What remains of the value is valid, so all errors have been found.
             Ok(_) => break,
             Err(error) => {
-                let can_retry = state.skip(error, value);
+                let can_retry = state.report_and_skip(error, value);
                 if !can_retry {
                     break;
                 }
@@ -51,8 +58,11 @@ pub(super) fn read<T: DeserializeOwned>(
         }
     }
 
-    let rest = state.without_skipped(value).unwrap_or_default();
-    Err((state.violations.into_inner(), rest))
+    let valid_parts = state.without_skipped(value).unwrap_or_default();
+    Err(InvalidValue {
+        violations: state.violations.into_inner(),
+        valid_parts,
+    })
 }
 
 /// Returns the names of a struct's fields. serde reveals them only to a deserializer, so this
@@ -102,7 +112,8 @@ impl<'v> ReadState<'v> {
             .any(|skipped| std::ptr::eq(*skipped, value))
     }
 
-    fn add(&self, path: String, message: String) {
+    /// Records an error, unless an earlier attempt has found it, or the limit is reached.
+    fn report(&self, path: String, message: String) {
         let mut violations = self.violations.borrow_mut();
         let violation = violation(path, message);
         if violations.len() < ERRORS_MAX && !violations.contains(&violation) {
@@ -127,13 +138,13 @@ impl<'v> ReadState<'v> {
                     .filter_map(|(name, value)| Some((name.clone(), self.without_skipped(value)?)));
                 Value::Object(fields.collect())
             }
-            plain => plain.clone(),
+            scalar => scalar.clone(),
         })
     }
 
     /// Records the error and skips the invalid value from now on. Returns `false` if that is the
     /// whole value `top`, so that another attempt is pointless.
-    fn skip(&self, error: ReadError<'v>, top: &'v Value) -> bool {
+    fn report_and_skip(&self, error: ReadError<'v>, top: &'v Value) -> bool {
         let (path, invalid) = error
             .location
             .unwrap_or_else(|| (self.path.to_owned(), top));
@@ -141,7 +152,7 @@ impl<'v> ReadState<'v> {
         let missing_field = error.missing.and_then(|field| invalid.get(field));
         let is_follow_up_error = missing_field.is_some_and(|field| self.is_skipped(field));
         if !is_follow_up_error {
-            self.add(path, error.message);
+            self.report(path, error.message);
         }
 
         self.skipped.borrow_mut().push(invalid);
@@ -149,7 +160,7 @@ impl<'v> ReadState<'v> {
     }
 }
 
-/// The path of a value within the deserialized value.
+/// The path of a nested value, as a linked list on the stack. It is only formatted for an error.
 #[derive(Clone, Copy)]
 enum Location<'r> {
     Top,
@@ -158,6 +169,7 @@ enum Location<'r> {
 }
 
 impl Location<'_> {
+    /// Appends this location to `path`, in the form `match[0].path`.
     fn write(&self, path: &mut String) {
         match self {
             Self::Top => {}
@@ -181,7 +193,7 @@ impl Location<'_> {
 struct Reader<'v, 'r> {
     value: &'v Value,
     location: &'r Location<'r>,
-    /// The field names of the parent struct.
+    /// The field names of the parent struct, for the message about an unknown field.
     fields: &'static [&'static str],
     state: &'r ReadState<'v>,
 }
@@ -193,14 +205,17 @@ impl<'v> Reader<'v, '_> {
         path
     }
 
-    /// Deserializes this value. An error without a path belongs to this value.
+    /// Deserializes this value.
     fn read<T: DeserializeSeed<'v>>(self, seed: T) -> Result<T::Value, ReadError<'v>> {
-        seed.deserialize(self).map_err(|mut error| {
-            error
-                .location
-                .get_or_insert_with(|| (self.path(), self.value));
-            error
-        })
+        seed.deserialize(self).map_err(|error| self.locate(error))
+    }
+
+    /// Attributes an error to this value, unless it already belongs to a nested value.
+    fn locate(&self, mut error: ReadError<'v>) -> ReadError<'v> {
+        error
+            .location
+            .get_or_insert_with(|| (self.path(), self.value));
+        error
     }
 
     /// Classifies the value in serde's terms.
@@ -231,11 +246,12 @@ impl<'v> Deserializer<'v> for Reader<'v, '_> {
             }),
             Value::Object(map) => visitor.visit_map(Entries {
                 rest: map.iter(),
-                next: None,
+                pending: None,
                 parent: self,
                 fields: &[],
             }),
             Value::String(text) => visitor.visit_borrowed_str(text),
+            // Not an error: `unexpected` only serves to classify the scalar.
             _ => match self.unexpected() {
                 Unexpected::Bool(value) => visitor.visit_bool(value),
                 Unexpected::Unsigned(number) => visitor.visit_u64(number),
@@ -255,7 +271,7 @@ impl<'v> Deserializer<'v> for Reader<'v, '_> {
         match self.value {
             Value::Object(map) => visitor.visit_map(Entries {
                 rest: map.iter(),
-                next: None,
+                pending: None,
                 parent: self,
                 fields,
             }),
@@ -322,7 +338,7 @@ impl<'v> Deserializer<'v> for Reader<'v, '_> {
     ) -> Result<V::Value, ReadError<'v>> {
         if let Location::Field(_, name) = self.location {
             self.state
-                .add(self.path(), error::unknown_field(name, self.fields));
+                .report(self.path(), error::unknown_field(name, self.fields));
         }
         visitor.visit_unit()
     }
@@ -361,8 +377,9 @@ impl<'v> SeqAccess<'v> for Items<'v, '_> {
 struct Entries<'v, 'r> {
     rest: serde_json::map::Iter<'v>,
     /// The field whose name was read, and whose value is read next.
-    next: Option<(&'v str, &'v Value)>,
+    pending: Option<(&'v str, &'v Value)>,
     parent: Reader<'v, 'r>,
+    /// The field names of the struct that is being read. Empty for a plain map.
     fields: &'static [&'static str],
 }
 
@@ -377,7 +394,7 @@ impl<'v> MapAccess<'v> for Entries<'v, '_> {
         let Some((name, value)) = self.rest.find(|(_, value)| !state.is_skipped(value)) else {
             return Ok(None);
         };
-        self.next = Some((name, value));
+        self.pending = Some((name, value));
 
         // An error in a key is reported for the field, and the field is skipped.
         let location = Location::Field(self.parent.location, name);
@@ -387,11 +404,9 @@ impl<'v> MapAccess<'v> for Entries<'v, '_> {
             fields: self.fields,
             state,
         };
-        let read = seed.deserialize(serde::de::value::BorrowedStrDeserializer::new(name));
-        read.map(Some).map_err(|mut error: ReadError<'v>| {
-            error.location.get_or_insert_with(|| (field.path(), value));
-            error
-        })
+        let key = seed.deserialize(serde::de::value::BorrowedStrDeserializer::new(name));
+        key.map(Some)
+            .map_err(|error: ReadError<'v>| field.locate(error))
     }
 
     fn next_value_seed<T: DeserializeSeed<'v>>(
@@ -399,7 +414,7 @@ impl<'v> MapAccess<'v> for Entries<'v, '_> {
         seed: T,
     ) -> Result<T::Value, ReadError<'v>> {
         // serde always reads the key first, so the fallback is never used.
-        let (name, value) = self.next.take().unwrap_or(("", &Value::Null));
+        let (name, value) = self.pending.take().unwrap_or(("", &Value::Null));
         let location = Location::Field(self.parent.location, name);
         let field = Reader {
             value,
@@ -486,8 +501,9 @@ struct Content<V> {
 impl<'v, V: Visitor<'v>> DeserializeSeed<'v> for Content<V> {
     type Value = V::Value;
 
-    fn deserialize<D: Deserializer<'v>>(self, from: D) -> Result<V::Value, D::Error> {
-        from.deserialize_struct("", self.fields, self.visitor)
+    fn deserialize<D: Deserializer<'v>>(self, deserializer: D) -> Result<V::Value, D::Error> {
+        // `Reader` ignores the name of the struct.
+        deserializer.deserialize_struct("", self.fields, self.visitor)
     }
 }
 

@@ -14,6 +14,7 @@ use crate::{Name, Revision, entry::StoredObject};
 /// An API key in compact form. Its JSON document is regenerated from these fields on demand.
 #[derive(PartialEq, Eq)]
 pub struct StoredKey {
+    /// The public id, which is also the name of the config object.
     name: CompactString,
     /// The consumer that the key belongs to.
     pub consumer: Name,
@@ -23,9 +24,11 @@ pub struct StoredKey {
     pub pepper: u32,
     created: Revision,
     changed: Revision,
+    /// Seconds since the Unix epoch.
     issued_at_s: u32,
+    /// Seconds since the Unix epoch. `None` if the key never expires.
     expires_at_s: Option<NonZeroU32>,
-    /// Zeros if the key has no hint.
+    /// The last characters of the credential, or zeros if the key has no hint.
     hint: [u8; 4],
     extra: Option<Box<Extra>>,
 }
@@ -102,7 +105,7 @@ impl StoredKey {
         self.extra.as_ref().map_or("", |extra| extra.label.as_str())
     }
 
-    /// Returns the last four characters of the credential. They can be missing.
+    /// Returns the last four characters of the credential, or an empty string if they are unknown.
     pub fn hint(&self) -> &str {
         std::str::from_utf8(&self.hint)
             .unwrap_or_default()
@@ -130,6 +133,7 @@ impl StoredKey {
         }
     }
 
+    /// Returns the original JSON document if it was kept, and otherwise regenerates it.
     fn document(&self) -> Arc<[u8]> {
         if let Some(document) = self.extra.as_ref().and_then(|extra| extra.document.clone()) {
             return document;
@@ -162,6 +166,9 @@ impl fmt::Debug for StoredKey {
 }
 
 /// The API keys of a config, in the order of their ids. Cheap to clone.
+///
+/// The map's key and value point to the same [`StoredKey`]. The key orders the map, and the value
+/// lets a diff detect that an entry was replaced.
 #[derive(Clone, Default)]
 pub struct Keys(OrdMap<ById, ByAddress>);
 

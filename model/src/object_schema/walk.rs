@@ -1,4 +1,7 @@
-//! Follows a JSON value along its schema.
+//! Walks a JSON value together with its JSON Schema, to find the schema of each nested value.
+//!
+//! A schema can *mark* a string with the keyword `x-text`, which decides how credentials in it are
+//! hidden. Indexing a [`Value`] with a missing key gives `null`, so absent keywords need no checks.
 
 use std::fmt::Write;
 
@@ -27,6 +30,7 @@ pub(crate) enum TextKind {
 
 /// The parts of a schema that apply to one value: the schemas of its field, type and variant.
 pub(crate) struct FieldSchema<'s> {
+    /// The schemas of the named types, to which `$ref` points.
     definitions: &'s Map<String, Value>,
     pub(crate) parts: Vec<&'s Value>,
     /// The `x-text` of the value, or else of the list or map that contains it.
@@ -87,20 +91,20 @@ impl<'s> FieldSchema<'s> {
     ) {
         visit(path, self, value);
 
-        let length = path.len();
+        let parent_len = path.len();
         for (name, field) in entries(value) {
             if !path.is_empty() {
                 path.push('.');
             }
             path.push_str(name);
             self.member(name, field).walk(path, field, visit);
-            path.truncate(length);
+            path.truncate(parent_len);
         }
         for (index, item) in items(value).enumerate() {
             // Writing to a `String` can't fail.
             let _ = write!(path, "[{index}]");
             self.item(index, item).walk(path, item, visit);
-            path.truncate(length);
+            path.truncate(parent_len);
         }
     }
 
@@ -134,8 +138,8 @@ impl<'s> FieldSchema<'s> {
         }
         self.parts.push(schema);
 
-        if let Some(target) = target(self.definitions, schema) {
-            self.add(target, value);
+        if let Some(referenced) = resolve_ref(self.definitions, schema) {
+            self.add(referenced, value);
         }
         let variant = variants(schema).find(|variant| self.fits(variant, value));
         if let Some(variant) = variant {
@@ -155,9 +159,13 @@ impl<'s> FieldSchema<'s> {
     /// variant of an enum, or a type of policy.
     fn fits(&self, schema: &Value, value: &Value) -> bool {
         if schema.get("$ref").is_some() {
-            return target(self.definitions, schema).is_some_and(|target| self.fits(target, value));
+            return resolve_ref(self.definitions, schema)
+                .is_some_and(|referenced| self.fits(referenced, value));
         }
-        if !has_type(schema, value) || !is_listed(schema, value) || !has_fields(schema, value) {
+        if !has_type(schema, value)
+            || !is_allowed_value(schema, value)
+            || !has_fields(schema, value)
+        {
             return false;
         }
 
@@ -192,7 +200,10 @@ fn has_fields(schema: &Value, value: &Value) -> bool {
 }
 
 /// Returns the schema that `$ref` points to.
-pub(crate) fn target<'s>(definitions: &'s Map<String, Value>, schema: &Value) -> Option<&'s Value> {
+pub(crate) fn resolve_ref<'s>(
+    definitions: &'s Map<String, Value>,
+    schema: &Value,
+) -> Option<&'s Value> {
     let (_, name) = schema["$ref"].as_str()?.rsplit_once('/')?;
     definitions.get(name)
 }
@@ -201,6 +212,7 @@ fn variants(schema: &Value) -> impl Iterator<Item = &Value> {
     items(&schema["anyOf"]).chain(items(&schema["oneOf"]))
 }
 
+/// True if the schema's `type` is absent or allows the value. It is one name or a list of names.
 fn has_type(schema: &Value, value: &Value) -> bool {
     let is_type = |name: &Value| match value {
         Value::Null => name == "null",
@@ -215,8 +227,8 @@ fn has_type(schema: &Value, value: &Value) -> bool {
         .is_none_or(|types| is_type(types) || items(types).any(is_type))
 }
 
-/// False if the schema lists its values, and this value is not among them.
-fn is_listed(schema: &Value, value: &Value) -> bool {
+/// True if the schema's `const` and `enum` are absent or allow the value.
+fn is_allowed_value(schema: &Value, value: &Value) -> bool {
     schema.get("const").is_none_or(|constant| constant == value)
         && schema["enum"]
             .as_array()

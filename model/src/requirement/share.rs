@@ -24,8 +24,14 @@ pub(super) struct Region<'t> {
     host: &'t str,
     /// The segments with which all paths begin, in all their readings.
     start: &'t str,
-    /// True if no further segments follow.
-    is_exact: bool,
+    extent: Extent,
+}
+
+/// Whether a path stands for itself, or also for all paths below it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Extent {
+    Exact,
+    Prefix,
 }
 
 /// Whether upper and lower case matter in a comparison of paths.
@@ -56,7 +62,7 @@ impl<'t> Share<'t> {
         Region {
             host: self.host,
             start: self.prefix,
-            is_exact: false,
+            extent: Extent::Prefix,
         }
     }
 
@@ -72,9 +78,10 @@ impl<'t> Share<'t> {
         if !hosts_overlap {
             return false;
         }
+
         let is_region_inside = has_prefix(region.start, self.prefix, Case::Ignored);
         let is_share_inside =
-            !region.is_exact && has_prefix(self.prefix, region.start, Case::Ignored);
+            region.extent == Extent::Prefix && has_prefix(self.prefix, region.start, Case::Ignored);
         is_region_inside || is_share_inside
     }
 }
@@ -85,14 +92,14 @@ impl<'t> Region<'t> {
         Self {
             host,
             start: path,
-            is_exact: true,
+            extent: Extent::Exact,
         }
     }
 
     /// Returns a region with all paths of a pattern. Its fixed start ends before the first segment
     /// that has a wildcard or several readings: `/users/{id}/keys` has the start `/users`.
-    /// `is_exact` is false if the pattern is a prefix.
-    pub(super) fn from_pattern(host: &'t str, pattern: &'t str, is_exact: bool) -> Self {
+    pub(super) fn from_pattern(host: &'t str, pattern: &'t str, extent: Extent) -> Self {
+        // `{` and `*` begin wildcards. Targets differ in how they read `%`, `;` and `//`.
         let special_character = pattern.find(['{', '*', '%', ';']);
         let empty_segment = pattern.find("//");
         let fixed_end = special_character.into_iter().chain(empty_segment).min();
@@ -100,7 +107,7 @@ impl<'t> Region<'t> {
             None => Self {
                 host,
                 start: pattern.strip_suffix('/').unwrap_or(pattern),
-                is_exact,
+                extent,
             },
             Some(end) => {
                 let start = pattern[..end]
@@ -109,7 +116,7 @@ impl<'t> Region<'t> {
                 Self {
                     host,
                     start,
-                    is_exact: false,
+                    extent: Extent::Prefix,
                 }
             }
         }
@@ -121,21 +128,22 @@ impl<'t> Region<'t> {
         let hosts = route.hosts.iter().map(String::as_str).chain(any_host);
         hosts.flat_map(move |host| {
             route.matches_or_any().map(move |matching| {
-                let (pattern, is_exact) = match &matching.path {
+                let (pattern, extent) = match &matching.path {
                     Some(PathMatch::Exact(path) | PathMatch::Template(path)) => {
-                        (path.as_str(), true)
+                        (path.as_str(), Extent::Exact)
                     }
-                    Some(PathMatch::Prefix(path)) => (path.as_str(), false),
+                    Some(PathMatch::Prefix(path)) => (path.as_str(), Extent::Prefix),
                     // A regex may match any path.
-                    Some(PathMatch::Regex(_)) | None => ("", false),
+                    Some(PathMatch::Regex(_)) | None => ("", Extent::Prefix),
                 };
-                Self::from_pattern(host, pattern, is_exact)
+                Self::from_pattern(host, pattern, extent)
             })
         })
     }
 }
 
-/// True if the pattern matches this host, or all hosts of this other pattern.
+/// True if the pattern matches `host`, which may itself be a wildcard: `*.example` contains
+/// `api.example` and `*.eu.example`, but not `example`.
 fn contains_host(pattern: &str, host: &str) -> bool {
     match pattern.strip_prefix('*') {
         Some(suffix) => host.len() > suffix.len() && host.ends_with(suffix),

@@ -6,7 +6,7 @@ use super::{PolicyType, component, components};
 use crate::{
     Kind, Op,
     feature::FeatureLevel,
-    object_schema::walk::{FieldSchema, entries, items, target},
+    object_schema::walk::{FieldSchema, entries, items, resolve_ref},
 };
 
 /// The keyword that gives a part of a schema its feature level.
@@ -83,7 +83,7 @@ impl Marks {
     fn leads_to_mark(&self, schema: &Value) -> bool {
         let mut parts = entries(schema).map(|(_, part)| part).chain(items(schema));
         level_mark(schema).is_some()
-            || target(&self.marked, schema).is_some()
+            || resolve_ref(&self.marked, schema).is_some()
             || parts.any(|part| self.leads_to_mark(part))
     }
 }
