@@ -1,4 +1,8 @@
-//! Carries out the requests of one node on this machine.
+//! Manages the floating IPs of one node on this machine's network interfaces.
+//!
+//! The node decides which addresses it holds, and sends that as an [`Update`]. This module adds and
+//! removes them, sends probes and announcements, and reports other machines that claim them. An
+//! address has a short lifetime in the kernel, so it disappears unless it is renewed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,18 +43,23 @@ struct AddedAddress {
 /// The state of a floating IP. The node watches all of them, whether or not it holds them.
 #[derive(Default)]
 struct WatchedAddress {
+    /// `None` while this node does not hold the address.
     added: Option<AddedAddress>,
+    /// When a system call for the address last failed. See [`FAILURE_BACKOFF`].
     failed_at: Option<Instant>,
 }
 
 /// The addresses and sockets of one session. Dropping it removes the addresses.
 pub(crate) struct Host<'a> {
+    /// The networks in which the node may hold addresses.
     allowed: &'a [Cidr],
     interfaces: Interfaces,
+    /// The sockets for probes and announcements: one for each interface and IP version in use.
     links: Vec<Link>,
     watched: BTreeMap<IpAddr, WatchedAddress>,
-    /// The conflicts that the node does not know yet, and when it may get them.
+    /// The conflicts that have not been reported to the node yet.
     conflicts: BTreeMap<IpAddr, Mac>,
+    /// The earliest time for the next report of conflicts.
     conflicts_due_at: Instant,
     log_limit: LogLimit,
 }
@@ -68,7 +77,8 @@ impl<'a> Host<'a> {
         }
     }
 
-    /// Adds, renews and removes addresses, and then sends the packets.
+    /// Adds, renews and removes addresses, and sends the requested packets. Returns the status of
+    /// each watched address: the reason why this machine can't hold it, if there is one.
     pub(crate) fn update(&mut self, update: &Update) -> io::Result<Event> {
         let unwatched = self
             .watched
@@ -81,6 +91,7 @@ impl<'a> Host<'a> {
         let mut status = BTreeMap::new();
         let mut links_in_use = Vec::new();
         for ip in update.watch.iter().copied() {
+            // Taken out of the map, because `apply` borrows all of `self`.
             let mut watched = self.watched.remove(&ip).unwrap_or_default();
             let obstacle = match self.find_interface(ip, &watched) {
                 Ok(interface) => {
@@ -185,8 +196,8 @@ impl<'a> Host<'a> {
         let added = watched.added.as_ref();
         // A new MAC address, for example after a bond has failed over, needs an announcement too.
         let is_new = added.is_none_or(|added| added.interface != interface);
-        let is_due = added.is_none_or(|added| added.renewed_at.elapsed() >= RENEW_INTERVAL);
-        if is_new || is_due || !self.interfaces.has_ip(ip) {
+        let is_renewal_due = added.is_none_or(|added| added.renewed_at.elapsed() >= RENEW_INTERVAL);
+        if is_new || is_renewal_due || !self.interfaces.has_ip(ip) {
             netlink::add(interface.index, ip)?;
             if is_new {
                 tracing::info!(%ip, interface = interface.name, "added a floating IP");
@@ -203,8 +214,8 @@ impl<'a> Host<'a> {
         Ok(())
     }
 
-    /// Makes the listeners drop SYNs to these addresses. The listeners are closed here, so that
-    /// they end with the node.
+    /// Makes the listeners drop SYNs to these addresses. Closes this process's descriptors
+    /// afterwards, so that the sockets don't outlive the node.
     pub(crate) fn drop_syns(&self, addresses: &BTreeSet<IpAddr>, listeners: Vec<OwnedFd>) {
         let program =
             filter::drop_syns(addresses.iter().copied().filter(|ip| self.is_allowed(*ip)));
@@ -221,6 +232,7 @@ impl<'a> Host<'a> {
 
     /// Waits until other machines claim watched addresses. Cancelling this loses no packet.
     pub(crate) async fn next_conflicts(&mut self) -> Event {
+        // `select_all` panics on an empty list.
         if self.links.is_empty() {
             return std::future::pending().await;
         }

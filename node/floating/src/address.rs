@@ -1,4 +1,4 @@
-//! The rules for one address on one node.
+//! The state machine that decides whether this node holds one floating IP.
 //!
 //! Each tick first calls `observe`, which follows the other nodes' reports, and then `act`, which
 //! probes, takes or gives up the address. All times are milliseconds of a monotonic clock.
@@ -27,7 +27,7 @@ const PROVISIONAL_CLAIM: u32 = 0;
 /// A node listens to the reports for this long before it takes an address that is new to it.
 const LISTEN_MS: u64 = 1_000;
 /// Each candidate waits this much longer than the next better one, and so steps in if that fails.
-const FALLBACK_MS: u64 = 700;
+const RANK_DELAY_MS: u64 = 700;
 /// An address is free if nobody answers probes for this long.
 const PROBE_MS: u64 = 300;
 /// The time between the probes of one attempt.
@@ -96,6 +96,7 @@ enum State {
     Released {
         successor: NodeId,
         claim: u32,
+        /// When this node stops reporting the release.
         until: u64,
     },
 }
@@ -118,8 +119,15 @@ struct Probe {
 #[derive(Debug, Clone, Copy)]
 struct Conflict {
     mac: [u8; 6],
-    since: u64,
-    last_at: u64,
+    first_seen_at: u64,
+    last_seen_at: u64,
+}
+
+impl Conflict {
+    /// True if the conflict has lasted too long to come from the kernel of a former holder.
+    fn is_lasting(self) -> bool {
+        self.last_seen_at >= self.first_seen_at + LINGER_MS
+    }
 }
 
 /// The state of one address.
@@ -128,7 +136,7 @@ pub(crate) struct Address {
     ip: IpAddr,
     state: State,
     obstacle: Option<Obstacle>,
-    /// Since when this node can hold the address.
+    /// The time since which this node has had no obstacle. `None` while it has one.
     pub(crate) able_since: Option<u64>,
     /// Until then, the node only collects reports, and does not take the address.
     listens_until: u64,
@@ -171,11 +179,11 @@ impl Address {
             State::Held(_) => self.state = State::free_since(now),
         }
 
-        let since = self.conflict.map_or(now, |conflict| conflict.since);
+        let first_seen_at = self.conflict.map_or(now, |conflict| conflict.first_seen_at);
         self.conflict = Some(Conflict {
             mac,
-            since,
-            last_at: now,
+            first_seen_at,
+            last_seen_at: now,
         });
     }
 
@@ -186,7 +194,7 @@ impl Address {
         self.able_since = obstacle.is_none().then(|| self.able_since.unwrap_or(now));
         self.conflict = self
             .conflict
-            .filter(|conflict| now < conflict.last_at + CONFLICT_MS);
+            .filter(|conflict| now < conflict.last_seen_at + CONFLICT_MS);
 
         self.record_claims(peers);
         if self.is_best_holder(context) {
@@ -260,7 +268,7 @@ impl Address {
             return;
         }
 
-        let release = peers.release(self.ip);
+        let release = peers.newest_release(self.ip);
         let can_take = self.obstacle.is_none() && now >= self.listens_until;
         if let Some(release) = release
             && release.successor == me
@@ -300,6 +308,8 @@ impl Address {
         let State::Held(hold) = &mut self.state else {
             return;
         };
+
+        // Keep a chosen successor while it is able. A node with an obstacle must find one.
         let mut successor = hold.successor().filter(|id| peers.is_able(*id, self.ip));
         if successor.is_none() && self.obstacle.is_some() {
             successor = placement.assign_successor(self.ip);
@@ -349,8 +359,9 @@ impl Address {
             return;
         };
 
-        let rank_delay = rank * FALLBACK_MS;
-        if probe.is_none() && now < able_since.max(*since) + rank_delay {
+        let rank_delay = rank * RANK_DELAY_MS;
+        let turn_at = able_since.max(*since) + rank_delay;
+        if probe.is_none() && now < turn_at {
             return;
         }
 
@@ -369,7 +380,7 @@ impl Address {
         };
         if probe.is_none()
             && let Some(conflict) = self.conflict
-            && now < conflict.last_at + backoff + rank_delay.min(RETRY_MS)
+            && now < conflict.last_seen_at + backoff + rank_delay.min(RETRY_MS)
         {
             return;
         }
@@ -391,20 +402,21 @@ impl Address {
         send(Packet::Probe);
     }
 
-    /// Takes the address. `inherited` is the claim number of the node that has released it.
-    fn take(&mut self, inherited: Option<u32>, context: &Context<'_>) {
+    /// Takes the address. In a handover, `inherited_claim` is the claim number of the former
+    /// holder.
+    fn take(&mut self, inherited_claim: Option<u32>, context: &Context<'_>) {
         let has_majority = context.peers.has_stable_majority();
         let claim = if has_majority {
             self.highest_claim.saturating_add(1)
         } else {
-            inherited.unwrap_or(PROVISIONAL_CLAIM)
+            inherited_claim.unwrap_or(PROVISIONAL_CLAIM)
         };
         self.highest_claim = self.highest_claim.max(claim);
         self.last_holder = None;
         self.conflict = None;
 
         let mut hold = Hold::new(claim, context.now);
-        if inherited.is_some() {
+        if inherited_claim.is_some() {
             // If the announcer of the former holder was killed, its kernel still has the address.
             hold.defends_until = context.now + LINGER_MS;
         }
@@ -425,7 +437,8 @@ impl Address {
         }
     }
 
-    /// Postpones a handover that only spreads the addresses.
+    /// Records that a long request is in progress. That postpones a handover whose only purpose is
+    /// to balance the addresses among the nodes.
     pub(crate) fn record_long_request(&mut self, now: u64) {
         if let State::Held(hold) = &mut self.state
             && self.obstacle.is_none()
@@ -461,7 +474,7 @@ impl Address {
             State::Elsewhere => match context.peers.holder(self.ip) {
                 Some((id, holder)) => (id, holder.role),
                 None => {
-                    let release = context.peers.release(self.ip)?;
+                    let release = context.peers.newest_release(self.ip)?;
                     return Some(Owner::Successor(release.successor));
                 }
             },
@@ -493,17 +506,16 @@ impl Address {
     /// Returns why clients can't rely on the address, if this node can tell.
     pub(crate) fn trouble(&self, context: &Context<'_>) -> Option<Trouble> {
         let Context { me, peers, now } = *context;
-        let is_lasting = |conflict: Conflict| conflict.last_at >= conflict.since + LINGER_MS;
         match (&self.state, self.conflict) {
-            (_, Some(conflict)) if !peers.has_stable_majority() => {
-                is_lasting(conflict).then_some(Trouble::UnknownHolder(conflict.mac))
-            }
-            (State::Held(_), Some(conflict)) => {
-                is_lasting(conflict).then_some(Trouble::Conflict(conflict.mac))
-            }
+            (_, Some(conflict)) if !peers.has_stable_majority() => conflict
+                .is_lasting()
+                .then_some(Trouble::UnknownHolder(conflict.mac)),
+            (State::Held(_), Some(conflict)) => conflict
+                .is_lasting()
+                .then_some(Trouble::Conflict(conflict.mac)),
             (State::Free { .. }, Some(conflict)) => Some(Trouble::Conflict(conflict.mac)),
             (State::Free { since, .. }, None) if now >= since + LISTEN_MS => {
-                // A single node without an obstacle means that there is no trouble.
+                // Each `?` returns `None`: if any node has no obstacle, there is a candidate.
                 let mut obstacles = Vec::new();
                 for (id, entry) in peers.entries(self.ip) {
                     obstacles.push((id, entry.obstacle?));

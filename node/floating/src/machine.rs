@@ -91,7 +91,7 @@ impl Machine {
     /// Sets the nodes that reach more targets than this node. They get its addresses if they can
     /// hold them.
     pub fn set_better_nodes(&mut self, nodes: Vec<NodeId>) {
-        self.peers.better = nodes;
+        self.peers.better_nodes = nodes;
     }
 
     /// Returns the other nodes that can hold an address.

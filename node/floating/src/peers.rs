@@ -2,6 +2,8 @@
 //!
 //! A node is *heard* while its last report is younger than the timeout. All times are milliseconds
 //! of a monotonic clock.
+//!
+//! See [`crate::address`] for the terms holder, successor, witness and claim number.
 
 use std::{cmp::Reverse, collections::BTreeMap, net::IpAddr};
 
@@ -22,8 +24,8 @@ pub(crate) struct Peer {
     pub(crate) report: Report,
     heard_at: u64,
     /// When it last reported a majority, or when it was first heard.
-    majority_at: u64,
-    /// Since when it can hold each address.
+    last_majority_at: u64,
+    /// The addresses that it can hold, each with the time since which it has reported no obstacle.
     pub(crate) able_since: BTreeMap<IpAddr, u64>,
 }
 
@@ -47,13 +49,13 @@ pub(crate) struct Release {
 pub(crate) struct Peers {
     pub(crate) heard: BTreeMap<NodeId, Peer>,
     /// The nodes that reach more targets than this node.
-    pub(crate) better: Vec<NodeId>,
+    pub(crate) better_nodes: Vec<NodeId>,
     /// A node that was silent for this long is forgotten.
     pub(crate) timeout_ms: u64,
-    /// Since when this node hears a majority of the voters. `None` while it does not.
+    /// The time since which this node has heard a majority of the voters. `None` while it does not.
     majority_since: Option<u64>,
-    /// When a silent node was last heard again.
-    arrival_at: u64,
+    /// The last time that a new or previously silent node was heard.
+    last_arrival_at: u64,
     /// The time of the last [`Self::update`].
     now: u64,
 }
@@ -69,30 +71,32 @@ impl Peers {
     /// Stores a report. Returns `true` if it differs from the previous one.
     pub(crate) fn receive(&mut self, from: NodeId, report: Report, now: u64) -> bool {
         if !self.was_heard_recently(from, now) {
-            self.arrival_at = now;
+            self.last_arrival_at = now;
         }
 
         let peer = self.heard.entry(from).or_insert_with(|| Peer {
             report: Report::default(),
             heard_at: now,
-            majority_at: now,
+            last_majority_at: now,
             able_since: BTreeMap::new(),
         });
         peer.heard_at = now;
         if report.has_majority {
-            peer.majority_at = now;
+            peer.last_majority_at = now;
         }
         if peer.report == report {
             return false;
         }
 
-        // An address that the node could already hold keeps its time.
-        peer.able_since = report
-            .entries
-            .iter()
-            .filter(|(_, entry)| entry.obstacle.is_none())
-            .map(|(ip, _)| (*ip, *peer.able_since.get(ip).unwrap_or(&now)))
-            .collect();
+        let mut able_since = BTreeMap::new();
+        for (ip, entry) in &report.entries {
+            if entry.obstacle.is_none() {
+                // An address that the node could already hold keeps its time.
+                let since = peer.able_since.get(ip).copied().unwrap_or(now);
+                able_since.insert(*ip, since);
+            }
+        }
+        peer.able_since = able_since;
         peer.report = report;
         true
     }
@@ -101,7 +105,7 @@ impl Peers {
         self.heard.get(&id).is_some_and(|peer| peer.is_recent(now))
     }
 
-    /// Forgets silent nodes, and counts the voters.
+    /// Advances the time, forgets silent nodes, and decides whether this node hears a majority.
     pub(crate) fn update(&mut self, me: NodeId, voters: &[NodeId], now: u64) {
         self.now = now;
         self.heard
@@ -117,7 +121,7 @@ impl Peers {
     /// True if a silent node has just been heard again. It may have announced any address
     /// meanwhile.
     pub(crate) fn has_new_arrival(&self) -> bool {
-        self.now < self.arrival_at + MAJORITY_WINDOW_MS
+        self.now < self.last_arrival_at + MAJORITY_WINDOW_MS
     }
 
     /// True if this node hears a majority of the voters.
@@ -140,7 +144,8 @@ impl Peers {
         let Some(majority_since) = self.majority_since else {
             return false;
         };
-        let in_minority_since = majority_since.max(peer.majority_at);
+        // Only count the time in which this node had a majority and the peer had none.
+        let in_minority_since = majority_since.max(peer.last_majority_at);
         self.now >= in_minority_since + self.timeout_ms + ISOLATED_AFTER_MS
     }
 
@@ -169,7 +174,7 @@ impl Peers {
     }
 
     /// Returns the newest release, if a node has just released the address.
-    pub(crate) fn release(&self, ip: IpAddr) -> Option<Release> {
+    pub(crate) fn newest_release(&self, ip: IpAddr) -> Option<Release> {
         let released = self.entries(ip).filter_map(|(_, entry)| match entry.role {
             Role::Released(successor) => Some(Release {
                 successor,
@@ -182,7 +187,7 @@ impl Peers {
 
     /// True if a node that reaches more targets than this node can hold the address.
     pub(crate) fn has_better_node(&self, ip: IpAddr) -> bool {
-        self.better.iter().any(|id| self.is_able(*id, ip))
+        self.better_nodes.iter().any(|id| self.is_able(*id, ip))
     }
 
     /// True if the node is heard and can hold the address.

@@ -104,7 +104,7 @@ impl<'a> Placement<'a> {
         // Prefer a node that reaches more targets than this node.
         let better = candidates
             .iter()
-            .find(|node| self.peers.better.contains(&node.id));
+            .find(|node| self.peers.better_nodes.contains(&node.id));
         let successor = better.or(candidates.first())?.id;
         self.add(successor);
         Some(successor)

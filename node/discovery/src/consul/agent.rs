@@ -122,7 +122,7 @@ impl Subscription {
         if entries.is_empty()
             && self.query(PERMISSION_PATH, NON_BLOCKING).await?.status() == StatusCode::FORBIDDEN
         {
-            return Err(health::HIDDEN.to_owned());
+            return Err(health::HIDDEN_BY_ACLS.to_owned());
         }
 
         let instances = health::resolve(entries, &self.agent.resolver).await?;

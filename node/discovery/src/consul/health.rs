@@ -17,9 +17,9 @@ use upstream::sources::{NoInstance, ServiceAnswer, ServiceError};
 const LOOKUPS_MAX: usize = 16;
 /// The maximum size of the part of an error response that a failure quotes.
 const QUOTE_BYTES_MAX: usize = 200;
-const UNREADABLE: &str = "the response is not that of a Consul agent";
-/// Consul answers 200, and leaves out the instances that a client may not read.
-pub(super) const HIDDEN: &str =
+const NOT_FROM_CONSUL: &str = "the response is not that of a Consul agent";
+/// The error for a token without read access. Consul then answers 200, but omits the instances.
+pub(super) const HIDDEN_BY_ACLS: &str =
     "Consul's ACLs hide the instances; `token` needs service:read and node:read";
 
 /// One instance, with its node and the checks of both.
@@ -40,6 +40,7 @@ struct Node {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Service {
+    /// Empty if the service uses the address of its node.
     #[serde(default)]
     address: String,
     #[serde(default)]
@@ -61,6 +62,7 @@ struct Check {
     status: String,
 }
 
+/// An instance with its Consul tags, by which [`select`] filters.
 #[derive(Debug)]
 pub(super) struct TaggedInstance {
     instance: Instance,
@@ -79,7 +81,7 @@ impl TaggedInstance {
     }
 }
 
-/// Returns the index and the entries of a response.
+/// Returns the entries of a response, after its `X-Consul-Index` for the next blocking query.
 pub(super) fn read(response: &Response<Bytes>) -> Result<(u64, Vec<Entry>), String> {
     let status = response.status();
     let body = response.body();
@@ -100,10 +102,10 @@ pub(super) fn read(response: &Response<Bytes>) -> Result<(u64, Vec<Entry>), Stri
     };
     let index: u64 = header("x-consul-index")
         .and_then(|index| index.parse().ok())
-        .ok_or(UNREADABLE)?;
-    let entries: Vec<Entry> = serde_json::from_slice(body).map_err(|_| UNREADABLE)?;
+        .ok_or(NOT_FROM_CONSUL)?;
+    let entries: Vec<Entry> = serde_json::from_slice(body).map_err(|_| NOT_FROM_CONSUL)?;
     if entries.is_empty() && header("x-consul-results-filtered-by-acls") == Some("true") {
-        return Err(HIDDEN.to_owned());
+        return Err(HIDDEN_BY_ACLS.to_owned());
     }
     Ok((index, entries))
 }
@@ -123,15 +125,15 @@ pub(super) async fn resolve(
 
     let mut results = stream::iter(lookups).buffered(LOOKUPS_MAX);
     let mut instances = Vec::new();
-    let mut failure = None;
+    let mut last_error = None;
     while let Some(result) = results.next().await {
         match result {
             Ok(instance) => instances.push(instance),
-            Err(reason) => failure = Some(reason),
+            Err(reason) => last_error = Some(reason),
         }
     }
 
-    match failure {
+    match last_error {
         Some(reason) if instances.is_empty() => Err(reason),
         _ => Ok(instances),
     }
@@ -152,7 +154,7 @@ impl Entry {
         let Ok(port @ 1..) = u16::try_from(service.port) else {
             return Err(format!("the instance at {host} has no port"));
         };
-        let (ip, host) = match host.parse::<IpAddr>() {
+        let (ip, host_name) = match host.parse::<IpAddr>() {
             Ok(ip) => (Some(ip), None),
             Err(_) => {
                 let answer = Box::pin(resolver.lookup_ips(&host)).await;
@@ -161,6 +163,8 @@ impl Entry {
                 (ip, Some(host))
             }
         };
+        // An unresolved instance gets a placeholder, which `select` replaces with the last known
+        // IP.
         let address = SocketAddr::new(ip.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)), port);
 
         let has_status = |status: &str| checks.iter().flatten().any(|check| check.status == status);
@@ -180,7 +184,7 @@ impl Entry {
             readiness,
             zone: None,
             weight: weight.try_into().unwrap_or(u16::MAX),
-            host,
+            host: host_name,
         };
         Ok(TaggedInstance {
             instance,
@@ -201,6 +205,7 @@ pub(super) fn select(
     let mut unresolved = Vec::new();
     for tagged in instances.iter().filter(|tagged| tagged.has_tags(tags)) {
         let instance = &tagged.instance;
+        // Only used for an unresolved instance, which always has a host name.
         let host = instance.host.as_deref().unwrap_or_default();
         let ip = if tagged.is_resolved {
             Some(instance.address.ip())

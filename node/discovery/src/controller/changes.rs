@@ -1,4 +1,8 @@
-//! Compares a translation with the objects of a controller, and proposes the difference.
+//! Brings the config in line with the objects that a controller has generated from Kubernetes.
+//!
+//! The difference is divided into [`Step`]s, which are normally proposed as one change. If that
+//! change is too large or invalid, it is bisected, so that one bad object does not block the
+//! others.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -95,8 +99,8 @@ struct Step {
     ops: Vec<Op>,
 }
 
-/// Returns the steps from `config` to `wanted`, in their order.
-fn find_steps(config: &Config, registry: &Name, wanted: &WantedObjects) -> Vec<Step> {
+/// Returns the operations that lead from `config` to `wanted`, each with its source in Kubernetes.
+fn find_ops(config: &Config, registry: &Name, wanted: &WantedObjects) -> Vec<(Op, Option<String>)> {
     let mut changed = Vec::new();
     for ((kind, name), Generated { doc, source }) in wanted {
         let stored = config.get(*kind, name);
@@ -114,9 +118,13 @@ fn find_steps(config: &Config, registry: &Name, wanted: &WantedObjects) -> Vec<S
         let source = stored_source(config, kind, &name);
         changed.push((Op::Delete { kind, name }, source));
     }
+    changed
+}
 
+/// Returns the steps from `config` to `wanted`, in their order.
+fn find_steps(config: &Config, registry: &Name, wanted: &WantedObjects) -> Vec<Step> {
     let mut steps = BTreeMap::<String, Step>::new();
-    for (op, source) in changed {
+    for (op, source) in find_ops(config, registry, wanted) {
         let (kind, name) = op.target();
         let subject = match (kind, &source) {
             (Kind::Route | Kind::TcpRoute, Some(source)) => source.clone(),
@@ -129,6 +137,7 @@ fn find_steps(config: &Config, registry: &Name, wanted: &WantedObjects) -> Vec<S
             source,
             ops: Vec::new(),
         });
+        // A step runs in the earliest phase that any of its operations needs.
         step.phase = step.phase.min(phase);
         step.ops.push(op);
     }
@@ -208,6 +217,7 @@ fn describe(steps: &[Step]) -> String {
     message
 }
 
+/// Estimates the size of a proposal with these steps.
 fn count_bytes(steps: &[Step]) -> usize {
     let mut bytes = 0;
     for op in steps.iter().flat_map(|step| &step.ops) {
@@ -217,6 +227,13 @@ fn count_bytes(steps: &[Step]) -> usize {
         }
     }
     bytes
+}
+
+/// Splits a batch, and puts both halves at the front of the queue in their original order.
+fn queue_halves<'s>(batches: &mut VecDeque<&'s [Step]>, batch: &'s [Step]) {
+    let (first, second) = batch.split_at(batch.len() / 2);
+    batches.push_front(second);
+    batches.push_front(first);
 }
 
 /// Proposes the changes of one controller.
@@ -256,30 +273,28 @@ impl<'a> Proposer<'a> {
         let mut revision = config.revision;
         let mut refused = BTreeMap::new();
         while let Some(batch) = batches.pop_front() {
-            if batch.len() == 1 || count_bytes(batch) <= CHANGE_BYTES_MAX {
-                let ops: Vec<Op> = batch.iter().flat_map(|step| step.ops.clone()).collect();
-                let message = describe(batch);
-                let proposal = self.cluster.propose(&self.registry, ops, revision, message);
-                match proposal.await {
-                    Ok(applied) => {
-                        revision = applied;
-                        continue;
-                    }
-                    Err(Rejection::Invalid(reason)) => {
-                        if let [step] = batch {
-                            refused.insert(step.subject.clone(), reason);
-                            continue;
-                        }
-                    }
-                    Err(rejection) => return Err(rejection),
-                }
+            if batch.len() > 1 && count_bytes(batch) > CHANGE_BYTES_MAX {
+                queue_halves(&mut batches, batch);
+                continue;
             }
 
-            // The batch is too large or has an invalid step, so try its halves.
-            let (first, second) = batch.split_at(batch.len() / 2);
-            batches.push_front(second);
-            batches.push_front(first);
+            let ops: Vec<Op> = batch.iter().flat_map(|step| step.ops.clone()).collect();
+            let message = describe(batch);
+            let proposal = self.cluster.propose(&self.registry, ops, revision, message);
+            match proposal.await {
+                Ok(applied) => revision = applied,
+                Err(Rejection::Invalid(reason)) => {
+                    if let [step] = batch {
+                        refused.insert(step.subject.clone(), reason);
+                    } else {
+                        // Bisect to find the invalid step.
+                        queue_halves(&mut batches, batch);
+                    }
+                }
+                Err(rejection) => return Err(rejection),
+            }
         }
+
         self.refused = refused;
         Ok(revision)
     }
