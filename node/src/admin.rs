@@ -65,6 +65,8 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 const LOGIN_BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum length of the method and path in the history, in characters. Object names are shorter.
 const ACTION_CHARS_MAX: usize = 300;
+/// The number of random bytes in a request id.
+const REQUEST_ID_BYTES: usize = 8;
 
 impl Api for Arc<Node> {
     fn descriptors(&self) -> &Descriptors {
@@ -72,14 +74,14 @@ impl Api for Arc<Node> {
     }
 
     async fn answer(&self, request: Request<Incoming>, origin: &Origin) -> Response<Body> {
-        let request_id = hex::encode(&crate::tokens::random::<8>());
+        let request_id = hex::encode(&crate::tokens::random::<REQUEST_ID_BYTES>());
         let method = request.method().clone();
         let path = request.uri().path().to_owned();
 
         let body_bytes = AtomicU64::new(0);
         let routing = pin!(async {
-            let routing = route(self, request, origin, &request_id, &body_bytes);
-            match panics::catch_future(routing).await {
+            let routed = route(self, request, origin, &request_id, &body_bytes);
+            match panics::catch_future(routed).await {
                 Ok(result) => result,
                 Err(panic) => Err(report_panic(panic, &method, &path, &request_id)),
             }
@@ -129,7 +131,7 @@ fn report_panic(panic: panics::Panic, method: &Method, path: &str, request_id: &
 }
 
 /// Runs a request until it is answered, or until `progress` has not changed for
-/// [`REQUEST_TIMEOUT`] and no request has extra time left.
+/// [`REQUEST_TIMEOUT`]. Large requests get extra time, see [`allowance`].
 async fn with_progress_timeout<F>(
     mut routing: Pin<&mut F>,
     progress: impl Fn() -> u64 + Copy,
@@ -173,6 +175,8 @@ async fn route(
     request_id: &str,
     body_bytes: &AtomicU64,
 ) -> Result<Response<Body>, Refusal> {
+    // A request for an unknown endpoint counts as unauthenticated, so its connection may be
+    // evicted.
     let (endpoint, path_values) = find_endpoint(node, request.method(), request.uri().path())
         .inspect_err(|_| origin.set_has_token(false))?;
     let operation = &endpoint.signature.declaration;
@@ -208,6 +212,7 @@ async fn route(
     } else {
         Bytes::new()
     };
+    // A large body extends the timeout for as long as this guard lives.
     let _allowance = allowance::ALLOWANCES.for_body(body.len());
 
     // The caller's token may have been deleted while the body was being received.
@@ -278,6 +283,7 @@ fn find_endpoint(
     ))
 }
 
+/// Returns the length of the body, if the client has declared it.
 fn announced_length(body: &Incoming) -> Option<usize> {
     usize::try_from(body.size_hint().upper()?).ok()
 }
@@ -291,7 +297,8 @@ fn omit_if_unmodified(response: &mut Response<Body>, cached_etag: &header::Heade
     }
 }
 
-/// Counts a login as open. Logins have their own budget, so they can't delay callers with a token.
+/// Acquires a permit for a login. Logins have their own budget, so they can't delay callers with a
+/// token.
 fn admit_login(node: &Node, origin: &Origin) -> Result<Permit, Refusal> {
     let client = match origin {
         Origin::Socket => None,
@@ -322,8 +329,7 @@ async fn poll_blocking<F: Future + Unpin>(mut future: F) -> F::Output {
     static THREADS: Semaphore = Semaphore::const_new(HANDLER_THREADS_MAX);
     loop {
         let permit = THREADS.acquire().await;
-        // Polls exactly once, and yields the `Poll` itself, so that no permit is held while
-        // waiting.
+        // Poll exactly once, so that no permit is held while the future waits.
         let poll_once =
             poll_fn(|context| Poll::Ready(block_in_place(|| Pin::new(&mut future).poll(context))));
         if let Poll::Ready(output) = poll_once.await {
@@ -345,20 +351,21 @@ fn describe_action<B>(request: &Request<B>, origin: &Origin, request_id: &str) -
             .unwrap_or_default()
     };
 
-    // Browsers add this header, and the console is the only page with the same origin.
+    // Browsers add `Sec-Fetch-Site`, and the console is the only page with the same origin.
     let tool = match header("sec-fetch-site") {
         "same-origin" => Tool::Console,
         _ if header("user-agent").starts_with("gwctl/") => Tool::Gwctl,
         _ => Tool::Api,
     };
-    let line = format!("{} {}", request.method(), request.uri().path());
+    let request_line = format!("{} {}", request.method(), request.uri().path());
     let address = match origin {
         Origin::Socket => String::new(),
         Origin::Network { address, .. } => address.to_canonical().to_string(),
     };
     Action {
-        request: line.chars().take(ACTION_CHARS_MAX).collect(),
+        request: request_line.chars().take(ACTION_CHARS_MAX).collect(),
         tool,
+        // The role and the token are filled in once the caller is authenticated.
         role: None,
         token_id: String::new(),
         address,
@@ -396,6 +403,7 @@ async fn read_body(
     let mut buffer: Vec<u8> = Vec::with_capacity(announced.min(bytes_max));
     loop {
         let data = match body.frame().await {
+            // Trailers count as empty data.
             Some(Ok(frame)) => frame.into_data().unwrap_or_default(),
             Some(Err(_)) => break,
             None => return Ok(buffer.into()),
@@ -407,6 +415,7 @@ async fn read_body(
         buffer.extend_from_slice(&data);
     }
 
+    // The body is too large or broken. Free its memory before waiting for the rest.
     drop(buffer);
     let mut rest = Limited::new(body, DISCARDED_BYTES_MAX);
     let discard = async { while let Some(Ok(_)) = rest.frame().await {} };

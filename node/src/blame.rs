@@ -68,6 +68,7 @@ impl Change {
         let event = past.history.event_of(revision)?;
         let mut objects = BTreeMap::new();
         let mut affects_callers = false;
+
         for difference in past.changes_of(revision).unwrap_or_default() {
             let kind = difference.kind;
             let old = behavioural_fields(kind, difference.before.as_ref());
@@ -79,6 +80,7 @@ impl Change {
             }
         }
 
+        // For these kinds, only the names in the event show what has changed.
         for kind in KINDS_WITHOUT_HISTORY {
             let subjects = event
                 .objects
@@ -132,6 +134,7 @@ impl Change {
             return changes_decision || changes_requests || refuses_callers;
         }
 
+        // Only a change of the destination can make targets unreachable.
         if failure.is_unreachable {
             return changes_connections;
         }
@@ -167,7 +170,8 @@ impl Change {
                 .routes
                 .get(route)
                 .is_none_or(|route| route.spec.calls().all(|call| call.upstream != name)),
-            // A consumer could provoke the refusals of another policy.
+            // If the harm concerns one consumer, only the refusing policy and its parts count.
+            // Otherwise that consumer could get an unrelated change blamed by provoking refusals.
             (Kind::Policy, name) if harm.consumer.is_some() => {
                 let Ok(policy) = Name::new(policy) else {
                     return true;
@@ -225,20 +229,10 @@ impl Change {
     fn denies(&self, catalog: &dyn PolicyCatalog, consumer: &Name) -> bool {
         let mut rules = Vec::new();
         for ((kind, _), versions) in &self.objects {
-            if *kind != Kind::Policy {
-                continue;
-            }
-            let Some(policy) = &versions.new else {
-                continue;
-            };
-            let type_name = policy["type"].as_str();
-            let Some(schema) = type_name.and_then(|name| catalog.schema(name)) else {
-                continue;
-            };
-            for (field, list) in policy.as_object().into_iter().flatten() {
-                if schema.access_list(field, list) == Some(AccessList::Deny) {
-                    rules.extend(list.as_array().into_iter().flatten());
-                }
+            if *kind == Kind::Policy
+                && let Some(policy) = &versions.new
+            {
+                rules.extend(deny_rules(catalog, policy));
             }
         }
 
@@ -258,8 +252,10 @@ impl Change {
     }
 
     /// True if any of these objects has changed.
-    pub(crate) fn has_changed_any(&self, used: &[(Kind, Name)]) -> bool {
-        used.iter().any(|object| self.objects.contains_key(object))
+    pub(crate) fn has_changed_any(&self, objects: &[(Kind, Name)]) -> bool {
+        objects
+            .iter()
+            .any(|object| self.objects.contains_key(object))
     }
 
     /// True if requests may have left a changed route, for another route or none. A new route only
@@ -323,6 +319,22 @@ impl Change {
     }
 }
 
+/// Returns the rules in all deny lists of a policy.
+fn deny_rules<'p>(catalog: &dyn PolicyCatalog, policy: &'p Value) -> Vec<&'p Value> {
+    let type_name = policy["type"].as_str();
+    let Some(schema) = type_name.and_then(|name| catalog.schema(name)) else {
+        return Vec::new();
+    };
+
+    let mut rules = Vec::new();
+    for (field, list) in policy.as_object().into_iter().flatten() {
+        if schema.access_list(field, list) == Some(AccessList::Deny) {
+            rules.extend(list.as_array().into_iter().flatten());
+        }
+    }
+    rules
+}
+
 /// True if service discovery, a lease or a drain has changed the targets of an upstream after a
 /// revision.
 pub(crate) fn have_targets_changed(
@@ -334,14 +346,15 @@ pub(crate) fn have_targets_changed(
     let Ok(plan) = node.with_gateway(Gateway::plan) else {
         return false;
     };
-    let changed_ms = plan
+    let targets_changed_at_ms = plan
         .upstream(upstream)
         .map_or(0, |upstream| upstream.targets_changed_at.as_millis());
     past.history
         .event_of(revision)
-        .is_some_and(|event| event.at_ms < changed_ms)
+        .is_some_and(|event| event.at_ms < targets_changed_at_ms)
 }
 
+/// Returns all upstreams that get requests from a route, including its mirrors.
 fn upstreams_of(route: &Route) -> impl Iterator<Item = &str> {
     let mirrors = route.mirror.iter().map(|mirror| &mirror.upstream);
     route

@@ -35,7 +35,7 @@ use crate::{
     os::{context::Installed, data_dir},
 };
 
-const NODES: u16 = 3;
+const NODE_COUNT: u16 = 3;
 /// Node n serves clients on this port plus n.
 const PROXY_PORT_BASE: u16 = 8080;
 /// The admin API of node n has this port plus n.
@@ -54,6 +54,8 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the nodes may take to stop before they are killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
+/// The time between two checks whether a node has stopped.
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The config of the demo.
 const DOCUMENT: &str = include_str!("demo/config.yaml");
@@ -64,8 +66,9 @@ fn localhost(port: u16) -> SocketAddr {
 
 /// A node of the demo. Killed if the demo ends without stopping it.
 struct Node {
+    /// Counts from 1.
     number: u16,
-    data: PathBuf,
+    data_dir: PathBuf,
     child: Child,
 }
 
@@ -79,7 +82,7 @@ impl Drop for Node {
 
 /// Fails early if a port of the demo is in use.
 fn check_ports() -> anyhow::Result<()> {
-    let mut ports: Vec<u16> = (1..=NODES)
+    let mut ports: Vec<u16> = (1..=NODE_COUNT)
         .flat_map(|n| [PROXY_PORT_BASE + n, ADMIN_PORT_BASE + n, PEER_PORT_BASE + n])
         .collect();
     ports.extend([ORIGIN_PORT, ORIGIN_PORT + 1, GREETER_PORT]);
@@ -102,9 +105,13 @@ pub(crate) async fn run(dir: Option<PathBuf>) -> anyhow::Result<()> {
             data_dir::make_private(&dir).with_context(|| format!("use {}", dir.display()))?;
             (dir, None)
         }
-        None => create_temp_dir().map(|folder| (folder.path().to_owned(), Some(folder)))?,
+        None => {
+            let temporary = create_temp_dir()?;
+            (temporary.path().to_owned(), Some(temporary))
+        }
     };
 
+    // Dropping the set stops the origins.
     let mut origins = tokio::task::JoinSet::new();
     for (port, name) in [(ORIGIN_PORT, "origin-1"), (ORIGIN_PORT + 1, "origin-2")] {
         let listener = origin::bind(localhost(port)).await?;
@@ -116,8 +123,8 @@ pub(crate) async fn run(dir: Option<PathBuf>) -> anyhow::Result<()> {
         "Starting three nodes; their data and logs are in {}",
         dir.display()
     ));
-    let nodes: Vec<Node> = (1..=NODES)
-        .map(|number| start(number, &dir))
+    let nodes: Vec<Node> = (1..=NODE_COUNT)
+        .map(|number| start_node(number, &dir))
         .collect::<anyhow::Result<_>>()?;
     let result = tokio::select! {
         result = run_steps(&nodes, &dir) => result,
@@ -130,7 +137,7 @@ pub(crate) async fn run(dir: Option<PathBuf>) -> anyhow::Result<()> {
     }
 
     terminal::print("\nStopping.");
-    let stopped = stop(nodes).await;
+    let stopped = stop_nodes(nodes).await;
     result.and(stopped)
 }
 
@@ -147,7 +154,7 @@ fn create_temp_dir() -> anyhow::Result<TempDir> {
 
 /// Prints the end of a node's log to show why the demo failed, before its directory is removed.
 fn print_end_of_log(node: &Node) {
-    let log = std::fs::read_to_string(node.data.with_extension("log")).unwrap_or_default();
+    let log = std::fs::read_to_string(node.data_dir.with_extension("log")).unwrap_or_default();
     let lines: Vec<&str> = log.lines().collect();
     let last = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n");
     terminal::print(format_args!(
@@ -156,8 +163,8 @@ fn print_end_of_log(node: &Node) {
     ));
 }
 
-fn start(number: u16, dir: &Path) -> anyhow::Result<Node> {
-    let data = dir.join(format!("node{number}"));
+fn start_node(number: u16, dir: &Path) -> anyhow::Result<Node> {
+    let data_dir = dir.join(format!("node{number}"));
     let log =
         create_private(&dir.join(format!("node{number}.log"))).context("make a node's log")?;
     let child = Command::new(std::env::current_exe().context("find this binary")?)
@@ -172,7 +179,7 @@ fn start(number: u16, dir: &Path) -> anyhow::Result<Node> {
         // report.
         .args(["--connections-max", "1000"])
         .arg("--data")
-        .arg(&data)
+        .arg(&data_dir)
         .env_remove("PHALANX_SETTINGS")
         .stdin(Stdio::null())
         .stdout(Stdio::null())
@@ -183,7 +190,7 @@ fn start(number: u16, dir: &Path) -> anyhow::Result<Node> {
         .context("start a node")?;
     Ok(Node {
         number,
-        data,
+        data_dir,
         child,
     })
 }
@@ -197,13 +204,13 @@ async fn request_until_success<O: Operation<Response: DeserializeOwned>>(
 ) -> anyhow::Result<O::Response> {
     let deadline = Instant::now() + STEP_TIMEOUT;
     loop {
-        let error = match local::ask(&node.data, operation, body, common).await {
+        let error = match local::ask(&node.data_dir, operation, body, common).await {
             Ok(answer) => return Ok(answer),
             Err(error) => error,
         };
         if Instant::now() > deadline {
             let path = O::declaration().path;
-            let log = node.data.with_extension("log");
+            let log = node.data_dir.with_extension("log");
             return Err(error.context(format!(
                 "node{}: {path}; its log is {}",
                 node.number,
@@ -216,7 +223,7 @@ async fn request_until_success<O: Operation<Response: DeserializeOwned>>(
 
 /// The demo state that persists between runs.
 #[derive(Serialize, Deserialize)]
-struct Stored {
+struct DemoState {
     #[serde(flatten)]
     context: contexts::Context,
     /// The API key that was issued; `None` until the first start is finished.
@@ -224,7 +231,7 @@ struct Stored {
     key: Option<String>,
 }
 
-impl Stored {
+impl DemoState {
     fn read(file: &Path) -> anyhow::Result<Self> {
         let context = || {
             format!(
@@ -242,19 +249,22 @@ impl Stored {
     }
 }
 
+/// Sets up the cluster unless an earlier run did, prints the instructions, and sends sample
+/// traffic.
 async fn run_steps(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
     let [first, others @ ..] = nodes else {
         bail!("the demo has no nodes")
     };
     let defaults = CommonParameters::default();
-    let status = local::ask(&first.data, &GetCluster {}, &NoBody, &defaults).await;
-    let has_cluster = status.is_ok() || first.data.join("identity.json").exists();
-    let file = dir.join("context.json");
+    let status = local::ask(&first.data_dir, &GetCluster {}, &NoBody, &defaults).await;
+    // A node that is still starting does not answer, so also look at its data directory.
+    let has_cluster = status.is_ok() || first.data_dir.join("identity.json").exists();
+    let state_file = dir.join("context.json");
     if !has_cluster {
-        form_cluster(first, others, &file).await?;
+        form_cluster(first, others, &state_file).await?;
     }
 
-    let mut stored = Stored::read(&file)?;
+    let mut stored = DemoState::read(&state_file)?;
     // Named, so that the context stays installed for as long as the demo runs.
     let installed =
         contexts::path().and_then(|path| Installed::new(&path, "demo", stored.context.clone()));
@@ -272,7 +282,7 @@ async fn run_steps(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
         None => {
             let key = create_routes_and_key(first).await?;
             stored.key = Some(key.clone());
-            stored.write(&file)?;
+            stored.write(&state_file)?;
             key
         }
     };
@@ -297,7 +307,7 @@ async fn form_cluster(first: &Node, others: &[Node], file: &Path) -> anyhow::Res
     let request = InitRequest { advertise: None };
     let formed = request_until_success(first, &InitCluster {}, &request, &defaults).await?;
 
-    let addresses = (1..=NODES)
+    let addresses = (1..=NODE_COUNT)
         .map(|number| localhost(ADMIN_PORT_BASE + number).to_string())
         .collect();
     let context = contexts::Context {
@@ -305,7 +315,7 @@ async fn form_cluster(first: &Node, others: &[Node], file: &Path) -> anyhow::Res
         token: formed.admin_token,
         ca: formed.ca_certificate,
     };
-    Stored { context, key: None }.write(file)?;
+    DemoState { context, key: None }.write(file)?;
 
     let request = JoinRequest {
         address: formed.join_address,
@@ -353,13 +363,13 @@ async fn create_routes_and_key(node: &Node) -> anyhow::Result<String> {
         prune: false,
         dry_run: false,
     };
-    let wait = CommonParameters {
+    let wait_for_all = CommonParameters {
         wait: Some(WaitFor::All),
         ..CommonParameters::default()
     };
     let common = CommonParameters {
         message: Some("the routes of the demo".to_owned()),
-        ..wait.clone()
+        ..wait_for_all.clone()
     };
     request_until_success(node, &Apply {}, &apply, &common).await?;
 
@@ -370,11 +380,11 @@ async fn create_routes_and_key(node: &Node) -> anyhow::Result<String> {
         ttl: None,
         import: None,
     };
-    let issued = request_until_success(node, &IssueKey {}, &request, &wait).await?;
+    let issued = request_until_success(node, &IssueKey {}, &request, &wait_for_all).await?;
     Ok(issued.key)
 }
 
-fn print_instructions(nodes: &[Node], leader: usize, key: &str) -> anyhow::Result<()> {
+fn print_instructions(nodes: &[Node], leader_index: usize, key: &str) -> anyhow::Result<()> {
     let gwctl = std::env::current_exe()
         .context("find this binary")?
         .with_file_name("gwctl");
@@ -392,7 +402,11 @@ fn print_instructions(nodes: &[Node], leader: usize, key: &str) -> anyhow::Resul
             proxy = PROXY_PORT_BASE + node.number,
             admin = ADMIN_PORT_BASE + node.number,
             pid = node.child.id(),
-            leads = if index == leader { "   leader" } else { "" },
+            leads = if index == leader_index {
+                "   leader"
+            } else {
+                ""
+            },
         ));
     }
 
@@ -419,16 +433,16 @@ fn print_instructions(nodes: &[Node], leader: usize, key: &str) -> anyhow::Resul
          {gwctl} console   # the same in a browser\n  \
          {gwctl} rollout status   # the route cart moves to a new version, one step a minute\n  \
          {gwctl} cluster status\n  \
-         kill -9 {pid}   # the leader; then: curl -i http://127.0.0.1:{left}/hello\n\n\
+         kill -9 {pid}   # the leader; then: curl -i http://127.0.0.1:{survivor_port}/hello\n\n\
          Break something, and watch the console or `gwctl doctor` find the cause:\n  \
          {gwctl} policy set keys --set in.header=x-apikey -m 'a typo'\n\n\
          Or break something with a guard, and the cluster reverts it within about 15 s:\n  \
          {gwctl} route set orders --add policies=demo-machines --guard 1m -m 'clients have no \
          token'\n\n\
          Ctrl-C ends it.",
-        pid = nodes.get(leader).map_or(0, |node| node.child.id()),
-        // The port of a node that survives the leader. `leader` counts from 0, and nodes from 1.
-        left = if leader == 1 {
+        pid = nodes.get(leader_index).map_or(0, |node| node.child.id()),
+        // Node 2, unless it is the leader. Indexes count from 0, and nodes from 1.
+        survivor_port = if leader_index == 1 {
             PROXY_PORT_BASE + 3
         } else {
             PROXY_PORT_BASE + 2
@@ -437,7 +451,8 @@ fn print_instructions(nodes: &[Node], leader: usize, key: &str) -> anyhow::Resul
     Ok(())
 }
 
-async fn stop(mut nodes: Vec<Node>) -> anyhow::Result<()> {
+/// Sends SIGTERM to the nodes and waits for them. Dropping `nodes` kills those that still run.
+async fn stop_nodes(mut nodes: Vec<Node>) -> anyhow::Result<()> {
     for node in &mut nodes {
         let exit_status = node.child.try_wait().context("look after a node")?;
         if exit_status.is_none() {
@@ -451,7 +466,7 @@ async fn stop(mut nodes: Vec<Node>) -> anyhow::Result<()> {
         while node.child.try_wait().context("wait for a node")?.is_none()
             && Instant::now() < deadline
         {
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            tokio::time::sleep(STOP_POLL_INTERVAL).await;
         }
     }
     Ok(())

@@ -25,7 +25,7 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 
 async fn list(node: Arc<Node>, call: Call<ListAuditEvents>) -> Answer<AuditReport> {
     let filter = Filter::new(&call.parameters.filter, LIMIT_MAX)?;
-    let past = history::past(&node, &call).await?;
+    let past = history::read_past(&node, &call).await?;
     let items = past
         .history
         .events()

@@ -31,7 +31,7 @@ async fn renew(node: Arc<Node>, call: Call<RenewCertificate>) -> Answer<RenewalS
         parameters: RenewCertificate { name },
         ..
     } = call;
-    let config = objects::newest(&node, &call).await?;
+    let config = objects::fetch_newest_config(&node, &call).await?;
     let target = find_target(&config, &name)?;
     let member = &*node.member()?;
     let change = OrderChange::Request {

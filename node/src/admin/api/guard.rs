@@ -37,7 +37,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of moves in a guard, which must fit into one record.
 const MOVES_MAX: usize = 50;
 
-/// Adds the responders for the questions in this file.
+/// Registers the handlers for the queries that other nodes send while they prepare a guard.
 pub(crate) fn add_responders(responders: &mut Responders, node: &Arc<Node>) {
     responders.add(node, get_load);
     responders.add(node, check_change);
@@ -56,42 +56,44 @@ struct GuardSettings {
     first: Option<FirstNode>,
 }
 
-/// The guard of a write.
+/// The guard of a write, and the results of the checks that ran while it was prepared.
 #[derive(Default)]
-pub(super) struct Prepared {
+pub(super) struct PreparedGuard {
     pub(super) guard: Option<Guard>,
-    /// With a first node: its warnings about rules that clients can bypass.
+    /// The first node's warnings about rules that clients can bypass. `None` without a first node.
     pub(super) checked_warnings: Option<Vec<String>>,
-    /// With a guard: the requests that lose a protection.
+    /// The requests that lose a protection. Only determined if there is a guard.
     pub(super) unprotected: Vec<Unprotected>,
 }
 
-/// Returns the guard for these operations, from the request or the cluster's default. With a first
-/// node, that node has checked them, and is not the leader.
+/// Returns the guard for these operations, from the request or the cluster's default.
+///
+/// If the guard has a first node, that node checks the operations. If it is the leader, it
+/// transfers the leadership beforehand.
 pub(super) async fn prepare(
     node: &Node,
     member: &Member,
     call: &Context,
     ops: &[Op],
     timeout: Duration,
-) -> Result<Prepared, Refusal> {
+) -> Result<PreparedGuard, Refusal> {
     let cluster = member.consensus.cluster().borrow().clone();
     let config = node.config.borrow().clone();
     let settings = choose_settings(&node.catalog, call, &cluster, &config, ops)?;
     let Some(GuardSettings { duration, first }) = settings else {
-        return Ok(Prepared::default());
+        return Ok(PreparedGuard::default());
     };
     // Only the kinds in config documents have old versions that a guard could restore.
     let has_history = ops.iter().any(|op| op.kind().is_in_documents());
     if !has_history {
-        return Ok(Prepared::default());
+        return Ok(PreparedGuard::default());
     }
 
     let duration_ms = base::clock::millis(duration);
     let Some(first) = first else {
         // The leader reports violations, because its config is the newest.
         let Preview { moves, unprotected } = preview(node, ops.to_vec()).await.unwrap_or_default();
-        return Ok(Prepared {
+        return Ok(PreparedGuard {
             guard: Some(Guard {
                 duration_ms,
                 first_node: None,
@@ -125,7 +127,7 @@ pub(super) async fn prepare(
         warnings,
     } = ask_to_check(member, first, ops, timeout).await?;
     let Preview { moves, unprotected } = preview.map_err(Refusal::violations)?;
-    Ok(Prepared {
+    Ok(PreparedGuard {
         guard: Some(Guard {
             duration_ms,
             first_node: Some(process),
@@ -157,7 +159,7 @@ fn choose_settings(
         // A frozen config only takes changes that revoke access.
         None if cluster.freeze.is_some() => None,
         None => match cluster.default_guard {
-            Some(default) if takes_default(catalog, config, ops) => Some(default),
+            Some(default) if gets_default_guard(catalog, config, ops) => Some(default),
             _ => None,
         },
     };
@@ -178,16 +180,17 @@ fn choose_settings(
     Ok(Some(GuardSettings { duration, first }))
 }
 
-/// Returns the node that serves a change first. `requested` is the parameter `one_node_first`.
+/// Returns the node that serves a change first. `requested` is the parameter `one_node_first`:
+/// `false`, a node's name or id, or `true` or no value for the busiest node.
 fn choose_first_node(
     requested: Option<&str>,
     guard: Option<DefaultGuard>,
     cluster: &Cluster,
 ) -> Result<Option<FirstNode>, Refusal> {
     let is_alone = cluster.serving().count() < 2;
-    let is_default = guard.is_some_and(|guard| guard.one_node_first);
+    let is_on_by_default = guard.is_some_and(|guard| guard.one_node_first);
     match requested {
-        None if is_default && !is_alone => Ok(Some(FirstNode::Busiest)),
+        None if is_on_by_default && !is_alone => Ok(Some(FirstNode::Busiest)),
         None | Some("false") => Ok(None),
         Some(_) if guard.is_none() => Err(Refusal::invalid(
             "one node first needs a guard, such as --guard 5m",
@@ -200,8 +203,9 @@ fn choose_first_node(
     }
 }
 
-/// True if the operations can be reverted, and do more than revoke access or add consumers.
-fn takes_default(catalog: &dyn PolicyCatalog, config: &Config, ops: &[Op]) -> bool {
+/// True if the cluster's default guard applies: the operations can be reverted, and do more than
+/// revoke access or add consumers.
+fn gets_default_guard(catalog: &dyn PolicyCatalog, config: &Config, ops: &[Op]) -> bool {
     // At the epoch no revocation has expired, so deleting one is never exempt.
     let is_exempt = |op: &Op| {
         config.is_sign_up(op) || config.only_revokes_access(op, catalog, Timestamp::EPOCH)
@@ -272,6 +276,7 @@ struct CheckChange(String);
 impl CheckChange {
     fn new(ops: &[Op]) -> Self {
         let change = command::Change {
+            // Ignored: the receiver checks the operations against its newest config.
             base: 0,
             ops: ops.iter().map(Into::into).collect(),
         };
@@ -305,6 +310,7 @@ impl Question for CheckChange {
     type Answer = CheckResult;
 }
 
+/// Sends [`CheckChange`] to the first node.
 async fn ask_to_check(
     member: &Member,
     first: NodeId,
@@ -312,7 +318,7 @@ async fn ask_to_check(
     timeout: Duration,
 ) -> Result<CheckResult, Refusal> {
     let answer = member.ask_one(first, &CheckChange::new(ops), timeout).await;
-    // Clients don't retry after this status. A retry could crash the next node.
+    // Reported as invalid so that clients don't retry, which could crash the next node.
     answer.map_err(|error| {
         Refusal::invalid(format!(
             "node {} did not finish the check of this change, so nothing was changed. If the node \
@@ -322,6 +328,7 @@ async fn ask_to_check(
     })
 }
 
+/// Answers [`CheckChange`] on the first node, after catching up with the leader.
 async fn check_change(node: Arc<Node>, question: CheckChange) -> Result<CheckResult, String> {
     let member = node.member.require()?;
     member
@@ -333,16 +340,18 @@ async fn check_change(node: Arc<Node>, question: CheckChange) -> Result<CheckRes
     let process = member.process();
     let ops = question.into_ops().map_err(|error| error.to_string())?;
     let routing_ops = warnings::routing_ops(&ops);
-    let mut checked = CheckResult {
-        process,
-        preview: preview(&node, ops).await,
-        warnings: Vec::new(),
-    };
-    if checked.preview.is_ok() {
+    let preview = preview(&node, ops).await;
+    let warnings = if preview.is_ok() {
         let config = node.config.borrow().clone();
-        checked.warnings = warnings::bypasses(&node, &config, routing_ops).await;
-    }
-    Ok(checked)
+        warnings::bypasses(&node, &config, routing_ops).await
+    } else {
+        Vec::new()
+    };
+    Ok(CheckResult {
+        process,
+        preview,
+        warnings,
+    })
 }
 
 /// Checks operations on this node. Returns their effect on requests.
@@ -463,7 +472,7 @@ mod tests {
             (vec![disable(), delete(Kind::Route)], true),
         ] {
             assert_eq!(
-                takes_default(&policies_standard::standard(), &config, &ops),
+                gets_default_guard(&policies_standard::standard(), &config, &ops),
                 is_guarded,
                 "{ops:?}"
             );

@@ -39,7 +39,7 @@ const CONFLICT_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns this node's config and history. With `consistency=linearizable`, they include every
 /// change committed before this call.
-pub(super) async fn past(node: &Node, call: &Context) -> Result<Past, Refusal> {
+pub(super) async fn read_past(node: &Node, call: &Context) -> Result<Past, Refusal> {
     // Called for its wait: it catches up with the leader if the request asks for that.
     objects::config(node, call).await?;
     Ok(node.member()?.consensus.past())
@@ -47,8 +47,9 @@ pub(super) async fn past(node: &Node, call: &Context) -> Result<Past, Refusal> {
 
 /// Selects the events of a response.
 pub(super) struct Filter<'a> {
+    /// The earliest time, in milliseconds since the Unix epoch.
     since_ms: u64,
-    by: Option<&'a str>,
+    author: Option<&'a str>,
     pub(super) limit: usize,
 }
 
@@ -68,19 +69,20 @@ impl<'a> Filter<'a> {
         }
         Ok(Self {
             since_ms,
-            by: parameters.by.as_deref(),
+            author: parameters.by.as_deref(),
             limit,
         })
     }
 
     /// True if an event with this time and author matches the filter.
     pub(super) fn matches(&self, at_ms: u64, author: &str) -> bool {
-        at_ms >= self.since_ms && self.by.is_none_or(|by| by == author)
+        at_ms >= self.since_ms && self.author.is_none_or(|wanted| wanted == author)
     }
 }
 
 /// Returns the object that the query filters by, for example `route=orders`.
 fn filtered_object(query: &ListChanges) -> Option<(Kind, &Name)> {
+    // Without `..`, so that a new parameter can't be forgotten here.
     let ListChanges {
         filter: _,
         upstream,
@@ -144,12 +146,13 @@ fn has_existed(past: &Past, kind: Kind, name: &Name) -> bool {
 async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport> {
     let filter = Filter::new(&call.parameters.filter, CHANGES_MAX)?;
     let object = filtered_object(&call.parameters);
-    let past = past(&node, &call).await?;
-    let open = node
+    let past = read_past(&node, &call).await?;
+    // A guarded change is also unconfirmed, but it does not wait for the user.
+    let unconfirmed = node
         .member
         .get()
-        .and_then(|member| member.consensus.unconfirmed());
-    let unconfirmed = open.filter(|open| open.change.guard.is_none());
+        .and_then(|member| member.consensus.unconfirmed())
+        .filter(|open| open.change.guard.is_none());
     let history = &past.history;
     if let Some((kind, name)) = object
         && !has_existed(&past, kind, name)
@@ -183,8 +186,8 @@ async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport>
 
 async fn get(node: Arc<Node>, call: Call<GetChange>) -> Answer<ChangeReport> {
     let revision = call.parameters.revision;
-    let _memory = memory::for_list().await?;
-    let past = past(&node, &call).await?;
+    let _memory_permit = memory::for_list().await?;
+    let past = read_past(&node, &call).await?;
     let changes = past.changes_of(revision)?;
     let event = past
         .history
@@ -205,8 +208,8 @@ async fn get(node: Arc<Node>, call: Call<GetChange>) -> Answer<ChangeReport> {
 }
 
 async fn diff(node: Arc<Node>, call: Call<GetDiff>) -> Answer<DiffReport> {
-    let _memory = memory::for_list().await?;
-    let past = past(&node, &call).await?;
+    let _memory_permit = memory::for_list().await?;
+    let past = read_past(&node, &call).await?;
     let from = call.parameters.from;
     let to = call.parameters.to.unwrap_or(past.config.revision);
     let view = View::new(&node, &call.caller, &past.config);
@@ -269,7 +272,7 @@ impl Undo {
 
     /// Refuses to delete consumers that have keys.
     fn check_keys(self, config: &Config, ops: &[Op], revision: Revision) -> Result<(), Refusal> {
-        let deleted = ops.iter().filter_map(|op| match op {
+        let deleted_consumers = ops.iter().filter_map(|op| match op {
             Op::Delete {
                 kind: Kind::Consumer,
                 name,
@@ -281,7 +284,7 @@ impl Undo {
                 .any(|op| matches!(op, Op::Delete { kind: Kind::Key, name } if name == id))
         };
 
-        for consumer in deleted {
+        for consumer in deleted_consumers {
             let count = config
                 .keys
                 .iter()
@@ -316,6 +319,7 @@ async fn rollback(node: Arc<Node>, call: Call<Rollback>) -> Answer<WriteResult> 
     undo(&node, call.context, call.body, Undo::Rollback).await
 }
 
+/// Plans and submits a revert or rollback. Plans again if another change was committed meanwhile.
 async fn undo(
     node: &Arc<Node>,
     mut call: Context,
@@ -327,13 +331,13 @@ async fn undo(
     // The cluster's default guard does not apply to an undo.
     call.common.guard.get_or_insert(GuardChoice::Off);
     let requested_base = write::if_match(&call.headers)?;
-    let _memory = memory::for_list().await?;
+    let _memory_permit = memory::for_list().await?;
 
     let mut retries = 0;
     loop {
         // Catches up with the leader, so that the plan is based on the newest config.
-        objects::newest(node, &call).await?;
-        let past = past(node, &call).await?;
+        objects::fetch_newest_config(node, &call).await?;
+        let past = read_past(node, &call).await?;
         let current = past.config.revision;
         let (mut ops, differences) = undo.plan(&past, revision)?;
         keys::delete_expired(&past.config, &mut ops);
@@ -343,7 +347,8 @@ async fn undo(
             steps::compare(View::new(node, &call.caller, &past.config), &differences);
         if dry_run {
             let warnings = warnings::deleted_routes(&past.config, &ops);
-            // Each node must be able to revert a change that is on one node first.
+            // The preview fails while only one other node serves a guarded change. Ignore that,
+            // because every node must be able to revert such a change.
             let effects = super::reroutes::find(node, &past.config, ops)
                 .await
                 .unwrap_or_default();
@@ -380,7 +385,7 @@ async fn undo(
 }
 
 async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answer<Confirmed> {
-    objects::newest(&node, &call).await?;
+    objects::fetch_newest_config(&node, &call).await?;
     let member = &*node.member()?;
     let open = member.consensus.unconfirmed().map(|open| open.change);
     let open_revision = open.as_ref().map(|change| change.revision);
@@ -393,6 +398,7 @@ async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answer<Confirmed
     };
 
     cluster::propose(member, &call, ClusterChange::Confirm { revision }).await?;
+    // The other nodes only begin to serve a change with a first node once it is confirmed.
     if open.is_some_and(|change| change.first_node().is_some()) {
         wait::until_served(member).await;
     }
@@ -400,10 +406,10 @@ async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answer<Confirmed
 }
 
 /// Describes the changes between the request's `base` revision and the `current` one, for a
-/// conflict error.
+/// conflict error. The result is empty or begins with `. `, so it can be appended to a sentence.
 pub(super) async fn describe_since(member: &Member, base: Revision, current: Revision) -> String {
     let mut config = member.consensus.config();
-    // Another node may be ahead of this one.
+    // Another node may be ahead of this one. After a timeout, the description is just incomplete.
     let catching_up = config.wait_for(|config| config.revision >= current);
     let _ = tokio::time::timeout(CONFLICT_CATCH_UP_TIMEOUT, catching_up).await;
 
@@ -446,7 +452,7 @@ pub(super) async fn config_at(
     let Some(revision) = revision else {
         return objects::config(node, call).await;
     };
-    let past = past(node, call).await?;
+    let past = read_past(node, call).await?;
     Ok(Arc::new(past.at(revision)?))
 }
 

@@ -1,5 +1,8 @@
 //! API keys: issuing, importing and rotating them, and deleting expired ones together with their
 //! consumer.
+//!
+//! The *credential* is the secret that clients send. The config stores only its digest, which is
+//! keyed with the cluster's secret *pepper*.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -31,6 +34,8 @@ const HINTED_BYTES_MIN: usize = 16;
 /// The length of the hint.
 const HINT_BYTES: usize = 4;
 const LABEL_BYTES_MAX: usize = 256;
+/// The first character of the public id of a key.
+const ID_PREFIX: char = 'k';
 /// How long a rotated key stays valid by default.
 const OVERLAP_DEFAULT: Duration = Duration::from_secs(7 * 86_400);
 
@@ -43,7 +48,7 @@ async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
 
     // Another node may have just imported the same key.
     let config = match request.import {
-        Some(_) => objects::newest(&node, &call).await?,
+        Some(_) => objects::fetch_newest_config(&node, &call).await?,
         None => objects::config(&node, &call).await?,
     };
     let secrets = config
@@ -80,8 +85,9 @@ async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
         request.label,
         ttl_s,
     );
-    let id = tokens::object_id('k');
-    let written = write::change(&node, &call, vec![put_op(&id, &key)], Vec::new(), None).await?;
+    let id = tokens::object_id(ID_PREFIX);
+    let ops = vec![put_op(&id, &key)];
+    let written = write::change(&node, &call, ops, Vec::new(), None).await?;
 
     respond(&NewKey {
         id,
@@ -109,7 +115,7 @@ async fn check_consumer(
     }
 
     // This node may not have received the consumer yet.
-    let newest = objects::newest(node, call).await?;
+    let newest = objects::fetch_newest_config(node, call).await?;
     if newest.get(Kind::Consumer, name).is_none() {
         return Err(Refusal::unknown_object(&newest, Kind::Consumer, name));
     }
@@ -139,7 +145,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
         return Err(Refusal::invalid("overlap must be at most 3650d"));
     }
 
-    let config = objects::newest(&node, &call).await?;
+    let config = objects::fetch_newest_config(&node, &call).await?;
     let secrets = config
         .cluster_secrets
         .clone()
@@ -147,29 +153,30 @@ async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
     let entry = config
         .get(Kind::Key, &old_id)
         .ok_or_else(|| Refusal::not_found(format!("there is no key {old_id}")))?;
-    let mut old: model::Key = serde_json::from_slice(&entry.doc).map_err(|error| {
+    let mut old_key: model::Key = serde_json::from_slice(&entry.doc).map_err(|error| {
         Refusal::invalid(format!("this version can't read the key {old_id}: {error}"))
     })?;
     let credential = tokens::issue_key();
 
     // The new key is valid for as long as the old one was.
-    let ttl_s = old
+    let ttl_s = old_key
         .expires_at_s
-        .map(|expires_s| expires_s.saturating_sub(old.issued_at_s));
-    let key = new_key(
+        .map(|expires_s| expires_s.saturating_sub(old_key.issued_at_s));
+    let replacement = new_key(
         &secrets,
         &credential,
-        old.consumer.clone(),
-        old.label.to_string(),
+        old_key.consumer.clone(),
+        old_key.label.to_string(),
         ttl_s,
     );
 
     // The old key expires at the end of the overlap, unless it expires earlier anyway.
-    let overlap_end_s = key.issued_at_s + overlap_s;
-    old.expires_at_s = Some(overlap_end_s.min(old.expires_at_s.unwrap_or(u64::MAX)));
+    let overlap_end_s = replacement.issued_at_s + overlap_s;
+    old_key.expires_at_s = Some(overlap_end_s.min(old_key.expires_at_s.unwrap_or(u64::MAX)));
 
-    let id = tokens::object_id('k');
-    let ops = vec![put_op(&id, &key), put_op(&old_id, &old)];
+    let id = tokens::object_id(ID_PREFIX);
+    let ops = vec![put_op(&id, &replacement), put_op(&old_id, &old_key)];
+    // Otherwise this write could restore an old key that was revoked in the meantime.
     let expect = vec![Expect {
         kind: Kind::Key,
         name: old_id,
@@ -195,9 +202,11 @@ fn new_key(
     label: String,
     ttl_s: Option<u64>,
 ) -> model::Key {
-    let hint = match credential.len() {
-        HINTED_BYTES_MIN.. => &credential[credential.len() - HINT_BYTES..],
-        _ => "",
+    // Credentials are ASCII, so the slice begins at a character boundary.
+    let hint = if credential.len() >= HINTED_BYTES_MIN {
+        &credential[credential.len() - HINT_BYTES..]
+    } else {
+        ""
     };
     let issued_at_s = Timestamp::now().as_secs();
     model::Key {
@@ -274,7 +283,7 @@ fn unused_key_warnings(catalog: &Catalog, config: &Config) -> Vec<String> {
         if let Some(declared) = catalog.credentials(name, &entry.spec)
             && declared.accepts_api_keys
         {
-            // A token issuer has its own routes.
+            // A token issuer accepts keys at its own endpoints, without being attached to a route.
             if declared.issues_tokens {
                 return Vec::new();
             }
@@ -304,6 +313,7 @@ pub(super) async fn add_last_use(node: &Node, keys: &mut [Object]) -> Result<Vec
     };
     let last = names().max().unwrap_or(first);
 
+    // The query names a range of ids instead of listing each key.
     let question = GetKeyUses {
         first: first.clone(),
         last: last.clone(),
@@ -318,17 +328,17 @@ pub(super) async fn add_last_use(node: &Node, keys: &mut [Object]) -> Result<Vec
             .values()
             .filter_map(|answer| answer.last_used_s.get(&key.name))
             .max();
-        let (field, time) = match last_used_s {
+        let (field, time_s) = match last_used_s {
             Some(at_s) => ("last_used_s", Some(*at_s)),
             None => (
                 "unused_since_s",
                 observed_since_s.max(key.spec["issued_at_s"].as_u64()),
             ),
         };
-        if let Some(time) = time
+        if let Some(time_s) = time_s
             && let Some(spec) = key.spec.as_object_mut()
         {
-            spec.insert(field.to_owned(), time.into());
+            spec.insert(field.to_owned(), time_s.into());
         }
     }
     Ok(silent)

@@ -18,87 +18,89 @@ endpoints!(metrics);
 
 /// A metric that is computed on each scrape.
 #[derive(Debug)]
-struct Computed {
+struct ComputedMetric {
     /// The name of a counter ends with `_total`. Any other metric is a gauge.
     name: &'static str,
     help: &'static str,
+    /// `None` omits the metric from the scrape.
     value: Option<f64>,
 }
 
 /// Returns the metrics about the cluster. Most have no value until the node has joined one.
 /// With `None`, only the names and help texts are filled in.
-fn cluster_metrics(node: Option<&Node>) -> [Computed; 13] {
+fn cluster_metrics(node: Option<&Node>) -> [ComputedMetric; 13] {
     let member = node.and_then(|node| node.member.get());
     let consensus = member.as_ref().map(|member| &member.consensus);
     let status = consensus.map(Consensus::status);
     let disk = consensus.map(Consensus::disk_usage);
-    let raft = |read: fn(&raft::Status) -> u64| status.as_ref().map(|status| read(status) as f64);
+    let from_status =
+        |read: fn(&raft::Status) -> u64| status.as_ref().map(|status| read(status) as f64);
     let joined_node = if member.is_some() { node } else { None };
 
     [
-        Computed {
+        ComputedMetric {
             name: "phalanx_raft_term",
             help: "The current term of Raft.",
-            value: raft(|status| status.term),
+            value: from_status(|status| status.term),
         },
-        Computed {
+        ComputedMetric {
             name: "phalanx_raft_last_log_index",
             help: "Index of the last entry in this node's Raft log.",
-            value: raft(|status| status.last_log_index.unwrap_or(0)),
+            value: from_status(|status| status.last_log_index.unwrap_or(0)),
         },
-        Computed {
+        ComputedMetric {
             name: "phalanx_raft_applied_index",
             help: "Index of the last entry that this node has applied.",
-            value: raft(|status| status.applied_index.unwrap_or(0)),
+            value: from_status(|status| status.applied_index.unwrap_or(0)),
         },
-        Computed {
+        ComputedMetric {
             name: "phalanx_raft_leader",
             help: "1 if this node is the leader.",
-            value: raft(|status| u64::from(status.role == raft::Role::Leader)),
+            value: from_status(|status| u64::from(status.role == raft::Role::Leader)),
         },
-        Computed {
+        ComputedMetric {
             name: "phalanx_raft_voter",
             help: "1 if this node votes. A node without a vote is healthy too.",
-            value: raft(|status| u64::from(status.role != raft::Role::Learner)),
+            value: from_status(|status| u64::from(status.role != raft::Role::Learner)),
         },
-        Computed {
+        ComputedMetric {
             name: "phalanx_raft_quorum",
             help: "1 if this node is in contact with a majority of the voters.",
-            value: raft(|status| u64::from(status.quorum)),
+            value: from_status(|status| u64::from(status.quorum)),
         },
-        Computed {
+        ComputedMetric {
             name: "phalanx_raft_log_bytes",
             help: "Size of the Raft log on the disk.",
             value: disk.map(|disk| disk.log_bytes as f64),
         },
-        Computed {
+        ComputedMetric {
             name: "phalanx_raft_snapshot_bytes",
             help: "Size of the newest snapshot of the replicated state.",
             value: disk.map(|disk| disk.snapshot_bytes as f64),
         },
-        Computed {
+        ComputedMetric {
             name: "phalanx_raft_store_bytes",
             help: "Size of the store with the applied state on the disk.",
             value: disk.map(|disk| disk.store_bytes as f64),
         },
-        Computed {
+        ComputedMetric {
             name: "phalanx_config_revision",
             help: "Revision of the newest config that the node has.",
             value: consensus.map(|consensus| consensus.config().borrow().revision.0 as f64),
         },
-        Computed {
+        ComputedMetric {
             name: "phalanx_config_installed_revision",
             help: "Revision of the config that the node serves.",
             value: joined_node.map(|node| node.installed.borrow().0 as f64),
         },
-        Computed {
+        ComputedMetric {
             name: "phalanx_config_confirmed_age_seconds",
             help: "Time since a majority confirmed that the config is the newest.",
             value: node
                 .and_then(|node| node.freshness.age())
                 .map(|age| age.as_secs_f64()),
         },
-        Computed {
+        ComputedMetric {
             name: "phalanx_ready",
             help: "1 while the node takes part in the cluster.",
             value: node.map(|node| f64::from(u8::from(node.phase() == Phase::Ready))),
@@ -107,8 +109,8 @@ fn cluster_metrics(node: Option<&Node>) -> [Computed; 13] {
 }
 
 /// Returns the metrics that don't depend on the cluster.
-fn local_metrics() -> impl Iterator<Item = Computed> {
-    let dropped = Computed {
+fn local_metrics() -> impl Iterator<Item = ComputedMetric> {
+    let dropped = ComputedMetric {
         name: "phalanx_log_dropped_total",
         help: "Lines of the node's own log that were dropped, because the standard error was \
                blocked.",
@@ -144,8 +146,9 @@ async fn metrics(node: Arc<Node>, _: Call<GetMetrics>) -> Answer<String> {
         .encode_to_string(&node.registry.gather())
         .unwrap_or_default();
 
+    // Append the computed metrics in Prometheus's text exposition format.
     let cluster = cluster_metrics(Some(&node));
-    for Computed { name, help, value } in cluster.into_iter().chain(local_metrics()) {
+    for ComputedMetric { name, help, value } in cluster.into_iter().chain(local_metrics()) {
         let Some(value) = value else { continue };
         let kind = if name.ends_with("_total") {
             "counter"

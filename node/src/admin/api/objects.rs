@@ -31,11 +31,11 @@ endpoints!(list, get, put, delete, apply, export, explain_tcp);
 /// Default number of objects in a page.
 const DEFAULT_PAGE_SIZE: usize = 1_000;
 /// Maximum number of retries of an apply after a concurrent config change.
-const APPLY_RETRIES: usize = 4;
+const APPLY_RETRIES_MAX: usize = 4;
 /// Time limit for a linearizable read.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Removes the fields that are never shown.
+/// Removes the fields that no caller may see. File contents and certificates get a summary.
 fn hide_secrets(kind: Kind, spec: &mut Value) {
     if kind.has_files() {
         return files::add_facts(spec);
@@ -128,13 +128,16 @@ fn with_required_policies(config: &Config, object: Object) -> Object {
 /// Returns this node's config, or the latest committed one with `consistency=linearizable`.
 pub(super) async fn config(node: &Node, call: &Context) -> Result<Arc<Config>, Refusal> {
     if call.common.consistency == Some(Consistency::Linearizable) {
-        return newest(node, call).await;
+        return fetch_newest_config(node, call).await;
     }
     Ok(node.member()?.consensus.config().borrow().clone())
 }
 
 /// Returns a config that includes every change committed before this call.
-pub(super) async fn newest(node: &Node, call: &Context) -> Result<Arc<Config>, Refusal> {
+pub(super) async fn fetch_newest_config(
+    node: &Node,
+    call: &Context,
+) -> Result<Arc<Config>, Refusal> {
     let timeout = write::WriteOptions::read(call)?
         .timeout()
         .min(BARRIER_TIMEOUT);
@@ -143,8 +146,8 @@ pub(super) async fn newest(node: &Node, call: &Context) -> Result<Arc<Config>, R
     Ok(member.consensus.config().borrow().clone())
 }
 
-/// The config with which a document is compared. Objects that don't differ are left out of the
-/// change, so this must be the newest config, or a config at least as new as the `base` of the
+/// Returns the config with which a document is compared. Objects that don't differ are left out of
+/// the change, so this must be the newest config, or a config at least as new as the `base` of the
 /// request. For a dry run, this node's own config is enough.
 async fn config_to_plan(
     node: &Node,
@@ -156,7 +159,7 @@ async fn config_to_plan(
     match base {
         Some(base) if base <= local.revision => Ok(local),
         None if dry_run => Ok(local),
-        _ => newest(node, call).await,
+        _ => fetch_newest_config(node, call).await,
     }
 }
 
@@ -164,44 +167,41 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
     let ListObjects {
         kind,
         limit,
-        traffic: since,
+        traffic: traffic_since,
         to_s,
         last_use,
         ref after,
-        ref q,
+        q: ref filter,
         ref sort,
     } = call.parameters;
     let limit = limit.unwrap_or(DEFAULT_PAGE_SIZE);
     let after = after.as_deref().unwrap_or_default();
     let config = config(&node, &call).await?;
-    let search = Search::read(
-        kind,
-        q.as_deref().unwrap_or_default(),
-        sort.as_deref(),
-        since.is_some(),
-    )?;
+    let filter = filter.as_deref().unwrap_or_default();
+    let has_traffic = traffic_since.is_some();
+    let search = Search::read(kind, filter, sort.as_deref(), has_traffic)?;
     if search.is_sorted() && !after.is_empty() {
         return Err(Refusal::invalid(
             "a sorted list has only one page: leave out after, and raise limit",
         ));
     }
 
-    let (mut traffic_by_name, mut silent) = match since {
-        Some(_) => {
-            let period = TrafficPeriod {
-                since,
-                from_s: None,
-                to_s,
-            };
-            traffic::traffic_by_object(&node, kind, &period).await?
-        }
-        None => Default::default(),
+    let (mut traffic_by_name, mut silent_nodes) = if has_traffic {
+        let period = TrafficPeriod {
+            since: traffic_since,
+            from_s: None,
+            to_s,
+        };
+        traffic::traffic_by_object(&node, kind, &period).await?
+    } else {
+        Default::default()
     };
-    let _memory = memory::for_list().await?;
+
+    let _memory_permit = memory::for_list().await?;
     // One name more than the limit shows whether there is a next page.
     let (names, total) = search.page(&config, &node.catalog, &traffic_by_name, after, limit + 1);
 
-    // Lists don't show the contents of files.
+    // Shorten the page if its objects are large. Lists don't show the contents of files.
     let listed_bytes = |name: &Name| match config.get(kind, name) {
         Some(stored) if !kind.has_files() => stored.doc.len(),
         _ => 0,
@@ -221,7 +221,7 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
     }
     let has_last_use = kind == Kind::Key && last_use == Some(true);
     if has_last_use {
-        silent = keys::add_last_use(&node, &mut items).await?;
+        silent_nodes = keys::add_last_use(&node, &mut items).await?;
     }
 
     let page = Objects {
@@ -233,11 +233,11 @@ async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
         } else {
             None
         },
-        silent,
+        silent: silent_nodes,
     };
 
     // Traffic and last use change without a new revision, so the response has no ETag.
-    if has_last_use || since.is_some() {
+    if has_last_use || has_traffic {
         return reply::json(&page);
     }
     reply::tagged(&page, page.revision, page.revision)
@@ -293,6 +293,7 @@ async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
     let doc = match parsed {
         Ok(doc) => doc,
         Err(invalid) => {
+            // Also check the valid rest of the object, to report all errors at once.
             let document = Document {
                 objects: [((kind, name), invalid.rest)].into(),
             };
@@ -334,7 +335,7 @@ async fn keep_stored_fields(
 
     // The key and the lists must belong to the revision that is replaced, which another node may
     // have just written.
-    let config = newest(node, call).await?;
+    let config = fetch_newest_config(node, call).await?;
     let Some(stored) = config.get(Kind::Certificate, name) else {
         return Ok(None);
     };
@@ -370,7 +371,7 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
     let mut before = config(&node, &call).await?.get(kind, &name);
     // A mistyped name is an error, but this node may not have received the object yet.
     if expect.is_empty() && before.is_none() {
-        let newest = newest(&node, &call).await?;
+        let newest = fetch_newest_config(&node, &call).await?;
         before = newest.get(kind, &name);
         if before.is_none() {
             return Err(Refusal::unknown_object(&newest, kind, &name));
@@ -453,6 +454,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
         ..
     } = call;
     let (document, parse_errors) = Document::read_leniently(&request.document);
+    // The text can be large, so free it before the write.
     drop(request.document);
     if !parse_errors.is_empty() {
         let config = config(&node, &call).await?;
@@ -484,7 +486,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
                 applied.steps = steps;
                 return reply::tagged(&applied, applied.revision, applied.revision);
             }
-            Err(refusal) if refusal.is_conflict() && retries < APPLY_RETRIES => retries += 1,
+            Err(refusal) if refusal.is_conflict() && retries < APPLY_RETRIES_MAX => retries += 1,
             Err(refusal) => return Err(refusal),
         }
     }
@@ -497,13 +499,13 @@ async fn check_base(member: &Member, base: Revision, current: Revision) -> Resul
         return Ok(());
     }
 
-    let since = history::describe_since(member, base, current).await;
-    let detail = format!("the config is at revision {current}{since}");
+    let later_changes = history::describe_since(member, base, current).await;
+    let detail = format!("the config is at revision {current}{later_changes}");
     Err(write::precondition_failed(detail))
 }
 
 async fn export(node: Arc<Node>, call: Call<ExportConfig>) -> Answer<Value> {
-    let _memory = memory::for_list().await?;
+    let _memory_permit = memory::for_list().await?;
     let config = history::config_at(&node, &call, call.parameters.revision).await?;
     let mut document = Document::export(&config);
     let view = View::new(&node, &call.caller, &config);

@@ -131,7 +131,7 @@ async fn rotate_issuer(node: Arc<Node>, call: Call<RotateIssuer>) -> Answer<Writ
         parameters: RotateIssuer { name },
         body: request,
     } = call;
-    let config = objects::newest(&node, &call).await?;
+    let config = objects::fetch_newest_config(&node, &call).await?;
     let catalog = node.catalog.clone();
     let declared = config
         .policies

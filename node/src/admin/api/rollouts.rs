@@ -89,7 +89,7 @@ async fn move_canary(
     change: impl Fn(CanaryProgress) -> Result<CanaryProgress, String>,
 ) -> Answer<CanaryStatus> {
     loop {
-        let config = objects::newest(node, &call).await?;
+        let config = objects::fetch_newest_config(node, &call).await?;
         let member = &*node.member()?;
         let Some(progress) = rollout::next_step(member, &config, route).await else {
             return Err(match config.routes.get(route) {

@@ -19,13 +19,13 @@ const TERMS_MAX: usize = 16;
 /// The traffic of routes or consumers, by their names.
 pub(super) type Traffic = HashMap<String, TrafficRow>;
 
-/// Returns the searchable strings of an object, with their field names. `used` are the objects that
-/// a route uses.
+/// Returns the searchable strings of an object as pairs of field name and value, or `None` if the
+/// object does not exist. `dependencies` are the objects that a route uses.
 fn searchable_texts<'c>(
     config: &'c Config,
     kind: Kind,
     name: &'c Name,
-    used: &'c [(Kind, Name)],
+    dependencies: &'c [(Kind, Name)],
 ) -> Option<Vec<(&'static str, &'c str)>> {
     let mut texts = vec![("name", name.as_str())];
     match kind {
@@ -41,7 +41,7 @@ fn searchable_texts<'c>(
             }
 
             for (field, wanted) in [("upstream", Kind::Upstream), ("policy", Kind::Policy)] {
-                let objects = used.iter().filter(|(kind, _)| *kind == wanted);
+                let objects = dependencies.iter().filter(|(kind, _)| *kind == wanted);
                 texts.extend(objects.map(|(_, name)| (field, name.as_str())));
             }
             texts.extend(
@@ -186,12 +186,13 @@ impl Candidate<'_> {
 /// or textual, so the other value is the same for all hits and does not affect the order.
 struct Hit<'a> {
     name: &'a Name,
-    number: f64,
-    text: Option<String>,
+    sort_number: f64,
+    sort_text: Option<String>,
 }
 
 impl<'q> Search<'q> {
-    /// Reads the parameters `q` and `sort`.
+    /// Reads the parameters `q` and `sort`. The fields about traffic are only allowed with
+    /// `has_traffic`, which means that the request also asks for traffic statistics.
     pub(super) fn read(
         kind: Kind,
         filter: &'q str,
@@ -265,7 +266,7 @@ impl<'q> Search<'q> {
             return (page, config.count(self.kind));
         }
 
-        let names = self.run(config, catalog, traffic);
+        let names = self.find_matches(config, catalog, traffic);
         let total = names.len();
         let page = names
             .into_iter()
@@ -276,7 +277,12 @@ impl<'q> Search<'q> {
     }
 
     /// Returns the names of the matching objects, in the requested order.
-    fn run(&self, config: &Config, catalog: &dyn PolicyCatalog, traffic: &Traffic) -> Vec<Name> {
+    fn find_matches(
+        &self,
+        config: &Config,
+        catalog: &dyn PolicyCatalog,
+        traffic: &Traffic,
+    ) -> Vec<Name> {
         let names = config.names(self.kind);
         // No field has an empty name, so without an order the sort values stay empty.
         let sort_field = self.order.map_or("", |order| order.field);
@@ -299,16 +305,17 @@ impl<'q> Search<'q> {
             if is_match {
                 hits.push(Hit {
                     name,
-                    number: candidate.numeric_value(sort_field),
-                    text: candidate.values(Some(sort_field)).next().map(str::to_owned),
+                    sort_number: candidate.numeric_value(sort_field),
+                    sort_text: candidate.values(Some(sort_field)).next().map(str::to_owned),
                 });
             }
         }
 
         if let Some(order) = self.order {
+            // The sort is stable, so ties stay in the order of their names.
             hits.sort_by(|left, right| {
-                let by_number = left.number.total_cmp(&right.number);
-                let ordering = by_number.then(left.text.cmp(&right.text));
+                let by_number = left.sort_number.total_cmp(&right.sort_number);
+                let ordering = by_number.then(left.sort_text.cmp(&right.sort_text));
                 if order.is_descending {
                     ordering.reverse()
                 } else {
@@ -323,15 +330,15 @@ impl<'q> Search<'q> {
 /// Parses a filter term. A term without a known field, such as `10.0.0.1:80`, is a plain substring.
 fn parse_condition(kind: Kind, word: &str) -> Condition<'_> {
     let substring = Condition::Contains(None, word);
-    let Some(operator) = word.find([':', '=', '<', '>']) else {
+    let Some(operator_index) = word.find([':', '=', '<', '>']) else {
         return substring;
     };
 
-    let field = &word[..operator];
-    let value = &word[operator + 1..];
+    let field = &word[..operator_index];
+    let value = &word[operator_index + 1..];
     let is_text_field = ListObjects::text_fields(kind).contains(&field);
     let is_numeric_field = ListObjects::NUMERIC_FIELDS.contains(&field);
-    match (word.as_bytes()[operator], value.parse::<f64>()) {
+    match (word.as_bytes()[operator_index], value.parse::<f64>()) {
         (b':', _) if is_text_field => Condition::Contains(Some(field), value),
         (b'=', _) if is_text_field => Condition::Equals(field, value),
         (b'>', Ok(limit)) if is_numeric_field => {
@@ -377,6 +384,7 @@ fn matches_template(template: &str, path: &str) -> bool {
 
 /// True if `text` contains `part`, ignoring ASCII case.
 fn contains_ignore_case(text: &str, part: &str) -> bool {
+    // `windows` panics for a length of 0.
     part.is_empty()
         || text
             .as_bytes()
@@ -398,8 +406,8 @@ fn traffic_statistic(row: &TrafficRow, field: &str) -> Option<f64> {
     }
 }
 
-/// Returns a label for the search, unless it has a credential. Viewers could otherwise guess it by
-/// its prefixes.
+/// Returns a label for the search, unless it contains a credential. A viewer could otherwise
+/// recover the credential by searching for ever longer prefixes.
 fn searchable_label(value: &str) -> Option<(&'static str, &str)> {
     (model::credential::hide_in_urls(value) == value).then_some(("label", value))
 }
@@ -448,11 +456,9 @@ mod tests {
             ("a".to_owned(), row(1_000, 20)),
             ("c".to_owned(), row(10, 5)),
         ]);
-        let names = Search::read(Kind::Route, filter, sort, true).unwrap().run(
-            &config,
-            &policies_standard::standard(),
-            &traffic,
-        );
+        let names = Search::read(Kind::Route, filter, sort, true)
+            .unwrap()
+            .find_matches(&config, &policies_standard::standard(), &traffic);
         names.iter().map(Name::as_str).collect()
     }
 

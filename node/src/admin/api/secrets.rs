@@ -34,6 +34,8 @@ const RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of names for each kind of secret in the response.
 const NAMES_MAX: usize = 1_000;
 
+/// Replaces the keys of policies, the CA and the members' shared secrets. The response lists what
+/// the operator must still rotate by hand.
 async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecretsResult> {
     let member = &*node.member()?;
     let deadline = Instant::now() + WriteOptions::read(&call)?.timeout().min(RENEWAL_TIMEOUT);
@@ -52,16 +54,8 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
 
     let old_ca = read_ca(member)?;
     let authority = identity::Authority::generate(&member.identity.cluster_id)?;
-    let change = ClusterChange::ReplaceSecrets {
-        ca_certificate: authority.certificate_pem.clone(),
-        ca_key: authority.key(),
-        pepper: tokens::secret(),
-        secrets: MemberSecrets {
-            gossip: tokens::secret(),
-            tickets: tokens::secret(),
-        },
-    };
-    let before = member.consensus.cluster().borrow().clone();
+    let change = generate_secrets(&authority);
+    let cluster_before = member.consensus.cluster().borrow().clone();
     cluster::propose(member, &call, change).await?;
     wait_for_new_ca(member, &old_ca).await?;
 
@@ -80,29 +74,32 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
     };
 
     // The response names the members and the accounts that miss the deadline.
-    let (_, still_active) = tokio::join!(
+    let (_, active_accounts) = tokio::join!(
         tokio::time::timeout_at(deadline, renewed),
         acme::deactivate_accounts(&handles, &config, deadline)
     );
 
-    let cluster = member.consensus.cluster().borrow().clone();
-    let members = before
+    let cluster_after = member.consensus.cluster().borrow().clone();
+    // Includes the members that have joined or left during the rotation.
+    let members = cluster_before
         .nodes
         .iter()
-        .chain(&cluster.nodes)
+        .chain(&cluster_after.nodes)
         .map(|(id, node)| (*id, node.address.clone()))
         .collect();
-    let was_node_removed = was_node_removed(&before, &cluster);
-    let mut remaining = model::secrets::list_manual(&config, &cluster, &node.catalog, NAMES_MAX);
-    if !still_active.is_empty() {
-        let names = still_active
+    let was_node_removed = was_node_removed(&cluster_before, &cluster_after);
+
+    let mut remaining =
+        model::secrets::list_manual(&config, &cluster_after, &node.catalog, NAMES_MAX);
+    if !active_accounts.is_empty() {
+        let names = active_accounts
             .iter()
             .take(NAMES_MAX)
             .map(ToString::to_string)
             .collect();
         remaining.push(StoredSecrets {
             kind: ACME_ACCOUNTS.to_owned(),
-            count: still_active.len(),
+            count: active_accounts.len(),
             names,
         });
     }
@@ -119,6 +116,19 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
         was_node_removed,
         remaining,
     })
+}
+
+/// Returns the change that installs this CA, together with new random secrets.
+fn generate_secrets(authority: &identity::Authority) -> ClusterChange {
+    ClusterChange::ReplaceSecrets {
+        ca_certificate: authority.certificate_pem.clone(),
+        ca_key: authority.key(),
+        pepper: tokens::secret(),
+        secrets: MemberSecrets {
+            gossip: tokens::secret(),
+            tickets: tokens::secret(),
+        },
+    }
 }
 
 /// Waits until the local state has another CA. The leader's answer is not enough, because the

@@ -1,4 +1,7 @@
 //! The data for `gwctl cluster status`: whether writes work, and which members take part.
+//!
+//! A member's health combines two views: whether this node hears its gossip, and whether the leader
+//! can replicate to it. Its *facts* are what it gossips about itself, such as its version.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -35,11 +38,11 @@ async fn status(node: Arc<Node>, _: Call<GetCluster>) -> Answer<ClusterStatus> {
         member.consensus.followers(FOLLOWERS_TIMEOUT),
         ping_all(member)
     );
-    let mut status = describe(&node, member, followers.as_ref());
+    let mut status = describe_cluster(&node, member, followers.as_ref());
     for (id, ping) in pings {
-        if let Some(described) = status.members.iter_mut().find(|member| member.id == id) {
-            described.round_trip_ms = Some(millis(ping.round_trip));
-            described.transfer = ping.transfer;
+        if let Some(entry) = status.members.iter_mut().find(|entry| entry.id == id) {
+            entry.round_trip_ms = Some(millis(ping.round_trip));
+            entry.transfer = ping.transfer;
         }
     }
     reply::json(&status)
@@ -81,59 +84,59 @@ fn describe_members(
     followers: Option<&Followers>,
 ) -> Members {
     let peers = member.gossip.peers();
-    let newest = member.newest_revision();
+    let newest_revision = member.newest_revision();
     let me = member.identity.node_id;
 
     let mut members = Vec::new();
     let mut reached = BTreeSet::new();
-    for (id, listed) in &cluster.nodes {
+    for (id, record) in &cluster.nodes {
         let peer = peers.iter().find(|peer| peer.node_id == *id);
         let local_facts = (*id == me).then(|| node.facts(Some(member)));
         let facts = local_facts.as_ref().or_else(|| peer?.facts.as_ref());
-        let silence = match local_facts {
+        let since_contact = match local_facts {
             Some(_) => Some(Duration::ZERO),
             None => peer
                 .and_then(|peer| peer.last_contact)
                 .map(|last_contact| last_contact.elapsed()),
         };
-        let reach = Reachability::new(*id, silence, status, followers, SILENCE_MAX);
+        let reachability = Reachability::new(*id, since_contact, status, followers, SILENCE_MAX);
 
         // The last report of a member outlives its process by some seconds.
-        let is_running = reach.gossips || reach.replicates == Some(true);
+        let is_running = reachability.gossips || reachability.replicates == Some(true);
         let fault = if is_running {
             member.consensus.fault(*id)
         } else {
             None
         };
-        if fault.is_none() && reach.is_reached() {
+        if fault.is_none() && reachability.is_reached() {
             reached.insert(*id);
         }
 
         let (health, problem) = match fault {
             Some(fault @ Fault::Behind) => ("behind", fault.to_string()),
             Some(fault) => ("faulty", fault.to_string()),
-            None => assess_health(reach, &listed.address),
+            None => assess_health(reachability, &record.address),
         };
         members.push(MemberStatus {
             id: *id,
-            name: listed.name.clone(),
-            address: listed.address.clone(),
-            admin: listed.admin.clone(),
-            zone: listed.voting.zone.clone(),
+            name: record.name.clone(),
+            address: record.address.clone(),
+            admin: record.admin.clone(),
+            zone: record.voting.zone.clone(),
             role: String::new(),
             health: health.to_owned(),
             problem,
             phase: facts
                 .map_or("", |facts| present_phase(&facts.phase, health))
                 .to_owned(),
-            last_contact_ms: silence.map(millis),
+            last_contact_ms: since_contact.map(millis),
             applied: facts.map(|facts| facts.applied),
             installed: facts.map(|facts| facts.installed),
-            lag: facts.map(|facts| newest.0.saturating_sub(facts.installed.0)),
+            lag: facts.map(|facts| newest_revision.0.saturating_sub(facts.installed.0)),
             round_trip_ms: None,
             transfer: None,
             version: facts
-                .map_or(&listed.version, |facts| &facts.version)
+                .map_or(&record.version, |facts| &facts.version)
                 .clone(),
             feature_level: member.consensus.feature_level(*id),
             certificate_expires_at_ms: facts.map(|facts| facts.certificate_expires_at_ms),
@@ -143,7 +146,9 @@ fn describe_members(
     Members { members, reached }
 }
 
-fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> ClusterStatus {
+/// Returns the status without the results of pings. `followers` is the leader's view of the
+/// members.
+fn describe_cluster(node: &Node, member: &Member, followers: Option<&Followers>) -> ClusterStatus {
     let mut status = member.consensus.status();
     let revision = member.consensus.config().borrow().revision;
     let cluster = member.consensus.cluster().borrow().clone();
@@ -157,6 +162,7 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
     status.leader = status
         .leader
         .filter(|id| status.quorum || *id == me || reached.contains(id));
+
     let planned_voters = member
         .consensus
         .planned_voters(|id| id == me || reached.contains(&id));
@@ -211,6 +217,7 @@ fn find_outdated(cluster: &Cluster, members: &[MemberStatus]) -> Vec<NodeId> {
     if cluster.feature_level.level >= supported_level() {
         return Vec::new();
     }
+    // `None` is less than any `Some`, so a member with an unknown level counts as outdated.
     members
         .iter()
         .filter(|member| member.feature_level < Some(supported_level()))
@@ -219,8 +226,9 @@ fn find_outdated(cluster: &Cluster, members: &[MemberStatus]) -> Vec<NodeId> {
 }
 
 /// Returns the member's health, and a description of its problem.
-fn assess_health(reach: Reachability, address: &str) -> (&'static str, String) {
-    match (reach.replicates, reach.gossips) {
+fn assess_health(reachability: Reachability, address: &str) -> (&'static str, String) {
+    // `replicates` is `None` if the leader's view of the member is unknown.
+    match (reachability.replicates, reachability.gossips) {
         (Some(true) | None, true) => ("healthy", String::new()),
         (Some(false), true) => (
             "unreachable",
@@ -260,10 +268,10 @@ fn describe_stopped(member: &mut MemberStatus, is_scaled_in: bool) {
 fn role(id: NodeId, status: &Status, planned_voters: &BTreeSet<NodeId>) -> &'static str {
     // During joint consensus, a node is only shown as a voter once it is in both voter sets: users
     // may stop another node as soon as they see the new voter.
-    let votes = status.voter_sets.iter().all(|voters| voters.contains(&id));
+    let is_voter = status.voter_sets.iter().all(|voters| voters.contains(&id));
     if status.leader == Some(id) {
         "leader"
-    } else if votes {
+    } else if is_voter {
         "voter"
     } else if planned_voters.contains(&id) || status.voters.contains(&id) {
         "learner"

@@ -39,12 +39,14 @@ endpoints!(report, compare, series, unused, admitted_requests);
 
 /// The default report period.
 const DEFAULT_PERIOD_S: u64 = 5 * MINUTE_S;
+/// The default period in which a route must have had no requests to count as unused.
+const UNUSED_PERIOD_S: u64 = 90 * 86_400;
 /// The index of the first span in the answer of a node. Most reports ask for only one.
 const FIRST_SPAN: usize = 0;
 
 /// Returns the length of a period in seconds, at least 1.
-fn period_length_s(last: Option<Duration>, default_s: u64) -> u64 {
-    last.map_or(default_s, |last| last.as_secs().max(1))
+fn period_length_s(requested: Option<Duration>, default_s: u64) -> u64 {
+    requested.map_or(default_s, |requested| requested.as_secs().max(1))
 }
 
 /// Returns the start and the end of a period, in seconds since the Unix epoch.
@@ -82,10 +84,10 @@ fn read_query(parameters: &GetTraffic) -> Result<Query, Refusal> {
 
 async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport> {
     let now_s = Timestamp::now().as_secs();
-    let times_s = time_range_s(&call.parameters.period, now_s)?;
+    let range_s = time_range_s(&call.parameters.period, now_s)?;
     let query = read_query(&call.parameters)?;
     let member = &*node.member()?;
-    let span = Span::new(times_s.clone(), query.parts());
+    let span = Span::new(range_s.clone(), query.parts());
     let Answers {
         mut answers,
         mut silent,
@@ -107,13 +109,14 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
     let table = query
         .answer(&sum, label_of_route)
         .map_err(|error| Refusal::invalid(error.to_string()))?;
-    let (members, former): (Vec<NodeId>, Vec<NodeId>) = answers
+
+    let (members, former_members): (Vec<NodeId>, Vec<NodeId>) = answers
         .keys()
         .copied()
         .partition(|id| cluster.nodes.contains_key(id));
     let report = TrafficReport {
-        from_s: first_s(&answers).unwrap_or(times_s.start),
-        to_s: times_s.end.min(now_s),
+        from_s: first_s(&answers).unwrap_or(range_s.start),
+        to_s: range_s.end.min(now_s),
         total: total(&query, sum.counts(), &config)?,
         by: query.by.to_string(),
         rows: table.rows.into_iter().map(to_traffic_row).collect(),
@@ -122,7 +125,7 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
             .into_iter()
             .filter(|id| !silent.contains(id))
             .collect(),
-        left: former
+        left: former_members
             .into_iter()
             .filter(|id| answers[id].is_partial)
             .collect(),
@@ -149,17 +152,19 @@ fn former_nodes(member: &Member, answers: &BTreeMap<NodeId, Received>) -> Vec<Fo
 /// Keeps only the answer of one node, if the request names one.
 fn select_node(
     member: &Member,
-    only: Option<NodeId>,
+    selected: Option<NodeId>,
     answers: &mut BTreeMap<NodeId, Received>,
     silent: &mut Vec<NodeId>,
 ) -> Result<(), Refusal> {
-    let Some(only) = only else { return Ok(()) };
+    let Some(selected) = selected else {
+        return Ok(());
+    };
     let cluster = member.consensus.cluster().borrow().clone();
-    if !cluster.nodes.contains_key(&only) && !answers.contains_key(&only) {
-        return Err(Refusal::not_found(format!("there is no node {only}")));
+    if !cluster.nodes.contains_key(&selected) && !answers.contains_key(&selected) {
+        return Err(Refusal::not_found(format!("there is no node {selected}")));
     }
-    answers.retain(|id, _| *id == only);
-    silent.retain(|id| *id == only);
+    answers.retain(|id, _| *id == selected);
+    silent.retain(|id| *id == selected);
     Ok(())
 }
 
@@ -172,7 +177,7 @@ fn sum_by_node(answers: &BTreeMap<NodeId, Received>) -> Sum {
     sum
 }
 
-/// Returns the earliest time in the first span of which a node has statistics.
+/// Returns the earliest time for which any node has statistics in the first span.
 fn first_s(answers: &BTreeMap<NodeId, Received>) -> Option<u64> {
     summaries(answers, FIRST_SPAN)
         .map(|(_, summary)| summary.from_s)
@@ -186,6 +191,7 @@ fn committed_at_s(past: &Past, revision: u64) -> Option<u64> {
         .map(|event| event.at_ms / 1_000)
 }
 
+/// Converts quantiles from microseconds to milliseconds.
 fn quantiles(quantiles: traffic::Quantiles) -> Quantiles {
     // Round to 0.01 ms, because the histograms are not more precise.
     let ms = |us: f64| (us / 10.0).round() / 100.0;
@@ -207,6 +213,7 @@ fn total(query: &Query, counts: &Counts, config: &Config) -> Result<TrafficTotal
         cost,
         ..
     } = tally;
+    // Without any requests, a name in the filter may be mistyped.
     if requests == 0 {
         check_names(query, config)?;
     }
@@ -221,7 +228,7 @@ fn total(query: &Query, counts: &Counts, config: &Config) -> Result<TrafficTotal
 }
 
 fn to_traffic_row(source: Row) -> TrafficRow {
-    let row = TrafficRow {
+    let common = TrafficRow {
         keys: source.keys,
         requests: source.requests,
         cost: source.cost,
@@ -243,7 +250,7 @@ fn to_traffic_row(source: Row) -> TrafficRow {
                 consumer: busiest.consumer,
                 requests: busiest.requests,
             }),
-            ..row
+            ..common
         },
         Columns::Consumer {
             client_errors,
@@ -260,7 +267,7 @@ fn to_traffic_row(source: Row) -> TrafficRow {
             bytes: Some(bytes),
             average_ms: Some(average.as_micros() as f64 / 1e3),
             last_s: Some(last_at.as_secs()),
-            ..row
+            ..common
         },
         Columns::Part {
             client_errors,
@@ -270,13 +277,13 @@ fn to_traffic_row(source: Row) -> TrafficRow {
             client_errors: Some(client_errors),
             errors: Some(errors),
             ms: times.map(quantiles),
-            ..row
+            ..common
         },
-        Columns::Count => row,
+        Columns::Count => common,
     }
 }
 
-/// The traffic of each route or consumer in a period, and the nodes that did not answer.
+/// Returns the traffic of each route or consumer in a period, and the nodes that did not answer.
 pub(super) async fn traffic_by_object(
     node: &Node,
     kind: Kind,
@@ -301,6 +308,7 @@ pub(super) async fn traffic_by_object(
     let Answers { answers, silent } = ask_for(&node.traffic, member, span).await;
 
     let sum = sum_by_node(&answers);
+    // These queries don't group by label, so they need no lookup of labels.
     let rows = |query: &Query| {
         query
             .answer(&sum, |_| None)
@@ -327,8 +335,6 @@ pub(super) async fn traffic_by_object(
 }
 
 async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Answer<UnusedRoutes> {
-    const UNUSED_PERIOD_S: u64 = 90 * 86_400;
-
     let now_s = Timestamp::now().as_secs();
     let from_s = now_s.saturating_sub(period_length_s(call.parameters.since, UNUSED_PERIOD_S));
     let member = &*node.member()?;
@@ -336,12 +342,12 @@ async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Answer<UnusedR
     let Answers { answers, silent } = ask_for(&node.traffic, member, span).await;
 
     let counts = add_up(&answers, FIRST_SPAN);
-    let first_s = first_s(&answers).unwrap_or(now_s).min(now_s);
+    let recorded_since_s = first_s(&answers).unwrap_or(now_s).min(now_s);
     let config = member.consensus.config().borrow().clone();
     let is_unused = |name: &&Name| counts.route(name.as_str()).is_none();
     let routes = config.routes.keys().filter(is_unused).cloned().collect();
     reply::json(&UnusedRoutes {
-        from_s: first_s.max(from_s),
+        from_s: recorded_since_s.max(from_s),
         routes,
         silent,
     })

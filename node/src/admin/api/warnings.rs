@@ -45,8 +45,9 @@ pub(super) async fn bypasses(node: &Node, config: &Config, ops: Vec<Op>) -> Vec<
     }
 
     let after = config.with_ops(&ops);
-    let finding = panics::spawn_blocking(move || plan.warnings(&after, &ops));
-    let mut warnings = finding.await.unwrap_or_default();
+    let search = panics::spawn_blocking(move || plan.warnings(&after, &ops));
+    // Warnings are optional, so a panic in the search does not fail the request.
+    let mut warnings = search.await.unwrap_or_default();
     warnings.truncate(WARNINGS_MAX);
     warnings
 }
@@ -58,13 +59,13 @@ pub(super) fn certificates(node: &Node, before: &Config, ops: &[Op]) -> Vec<Stri
     warnings
 }
 
-/// Returns a warning for each controller with routes that these operations turn off. `before` is
-/// the config without the operations.
+/// Returns a warning for each Kubernetes controller that these operations turn off, if that deletes
+/// routes. `before` is the config without the operations.
 pub(super) fn deleted_routes(before: &Config, ops: &[Op]) -> Vec<String> {
     let mut warnings = Vec::new();
     for name in ops.iter().filter_map(disabled_controller) {
-        let routes = before.routes.keys().chain(before.tcp_routes.keys());
-        let count = routes
+        let route_names = before.routes.keys().chain(before.tcp_routes.keys());
+        let count = route_names
             .filter(|route| route.controller() == Some(name.as_str()))
             .count();
         let routes = match count {
@@ -95,8 +96,8 @@ fn disabled_controller(op: &Op) -> Option<&Name> {
     }
 }
 
-/// Returns a warning for each stopped member, also if the cluster has scaled in. It may have
-/// started again without contact to the cluster, and then serves its old config.
+/// Returns a warning for each stopped member, even if it was stopped to scale the cluster in. It
+/// may have restarted without contact to the cluster, and then serves its old config.
 pub(super) fn stopped_members(cluster: &Cluster) -> Vec<String> {
     let stopped = cluster
         .nodes
@@ -125,6 +126,7 @@ pub(super) fn missing_listeners(settings: &Settings, ops: &[Op]) -> Vec<String> 
     warnings
 }
 
+/// Returns a warning if the operation writes an object that needs a listener that this node lacks.
 fn missing_listener(settings: &Settings, op: &Op) -> Option<String> {
     let Op::Put { kind, name, doc } = op else {
         return None;

@@ -39,13 +39,13 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum timeout that a client may request.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// How long a change may wait for its confirmation.
-const CONFIRM_WITHIN: RangeInclusive<Duration> =
+const CONFIRM_WITHIN_RANGE: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(3_600);
 /// The maximum number of objects that the log names for one change.
 const LOGGED_OBJECTS_MAX: usize = 8;
 /// The longest idempotency key, in bytes.
-const KEY_BYTES_MAX: usize = 128;
-/// The request that the history names for a save of served files.
+const IDEMPOTENCY_KEY_BYTES_MAX: usize = 128;
+/// How the history names a change that `gwnode serve` makes when its config files are saved.
 const SERVE_REQUEST: &str = "gwnode serve";
 
 /// The options of a write, from its query and headers.
@@ -54,7 +54,9 @@ pub(crate) struct WriteOptions {
     wait: WaitFor,
     timeout: Duration,
     idempotency_key: Option<String>,
+    /// The description of the request for the history.
     action: Action,
+    /// The change is reverted unless it is confirmed within this time.
     confirm_within: Option<Duration>,
 }
 
@@ -73,7 +75,7 @@ impl WriteOptions {
             event::check_message(message).map_err(Refusal::invalid)?;
             action.message = message.clone();
         }
-        if confirm_within.is_some_and(|within| !CONFIRM_WITHIN.contains(&within)) {
+        if confirm_within.is_some_and(|within| !CONFIRM_WITHIN_RANGE.contains(&within)) {
             return Err(Refusal::invalid("confirm_within must be from 1s to 1h"));
         }
 
@@ -120,7 +122,7 @@ fn read_idempotency_key(call: &Context) -> Result<Option<String>, Refusal> {
         return Ok(None);
     };
     let key = value.to_str().unwrap_or_default();
-    if key.is_empty() || key.len() > KEY_BYTES_MAX {
+    if key.is_empty() || key.len() > IDEMPOTENCY_KEY_BYTES_MAX {
         return Err(Refusal::invalid(
             "Idempotency-Key must be 1 to 128 visible characters",
         ));
@@ -247,6 +249,7 @@ pub(crate) async fn submit(
     let may_compile = node
         .with_gateway(Gateway::plan)
         .is_ok_and(|plan| plan.config().held_back.is_none());
+    // A large change gets extra time, which is added to the timeout of each step.
     let allowance = ALLOWANCES.for_objects(edit.ops.len());
     let mut result = Box::pin(commit_and_wait(node, call, edit, &allowance)).await?;
 
@@ -275,15 +278,17 @@ async fn commit_and_wait(
 
     // The commit consumes the operations, so everything that depends on them is derived first.
     let mut warnings = find_early_warnings(node, member, &edit.ops);
-    let mut unchecked_ops = Vec::new();
-    match prepared.checked_warnings {
+    let unchecked_ops = match prepared.checked_warnings {
         // The node that serves the change first has already looked for rules that clients can
         // bypass.
-        Some(bypasses) => warnings.extend(bypasses),
-        None => unchecked_ops = warnings::routing_ops(&edit.ops),
-    }
+        Some(bypasses) => {
+            warnings.extend(bypasses);
+            Vec::new()
+        }
+        None => warnings::routing_ops(&edit.ops),
+    };
     let needed_keys = rotation::needed_keys(&node.catalog, &edit.ops);
-    let waits_briefly = call.common.wait.is_none() && revokes_access(node, &edit.ops);
+    let must_await_revocation = call.common.wait.is_none() && revokes_access(node, &edit.ops);
 
     let edit = Edit {
         author: call.caller.label.clone(),
@@ -296,9 +301,10 @@ async fn commit_and_wait(
     let timeout = allowance.extend(options.timeout);
     let Committed { revision, changed } = commit(node, member, call, edit, timeout).await?;
 
-    if waits_briefly {
+    if must_await_revocation {
         // Followers learn of a commit only after the leader. If the leader failed right after its
-        // answer, they would accept the caller until the next election has ended (docs/adr/0069).
+        // answer, they would accept the revoked credential until the next election has ended (ADR
+        // 0069).
         wait::briefly(member, Goal::Installed(revision), REVOCATION_WAIT).await;
     }
     options.timeout = allowance.extend(options.timeout);
@@ -389,11 +395,11 @@ async fn refuse_conditional(member: &Member, error: Error, base: Option<Revision
     let Error::Conflict { current, .. } = error else {
         return error.into();
     };
-    let since = match base {
+    let later_changes = match base {
         Some(base) => history::describe_since(member, base, current).await,
         None => String::new(),
     };
-    precondition_failed(format!("{error}{since}"))
+    precondition_failed(format!("{error}{later_changes}"))
 }
 
 /// Returns the first objects of a change for the log, such as `route orders`.
@@ -440,8 +446,8 @@ fn check_edit(
     Ok(())
 }
 
-/// Fails if the next save of the files of `gwnode serve` would undo the edit. An open change can
-/// still be reverted, because it blocks all saves.
+/// Fails if the next save of the files of `gwnode serve` would undo the edit. An unconfirmed change
+/// can still be reverted, because it blocks all saves.
 fn check_served_files(
     node: &Node,
     member: &Member,
@@ -449,10 +455,8 @@ fn check_served_files(
     edit: &Edit,
 ) -> Result<(), Refusal> {
     let has_other_members = member.consensus.cluster().borrow().nodes.len() > 1;
-    if has_other_members
-        || call.action.request == SERVE_REQUEST
-        || edit.reverts_unconfirmed.is_some()
-    {
+    let is_from_files = call.action.request == SERVE_REQUEST;
+    if has_other_members || is_from_files || edit.reverts_unconfirmed.is_some() {
         return Ok(());
     }
 
@@ -477,6 +481,7 @@ fn check_policy_types(node: &Node, member: &Member, ops: &[Op]) -> Result<(), Re
         else {
             continue;
         };
+        // The leader reports invalid documents.
         let Ok(Policy { kind, .. }) = serde_json::from_slice(doc) else {
             continue;
         };

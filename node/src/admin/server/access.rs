@@ -23,6 +23,7 @@ use crate::{
 #[derive(Debug, Clone)]
 enum Credential {
     Token(Secret<String>),
+    /// A session of the web console. A request needs both the cookie and the key from a header.
     Session {
         cookie: Secret<String>,
         key: Secret<String>,
@@ -57,7 +58,7 @@ pub(crate) struct Caller {
     pub(crate) role: Role,
     /// Empty if the caller has no credential.
     pub(crate) token_id: String,
-    /// The upstream of a registrar.
+    /// For the role registrar: the only upstream whose targets the caller may register.
     upstream: Option<Name>,
     /// `None` on the local socket, and for operations that need no token.
     credential: Option<Credential>,
@@ -161,6 +162,7 @@ fn authorize(
         Origin::Socket => Caller::new("socket", Role::Admin),
         Origin::Network { address, .. } => {
             let identified = identify(node, request, operation, *address, action);
+            // A valid token protects the connection from eviction.
             origin.set_has_token(matches!(identified, Ok(Some(_))));
             identified?.unwrap_or_else(Caller::anonymous)
         }
@@ -186,6 +188,8 @@ fn check_role(
 ) -> Result<(), Refusal> {
     let path = request.uri().path();
     let is_read_only = is_read_only(request);
+
+    // A registrar is outside the order of roles: it may not even read.
     if caller.role == Role::Registrar {
         if !is_read_only && caller.may_register(operation, path) {
             return Ok(());
@@ -197,7 +201,7 @@ fn check_role(
         )));
     }
 
-    let (role, source) = if is_read_only {
+    let (role, role_origin) = if is_read_only {
         (Role::Viewer, "the request is limited to")
     } else {
         (caller.role, "the token has")
@@ -208,7 +212,7 @@ fn check_role(
         let role = format!("{role:?}").to_lowercase();
         let needed = format!("{needed:?}").to_lowercase();
         return Err(Refusal::denied(format!(
-            "this needs the role {needed}, but {source} the role {role}"
+            "this needs the role {needed}, but {role_origin} the role {role}"
         )));
     }
     Ok(())
@@ -234,7 +238,7 @@ fn identify(
         return Ok(None);
     }
 
-    let refuse = |owner: Option<&str>, detail: &str| {
+    let record_invalid = |owner: Option<&str>, detail: &str| {
         node.auth_failures
             .refuse(ADMIN_PORT, address, owner, detail);
         node.refusals
@@ -263,7 +267,7 @@ fn identify(
         let credential = Credential::Token(Secret(token.to_owned()));
         let Some(caller) = credential.verify(&cluster) else {
             let detail = "the admin token is unknown, expired or mistyped";
-            return Err(refuse(admin_label(&cluster, token), detail));
+            return Err(record_invalid(admin_label(&cluster, token), detail));
         };
         return Ok(Some(caller));
     }
@@ -273,12 +277,17 @@ fn identify(
         key: Secret(credentials::key(request.headers()).to_owned()),
     });
     match session.and_then(|session| session.verify(&cluster)) {
+        // The origin check prevents cross-site request forgery.
         Some(caller) if credentials::is_same_origin(request) => Ok(Some(caller)),
+        // For a public operation, a caller without a usable session is anonymous.
         _ if !requires_token => Ok(None),
         Some(caller) => {
             let detail = "the cookie of a session is only valid in requests of the console itself";
-            Err(refuse(Some(&caller.label), detail))
+            Err(record_invalid(Some(&caller.label), detail))
         }
-        None => Err(refuse(None, "the session has expired: log in again")),
+        None => Err(record_invalid(
+            None,
+            "the session has expired: log in again",
+        )),
     }
 }

@@ -7,7 +7,7 @@ use rustix::{
     time::{ClockId, Timespec, clock_gettime},
 };
 
-use super::Computed;
+use super::ComputedMetric;
 
 /// Ticks per second in `/proc/self/stat`: `USER_HZ`, which is 100 on all common platforms.
 const TICKS_PER_S: f64 = 100.0;
@@ -16,7 +16,7 @@ const TICKS_PER_S: f64 = 100.0;
 const START_TIME_FIELD: usize = 19;
 
 /// Returns the metrics. A metric has no value if the system does not report it.
-pub(super) fn metrics() -> [Computed; 7] {
+pub(super) fn metrics() -> [ComputedMetric; 7] {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let status_value = |field: &str| {
         let value = status.lines().find_map(|line| line.strip_prefix(field))?;
@@ -30,37 +30,37 @@ pub(super) fn metrics() -> [Computed; 7] {
     let max_fds = getrlimit(Resource::Nofile).current.map(|max| max as f64);
     let cpu = seconds(clock_gettime(ClockId::ProcessCPUTime));
     [
-        Computed {
+        ComputedMetric {
             name: "process_cpu_seconds_total",
             help: "CPU time of the process.",
             value: Some(cpu),
         },
-        Computed {
+        ComputedMetric {
             name: "process_start_time_seconds",
             help: "When the process started, in seconds since 1970.",
             value: start_time(),
         },
-        Computed {
+        ComputedMetric {
             name: "process_resident_memory_bytes",
             help: "Resident memory of the process.",
             value: status_bytes("VmRSS:"),
         },
-        Computed {
+        ComputedMetric {
             name: "process_virtual_memory_bytes",
             help: "Virtual memory of the process.",
             value: status_bytes("VmSize:"),
         },
-        Computed {
+        ComputedMetric {
             name: "process_threads",
             help: "Threads of the process.",
             value: status_value("Threads:"),
         },
-        Computed {
+        ComputedMetric {
             name: "process_open_fds",
             help: "Open file descriptors.",
             value: open_fds,
         },
-        Computed {
+        ComputedMetric {
             name: "process_max_fds",
             help: "The limit for open file descriptors.",
             value: max_fds,
