@@ -165,6 +165,7 @@ async fn respond(
 
 /// Tracks the current problems of the node.
 pub(crate) struct Doctor {
+    /// For each kind of problem, 1 while this node has one.
     gauge: IntGaugeVec,
     critical_gauge: IntGaugeVec,
     incidents: Mutex<Incidents>,
@@ -222,8 +223,9 @@ impl Doctor {
         })
     }
 
-    /// Judges the traffic of the routes. Returns `true` if an incident is open, or has just ended.
-    async fn judge(&self, node: &Node, member: &Member) -> bool {
+    /// Looks for regressions in the traffic of the routes, and updates the incidents. Returns
+    /// `true` if an incident is open, or has just ended.
+    async fn update_incidents(&self, node: &Node, member: &Member) -> bool {
         let now_s = Timestamp::now().as_secs();
         let watched = self.incidents.lock().watched();
         let was_open = !watched.is_empty();
@@ -255,7 +257,7 @@ impl Doctor {
         };
 
         let problems = CHECKS.iter().flat_map(|check| check(&context)).collect();
-        let problems = self.remember(problems, member.identity.node_id, context.now_ms);
+        let problems = self.track_problems(problems, member.identity.node_id, context.now_ms);
         CheckReport {
             problems,
             settings: settings::shared(&node.settings),
@@ -264,17 +266,17 @@ impl Doctor {
 
     /// Adds the first-seen time to each problem, adds the incidents and ended outages, and updates
     /// the metrics.
-    fn remember(
+    fn track_problems(
         &self,
         mut problems: Vec<FoundProblem>,
         me: NodeId,
         now_ms: u64,
     ) -> Vec<FoundProblem> {
-        let mut since = self.since_ms.lock();
-        since.retain(|(kind, subject), _| is_listed(&problems, *kind, subject));
+        let mut first_seen = self.since_ms.lock();
+        first_seen.retain(|(kind, subject), _| is_listed(&problems, *kind, subject));
         for problem in &mut problems {
             let key = (problem.problem, problem.subject.clone());
-            problem.since_ms = *since.entry(key).or_insert(now_ms);
+            problem.since_ms = *first_seen.entry(key).or_insert(now_ms);
         }
 
         self.incidents.lock().add_to(&mut problems);
@@ -289,6 +291,7 @@ impl Doctor {
 
     fn update_metrics(&self, problems: &[FoundProblem]) {
         for kind in ProblemKind::ALL {
+            // The worst severity compares as the smallest.
             let worst_severity = problems
                 .iter()
                 .filter(|problem| problem.problem == *kind && problem.ended_ms.is_none())
@@ -313,10 +316,10 @@ fn is_listed(problems: &[FoundProblem], kind: ProblemKind, subject: &str) -> boo
 
 /// Lists the first names in a sentence, such as `a, b, c and 2 more`.
 fn list_names(names: &[String]) -> String {
-    let (named, more) = names.split_at(names.len().min(NAMED_MAX));
-    match more.len() {
+    let (named, omitted) = names.split_at(names.len().min(NAMED_MAX));
+    match omitted.len() {
         0 => named.join(", "),
-        more => format!("{} and {more} more", named.join(", ")),
+        count => format!("{} and {count} more", named.join(", ")),
     }
 }
 
@@ -357,7 +360,7 @@ pub(crate) async fn watch(doctor: Arc<Doctor>, node: Arc<Node>, member: Arc<Memb
             disk::advance_window(&doctor, member);
         }
 
-        let has_incident = doctor.judge(&node, member).await;
+        let has_incident = doctor.update_incidents(&node, member).await;
         if has_incident || is_full_check_due {
             routes::find_outliers(&doctor, &node, member).await;
             let problems = doctor.examine(&node, member).await.problems;
@@ -397,10 +400,13 @@ mod tests {
             text.contains("phalanx_problem{problem=\"TargetsOut\"} 1")
         };
         assert!(!metric());
-        assert_eq!(doctor.remember(found(), NodeId(1), 7)[0].since_ms, 7);
-        assert_eq!(doctor.remember(found(), NodeId(1), 9)[0].since_ms, 7);
+        assert_eq!(doctor.track_problems(found(), NodeId(1), 7)[0].since_ms, 7);
+        assert_eq!(doctor.track_problems(found(), NodeId(1), 9)[0].since_ms, 7);
         assert!(metric());
-        assert!(doctor.remember(Vec::new(), NodeId(1), 10).is_empty() && !metric());
-        assert_eq!(doctor.remember(found(), NodeId(1), 11)[0].since_ms, 11);
+        assert!(doctor.track_problems(Vec::new(), NodeId(1), 10).is_empty() && !metric());
+        assert_eq!(
+            doctor.track_problems(found(), NodeId(1), 11)[0].since_ms,
+            11
+        );
     }
 }

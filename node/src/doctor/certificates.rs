@@ -26,6 +26,7 @@ const REPORTED_MAX: usize = 20;
 pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
     let now_s = context.now_ms / 1_000;
     let config = context.member.consensus.config().borrow().clone();
+    // Names with their remaining days, which are negative after the expiry.
     let mut expiring = context.doctor.expiries.lock().expiring(&config, now_s);
     expiring.sort_by_key(|(_, days_left)| *days_left);
 
@@ -37,7 +38,7 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
         Some((name, problem))
     });
     // Each certificate gets at most one problem. A failure takes precedence over an expiry.
-    let mut failed: BTreeMap<&Name, FoundProblem> =
+    let mut failures: BTreeMap<&Name, FoundProblem> =
         lost_hosts.chain(failed_orders).take(REPORTED_MAX).collect();
 
     for (name, problem) in plan.iter().flat_map(|plan| find_refused(context, plan)) {
@@ -46,15 +47,15 @@ pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
             .iter()
             .any(|(certificate, days_left)| certificate == name && *days_left < 0);
         if !has_expired {
-            failed.entry(name).or_insert(problem);
+            failures.entry(name).or_insert(problem);
         }
     }
 
     let expiries = expiring
         .into_iter()
-        .filter(|(name, _)| !failed.contains_key(name))
+        .filter(|(name, _)| !failures.contains_key(name))
         .map(|(name, days_left)| report_expiry(context, &name, days_left));
-    let mut problems: Vec<FoundProblem> = failed
+    let mut problems: Vec<FoundProblem> = failures
         .values()
         .cloned()
         .chain(expiries)
@@ -101,6 +102,7 @@ fn check_order(
     let wait_s = target.wait_s(&cluster.orders, now_s);
 
     let leaf = CertificateInfo::from_chain(&config.certificates.get(name)?.spec.chain).ok()?;
+    // Until the first order succeeds, the certificate is only a provisional one.
     let is_valid = !acme::is_provisional(&leaf) && leaf.not_after_s > now_s;
     let problem = describe_order(name, &error, is_valid, wait_s);
     if is_valid {
@@ -119,6 +121,7 @@ fn report_expiry(context: &CheckContext<'_>, name: &Name, days_left: i64) -> Fou
     }
 }
 
+/// Returns a problem if the certificate with which this node talks to other members expires soon.
 fn check_node_certificate(context: &CheckContext<'_>) -> Option<FoundProblem> {
     let expires_ms = context.member.identity.certificate_expires_at_ms();
     if expires_ms >= context.now_ms + NODE_EXPIRY_WARNING_MS {
@@ -207,15 +210,7 @@ fn add_affected_routes(
         }
     }
 
-    // Upstreams present certificates to their targets.
-    let mut upstreams: Vec<&Name> = Vec::new();
-    for (upstream, entry) in config.upstreams.iter() {
-        if let Some(tls) = &entry.spec.tls
-            && tls.certificate.as_ref() == Some(name)
-        {
-            upstreams.push(upstream);
-        }
-    }
+    let upstreams = upstreams_presenting(config, name);
     if !upstreams.is_empty() {
         routes.extend(Dependents::new(&context.node.catalog, config).routes(&upstreams, &[]));
         routes.sort();
@@ -231,6 +226,19 @@ fn add_affected_routes(
     }
     problem.routes = routes;
     problem.critical()
+}
+
+/// Returns the upstreams that present this certificate to their targets for mTLS.
+fn upstreams_presenting<'c>(config: &'c Config, certificate: &Name) -> Vec<&'c Name> {
+    let mut upstreams = Vec::new();
+    for (upstream, entry) in config.upstreams.iter() {
+        if let Some(tls) = &entry.spec.tls
+            && tls.certificate.as_ref() == Some(certificate)
+        {
+            upstreams.push(upstream);
+        }
+    }
+    upstreams
 }
 
 /// Returns the hosts of a certificate that no newer certificate has taken over.
@@ -249,6 +257,8 @@ fn served_hosts(plan: &Plan, name: &Name) -> Vec<String> {
     hosts
 }
 
+/// Describes a failed ACME order. `is_valid` says whether the current certificate still works, and
+/// `wait_s` is the remaining delay that the CA has requested.
 fn describe_order(name: &Name, error: &str, is_valid: bool, wait_s: u64) -> FoundProblem {
     let next = match wait_s.div_ceil(60) {
         0 => format!(

@@ -35,7 +35,7 @@ pub(crate) async fn report(node: &Node, member: &Member) -> ProblemReport {
     let mut problems = merge(&answers);
     let now_ms = Timestamp::now().as_millis();
     problems.extend(compare(&answers, now_ms, |id| member.name_of(id)));
-    problems.sort_by(rank);
+    problems.sort_by(compare_urgency);
 
     ProblemReport {
         problems,
@@ -47,7 +47,7 @@ pub(crate) async fn report(node: &Node, member: &Member) -> ProblemReport {
 
 /// Orders problems by urgency: open before ended, critical before warnings, and then by the harm to
 /// clients.
-fn rank(left: &FoundProblem, right: &FoundProblem) -> Ordering {
+fn compare_urgency(left: &FoundProblem, right: &FoundProblem) -> Ordering {
     // `None`, an open problem, sorts first. The most recently ended problem follows.
     let class = |problem: &FoundProblem| (problem.ended_ms.map(Reverse), problem.severity);
     // A problem without a measured impact ranks below any rate, including 0.
@@ -72,7 +72,7 @@ fn merge(answers: &BTreeMap<NodeId, CheckReport>) -> Vec<FoundProblem> {
     problems.sort_by(|left, right| {
         lacks_cause(left)
             .cmp(&lacks_cause(right))
-            .then_with(|| rank(left, right))
+            .then_with(|| compare_urgency(left, right))
     });
 
     let mut merged: Vec<FoundProblem> = Vec::new();
@@ -81,7 +81,8 @@ fn merge(answers: &BTreeMap<NodeId, CheckReport>) -> Vec<FoundProblem> {
             .iter_mut()
             .find(|listed| explains(listed, problem) || is_duplicate(listed, problem));
         match same_cause {
-            // The problem is still open on another node.
+            // One node reports the problem as ended, and another as open. The open one ranks
+            // higher, so it is already listed.
             Some(listed) if listed.ended_ms.is_some() != problem.ended_ms.is_some() => {}
             Some(listed) => {
                 listed.nodes.extend(&problem.nodes);
@@ -112,13 +113,14 @@ fn explains(cause: &FoundProblem, effect: &FoundProblem) -> bool {
     covers_routes && cause.ended_ms.is_some() == effect.ended_ms.is_some()
 }
 
+/// True if two reports are about the same problem. Without a subject, their texts must be equal.
 fn is_duplicate(listed: &FoundProblem, problem: &FoundProblem) -> bool {
-    let is_same_part = if problem.subject.is_empty() {
+    let is_same_subject = if problem.subject.is_empty() {
         listed.what == problem.what
     } else {
         listed.subject == problem.subject
     };
-    listed.problem == problem.problem && is_same_part
+    listed.problem == problem.problem && is_same_subject
 }
 
 #[cfg(test)]
@@ -173,6 +175,6 @@ mod tests {
             problem(ProblemKind::TargetsOut),
             ended,
         ];
-        assert!(ranked.is_sorted_by(|one, other| rank(one, other).is_lt()));
+        assert!(ranked.is_sorted_by(|one, other| compare_urgency(one, other).is_lt()));
     }
 }

@@ -34,6 +34,8 @@ static BLOCKED_AFTER: LazyLock<Duration> = LazyLock::new(|| {
     Duration::from_secs(15)
 });
 
+/// Reports the removal of this node, a lost quorum, and members that are down or whose UDP is
+/// blocked.
 pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
     let member = context.member;
     let followers = context.followers.as_ref();
@@ -142,12 +144,13 @@ fn describe_lost_quorum(
             .flatten()
             .any(|silence| *silence >= NO_QUORUM_AFTER)
     });
-    let without_contact = status
+    let since_quorum_contact = status
         .quorum_contact
         .unwrap_or_else(|| member.since.elapsed());
 
     // A node with a fault may not notice the leader of the others.
-    let is_isolated = without_contact >= NO_QUORUM_AFTER && !has_fault(&member.identity.node_id);
+    let is_isolated =
+        since_quorum_contact >= NO_QUORUM_AFTER && !has_fault(&member.identity.node_id);
     let (what, action) = if lacks_majority && status.voters.iter().any(has_fault) {
         (
             "no majority of the nodes can store changes, so the config can't be changed",
@@ -184,25 +187,25 @@ fn describe_lost_quorum(
 
 /// Returns the effect of a lost quorum on clients.
 fn describe_clients_without_quorum(config: &Config) -> String {
-    let served = "each node serves its last config, and limits are counted less exactly";
+    let effect = "each node serves its last config, and limits are counted less exactly";
     match name_denying_policies(config, |_| true) {
-        Some(policies) => format!("get 503 from {policies} on isolated nodes. Otherwise {served}"),
-        None => format!("are served; {served}"),
+        Some(policies) => format!("get 503 from {policies} on isolated nodes. Otherwise {effect}"),
+        None => format!("are served; {effect}"),
     }
 }
 
 /// Returns the effect of blocked datagrams on clients. Policies for authentication need only a
 /// quorum.
 fn describe_clients_without_datagrams(config: &Config) -> String {
-    let inexact = "limits are counted less exactly, and may allow more requests than they should";
+    let effect = "limits are counted less exactly, and may allow more requests than they should";
     match name_denying_policies(config, |policy| LIMIT_TYPES.contains(&policy.kind.as_str())) {
         Some(policies) => {
             format!(
                 "get 503 from {policies} on nodes that hear no majority of the voters. Otherwise \
-                 {inexact}"
+                 {effect}"
             )
         }
-        None => format!("are served; {inexact}"),
+        None => format!("are served; {effect}"),
     }
 }
 
@@ -238,7 +241,7 @@ fn newest_survivor(member: &Member, status: &Status) -> NodeId {
     let peers = member.gossip.peers();
     let heard = peers.iter().filter(|peer| {
         peer.last_contact
-            .is_some_and(|at| at.elapsed() <= SILENCE_MAX)
+            .is_some_and(|last_contact| last_contact.elapsed() <= SILENCE_MAX)
     });
     let revisions = heard.filter_map(|peer| Some((peer.facts.as_ref()?.applied, peer.node_id)));
     let this_node = (

@@ -23,6 +23,8 @@ const ONSET_MAX: Duration = Duration::from_secs(600);
 const INSTALL_TIME_MAX: Duration = Duration::from_secs(1);
 /// The maximum distance between a revision and the first use of the settings that it has changed.
 const FIRST_USE_MAX: Duration = Duration::from_secs(5);
+/// The action of a revision that has added a failing target.
+const ADDED_TARGET: &str = "added this target";
 
 /// A revision that has introduced a failure.
 pub(super) struct Culprit {
@@ -47,7 +49,8 @@ pub(super) fn blame(problem: FoundProblem, culprit: Option<Culprit>) -> FoundPro
     }
 }
 
-/// The revisions that this process has seen arrive. It doesn't know what worked after older ones.
+/// Searches the revisions since the start of this process. For older ones, the process doesn't know
+/// whether the failing part has worked afterwards.
 pub(super) struct Revisions {
     past: Past,
     started_ms: u64,
@@ -88,6 +91,8 @@ impl Revisions {
 
         let culprit = self.find_by_route_move(upstream, routes)?;
         let age = self.age(culprit.revision)?;
+        // The target has not worked since the revision, and began to fail at most `ONSET_MAX` after
+        // it.
         let has_failed_since = |target: &FailingTarget| {
             target.worked_ago.is_none_or(|ago| ago > age) && target.failing_for + ONSET_MAX >= age
         };
@@ -102,7 +107,7 @@ impl Revisions {
         routes: &[Name],
     ) -> Option<Culprit> {
         let revision = self.past.config.upstreams.get(upstream)?.changed;
-        let before: Option<Upstream> = self.before(revision, Kind::Upstream, upstream);
+        let before: Option<Upstream> = self.version_before(revision, Kind::Upstream, upstream);
         let is_new_name = before.is_some_and(|before| {
             !before
                 .targets
@@ -127,7 +132,7 @@ impl Revisions {
     ) -> Option<Culprit> {
         let revision = self.past.config.policies.get(policy)?.changed;
         let is_first_use = self.age(revision)?.abs_diff(never_answered_for) <= FIRST_USE_MAX;
-        let before: Option<model::Policy> = self.before(revision, Kind::Policy, policy);
+        let before: Option<model::Policy> = self.version_before(revision, Kind::Policy, policy);
         let action = format!("changed the provider of policy {policy}");
         (is_first_use && before.is_some()).then_some(Culprit { revision, action })
     }
@@ -140,8 +145,8 @@ impl Revisions {
     ) -> Option<Culprit> {
         let entry = self.past.config.upstreams.get(upstream)?;
         let revision = entry.changed;
-        let age = self.age(entry.changed)?;
-        let before: Upstream = self.before(revision, Kind::Upstream, upstream)?;
+        let age = self.age(revision)?;
+        let before: Upstream = self.version_before(revision, Kind::Upstream, upstream)?;
         let actions: Option<Vec<&str>> = failing
             .iter()
             .map(|target| find_harm(&before, &entry.spec, target, age))
@@ -160,8 +165,9 @@ impl Revisions {
     fn find_by_route_move(&self, upstream: &Name, routes: &[Name]) -> Option<Culprit> {
         let first = routes.first()?;
         let revision = self.past.config.routes.get(first)?.changed;
-        // Only checks that the revision can be a culprit.
-        self.age(revision)?;
+        if !self.can_be_culprit(revision) {
+            return None;
+        }
         let changes = self.past.changes_of(revision).ok()?;
 
         let moved = changes.iter().filter(|change| {
@@ -183,6 +189,10 @@ impl Revisions {
         (moved.count() == routes.len()).then_some(Culprit { revision, action })
     }
 
+    fn can_be_culprit(&self, revision: Revision) -> bool {
+        self.age(revision).is_some()
+    }
+
     /// Returns the age of a revision, or `None` if the revision can't be a culprit.
     fn age(&self, revision: Revision) -> Option<Duration> {
         let event = self.past.history.event_of(revision)?;
@@ -195,16 +205,17 @@ impl Revisions {
         Some(Duration::from_millis(age_ms))
     }
 
-    /// Returns the version of an object before the revision. A new object has no version to revert
-    /// to.
-    fn before<T: DeserializeOwned>(
+    /// Returns the version of an object before the revision. Returns `None` if the revision has
+    /// created the object, or can't be a culprit.
+    fn version_before<T: DeserializeOwned>(
         &self,
         revision: Revision,
         kind: Kind,
         name: &Name,
     ) -> Option<T> {
-        // Only checks that the revision can be a culprit.
-        self.age(revision)?;
+        if !self.can_be_culprit(revision) {
+            return None;
+        }
         let changes = self.past.changes_of(revision).ok()?;
         let change = changes
             .iter()
@@ -221,10 +232,8 @@ pub(super) fn has_name(address: &str, name: &str) -> bool {
         .eq_ignore_ascii_case(name)
 }
 
-/// The action of a revision that has added a failing target.
-const ADDED_TARGET: &str = "added this target";
-
-/// Returns how a change of an upstream, `age` ago, has made the target fail.
+/// Describes how a change of an upstream, `age` ago, has made the target fail. Returns `None` if
+/// the change does not explain the failure.
 fn find_harm(
     before: &Upstream,
     after: &Upstream,

@@ -62,6 +62,7 @@ impl Question for RecentTraffic {
     type Answer = BTreeMap<String, Responses>;
 }
 
+/// Answers [`RecentTraffic`].
 pub(super) async fn respond(
     traffic: Arc<Traffic>,
     question: RecentTraffic,
@@ -83,6 +84,7 @@ impl Question for Accept {
     type Answer = bool;
 }
 
+/// Answers [`Accept`]: ends the open incidents of the route.
 pub(super) async fn accept(
     (doctor, node): (Arc<Doctor>, Arc<Node>),
     Accept(route): Accept,
@@ -92,6 +94,7 @@ pub(super) async fn accept(
     for incident in &mut incidents.0 {
         if incident.is_open() && incident.group.routes.contains(&route) {
             incident.is_accepted = true;
+            // Rounded down to whole seconds, like the other times of a regression.
             incident.regression.ended_at = Some(Timestamp::from_secs(Timestamp::now().as_secs()));
             had_incident = true;
         }
@@ -143,6 +146,7 @@ impl RouteGroup {
         self.routes.iter().chain(&self.receivers)
     }
 
+    /// Sums the responses of the group's routes over these nodes.
     fn add_up<'a>(
         &self,
         nodes: impl IntoIterator<Item = &'a BTreeMap<String, Responses>>,
@@ -179,11 +183,13 @@ struct Incident {
     harmed_per_s: f64,
     /// The nodes that had harmed requests at `measured_s`.
     harmed_nodes: Vec<NodeId>,
+    /// When the incident was last measured, in seconds since the Unix epoch.
     measured_s: u64,
     /// The name of the node, if the other nodes serve the routes well.
     only_node: Option<String>,
     /// The targets that have the symptom, if the other targets of the upstream work well.
     only_targets: Vec<String>,
+    /// The revision that is blamed for the regression.
     change: Option<Arc<Change>>,
     /// The problem that explains the regression, such as targets that are down.
     dependency: Option<FoundProblem>,
@@ -329,11 +335,11 @@ impl Incidents {
         now_s: u64,
     ) {
         let group = RouteGroup::without_receivers(vec![route.to_owned()]);
-        let Some((regression, series)) = self.find(&group, traffic, now_s) else {
+        let Some((regression, series)) = self.find_regression(&group, traffic, now_s) else {
             return;
         };
 
-        // The revert of a repair would lead back to a worse incident.
+        // Don't blame a change that has repaired a worse incident: a revert would bring that back.
         let change = if self.is_repair(&group, &regression) {
             None
         } else {
@@ -344,8 +350,7 @@ impl Incidents {
         let spec = past.config.routes.get(route).map(|route| &route.spec);
         let is_problem = match harm.symptom {
             Symptom::Redirects => {
-                // Redirects only count after a change, and not on a route that is meant to
-                // redirect.
+                // Redirects only count after a change, and not on a redirect route.
                 change.is_some() && spec.is_none_or(|spec| spec.redirect.is_none())
             }
             // Small consumers use up their quotas all the time.
@@ -403,7 +408,8 @@ impl Incidents {
         if group.all_routes().count() <= 1 {
             return;
         }
-        let Some((regression, series)) = self.find(&group, &evidence.traffic, now_s) else {
+        let Some((regression, series)) = self.find_regression(&group, &evidence.traffic, now_s)
+        else {
             return;
         };
 
@@ -445,7 +451,7 @@ impl Incidents {
 
     /// Returns a new regression of a group, and the group's traffic. It must be worse than the
     /// group's open incidents.
-    fn find(
+    fn find_regression(
         &self,
         group: &RouteGroup,
         traffic: &ClusterTraffic,
@@ -481,6 +487,7 @@ impl Incidents {
             let has_route = routes
                 .iter()
                 .any(|route| config.routes.get(route.as_str()).is_some());
+            // With receivers, the deletion of the routes may itself be the cause of the incident.
             has_route || !receivers.is_empty()
         });
     }

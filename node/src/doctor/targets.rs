@@ -18,7 +18,7 @@ use crate::blame::have_targets_changed;
 
 /// The maximum number of upstreams that are reported.
 const UPSTREAMS_MAX: usize = 50;
-/// Requests that fail for a shorter time are a burst.
+/// An outage counts as lasting once requests have failed for this long. A shorter one is a burst.
 const LASTING_MIN: Duration = Duration::from_secs(3);
 
 /// The failing targets of an upstream.
@@ -31,21 +31,41 @@ struct Outage<'p> {
 
 /// The effect of an outage on clients.
 struct Effect {
+    /// The description of the effect for the report.
     clients: &'static str,
     /// True if requests certainly fail.
     is_harmful: bool,
 }
 
+impl Effect {
+    fn harmful(clients: &'static str) -> Self {
+        Self {
+            clients,
+            is_harmful: true,
+        }
+    }
+
+    fn tolerable(clients: &'static str) -> Self {
+        Self {
+            clients,
+            is_harmful: false,
+        }
+    }
+}
+
 pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
-    find(context, |_| true)
+    find_problems(context, |_| true)
 }
 
 /// Returns the problems of upstreams whose targets have all failed for longer than a burst.
 pub(super) fn find_lasting(context: &CheckContext<'_>) -> Vec<FoundProblem> {
-    find(context, |outage| outage.is_lasting())
+    find_problems(context, |outage| outage.is_lasting())
 }
 
-fn find(context: &CheckContext<'_>, is_wanted: fn(&Outage<'_>) -> bool) -> Vec<FoundProblem> {
+fn find_problems(
+    context: &CheckContext<'_>,
+    is_wanted: fn(&Outage<'_>) -> bool,
+) -> Vec<FoundProblem> {
     let Ok(plan) = context.node.with_gateway(Gateway::plan) else {
         return Vec::new();
     };
@@ -105,6 +125,7 @@ fn diagnose(
     let routes = dependents.routes(&[upstream], &[]);
     let is_used = !routes.is_empty() || dependents.has_tcp_route(upstream);
 
+    // A revision is not to blame if service discovery has changed the targets since.
     let past = context.member.consensus.past();
     let culprit = revisions
         .find_by_targets(upstream, &outage.failing, outage.is_total(), &routes)
@@ -126,6 +147,7 @@ pub(super) fn is_stale(target: &FailingTarget, name: &FailingName) -> bool {
 }
 
 impl Outage<'_> {
+    /// True if all targets fail.
     fn is_total(&self) -> bool {
         self.failing.len() >= self.total
     }
@@ -151,6 +173,7 @@ impl Outage<'_> {
         self.is_total() && failed_ago.is_some_and(|ago| self.age() >= ago + LASTING_MIN)
     }
 
+    /// Describes the outage. `is_used` says whether any route depends on the upstream.
     fn describe(&self, is_used: bool) -> FoundProblem {
         let Self {
             upstream,
@@ -193,31 +216,27 @@ impl Outage<'_> {
     }
 
     fn describe_effect(&self, is_used: bool) -> Effect {
+        if !is_used {
+            return Effect::tolerable("not affected; no route uses this upstream");
+        }
+
         let targets = || self.failing.iter();
-        let (clients, is_harmful) = if !is_used {
-            ("not affected; no route uses this upstream", false)
-        } else if !self.is_total() {
+        if !self.is_total() {
             let has_failures =
                 targets().any(|target| target.fails_requests && !target.is_unhealthy);
-            let clients = if has_failures {
+            return Effect::tolerable(if has_failures {
                 "the other targets take the requests; some fail before a target is ejected"
             } else {
                 "not affected; the other targets take the requests"
-            };
-            (clients, false)
-        } else if targets().all(|target| target.fault != TargetFault::Response) {
-            ("requests fail, because no target accepts connections", true)
+            });
+        }
+
+        if targets().all(|target| target.fault != TargetFault::Response) {
+            Effect::harmful("requests fail, because no target accepts connections")
         } else if targets().all(|target| target.fails_requests) {
-            ("requests fail at every target", true)
+            Effect::harmful("requests fail at every target")
         } else {
-            (
-                "no target is healthy, so the requests go to the unhealthy ones",
-                false,
-            )
-        };
-        Effect {
-            clients,
-            is_harmful,
+            Effect::tolerable("no target is healthy, so the requests go to the unhealthy ones")
         }
     }
 }

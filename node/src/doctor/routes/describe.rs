@@ -36,8 +36,9 @@ impl Incidents {
             {
                 incident.dependency = Some(dependency.clone());
             }
+            let has_ended = incident.regression.ended_at.is_some();
             by_cause
-                .entry((incident.cause(), incident.regression.ended_at.is_some()))
+                .entry((incident.cause(), has_ended))
                 .or_default()
                 .push(incident);
         }
@@ -56,6 +57,7 @@ impl Incidents {
                 .iter_mut()
                 .find(|listed| listed.problem == kind && listed.subject == subject);
             match listed {
+                // An ended incident must not replace a problem that is still open.
                 Some(_) if has_ended => {}
                 Some(listed) => *listed = problem,
                 None => problems.push(problem),
@@ -144,7 +146,7 @@ impl Incident {
 
 /// Describes the incidents of one cause. The first is the example for all.
 fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
-    let first = *incidents.first()?;
+    let example = *incidents.first()?;
     let mut routes: Vec<Name> = Vec::new();
     for route in incidents.iter().flat_map(|incident| &incident.group.routes) {
         if let Ok(route) = Name::new(route)
@@ -156,29 +158,29 @@ fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
 
     let impact = combine_impacts(incidents)?;
     let (route, other_routes) = routes.split_first()?;
-    let rise = describe_rise(first, route, other_routes.len(), &impact);
-    let mut problem = match &first.dependency {
+    let rise = describe_rise(example, route, other_routes.len(), &impact);
+    let mut problem = match &example.dependency {
         Some(dependency) => FoundProblem {
             clients: rise,
             ..dependency.clone()
         },
-        None => describe_unexplained(first, route, &rise),
+        None => describe_unexplained(example, route, &rise),
     };
 
     // Timing is weak evidence. Only use it if the check of a broken dependency has no explanation.
     let is_explained = problem.revision.is_some() || problem.severity == Severity::Critical;
-    if let Some(change) = &first.change
+    if let Some(change) = &example.change
         && change.can_revert
         && !is_explained
     {
-        if first.dependency.is_some() {
+        if example.dependency.is_some() {
             problem.what += &format!(", just after {}", name_revision(change));
         }
         problem.next += &format!(". To undo it: gwctl revert {}", change.revision);
         problem.revision = Some(change.revision);
     }
 
-    if first.is_from_canary {
+    if example.is_from_canary {
         problem.next += &format!(". To return to the stable version: gwctl rollout abort {route}");
     }
 
@@ -211,6 +213,7 @@ fn combine_impacts(incidents: &[&Incident]) -> Option<Impact> {
     })
 }
 
+/// Returns the mean of one share of the impacts, weighted by their request rates.
 fn weighted_mean(impacts: &[Impact], share: fn(&Impact) -> f64) -> f64 {
     let mut sum = 0.0;
     let mut total_weight = 0.0;
@@ -245,10 +248,7 @@ fn describe_rise(example: &Incident, route: &Name, other_routes: usize, impact: 
 /// Describes an incident that no other problem explains.
 fn describe_unexplained(incident: &Incident, route: &Name, rise: &str) -> FoundProblem {
     let Harm {
-        symptom,
-        failure,
-        consumer,
-        ..
+        symptom, failure, ..
     } = incident.harm();
     let targets = name_outliers(incident);
     let what = if let Some(change) = &incident.change {
@@ -267,14 +267,9 @@ fn describe_unexplained(incident: &Incident, route: &Name, rise: &str) -> FoundP
         }
         Symptom::Slow => "requests take much longer",
     };
-    let next = match (&incident.change, consumer, &failure.policy) {
-        (Some(change), ..) => format!("gwctl diff {}", change.revision),
-        (_, Some(consumer), _) => format!("gwctl requests --consumer {consumer}"),
-        (.., Some(policy)) if *symptom == Symptom::Slow => format!("gwctl policy get {policy}"),
-        _ if *symptom == Symptom::Slow => format!("gwctl traffic --route {route} --by target"),
-        _ => format!("gwctl requests --route {route}"),
-    };
+    let next = suggest_command(incident, route);
 
+    // If the gateway has given a reason for the responses, add the help text of that reason.
     let mut clients = clients.to_owned();
     let mut advice = String::new();
     if *symptom != Symptom::Slow
@@ -289,6 +284,24 @@ fn describe_unexplained(incident: &Incident, route: &Name, rise: &str) -> FoundP
     let next = format!("{next}. {advice}If this is intended: gwctl doctor --accept {route}");
     let (_, subject) = incident.cause();
     FoundProblem::new(ProblemKind::ErrorsUp, subject, what, clients, next)
+}
+
+/// Returns the command that is most likely to show the cause of an incident.
+fn suggest_command(incident: &Incident, route: &Name) -> String {
+    let harm = incident.harm();
+    if let Some(change) = &incident.change {
+        return format!("gwctl diff {}", change.revision);
+    }
+    if let Some(consumer) = &harm.consumer {
+        return format!("gwctl requests --consumer {consumer}");
+    }
+    if harm.symptom != Symptom::Slow {
+        return format!("gwctl requests --route {route}");
+    }
+    match &harm.failure.policy {
+        Some(policy) => format!("gwctl policy get {policy}"),
+        None => format!("gwctl traffic --route {route} --by target"),
+    }
 }
 
 /// Names the servers of the harm's policy, and the expired keys of its consumer, as the end of a

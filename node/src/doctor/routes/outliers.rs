@@ -14,21 +14,22 @@ use crate::{
     traffic::{Span, ask_for, summaries},
 };
 
-/// Targets are compared by the attempts of at most this time, in seconds.
-const COMPARED_S: u64 = 30;
-/// A target with fewer bad attempts is not named.
-const BAD_MIN: u64 = 3;
+/// The longest period in which the attempts at the targets are compared, in seconds.
+const WINDOW_MAX_S: u64 = 30;
+/// The smallest sample that counts: of bad attempts for an error rate, and of all attempts for a
+/// latency.
+const SAMPLE_MIN: u64 = 3;
 /// Outliers are only named if, at their error rate, the other targets would have at least this many
 /// bad attempts. Otherwise the sample is too small.
 const EXPECTED_MIN: f64 = 10.0;
 /// A slow target takes twice the p95 of the other targets, and at least this many microseconds
 /// more.
-const SLOWER_US: f64 = 50_000.0;
+const SLOWDOWN_MIN_US: f64 = 50_000.0;
 
 /// The attempts at one target.
 struct Attempts {
     target: String,
-    all: u64,
+    total: u64,
     /// The attempts that have failed in the way of the incident.
     bad: u64,
     /// The latencies, in microseconds.
@@ -51,7 +52,7 @@ impl Attempts {
         };
         Some(Self {
             target: row.keys.into_iter().next()?,
-            all: row.requests,
+            total: row.requests,
             bad,
             times,
         })
@@ -59,16 +60,16 @@ impl Attempts {
 
     /// The share of bad attempts, or 0 if they are too few to tell.
     fn bad_share(&self) -> f64 {
-        if self.bad < BAD_MIN {
+        if self.bad < SAMPLE_MIN {
             return 0.0;
         }
-        self.bad as f64 / self.all as f64
+        self.bad as f64 / self.total as f64
     }
 
     /// The median time in microseconds, or 0 if the attempts are too few to tell.
     fn median_us(&self) -> f64 {
         match self.times {
-            Some(times) if self.all >= BAD_MIN => times.p50,
+            Some(times) if self.total >= SAMPLE_MIN => times.p50,
             _ => 0.0,
         }
     }
@@ -87,7 +88,7 @@ pub(in crate::doctor) async fn find_outliers(doctor: &Doctor, node: &Node, membe
     let Some(since_s) = since_s else { return };
 
     let now_s = Timestamp::now().as_secs();
-    let times_s = since_s.max(now_s.saturating_sub(COMPARED_S))..now_s + 1;
+    let times_s = since_s.max(now_s.saturating_sub(WINDOW_MAX_S))..now_s + 1;
     let span = Span::new(times_s, Query::new(By::Target).parts());
     let answers = ask_for(&node.traffic, member, span).await.answers;
     let mut sum = Sum::default();
@@ -118,12 +119,17 @@ impl Incident {
         };
 
         // Clients abandon requests because a target is slow.
-        let is_late = is_abandoned(harm.failure.reason.as_deref());
-        let symptom = if is_late { Symptom::Slow } else { harm.symptom };
-        self.only_targets = select(answer.rows, symptom);
+        let are_requests_abandoned = is_abandoned(harm.failure.reason.as_deref());
+        let symptom = if are_requests_abandoned {
+            Symptom::Slow
+        } else {
+            harm.symptom
+        };
+        self.only_targets = select_outliers(answer.rows, symptom);
     }
 
-    /// True if the incident may come from some targets. During the recovery, the last result stays.
+    /// True if the incident may come from single targets. False once it has fallen below half of
+    /// its peak, so that the last result stays during the recovery.
     fn needs_outliers(&self) -> bool {
         let harm = self.harm();
         let is_acute = self.is_open() && harm.share * 2.0 >= self.regression.peak();
@@ -134,7 +140,7 @@ impl Incident {
 }
 
 /// Returns the targets that have the symptom, or none if the targets are alike.
-fn select(rows: Vec<Row>, symptom: Symptom) -> Vec<String> {
+fn select_outliers(rows: Vec<Row>, symptom: Symptom) -> Vec<String> {
     let targets: Vec<Attempts> = rows
         .into_iter()
         .filter_map(|row| Attempts::from_row(row, symptom))
@@ -167,12 +173,13 @@ fn split(targets: &[Attempts], badness: fn(&Attempts) -> f64) -> (Vec<&Attempts>
 fn find_failing(targets: &[Attempts]) -> Option<Vec<&Attempts>> {
     let (failing, others) = split(targets, Attempts::bad_share);
     let failing_bad: f64 = failing.iter().map(|attempts| attempts.bad as f64).sum();
-    let failing_total: f64 = failing.iter().map(|attempts| attempts.all as f64).sum();
+    let failing_total: f64 = failing.iter().map(|attempts| attempts.total as f64).sum();
     let others_bad: f64 = others.iter().map(|attempts| attempts.bad as f64).sum();
-    let others_total: f64 = others.iter().map(|attempts| attempts.all as f64).sum();
+    let others_total: f64 = others.iter().map(|attempts| attempts.total as f64).sum();
 
-    let expected = others_total * failing_bad / f64::max(failing_total, 1.0);
-    (expected >= EXPECTED_MIN && others_bad * 10.0 <= expected).then_some(failing)
+    // The bad attempts that the other targets would have at the rate of the failing ones.
+    let expected_bad = others_total * failing_bad / f64::max(failing_total, 1.0);
+    (expected_bad >= EXPECTED_MIN && others_bad * 10.0 <= expected_bad).then_some(failing)
 }
 
 /// Returns the slowest targets, if their medians are far above the p95 of the others.
@@ -180,10 +187,10 @@ fn find_slow(targets: &[Attempts]) -> Option<Vec<&Attempts>> {
     let (slow, others) = split(targets, Attempts::median_us);
     let others_p95_us = others
         .iter()
-        .filter(|attempts| attempts.all >= BAD_MIN)
+        .filter(|attempts| attempts.total >= SAMPLE_MIN)
         .filter_map(|attempts| Some(attempts.times?.p95))
         .reduce(f64::max)?;
-    let threshold_us = f64::max(2.0 * others_p95_us, others_p95_us + SLOWER_US);
+    let threshold_us = f64::max(2.0 * others_p95_us, others_p95_us + SLOWDOWN_MIN_US);
     let are_all_slower = slow
         .iter()
         .all(|attempts| attempts.median_us() > threshold_us);
@@ -214,7 +221,7 @@ mod tests {
                 },
             }
         });
-        select(rows.collect(), symptom).concat()
+        select_outliers(rows.collect(), symptom).concat()
     }
 
     #[test]

@@ -63,7 +63,9 @@ fn group(routes: &[&str], receivers: &[&str]) -> RouteGroup {
 }
 
 fn open_incident(group: RouteGroup, traffic: &ClusterTraffic) -> Incident {
-    let (regression, _) = Incidents::default().find(&group, traffic, NOW_S).unwrap();
+    let (regression, _) = Incidents::default()
+        .find_regression(&group, traffic, NOW_S)
+        .unwrap();
     let mut incident = Incident::new(group, regression, None);
     incident.measure(traffic, NOW_S);
     incident
