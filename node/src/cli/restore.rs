@@ -40,10 +40,21 @@ enum Statistics {
     Member(DataDir),
 }
 
-/// Checks a backup or the data directory of a member, and lists its contents. `key` decrypts an
-/// encrypted backup, and `data_key` is for both data directories. With `settings`, restores the
-/// cluster into their data directory. Write errors on stdout are ignored, because a reader such as
-/// `head` may have exited.
+impl Statistics {
+    /// Names the event after which the source has no data, for use in a sentence.
+    fn describe_cutoff(&self) -> &'static str {
+        match self {
+            Self::Backup(_) => "the backup",
+            Self::Member(_) => "the old node's last contact with a leader",
+        }
+    }
+}
+
+/// Checks a backup or the data directory of a member, and lists its contents. With `settings`, it
+/// also restores the cluster into their data directory.
+///
+/// `key` decrypts an encrypted backup. `data_key` decrypts the old data directory, and encrypts the
+/// new one. Write errors on stdout are ignored, because a reader such as `head` may have exited.
 pub(crate) async fn run(
     from: PathBuf,
     key: Key,
@@ -129,7 +140,7 @@ async fn restore(
     let _lock = lock(&settings.data)?;
     prepare_empty_directory(&unlocked.data)?;
     let data = data_key::encrypt(&settings.data, data_key.as_ref())?;
-    // Stores this address, which is used until the address in the settings changes.
+    // Called for its effect: it stores the address, which is used until the setting changes.
     address::choose(&data, None, Some(&advertise), None);
 
     let info = NodeInfo {
@@ -142,19 +153,11 @@ async fn restore(
 
     // Members of the old cluster know its gossip keys, so the new cluster needs a new one.
     let newest_key_id = cluster.gossip_keys.first().map_or(0, |key| key.id);
+    let gossip_key = tokens::gossip_key(newest_key_id.wrapping_add(1));
     let members = cluster.nodes.clone();
-    let revision = state
-        .found(
-            &data,
-            node,
-            tokens::gossip_key(newest_key_id.wrapping_add(1)),
-        )
-        .await?;
+    let revision = state.found(&data, node, gossip_key).await?;
 
-    let since = match statistics {
-        Statistics::Backup(_) => "the backup",
-        Statistics::Member(_) => "the old node's last contact with a leader",
-    };
+    let cutoff = statistics.describe_cutoff();
     match statistics {
         Statistics::Backup(days) => days
             .restore(data.path(), &members)
@@ -172,12 +175,12 @@ async fn restore(
 
     // Store the identity last, because it marks the data directory as a member's.
     identity.store()?;
-    print_next_steps(&data, &identity, revision, since);
+    print_next_steps(&data, &identity, revision, cutoff);
     Ok(())
 }
 
-/// Prints what the admin must do after a restore. Changes after the event `since` are lost.
-fn print_next_steps(data: &DataDir, identity: &NodeIdentity, revision: Revision, since: &str) {
+/// Prints what the admin must do after a restore. Changes after the event `cutoff` are lost.
+fn print_next_steps(data: &DataDir, identity: &NodeIdentity, revision: Revision, cutoff: &str) {
     let socket = data
         .path()
         .join(crate::os::data_dir::SOCKET_FILE)
@@ -190,7 +193,7 @@ fn print_next_steps(data: &DataDir, identity: &NodeIdentity, revision: Revision,
          1. Make no more changes in the old cluster. Its members serve the old config until they \
          join this one.\n\
          2. Start this node: gwnode run --data {} ...\n\
-         3. Delete the admin tokens that were revoked since {since}: gwctl --socket {socket} \
+         3. Delete the admin tokens that were revoked since {cutoff}: gwctl --socket {socket} \
          token list\n\
          4. Rotate the old secrets, which are valid again: gwctl --socket {socket} cluster \
          rotate-secrets\n\
@@ -198,7 +201,7 @@ fn print_next_steps(data: &DataDir, identity: &NodeIdentity, revision: Revision,
          --uses 16\n\n\
          Settings are not restored. Give each node its settings again, above all backup_dir and \
          backup_encrypt_to: without them, it writes no backups.\n\n\
-         All changes and traffic statistics since {since} are lost. API keys and admin tokens \
+         All changes and traffic statistics since {cutoff} are lost. API keys and admin tokens \
          that were revoked since then are valid again: revoke them once more.",
         data.path().display(),
         identity.node_id,
@@ -249,9 +252,9 @@ fn print_contents(
 }
 
 /// Locks the data directory of a member, which must not be running.
-fn lock_member(folder: &Path) -> anyhow::Result<File> {
-    let path = folder.join("lock");
-    let context = || format!("{} is not the data directory of a node", folder.display());
+fn lock_member(data_dir: &Path) -> anyhow::Result<File> {
+    let path = data_dir.join("lock");
+    let context = || format!("{} is not the data directory of a node", data_dir.display());
     let file = File::options()
         .write(true)
         .open(path)
@@ -261,7 +264,7 @@ fn lock_member(folder: &Path) -> anyhow::Result<File> {
         Err(std::fs::TryLockError::WouldBlock) => {
             bail!(
                 "{} is in use by a running gwnode: stop it first",
-                folder.display()
+                data_dir.display()
             )
         }
         Err(std::fs::TryLockError::Error(error)) => Err(error).with_context(context),
@@ -274,8 +277,12 @@ fn prepare_empty_directory(data: &DataDir) -> anyhow::Result<()> {
     let has_cluster = ["identity.json", "forming.json"]
         .iter()
         .any(|name| data.path().join(name).exists());
-    if !has_cluster && Storage::delete_if_unused(data).is_ok_and(|is_deleted| is_deleted) {
-        return Ok(());
+    if !has_cluster {
+        // If the storage can't be deleted, the check below reports its files.
+        let was_deleted = Storage::delete_if_unused(data).unwrap_or(false);
+        if was_deleted {
+            return Ok(());
+        }
     }
 
     let context = || format!("read the data directory {}", data.path().display());

@@ -1,5 +1,5 @@
-//! Carries the datagrams of the limiter to the other members, and tells it which members it
-//! reaches.
+//! Exchanges rate limit counters with the other members, and tells the limiter which members are
+//! reachable.
 //!
 //! The crate `limits` decides what to send, and when. A member that sent nothing within its timeout
 //! is unreachable. If most voters are unreachable, this node may be the isolated one. It then
@@ -34,7 +34,7 @@ use super::questions::Responders;
 
 /// On a good link, a member that sent nothing for this long is isolated or down.
 pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(1);
-/// The same on the worst link. The failure detector chooses a timeout between the two.
+/// The same timeout on the worst link. The failure detector chooses a value between the two.
 pub(crate) const PEER_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// The minimum time between two updates of the reachable members.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(50);
@@ -46,6 +46,7 @@ pub(crate) struct Counters {
     pusher: Pusher,
     view: Arc<View>,
     metrics: Metrics,
+    /// Returns the current voters and stopped members. Set by [`Self::begin`].
     roles: Box<dyn Fn() -> Roles + Send + Sync>,
     peers: BTreeMap<NodeId, Peer>,
     /// The other members, except for stopped members that are silent.
@@ -56,10 +57,10 @@ pub(crate) struct Counters {
     grace_until: Instant,
     /// When the pusher must be polled next.
     poll_at: Option<Instant>,
-    /// When the reachable members may be updated again.
-    update_at: Instant,
+    /// The earliest time for the next update of the reachable members, which limits their rate.
+    earliest_update_at: Instant,
     /// When an update is needed at the latest. An idle node updates only with each heartbeat.
-    wake_at: Instant,
+    update_due_at: Instant,
 }
 
 /// Another member that has sent a datagram.
@@ -103,8 +104,8 @@ impl Counters {
             began_at: now,
             grace_until: now + PEER_TIMEOUT,
             poll_at: None,
-            update_at: now,
-            wake_at: now,
+            earliest_update_at: now,
+            update_due_at: now,
         })
     }
 
@@ -158,29 +159,29 @@ impl Counters {
 
         // A member that is new, is back or has restarted changes the set of reachable processes.
         if previous.is_none_or(|peer| peer.expires_at <= now || peer.boot_ms != boot_ms) {
-            self.wake_at = now;
+            self.update_due_at = now;
         }
     }
 
-    /// Records a datagram that can't be read until its sender has confirmed its boot, which takes
-    /// several round trips. A node that has just started waits for that before it counts as
-    /// isolated.
+    /// Extends the grace period after the start, because a datagram has arrived that can't be
+    /// decrypted yet. Fetching its sender's session takes several round trips, and this node must
+    /// not consider itself isolated meanwhile.
     pub(crate) fn extend_grace_period(&mut self, now: Instant) {
         if now < self.grace_until {
             self.grace_until = (now + PEER_TIMEOUT).min(self.began_at + PEER_TIMEOUT_MAX);
         }
     }
 
-    /// Calls `send` with each body that is due and its receivers. Returns when to call this again,
-    /// unless [`Self::make_due`] is called earlier.
+    /// Calls `send` with each datagram body that is due and its receivers. Returns when to call
+    /// this again, unless [`Self::make_due`] is called earlier.
     pub(crate) fn send_due(
         &mut self,
         members: &BTreeMap<NodeId, Option<SocketAddr>>,
         now: Instant,
         send: impl FnMut(&[u8], &[NodeId]),
     ) -> Instant {
-        if now >= self.update_at {
-            self.update_at = now + UPDATE_INTERVAL;
+        if now >= self.earliest_update_at {
+            self.earliest_update_at = now + UPDATE_INTERVAL;
             self.update_reachable(members, now);
             self.poll_at = Some(now);
         }
@@ -188,7 +189,7 @@ impl Counters {
             self.poll(now, send);
         }
 
-        let next_update_at = self.update_at.max(self.wake_at);
+        let next_update_at = self.earliest_update_at.max(self.update_due_at);
         self.poll_at
             .map_or(next_update_at, |poll_at| poll_at.min(next_update_at))
     }
@@ -196,6 +197,7 @@ impl Counters {
     /// Polls the pusher, and sends its datagrams.
     fn poll(&mut self, now: Instant, mut send: impl FnMut(&[u8], &[NodeId])) {
         let delay = self.pusher.poll(Timestamp::now(), |datagram: Datagram| {
+            // A datagram is for one member or for all. One for a member that has left goes nowhere.
             let receivers = match datagram.to {
                 Some(to) => {
                     let receiver = self.receivers.iter().find(|id| Node::from_id(id.0) == to);
@@ -214,15 +216,15 @@ impl Counters {
         self.peers.retain(|node, _| members.contains_key(node));
         let me = self.view.me();
         let roles = self.roles();
-        let ids: BTreeSet<NodeId> = members.keys().copied().collect();
+        let member_ids: BTreeSet<NodeId> = members.keys().copied().collect();
 
         let mut others = Members::default();
         self.receivers.clear();
-        for node in ids.iter().copied().filter(|node| *node != me) {
+        for node in member_ids.iter().copied().filter(|node| *node != me) {
             let is_reachable = self.is_reachable(node, now);
             if is_reachable {
-                // During the grace period after the start, a member's boot time may still be
-                // unknown.
+                // During the grace period, a member may not have been heard yet. Its boot time is 0
+                // then.
                 let at_ms = self.peers.get(&node).map_or(0, |peer| peer.boot_ms);
                 let process = to_process(NodeProcess { node, at_ms });
                 others.reachable.push(process);
@@ -237,14 +239,14 @@ impl Counters {
         let peers = Peers {
             me: Node::from_id(me.0),
             reachable: others.reachable.clone(),
-            has_members: ids.iter().any(|node| *node != me),
-            is_isolated: roles.is_isolated(me, &ids, |node| self.is_reachable(node, now)),
+            has_members: member_ids.iter().any(|node| *node != me),
+            is_isolated: roles.is_isolated(me, &member_ids, |node| self.is_reachable(node, now)),
         };
         self.pusher.set_peers(peers, Timestamp::now());
         *self.view.members.lock() = others;
         self.metrics
             .update(&self.view.limiter, self.pusher.totals());
-        self.wake_at = self.next_expiry(now).unwrap_or(now + PEER_TIMEOUT);
+        self.update_due_at = self.next_expiry(now).unwrap_or(now + PEER_TIMEOUT);
     }
 
     /// True if the member was heard within its timeout, or this node has only just started.
@@ -264,7 +266,7 @@ impl Counters {
     }
 }
 
-/// Returns a process as the limiter names it.
+/// Converts the id of a process to the limiter's type.
 fn to_process(process: NodeProcess) -> Process {
     let started_at = Timestamp::EPOCH + Duration::from_millis(process.at_ms);
     Process {

@@ -119,11 +119,11 @@ pub(crate) async fn join(
     let key = load_or_generate_key(data)?;
     let request = request_without_token(info, key.csr()?);
 
-    // The leader connects back to this node before it replies. `answering` never completes.
-    let answering = serve_handshakes(listener, &key, invitation.calls())?;
+    // The leader connects back to this node before it replies. The server never completes.
+    let dial_back_server = serve_handshakes(listener, &key, invitation.calls())?;
     let (reply, token) = tokio::select! {
         admitted = request_admission(address, credential, request) => admitted?,
-        never = answering => never,
+        never = dial_back_server => never,
     };
 
     // With a join secret, no CA was pinned. So the member must prove that it has the secret too.
@@ -176,6 +176,7 @@ async fn request_admission(
 
     let token = match credential {
         Credential::Token(token) => token,
+        // The token is derived from the secret and the CA, so it only works in this cluster.
         Credential::Secret(secret) => {
             let Some(ca_sha256) = server_ca_sha256(&stream) else {
                 let reason = format!("{address} is in no cluster yet");
@@ -260,8 +261,8 @@ async fn connect_with_timeout(
     connected.map_err(|_| Error::unreachable(address, "no answer within 5 s"))?
 }
 
-/// The hash of the CA that has signed the server's certificate. `None` for a node that is in no
-/// cluster.
+/// Returns the hash of the CA that has signed the server's certificate, or `None` for a node that
+/// is in no cluster.
 fn server_ca_sha256(stream: &TlsStream<TcpStream>) -> Option<[u8; 32]> {
     let (_, connection) = stream.get_ref();
     let (leaf, issuers) = connection.peer_certificates()?.split_first()?;
@@ -350,6 +351,7 @@ async fn channel_over(stream: TlsStream<TcpStream>) -> Result<Channel, tonic::tr
             .ok_or_else(|| io::Error::other("the connection was closed"));
         std::future::ready(stream)
     });
+    // The URL is never resolved, because the connector ignores it.
     Endpoint::from_static("http://member.phalanx.internal")
         .connect_with_connector(connector)
         .await
@@ -364,6 +366,8 @@ pub(crate) fn answer_without_cluster<'a>(
 }
 
 /// Answers TLS handshakes with a self-signed certificate for this key, for as long as it is polled.
+///
+/// The future never completes, so the caller may choose any output type `R`.
 fn serve_handshakes<'a, R>(
     listener: &'a TcpListener,
     key: &Key,
@@ -412,8 +416,8 @@ fn serve_handshakes<'a, R>(
     })
 }
 
-/// Completes a handshake, and receives a call if this node expects any. Handshake errors are
-/// ignored, because the client reports them.
+/// Completes a handshake. If this node has a join secret, it then receives a member's announcement
+/// of the cluster. Handshake errors are ignored, because the client reports them.
 async fn serve_connection(handshake: Accept<TcpStream>, calls: Option<Calls>) {
     let Ok(stream) = handshake.await else {
         return;

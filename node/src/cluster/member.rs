@@ -1,4 +1,6 @@
 //! A member of a cluster: Raft, the peer port and gossip.
+//!
+//! Members query each other with typed [`Question`]s, which their [`Responders`] answer.
 
 use std::{
     sync::Arc,
@@ -43,7 +45,7 @@ impl Membership {
         self.0.load_full()
     }
 
-    /// Like [`Self::get`], with an error for the asking node.
+    /// Like [`Self::get`], but returns an error that a responder can send to the querying node.
     pub(crate) fn require(&self) -> Result<Arc<Member>, &'static str> {
         self.get().ok_or("the node is in no cluster")
     }
@@ -174,19 +176,19 @@ impl Member {
         self.ask_except(question, timeout, &[]).await
     }
 
-    /// Like [`Self::ask_within`], but skips the members in `silent`, which have just timed out.
-    /// They are reported as silent, like the members that have stopped.
+    /// Like [`Self::ask_within`], but skips the members in `timed_out`. They are reported as
+    /// silent, like the members that have stopped.
     pub(crate) async fn ask_except<Q: Question>(
         &self,
         question: &Q,
         timeout: Duration,
-        silent: &[NodeId],
+        timed_out: &[NodeId],
     ) -> Answers<Q::Answer> {
         let me = self.identity.node_id;
         let cluster = self.consensus.cluster().borrow().clone();
         let members = cluster.nodes.keys().copied().filter(|id| *id != me);
-        let (silent, asked): (Vec<NodeId>, Vec<NodeId>) =
-            members.partition(|id| silent.contains(id) || cluster.is_stopped(*id));
+        let (skipped, asked): (Vec<NodeId>, Vec<NodeId>) =
+            members.partition(|id| timed_out.contains(id) || cluster.is_stopped(*id));
 
         let asking = asked
             .into_iter()
@@ -194,7 +196,7 @@ impl Member {
             .map(|id| async move { (id, self.ask_one(id, question, timeout).await) });
         let results = join_all(asking).await;
         let mut answers: Answers<_> = results.into_iter().collect();
-        answers.silent.extend(silent);
+        answers.silent.extend(skipped);
         answers.silent.sort_unstable();
         answers
     }
@@ -205,8 +207,8 @@ impl Member {
         let mut consensus = self.consensus.fatal();
         let mut gossip = self.gossip.failed();
         tokio::select! {
-            why = first_reason(&mut consensus) => format!("consensus has stopped: {why}"),
-            why = first_reason(&mut gossip) => format!("gossip has stopped: {why}"),
+            reason = first_reason(&mut consensus) => format!("consensus has stopped: {reason}"),
+            reason = first_reason(&mut gossip) => format!("gossip has stopped: {reason}"),
         }
     }
 
@@ -261,8 +263,8 @@ impl Member {
     }
 }
 
-/// Returns the function that asks other members for their current session.
-pub(crate) fn ask(consensus: &Consensus, boot: &LocalBoot) -> SessionQuery {
+/// Returns the function with which gossip fetches the session that decrypts a member's datagrams.
+pub(crate) fn session_query(consensus: &Consensus, boot: &LocalBoot) -> SessionQuery {
     let consensus = consensus.clone();
     let boot = boot.clone();
     Arc::new(move |node| {
@@ -272,20 +274,20 @@ pub(crate) fn ask(consensus: &Consensus, boot: &LocalBoot) -> SessionQuery {
     })
 }
 
-/// Waits for the first reason that is sent. Never returns if the sender is dropped before.
-pub(crate) async fn first_reason(why: &mut watch::Receiver<Option<String>>) -> String {
-    let reason = why
+/// Waits until a component reports why it has failed. Never returns if the sender is dropped first.
+pub(crate) async fn first_reason(failure: &mut watch::Receiver<Option<String>>) -> String {
+    let reason = failure
         .wait_for(Option::is_some)
         .await
-        .map(|why| why.clone().unwrap_or_default())
+        .map(|reason| reason.clone().unwrap_or_default())
         .ok();
     match reason {
-        Some(why) => why,
+        Some(reason) => reason,
         None => std::future::pending().await,
     }
 }
 
-/// The other members that have not shut down gracefully.
+/// Returns the other members that have not shut down gracefully.
 pub(crate) fn others(cluster: &Cluster, me: NodeId) -> Vec<NodeId> {
     cluster.serving().filter(|id| *id != me).collect()
 }

@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{member::Member, questions::Question};
 
+/// The state of a target that gets requests.
+const IN_USE: &str = "in_use";
 /// The states of a target, the worst first. If nodes differ, the worst state is reported.
 const STATES: [&str; 7] = [
     "unhealthy",
@@ -18,7 +20,7 @@ const STATES: [&str; 7] = [
     "drained",
     "not_ready",
     "terminating",
-    "in_use",
+    IN_USE,
 ];
 /// The maximum number of nodes that a summary names for one state.
 const NAMES_MAX: usize = 2;
@@ -47,17 +49,17 @@ impl FindTargets {
 
     /// Returns the state of the selected targets in the cluster.
     pub(crate) async fn ask_all(&self, member: &Member) -> TargetHealthReport {
-        let asked = member.ask(self).await;
+        let replies = member.ask(self).await;
         let cluster = member.consensus.cluster().borrow().clone();
         let name_of = |id: NodeId| cluster.name_of(id);
-        let silent = asked
+        let silent = replies
             .silent
             .into_iter()
             .filter(|id| !cluster.is_stopped(*id))
             .collect();
         TargetHealthReport {
             silent,
-            ..merge(asked.answers, &name_of)
+            ..merge(replies.answers, &name_of)
         }
     }
 }
@@ -67,16 +69,16 @@ fn merge(
     reports: BTreeMap<NodeId, TargetHealthReport>,
     name_of: &dyn Fn(NodeId) -> String,
 ) -> TargetHealthReport {
-    let answered = reports.len();
-    let mut targets = 0;
-    let mut out = 0;
+    let node_count = reports.len();
+    let mut target_count = 0;
+    let mut unavailable_count = 0;
     let mut rows: BTreeMap<(Name, String), Vec<(NodeId, TargetHealth)>> = BTreeMap::new();
     let mut empty = BTreeSet::new();
     for (id, report) in reports {
         empty.extend(report.empty);
         // A node may have more targets than it lists.
-        targets = report.targets.max(targets);
-        out = report.out.max(out);
+        target_count = target_count.max(report.targets);
+        unavailable_count = unavailable_count.max(report.out);
         for item in report.items {
             rows.entry((item.upstream.clone(), item.target.clone()))
                 .or_default()
@@ -89,18 +91,19 @@ fn merge(
         .filter_map(|views| merge_target(views))
         .collect();
     // Targets with problems come first, so that they survive the truncation. The sort is stable.
-    items.sort_by_key(|item| item.state == "in_use");
-    targets = targets.max(items.len());
-    out = out.max(items.iter().filter(|item| item.state != "in_use").count());
+    items.sort_by_key(|item| item.state == IN_USE);
+    target_count = target_count.max(items.len());
+    let listed_unavailable = items.iter().filter(|item| item.state != IN_USE).count();
+    unavailable_count = unavailable_count.max(listed_unavailable);
     items.truncate(LISTED_TARGETS_MAX);
     for item in &mut items {
-        item.summary = summarize(&item.nodes, answered, name_of);
+        item.summary = summarize(&item.nodes, node_count, name_of);
     }
 
     let empty = empty.into_iter().take(LISTED_TARGETS_MAX).collect();
     TargetHealthReport {
-        targets,
-        out,
+        targets: target_count,
+        out: unavailable_count,
         items,
         empty,
         silent: Vec::new(),
@@ -154,10 +157,11 @@ fn merge_check_results(views: &[(NodeId, TargetHealth)]) -> Vec<TargetCheckResul
     results
 }
 
-/// Describes the states of a target. Nodes are only named if they differ.
+/// Describes the states of a target, such as `ejected on node1, in use on 4 nodes`. If all
+/// `node_count` nodes that have answered agree, the result is only the state.
 fn summarize(
     nodes: &[TargetOnNode],
-    answered: usize,
+    node_count: usize,
     name_of: &dyn Fn(NodeId) -> String,
 ) -> String {
     let parts = STATES.into_iter().filter_map(|state| {
@@ -167,10 +171,10 @@ fn summarize(
             .map(|node| name_of(node.node_id))
             .collect();
         let words = state.replace('_', " ");
-        let names_max = if state == "in_use" { 1 } else { NAMES_MAX };
+        let names_max = if state == IN_USE { 1 } else { NAMES_MAX };
         match names.len() {
             0 => None,
-            count if count == answered => Some(words),
+            count if count == node_count => Some(words),
             count if count <= names_max => Some(format!("{words} on {}", names.join(" and "))),
             count => Some(format!("{words} on {count} nodes")),
         }

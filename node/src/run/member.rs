@@ -301,7 +301,7 @@ async fn start_member(
         node_id: identity.node_id,
         cluster_id: &identity.cluster_id,
         boot: boot.clone(),
-        ask: member::ask(&consensus, &boot),
+        ask: member::session_query(&consensus, &boot),
         removed_senders: RemovedSenderLog::new(move |id| consensus_for_log.is_gone(id)),
         socket: udp,
         cluster,

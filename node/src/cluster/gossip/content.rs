@@ -1,4 +1,7 @@
-//! Checks the messages of other members before chitchat reads them.
+//! Sanitizes the messages of other members before chitchat, the gossip library, reads them.
+//!
+//! A *fact* is a key-value pair that a node publishes. chitchat treats each boot of a node, a
+//! [`Start`], as a separate peer.
 //!
 //! A gossip round has three messages: SYN with a *digest* (the versions that the sender has of each
 //! node), SYN-ACK with a digest and a *delta* (the facts that the receiver lacks), and ACK with a
@@ -51,11 +54,13 @@ const STARTS_MAX: usize = 768;
 pub(super) const FORGET_AFTER: Duration = Duration::from_secs(600);
 /// The time after which chitchat has certainly forgotten a boot. It includes the time to detect the
 /// missing heartbeat.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(660);
+const START_RETENTION: Duration = Duration::from_secs(660);
 
 // The format of chitchat 0.11. The tests with real nodes fail if another version changes it.
 pub(super) const MAGIC: [u8; 2] = 45_139_u16.to_le_bytes();
 pub(super) const VERSION: u8 = 0;
+/// The size of a message's header: the magic number, the version and the type.
+const HEADER_BYTES: usize = 4;
 
 // The types of messages.
 pub(super) const SYN: u8 = 0;
@@ -128,7 +133,7 @@ impl Content {
     }
 
     /// Returns the message that chitchat may read. `sender` is the sender's current boot, and
-    /// `members` the number of members in the cluster.
+    /// `member_count` the size of the cluster.
     ///
     /// # Errors
     /// [`DropReason::Message`] if the message is invalid or exceeds a limit, [`DropReason::Busy`]
@@ -137,25 +142,30 @@ impl Content {
         &mut self,
         message: &[u8],
         sender: Start,
-        members: usize,
+        member_count: usize,
         now: Instant,
     ) -> Result<ChitchatMessage, DropReason> {
-        self.admit(sender, members, now)?;
+        self.admit(sender, member_count, now)?;
         let rewritten = self.rewrite(message, sender).ok_or(DropReason::Message)?;
         ChitchatMessage::deserialize(&mut &rewritten[..]).map_err(|_| DropReason::Message)
     }
 
     /// Limits how many boots each member may add to chitchat.
-    fn admit(&mut self, sender: Start, members: usize, now: Instant) -> Result<(), DropReason> {
+    fn admit(
+        &mut self,
+        sender: Start,
+        member_count: usize,
+        now: Instant,
+    ) -> Result<(), DropReason> {
         if !self.starts.contains_key(&sender) {
             self.starts
-                .retain(|_, heard_at| now.saturating_duration_since(*heard_at) < FORGOTTEN_AFTER);
+                .retain(|_, heard_at| now.saturating_duration_since(*heard_at) < START_RETENTION);
             let member_starts = self
                 .starts
                 .keys()
                 .filter(|start| start.node == sender.node)
                 .count();
-            let member_starts_max = STARTS_MAX / members.max(1);
+            let member_starts_max = STARTS_MAX / member_count.max(1);
             if member_starts >= member_starts_max || self.starts.len() >= STARTS_MAX {
                 return Err(DropReason::Busy);
             }
@@ -167,7 +177,7 @@ impl Content {
     /// Returns the sanitized copy of a message, or `None` if the message is malformed.
     fn rewrite(&mut self, message: &[u8], sender: Start) -> Option<Vec<u8>> {
         let mut input = Input(message);
-        if input.take(2)? != MAGIC || input.read_byte()? != VERSION {
+        if input.take(MAGIC.len())? != MAGIC || input.read_byte()? != VERSION {
             return None;
         }
 
@@ -214,7 +224,8 @@ impl Content {
             })
             .collect();
 
-        for _ in 0..input.read_u16()? {
+        let entry_count = input.read_u16()?;
+        for _ in 0..entry_count {
             let start = input.read_start()?;
             let heartbeat = input.read_u64()?;
             let _last_gc_version = input.read_u64()?;
@@ -280,6 +291,7 @@ impl<'m> SenderDelta<'m> {
     /// is malformed, the sender is named twice, or the versions of its facts don't increase.
     fn read(mut input: Input<'m>, sender: Start) -> Option<Self> {
         let mut delta = Self::default();
+        // A `NODE` record names the node to which the following records belong.
         let mut is_about_sender = false;
         while !input.0.is_empty() {
             match input.read_byte()? {
@@ -301,7 +313,7 @@ impl<'m> SenderDelta<'m> {
                         value: input.read_text()?,
                         version: input.read_u64()?,
                     };
-                    let state = input.read_byte()?;
+                    let status = input.read_byte()?;
                     if !is_about_sender {
                         continue;
                     }
@@ -309,7 +321,7 @@ impl<'m> SenderDelta<'m> {
                         return None;
                     }
                     delta.max_version = fact.version;
-                    if state == PRESENT && is_fact(fact.name, fact.value) {
+                    if status == PRESENT && is_valid_fact(fact.name, fact.value) {
                         delta.facts.push(fact);
                     }
                 }
@@ -352,25 +364,25 @@ impl<'m> SenderDelta<'m> {
 /// outgoing message. Returns `None` if the message has no digest.
 pub(super) fn trim_digest(message: &[u8], endpoints: [NodeId; 2]) -> Option<Vec<u8>> {
     let mut input = Input(message);
-    // The magic number, the version and the type.
-    let head = input.take(4)?;
-    if !matches!(head, [.., SYN | SYN_ACK]) {
+    let header = input.take(HEADER_BYTES)?;
+    if !matches!(header, [.., SYN | SYN_ACK]) {
         return None;
     }
 
     let mut entries = Vec::new();
-    for _ in 0..input.read_u16()? {
-        let entry_start = input.0;
+    let entry_count = input.read_u16()?;
+    for _ in 0..entry_count {
+        let unread = input.0;
         let start = input.read_start()?;
         // The heartbeat and two versions.
         input.take(3 * size_of::<u64>())?;
         if start.is_some_and(|start| endpoints.contains(&start.node)) {
-            let entry_length = entry_start.len() - input.0.len();
-            entries.push(&entry_start[..entry_length]);
+            let entry_length = unread.len() - input.0.len();
+            entries.push(&unread[..entry_length]);
         }
     }
 
-    let mut output = head.to_vec();
+    let mut output = header.to_vec();
     u16::try_from(entries.len()).ok()?.serialize(&mut output);
     output.extend(entries.concat());
     output.extend(input.0);
@@ -379,7 +391,7 @@ pub(super) fn trim_digest(message: &[u8], endpoints: [NodeId; 2]) -> Option<Vec<
 
 /// True if chitchat may store this fact. Values are shown on terminals, so they must not contain
 /// control characters.
-fn is_fact(name: &str, value: &str) -> bool {
+fn is_valid_fact(name: &str, value: &str) -> bool {
     FACTS.contains(&name) && value.len() <= FACT_BYTES_MAX && !value.chars().any(char::is_control)
 }
 

@@ -187,7 +187,7 @@ fn a_member_that_starts_too_often_takes_no_place_from_others() {
         assert_eq!(check(node, 1, now), None);
     }
     assert_eq!(
-        check(3, each, now + FORGOTTEN_AFTER),
+        check(3, each, now + START_RETENTION),
         None,
         "the others are forgotten"
     );

@@ -33,12 +33,14 @@ const LISTS_HEARD: u8 = 4;
 /// A follower becomes a hub if no hub has vouched for it for this long. Its next heartbeat then
 /// arrives before [`PEER_TIMEOUT`] has passed.
 const UNVOUCHED_MAX: Duration = Duration::from_millis(600);
-/// Hubs can't vouch for a follower that was not heard directly for this many rotations.
+/// A hub's word no longer counts for a follower that this node has not heard directly for this many
+/// rotations. That reveals a broken link between two followers.
 const ROTATIONS_MISSED_MAX: u32 = 4;
 
 /// A received heartbeat.
 pub(super) struct Heartbeat {
     flags: u8,
+    /// The members that the hub hears or misses, depending on [`LISTS_HEARD`].
     listed: Vec<NodeId>,
 }
 
@@ -77,7 +79,7 @@ impl Heartbeat {
     }
 }
 
-/// The state that decides about this node's heartbeats.
+/// Chooses the content and the receivers of this node's heartbeats.
 pub(super) struct Heartbeats {
     me: NodeId,
     pub(super) roles: Roles,
@@ -145,16 +147,20 @@ impl Heartbeats {
             .copied()
             .filter(|node| !roles.votes(*node) && !roles.is_stopped(*node))
             .collect();
-        self.needed_at.retain(|_, at| now < *at + PEER_TIMEOUT);
+        self.needed_at
+            .retain(|_, needed_at| now < *needed_at + PEER_TIMEOUT);
 
         let flags = if self.runs_checks { RUNS_CHECKS } else { 0 };
-        let is_vouched_for = self.vouched_at.is_some_and(|at| now < at + UNVOUCHED_MAX);
+        let is_vouched_for = self
+            .vouched_at
+            .is_some_and(|vouched_at| now < vouched_at + UNVOUCHED_MAX);
         let is_permanent_hub = roles.votes(me) || may_hold_ips;
         let is_temporary_hub = must_reach_all || !is_vouched_for;
         if is_permanent_hub || is_temporary_hub {
             return (encode_as_hub(flags, &receivers, contacts, now), receivers);
         }
 
+        // A follower only sends to the hubs, and to the next follower in the rotation.
         self.turn = self.turn.wrapping_add(1);
         let next_follower = self.followers.get(self.turn % self.followers.len().max(1));
         receivers.retain(|node| {
@@ -185,6 +191,7 @@ impl Heartbeats {
             self.vouched_at = Some(now);
         }
 
+        // The time in which a follower sends one heartbeat to each other follower.
         let rotation = HEARTBEAT_INTERVAL * u32::try_from(self.followers.len()).unwrap_or(u32::MAX);
         let silence_max = PEER_TIMEOUT + rotation * ROTATIONS_MISSED_MAX;
         for &node in &self.followers {
@@ -197,6 +204,7 @@ impl Heartbeats {
                 contact.hear(now);
                 hear(node, contact);
             } else {
+                // The hub hears this follower, but this node does not. So send it every heartbeat.
                 self.needed_at.insert(node, now);
             }
         }

@@ -3,6 +3,8 @@ use std::net::SocketAddr;
 use super::*;
 use crate::cluster::gossip::seal::Boot;
 
+const HEARTBEATS_PER_S: u32 = 4;
+
 /// Nodes that exchange heartbeats in simulated time. The nodes 0 to 2 vote.
 struct Network {
     nodes: Vec<(Heartbeats, HashMap<NodeId, Contact>)>,
@@ -33,6 +35,7 @@ impl Network {
         network
     }
 
+    /// Simulates this many seconds. `is_linked(from, to)` decides whether a heartbeat arrives.
     fn run(&mut self, seconds: u32, is_linked: impl Fn(u64, u64) -> bool) {
         let boot = Boot {
             started_ms: 1,
@@ -44,7 +47,7 @@ impl Network {
             .iter()
             .map(|(heartbeats, _)| heartbeats.me)
             .collect();
-        for _ in 0..4 * seconds {
+        for _ in 0..HEARTBEATS_PER_S * seconds {
             self.now += HEARTBEAT_INTERVAL;
             self.receivers.clear();
             let now = self.now;
@@ -67,9 +70,9 @@ impl Network {
     }
 
     /// Returns how many other members a node counts as healthy.
-    fn reached(&self, node: usize) -> usize {
-        self.nodes[node]
-            .1
+    fn count_healthy(&self, node: usize) -> usize {
+        let (_, contacts) = &self.nodes[node];
+        contacts
             .values()
             .filter(|contact| contact.health(self.now) == Health::Healthy)
             .count()
@@ -86,7 +89,7 @@ fn a_follower_sends_four_heartbeats_and_reaches_all_members_at_any_size() {
                 .iter()
                 .all(|receivers| receivers.len() == 4)
         );
-        assert!((0..=others).all(|node| network.reached(node) == others));
+        assert!((0..=others).all(|node| network.count_healthy(node) == others));
     }
 }
 
@@ -94,7 +97,10 @@ fn a_follower_sends_four_heartbeats_and_reaches_all_members_at_any_size() {
 fn followers_miss_a_dead_follower_within_seconds() {
     let mut network = Network::new(25);
     network.run(3, |from, to| from != 9 && to != 9);
-    assert_eq!([0, 9, 10].map(|node| network.reached(node)), [23, 0, 23]);
+    assert_eq!(
+        [0, 9, 10].map(|node| network.count_healthy(node)),
+        [23, 0, 23]
+    );
 }
 
 #[test]
@@ -102,7 +108,7 @@ fn without_voters_one_follower_becomes_the_hub() {
     let mut network = Network::new(25);
     for _ in 0..10 {
         network.run(1, |from, to| from > 2 && to > 2);
-        assert!((3..25).all(|node| network.reached(node) == 21));
+        assert!((3..25).all(|node| network.count_healthy(node) == 21));
     }
     assert!(
         network.receivers[4..]
@@ -115,9 +121,9 @@ fn without_voters_one_follower_becomes_the_hub() {
 fn the_rotation_finds_a_cut_between_two_followers_and_its_end() {
     let mut network = Network::new(10);
     network.run(10, |from, to| ![(5, 6), (6, 5)].contains(&(from, to)));
-    assert_eq!([5, 6, 7].map(|node| network.reached(node)), [8, 8, 9]);
+    assert_eq!([5, 6, 7].map(|node| network.count_healthy(node)), [8, 8, 9]);
     network.run(1, |_, _| true);
-    assert_eq!([5, 6].map(|node| network.reached(node)), [9, 9]);
+    assert_eq!([5, 6].map(|node| network.count_healthy(node)), [9, 9]);
 }
 
 #[test]
@@ -134,7 +140,7 @@ fn a_stopped_member_gets_no_heartbeats_until_it_is_heard() {
             .all(|receivers| !receivers.contains(&NodeId(9)))
     );
     network.run(1, |_, _| true);
-    assert!((0..10).all(|node| network.reached(node) == 9));
+    assert!((0..10).all(|node| network.count_healthy(node) == 9));
 }
 
 #[test]

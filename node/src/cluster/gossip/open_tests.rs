@@ -12,9 +12,9 @@ use crate::{
 };
 
 const ME: NodeId = NodeId(1);
-const TWO: NodeId = NodeId(2);
+const SENDER: NodeId = NodeId(2);
 
-/// Node 2, which sends, and this node, which has its confirmation.
+/// The sending node 2, and this node, which has confirmed the sender's session.
 struct Pair {
     keyring: Keyring,
     boot: LocalBoot,
@@ -27,10 +27,10 @@ impl Pair {
         let keyring = Keyring::new("c", std::slice::from_ref(key));
         let boot = LocalBoot::new(1_000);
         let mut opener = Opener::default();
-        opener.confirm(TWO, boot.session(ME));
+        opener.confirm(SENDER, boot.session(ME));
         Self {
             keyring,
-            sealer: Sealer::new(Kind::Gossip, TWO, boot.clone()),
+            sealer: Sealer::new(Kind::Gossip, SENDER, boot.clone()),
             boot,
             opener,
         }
@@ -51,8 +51,8 @@ fn open(
     datagram: &[u8],
 ) -> Result<(Kind, Vec<u8>), DropReason> {
     let mut copy = datagram.to_vec();
-    let opened = opener.open(keyring, &mut copy, |node| node == TWO, Instant::now())?;
-    assert_eq!(opened.from, TWO);
+    let opened = opener.open(keyring, &mut copy, |node| node == SENDER, Instant::now())?;
+    assert_eq!(opened.from, SENDER);
     Ok((opened.kind, opened.body.to_vec()))
 }
 
@@ -69,10 +69,10 @@ fn a_datagram_opens_once() {
 fn any_change_to_a_datagram_is_refused() {
     let mut pair = Pair::new(&tokens::gossip_key(1));
     let datagram = pair.seal(b"hello");
-    for at in 0..datagram.len() {
+    for offset in 0..datagram.len() {
         let mut changed = datagram.clone();
-        changed[at] ^= 1;
-        assert!(pair.open(&changed).is_err(), "byte {at}");
+        changed[offset] ^= 1;
+        assert!(pair.open(&changed).is_err(), "byte {offset}");
     }
     for length in 0..datagram.len() {
         assert!(pair.open(&datagram[..length]).is_err(), "{length} bytes");
@@ -113,12 +113,13 @@ fn keys_clusters_and_kinds_are_told_apart() {
     assert_eq!(pair.open(plain), Err(DropReason::Version));
     assert_eq!(pair.open(&plain[1..]), Err(DropReason::Unsealed));
 
-    let mut counters = Sealer::new(Kind::Counters, TWO, pair.boot.clone());
+    let mut counters = Sealer::new(Kind::Counters, SENDER, pair.boot.clone());
     let mut counted = counters.seal(&pair.keyring, ME, b"x").unwrap();
     assert_eq!(pair.open(&counted), Ok((Kind::Counters, b"x".to_vec())));
-    // Each kind has its own keys.
+    // Byte 2 is the kind, and each kind has its own keys.
     counted[2] = datagram[2];
     assert_eq!(pair.open(&counted), Err(DropReason::Forged));
+    // An unknown kind.
     counted[2] = 0x14;
     assert_eq!(pair.open(&counted), Err(DropReason::Version));
 }
@@ -145,10 +146,11 @@ fn a_member_can_not_seal_in_the_name_of_another() {
     let mut pair = Pair::new(&tokens::gossip_key(1));
     // Node 3 knows the gossip key, every head that node 2 has sent, and its own secrets.
     let three = LocalBoot::new(2_000);
-    let mut forger = Sealer::new(Kind::Gossip, TWO, three);
+    let mut forger = Sealer::new(Kind::Gossip, SENDER, three);
     let copied = pair.seal(b"x");
     let mut forged = forger.seal(&pair.keyring, ME, b"forged").unwrap();
     assert_eq!(pair.open(&forged), Err(DropReason::Boot), "a later start");
+    // Copy the boot from a real header, and choose a counter that is not a replay.
     forged[16..32].copy_from_slice(&copied[16..32]);
     forged[32..40].copy_from_slice(&u64::MAX.to_be_bytes());
     assert_eq!(
@@ -164,7 +166,7 @@ fn a_start_is_believed_once_it_is_confirmed() {
     let mut pair = Pair::new(&tokens::gossip_key(1));
     // Earlier by the clock, which may have been set back.
     let restarted = LocalBoot::new(500);
-    let mut sealer = Sealer::new(Kind::Gossip, TWO, restarted.clone());
+    let mut sealer = Sealer::new(Kind::Gossip, SENDER, restarted.clone());
     let first = sealer.seal(&pair.keyring, ME, b"x").unwrap();
     assert_eq!(pair.open(&first), Err(DropReason::Boot));
 
@@ -174,10 +176,10 @@ fn a_start_is_believed_once_it_is_confirmed() {
         "the start before is still valid"
     );
 
-    pair.opener.confirm(TWO, restarted.session(ME));
+    pair.opener.confirm(SENDER, restarted.session(ME));
     assert!(pair.open(&first).is_ok());
-    // Confirmed again, it does not open again.
-    pair.opener.confirm(TWO, restarted.session(ME));
+    // A repeated confirmation does not reset the replay window.
+    pair.opener.confirm(SENDER, restarted.session(ME));
     assert_eq!(pair.open(&first), Err(DropReason::Replay));
     let late = pair.seal(b"x");
     assert_eq!(pair.open(&late), Err(DropReason::Boot));
@@ -194,7 +196,7 @@ fn a_datagram_of_another_implementation_opens() {
         secret: Secret(secret.to_owned()),
     });
     pair.opener.confirm(
-        TWO,
+        SENDER,
         Session {
             boot: Boot {
                 started_ms: 1_000,
@@ -236,6 +238,7 @@ proptest! {
         let mut pair = Pair::new(&tokens::gossip_key(1));
         let mut datagram = pair.seal(b"");
         if has_head {
+            // Keep the header up to its counter.
             datagram.truncate(HEAD_BYTES - 8);
             datagram.extend(bytes);
         } else {

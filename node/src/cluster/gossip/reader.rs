@@ -56,11 +56,13 @@ impl SignOfLife {
 /// The state of the task that reads the gossip socket.
 pub(super) struct Reader {
     port: Arc<GossipSocket>,
-    /// The version of the members that the opener knows.
-    version: u64,
+    /// The version of the member list for which `opener` has derived its keys.
+    members_version: u64,
     opener: Opener,
+    /// The pending requests for the sessions of members that have started or restarted.
     confirmations: Confirmations,
     removed_senders: RemovedSenderLog,
+    /// Sanitizes the messages for chitchat.
     content: Content,
     messages: mpsc::Sender<(NodeId, ChitchatMessage)>,
     heartbeats: Heartbeats,
@@ -86,7 +88,7 @@ impl Reader {
         let (messages, receiver) = mpsc::channel(MESSAGES_MAX);
         let reader = Self {
             port: port.clone(),
-            version: 0,
+            members_version: 0,
             opener: Opener::default(),
             confirmations: Confirmations::new(ask),
             removed_senders,
@@ -163,8 +165,8 @@ impl Reader {
         let members = self.port.members.load_full();
         let me = self.port.node;
         let is_member = |node| node != me && members.addresses.contains_key(&node);
-        if members.version != self.version {
-            self.version = members.version;
+        if members.version != self.members_version {
+            self.members_version = members.version;
             self.opener.rekey(is_member);
             self.confirmations.retain(is_member);
             self.port.contacts.lock().retain(|node, _| is_member(*node));
@@ -173,6 +175,7 @@ impl Reader {
         let now = Instant::now();
         let datagram = &mut self.buffer[..length];
         let opened = match self.opener.open(&members.keyring, datagram, is_member, now) {
+            // The sender's boot is unknown here, so ask it for its current session.
             Err(DropReason::Boot) => {
                 let head = Head::read(datagram, &members.keyring)?;
                 self.confirmations.request(head.node);
@@ -240,7 +243,7 @@ impl Reader {
 
         // Only a heartbeat says whether its sender runs health checks.
         let runs_checks = heartbeat.is_some_and(Heartbeat::runs_checks);
-        let mut signs = vec![SignOfLife {
+        let mut signs_of_life = vec![SignOfLife {
             runs_checks,
             ..SignOfLife::new(sender, contact)
         }];
@@ -248,12 +251,12 @@ impl Reader {
             contact.runs_checks = runs_checks;
             self.heartbeats
                 .receive(sender, heartbeat, &mut contacts, now, |node, contact| {
-                    signs.push(SignOfLife::new(node, contact));
+                    signs_of_life.push(SignOfLife::new(node, contact));
                 });
         }
         drop(contacts);
 
-        for sign in signs {
+        for sign in signs_of_life {
             self.counters
                 .hear(sign.node, sign.boot_ms, sign.timeout, now);
             if sign.runs_checks {

@@ -15,8 +15,9 @@
 //! | 8 | 64 random bits, new for each boot |
 //! | 8 | counter of the sender's datagrams of this kind to this receiver |
 //!
-//! The key of a datagram is HKDF-SHA256(gossip key and [`Session`] secret, kind and sender and
-//! boot). So each counter is used once with each key, and can be the nonce.
+//! The key of a datagram is derived with HKDF-SHA256. The key material is the gossip key and the
+//! [`Session`] secret, and the context is the kind, the sender and its boot. So a counter value is
+//! used only once with each key, and can be the nonce.
 
 use std::{collections::HashMap, fmt};
 
@@ -175,7 +176,7 @@ impl LocalBoot {
 /// The gossip keys in use, the newest first.
 pub struct Keyring {
     /// The first bytes of the SHA-256 of the cluster id.
-    cluster: [u8; 4],
+    cluster_hash: [u8; 4],
     cluster_id: String,
     /// The id and the secret of each key.
     keys: Vec<(u8, Vec<u8>)>,
@@ -186,8 +187,8 @@ impl Keyring {
     /// them.
     pub fn new(cluster_id: &str, keys: &[GossipKey]) -> Self {
         let hash = digest::digest(&digest::SHA256, cluster_id.as_bytes());
-        let mut cluster = [0; 4];
-        cluster.copy_from_slice(&hash.as_ref()[..4]);
+        let mut cluster_hash = [0; 4];
+        cluster_hash.copy_from_slice(&hash.as_ref()[..4]);
 
         let mut valid_keys = Vec::new();
         for key in keys {
@@ -198,7 +199,7 @@ impl Keyring {
             }
         }
         Self {
-            cluster,
+            cluster_hash,
             cluster_id: cluster_id.to_owned(),
             keys: valid_keys,
         }
@@ -208,7 +209,8 @@ impl Keyring {
         self.keys.first().map(|(id, _)| *id)
     }
 
-    /// The key for datagrams of this kind that `sender` seals in this session.
+    /// Derives the key for datagrams of this kind that `sender` seals in this session. Returns
+    /// `None` if the gossip key is unknown.
     pub(super) fn derive(
         &self,
         kind: Kind,
@@ -243,14 +245,17 @@ pub struct Sealer {
     receivers: HashMap<NodeId, Receiver>,
 }
 
+/// The state for sealing datagrams to one member.
 #[derive(Default)]
 struct Receiver {
+    /// The counter of the last datagram.
     counter: u64,
     /// The derived key, with the id of its gossip key.
     key: Option<(u8, LessSafeKey)>,
 }
 
 impl Sealer {
+    /// Creates a sealer for the local node `node`.
     pub fn new(kind: Kind, node: NodeId, boot: LocalBoot) -> Self {
         Self {
             kind,
@@ -282,7 +287,7 @@ impl Sealer {
         let mut datagram = Vec::with_capacity(body.len() + ADDED_BYTES);
         datagram.extend(MAGIC);
         datagram.extend([self.kind as u8, *key_id]);
-        datagram.extend(keyring.cluster);
+        datagram.extend(keyring.cluster_hash);
         for number in [self.node.0, boot.started_ms, boot.nonce, receiver.counter] {
             datagram.extend(number.to_be_bytes());
         }
@@ -316,7 +321,7 @@ impl Head {
             .into_iter()
             .find(|kind| *kind as u8 == datagram[KIND_OFFSET])
             .ok_or(DropReason::Version)?;
-        if datagram[CLUSTER_OFFSET..NODE_OFFSET] != keyring.cluster {
+        if datagram[CLUSTER_OFFSET..NODE_OFFSET] != keyring.cluster_hash {
             return Err(DropReason::Cluster);
         }
 

@@ -21,9 +21,10 @@ use crate::{
     identity::renew,
 };
 
-struct Anything;
+/// Admits every change without checking it.
+struct AdmitAll;
 
-impl Admission for Anything {
+impl Admission for AdmitAll {
     fn check(&self, config: &Config, change: &Change) -> Result<Config, Vec<Violation>> {
         Ok(config.with_ops(&change.ops))
     }
@@ -38,7 +39,7 @@ struct Member {
 }
 
 /// Binds a port that is free for both TCP and UDP.
-async fn port() -> (TcpListener, UdpSocket, NodeInfo) {
+async fn bind_peer_port() -> (TcpListener, UdpSocket, NodeInfo) {
     loop {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -70,11 +71,19 @@ async fn start(
         ..Settings::default()
     };
     let tls = identity.peer_tls().unwrap();
-    let who = identity.raft_identity(String::new());
+    let raft_identity = identity.raft_identity(String::new());
     let members = (*identity.members).clone();
-    let consensus = Consensus::start(storage, who, &tls, members, Arc::new(Anything), settings)
-        .await
-        .unwrap();
+    let consensus = Consensus::start(
+        storage,
+        raft_identity,
+        &tls,
+        members,
+        Arc::new(AdmitAll),
+        settings,
+    )
+    .await
+    .unwrap();
+
     let boot = gossip::record_start(&DataDir::plain(data.path())).unwrap();
     let auth_failures = Arc::new(AuthFailures::new(&gateway_proxy::Registry::new()).unwrap());
     let responders = questions::Responders::default();
@@ -104,19 +113,19 @@ async fn start(
         ..Facts::default()
     };
     let cluster = consensus.cluster();
-    let id = identity.node_id;
-    let name = identity.cluster_id.clone();
+    let node_id = identity.node_id;
+    let cluster_id = identity.cluster_id.clone();
     let registry = Registry::new();
     let protocols = gossip::Protocols {
         counters: crate::cluster::counters::Counters::for_tests(&registry),
         health: crate::cluster::health_gossip::HealthGossip::without_targets(&registry),
         floating: Arc::default(),
     };
-    let ask = member::ask(&consensus, &boot);
+    let ask = member::session_query(&consensus, &boot);
     let removed = RemovedSenderLog::new(|_| false);
     let parts = gossip::GossipParts {
-        node_id: id,
-        cluster_id: &name,
+        node_id,
+        cluster_id: &cluster_id,
         boot: boot.clone(),
         ask,
         removed_senders: removed,
@@ -135,7 +144,7 @@ async fn start(
     }
 }
 
-async fn until(what: &str, condition: impl Fn() -> bool) {
+async fn wait_until(what: &str, condition: impl Fn() -> bool) {
     let waiting = async {
         while !condition() {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -148,31 +157,32 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_join_by_any_member_and_become_voters_that_gossip() {
-    let (listener, socket, info) = port().await;
+    let (listener, socket, info) = bind_peer_port().await;
     let data = tempfile::tempdir().unwrap();
     let founded = identity::found(&DataDir::plain(data.path()), &info).unwrap();
     founded.identity.store().unwrap();
-    let one = start(founded.identity, data, listener, socket).await;
-    one.consensus
+    let founder = start(founded.identity, data, listener, socket).await;
+    founder
+        .consensus
         .form(&info.advertise, founded.change)
         .await
         .unwrap();
 
-    let token = tokens::Join::generate(one.identity.ca_sha256().unwrap());
+    let token = tokens::Join::generate(founder.identity.ca_sha256().unwrap());
     let stored = token.stored(Timestamp::now().as_millis() + 3_600_000, 2);
     let change = ClusterChange::PutJoinToken {
         id: token.id.clone(),
         token: stored,
     };
     assert_eq!(
-        one.consensus.propose(change, "test").await.unwrap(),
+        founder.consensus.propose(change, "test").await.unwrap(),
         ClusterOutcome::Done
     );
 
-    let mut members = vec![one];
+    let mut members = vec![founder];
     let mut address = info.advertise;
     for _ in 0..2 {
-        let (listener, socket, info) = port().await;
+        let (listener, socket, info) = bind_peer_port().await;
         let data = tempfile::tempdir().unwrap();
         let joined = join(
             &DataDir::plain(data.path()),
@@ -186,11 +196,11 @@ async fn nodes_join_by_any_member_and_become_voters_that_gossip() {
         let member = start(joined, data, listener, socket).await;
 
         // The next node joins through this one, once it knows the leader.
-        until("the leader", || {
+        wait_until("the leader", || {
             member.consensus.status().leader == Some(NodeId(1))
         })
         .await;
-        until("the cluster", || {
+        wait_until("the cluster", || {
             member.consensus.cluster().borrow().founding.is_some()
         })
         .await;
@@ -199,7 +209,7 @@ async fn nodes_join_by_any_member_and_become_voters_that_gossip() {
     }
 
     for member in &members {
-        until("three voters", || {
+        wait_until("three voters", || {
             member.consensus.status().voters.len() == 3
         })
         .await;
@@ -211,7 +221,7 @@ async fn nodes_join_by_any_member_and_become_voters_that_gossip() {
                 .filter(|peer| peer.health == Health::Healthy)
                 .count()
         };
-        until("two healthy peers", || healthy() == 2).await;
+        wait_until("two healthy peers", || healthy() == 2).await;
     }
 
     let leader = &members[0];
@@ -219,6 +229,7 @@ async fn nodes_join_by_any_member_and_become_voters_that_gossip() {
     let before = last.identity.certificate_pem();
     renew::renew(&last.identity, &last.consensus.cluster().borrow()).unwrap();
     assert_ne!(before, last.identity.certificate_pem());
+
     let session =
         peer_service::confirm_start(&leader.consensus, last.identity.node_id, &leader.boot).await;
     assert!(session.unwrap().boot == last.boot.boot());

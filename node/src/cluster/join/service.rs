@@ -60,7 +60,7 @@ const RATE_LIMITS: WindowLimits = WindowLimits {
 const DIAL_BACK_TIMEOUT: Duration = Duration::from_secs(3);
 /// The header of a request that a member has forwarded to the leader. It is ignored unless a member
 /// sent the request, because others could use it to hide rejected joins.
-const FORWARDED: &str = "phalanx-forwarded";
+const FORWARDED_HEADER: &str = "phalanx-forwarded";
 /// The address under which callers without a valid token share one rate limit, so that they can't
 /// keep the leader busy.
 const ANY_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
@@ -163,6 +163,7 @@ impl<G: Group> JoinService<G> {
             Err(unknown) if is_leader => return Err(unknown),
             Err(_) => self.unauthenticated.enter(ANY_ADDRESS),
         };
+        // Don't keep this version of the cluster state alive while the request is queued.
         drop(cluster);
         let slot = entering.await?;
 
@@ -184,11 +185,11 @@ impl<G: Group> JoinService<G> {
             Some(leader) if caller == Caller::JoiningNode => leader,
             _ => return Err(try_again("the cluster has no leader now")),
         };
-        let channel = self.group.channel(leader).map_err(refusal)?;
+        let channel = self.group.channel(leader).map_err(error_to_status)?;
         let mut request = Request::new(request);
         request
             .metadata_mut()
-            .insert(FORWARDED, MetadataValue::from_static("1"));
+            .insert(FORWARDED_HEADER, MetadataValue::from_static("1"));
 
         // The caller must not be able to cancel the call. After many cancelled calls, the leader
         // would close the connection, which Raft uses too.
@@ -209,7 +210,7 @@ impl<G: Group> JoinService<G> {
                 let reason = format!("{cause} ({})", error.message());
                 Err(status(Code::Unavailable, reason))
             }
-            Err(refusal) => Err(refusal),
+            Err(rejection) => Err(rejection),
         }
     }
 
@@ -226,7 +227,7 @@ impl<G: Group> JoinService<G> {
         cluster
             .check_feature_level(request.feature_level)
             .map_err(|reason| status(Code::Conflict, reason.to_string()))?;
-        let authority = identity::authority(&cluster).map_err(refusal)?;
+        let authority = identity::authority(&cluster).map_err(error_to_status)?;
         dial_back(&request.advertise, &public_key).await?;
         if request.dry_run {
             return Ok(self.base_reply(&cluster));
@@ -311,6 +312,7 @@ impl<G: Group> JoinService<G> {
             return Ok(());
         }
 
+        // Ids are assigned in ascending order, so the first match is the oldest member.
         let spare = cluster
             .nodes
             .keys()
@@ -325,7 +327,10 @@ impl<G: Group> JoinService<G> {
     }
 
     async fn propose(&self, change: ClusterChange) -> Result<ClusterOutcome, Status> {
-        self.group.propose(change, AUTHOR).await.map_err(refusal)
+        self.group
+            .propose(change, AUTHOR)
+            .await
+            .map_err(error_to_status)
     }
 
     /// Returns the part of a reply that is the same for all nodes.
@@ -358,6 +363,7 @@ impl<G: Group> JoinService<G> {
         Some(secret.proof(&ca_sha256))
     }
 
+    /// True if the connection's client certificate has the key of a current member.
     fn is_member(&self, connection: &raft::PeerConnection) -> bool {
         let Some(certificate) = &connection.certificate else {
             return false;
@@ -373,7 +379,7 @@ impl<G: Group> Join for JoinService<G> {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
         let connection = request.extensions().get::<raft::PeerConnection>();
         let address = connection.map_or(ANY_ADDRESS, |connection| connection.address.ip());
-        let is_forwarded = request.metadata().contains_key(FORWARDED)
+        let is_forwarded = request.metadata().contains_key(FORWARDED_HEADER)
             && connection.is_some_and(|connection| self.is_member(connection));
         let caller = if is_forwarded {
             Caller::ForwardingMember
@@ -413,14 +419,10 @@ impl<G: Group> Join for JoinService<G> {
 /// send a request.
 fn validate_request(request: &JoinRequest) -> Result<(), Status> {
     if request.protocol_min > PROTOCOL || request.protocol_max < PROTOCOL_MIN {
+        let version: String = request.version.chars().take(VERSION_CHARS_SHOWN).collect();
         let reason = format!(
-            "version {} speaks protocols {} to {}, and this cluster {PROTOCOL_MIN} to {PROTOCOL}: \
-             install a version that is nearer to {}",
-            request
-                .version
-                .chars()
-                .take(VERSION_CHARS_SHOWN)
-                .collect::<String>(),
+            "version {version} speaks protocols {} to {}, and this cluster {PROTOCOL_MIN} to \
+             {PROTOCOL}: install a version that is nearer to {}",
             request.protocol_min,
             request.protocol_max,
             env!("CARGO_PKG_VERSION"),
@@ -454,8 +456,9 @@ fn validate_request(request: &JoinRequest) -> Result<(), Status> {
 }
 
 fn check_addresses(request: &JoinRequest) -> Result<(), Status> {
-    identity::check_address("the advertised address", &request.advertise).map_err(refusal)?;
-    identity::check_address("the admin address", &request.admin).map_err(refusal)
+    identity::check_address("the advertised address", &request.advertise)
+        .map_err(error_to_status)?;
+    identity::check_address("the admin address", &request.admin).map_err(error_to_status)
 }
 
 /// Finds the token with this id and the SHA-256 of its secret, whether or not it still admits
@@ -560,7 +563,7 @@ fn try_again(reason: &str) -> Status {
     status(Code::Unavailable, format!("{reason}: try again"))
 }
 
-fn refusal(error: impl Into<identity::Error>) -> Status {
+fn error_to_status(error: impl Into<identity::Error>) -> Status {
     let error = error.into();
     status(error.code(), error.to_string())
 }

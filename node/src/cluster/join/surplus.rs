@@ -15,13 +15,14 @@ use raft::Consensus;
 use crate::cluster::member::Member;
 
 /// How often the leader checks the members.
-const INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The author of removals in the audit log.
 const AUTHOR: &str = "cluster_size";
 /// Time limit for a removal.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// When this leader first saw each member. A member that has never answered is silent since then.
+/// When this leader first saw each member. If a member has never answered, its silence counts from
+/// then.
 type FirstSeen = BTreeMap<NodeId, Instant>;
 
 /// On the leader, removes members that have been silent for `remove_after`, until `size` members
@@ -29,7 +30,7 @@ type FirstSeen = BTreeMap<NodeId, Instant>;
 pub(crate) async fn remove_surplus(member: Arc<Member>, size: usize, remove_after: Duration) {
     member
         .while_leader(
-            || INTERVAL,
+            || CHECK_INTERVAL,
             |first_seen_by_id| remove_one(&member.consensus, first_seen_by_id, size, remove_after),
         )
         .await;
@@ -42,7 +43,8 @@ async fn remove_one(
     size: usize,
     remove_after: Duration,
 ) -> FirstSeen {
-    let Some(followers) = consensus.followers(INTERVAL).await else {
+    // For each follower, the time since its last answer, or `None` if it has never answered.
+    let Some(followers) = consensus.followers(CHECK_INTERVAL).await else {
         return first_seen_by_id;
     };
     let cluster = consensus.cluster().borrow().clone();
@@ -53,7 +55,7 @@ async fn remove_one(
             .get(&id)
             .copied()
             .flatten()
-            .is_some_and(|silence| silence < 2 * INTERVAL)
+            .is_some_and(|silence| silence < 2 * CHECK_INTERVAL)
     };
     let voters = needed_voters(&cluster, consensus.status().voters, is_answering);
 
@@ -64,12 +66,13 @@ async fn remove_one(
             silences.push((id, silence.unwrap_or_else(|| first_seen.elapsed())));
         }
     }
-    let Some(node_id) = choose(silences, cluster.nodes.len(), size, remove_after) else {
+    let Some(node_id) = choose_member_to_remove(silences, cluster.nodes.len(), size, remove_after)
+    else {
         return first_seen_by_id;
     };
 
     let change = ClusterChange::Evict { node_id };
-    let proposal = consensus.cluster_change(change, AUTHOR, None, TIMEOUT);
+    let proposal = consensus.cluster_change(change, AUTHOR, None, REMOVAL_TIMEOUT);
     match proposal.await {
         Ok(_) => {
             tracing::warn!(node = %node_id, size, "removed a silent member above `cluster_size`")
@@ -83,9 +86,9 @@ async fn remove_one(
 
 /// Returns the voters that must not be removed.
 ///
-/// A voter that has shut down is left out if a running member can take its vote. It would otherwise
-/// stay forever as the last member of its zone, which keeps its vote until it is removed. A voter
-/// that is only silent is always needed, because it may still run behind a failed link.
+/// A voter that has shut down may be removed if a running member can take over its vote. Otherwise
+/// it could stay forever, because the last member of a zone keeps its vote until it is removed. A
+/// voter that is only silent is always needed, because it may still run behind a failed link.
 fn needed_voters(
     cluster: &Cluster,
     mut voters: Vec<NodeId>,
@@ -109,25 +112,26 @@ fn needed_voters(
 /// True if removing this member does not lower the cluster's fault tolerance. A member in `voters`
 /// is never spare: its vote must first move to another member.
 pub(super) fn is_spare(cluster: &Cluster, voters: &[NodeId], id: NodeId) -> bool {
-    let has_enough = cluster.possible_voters() > cluster.voters_max();
+    let has_spare_voters = cluster.possible_voters() > cluster.voters_max();
     !voters.contains(&id)
         && cluster
             .nodes
             .get(&id)
-            .is_some_and(|node| node.voting.never_votes || has_enough)
+            .is_some_and(|node| node.voting.never_votes || has_spare_voters)
 }
 
-/// Returns the follower to remove, given the time since each one last answered.
-fn choose(
+/// Returns the follower that has been silent the longest, if that is at least `remove_after` and
+/// the cluster is too large.
+fn choose_member_to_remove(
     silences: Vec<(NodeId, Duration)>,
-    members: usize,
-    size: usize,
+    member_count: usize,
+    cluster_size: usize,
     remove_after: Duration,
 ) -> Option<NodeId> {
     let (id, silence) = silences
         .into_iter()
         .max_by_key(|(id, silence)| (*silence, *id))?;
-    (members > size && silence >= remove_after).then_some(id)
+    (member_count > cluster_size && silence >= remove_after).then_some(id)
 }
 
 #[cfg(test)]
@@ -190,7 +194,7 @@ mod tests {
             let silences = (2..)
                 .zip(silences_s)
                 .map(|(id, s)| (NodeId(id), Duration::from_secs(*s)));
-            choose(
+            choose_member_to_remove(
                 silences.collect(),
                 silences_s.len() + 1,
                 3,
