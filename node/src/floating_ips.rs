@@ -36,9 +36,11 @@ const LONG_SEARCH_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The outputs of the task, which outlive its restart after a panic.
 pub(crate) struct Outputs {
+    /// The current step of each handover, for the data plane.
     handovers: watch::Sender<Handovers>,
     /// True while the node holds no address that another node can take.
     is_handed_over: watch::Sender<bool>,
+    /// The metric `phalanx_floating_ip_held`.
     held: IntGaugeVec,
 }
 
@@ -79,6 +81,7 @@ impl Outputs {
 pub(crate) async fn run(outputs: Arc<Outputs>, node: Arc<Node>, member: Arc<Member>) {
     let mut config = node.config.clone();
     loop {
+        // Start from a clean state: the config has no floating IP, or the task has restarted.
         *node.floating.machine.lock() = None;
         outputs.handovers.send_replace(Handovers::new());
         outputs.is_handed_over.send_replace(true);
@@ -97,6 +100,7 @@ pub(crate) async fn run(outputs: Arc<Outputs>, node: Arc<Node>, member: Arc<Memb
             driver.tick(&member, addresses);
             driver.wait().await;
         }
+        // Remove the remaining SYN filters.
         driver.drop_syns(BTreeSet::new());
     }
 }
@@ -120,6 +124,7 @@ impl Listeners {
             listeners.ports.push(address.port());
 
             if address.ip().is_unspecified() {
+                // An IPv6 wildcard socket also accepts IPv4, unless it has `IPV6_V6ONLY`.
                 let is_v6_only = SockRef::from(socket).only_v6().unwrap_or(false);
                 listeners.accepts_any_ipv4 |= !is_v6_only;
                 listeners.accepts_any_ipv6 |= address.is_ipv6();
@@ -138,8 +143,11 @@ impl Listeners {
 
 /// The result of one tick of the state machine.
 struct TickResult {
+    /// The probes and announcements to send.
     packets: Vec<(IpAddr, Packet)>,
+    /// This node's roles before the tick.
     before: Report,
+    /// This node's roles after the tick.
     after: Report,
     steps: Handovers,
 }
@@ -149,6 +157,15 @@ struct DrainSearch {
     started_at: Duration,
     /// The addresses without open connections.
     drained: BTreeSet<IpAddr>,
+}
+
+/// The result of a search for long requests.
+#[derive(Default)]
+struct LongRequestSearch {
+    /// The ages of the connections, for the next search.
+    ages: Ages,
+    /// The addresses that have long requests.
+    busy_addresses: BTreeSet<IpAddr>,
 }
 
 /// Returns the addresses for which a packet of this kind is due.
@@ -167,9 +184,8 @@ struct Driver<'a> {
     listeners: Listeners,
     /// The running search for open connections, if any.
     drain_search: JoinSet<DrainSearch>,
-    /// The running search for long requests, if any. It returns the connection ages for the next
-    /// search, and the addresses that have long requests.
-    long_request_search: JoinSet<(Ages, BTreeSet<IpAddr>)>,
+    /// The running search for long requests, if any.
+    long_request_search: JoinSet<LongRequestSearch>,
 }
 
 impl<'a> Driver<'a> {
@@ -215,10 +231,11 @@ impl<'a> Driver<'a> {
         }
     }
 
-    fn tick(&mut self, member: &Member, watch: BTreeSet<IpAddr>) {
+    /// Advances the state machine, and carries out its decisions.
+    fn tick(&mut self, member: &Member, addresses: BTreeSet<IpAddr>) {
         let node = self.node;
         let is_draining = node.phase() == Phase::Draining;
-        let inputs = self.collect_inputs(member, &watch);
+        let inputs = self.collect_inputs(member, &addresses);
         let TickResult {
             packets,
             before,
@@ -226,7 +243,7 @@ impl<'a> Driver<'a> {
             steps,
         } = self.advance(member.identity.node_id, &inputs);
 
-        let hold: BTreeSet<IpAddr> = after
+        let held: BTreeSet<IpAddr> = after
             .entries
             .iter()
             .filter(|(_, entry)| entry.role.holds())
@@ -236,14 +253,15 @@ impl<'a> Driver<'a> {
             .entries
             .values()
             .any(|entry| matches!(entry.role, Role::Leaving(_)));
-        let is_handed_over = hold.is_empty() || (is_draining && !is_leaving);
+        // A draining node does not wait for addresses that no other node can take.
+        let is_handed_over = held.is_empty() || (is_draining && !is_leaving);
         self.outputs.is_handed_over.send_replace(is_handed_over);
 
         self.track_long_requests(&steps);
-        self.follow_steps(steps, &hold);
+        self.follow_steps(steps, &held);
         self.announcer.update(Update {
-            watch,
-            hold,
+            watch: addresses,
+            hold: held,
             probe: addresses_with(&packets, Packet::Probe).collect(),
             announce: addresses_with(&packets, Packet::Announcement).collect(),
             timeout: node.settings.takeover_after,
@@ -314,7 +332,10 @@ impl<'a> Driver<'a> {
             return;
         }
 
-        let (mut ages, busy_addresses) = finished.and_then(Result::ok).unwrap_or_default();
+        let LongRequestSearch {
+            mut ages,
+            busy_addresses,
+        } = finished.and_then(Result::ok).unwrap_or_default();
         if let Some(machine) = &mut *self.node.floating.machine.lock() {
             for ip in busy_addresses {
                 machine.record_long_request(ip, now);
@@ -326,7 +347,10 @@ impl<'a> Driver<'a> {
             tokio::time::sleep(LONG_SEARCH_INTERVAL).await;
             let search = move || {
                 let busy_addresses = ages.find_long(&ports, clock::millis(now));
-                (ages, busy_addresses)
+                LongRequestSearch {
+                    ages,
+                    busy_addresses,
+                }
             };
             tokio::task::spawn_blocking(search)
                 .await
@@ -335,10 +359,10 @@ impl<'a> Driver<'a> {
     }
 
     /// Applies the steps of the handovers to the data plane and its listeners.
-    fn follow_steps(&mut self, steps: Handovers, hold: &BTreeSet<IpAddr>) {
+    fn follow_steps(&mut self, steps: Handovers, held: &BTreeSet<IpAddr>) {
         let draining: BTreeSet<IpAddr> = steps
             .iter()
-            .filter(|(ip, step)| hold.contains(ip) && **step >= HandoverStep::Drain)
+            .filter(|(ip, step)| held.contains(ip) && **step >= HandoverStep::Drain)
             .map(|(ip, _)| *ip)
             .collect();
 
@@ -346,7 +370,7 @@ impl<'a> Driver<'a> {
         let filtered = self
             .announcer
             .filtered_and_held()
-            .filter(|ip| !hold.contains(ip))
+            .filter(|ip| !held.contains(ip))
             .chain(&draining)
             .copied()
             .collect();
@@ -368,6 +392,7 @@ impl<'a> Driver<'a> {
         });
     }
 
+    /// Makes the listeners drop new connections to exactly these addresses.
     fn drop_syns(&mut self, addresses: BTreeSet<IpAddr>) {
         // Fails only if the listeners are closed.
         let _ = self
@@ -388,7 +413,8 @@ impl<'a> Driver<'a> {
                 .with_label_values(&[ip.to_string()])
                 .set(entry.role.holds().into());
 
-            match (old_roles.remove(ip).unwrap_or(Role::Idle), entry.role) {
+            let old_role = old_roles.remove(ip).unwrap_or(Role::Idle);
+            match (old_role, entry.role) {
                 (old, new) if old == new => {}
                 (_, Role::Holder) => {
                     tracing::info!(%ip, claim = entry.claim, "holding a floating IP")

@@ -1,5 +1,5 @@
-//! The identity of this node: its id, key and certificate, and the TLS settings with them. Also
-//! creates the CA of a new cluster.
+//! The identity of this node: its id, key and certificate, and the TLS settings that use them. Also
+//! founds a new cluster, which includes creating its CA.
 
 mod ca;
 #[doc(hidden)]
@@ -116,6 +116,7 @@ pub(crate) struct NodeIdentity {
     /// node has the replicated state.
     pub(crate) members: Arc<PublicKeys>,
     key: Arc<Key>,
+    /// The current certificate, which the TLS settings share. A renewal swaps it in place.
     live: Arc<LiveCertificate>,
     data: Arc<DataDir>,
 }
@@ -296,6 +297,8 @@ impl NodeIdentity {
     /// Open connections keep the old node certificate.
     pub(crate) fn renew(&self, certificate_pem: &str, ca_pem: &str) -> Result<(), Error> {
         let renewed = Certificate::new(&self.key, certificate_pem, ca_pem)?;
+
+        // `store` writes the live certificate, so install it first, and roll back on failure.
         let previous = self.live.0.swap(Arc::new(renewed));
         if let Err(error) = self.store() {
             self.live.0.store(previous);
@@ -314,7 +317,7 @@ impl NodeIdentity {
         self.live.0.load().ca_pem.clone()
     }
 
-    /// SHA-256 of that CA's certificate (DER), as join tokens carry it.
+    /// The SHA-256 digest of the CA's certificate (DER), as join tokens carry it.
     pub(crate) fn ca_sha256(&self) -> Result<[u8; 32], Error> {
         certificate_sha256(&self.ca_pem())
     }
@@ -380,6 +383,7 @@ pub(crate) fn authority(cluster: &Cluster) -> Result<Authority, Error> {
     Authority::load(founding(cluster)?)
 }
 
+/// Returns the id, CA and secrets of the cluster. Fails if the cluster is not formed yet.
 fn founding(cluster: &Cluster) -> Result<&Founding, Error> {
     cluster
         .founding

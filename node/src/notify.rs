@@ -4,6 +4,8 @@
 //! The reachable node with the lowest id is the sender. `tracker` finds the due notifications,
 //! `ledger` is the shared record of deliveries, and `message` is the format. This file does the
 //! I/O.
+//!
+//! A webhook is a kind of *sink* in the config, and its *receiver* is the server that it posts to.
 
 mod ledger;
 mod message;
@@ -154,6 +156,7 @@ async fn relay(node: Arc<Node>, question: Relay) -> Result<Result<(), WebhookFai
     Ok(post(&node, &question).await)
 }
 
+/// Describes a webhook for the tracker.
 fn subscriber(webhook: &Webhook) -> Subscriber {
     let name = &webhook.name;
     let created = webhook.created;
@@ -170,7 +173,7 @@ pub(crate) async fn run(notifier: Arc<Notifier>, node: Arc<Node>, member: Arc<Me
         notifier,
         node: node.clone(),
         tracker: Tracker::default(),
-        busy: BTreeSet::new(),
+        in_flight: BTreeSet::new(),
         deliveries: JoinSet::new(),
     };
     loop {
@@ -201,17 +204,19 @@ pub(crate) async fn keep_stored(notifier: Arc<Notifier>, node: Arc<Node>) {
         let ledger = notifier.ledger.lock().clone();
         let is_stored = FILE.update_json(&node.data, ledger, &mut written).await;
         if !is_stored {
+            // Back off while the disk fails.
             tokio::time::sleep(INTERVAL).await;
         }
     }
 }
 
+/// The state of the task that sends notifications.
 struct Sender {
     notifier: Arc<Notifier>,
     node: Arc<Node>,
     tracker: Tracker,
     /// The sinks with a delivery in flight.
-    busy: BTreeSet<Name>,
+    in_flight: BTreeSet<Name>,
     /// Each delivery is a task, so that a slow receiver delays no other. It returns the name of its
     /// sink.
     deliveries: JoinSet<Name>,
@@ -237,7 +242,7 @@ impl Sender {
         // Collect finished deliveries before reading the ledger. In the other order, a delivery
         // could finish in between, and its notifications would be sent twice.
         while let Some(Ok(sink)) = self.deliveries.try_join_next() {
-            self.busy.remove(&sink);
+            self.in_flight.remove(&sink);
         }
         let subscribers: Vec<Subscriber> = webhooks.iter().map(subscriber).collect();
         let due = {
@@ -251,11 +256,12 @@ impl Sender {
                 continue;
             }
             waiting.insert(&webhook.name);
-            if !self.busy.contains(&webhook.name) {
+            if !self.in_flight.contains(&webhook.name) {
                 self.start_delivery(member, webhook, records);
             }
         }
 
+        // A failed delivery is no longer a problem once nothing waits for that sink.
         self.notifier
             .doctor
             .webhooks
@@ -263,7 +269,7 @@ impl Sender {
     }
 
     fn start_delivery(&mut self, member: &Arc<Member>, webhook: &Webhook, records: Vec<Record>) {
-        self.busy.insert(webhook.name.clone());
+        self.in_flight.insert(webhook.name.clone());
 
         let notifications: Vec<&Notification> =
             records.iter().map(|record| &record.notification).collect();
@@ -294,7 +300,7 @@ async fn is_sender(member: &Member) -> bool {
         member
             .ask_one(id, &CanSend, ANSWER_TIMEOUT)
             .await
-            .unwrap_or_else(|_| is_heard(member, id))
+            .unwrap_or_else(|_| has_recent_gossip(member, id))
     };
     let lower_ids: Vec<NodeId> = others.into_iter().filter(|id| *id < me).collect();
     for ids in lower_ids.chunks(ASKED_AT_ONCE) {
@@ -307,7 +313,7 @@ async fn is_sender(member: &Member) -> bool {
 }
 
 /// True if gossip from the member has arrived recently.
-fn is_heard(member: &Member, id: NodeId) -> bool {
+fn has_recent_gossip(member: &Member, id: NodeId) -> bool {
     let peers = member.gossip.peers();
     let contact = peers
         .iter()
@@ -316,6 +322,7 @@ fn is_heard(member: &Member, id: NodeId) -> bool {
     contact.is_some_and(|heard_at| heard_at.elapsed() <= SILENCE_MAX)
 }
 
+/// Collects the input of a round: the cluster's problems, members and recent reverts.
 async fn observe(node: &Node, member: &Member) -> Observation {
     let mut report = doctor::report(node, member).await;
     for problem in &mut report.problems {
@@ -348,8 +355,8 @@ async fn observe(node: &Node, member: &Member) -> Observation {
     }
 }
 
-/// Sends a body, and tells all nodes if it has arrived. Returns the name of the sink when the
-/// receiver may get the next request.
+/// Posts `body`, and on success adds `records` to the ledger of all nodes. Waits for any
+/// `Retry-After` of the receiver, and then returns the name of the sink.
 async fn deliver(
     notifier: Arc<Notifier>,
     node: Arc<Node>,
@@ -410,6 +417,7 @@ pub(crate) async fn send_test(
         .map_err(|failure| failure.reason)
 }
 
+/// Posts to a webhook from this node.
 async fn post(node: &Node, request: &Relay) -> Result<(), WebhookFailure> {
     let posting = node.with_gateway(|gateway| {
         gateway.post_to_webhook(request.sink.clone(), request.body.clone())
@@ -434,12 +442,16 @@ async fn post_or_relay(
         member.identity.node_id,
     );
     // Try the nodes that are known to be alive first.
-    relays.sort_by_cached_key(|id| !is_heard(member, *id));
+    relays.sort_by_cached_key(|id| !has_recent_gossip(member, *id));
     for id in relays.into_iter().take(RELAYS_MAX) {
         let asking = Box::pin(member.ask_one(id, request, WEBHOOK_TIMEOUT + ANSWER_TIMEOUT));
-        match member.draining.run_until_cancelled(asking).await {
-            Some(Ok(Ok(()))) => return Ok(()),
-            Some(Ok(Err(failure))) if failure.retry_after.is_some() => {
+        let Some(Ok(relayed)) = member.draining.run_until_cancelled(asking).await else {
+            // This node is draining, or the relay has not answered.
+            continue;
+        };
+        match relayed {
+            Ok(()) => return Ok(()),
+            Err(failure) if failure.retry_after.is_some() => {
                 let reason = format!(
                     "{}; from node {}, {}",
                     local_failure.reason,
@@ -448,7 +460,8 @@ async fn post_or_relay(
                 );
                 return Err(WebhookFailure { reason, ..failure });
             }
-            _ => {}
+            // The receiver has not responded to this relay either.
+            Err(_) => {}
         }
     }
     Err(local_failure)

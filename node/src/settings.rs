@@ -38,6 +38,10 @@ use crate::{
 /// reports the relevant events once.
 const DEFAULT_LOG_FILTER: &str =
     "info,openraft=error,openraft::raft::raft_inner=off,chitchat=warn,sled=warn";
+/// The minimum of the setting `remove_after`.
+const REMOVE_AFTER_MIN: Duration = Duration::from_secs(5);
+/// The minimum of the setting `backup_every`.
+const BACKUP_EVERY_MIN: Duration = Duration::from_secs(1);
 
 model::declare_settings! {
     /// The checked settings of this process.
@@ -172,11 +176,13 @@ impl Settings {
         proxy.name.clone_from(&self.name);
         proxy.listen_tls = self.proxy_tls;
         proxy.listen_tcp.clone_from(&self.tcp);
+
         proxy.access_log = self.access_log.clone().map(|to| AccessLog {
             to,
             json: self.log_json,
         });
         proxy.route_log.json = self.log_json;
+
         proxy.data = Some(data.subdirectory("gateway"));
         proxy.options.clone_from(&self.options);
         proxy.limits.clone_from(&self.limits);
@@ -188,6 +194,7 @@ impl Settings {
 
     /// Returns the settings that decide who votes, for this node's entry in the list of members.
     pub(crate) fn voting(&self) -> Voting {
+        // A cluster that is meant to have fewer than five members gets three voters.
         let default_voters_max = match self.cluster_size {
             Some(..5) => Some(3),
             _ => None,
@@ -210,7 +217,7 @@ impl Settings {
             }
         }
 
-        if self.cluster_size.is_some() && self.remove_after < Duration::from_secs(5) {
+        if self.cluster_size.is_some() && self.remove_after < REMOVE_AFTER_MIN {
             reader.reject("remove_after", "must be at least 5s");
         }
         if let Some(key) = &self.data_key
@@ -249,7 +256,7 @@ impl Settings {
     }
 
     fn check_backups(&self, reader: &mut Reader) {
-        if self.backup_every < Duration::from_secs(1) {
+        if self.backup_every < BACKUP_EVERY_MIN {
             reader.reject("backup_every", "must be at least 1s");
         }
 
@@ -312,12 +319,13 @@ impl Settings {
 
 /// Returns the local IP address that routes to `remote`. Sends no packets.
 pub(crate) fn address_towards(remote: SocketAddr) -> Option<IpAddr> {
-    let any: IpAddr = if remote.is_ipv4() {
+    let unspecified: IpAddr = if remote.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()
     } else {
         Ipv6Addr::UNSPECIFIED.into()
     };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
+    let socket = UdpSocket::bind((unspecified, 0)).ok()?;
+    // Connecting a UDP socket makes the kernel choose the source address.
     socket.connect(remote).ok()?;
     socket.local_addr().ok().map(|local| local.ip())
 }

@@ -77,11 +77,13 @@ pub(crate) struct Traffic {
     /// The disk space for `store` and `copies` together.
     bytes_max: u64,
     disk_bytes: IntGauge,
+    /// Limits the concurrency of [`Self::run_blocking`].
     readers: Arc<Semaphore>,
     clocks: watch::Receiver<Clocks>,
 }
 
 struct CurrentStep {
+    /// When the step began, in Unix seconds.
     from_s: u64,
     counts: Counts,
 }
@@ -119,6 +121,7 @@ impl Traffic {
             steps: RwLock::default(),
             history: Mutex::default(),
             store: Store::open(folder, bytes_max),
+            // The copies take at most half of the disk space.
             copies: Copies::open(folder.join(COPIES_FOLDER), bytes_max / 2),
             bytes_max,
             disk_bytes,
@@ -149,11 +152,11 @@ impl Traffic {
 
     /// Limits the local summaries to the disk space that the copies leave, and updates the metric.
     fn update_disk_quota(&self) {
-        let copies = self.copies.bytes();
+        let copies_bytes = self.copies.bytes();
         self.store
-            .set_bytes_max(self.bytes_max.saturating_sub(copies));
+            .set_bytes_max(self.bytes_max.saturating_sub(copies_bytes));
         self.disk_bytes
-            .set(i64::try_from(self.store.bytes() + copies).unwrap_or(i64::MAX));
+            .set(i64::try_from(self.store.bytes() + copies_bytes).unwrap_or(i64::MAX));
     }
 
     /// Aggregates the workers' batches until all workers have exited.
@@ -171,17 +174,18 @@ impl Traffic {
             let first_new = revision.0.max(newest.0.saturating_sub(REVISIONS_MAX)) + 1;
             revision = newest;
 
-            // Catch panics, because the values come from clients. A panic loses some counts, and is
-            // reported on drop.
+            // Catch panics, because the values come from clients. A panic loses some counts.
+            // Dropping the caught panic reports it.
             drop(panics::catch(|| {
                 self.count(received.ok().as_ref(), first_new..=newest.0, has_ended)
             }));
 
             // All minutes before the current step are stored.
-            let now_s = self.current.lock().from_s;
-            if closed_hour != Some(now_s / HOUR_S) && self.clocks.borrow().is_reliable() {
+            let step_from_s = self.current.lock().from_s;
+            let is_new_hour = closed_hour != Some(step_from_s / HOUR_S);
+            if is_new_hour && self.clocks.borrow().is_reliable() {
                 // The step may have begun before the time was corrected.
-                let now_s = now_s.min(Timestamp::now().as_secs());
+                let now_s = step_from_s.min(Timestamp::now().as_secs());
                 closed_hour = Some(now_s / HOUR_S);
                 drop(panics::catch(|| self.close_hours(now_s)));
             }
@@ -195,6 +199,7 @@ impl Traffic {
     /// close an hour too early, and its summary would hide the later minutes.
     fn close_hours(&self, now_s: u64) {
         self.store.close_hours(now_s);
+        // Deleting can't be undone, so it needs more trust in the clock.
         if self.clocks.borrow().is_settled {
             self.store.remove_expired(now_s);
             self.copies.remove_expired(now_s);
@@ -203,6 +208,7 @@ impl Traffic {
     }
 
     /// Counts a batch and the revisions that were installed, and ends the step if it is due.
+    /// `is_last` means that all workers have exited.
     fn count(&self, batch: Option<&Batch>, revisions: RangeInclusive<u64>, is_last: bool) {
         let now_s = Timestamp::now().as_secs();
         let mut current = self.current.lock();
@@ -254,6 +260,7 @@ impl Traffic {
         let current = self.current.lock();
         let busiest = current.counts.sampled.addresses.top(1).rows;
         let (name, _) = busiest.first()?;
+        // IPv6 clients are counted by network, such as `2001:db8::/64`.
         name.trim_end_matches("/64").parse().ok()
     }
 
@@ -308,10 +315,10 @@ impl Traffic {
         each: &mut dyn FnMut(&Summary),
     ) {
         let steps = self.steps.read();
-        let is_recent = steps
+        let is_in_memory = steps
             .first_s()
             .is_some_and(|first_s| first_s <= times_s.start);
-        let needs_disk = !is_recent && length_max_s >= MINUTE_S;
+        let needs_disk = !is_in_memory && length_max_s >= MINUTE_S;
         if needs_disk {
             self.store.read(length_max_s, times_s.clone(), parts, each);
         }

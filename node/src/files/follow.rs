@@ -1,4 +1,7 @@
-//! Applies each save of the served files.
+//! Applies each save of the files that `gwnode serve` follows.
+//!
+//! The files *own* the objects that they define. A save changes the config to match the files, and
+//! leaves objects from other sources alone. If a save fails, the previous config stays in use.
 
 use std::sync::Arc;
 
@@ -14,7 +17,7 @@ use super::{
 use crate::{admin, cluster::member::Member, node::Node, tokens::sha256_hex};
 
 /// The maximum number of objects in the line about a change.
-const NAMED_MAX: usize = 5;
+const SUMMARY_OBJECTS_MAX: usize = 5;
 
 /// Why a save was not applied.
 struct Failure {
@@ -53,6 +56,7 @@ enum Trigger {
 /// Follows the files until another node joins.
 pub(super) async fn follow(node: &Arc<Node>, member: &Member, files: &Files) {
     let mut watcher = block_in_place(|| Watcher::new(files.paths()));
+    // The state of the files at the last attempt. `None` before the first attempt.
     let mut tried_stamps = None;
     let mut failure: Option<Failure> = None;
     let mut trigger = Trigger::Start;
@@ -64,7 +68,7 @@ pub(super) async fn follow(node: &Arc<Node>, member: &Member, files: &Files) {
             .is_some_and(|failure| failure.invalid_at != Some(config.revision));
 
         if watcher.is_quiet() && (is_new_save || should_retry) {
-            let read = block_in_place(|| files.read());
+            let contents = block_in_place(|| files.read());
             block_in_place(|| watcher.poll());
             // Check again: if another save began during the read, the text may be incomplete.
             if watcher.is_quiet() {
@@ -77,7 +81,7 @@ pub(super) async fn follow(node: &Arc<Node>, member: &Member, files: &Files) {
                     trigger = Trigger::Save;
                 }
 
-                failure = Box::pin(apply(node, &config, files, read, trigger))
+                failure = Box::pin(apply(node, &config, files, contents, trigger))
                     .await
                     .err();
                 report(node, files, failure.as_ref(), previous_errors.as_deref());
@@ -90,12 +94,17 @@ pub(super) async fn follow(node: &Arc<Node>, member: &Member, files: &Files) {
     }
 }
 
-/// Publishes the result of an attempt, and logs its errors unless they are the `previous` ones.
-fn report(node: &Node, files: &Files, failure: Option<&Failure>, previous: Option<&[String]>) {
+/// Publishes the result of an attempt, and logs its errors unless they repeat `previous_errors`.
+fn report(
+    node: &Node,
+    files: &Files,
+    failure: Option<&Failure>,
+    previous_errors: Option<&[String]>,
+) {
     let errors = failure
         .map(|failure| failure.errors.clone())
         .unwrap_or_default();
-    if !errors.is_empty() && previous != Some(&errors) {
+    if !errors.is_empty() && previous_errors != Some(&errors) {
         for error in &errors {
             tracing::error!(target: LOG_TARGET, "{error}");
         }
@@ -116,16 +125,16 @@ fn report(node: &Node, files: &Files, failure: Option<&Failure>, previous: Optio
     }
 }
 
-/// Changes the config to match the files, and records which objects they own. `read` is the result
-/// of [`Files::read`].
+/// Changes the config to match the files, and records which objects they own. `contents` is the
+/// result of [`Files::read`].
 async fn apply(
     node: &Arc<Node>,
     config: &Config,
     files: &Files,
-    read: Result<(String, model_files::Origins), Vec<String>>,
+    contents: Result<(String, model_files::Origins), Vec<String>>,
     trigger: Trigger,
 ) -> Result<(), Failure> {
-    let (text, origins) = read.map_err(|errors| Failure::invalid(errors, config))?;
+    let (text, origins) = contents.map_err(|errors| Failure::invalid(errors, config))?;
     let invalid = |violations: Vec<Violation>| {
         let errors = violations
             .iter()
@@ -140,13 +149,13 @@ async fn apply(
         block_in_place(|| read_document(node, config, &text, &owned)).map_err(invalid)?;
     let objects: Objects = document.objects.keys().cloned().collect();
 
-    let last = LastSave::load(data);
-    let mut effect = block_in_place(|| SaveEffect::new(config, document, &owned, &last));
+    let last_save = LastSave::load(data);
+    let mut effect = block_in_place(|| SaveEffect::new(config, document, &owned, &last_save));
     let ops = std::mem::take(&mut effect.ops);
     let summary = summarize(config, &ops);
 
     let digest = sha256_hex(text.as_bytes());
-    let is_unchanged_at_start = trigger == Trigger::Start && digest == last.digest;
+    let is_unchanged_at_start = trigger == Trigger::Start && digest == last_save.digest;
     if is_unchanged_at_start && !ops.is_empty() {
         let error = format!(
             "the config was changed after this save, by a revert or under `gwnode run`, and a \
@@ -165,7 +174,9 @@ async fn apply(
         // either set.
         store_ownership(node, &(&owned | &objects))?;
         let written = admin::write_served(node, ops, config.revision).await;
-        store_ownership(node, if written.is_ok() { &objects } else { &owned })?;
+        let now_owned = if written.is_ok() { &objects } else { &owned };
+        store_ownership(node, now_owned)?;
+
         let written = written.map_err(|refusal| match refusal.into_violations() {
             Ok(violations) => invalid(violations),
             Err(error) => Failure::transient(error),
@@ -217,6 +228,7 @@ fn warn_of_consumers(files: &Files, effect: &SaveEffect) {
     }
 }
 
+/// Parses the text of the files. Refuses an empty document while the files own objects.
 fn read_document(
     node: &Node,
     config: &Config,
@@ -256,9 +268,9 @@ fn summarize(config: &Config, ops: &[Op]) -> String {
         };
         format!("{verb} {kind} {name}")
     };
-    let mut parts: Vec<String> = ops.iter().take(NAMED_MAX).map(describe).collect();
-    if ops.len() > NAMED_MAX {
-        parts.push(format!("and {} more", ops.len() - NAMED_MAX));
+    let mut parts: Vec<String> = ops.iter().take(SUMMARY_OBJECTS_MAX).map(describe).collect();
+    if ops.len() > SUMMARY_OBJECTS_MAX {
+        parts.push(format!("and {} more", ops.len() - SUMMARY_OBJECTS_MAX));
     }
     parts.join(", ")
 }

@@ -34,6 +34,7 @@ const DEFAULT_LOG_FILTER: &str = "warn,serve=info,openraft=error,openraft::raft:
 const CONTEXT: &str = "serve";
 /// The label of the context's admin token. Each start replaces the token.
 const TOKEN_LABEL: &str = "serve-context";
+/// The time limit to commit each change of an admin token.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a starting node checks whether it can change the config.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -132,13 +133,15 @@ impl Files {
         config: &Config,
     ) -> anyhow::Result<()> {
         const ADVICE: &str = "Start it with `gwnode run`, and change the config with `gwctl apply`";
-        let paths = self.name();
-        let count = cluster.nodes.len();
+        let file_names = self.name();
+        let node_count = cluster.nodes.len();
         ensure!(
-            count <= 1,
-            "this node is in a cluster of {count} nodes, whose config {paths} must not overwrite. \
-             {ADVICE}"
+            node_count <= 1,
+            "this node is in a cluster of {node_count} nodes, whose config {file_names} must \
+             not overwrite. {ADVICE}"
         );
+
+        // There is nothing to overwrite if the config is new, or has come from files before.
         if config.revision == Revision::default() || ownership::load(data).is_some() {
             return Ok(());
         }
@@ -153,7 +156,7 @@ impl Files {
             .find(|(kind, name)| config.get(*kind, name).is_some());
         match overwritten {
             Some((kind, object)) => bail!(
-                "{} has a config that is not from files, and {paths} would overwrite its {kind} \
+                "{} has a config that is not from files, and {file_names} would overwrite its {kind} \
                  {object}. {ADVICE}. Or serve the output of `gwctl export`, or choose another \
                  directory with --data",
                 data.path().display()
@@ -229,8 +232,8 @@ async fn install_context(node: &Node, member: &Member) -> anyhow::Result<Install
         token: stored,
     }];
     let cluster = member.consensus.cluster().borrow().clone();
-    for (id, old) in &cluster.admin_tokens {
-        if old.label == TOKEN_LABEL {
+    for (id, existing) in &cluster.admin_tokens {
+        if existing.label == TOKEN_LABEL {
             changes.push(ClusterChange::DeleteAdminToken { id: id.clone() });
         }
     }
@@ -246,13 +249,13 @@ async fn install_context(node: &Node, member: &Member) -> anyhow::Result<Install
 
 /// Says where the node listens, and what to do next.
 pub(super) fn log_start(node: &Node, files: &Files) {
-    let addresses = |gateway: &Gateway| {
+    let describe_addresses = |gateway: &Gateway| {
         let tls = gateway
             .address_tls()
             .map(|address| format!(" and https://{address}"));
         format!("http://{}{}", gateway.address(), tls.unwrap_or_default())
     };
-    if let Ok(addresses) = node.with_gateway(addresses) {
+    if let Ok(addresses) = node.with_gateway(describe_addresses) {
         tracing::info!(
             target: LOG_TARGET,
             "Listening on {addresses}. Each save of {} is applied",

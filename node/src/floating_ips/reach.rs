@@ -72,6 +72,7 @@ pub(crate) fn add_responders(responders: &mut Responders, node: &Arc<Node>) {
     responders.add(node, probe);
 }
 
+/// Tries to connect to each upstream of the question, concurrently.
 async fn probe(node: Arc<Node>, question: Probe) -> Result<Vec<Reach>, String> {
     let plan = node.with_gateway(Gateway::plan)?;
     let mut attempts = Vec::new();
@@ -103,7 +104,10 @@ async fn reach_any(addresses: Vec<SocketAddr>, served_ago: Option<Duration>) -> 
 
     // An overloaded target drops connections at random, or from its busiest source.
     let is_serving = served_ago.is_some_and(|ago| ago < SERVING_FOR);
-    reach.filter(|is_reached| *is_reached || !is_serving)
+    if reach == UNREACHED && is_serving {
+        return None;
+    }
+    reach
 }
 
 async fn connect(address: SocketAddr) -> Reach {
@@ -112,23 +116,25 @@ async fn connect(address: SocketAddr) -> Reach {
         PermissionDenied,
     };
     let connected = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-    match connected.map(|result| result.map_err(|error| error.kind())) {
-        Ok(Ok(_)) => REACHED,
-        // Linux gives the last two errors for blackhole and prohibit routes.
-        Err(_)
-        | Ok(Err(
-            ConnectionRefused | HostUnreachable | NetworkUnreachable | NetworkDown | InvalidInput
-            | PermissionDenied,
-        )) => UNREACHED,
+    let Ok(connected) = connected else {
+        return UNREACHED;
+    };
+
+    match connected.map_err(|error| error.kind()) {
+        Ok(_) => REACHED,
+        Err(ConnectionRefused | HostUnreachable | NetworkUnreachable | NetworkDown) => UNREACHED,
+        // Linux gives these errors for blackhole and prohibit routes.
+        Err(InvalidInput | PermissionDenied) => UNREACHED,
         // Other errors say nothing about the path: clients can use up descriptors and ports.
-        Ok(Err(_)) => None,
+        Err(_) => None,
     }
 }
 
 /// Compares this node with the others while all targets of an upstream fail. Never returns.
 pub(crate) async fn watch(node: Arc<Node>, member: Arc<Member>) {
-    // By node id. See `next_score`.
+    // The score of each peer, by node id. See `next_score`.
     let mut scores: BTreeMap<u64, u32> = BTreeMap::new();
+    // The upstreams that this node could not reach while a peer was ahead.
     let mut unreached = Vec::new();
     loop {
         tokio::time::sleep(INTERVAL).await;
@@ -138,9 +144,11 @@ pub(crate) async fn watch(node: Arc<Node>, member: Arc<Member>) {
         } else {
             choose_upstreams(&node, &unreached)
         };
-        let (mut ours, answers) = ask(&node, &member, &peers, &names).await;
+        let RoundResults { mut ours, answers } =
+            probe_with_peers(&node, &member, &peers, &names).await;
 
-        // The kernel's table can be large, so it is read only if it can change the result.
+        // The kernel's connection table can be large, so it is read only if it can change the
+        // result.
         if answers.iter().any(|theirs| wins(theirs, &ours)) {
             discard_failures_if_connected(&node, &names, &mut ours).await;
         }
@@ -194,6 +202,7 @@ fn has_only_failing_targets(plan: &Plan, name: &Name) -> bool {
         .iter()
         .filter(|endpoint| endpoint.weight > 0)
         .count();
+    // An upstream without targets does not count as failing.
     upstream.failing_targets().len() >= total.max(1)
 }
 
@@ -237,29 +246,41 @@ fn choose_upstreams(node: &Node, unreached: &[Name]) -> Vec<Name> {
         .collect()
 }
 
-/// Returns the results of this node, and of each peer. A node that fails to answer has none.
-async fn ask(
+/// The results of one round, in the order of the upstreams. The list of a node that fails to answer
+/// is empty.
+#[derive(Default)]
+struct RoundResults {
+    /// The results of this node.
+    ours: Vec<Reach>,
+    /// The results of each peer.
+    answers: Vec<Vec<Reach>>,
+}
+
+/// Probes these upstreams from this node and from each peer, concurrently.
+async fn probe_with_peers(
     node: &Arc<Node>,
     member: &Member,
     peers: &[u64],
     names: &[Name],
-) -> (Vec<Reach>, Vec<Vec<Reach>>) {
+) -> RoundResults {
     if names.is_empty() {
-        return (Vec::new(), Vec::new());
+        return RoundResults::default();
     }
 
     let question = Probe(names.to_vec());
-    let mut asking = Vec::new();
+    let mut requests = Vec::new();
     for id in peers {
-        asking.push(member.ask_one(NodeId(*id), &question, ANSWER_TIMEOUT));
+        requests.push(member.ask_one(NodeId(*id), &question, ANSWER_TIMEOUT));
     }
 
-    let (ours, answers) =
-        tokio::join!(probe(node.clone(), Probe(names.to_vec())), join_all(asking));
-    (
-        ours.unwrap_or_default(),
-        answers.into_iter().map(Result::unwrap_or_default).collect(),
-    )
+    let (ours, answers) = tokio::join!(
+        probe(node.clone(), Probe(names.to_vec())),
+        join_all(requests)
+    );
+    RoundResults {
+        ours: ours.unwrap_or_default(),
+        answers: answers.into_iter().map(Result::unwrap_or_default).collect(),
+    }
 }
 
 /// Discards the failures of upstreams that still answer on open connections. One client can fill a

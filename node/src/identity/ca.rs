@@ -83,6 +83,7 @@ impl Authority {
         let Key(key) = Key::generate()?;
         let mut params = CertificateParams::default();
         params.distinguished_name = with_common_name(&format!("{CA_NAME_PREFIX}{cluster_id}"));
+        // A path length of 0 forbids intermediate CAs.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
 
@@ -142,6 +143,7 @@ impl Authority {
         Ok(signed.pem())
     }
 
+    /// Reads the cluster id from the common name of the CA's certificate.
     fn cluster_id(&self) -> Result<String, Error> {
         let der = certificate(&self.certificate_pem)?;
         let parsed = parse(&der)?;
@@ -165,6 +167,7 @@ pub(super) fn names(cluster_id: &str, id: NodeId, node: &Node) -> Vec<String> {
         "::1".to_owned(),
     ];
     for address in [&node.address, &node.admin] {
+        // `[::1]:7000` becomes `::1`.
         let host = address
             .rsplit_once(':')
             .map_or(address.as_str(), |(host, _)| host);
@@ -172,6 +175,7 @@ pub(super) fn names(cluster_id: &str, id: NodeId, node: &Node) -> Vec<String> {
             .trim_start_matches('[')
             .trim_end_matches(']')
             .to_owned();
+
         // Exclude internal names. Otherwise a node could get a certificate with another node's
         // name, by advertising that name as its address.
         let is_usable =

@@ -21,10 +21,10 @@ use super::{
 
 /// A problem is resolved when it is missing in this many rounds.
 const MISSES_MIN: u8 = 3;
-/// A node that takes over assumes that the previous sender has seen the problems of this age.
+/// A node that takes over assumes that the previous sender has seen problems at least this old.
 const SEEN_AGE_MS: u64 = 10_000;
 
-/// A webhook.
+/// A sink of the config that is a webhook.
 pub(super) struct Subscriber {
     /// `NAME@CREATED`, which differs from the id of a deleted sink with the same name.
     pub(super) id: String,
@@ -58,6 +58,12 @@ struct OpenProblem {
     finders: Vec<NodeId>,
     /// The number of consecutive rounds without the problem.
     misses: u8,
+}
+
+/// A problem that has been present for long enough to be reported.
+struct ConfirmedProblem {
+    notification: Notification,
+    finders: Vec<NodeId>,
 }
 
 /// The sender's memory between rounds.
@@ -107,7 +113,10 @@ impl Tracker {
             let was_seen = self.seen.contains(key) || (self.is_taking_over && is_old);
             if was_seen || is_event(problem) {
                 let notification = Notification::found(key.clone(), problem);
-                confirmed.push((notification, problem.nodes.clone()));
+                confirmed.push(ConfirmedProblem {
+                    notification,
+                    finders: problem.nodes.clone(),
+                });
             }
         }
 
@@ -134,13 +143,12 @@ impl Tracker {
         let keys: BTreeSet<&String> = open.iter().map(|record| &record.notification.key).collect();
         self.open_problems.retain(|key, _| keys.contains(key));
         for record in open {
-            let tracked = || OpenProblem {
-                finders: record.finders.clone(),
-                misses: 0,
-            };
             self.open_problems
                 .entry(record.notification.key.clone())
-                .or_insert_with(tracked);
+                .or_insert_with(|| OpenProblem {
+                    finders: record.finders.clone(),
+                    misses: 0,
+                });
         }
 
         for (key, tracked) in &mut self.open_problems {
@@ -159,14 +167,15 @@ impl Tracker {
         }
     }
 
-    /// Returns the due notifications of one sink. `confirmed` has the problems with their finders.
+    /// Returns the due notifications of one sink, and remembers the `found` ones until delivery.
     fn collect_due(
         &mut self,
         sink: &Subscriber,
         round: &Observation,
-        confirmed: &[(Notification, Vec<NodeId>)],
+        confirmed: &[ConfirmedProblem],
         ledger: &Ledger,
     ) -> Vec<Record> {
+        // The counter orders the records of a key. With the time, it grows even after pruning.
         let new_record = |notification: Notification, finders: Vec<NodeId>| {
             let next = ledger
                 .get(&sink.id, &notification.key)
@@ -179,14 +188,17 @@ impl Tracker {
         };
 
         let unsent = self.unsent.entry(sink.id.clone()).or_default();
-        for (notification, finders) in confirmed.iter().cloned() {
-            unsent.insert(notification.key.clone(), new_record(notification, finders));
+        for problem in confirmed {
+            let record = new_record(problem.notification.clone(), problem.finders.clone());
+            unsent.insert(problem.notification.key.clone(), record);
         }
+
         for (revision, revert) in &round.reverts {
             if *revision > sink.created {
                 unsent.insert(revert.key.clone(), new_record(revert.clone(), Vec::new()));
             }
         }
+
         unsent.retain(|key, waiting| {
             let is_delivered = ledger
                 .get(&sink.id, key)
@@ -236,9 +248,12 @@ fn defer_recoveries(subscribers: &[Subscriber], due: &mut [Vec<Record>]) {
         .filter(|(_, records)| !records.iter().all(is_recovery))
         .filter_map(|(sink, _)| sink.id.split_once('@').map(|(name, _)| name))
         .collect();
+
     for records in due {
         records.retain(|record| {
-            !(is_recovery(record) && waiting.contains(record.notification.subject.as_str()))
+            let is_deferred =
+                is_recovery(record) && waiting.contains(record.notification.subject.as_str());
+            !is_deferred
         });
     }
 }
@@ -250,6 +265,7 @@ fn key_of(problem: &FoundProblem, open: &[&Record]) -> String {
     if !problem.subject.is_empty() {
         return format!("{kind}/{}", problem.subject);
     }
+
     let same_problem = open.iter().find(|record| {
         record.notification.problem == kind
             && record.notification.subject.is_empty()

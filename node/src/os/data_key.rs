@@ -1,6 +1,7 @@
 //! The data key, which encrypts the data directory (docs/adr/0145).
 //!
-//! A random key encrypts the files. The data key only wraps that key, in [`FILE`].
+//! This is envelope encryption: a random key encrypts the files, and the data key only wraps that
+//! key, in [`FILE`]. So a rotation of the data key rewrites one small file.
 
 use std::{
     fs::{self, File},
@@ -57,7 +58,7 @@ pub(crate) struct Locked {
     reason: String,
 }
 
-/// A data directory whose small files can be read.
+/// A data directory that is open for reading.
 #[derive(Debug)]
 pub(crate) struct Unlocked {
     pub(crate) data: DataDir,
@@ -145,9 +146,9 @@ fn unwrap_key(
         data: data.to_owned(),
         reason,
     };
-    let key_file_error = |how: &str| {
+    let wrapped_key_error = |state: &str| {
         locked(format!(
-            "but its file {FILE} is {how}. Put back a copy of that file, or move the directory \
+            "but its file {FILE} is {state}. Put back a copy of that file, or move the directory \
              away and join as a new node"
         ))
     };
@@ -155,7 +156,7 @@ fn unwrap_key(
     let record = match fs::read(data.join(FILE)) {
         Ok(record) => record,
         Err(error) if is_absent(&error) && has_encrypted_file(data) => {
-            return Err(key_file_error("missing").into());
+            return Err(wrapped_key_error("missing").into());
         }
         Err(error) if is_absent(&error) => return Ok(None),
         Err(error) => {
@@ -163,7 +164,8 @@ fn unwrap_key(
                 .with_context(|| format!("use the data directory {}", data.display()));
         }
     };
-    let message = journal::open(FILE.as_bytes(), &record).map_err(|_| key_file_error("damaged"))?;
+    let message =
+        journal::open(FILE.as_bytes(), &record).map_err(|_| wrapped_key_error("damaged"))?;
     let key = key.ok_or_else(|| {
         locked("and needs its data key: give it with --data-key-file FILE".to_owned())
     })?;
@@ -215,7 +217,7 @@ pub(crate) fn encrypt(data: &Path, key: Option<&DataKey>) -> anyhow::Result<Data
         return Ok(DataDir::plain(data));
     };
 
-    let action = || format!("encrypt the data directory {}", data.display());
+    let error_context = || format!("encrypt the data directory {}", data.display());
     let is_current = matches!(stored, Some((_, WrappedBy::CurrentKey)));
     let mut wrapped = match stored {
         Some((wrapped, _)) => wrapped,
@@ -226,16 +228,17 @@ pub(crate) fn encrypt(data: &Path, key: Option<&DataKey>) -> anyhow::Result<Data
     };
     if is_current {
         // An earlier process may have been killed before the name of the file was durable.
-        sync_parent(&data.join(FILE)).with_context(action)?;
+        sync_parent(&data.join(FILE)).with_context(error_context)?;
     } else {
-        wrapped.store(data, key).with_context(action)?;
+        // The directory is still plain, or the data key was rotated.
+        wrapped.store(data, key).with_context(error_context)?;
     }
 
     let cipher = Cipher::new(&wrapped.key);
     if !wrapped.is_complete {
-        rewrite(data, &cipher).with_context(action)?;
+        rewrite(data, &cipher).with_context(error_context)?;
         wrapped.is_complete = true;
-        wrapped.store(data, key).with_context(action)?;
+        wrapped.store(data, key).with_context(error_context)?;
         tracing::info!(folder = %data.display(), "encrypted the data directory");
     }
     Ok(DataDir::encrypted(data, cipher))
@@ -257,6 +260,7 @@ fn is_absent(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
 }
 
+/// True if any file with secrets is encrypted. Unreadable files count as plain.
 fn has_encrypted_file(data: &Path) -> bool {
     let is_encrypted =
         |path: &PathBuf| File::open(path).and_then(|file| encryption::is_encrypted(&file));

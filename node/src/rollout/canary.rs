@@ -35,6 +35,7 @@ fn all_canaries(config: &Config) -> impl Iterator<Item = (&Name, CanaryProgress)
     })
 }
 
+/// Returns each route whose canary has neither passed nor failed, with its progress.
 pub(super) fn running(config: &Config) -> impl Iterator<Item = (&Name, CanaryProgress)> {
     all_canaries(config).filter(|(_, progress)| progress.state() == CanaryState::Running)
 }
@@ -87,7 +88,8 @@ impl StepWatches {
         reports: &Reports,
         now_s: u64,
     ) -> BTreeMap<Name, Finding> {
-        let is_blocked = member.consensus.unconfirmed().is_some()
+        // This blocks only promotions. A failing canary is still aborted.
+        let is_promotion_blocked = member.consensus.unconfirmed().is_some()
             || member.consensus.cluster().borrow().freeze.is_some();
         let mut findings = BTreeMap::new();
         for (route, StepWatch { progress, began }) in &self.0 {
@@ -95,7 +97,7 @@ impl StepWatches {
             let is_due = is_over(*began, progress.spec.every, measurement.from_s, now_s);
             let note = match judge(progress, &measurement, is_due, now_s) {
                 Decision::Hold(note) => note,
-                Decision::Move { next, .. } if next.failure.is_none() && is_blocked => {
+                Decision::Move { next, .. } if next.failure.is_none() && is_promotion_blocked => {
                     Some("the config is frozen, or a change is open".to_owned())
                 }
                 Decision::Move { next, .. }
@@ -140,15 +142,22 @@ impl StepWatches {
 fn describe_overdue(route: &Name, progress: &CanaryProgress, note: &str) -> FoundProblem {
     let upstream = &progress.spec.upstream;
     let weight = progress.percent();
-    let what = format!("the canary {upstream} of route {route} stays at {weight} %: {note}");
-    let clients = "stay on their version";
-    let next = format!("gwctl rollout status. Then `gwctl rollout promote {route}` or `abort`");
+    let description = format!("the canary {upstream} of route {route} stays at {weight} %: {note}");
+    let client_impact = "stay on their version";
+    let advice = format!("gwctl rollout status. Then `gwctl rollout promote {route}` or `abort`");
     FoundProblem {
         routes: vec![route.clone()],
-        ..FoundProblem::new(ProblemKind::CanaryWaits, route, what, clients, next)
+        ..FoundProblem::new(
+            ProblemKind::CanaryWaits,
+            route,
+            description,
+            client_impact,
+            advice,
+        )
     }
 }
 
+/// Proposes the new progress of a canary. If that fails, the next round judges the canary again.
 async fn commit(member: &Member, route: &Name, progress: Box<CanaryProgress>, detail: &str) {
     let message = format!(
         "the canary {} of route {route} {detail}",
@@ -189,7 +198,8 @@ fn judge(
         harms.extend(measurement.judge_canary(is_last_step, None));
     }
 
-    // Harm without a doubt is the worst, and harm to a single client the mildest.
+    // Harm without a doubt is the worst, and harm to a single client the mildest:
+    // `None < Some(false) < Some(true)`.
     let worst = harms
         .iter()
         .min_by_key(|harm| harm.doubt.as_ref().map(is_one_client));
@@ -227,6 +237,7 @@ fn is_one_client(doubt: &Doubt) -> bool {
     matches!(doubt, Doubt::OneClient(_))
 }
 
+/// Describes a harm by the shares of bad responses of both versions.
 fn compare_versions(harm: &Harm) -> String {
     let (_, symptom) = describe_symptom(harm.symptom);
     let share = percent(harm.share);

@@ -5,6 +5,9 @@
 //! passes if it passes its health check. If the new targets fail the check too, the check proves
 //! nothing, and an accepted connection is enough. The targets of an unchanged route are checked
 //! only if recent requests show that the change has taken traffic from that route.
+//!
+//! An *obstacle* is a reason not to roll back. A *move* is a set of routes among which the change
+//! has rerouted requests.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,7 +38,7 @@ struct Version {
     checks: Checks,
 }
 
-/// Returns why the canary of a route must not fail, as the end of a sentence.
+/// Returns why the canary of a route must not be aborted, as the end of a sentence.
 pub(crate) async fn find_obstacle_to_abort(node: &Node, route: &Name) -> Option<String> {
     let config = node.config.borrow().clone();
     let route = &config.routes.get(route)?.spec;
@@ -68,17 +71,26 @@ pub(super) async fn find_obstacle_to_revert(
     // On a blocking thread, because it reads all routes.
     let comparing = panics::spawn_blocking(move || {
         let moves = moves.as_deref();
-        let version = |now: &Config, old: &Config| Version {
-            upstreams: old.upstreams.clone(),
-            checks: Revert { now, old, moves }.checks(&catalog, &dead_routes),
+        let destination = |from: &Config, to: &Config| {
+            let revert = Revert {
+                now: from,
+                old: to,
+                moves,
+            };
+            Version {
+                upstreams: to.upstreams.clone(),
+                checks: revert.checks(&catalog, &dead_routes),
+            }
         };
+        let old_version = destination(&past.config, &old);
         // With the configs swapped, the same comparison finds the upstreams that clients would
         // leave.
-        (version(&past.config, &old), version(&old, &past.config))
+        let new_version = destination(&old, &past.config);
+        (old_version, new_version)
     });
-    let (old, new) = comparing.await.ok()?;
+    let (old_version, new_version) = comparing.await.ok()?;
 
-    let obstacle = find_obstacle(node, old, new).await?;
+    let obstacle = find_obstacle(node, old_version, new_version).await?;
     Some(format!("in the old config, {obstacle}"))
 }
 
@@ -103,16 +115,16 @@ async fn find_moves(
     node: &Node,
     member: &Member,
     old: Config,
-    now: Config,
+    current: Config,
 ) -> Option<Vec<Vec<String>>> {
-    let names = MatchedNames::new(&[&old, &now]);
+    let names = MatchedNames::new(&[&old, &current]);
     let answers = member
         .ask_within(&GetRecentRequests(names), ANSWER_TIMEOUT)
         .await
         .answers;
     let requests: Vec<RecentRequest> = answers.into_values().flatten().collect();
     let plan = node.with_gateway(Gateway::plan).ok()?;
-    let routing = panics::spawn_blocking(move || plan.effects(&old, &now, &requests).reroutes);
+    let routing = panics::spawn_blocking(move || plan.effects(&old, &current, &requests).reroutes);
 
     let mut moves: Vec<Vec<String>> = Vec::new();
     for reroute in routing.await.ok()? {
@@ -137,6 +149,7 @@ async fn find_obstacle(node: &Node, mut old: Version, new: Version) -> Option<St
     Some(format!("the targets of upstream {name} are down"))
 }
 
+/// Runs the checks of a version, and returns an upstream whose targets are down.
 async fn find_down(node: &Node, version: &Version) -> Option<Name> {
     let checking = node.with_gateway(|gateway| {
         gateway.find_down_upstream(version.upstreams.clone(), version.checks.clone())
@@ -246,8 +259,8 @@ fn shares(
 
     // Policies and steps may call their upstreams for each request.
     let weighted: BTreeSet<&Name> = weights.iter().map(|(upstream, _)| *upstream).collect();
-    for (kind, used) in dependencies.used_by(kind, name) {
-        if kind == Kind::Upstream && !weighted.contains(&used) {
+    for (used_kind, used) in dependencies.used_by(kind, name) {
+        if used_kind == Kind::Upstream && !weighted.contains(&used) {
             shares.insert(used, 1.0);
         }
     }
@@ -294,12 +307,12 @@ fn http_check(route: &Route, upstream: &Name) -> DefaultCheck {
         .upstreams
         .iter()
         .find(|split| split.upstream.as_ref() == Some(upstream));
-    let rewritten = split
+    let rewritten_host = split
         .and_then(|split| split.request.host.as_ref())
         .or(route.request.host.as_ref());
-    let exact = route.hosts.iter().find(|host| !host.starts_with('*'));
+    let exact_host = route.hosts.iter().find(|host| !host.starts_with('*'));
     DefaultCheck::Http {
-        host: rewritten.or(exact).cloned(),
+        host: rewritten_host.or(exact_host).cloned(),
     }
 }
 

@@ -4,6 +4,9 @@
 //! is compared by *rows*, which are groups of routes. A row has *harm* if its share of bad
 //! responses has risen. Harm that the change has caused reverts it at once. Otherwise a phase ends
 //! when its time is over.
+//!
+//! The verdict is *passed* if enough requests have tested the change, and *undecided* if the change
+//! stays without such evidence.
 
 use std::{cell::LazyCell, cmp::Reverse, time::Duration};
 
@@ -39,7 +42,7 @@ use crate::{
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// How long a change without any traffic waits for silent nodes, which may have had requests.
 const IDLE_WAIT: Duration = Duration::from_secs(3);
-/// The maximum number of routes in a sentence.
+/// The maximum number of routes or objects that a description names.
 const NAMED_MAX: usize = 3;
 /// The maximum length of the fault that a first node reports.
 const FAULT_CHARS_MAX: usize = 100;
@@ -48,9 +51,9 @@ const FAULT_CHARS_MAX: usize = 100;
 pub(super) struct PhaseWatch {
     pub(super) revision: Revision,
     guard: Guard,
-    began: Instant,
+    began_at: Instant,
     /// When the first node last answered.
-    heard: Instant,
+    last_answer_at: Instant,
 }
 
 /// How a phase ends.
@@ -105,6 +108,7 @@ enum Meaning {
     Tolerated,
 }
 
+/// The harm in one row, and how it counts for the change.
 struct RowHarm {
     meaning: Meaning,
     /// The index of the row.
@@ -147,10 +151,11 @@ impl Attribution<'_> {
             return (meaning, Some(excuse));
         }
 
-        let sides = [&self.measurement.before, &self.measurement.after];
-        if self
-            .any_route(|change, _| change.is_excused_by_targets(self.node, self.past, harm, sides))
-        {
+        let periods = [&self.measurement.before, &self.measurement.after];
+        let have_targets_changed = self.any_route(|change, _| {
+            change.is_excused_by_targets(self.node, self.past, harm, periods)
+        });
+        if have_targets_changed {
             let excuse = "the targets have changed after the revision";
             return (self.unrelated, Some(excuse.to_owned()));
         }
@@ -158,7 +163,7 @@ impl Attribution<'_> {
             return (Meaning::Caused, None);
         }
 
-        // Consumers use up their quotas, and keys expire.
+        // Minor harm arises without any change: consumers use up their quotas, and keys expire.
         let meaning = if harm.is_minor {
             Meaning::Tolerated
         } else {
@@ -167,6 +172,7 @@ impl Attribution<'_> {
         (meaning, Some(other_cause(harm)))
     }
 
+    /// True if the change is known, and `predicate` holds for a route of the row.
     fn any_route(&self, predicate: impl Fn(&Change, &str) -> bool) -> bool {
         self.change
             .is_some_and(|change| self.routes.iter().any(|route| predicate(change, route)))
@@ -184,8 +190,8 @@ impl PhaseWatch {
         Some(old.unwrap_or(Self {
             revision,
             guard,
-            began: now,
-            heard: now,
+            began_at: now,
+            last_answer_at: now,
         }))
     }
 
@@ -203,6 +209,7 @@ impl PhaseWatch {
             is_serving: true,
         };
         let rows = reports.rows(phase);
+        // The control group: the nodes that don't serve the change.
         let control = reports.rows(Phase {
             is_serving: false,
             ..phase
@@ -214,9 +221,9 @@ impl PhaseWatch {
             .flat_map(Rows::values)
             .map(|(_, measurement)| measurement.from_s)
             .max();
-        let is_over = is_over(self.began, duration, from_s.unwrap_or_default(), now_s);
+        let is_over = is_over(self.began_at, duration, from_s.unwrap_or_default(), now_s);
 
-        // The totals are only judged at the end of the phase.
+        // The latest traffic is always judged, and the totals (`None`) at the end of the phase.
         let times_s: &[Option<u64>] = if is_over {
             &[Some(now_s), None]
         } else {
@@ -254,7 +261,7 @@ impl PhaseWatch {
             }
         }
 
-        let left_ms = clock::millis(duration.saturating_sub(self.began.elapsed()));
+        let left_ms = clock::millis(duration.saturating_sub(self.began_at.elapsed()));
         Finding {
             left_ms,
             note: harms.into_iter().next().map(|worst| worst.sentence),
@@ -273,6 +280,7 @@ impl PhaseWatch {
         times_s: &[Option<u64>],
     ) -> Vec<RowHarm> {
         let past = member.consensus.past();
+        // Only analyze the change if some row has harm.
         let change = LazyCell::new(|| Change::new(&past, self.revision));
 
         let mut harms = Vec::new();
@@ -337,12 +345,12 @@ impl PhaseWatch {
         match reports.nodes.get(&first.node) {
             Some(report) if report.process != first => Some("has restarted".to_owned()),
             Some(report) => {
-                self.heard = Instant::now();
+                self.last_answer_at = Instant::now();
                 let (revision, fault) = report.fault.as_ref()?;
                 (*revision == self.revision).then(|| fault.chars().take(FAULT_CHARS_MAX).collect())
             }
             None if !is_serving => Some("has stopped or left the cluster".to_owned()),
-            None if self.heard.elapsed() >= SILENCE_MAX => {
+            None if self.last_answer_at.elapsed() >= SILENCE_MAX => {
                 Some("has not answered for 5s".to_owned())
             }
             None => None,
@@ -383,7 +391,7 @@ impl PhaseWatch {
         harms: &[RowHarm],
         is_over: bool,
     ) -> Option<Decision> {
-        let serves = |id| {
+        let serves_change = |id| {
             reports
                 .nodes
                 .get(id)
@@ -392,12 +400,12 @@ impl PhaseWatch {
         if let Some(first) = &self.guard.first_node {
             // An outage hides what the change does.
             let is_held = harms.iter().any(|row| row.meaning == Meaning::Outage);
-            return (is_over && serves(&first.node) && !is_held)
-                .then_some(Decision::ServeOnAllNodes);
+            let has_passed = is_over && serves_change(&first.node) && !is_held;
+            return has_passed.then_some(Decision::ServeOnAllNodes);
         }
 
-        let are_reports_complete = reports.nodes.keys().all(serves)
-            && (!reports.has_silent_nodes || self.began.elapsed() >= IDLE_WAIT);
+        let are_reports_complete = reports.nodes.keys().all(serves_change)
+            && (!reports.has_silent_nodes || self.began_at.elapsed() >= IDLE_WAIT);
         // Neighbours only share an upstream with the change, so their requests don't test it.
         let mut changed_rows = rows
             .into_iter()
@@ -408,22 +416,14 @@ impl PhaseWatch {
             return Some(Decision::undecided("its routes have had no requests"));
         }
 
-        let is_tested = changed_rows.any(|(index, (_, measurement))| {
-            let row_harms = harms
-                .iter()
-                .filter(|row| row.index == *index)
-                .map(|row| &row.harm);
-            let before = measurement.before.sum().requests();
-            let after = without_single_client_harm(&measurement.after, row_harms)
-                .sum()
-                .requests();
-            before.min(after) >= REQUESTS_MIN
-        });
+        let is_tested = changed_rows
+            .any(|(index, (_, measurement))| has_enough_requests(*index, measurement, harms));
         if !is_over {
             return None;
         }
 
         Some(match harms.first() {
+            // A smaller `Meaning` is more severe.
             Some(worst) if worst.meaning < Meaning::Tolerated || !is_tested => {
                 Decision::undecided(&worst.sentence)
             }
@@ -435,6 +435,7 @@ impl PhaseWatch {
         })
     }
 
+    /// Proposes the decision to the cluster, and writes it to the audit log.
     async fn commit(
         &self,
         member: &Member,
@@ -473,6 +474,19 @@ impl PhaseWatch {
         tracing::info!(target: "audit", "{message}");
         Ok(())
     }
+}
+
+/// True if the row at `index` had enough requests before and after the change to test it.
+fn has_enough_requests(index: usize, measurement: &Measurement, harms: &[RowHarm]) -> bool {
+    let row_harms = harms
+        .iter()
+        .filter(|row| row.index == index)
+        .map(|row| &row.harm);
+    let before = measurement.before.sum().requests();
+    let after = without_single_client_harm(&measurement.after, row_harms)
+        .sum()
+        .requests();
+    before.min(after) >= REQUESTS_MIN
 }
 
 /// True if a person has ended the guard first, or the next round may succeed.
@@ -566,7 +580,7 @@ fn rows_for_report(rows: &Rows, worse: &[usize]) -> Vec<GuardRow> {
 pub(super) fn describe(member: &Member, reports: &Reports) -> Option<OpenChange> {
     let PendingChange {
         change: open,
-        time_left: left,
+        time_left,
     } = member.consensus.unconfirmed()?;
     let past = member.consensus.past();
     let revision = open.revision;
@@ -581,8 +595,9 @@ pub(super) fn describe(member: &Member, reports: &Reports) -> Option<OpenChange>
         Some((judged_revision, finding)) if judged_revision == revision && guard_ms.is_some() => {
             finding
         }
+        // The leader has not judged this change yet, or the change has no guard.
         _ => Finding {
-            left_ms: guard_ms.unwrap_or(clock::millis(left)),
+            left_ms: guard_ms.unwrap_or(clock::millis(time_left)),
             ..Finding::default()
         },
     };

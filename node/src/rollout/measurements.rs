@@ -46,8 +46,9 @@ pub(super) struct Phase {
 /// The measurements that this node keeps in its [`History`].
 #[derive(Default)]
 pub(super) struct LocalMeasurements {
-    /// `None` if this process has not seen a guarded change begin.
+    /// The measured phase and its rows. `None` if this process has not seen a guarded change begin.
     guard: Option<(Phase, Vec<Row>)>,
+    /// The measured step of each running canary, by route.
     steps: BTreeMap<Name, CanaryProgress>,
     /// The routes from which `steps` was computed.
     followed_routes: Objects<Route>,
@@ -88,12 +89,12 @@ impl LocalMeasurements {
         }
 
         let ended = self.guard.take();
-        if let Some((phase, rows)) = &ended {
+        if let Some((ended_phase, rows)) = &ended {
             let report = past
                 .history
-                .event_of(phase.revision)
+                .event_of(ended_phase.revision)
                 .and_then(|event| event.action.guard.as_ref());
-            let is_undone = phase.is_serving
+            let is_undone = ended_phase.is_serving
                 && report.is_some_and(|report| report.verdict == Verdict::Reverted);
             node.traffic
                 .history()
@@ -105,7 +106,8 @@ impl LocalMeasurements {
             return;
         };
         // A node that has restarted with the change does not know the traffic before it.
-        if ended.is_some() || !includes(served, revision) {
+        let has_restarted_with_change = ended.is_none() && includes(served, revision);
+        if !has_restarted_with_change {
             let rows = rows::find(past, &node.catalog, revision, &guard.moves);
             node.traffic
                 .history()
@@ -143,6 +145,7 @@ impl LocalMeasurements {
         history.begin_measurements(Watcher::Canary, begun.map(|(route, _)| route.as_str()));
     }
 
+    /// Returns the measured phase, and its rows that have had requests.
     fn read_guard(&self, history: &History) -> Option<(Phase, Rows)> {
         let (phase, rows) = self.guard.as_ref()?;
         let mut measured = Rows::new();
@@ -162,6 +165,7 @@ impl LocalMeasurements {
         Some((*phase, measured))
     }
 
+    /// Returns the current step of each running canary with its traffic, by route.
     fn read_steps(&self, history: &History) -> BTreeMap<Name, (CanaryProgress, Measurement)> {
         let mut measured = BTreeMap::new();
         for (route, progress) in &self.steps {
@@ -175,11 +179,11 @@ impl LocalMeasurements {
 /// The rows of a guard that have had requests, by their index.
 pub(super) type Rows = BTreeMap<usize, (Row, Measurement)>;
 
-/// Asks a node for its part in all rollouts.
+/// Asks a node for its measurements of all rollouts.
 #[derive(Serialize, Deserialize)]
 pub(super) struct GetMeasurements;
 
-/// The part of one node in all rollouts.
+/// The state and the measurements of one node, for all rollouts.
 #[derive(Serialize, Deserialize)]
 pub(super) struct NodeReport {
     pub(super) process: NodeProcess,
@@ -198,6 +202,7 @@ impl Question for GetMeasurements {
     type Answer = NodeReport;
 }
 
+/// Answers [`GetMeasurements`].
 pub(super) async fn respond(
     (rollouts, node): (Arc<Rollouts>, Arc<Node>),
     _: GetMeasurements,
@@ -244,6 +249,7 @@ impl Reports {
         }
     }
 
+    /// Returns the leader's findings, if the leader has answered.
     pub(super) fn findings(&self) -> Option<&Findings> {
         self.nodes
             .values()

@@ -1,4 +1,8 @@
 //! Cluster startup: a member resumes, and a new node follows the `bootstrap` setting.
+//!
+//! A new node joins with a token, or by *discovery* with the shared join secret. In discovery, it
+//! tries the nodes in the setting `join`, while members in turn connect to (*call*) those
+//! addresses.
 
 use std::{
     io::ErrorKind,
@@ -235,7 +239,7 @@ impl Runner {
                 DiscoveryRound::Joined => return,
                 DiscoveryRound::MemberRefused => false,
                 DiscoveryRound::NoMember { without_cluster } => {
-                    // The count lacks this node, with which it is more than half.
+                    // The count excludes this node. With this node, it is more than half.
                     without_cluster >= settings.join.len() / 2
                 }
             };
@@ -307,6 +311,7 @@ impl Runner {
     async fn wait_for_next_round(&self, calls: &Calls) {
         let parts = self.member_parts.lock().await;
         let waiting = tokio::time::sleep(DISCOVERY_INTERVAL);
+        // Without the peer port, only sleep.
         let Some(parts) = parts.as_ref() else {
             return waiting.await;
         };

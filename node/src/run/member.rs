@@ -52,13 +52,13 @@ pub(super) struct MemberParts {
 }
 
 impl Runner {
-    /// Starts the member, and serves the admin API on `admin`. With `first_change`, this node is
-    /// the founder and proposes that change. `advertise` is the address from gwctl.
+    /// Starts the member, and serves the admin API on `admin_listener`. With `first_change`, this
+    /// node is the founder and proposes that change. `advertise` is the address from gwctl.
     pub(super) async fn become_member(
         &self,
         identity: NodeIdentity,
         first_change: Option<ClusterChange>,
-        admin: TcpListener,
+        admin_listener: TcpListener,
         advertise: Option<String>,
     ) -> anyhow::Result<Arc<Member>> {
         let node = &self.node;
@@ -93,7 +93,7 @@ impl Runner {
         };
         node.tasks.spawn_graceful(admin::serve_tls(
             node.clone(),
-            admin,
+            admin_listener,
             tls,
             node.stopping().clone(),
         ));
@@ -215,6 +215,7 @@ impl Runner {
         self.spawn_restarted(member, expire_leases);
         self.spawn_restarted(member, registries::controller::lead);
         self.spawn_restarted(member, write_backups);
+
         self.spawn_restarted(member, |node, member| {
             traffic::keep_copies(node.traffic.clone(), member)
         });
@@ -330,6 +331,7 @@ async fn start_member(
     })
 }
 
+/// Starts this node's part of the Raft group.
 async fn start_consensus(
     node: &Node,
     storage: Storage,
@@ -392,6 +394,7 @@ async fn keep_listed(node: Arc<Node>, member: Arc<Member>, failed: watch::Sender
     failed.send_replace(Some(reason));
 }
 
+/// Ends the leases that were not renewed, while this node is the leader.
 async fn expire_leases(node: Arc<Node>, member: Arc<Member>) {
     node.renewals.expire(&member).await;
 }
@@ -424,7 +427,11 @@ async fn announce(node: Arc<Node>, member: Arc<Member>) {
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
-            changed = installed.changed() => if changed.is_err() { return },
+            changed = installed.changed() => {
+                if changed.is_err() {
+                    return;
+                }
+            }
         }
         node.announce(&member);
     }

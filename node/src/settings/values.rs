@@ -62,14 +62,15 @@ pub(super) fn data_dir() -> Parser<PathBuf> {
     path("DIR").and_then(|data| {
         let length = data.as_os_str().len();
         let socket_length = data.join(SOCKET_FILE).as_os_str().len();
-        match socket_length.saturating_sub(SOCKET_PATH_BYTES_MAX) {
-            0 => Ok(data),
-            excess => Err(format!(
+        let excess = socket_length.saturating_sub(SOCKET_PATH_BYTES_MAX);
+        if excess > 0 {
+            return Err(format!(
                 "the path has {length} bytes, and may have {}, because the node's admin socket is \
                  in this directory",
                 length - excess
-            )),
+            ));
         }
+        Ok(data)
     })
 }
 
@@ -120,6 +121,7 @@ pub(super) fn object_name() -> Parser<Name> {
     })
 }
 
+/// A duration within the range that the announcer accepts.
 pub(super) fn takeover_after() -> Parser<Duration> {
     duration().and_then(|time: Duration| {
         if (TIMEOUT..=TIMEOUT_MAX).contains(&time) {
@@ -130,6 +132,7 @@ pub(super) fn takeover_after() -> Parser<Duration> {
     })
 }
 
+/// A size in bytes. 0 turns the stored statistics off.
 pub(super) fn traffic_disk() -> Parser<u64> {
     size().and_then(|bytes: u64| match bytes {
         1..TRAFFIC_DISK_MIN => Err("must be 0, or at least 16MiB".to_owned()),
@@ -137,11 +140,13 @@ pub(super) fn traffic_disk() -> Parser<u64> {
     })
 }
 
-/// A public key of age. The error does not repeat the text, which may be a private key.
+/// A public key for the encryption tool `age`. The error does not repeat the text, which may be a
+/// private key.
 pub(super) fn public_key() -> Parser<PublicKey> {
     Parser::new("PUBLIC-KEY", |text| text.trim().parse::<PublicKey>())
 }
 
+/// A filter in the syntax of `tracing_subscriber::EnvFilter`.
 pub(super) fn log_filter() -> Parser<String> {
     text("LOG").and_then(
         |filter| match tracing_subscriber::EnvFilter::try_new(&filter) {
@@ -151,6 +156,7 @@ pub(super) fn log_filter() -> Parser<String> {
     )
 }
 
+/// The destination of the access log, or `None` for `off`.
 pub(super) fn log_destination() -> Parser<Option<Destination>> {
     Parser::new("WHERE", |text| match text {
         "off" => Ok(None),
@@ -181,6 +187,7 @@ pub(super) fn data_key() -> Parser<DataKey> {
     path("FILE").and_then(DataKey::read)
 }
 
+/// The path of a token file. `-`, which often means stdin or stdout, is refused.
 pub(super) fn token_file() -> Parser<PathBuf> {
     path("FILE").and_then(|file| {
         if file == Path::new("-") {

@@ -32,7 +32,7 @@ const AUTHOR: &str = "rotation";
 /// Time limit for committing a change.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Keeps the keys current.
+/// Rotates due keys every [`INTERVAL`] and after each policy change. Never returns.
 pub(crate) async fn rotate_periodically(
     member: Arc<Member>,
     catalog: Catalog,
@@ -45,12 +45,14 @@ pub(crate) async fn rotate_periodically(
             let is_time_confirmed = clocks.borrow().is_confirmed;
             rotate_due(&member.consensus, &catalog, &config, is_time_confirmed).await;
         }
+
         // The member keeps the sender alive, so only a change or the timeout ends this wait.
         let policies_changed = configs.wait_for(|newest| !newest.policies.ptr_eq(&config.policies));
         let _ = tokio::time::timeout(INTERVAL, policies_changed).await;
     }
 }
 
+/// Creates and deletes the keys that are due. After a failure, the next round tries again.
 async fn rotate_due(
     consensus: &Consensus,
     catalog: &Catalog,
@@ -101,20 +103,24 @@ async fn rotate_due(
 
 /// Returns the policies in these operations that need a key, each with its algorithm.
 pub(crate) fn needed_keys(catalog: &Catalog, ops: &[Op]) -> Vec<(Name, KeyAlgorithm)> {
-    let needed = ops.iter().filter_map(|op| {
-        let Op::Put {
-            kind: Kind::Policy,
-            name,
-            doc,
-        } = op
-        else {
-            return None;
-        };
-        let policy: Policy = serde_json::from_slice(doc).ok()?;
-        let algorithm = catalog.credentials(name, &policy)?.rotating_keys?;
-        Some((name.clone(), algorithm))
-    });
-    needed.collect()
+    ops.iter()
+        .filter_map(|op| needed_key(catalog, op))
+        .collect()
+}
+
+/// Returns the policy that `op` writes and the algorithm of its keys, if it has rotating keys.
+fn needed_key(catalog: &Catalog, op: &Op) -> Option<(Name, KeyAlgorithm)> {
+    let Op::Put {
+        kind: Kind::Policy,
+        name,
+        doc,
+    } = op
+    else {
+        return None;
+    };
+    let policy: Policy = serde_json::from_slice(doc).ok()?;
+    let algorithm = catalog.credentials(name, &policy)?.rotating_keys?;
+    Some((name.clone(), algorithm))
 }
 
 /// Waits for a config that is at least as new as `since` and has these keys. Returns its revision,
@@ -169,8 +175,9 @@ pub(crate) async fn rotate_all(
     Ok(())
 }
 
-/// Returns the operations that rotate the keys of these policies. With `is_immediate`, the new keys
-/// are used at once, and the old ones are deleted. This takes some 100 ms for each RSA key.
+/// Returns the operations that rotate the keys of the selected policies. With `is_immediate`, the
+/// new keys are used at once, and the old ones are deleted. Otherwise a new key is announced before
+/// its first use. Blocks for some 100 ms for each RSA key.
 pub(crate) fn rotate(
     catalog: &Catalog,
     config: &Config,
@@ -206,7 +213,7 @@ pub(crate) fn rotate(
     generate_operations(due)
 }
 
-/// Creates the keys, and returns the operations that store them.
+/// Generates the due keys. Returns the operations that delete the old keys and store the new ones.
 fn generate_operations(due: Due) -> Vec<Op> {
     let deleted = due.delete.into_iter().map(|name| Op::Delete {
         kind: Kind::RotatingKey,

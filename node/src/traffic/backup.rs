@@ -1,9 +1,12 @@
 //! Puts the daily summaries of all nodes into backups, and restores them (docs/adr/0063).
 //!
 //! The summaries precede the snapshot in a backup, unless there are none. They begin with
-//! `PHXDAYS1`. Then follow frames of `[length u32][record]`, whose number is the record's key. A
-//! payload is `[day u64][node u64][requests u64][summary]`, or `[time u64][node u64]` for a member
-//! that did not answer. An empty payload marks the end.
+//! `PHXDAYS1`, followed by frames of `[length u32][record]`. Each record is a payload with a
+//! checksum, which also covers the index of the frame. Integers are little-endian. A payload is:
+//!
+//! - `[day u64][node u64][requests u64][summary]` for a daily summary,
+//! - `[time u64][node u64]` for a *silent* member, which did not answer, or
+//! - empty, which marks the end.
 
 use std::{
     cmp::Reverse,
@@ -37,7 +40,7 @@ const MAGIC: &[u8] = b"PHXDAYS1";
 /// How long workers may take to pass on the counts of finished requests.
 const BATCH_DELAY: Duration = Duration::from_millis(1_200);
 
-/// The first part of a backup.
+/// The encoded statistics, which form the first part of a backup.
 pub(crate) struct Export {
     /// A temporary file without a name.
     pub(crate) file: File,
@@ -72,6 +75,7 @@ impl Export {
         Ok(self)
     }
 
+    /// Appends a frame for each silent member, and the end marker.
     fn finish(mut self, now_s: u64) -> io::Result<Self> {
         for id in self.silent.clone() {
             self.write_frame([now_s, id.0].map(u64::to_le_bytes).as_flattened())?;
@@ -192,6 +196,7 @@ async fn list_days(sharing: &Sharing<'_>, member: NodeId, wait_max: Duration) ->
     tokio::time::timeout(timeout, asking).await.ok()?.ok()
 }
 
+/// Returns the encoded summary of a day from `holder`, or `None` if it no longer has that day.
 async fn fetch(sharing: &Sharing<'_>, holder: NodeId, day: Day) -> anyhow::Result<Option<Vec<u8>>> {
     if holder == sharing.member.identity.node_id {
         return sharing.load(day).await;
@@ -268,13 +273,13 @@ fn read_frames(
     mut input: Box<dyn Read>,
     mut each: impl FnMut(Frame),
 ) -> anyhow::Result<Box<dyn Read>> {
-    let mut start = Vec::new();
+    let mut magic = Vec::new();
     (&mut input)
         .take(MAGIC.len() as u64)
-        .read_to_end(&mut start)?;
-    if start != MAGIC {
+        .read_to_end(&mut magic)?;
+    if magic != MAGIC {
         // The backup has no statistics. Put back the bytes that were read.
-        return Ok(Box::new(Cursor::new(start).chain(input)));
+        return Ok(Box::new(Cursor::new(magic).chain(input)));
     }
 
     let mut number = 0_u64;
@@ -304,8 +309,8 @@ fn read_frame(input: &mut impl Read, number: u64) -> anyhow::Result<Option<Frame
         return Ok(None);
     }
 
-    let day_or_time = read_number(&mut payload)?;
-    let node = NodeId(read_number(&mut payload)?);
+    let day_or_time = read_u64(&mut payload)?;
+    let node = NodeId(read_u64(&mut payload)?);
     if payload.is_empty() {
         return Ok(Some(Frame::Silent {
             id: node,
@@ -316,12 +321,12 @@ fn read_frame(input: &mut impl Read, number: u64) -> anyhow::Result<Option<Frame
     let day = Day {
         number: day_or_time,
         node,
-        requests: read_number(&mut payload)?,
+        requests: read_u64(&mut payload)?,
     };
     Ok(Some(Frame::Day(day, payload.to_vec())))
 }
 
-fn read_number(input: &mut impl Read) -> io::Result<u64> {
+fn read_u64(input: &mut impl Read) -> io::Result<u64> {
     let mut bytes = [0; 8];
     input.read_exact(&mut bytes)?;
     Ok(u64::from_le_bytes(bytes))
@@ -334,13 +339,13 @@ fn read_number(input: &mut impl Read) -> io::Result<u64> {
 /// # Errors
 /// The error of the operating system.
 pub(crate) fn restore_from_member(
-    member: &DataDir,
+    member_data: &DataDir,
     data: &Path,
     members: &BTreeMap<NodeId, Node>,
 ) -> io::Result<()> {
-    copy_folder(&member.path().join(FOLDER), &data.join(FOLDER))?;
+    copy_folder(&member_data.path().join(FOLDER), &data.join(FOLDER))?;
 
-    let own_id = NodeIdentity::load(member)
+    let own_id = NodeIdentity::load(member_data)
         .ok()
         .flatten()
         .map(|identity| identity.node_id);
@@ -353,6 +358,7 @@ pub(crate) fn restore_from_member(
     Ok(())
 }
 
+/// Copies a directory recursively and durably. Does nothing if `from` does not exist.
 fn copy_folder(from: &Path, to: &Path) -> io::Result<()> {
     let entries = match fs::read_dir(from) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),

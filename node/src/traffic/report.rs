@@ -1,5 +1,8 @@
 //! Cluster-wide traffic queries. Each node aggregates its own summaries, and the queried node
 //! merges the answers.
+//!
+//! A query asks for *sums*, the totals of time ranges, and for *steps*, the points of a time
+//! series. For a node that does not answer, the local *copies* of its daily summaries stand in.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -72,6 +75,7 @@ impl TrafficQuestion {
         Ok(())
     }
 
+    /// Returns all time ranges that the query reads.
     fn times(&self) -> impl Iterator<Item = &Range<u64>> {
         self.sums
             .iter()
@@ -181,6 +185,7 @@ impl Steps {
 
         let mut steps = BTreeMap::<u64, Counts>::new();
         read(needed_parts, &mut |summary: &Summary| {
+            // Round down to the start of the step.
             let from_s = summary.from_s / length_s * length_s;
             let counts = steps.entry(from_s).or_default();
             match &query {
@@ -192,11 +197,11 @@ impl Steps {
             }
         });
 
-        let summary = |(from_s, counts): (u64, Counts)| {
+        let summarize_step = |(from_s, counts): (u64, Counts)| {
             let period = Timestamp::range_from_secs(from_s..from_s.saturating_add(length_s));
             counts.summary(period, parts)
         };
-        steps.into_iter().map(summary).collect()
+        steps.into_iter().map(summarize_step).collect()
     }
 }
 
@@ -302,6 +307,7 @@ impl Traffic {
                     }
                 });
 
+            // `Received::is_partial` describes only the first sum.
             let is_first_span = received.sums.is_empty();
             received.is_partial |= is_partial && is_first_span;
             let sum = first_s.map(|from_s| {
@@ -369,6 +375,7 @@ pub(crate) async fn ask(
     let completed = traffic
         .run_blocking(move |traffic| traffic.complete(&question, answers))
         .await;
+    // This fails only if the node is stopping. Then no answer can be used.
     completed.unwrap_or_else(|_| Answers {
         answers: BTreeMap::new(),
         silent: all_members,

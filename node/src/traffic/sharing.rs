@@ -102,6 +102,8 @@ impl Traffic {
         self.requests_on(Timestamp::now().as_secs() / DAY_S)
     }
 
+    /// Adds up this node's traffic of a day, up to now. `None` if it has no statistics for that
+    /// day.
     fn own_day(&self, day_number: u64, parts: Parts) -> Option<Summary> {
         let start_s = day_number.checked_mul(DAY_S)?;
         let end_s = start_s.checked_add(DAY_S)?;
@@ -124,7 +126,7 @@ impl Traffic {
     }
 }
 
-/// The handles that copying needs.
+/// Exchanges daily summaries with the other members.
 pub(super) struct Sharing<'a> {
     pub(super) traffic: &'a Arc<Traffic>,
     pub(super) member: &'a Member,
@@ -183,7 +185,7 @@ impl<'a> Sharing<'a> {
         });
         days.sort_unstable();
 
-        while let Some(day) = days.pop() {
+        for day in days.into_iter().rev() {
             if self.traffic.copies.lacks(day, Timestamp::now().as_secs())
                 && let Some(text) = self.ask(id, FetchDay(day)).await?
             {
@@ -203,6 +205,7 @@ impl<'a> Sharing<'a> {
         join_all(receivers.into_iter().map(|to| self.hand_over_to(from, to))).await;
     }
 
+    /// Makes the member `to` copy the days of the member `from`. A failure is only logged.
     async fn hand_over_to(&self, from: NodeId, to: NodeId) {
         let copying = async {
             if to == self.member.identity.node_id {
@@ -229,6 +232,8 @@ impl<'a> Sharing<'a> {
         let me = self.member.identity.node_id;
         let mut cluster = self.member.consensus.cluster();
         let mut delay = INTERVAL;
+        // Unlike `self.others`, this list is not empty after a removal, so it can be compared
+        // below.
         let members = others(&cluster.borrow(), me);
         for id in self.others(me) {
             if let Err(error) = self.copy_from(id).await {
@@ -246,6 +251,7 @@ impl<'a> Sharing<'a> {
 /// The handles of the responders.
 type Handles = (Arc<Traffic>, Membership);
 
+/// Answers [`ListDays`].
 pub(super) async fn list_days(
     (traffic, membership): Handles,
     _: ListDays,
@@ -265,6 +271,7 @@ pub(super) async fn list_days(
     Ok(days)
 }
 
+/// Answers [`FetchDay`].
 pub(super) async fn fetch_day(
     (traffic, membership): Handles,
     FetchDay(day): FetchDay,
@@ -275,6 +282,7 @@ pub(super) async fn fetch_day(
     Ok(encoded.map(|encoded| STANDARD.encode(encoded)))
 }
 
+/// Answers [`CopyDays`].
 pub(super) async fn copy_days(
     (traffic, membership): Handles,
     CopyDays(from): CopyDays,

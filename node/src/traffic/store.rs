@@ -82,6 +82,7 @@ impl Store {
         }
     }
 
+    /// Locks the archive. Returns `None` if nothing is stored.
     fn archive(&self) -> Option<MutexGuard<'_, Archive>> {
         self.archive.as_ref().map(|archive| archive.lock())
     }
@@ -155,14 +156,15 @@ impl Store {
     /// Closes up to `periods_max` periods that follow the newest summary of a series, in order.
     fn close_ended(&self, series: usize, periods_max: u64, now_s: u64) {
         let length_s = LENGTHS_S[series];
+        // The end of the last complete period.
         let end_s = now_s / length_s * length_s;
         // Walk back from the last complete period, until one has a summary.
-        let open: Vec<Range<u64>> = (1..=periods_max)
-            .map_while(|back| end_s.checked_sub(back * length_s))
+        let open_periods: Vec<Range<u64>> = (1..=periods_max)
+            .map_while(|periods_back| end_s.checked_sub(periods_back * length_s))
             .map(|from_s| from_s..from_s + length_s)
             .take_while(|period| !self.has_summary(series, period.clone()))
             .collect();
-        for period in open.into_iter().rev() {
+        for period in open_periods.into_iter().rev() {
             self.close(series, period);
         }
     }
@@ -201,6 +203,7 @@ impl Store {
         has_record
     }
 
+    /// Calls `each` with the time and the bytes of each record. Errors are logged and skipped.
     fn read_records(&self, series: usize, times_s: Range<u64>, each: &mut dyn FnMut(u64, &[u8])) {
         let Some(archive) = self.archive() else {
             return;
@@ -226,16 +229,11 @@ impl Store {
         parts: Parts,
         each: &mut dyn FnMut(u64, &Summary),
     ) {
-        self.read_records(
-            series,
-            times_s,
-            &mut |time_s, record| match Summary::decode(record, parts) {
-                Ok(summary) => each(time_s, &summary),
-                Err(error) => {
-                    tracing::warn!(%error, "some stored traffic statistics can't be read")
-                }
-            },
-        );
+        let mut decode = |time_s: u64, record: &[u8]| match Summary::decode(record, parts) {
+            Ok(summary) => each(time_s, &summary),
+            Err(error) => tracing::warn!(%error, "some stored traffic statistics can't be read"),
+        };
+        self.read_records(series, times_s, &mut decode);
     }
 
     /// Calls `each` with non-overlapping summaries that cover `times_s`, preferring the longest
@@ -255,7 +253,8 @@ impl Store {
         };
 
         // Cover the range with days, then the remaining gaps with hours, and the rest with minutes.
-        let full_range = times_s.start / MINUTE_S * MINUTE_S..times_s.end;
+        let first_minute_s = times_s.start / MINUTE_S * MINUTE_S;
+        let full_range = first_minute_s..times_s.end;
         let mut gaps = vec![full_range];
         for series in [DAYS, HOURS, MINUTES] {
             if LENGTHS_S[series] > length_max_s {
@@ -275,7 +274,7 @@ impl Store {
         parts: Parts,
         each: &mut dyn FnMut(&Summary),
     ) -> Vec<Range<u64>> {
-        // Only whole hours and days. The last minute may be shorter.
+        // An hour or a day must lie fully inside the gap. A minute only has to begin in it.
         let length_s = LENGTHS_S[series];
         let first_s = gap
             .start
@@ -288,18 +287,18 @@ impl Store {
         };
 
         let mut remaining = Vec::new();
-        let mut position_s = gap.start;
+        let mut covered_to_s = gap.start;
         if first_s < end_s {
             self.read_series(series, first_s..end_s, parts, &mut |time_s, summary| {
                 each(summary);
-                if position_s < time_s {
-                    remaining.push(position_s..time_s);
+                if covered_to_s < time_s {
+                    remaining.push(covered_to_s..time_s);
                 }
-                position_s = position_s.max(time_s + length_s);
+                covered_to_s = covered_to_s.max(time_s + length_s);
             });
         }
-        if position_s < gap.end {
-            remaining.push(position_s..gap.end);
+        if covered_to_s < gap.end {
+            remaining.push(covered_to_s..gap.end);
         }
         remaining
     }

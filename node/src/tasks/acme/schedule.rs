@@ -2,6 +2,8 @@
 //!
 //! A job orders a certificate, looks up the authority's *advice* on when to renew it (ARI, RFC
 //! 9773), or deletes an obsolete order from the replicated state.
+//!
+//! A [`Target`] is a certificate of the config that an ACME authority issues.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -18,6 +20,10 @@ use super::{renewal_info::Advice, target::Target};
 /// an hour.
 const BACKOFF_S: [u64; 4] = [5, 60, 600, 3_600];
 const BACKOFF_MAX_S: u64 = BACKOFF_S[BACKOFF_S.len() - 1];
+/// The number of attempts that should fit into the last third of a certificate's lifetime.
+const RENEWAL_ATTEMPTS_MIN: u64 = 8;
+/// A short lifetime does not reduce the backoff below this, in seconds.
+const SHORT_LIVED_BACKOFF_MIN_S: u64 = BACKOFF_S[1];
 /// The maximum number of running jobs of one kind at one authority.
 const JOBS_MAX: usize = 32;
 /// How long an order with DNS-01 counts towards [`JOBS_MAX`], in seconds. After that it is waiting
@@ -28,8 +34,8 @@ const DNS_SLOT_S: u64 = 60;
 /// several attempts in the last third of its lifetime.
 pub(super) fn backoff_s(attempts: usize, lifetime_s: u64) -> u64 {
     let step = attempts.clamp(1, BACKOFF_S.len()) - 1;
-    // An eighth of that last third, but at least a minute.
-    let limit_s = (lifetime_s / 24).max(BACKOFF_S[1]);
+    let last_third_s = lifetime_s / 3;
+    let limit_s = (last_third_s / RENEWAL_ATTEMPTS_MIN).max(SHORT_LIVED_BACKOFF_MIN_S);
     BACKOFF_S[step].min(limit_s)
 }
 
@@ -106,6 +112,7 @@ impl TrackedCertificate {
         Some(order)
     }
 
+    /// True if it is time to ask for advice. Once the renewal is due anyway, advice is useless.
     fn is_lookup_due(&self, now_s: u64) -> bool {
         self.advice.look_up_at_s <= now_s
             && now_s < self.target.due_at_s
@@ -130,9 +137,9 @@ pub(super) struct Schedule {
 impl Schedule {
     /// Follows the config. Cancels the jobs for hosts or settings that an admin has changed.
     pub(super) fn update(&mut self, config: &Config) {
-        let changed = |name: &Name| config.certificates.get(name).map(|entry| entry.changed);
+        let last_change = |name: &Name| config.certificates.get(name).map(|entry| entry.changed);
         self.tracked
-            .retain(|name, tracked| changed(name) == Some(tracked.changed));
+            .retain(|name, tracked| last_change(name) == Some(tracked.changed));
         for (name, entry) in &config.certificates {
             if !self.tracked.contains_key(name)
                 && let Some(target) = Target::find(config, name)
@@ -208,13 +215,17 @@ impl Schedule {
     fn with_free_slot(&self, kind: JobKind, now_s: u64) -> Vec<&TrackedCertificate> {
         let mut jobs_by_authority = BTreeMap::<&str, usize>::new();
         for ((running_kind, _), running) in &self.running {
-            if *running_kind == kind
-                && let Some(target) = &running.target
-                && (target.acme.dns.is_none() || now_s < running.started_at_s + DNS_SLOT_S)
-            {
-                *jobs_by_authority
-                    .entry(target.acme.directory.as_str())
-                    .or_default() += 1;
+            let Some(target) = &running.target else {
+                continue;
+            };
+            if *running_kind != kind {
+                continue;
+            }
+
+            let holds_slot = target.acme.dns.is_none() || now_s < running.started_at_s + DNS_SLOT_S;
+            if holds_slot {
+                let authority = target.acme.directory.as_str();
+                *jobs_by_authority.entry(authority).or_default() += 1;
             }
         }
 
@@ -239,12 +250,14 @@ impl Schedule {
         Some(Job::Order(target.clone(), order))
     }
 
+    /// True if the stored order of this certificate is running, or can still be continued.
     fn needs_order(&self, name: &Name, orders: &Orders) -> bool {
         let tracked = self.tracked.get(name);
         self.is_running(JobKind::Order, name)
             || tracked.is_some_and(|tracked| tracked.target.order(orders).is_some())
     }
 
+    /// Returns the deletion of an obsolete order. Only one deletion runs at a time.
     fn next_deletion(&self, orders: &Orders) -> Option<Job> {
         let is_deleting = self
             .running
