@@ -22,7 +22,8 @@ use crate::{
     support::violations::Violations,
 };
 
-/// The maximum number of segments of a prefix or template.
+/// The maximum number of segments of a prefix or template. With two bits for each segment, and two
+/// zero bits that end the list, the shape of a template fits in 128 bits.
 pub const SEGMENTS_MAX: usize = 63;
 
 /// A condition for the normalised path. Short strings are stored inline, because a look-up among
@@ -50,6 +51,7 @@ pub struct PathRegex {
 /// The segments of a template.
 #[derive(Debug)]
 pub struct Template {
+    /// The template as configured, with the names of its variables.
     text: Box<str>,
     segments: Box<[Segment]>,
 }
@@ -72,9 +74,11 @@ pub enum Shape {
     /// The exact path.
     Exact,
     /// The positions of literals and wildcards in a template. Each segment has two bits, from the
-    /// left: 1 is a literal, 2 a wildcard, 3 the rest. So among templates that match the same path,
-    /// the one with earlier literals comes first. This is a number in big-endian bytes, because the
-    /// alignment of `u128` would double the size of a shape.
+    /// left: 1 is a literal, 2 a wildcard, 3 the rest. So `/users/{id}` is `01 10 00 …`, and among
+    /// templates that match the same path, the one with earlier literals comes first.
+    ///
+    /// This is a number in big-endian bytes, because the alignment of `u128` would double the size
+    /// of a shape.
     Template([u8; 16]),
     /// [`SEGMENTS_MAX`] minus the number of segments in the prefix, so that longer prefixes come
     /// first.
@@ -218,9 +222,9 @@ impl PathPattern {
     /// True if the normalised path matches.
     pub fn matches(&self, path: &str) -> bool {
         match self {
-            Self::Exact(want) => want == path,
-            Self::Prefix(want) => path
-                .strip_prefix(want.as_str())
+            Self::Exact(expected) => expected == path,
+            Self::Prefix(expected) => path
+                .strip_prefix(expected.as_str())
                 .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
             Self::Template(template) => template.matches(path),
             Self::Regex(regex) => regex.compiled.is_match(path),
@@ -295,6 +299,20 @@ impl fmt::Display for PathPattern {
 }
 
 impl Segment {
+    /// Parses a literal segment of a template, which is normalised as a path of one segment.
+    fn parse_literal(literal: &str, is_last: bool, is_raw: bool) -> Result<Self, String> {
+        let as_path = format!("/{literal}");
+        let normal = comparable_form(&as_path, is_raw).map_err(|error| error.to_string())?;
+
+        // An empty last segment is a trailing slash, which is valid.
+        let is_empty_inner_segment = normal == "/" && !is_last;
+        if is_empty_inner_segment || matches!(literal, "." | "..") {
+            return Err("has empty or dot segments".to_owned());
+        }
+        let without_slash = &normal[1..];
+        Ok(Self::Literal(without_slash.into()))
+    }
+
     fn literal(&self) -> Option<&str> {
         if let Self::Literal(text) = self {
             Some(text)
@@ -317,17 +335,8 @@ impl Template {
                 template::Segment::Variable(_) => Segment::Wildcard,
                 template::Segment::Rest(_) => Segment::Rest,
                 template::Segment::Literal(literal) => {
-                    // The literal is normalised as a path of one segment.
-                    let as_path = format!("/{literal}");
-                    let normal =
-                        comparable_form(&as_path, is_raw).map_err(|error| error.to_string())?;
-                    // An empty last segment is a trailing slash, which is valid.
                     let is_last = index + 1 == parts.len();
-                    let is_empty_inner_segment = normal == "/" && !is_last;
-                    if is_empty_inner_segment || matches!(*literal, "." | "..") {
-                        return Err("has empty or dot segments".to_owned());
-                    }
-                    Segment::Literal(normal[1..].into())
+                    Segment::parse_literal(literal, is_last, is_raw)?
                 }
             });
         }
@@ -356,8 +365,8 @@ impl Template {
         let mut path_segments = path.split('/').skip(1);
         for segment in &self.segments {
             match (segment, path_segments.next()) {
-                (Segment::Literal(want), Some(have)) if **want == *have => {}
-                (Segment::Wildcard, Some(have)) if !have.is_empty() => {}
+                (Segment::Literal(expected), Some(actual)) if **expected == *actual => {}
+                (Segment::Wildcard, Some(actual)) if !actual.is_empty() => {}
                 (Segment::Rest, Some(_)) => return true,
                 _ => return false,
             }

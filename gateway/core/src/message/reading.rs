@@ -25,12 +25,15 @@ use super::{reason::Reason, refusal::Refusal};
 
 /// The maximum number of readings of a request. Each one repeats a decision.
 const READINGS_MAX: usize = 128;
+/// The name of the parts of which a request has only one: the method and the path.
+const UNNAMED: &str = "";
 
 /// A part of a request that targets can read in several ways.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Part {
     Method,
     Path,
+    /// A variable in the path, such as `id` in `/users/{id}`.
     Variable,
     Parameter,
     Header,
@@ -97,6 +100,7 @@ pub struct Reading {
     /// With choices of 2 and 3 values there are 6 readings. Reading 5 selects value `5 % 2` of the
     /// first choice, and value `(5 / 2) % 3` of the second.
     number: usize,
+    /// The parts that the decision has accessed so far, in the order of their digits.
     choices: RefCell<Vec<Choice>>,
     /// True if the request is known to have no method override, or if overrides are ignored.
     has_one_method: Cell<bool>,
@@ -108,8 +112,9 @@ pub struct Reading {
 #[derive(Debug)]
 struct Choice {
     part: Part,
-    /// Empty for the method and the path.
+    /// [`UNNAMED`] for the method and the path.
     name: Box<str>,
+    /// Never empty. `None` means that a target may find no value at all.
     values: Vec<Option<Vec<u8>>>,
 }
 
@@ -149,7 +154,9 @@ impl Reading {
     /// Moves to the next reading. Returns `false` after the last one.
     ///
     /// # Errors
-    /// If the request has too many readings to check them all.
+    ///
+    /// Fails if the request has too many readings to check them all. The error names the part with
+    /// the most values.
     pub fn advance(&mut self) -> Result<bool, Ambiguous> {
         let count = self.count();
         let choices = self.choices.get_mut();
@@ -175,7 +182,7 @@ impl Reading {
             digits /= choice.values.len();
         }
         // Only the first reading gets here.
-        Ambiguous::new(Part::Path, "")
+        Ambiguous::new(Part::Path, UNNAMED)
     }
 
     /// Returns the method that was `sent`, or an override.
@@ -188,8 +195,10 @@ impl Reading {
         if self.has_one_method.get() {
             return sent.into();
         }
-        let method = self.choose(Part::Method, "", || {
+
+        let method = self.choose(Part::Method, UNNAMED, || {
             let methods = methods(sent, query, headers);
+            // Without an override, later calls need not search the headers and the query again.
             self.has_one_method.set(methods.len() == 1);
             methods
         });
@@ -199,7 +208,7 @@ impl Reading {
     /// Returns the path as interpreted in this reading. `literals` are the configured strings that
     /// the decision compares it with.
     pub fn path<'r>(&self, path: &'r str, literals: &[&str]) -> Cow<'r, str> {
-        self.choose(Part::Path, "", || values::path(path, literals))
+        self.choose(Part::Path, UNNAMED, || values::path(path, literals))
             .map_or(path.into(), into_text)
     }
 
@@ -269,6 +278,7 @@ impl Reading {
                 values,
             });
         }
+        // The digit of a new choice is 0 in all readings so far.
         values.into_first()
     }
 }

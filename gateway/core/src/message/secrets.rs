@@ -23,7 +23,7 @@ use crate::{
 pub type Secrets = Objects<NamedSecret>;
 
 /// The maximum size of a secret in a request, with its prefix.
-const BYTES_MAX: usize = 16 << 10;
+const BYTES_MAX: usize = 16 * 1024;
 
 /// Returns the scope in which expressions may also use `secret('NAME')`. Use it only for fields in
 /// which `model::expressions` finds the references. Otherwise a new value would have no effect.
@@ -100,8 +100,9 @@ pub fn fixed_header_value(
 /// Checks that a request may carry a credential of the gateway.
 ///
 /// # Errors
-/// If a target can read the method as TRACE. The response would show the request to the client (RFC
-/// 9110, section 9.3.8).
+///
+/// Fails if a target can read the method as TRACE. The response would show the request to the
+/// client (RFC 9110, section 9.3.8).
 pub fn refuse_trace<B>(request: &Request<B>) -> Result<(), ErrorResponse> {
     let methods = reading::methods(
         request.method().as_str(),
@@ -178,6 +179,7 @@ impl AddedSecrets {
                 .path_and_query()
                 .map_or("/", |target| target.as_str());
             let visible = self.without_parameters(target);
+            // If the result is invalid, fall back to `/` rather than keep a secret.
             *copy.uri_mut() = Uri::try_from(visible).unwrap_or_default();
         }
     }
@@ -206,6 +208,7 @@ impl AddedSecrets {
                 .map(|url| self.without_parameters(url))
                 .collect();
             if redacted != text {
+                // If the result is invalid, send an empty value rather than the secret.
                 *value = HeaderValue::try_from(redacted).unwrap_or(HeaderValue::from_static(""));
             }
         }
@@ -217,7 +220,8 @@ impl AddedSecrets {
         let Some((before_query, rest)) = text.split_once('?') else {
             return text.to_owned();
         };
-        let (query, delimiter) = rest.split_at(rest.trim_end_matches(['>', '#']).len());
+        let query_len = rest.trim_end_matches(['>', '#']).len();
+        let (query, delimiter) = rest.split_at(query_len);
         let visible = self.visible_query(query);
         let question_mark = if visible.is_empty() { "" } else { "?" };
         format!("{before_query}{question_mark}{visible}{delimiter}")

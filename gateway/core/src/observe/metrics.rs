@@ -42,6 +42,7 @@ const BOUNDS: [Duration; 14] = [
 /// The label value for all routes or upstreams without their own metrics. No object can have this
 /// name.
 pub const OTHERS: &str = "(others)";
+/// The label values for the classes of HTTP statuses.
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 
 /// A counter that only one thread changes, and that all threads can read.
@@ -51,14 +52,14 @@ pub struct Count(AtomicU64);
 impl Count {
     /// Adds to the counter. Only one thread writes, so this needs no atomic addition.
     pub fn add(&self, amount: u64) {
-        self.0
-            .store(self.0.load(Relaxed).wrapping_add(amount), Relaxed);
+        let sum = self.0.load(Relaxed).wrapping_add(amount);
+        self.0.store(sum, Relaxed);
     }
 
     /// Subtracts from a counter that is used as a gauge.
     pub fn sub(&self, amount: u64) {
-        self.0
-            .store(self.0.load(Relaxed).wrapping_sub(amount), Relaxed);
+        let difference = self.0.load(Relaxed).wrapping_sub(amount);
+        self.0.store(difference, Relaxed);
     }
 
     /// Returns the current value.
@@ -88,11 +89,14 @@ impl Default for Refusals {
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub struct Metrics {
+    /// Responses, by the index of their status class in [`CLASSES`].
     requests: [Count; CLASSES.len()],
     /// The duration histogram. The last bucket is for durations above all bounds.
     buckets: [Count; BOUNDS.len() + 1],
+    /// The sum of all durations in the histogram.
     duration_us: Count,
     refusals: Refusals,
+    /// Clients that exceeded a limit, by the limit's index in `Limit::ALL`.
     limits: [Count; Limit::ALL.len()],
     /// Connections closed because of invalid framing.
     pub framing_refusals: Count,
@@ -126,6 +130,8 @@ impl Metrics {
     /// Counts a response with this status and duration.
     pub fn count_response(&self, status: http::StatusCode, duration: Duration) {
         self.requests[class(status)].add(1);
+
+        // The bucket and the sum both use whole microseconds. Upper bounds are inclusive.
         let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         let bucket = BOUNDS.partition_point(|bound| *bound < Duration::from_micros(micros));
         self.buckets[bucket].add(1);
@@ -154,7 +160,7 @@ impl Metrics {
     }
 }
 
-/// Returns the index in [`CLASSES`].
+/// Returns the index of a status in [`CLASSES`]. Statuses from 600 on count as `5xx`.
 pub(crate) fn class(status: http::StatusCode) -> usize {
     usize::from(status.as_u16() / 100).clamp(1, CLASSES.len()) - 1
 }
@@ -230,18 +236,18 @@ const COUNTERS: [PlainCounter; 11] = [
 /// above all bounds. `sum` is the sum of all values.
 pub fn histogram(bounds: &[Duration], counts: impl Fn(usize) -> u64, sum: Duration) -> Metric {
     let mut buckets = Vec::with_capacity(bounds.len());
-    let mut count = 0;
+    let mut cumulative_count = 0;
     for (index, bound) in bounds.iter().enumerate() {
-        count += counts(index);
+        cumulative_count += counts(index);
         let mut bucket = Bucket::default();
-        bucket.set_cumulative_count(count);
+        bucket.set_cumulative_count(cumulative_count);
         bucket.set_upper_bound(bound.as_micros() as f64 / 1e6);
         buckets.push(bucket);
     }
 
     let mut histogram = Histogram::default();
     histogram.set_bucket(buckets);
-    histogram.set_sample_count(count + counts(bounds.len()));
+    histogram.set_sample_count(cumulative_count + counts(bounds.len()));
     histogram.set_sample_sum(sum.as_micros() as f64 / 1e6);
 
     let mut metric = Metric::default();
@@ -277,10 +283,8 @@ fn request_family(workers: &[Arc<Metrics>]) -> Family {
         "Responses, by status class (`2xx`).",
     );
     for (index, class) in CLASSES.into_iter().enumerate() {
-        requests.add(
-            &[class],
-            Count::sum(workers, |worker| &worker.requests[index]),
-        );
+        let count = Count::sum(workers, |worker| &worker.requests[index]);
+        requests.add(&[class], count);
     }
     requests
 }
@@ -306,10 +310,8 @@ fn limit_family(workers: &[Arc<Metrics>]) -> Family {
         "Clients that exceeded a limit of this node, by the name of its setting.",
     );
     for (limit, name) in Limit::ALL {
-        limits.add(
-            &[name],
-            Count::sum(workers, |worker| worker.limit_count(limit)),
-        );
+        let count = Count::sum(workers, |worker| worker.limit_count(limit));
+        limits.add(&[name], count);
     }
     limits
 }
@@ -321,8 +323,8 @@ fn panic_family() -> Family {
         "Operations that a bug has ended, by `operation`: `request`, `connection`, `admin`, \
          `check`, `install` or `background`.",
     );
-    for kind in Operation::ALL {
-        panics.add(&[kind.as_str()], kind.panic_count());
+    for operation in Operation::ALL {
+        panics.add(&[operation.as_str()], operation.panic_count());
     }
     panics
 }
@@ -341,13 +343,13 @@ fn duration_family(workers: &[Arc<Metrics>]) -> Family {
 
 /// Converts pairs of a name and a value to labels.
 pub fn labels(labels: &[(&str, &str)]) -> Vec<LabelPair> {
-    let pair = |(name, value): &(&str, &str)| {
+    let to_label = |(name, value): &(&str, &str)| {
         let mut pair = LabelPair::default();
         pair.set_name((*name).into());
         pair.set_value((*value).into());
         pair
     };
-    labels.iter().map(pair).collect()
+    labels.iter().map(to_label).collect()
 }
 
 /// Creates the value of a counter with these labels.

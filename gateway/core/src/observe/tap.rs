@@ -32,11 +32,11 @@ use crate::support::{
 const TAPS_MAX: usize = 4;
 /// The memory budget of each tap for unread requests. One more budget of this size is shared by all
 /// taps for the bodies of running requests.
-const MEMORY_BYTES: usize = 16 << 20;
+const MEMORY_BYTES: usize = 16 * 1024 * 1024;
 /// A tap is closed if it is not read for this time.
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// One read returns no further requests after this many bytes.
-const READ_BYTES_MAX: usize = 2 << 20;
+const READ_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// The cost limit of a condition per request, about 40 µs, so that viewers can't slow a node down.
 const COST_MAX: u64 = 200;
 /// The maximum number of regular expressions in a condition. Each of them can need 1 MiB on every
@@ -78,12 +78,14 @@ pub struct Taps {
     update_lock: Mutex<()>,
     /// Held while a condition is compiled.
     compile_permit: Arc<Semaphore>,
+    /// True if `open_taps` is not empty. A flag is cheaper to read than the list.
     is_active: AtomicBool,
     has_access_log: bool,
     /// The fields of policies, which conditions can read.
     policy_fields: Vec<LogField>,
     /// True if there is a tap or an access log. Combined, so that a request needs only one check.
     records_all_requests: AtomicBool,
+    /// The budget for the copies of the bodies of running requests.
     body_memory: Arc<Memory>,
 }
 
@@ -92,9 +94,12 @@ pub struct Taps {
 pub struct Tap {
     id: String,
     filter: TapFilter,
+    /// The compiled condition of the filter.
     when: Option<Condition>,
     queue: SegQueue<QueuedRequest>,
+    /// The budget for the requests in `queue`.
     memory: Arc<Memory>,
+    /// The requests since the last read that exceeded the rate limit or the budget.
     skipped: AtomicU64,
     /// The state of the rate limit: the current second of [`timer::now_ms`] in the high 32 bits,
     /// and its request count in the low 32 bits. One atomic operation updates both.
@@ -108,6 +113,7 @@ pub struct Tap {
 struct QueuedRequest {
     /// The log line, as JSON.
     line: Vec<u8>,
+    /// The headers and bodies, if the tap shows them.
     messages: Option<CapturedExchange>,
     _memory: Permit,
 }
@@ -213,10 +219,10 @@ impl Taps {
     }
 
     /// Changes a copy of the list of taps, and publishes it. Workers read the list without a lock.
-    fn update<T>(&self, update: impl FnOnce(&mut Vec<Arc<Tap>>) -> T) -> T {
-        let _changing = self.update_lock.lock();
+    fn update<T>(&self, change: impl FnOnce(&mut Vec<Arc<Tap>>) -> T) -> T {
+        let _guard = self.update_lock.lock();
         let mut open_taps = Vec::clone(&self.open_taps.load_full());
-        let result = update(&mut open_taps);
+        let result = change(&mut open_taps);
 
         let is_active = !open_taps.is_empty();
         self.open_taps.store(Arc::new(open_taps));
@@ -270,6 +276,7 @@ impl Tap {
             None => None,
         };
 
+        // This is not a worker thread, so its cached time may be old.
         timer::refresh();
         Ok(Self {
             id: id.to_owned(),
@@ -286,6 +293,7 @@ impl Tap {
         })
     }
 
+    /// Queues a request if it meets the condition, and if the tap's limits allow it.
     fn record(&self, line: &Line<'_>) {
         if self.when.as_ref().is_some_and(|when| !when.matches(line)) {
             return;
@@ -301,16 +309,16 @@ impl Tap {
 
     /// Counts a request in this second. Returns `false` if the rate limit is exceeded.
     fn admit(&self, second: u64) -> bool {
-        let increment = |rate: u64| {
-            // A new second begins with a count of 0.
-            let rate = rate.max(second << 32);
-            let count = rate & u64::from(u32::MAX);
-            (count < u64::from(TapFilter::REQUESTS_PER_S_MAX)).then_some(rate + 1)
+        let increment = |state: u64| {
+            // A later second compares higher than any count, and so resets the count to 0.
+            let state = state.max(second << u32::BITS);
+            let count = state & u64::from(u32::MAX);
+            (count < u64::from(TapFilter::REQUESTS_PER_S_MAX)).then_some(state + 1)
         };
         self.rate.fetch_update(Relaxed, Relaxed, increment).is_ok()
     }
 
-    /// Returns `None` if the memory of the tap is full.
+    /// Copies a request for the queue. Returns `None` if the memory of the tap is full.
     fn copy(&self, line: &Line<'_>) -> Option<QueuedRequest> {
         let mut json = Vec::new();
         line.write_json(Fields::ALL, &[], usize::MAX, &mut json);
@@ -320,8 +328,9 @@ impl Tap {
         };
 
         let message_bytes = messages.as_ref().map_or(0, CapturedExchange::bytes);
+        let total_bytes = size_of::<QueuedRequest>() + json.capacity() + message_bytes;
         let mut memory = self.memory.reserve(None);
-        if !memory.grow(size_of::<QueuedRequest>() + json.capacity() + message_bytes) {
+        if !memory.grow(total_bytes) {
             return None;
         }
         Some(QueuedRequest {

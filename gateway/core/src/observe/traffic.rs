@@ -1,6 +1,9 @@
 //! Records the route, consumer, upstream and targets of each request. Each worker records locally
 //! and sends batches to the owner of the gateway, which aggregates them. So a request needs no
 //! lock, and no memory that another worker writes.
+//!
+//! Records contain small ids instead of names. The recorder assigns them, and they are valid for
+//! one *epoch* of that recorder.
 
 use std::{
     cell::{Cell, RefCell},
@@ -28,8 +31,10 @@ const NO_ID: u32 = 0;
 const NO_REVISION: u64 = 0;
 /// The [`Record::code`] of a request that the gateway itself has not answered with an error.
 const NO_CODE: u8 = 0;
-/// The [`Record::code`] of [`RESPOND`], a route's fixed error response. The reasons follow it.
+/// The [`Record::code`] of [`RESPOND`], a route's fixed error response.
 const RESPOND_CODE: u8 = 1;
+/// The [`Record::code`] of the first [`Reason`]. The others follow in the order of their indexes.
+const FIRST_REASON_CODE: u8 = RESPOND_CODE + 1;
 const _: () = assert!(
     Reason::COUNT_MAX + 1 < u8::MAX as usize,
     "the number of a reason must fit into a record"
@@ -55,7 +60,7 @@ struct WorkerRecorder {
 /// With many routes, reading the name itself would usually miss the CPU cache.
 #[derive(Debug, Default)]
 struct NameIds {
-    /// Holding the name keeps its address from being reused.
+    /// Each name with its id. Holding the name keeps its address from being reused.
     by_address: HashMap<usize, (Name, u32)>,
     /// The highest id, as an estimate of the number of distinct names.
     id_max: u32,
@@ -104,6 +109,7 @@ pub struct RouteLabel {
 impl Traffic {
     /// Creates a recorder that sends its batches to `sender`. With `None`, nothing is counted.
     pub fn new(sender: Option<SyncSender<Batch>>) -> Self {
+        // The names of the codes, in the order in which `record_code` numbers them.
         let codes: Vec<&str> = [RESPOND]
             .into_iter()
             .chain(Reason::all().map(Reason::as_str))
@@ -208,7 +214,8 @@ impl Traffic {
 fn record_code(trail: &Trail, outcome: &Outcome) -> u8 {
     match outcome.reason {
         Some(reason) => {
-            u8::try_from(reason.index() + 1).map_or(NO_CODE, |number| RESPOND_CODE + number)
+            // The assertion at the top of this file ensures that every index fits.
+            u8::try_from(reason.index()).map_or(NO_CODE, |index| FIRST_REASON_CODE + index)
         }
         None if trail.is_fixed_response && outcome.status.as_u16() >= 400 => RESPOND_CODE,
         None => NO_CODE,
@@ -216,6 +223,7 @@ fn record_code(trail: &Trail, outcome: &Outcome) -> u8 {
 }
 
 impl WorkerRecorder {
+    /// Lets `add` write to the recorder, and sends the batch early if that has filled it.
     fn record(&self, add: impl FnOnce(&mut Recorder)) {
         let mut recorder = self.recorder.borrow_mut();
         add(&mut recorder);
@@ -224,6 +232,7 @@ impl WorkerRecorder {
         }
     }
 
+    /// Sends the batch without blocking. If the channel is full, the recorder keeps the records.
     #[cold]
     fn try_send_batch(&self, recorder: &mut Recorder) {
         self.sent_at_ms.set(timer::now_ms());

@@ -89,6 +89,7 @@ impl CertificateInfo {
     /// Reads the first certificate of a chain in PEM format.
     ///
     /// # Errors
+    ///
     /// Fails if the chain is malformed, empty or too long.
     pub fn from_chain(chain: &str) -> Result<Self, ReadCertificateError> {
         let (leaf, _chain) = read_chain(chain)?;
@@ -98,24 +99,31 @@ impl CertificateInfo {
     /// Reads a certificate in DER format.
     pub(crate) fn from_der(der: &CertificateDer<'_>) -> Result<Self, ReadCertificateError> {
         let (_, leaf) = X509Certificate::from_der(der).map_err(ReadCertificateError::Der)?;
-        let extension = leaf.subject_alternative_name().ok().flatten();
-        let names = extension
-            .iter()
-            .flat_map(|names| &names.value.general_names);
-        let hosts = names.filter_map(|name| match name {
-            GeneralName::DNSName(host) => Some(host.trim_end_matches('.').to_ascii_lowercase()),
-            _ => None,
-        });
 
         Ok(Self {
             subject: distinguished_name::to_text(leaf.subject()),
             issuer: distinguished_name::to_text(leaf.issuer()),
-            hosts: hosts.collect(),
+            hosts: dns_names(&leaf),
             not_before_s: unix_seconds(leaf.validity().not_before),
             not_after_s: unix_seconds(leaf.validity().not_after),
             fingerprint: hex::encode(digest::digest(&digest::SHA256, der).as_ref()),
         })
     }
+}
+
+/// Returns the DNS names among the subject alternative names, in lower case and without a final
+/// dot. An invalid extension counts as missing.
+fn dns_names(certificate: &X509Certificate<'_>) -> Vec<String> {
+    let Ok(Some(extension)) = certificate.subject_alternative_name() else {
+        return Vec::new();
+    };
+    let mut hosts = Vec::new();
+    for name in &extension.value.general_names {
+        if let GeneralName::DNSName(host) = name {
+            hosts.push(host.trim_end_matches('.').to_ascii_lowercase());
+        }
+    }
+    hosts
 }
 
 /// Returns the seconds since the Unix epoch, or 0 for an earlier time.
@@ -200,22 +208,21 @@ pub fn compile(
         return Err(vec![violation(name, "hosts", message)]);
     }
 
-    let client = spec
+    let mtls = spec
         .client
         .as_ref()
         .map(ClientVerification::compile)
         .transpose()
         .map_err(|(field, message)| vec![violation(name, field, message)])?;
-    let client = client.as_ref();
+    let mtls = mtls.as_ref();
     let requires_client = spec
         .client
         .as_ref()
         .is_some_and(|client| client.mode == ClientMode::Required);
 
-    let ticket_context =
-        client.map_or(ClientAuthContext::NO_CLIENT, |client| client.ticket_context);
+    let ticket_context = mtls.map_or(ClientAuthContext::NO_CLIENT, |mtls| mtls.ticket_context);
     let ticketer = tickets.for_context(ticket_context);
-    let config = server_config(key.clone(), spec.min_version, client, ticketer)
+    let config = server_config(key.clone(), spec.min_version, mtls, ticketer)
         .map_err(|error| vec![violation(name, "chain", error.to_string())])?;
 
     Ok(ServerCertificate {
@@ -224,10 +231,10 @@ pub fn compile(
         default: spec.default,
         not_after_s: leaf.not_after_s,
         key,
-        context: client.map_or(ClientAuthContext::NO_CLIENT, |client| client.context),
+        context: mtls.map_or(ClientAuthContext::NO_CLIENT, |mtls| mtls.context),
         requires_client,
-        crls: client.map(|client| client.verifier.crls.clone()),
-        forwards_certificate: client.is_some_and(|client| client.forwards_certificate),
+        crls: mtls.map(|mtls| mtls.verifier.crls.clone()),
+        forwards_certificate: mtls.is_some_and(|mtls| mtls.forwards_certificate),
         config: Arc::new(config),
         handshakes: HandshakeCounts::default(),
         chain: ChainInfo::read(spec),
@@ -287,6 +294,7 @@ pub(super) fn read_certificates(
     pem: &str,
     max: usize,
 ) -> Result<Vec<CertificateDer<'static>>, ReadCertificateError> {
+    // Reading one more than the limit is enough to detect that it is exceeded.
     let chain: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes())
         .take(max + 1)
         .collect::<Result<_, _>>()
@@ -300,19 +308,19 @@ pub(super) fn read_certificates(
 fn server_config(
     key: Arc<CertifiedKey>,
     min_version: TlsVersion,
-    client: Option<&ClientVerification>,
+    mtls: Option<&ClientVerification>,
     ticketer: Ticketer,
 ) -> Result<ServerConfig, rustls::Error> {
-    let config = ServerConfig::builder_with_provider(PROVIDER.clone());
-    let config = match min_version {
-        TlsVersion::V12 => config.with_protocol_versions(&[&TLS13, &TLS12])?,
-        TlsVersion::V13 => config.with_protocol_versions(&[&TLS13])?,
+    let builder = ServerConfig::builder_with_provider(PROVIDER.clone());
+    let builder = match min_version {
+        TlsVersion::V12 => builder.with_protocol_versions(&[&TLS13, &TLS12])?,
+        TlsVersion::V13 => builder.with_protocol_versions(&[&TLS13])?,
     };
-    let config = match client {
-        Some(client) => config.with_client_cert_verifier(client.verifier.clone()),
-        None => config.with_no_client_auth(),
+    let builder = match mtls {
+        Some(mtls) => builder.with_client_cert_verifier(mtls.verifier.clone()),
+        None => builder.with_no_client_auth(),
     };
-    let mut config = config.with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
+    let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
     config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).to_vec();
 
     // Tickets contain the complete session, so any node can resume it and clients can't fill the
@@ -332,9 +340,9 @@ pub(crate) mod tests {
     /// Creates a self-signed certificate for these hosts.
     pub(crate) fn self_signed(hosts: &[&str], default: bool) -> model::Certificate {
         let hosts: Vec<String> = hosts.iter().map(|&host| host.to_owned()).collect();
-        let made = rcgen::generate_simple_self_signed(hosts).unwrap();
-        let chain = made.cert.pem();
-        let key = Secret(made.signing_key.serialize_pem());
+        let generated = rcgen::generate_simple_self_signed(hosts).unwrap();
+        let chain = generated.cert.pem();
+        let key = Secret(generated.signing_key.serialize_pem());
         let hosts = Vec::new();
         let min_version = TlsVersion::default();
         model::Certificate {
@@ -350,8 +358,11 @@ pub(crate) mod tests {
     }
 
     fn paths(spec: &model::Certificate) -> Vec<String> {
-        let wrong = compile(&Name::new("c").unwrap(), spec, &Tickets::off()).unwrap_err();
-        wrong.into_iter().map(|violation| violation.path).collect()
+        let violations = compile(&Name::new("c").unwrap(), spec, &Tickets::off()).unwrap_err();
+        violations
+            .into_iter()
+            .map(|violation| violation.path)
+            .collect()
     }
 
     #[test]
@@ -364,9 +375,9 @@ pub(crate) mod tests {
             "{info:?}"
         );
         assert!(info.not_after_s > info.not_before_s);
-        let served = compile(&Name::new("c").unwrap(), &spec, &Tickets::off()).unwrap();
-        assert_eq!(served.hosts, info.hosts);
-        assert_eq!(served.not_after_s, info.not_after_s);
+        let compiled = compile(&Name::new("c").unwrap(), &spec, &Tickets::off()).unwrap();
+        assert_eq!(compiled.hosts, info.hosts);
+        assert_eq!(compiled.not_after_s, info.not_after_s);
     }
 
     #[test]
@@ -402,13 +413,13 @@ pub(crate) mod tests {
         assert_eq!(paths(&nameless), ["certificates.c.hosts"]);
 
         let broken = good.key.0.replace('M', "!");
-        let wrong = compile(
+        let violations = compile(
             &Name::new("c").unwrap(),
             &bad(&good.chain, &broken),
             &Tickets::off(),
         )
         .unwrap_err();
-        assert!(!format!("{wrong:?}").contains(broken.lines().nth(1).unwrap()));
+        assert!(!format!("{violations:?}").contains(broken.lines().nth(1).unwrap()));
     }
 
     #[test]
@@ -417,7 +428,7 @@ pub(crate) mod tests {
             hosts: vec!["c.example".into()],
             ..self_signed(&["a.example"], false)
         };
-        let served = compile(&Name::new("c").unwrap(), &spec, &Tickets::off()).unwrap();
-        assert_eq!(served.hosts, ["c.example"]);
+        let compiled = compile(&Name::new("c").unwrap(), &spec, &Tickets::off()).unwrap();
+        assert_eq!(compiled.hosts, ["c.example"]);
     }
 }

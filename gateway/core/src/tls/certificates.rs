@@ -185,7 +185,8 @@ impl Certificates {
         let candidates = hello
             .server_name()
             .and_then(|name| self.find_or_record_miss(&name.to_ascii_lowercase()));
-        choose_by_signature_scheme(candidates.or(self.defaults())?, hello.signature_schemes())
+        let candidates = candidates.or(self.defaults())?;
+        choose_by_signature_scheme(candidates, hello.signature_schemes())
     }
 
     /// Returns the certificates for the host of a handshake. Records the time if the host is lost.
@@ -284,7 +285,8 @@ impl Certificates {
 
     /// Returns the name of the certificate that most clients get for this host.
     pub fn name_for(&self, host: &str) -> Option<&Name> {
-        Some(&self.for_host(host).or(self.defaults())?.first()?.name)
+        let candidates = self.for_host(host).or(self.defaults())?;
+        candidates.first().map(|certificate| &certificate.name)
     }
 
     /// Returns how the certificate for this SNI name matches.
@@ -314,7 +316,8 @@ impl Certificates {
 
     /// Returns the certificates for a host, or `None` if neither a name nor a wildcard matches.
     fn for_host(&self, host: &str) -> Option<&[Arc<ServerCertificate>]> {
-        let closest = preferred(self.exact.get(host).or_else(|| self.wildcard_for(host))?);
+        let candidates = self.exact.get(host).or_else(|| self.wildcard_for(host))?;
+        let closest = preferred(candidates);
         if self.mtls_count == 0 || !is_generated(closest) {
             return Some(closest);
         }
@@ -336,6 +339,7 @@ impl Certificates {
     }
 
     fn wildcard_for(&self, host: &str) -> Option<&Candidates> {
+        // A wildcard stands for exactly one label (RFC 9525, section 6.3).
         let (_, suffix) = host.split_once('.')?;
         self.wildcard.get(suffix)
     }
@@ -385,9 +389,12 @@ fn is_generated(candidates: &[Arc<ServerCertificate>]) -> bool {
 
 /// Leaves out the generated certificates, unless there are no others.
 fn preferred(candidates: &[Arc<ServerCertificate>]) -> &[Arc<ServerCertificate>] {
-    match candidates.partition_point(|certificate| !certificate.name.belongs_to_controller()) {
-        0 => candidates,
-        user_managed => &candidates[..user_managed],
+    let user_managed_count =
+        candidates.partition_point(|certificate| !certificate.name.belongs_to_controller());
+    if user_managed_count == 0 {
+        candidates
+    } else {
+        &candidates[..user_managed_count]
     }
 }
 
@@ -397,7 +404,8 @@ fn choose_by_signature_scheme<'c>(
     schemes: &[SignatureScheme],
 ) -> Option<&'c Arc<ServerCertificate>> {
     let fits = |certificate: &&Arc<ServerCertificate>| {
-        certificate.key.key.choose_scheme(schemes).is_some()
+        let signing_key = &certificate.key.key;
+        signing_key.choose_scheme(schemes).is_some()
     };
     match candidates {
         [only] => Some(only),

@@ -92,6 +92,7 @@ impl<'r> Values<'r> {
 
 /// True for a header that overrides the method, in any spelling.
 pub fn is_method_override(name: &HeaderName) -> bool {
+    // The first letter rules out most headers cheaply.
     name.as_str().starts_with('x')
         && METHOD_OVERRIDES
             .iter()
@@ -159,11 +160,13 @@ pub(super) fn path<'r>(path: &'r str, literals: &[&str]) -> Values<'r> {
 /// means exactly this spelling, so it must not be decoded.
 fn mask_literals(path: &str, literals: &[&str]) -> String {
     let mut masked = path.to_owned();
-    for part in literals {
-        let is_path = part.contains('/');
-        if is_path && part.contains(['%', ';']) {
-            let masked_part = part.replace('%', PERCENT_MASK).replace(';', SEMICOLON_MASK);
-            masked = masked.replace(*part, &masked_part);
+    for literal in literals {
+        let is_path = literal.contains('/');
+        if is_path && literal.contains(['%', ';']) {
+            let masked_literal = literal
+                .replace('%', PERCENT_MASK)
+                .replace(';', SEMICOLON_MASK);
+            masked = masked.replace(*literal, &masked_literal);
         }
     }
     masked
@@ -177,21 +180,25 @@ fn unmask(path: &str) -> String {
 /// the `literals` change, so ids and names keep their case: with the literal `/admin`, the path
 /// `/ADMIN/Bob` becomes `/admin/Bob`.
 fn respell_literals(path: &str, literals: &[&str]) -> Option<String> {
-    if !path::has_loose_readings(path)
-        && !literals.iter().any(|text| path::has_loose_readings(text))
-    {
+    let may_differ = path::has_loose_readings(path)
+        || literals
+            .iter()
+            .any(|literal| path::has_loose_readings(literal));
+    if !may_differ {
         return None;
     }
 
     let lower = path.to_ascii_lowercase();
     let mut respelled = path.to_owned();
-    for text in literals {
-        for (start, matched) in lower.match_indices(text.to_ascii_lowercase().as_str()) {
-            respelled.replace_range(start..start + matched.len(), text);
+    for literal in literals {
+        for (start, matched) in lower.match_indices(literal.to_ascii_lowercase().as_str()) {
+            respelled.replace_range(start..start + matched.len(), literal);
         }
     }
+
+    // With the literal `/admin`, the path `/admin/` becomes `/admin`.
     if let Some(rest) = respelled.strip_suffix('/')
-        && literals.iter().any(|text| rest.ends_with(*text))
+        && literals.iter().any(|literal| rest.ends_with(*literal))
     {
         respelled.pop();
     }
@@ -202,12 +209,14 @@ fn respell_literals(path: &str, literals: &[&str]) -> Option<String> {
 /// twice.
 pub(super) fn variable(encoded: &str) -> Values<'_> {
     let mut values = Values::new(Some(path::decode_segment(encoded)));
-    let plain = path::without_parameters(encoded);
-    if plain.is_some() || encoded.contains("%25") {
+    let without_parameters = path::without_parameters(encoded);
+    // Only an encoded `%` can make a second decoding differ from the first.
+    let may_be_encoded_twice = encoded.contains("%25");
+    if without_parameters.is_some() || may_be_encoded_twice {
         add_decodings(&mut values, encoded);
     }
-    if let Some(plain) = &plain {
-        add_decodings(&mut values, plain);
+    if let Some(stripped) = &without_parameters {
+        add_decodings(&mut values, stripped);
     }
     values.with_lossy_decodings()
 }
@@ -290,7 +299,8 @@ pub(super) fn cookie<'r>(headers: &'r HeaderMap, name: &str) -> Values<'r> {
 
         // Older libraries also separate cookies by commas or spaces.
         let parts = pair.split(|byte| matches!(byte, b',' | b' ' | b'\t'));
-        if parts.clone().skip(1).any(|part| part.contains(&b'=')) {
+        let has_further_pairs = parts.clone().skip(1).any(|part| part.contains(&b'='));
+        if has_further_pairs {
             for value in parts.filter_map(|part| find_cookie(part, name)) {
                 values.add(Some(value));
             }
@@ -366,6 +376,7 @@ struct ParameterMatch<'p> {
     is_exact: bool,
 }
 
+/// Returns a match if a target may treat this `key=value` pair as the parameter `name`.
 fn find_parameter<'p>(pair: &'p str, name: &str) -> Option<ParameterMatch<'p>> {
     if pair.is_empty() {
         return None;
@@ -377,11 +388,12 @@ fn find_parameter<'p>(pair: &'p str, name: &str) -> Option<ParameterMatch<'p>> {
     is_named.then_some(ParameterMatch { value, is_exact })
 }
 
+/// True if a `%` is not followed by two hexadecimal digits.
 fn has_invalid_escape(value: &str) -> bool {
-    let is_hex = |rest: &str| {
+    let starts_with_hex_pair = |rest: &str| {
         rest.as_bytes()
             .get(..2)
             .is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
     };
-    !value.split('%').skip(1).all(is_hex)
+    !value.split('%').skip(1).all(starts_with_hex_pair)
 }

@@ -1,5 +1,8 @@
 //! Traces and log lines for sinks of the type `otlp`. Spans follow OpenTelemetry's conventions for
 //! HTTP.
+//!
+//! A request has one server span. Each attempt at a target has a client span below it. Attempts
+//! record only monotonic times, so wall-clock times are counted back from the end of the request.
 
 mod steps;
 
@@ -20,6 +23,11 @@ use crate::{
     support::timer,
 };
 
+const NANOS_PER_MICRO: u64 = 1_000;
+const NANOS_PER_MILLI: u64 = 1_000_000;
+/// The initial capacity for a formatted value. It is enough for an IPv6 address.
+const PLAIN_VALUE_BYTES: usize = 40;
+
 /// Returns the body of an OTLP export request with the spans or log records in these buffers.
 pub fn export(node: &str, buffers: &[&[u8]]) -> Vec<u8> {
     let version = env!("CARGO_PKG_VERSION");
@@ -36,8 +44,9 @@ pub fn export(node: &str, buffers: &[&[u8]]) -> Vec<u8> {
 pub(super) fn write_spans(line: &Line<'_>, trace: &Trace, out: &mut Vec<u8>) -> usize {
     let end_time = EndTime {
         instant: timer::last(),
-        unix_ns: line.time().as_micros().saturating_mul(1_000),
+        unix_ns: line.time().as_micros().saturating_mul(NANOS_PER_MICRO),
     };
+
     write_request(line, trace, &end_time, out);
     let mut count = 1;
     for (number, round) in line.trail.rounds().enumerate() {
@@ -116,14 +125,13 @@ fn add_server(attributes: &mut Attributes<'_>, authority: &str) {
 
 /// Adds a value as a string, formatted as in a log line.
 fn add_plain(attributes: &mut Attributes<'_>, key: &str, item: Item<'_>) {
-    let mut text = Vec::with_capacity(40);
+    let mut text = Vec::with_capacity(PLAIN_VALUE_BYTES);
     format::write_plain(item, &mut text);
     attributes.optional(key, std::str::from_utf8(&text).ok());
 }
 
 /// Appends the server span, which covers the whole request. Its name is `METHOD ROUTE`.
 fn write_request(line: &Line<'_>, trace: &Trace, end_time: &EndTime, out: &mut Vec<u8>) {
-    let outcome = line.outcome;
     let method = method_names(line.text(Field::Method));
     let route = line.text(Field::Route);
     let words = [method.span_name, route.unwrap_or_default()];
@@ -134,7 +142,7 @@ fn write_request(line: &Line<'_>, trace: &Trace, end_time: &EndTime, out: &mut V
         parent: trace.parent.map(|parent| parent.span),
         name: if route.is_some() { &words } else { &words[..1] },
         kind: SpanKind::Server,
-        start_ns: end_time.unix_ns_before(outcome.duration),
+        start_ns: end_time.unix_ns_before(line.outcome.duration),
         end_ns: end_time.unix_ns,
         link: trace.link.map(|link| (link.trace, link.span)),
         is_error: line.is_error(),
@@ -142,34 +150,45 @@ fn write_request(line: &Line<'_>, trace: &Trace, end_time: &EndTime, out: &mut V
 
     span.write(out, |attributes| {
         attributes.text("http.request.method", method.attribute);
-        attributes.optional("url.scheme", line.trail.scheme());
-        attributes.optional("url.path", line.text(Field::Path));
-        if let Some(host) = line.text(Field::Host) {
-            add_server(attributes, host);
-        }
-        if let Some(client) = line.get(Field::Client) {
-            add_plain(attributes, "client.address", client);
-        }
-        attributes.integer("http.response.status_code", outcome.status.as_u16().into());
-        attributes.integer("http.request.body.size", outcome.bytes_in);
-        attributes.integer("http.response.body.size", outcome.bytes_out);
-
-        let status = line.is_error().then(|| outcome.status.as_str());
-        attributes.optional("error.type", line.text(Field::Reason).or(status));
-        attributes.optional("phalanx.route", route);
-        attributes.optional("phalanx.consumer", line.text(Field::Consumer));
-        attributes.optional("phalanx.auth", line.text(Field::Auth));
-        attributes.optional("phalanx.policy", line.text(Field::Policy));
-        if let Some(cost) = outcome.cost {
-            attributes.integer("phalanx.cost", cost);
-        }
-        for (name, item) in line.details.policy_fields.texts() {
-            if let Item::Text(text) = item {
-                attributes.text(&["phalanx.", name].concat(), text);
-            }
-        }
-        attributes.optional("phalanx.request_id", line.text(Field::RequestId));
+        add_http_attributes(attributes, line);
+        add_gateway_attributes(attributes, line);
     });
+}
+
+/// Adds the attributes of a server span that OpenTelemetry defines, apart from the method.
+fn add_http_attributes(attributes: &mut Attributes<'_>, line: &Line<'_>) {
+    let outcome = line.outcome;
+    attributes.optional("url.scheme", line.trail.scheme());
+    attributes.optional("url.path", line.text(Field::Path));
+    if let Some(host) = line.text(Field::Host) {
+        add_server(attributes, host);
+    }
+    if let Some(client) = line.get(Field::Client) {
+        add_plain(attributes, "client.address", client);
+    }
+    attributes.integer("http.response.status_code", outcome.status.as_u16().into());
+    attributes.integer("http.request.body.size", outcome.bytes_in);
+    attributes.integer("http.response.body.size", outcome.bytes_out);
+
+    let status = line.is_error().then(|| outcome.status.as_str());
+    attributes.optional("error.type", line.text(Field::Reason).or(status));
+}
+
+/// Adds the `phalanx.*` attributes of a server span.
+fn add_gateway_attributes(attributes: &mut Attributes<'_>, line: &Line<'_>) {
+    attributes.optional("phalanx.route", line.text(Field::Route));
+    attributes.optional("phalanx.consumer", line.text(Field::Consumer));
+    attributes.optional("phalanx.auth", line.text(Field::Auth));
+    attributes.optional("phalanx.policy", line.text(Field::Policy));
+    if let Some(cost) = line.outcome.cost {
+        attributes.integer("phalanx.cost", cost);
+    }
+    for (name, item) in line.details.policy_fields.texts() {
+        if let Item::Text(text) = item {
+            attributes.text(&["phalanx.", name].concat(), text);
+        }
+    }
+    attributes.optional("phalanx.request_id", line.text(Field::RequestId));
 }
 
 /// Appends the span from the start of an attempt until its response, which may come from a hedge.
@@ -238,7 +257,7 @@ pub(super) fn write_line(
     };
 
     let record = LogRecord {
-        time_ns: line.time().as_micros().saturating_mul(1_000),
+        time_ns: line.time().as_micros().saturating_mul(NANOS_PER_MICRO),
         is_error: line.is_error(),
         body: &[
             text_or_dash(Field::Method),
@@ -246,6 +265,7 @@ pub(super) fn write_line(
             status,
         ],
         span,
+        // Only audit records have an event name.
         event: "",
     };
 
@@ -273,12 +293,13 @@ fn add_item(attributes: &mut Attributes<'_>, name: &str, item: Item<'_>) {
 /// Appends a record of the audit log, with its fields as attributes.
 pub(super) fn write_event(event: &Event, out: &mut Vec<u8>) {
     let record = LogRecord {
-        time_ns: event.at_ms.saturating_mul(1_000_000),
+        time_ns: event.at_ms.saturating_mul(NANOS_PER_MILLI),
         body: &[event.author.as_str(), event.action.request.as_str()],
         event: "phalanx.audit",
         ..LogRecord::default()
     };
     let fields = serde_json::to_value(event).unwrap_or_default();
+
     record.write(out, |attributes| {
         for (name, value) in fields.as_object().into_iter().flatten() {
             if let Value::String(text) = value {

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// The memory for failed requests on a node.
-const MEMORY_BYTES: usize = 16 << 20;
+const MEMORY_BYTES: usize = 16 * 1024 * 1024;
 /// An eviction frees this much memory, so that its work is shared by many requests.
 const EVICTED_BYTES: usize = MEMORY_BYTES / 32;
 /// The estimated cost of a request's allocations and of its slot in a group.
@@ -34,6 +34,8 @@ const OVERHEAD_BYTES: usize = 96;
 const STALE_AFTER: Duration = Duration::from_secs(3_600);
 /// The maximum number of attempts that the admin API shows for a request.
 const ATTEMPTS_MAX: usize = 32;
+/// The gRPC status of a successful call, and of any request that is not a gRPC call.
+const GRPC_OK: u8 = 0;
 
 /// A request that has failed.
 #[derive(Debug)]
@@ -56,6 +58,7 @@ impl Failure {
         }
     }
 
+    /// Returns the estimated memory use, which counts against [`MEMORY_BYTES`].
     fn bytes(&self) -> usize {
         size_of::<Self>() + OVERHEAD_BYTES + self.trail.heap_bytes()
     }
@@ -91,7 +94,8 @@ impl Failure {
         let status = self.outcome.status.as_u16();
         let grpc_status = self.trail.grpc_status;
         match StatusPattern::parse(pattern) {
-            Some(StatusPattern::Class(class)) if grpc_status != 0 => {
+            Some(StatusPattern::Class(class)) if grpc_status != GRPC_OK => {
+                // Let the traffic statistics classify the call, so that both agree.
                 let record = Record {
                     status,
                     grpc_status,
@@ -137,7 +141,7 @@ impl Failure {
             consumer: text(&trail.consumer),
             upstream: text(&trail.upstream),
             status: outcome.status.as_u16(),
-            grpc_status: (trail.grpc_status != 0).then_some(trail.grpc_status),
+            grpc_status: (trail.grpc_status != GRPC_OK).then_some(trail.grpc_status),
             reason: outcome.reason.map(|reason| reason.as_str().to_owned()),
             policy: text(&trail.policy),
             cause: text(&trail.cause),
@@ -179,6 +183,7 @@ impl Failure {
         began: Instant,
         ended: Option<Instant>,
     ) -> RequestAttempt {
+        // The start of the request is not stored, so count back from its end.
         let until_request_end = self.ended.duration_since(began);
         RequestAttempt {
             upstream: upstream.to_owned(),
@@ -195,6 +200,7 @@ pub(super) struct FailureStore {
     /// The groups, by the hash of their names and statuses.
     groups: HashMap<u64, Group>,
     hasher: RandomState,
+    /// The estimated memory use of all groups.
     bytes: usize,
 }
 
@@ -235,6 +241,7 @@ impl Group {
 }
 
 impl FailureStore {
+    /// Stores a request, and evicts others if the memory is full.
     pub(super) fn add(&mut self, failure: Arc<Failure>) {
         let key = self.hasher.hash_one((
             failure.route(),
@@ -257,6 +264,17 @@ impl FailureStore {
 
     /// Removes all stale requests, and then more requests until [`EVICTED_BYTES`] are free.
     fn evict(&mut self, now: Instant) {
+        self.evict_stale(now);
+        self.evict_from_largest_groups();
+
+        // `bytes` does not count unused capacity, so release most of it.
+        self.groups.retain(|_, group| !group.failures.is_empty());
+        for group in self.groups.values_mut() {
+            group.failures.shrink_to(2 * group.failures.len());
+        }
+    }
+
+    fn evict_stale(&mut self, now: Instant) {
         for group in self.groups.values_mut() {
             while let Some(oldest) = group.failures.front()
                 && oldest.ended + STALE_AFTER < now
@@ -264,7 +282,9 @@ impl FailureStore {
                 self.bytes -= group.pop();
             }
         }
+    }
 
+    fn evict_from_largest_groups(&mut self) {
         let mut ranks: BinaryHeap<_> = self
             .groups
             .iter()
@@ -275,12 +295,9 @@ impl FailureStore {
             && let Some(group) = self.groups.get_mut(&key)
         {
             self.bytes -= group.pop();
-            ranks.extend(group.rank(key));
-        }
-
-        self.groups.retain(|_, group| !group.failures.is_empty());
-        for group in self.groups.values_mut() {
-            group.failures.shrink_to(2 * group.failures.len());
+            if let Some(rank) = group.rank(key) {
+                ranks.push(rank);
+            }
         }
     }
 
@@ -288,8 +305,7 @@ impl FailureStore {
     pub(super) fn find(&self, filter: &ListFailedRequests) -> Vec<Arc<Failure>> {
         let mut selected = Vec::new();
         for Group { failures, .. } in self.groups.values() {
-            // The requests of a group differ only in their ids here, so any of them can stand for
-            // all.
+            // Apart from the id, the filter reads only fields that the whole group shares.
             if let Some(oldest) = failures.front()
                 && oldest.is_selected(filter)
             {

@@ -28,6 +28,10 @@ const HOST_BYTES_MAX: usize = 255;
 const PATH_BYTES_MAX: usize = 2_048;
 /// The maximum number of unused buffers of a worker.
 const SPARE_MAX: usize = 1_024;
+/// The gRPC status of a successful call (grpc/doc/statuscodes.md).
+const GRPC_OK: u8 = 0;
+/// The gRPC status for an error of unknown kind.
+const GRPC_UNKNOWN: u8 = 2;
 
 /// The position of a text in the buffer of a trail. It is empty if the text is missing.
 type Span = Range<usize>;
@@ -36,6 +40,7 @@ type Span = Range<usize>;
 /// copied, because a clone would contend on a reference count that all workers share.
 #[derive(Debug, Clone, Default)]
 pub struct Trail {
+    /// The buffer into which all [`Span`]s point.
     texts: String,
     /// The address of the client. `None` if the gateway itself has made the request.
     pub client: Option<IpAddr>,
@@ -55,8 +60,9 @@ pub struct Trail {
     pub(crate) policy: Span,
     /// What that policy says about its refusal.
     pub(crate) cause: Span,
-    /// The policy that has waited longest, and the time of its waits.
+    /// The policy that has waited longest.
     slowest_policy: Span,
+    /// The total time that `slowest_policy` has waited.
     policy_wait: Duration,
     pub(crate) upstream: Span,
     /// The attempts at targets. Hedges follow the attempt that they race against.
@@ -106,7 +112,7 @@ impl Attempt {
 
     fn end(&mut self, outcome: Result<StatusCode, Reason>) {
         self.outcome = Some(outcome);
-        // A success reuses the time that the statistics of the target have just read.
+        // After a success, the target's statistics have just read the clock, so reuse that time.
         let is_success = outcome.is_ok_and(|status| status.as_u16() < 400);
         self.ended = Some(if is_success {
             timer::last()
@@ -196,9 +202,11 @@ impl Trail {
     /// Erases the credentials in the URL. Call this before the trail is shown or stored.
     pub fn redact(&mut self) {
         // A host of the maximum length may be `user:password@host`, truncated before its `@`.
-        if redact::has_user(self.text(&self.host)) || self.host.len() == HOST_BYTES_MAX {
+        let may_be_truncated = self.host.len() == HOST_BYTES_MAX;
+        if may_be_truncated || redact::has_user(self.text(&self.host)) {
             self.host = self.overwrite(self.host.clone(), "");
         }
+
         let path = redact::path(self.text(&self.path));
         if path.len() < self.path.len() {
             let redacted = path.into_owned();
@@ -206,7 +214,8 @@ impl Trail {
         }
     }
 
-    /// Replaces a text by a shorter one. The other texts stay in their positions.
+    /// Replaces a text by a shorter one, and returns its new span. Padding erases the rest of the
+    /// old text, and keeps all other spans valid.
     fn overwrite(&mut self, span: Span, text: &str) -> Span {
         let padding = " ".repeat(span.len() - text.len());
         self.texts
@@ -249,7 +258,7 @@ impl Trail {
     /// True if the request was refused or has failed.
     #[inline]
     pub fn has_failed(&self, outcome: &Outcome) -> bool {
-        outcome.status.as_u16() >= 400 || outcome.reason.is_some() || self.grpc_status != 0
+        outcome.status.as_u16() >= 400 || outcome.reason.is_some() || self.grpc_status != GRPC_OK
     }
 
     /// Returns the size of the buffers, in bytes.
@@ -301,7 +310,8 @@ impl Trail {
         self.cause = self.push(cause);
     }
 
-    /// Records a wait of a policy, such as for the answer of its service.
+    /// Records a wait of a policy, such as for the answer of its service. Only the slowest policy
+    /// is tracked: another one replaces it with a single wait that is longer than its total.
     pub fn add_wait(&mut self, policy: &Name, wait: Duration) {
         if self.text(&self.slowest_policy) == policy.as_str() {
             self.policy_wait += wait;
@@ -334,8 +344,7 @@ impl Trail {
     pub fn read_grpc_status(&mut self, headers: &HeaderMap) {
         if let Some(status) = headers.get("grpc-status") {
             // A non-numeric status counts as "unknown", as in gRPC clients.
-            const UNKNOWN: u8 = 2;
-            self.grpc_status = as_text(status).parse().unwrap_or(UNKNOWN);
+            self.grpc_status = as_text(status).parse().unwrap_or(GRPC_UNKNOWN);
         }
     }
 

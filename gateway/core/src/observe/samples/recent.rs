@@ -26,7 +26,7 @@ const REQUESTS_MAX: usize = 1_000;
 /// The maximum number of requests with the same route, method, host and shape of the path.
 const SIMILAR_MAX: usize = 8;
 /// Larger requests are not kept.
-const REQUEST_BYTES_MAX: usize = 4 << 10;
+const REQUEST_BYTES_MAX: usize = 4 * 1024;
 /// The memory that a header needs besides its name and value.
 const HEADER_OVERHEAD_BYTES: usize = 64;
 /// How long a request counts as recent, in seconds.
@@ -89,8 +89,8 @@ impl RecentRequest {
     pub(super) fn new(head: &Head<'_>) -> Option<Self> {
         let query = head.query.unwrap_or_default();
         let url_bytes = head.host.len() + head.path.len() + query.len();
-        let mut bytes_left =
-            REQUEST_BYTES_MAX.checked_sub(head.method.as_str().len() + url_bytes)?;
+        let request_line_bytes = head.method.as_str().len() + url_bytes;
+        let mut bytes_left = REQUEST_BYTES_MAX.checked_sub(request_line_bytes)?;
 
         let mut headers = Vec::new();
         for (name, value) in head.headers {
@@ -99,8 +99,8 @@ impl RecentRequest {
             } else {
                 value.as_bytes()
             };
-            bytes_left = bytes_left
-                .checked_sub(HEADER_OVERHEAD_BYTES + name.as_str().len() + value.len())?;
+            let header_bytes = HEADER_OVERHEAD_BYTES + name.as_str().len() + value.len();
+            bytes_left = bytes_left.checked_sub(header_bytes)?;
             headers.push(copy_header(name, value));
         }
 
@@ -214,31 +214,34 @@ struct HourlyCounter {
 }
 
 impl HourlyCounter {
-    /// Returns the counts of the hour of `now_s`, and of the hour before.
-    fn hours(&self, now_s: u64) -> (u64, u64) {
-        match (now_s / HOUR_S).saturating_sub(self.hour) {
+    /// Returns the counter as it is in the hour of `now_s`, without the counts that are too old.
+    fn advanced_to(&self, now_s: u64) -> Self {
+        let hour = now_s / HOUR_S;
+        let (current, previous) = match hour.saturating_sub(self.hour) {
             0 => (self.current, self.previous),
             1 => (0, self.current),
             _ => (0, 0),
+        };
+        Self {
+            hour,
+            current,
+            previous,
         }
     }
 
     fn add(&mut self, requests: u64, now_s: u64) {
-        let (current, previous) = self.hours(now_s);
-        *self = Self {
-            hour: now_s / HOUR_S,
-            current: current.saturating_add(requests),
-            previous,
-        };
+        *self = self.advanced_to(now_s);
+        self.current = self.current.saturating_add(requests);
     }
 
     fn total(&self, now_s: u64) -> u64 {
-        let (current, previous) = self.hours(now_s);
-        current.saturating_add(previous)
+        let counter = self.advanced_to(now_s);
+        counter.current.saturating_add(counter.previous)
     }
 }
 
 struct StoredRequest {
+    /// When the request was copied, in seconds since the Unix epoch.
     at_s: u64,
     /// The key of its group of similar requests.
     group: u64,
@@ -286,16 +289,17 @@ impl RouteRequests {
             *copies_per_group.entry(copy.group).or_default() += 1;
         }
 
-        let represented = copies_per_group
+        let represented: u64 = copies_per_group
             .keys()
-            .map(|group| self.group_requests(*group, now_s));
-        let rest = self.requests.total(now_s).saturating_sub(represented.sum());
+            .map(|group| self.group_requests(*group, now_s))
+            .sum();
+        let unrepresented = self.requests.total(now_s).saturating_sub(represented);
 
         let mut weighted = Vec::with_capacity(recent.len());
         for copy in &recent {
             let requests = self.group_requests(copy.group, now_s);
             let share_of_group = requests as f64 / f64::from(copies_per_group[&copy.group]);
-            let share_of_rest = rest as f64 / recent.len() as f64;
+            let share_of_rest = unrepresented as f64 / recent.len() as f64;
             weighted.push((copy.request.clone(), share_of_group + share_of_rest));
         }
         weighted
@@ -324,7 +328,8 @@ impl RecentRequests {
         now_s: u64,
     ) {
         let RouteRequests { copies, groups, .. } = self.by_route.entry(route).or_default();
-        if copies.iter().filter(|copy| copy.group == group).count() >= SIMILAR_MAX
+        let similar_copies = copies.iter().filter(|copy| copy.group == group).count();
+        if similar_copies >= SIMILAR_MAX
             && let Some(oldest) = copies.iter().position(|copy| copy.group == group)
         {
             copies.remove(oldest);
@@ -358,6 +363,7 @@ impl RecentRequests {
     /// Evicts a copy of a rare request from the route that has the highest number of copies. So a
     /// scanner that tries random paths doesn't displace real traffic.
     fn evict_one(&mut self, now_s: u64) {
+        // In a tie, the route with the oldest copy loses one.
         let fullest = self.by_route.iter_mut().max_by_key(|(_, route)| {
             let oldest_s = route.copies.front().map(|copy| copy.at_s);
             (route.copies.len(), Reverse(oldest_s))
@@ -383,11 +389,12 @@ impl RecentRequests {
             .values()
             .flat_map(|route| route.weigh(now_s))
             .collect();
+
         let represented: f64 = list.iter().map(|(_, weight)| weight).sum();
-        let rest = self.requests.total(now_s) as f64 - represented;
-        // A smaller rest is a rounding error.
-        if rest > 0.5 {
-            list.push((Arc::new(RecentRequest::placeholder()), rest));
+        let unrepresented = self.requests.total(now_s) as f64 - represented;
+        // Less than half a request is only a rounding error of the weights.
+        if unrepresented > 0.5 {
+            list.push((Arc::new(RecentRequest::placeholder()), unrepresented));
         }
         list
     }
