@@ -37,7 +37,7 @@ struct Kong<'k> {
     /// The name of each consumer, keyed by `identity`.
     consumers: HashMap<usize, String>,
     /// The rules that use a service, route, upstream or plugin, keyed by `identity`.
-    users: HashMap<usize, Vec<Origin>>,
+    dependents: HashMap<usize, Vec<Origin>>,
 }
 
 /// Translates a declarative config of Kong (`kong.yml`). `file` is its name for messages.
@@ -62,7 +62,7 @@ pub fn kong(file: &str, text: &str, options: &Options) -> Result<Imported, Error
         upstreams: HashMap::new(),
         limits: HashMap::new(),
         consumers: HashMap::new(),
-        users: HashMap::new(),
+        dependents: HashMap::new(),
     };
     kong.import_consumers();
 
@@ -98,18 +98,19 @@ impl Kong<'_> {
     fn translate_routes(&mut self) -> Vec<Rule> {
         let root = self.root;
         let services = root.list("services");
-        let top_routes = root.list("routes");
+        let top_level_routes = root.list("routes");
 
+        // A route is nested in its service, or is at the top level and may refer to a service.
         let mut rules: Vec<(route::Priority, Rule)> = Vec::new();
         for service in services {
-            let referring = top_routes
+            let referring = top_level_routes
                 .iter()
                 .filter(|route| is_named(service, reference(route, "service")));
             for route in service.list("routes").iter().chain(referring) {
                 rules.extend(self.translate_route(route, Some(service)));
             }
         }
-        for route in top_routes {
+        for route in top_level_routes {
             let has_service = services
                 .iter()
                 .any(|service| is_named(service, reference(route, "service")));
@@ -125,7 +126,7 @@ impl Kong<'_> {
 
     /// Records that a rule uses an object, so that reports on the object can name the route.
     fn record_use(&mut self, object: &Node, rule: &Rule) {
-        self.users
+        self.dependents
             .entry(identity(object))
             .or_default()
             .push(rule.origin());
@@ -159,25 +160,25 @@ impl Kong<'_> {
             .chain(routes.map(|route| ("the route", route)))
             .chain(upstreams.map(|upstream| ("the upstream", upstream)));
 
-        let users = |object: &Node| {
-            self.users
+        let dependents = |object: &Node| {
+            self.dependents
                 .get(&identity(object))
                 .cloned()
                 .unwrap_or_default()
         };
         for (subject, object) in objects {
             self.output
-                .report_unread(subject, object, &IGNORED, &users(object));
+                .report_unread(subject, object, &IGNORED, &dependents(object));
         }
 
         for plugin in &self.plugins {
-            // Plugins without a translation are reported as a whole.
+            // If no option was looked up, the plugin has no translation and is reported as a whole.
             if let Some(config) = plugin.node.get("config")
                 && config.is_searched()
             {
                 let subject = format!("the plugin `{}`", plugin.name);
                 self.output
-                    .report_unread(&subject, config, &[], &users(plugin.node));
+                    .report_unread(&subject, config, &[], &dependents(plugin.node));
             }
         }
     }

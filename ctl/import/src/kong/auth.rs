@@ -1,9 +1,12 @@
-//! Authentication and ACL plugins.
+//! Translates Kong's authentication and ACL plugins, and the plugins of consumers.
+//!
+//! In Kong, a request must pass every authentication plugin of its route. If a plugin names an
+//! *anonymous consumer*, requests that fail the plugin continue as that consumer.
 
 use model::Kind;
 use serde_json::{Value, json};
 
-use super::{Kong, identity, is_named, reference};
+use super::{Kong, identity, is_named, plugin::Plugin, reference};
 use crate::{Effect, SourcePosition, node::Node, rule::Rule};
 
 /// The credentials that a route accepts.
@@ -20,7 +23,7 @@ pub(super) struct AuthPlugins {
 }
 
 impl AuthPlugins {
-    /// Adds a plugin with its policies. A single accepted credential is enough.
+    /// Adds a plugin. A request passes the plugin if any of `policies` accepts its credential.
     pub(super) fn add(&mut self, policies: Vec<String>, config: &Node) {
         self.plugins.push(policies);
         if let Some(name) = reference(config, "anonymous")
@@ -32,7 +35,13 @@ impl AuthPlugins {
     }
 }
 
+/// True if a plugin of a consumer rejects that consumer's requests on all routes.
+fn blocks_consumer(plugin: &Plugin<'_>) -> bool {
+    plugin.name == "request-termination" && plugin.scope().is_none()
+}
+
 impl Kong<'_> {
+    /// Adds a policy `api-key` for each header and query parameter that may carry the key.
     pub(super) fn translate_key_auth(
         &mut self,
         position: &SourcePosition,
@@ -98,13 +107,14 @@ impl Kong<'_> {
                 .iter()
                 .filter(|plugin| plugin.is_for(consumer))
                 .collect();
-            let is_terminated = consumer_plugins
-                .iter()
-                .any(|plugin| plugin.name == "request-termination" && plugin.scope().is_none());
-            if is_terminated {
+            if consumer_plugins.iter().copied().any(blocks_consumer) {
                 is_allowed = false;
-            } else if !consumer_plugins.is_empty() || !self.credentials(consumer, "acls").is_empty()
-            {
+                continue;
+            }
+
+            let has_own_rules =
+                !consumer_plugins.is_empty() || !self.credentials(consumer, "acls").is_empty();
+            if has_own_rules {
                 return None;
             }
         }
@@ -163,6 +173,7 @@ impl Kong<'_> {
             }
         }
 
+        // Kong sends this header to the upstream after authentication.
         let consumer = "{caller.consumer}".to_owned();
         rule.treatment
             .request
@@ -170,6 +181,7 @@ impl Kong<'_> {
             .insert("x-consumer-username".to_owned(), consumer);
     }
 
+    /// Translates the plugin `acl` into a policy `authorize` on groups.
     pub(super) fn translate_acl(
         &mut self,
         position: &SourcePosition,
@@ -234,9 +246,8 @@ impl Kong<'_> {
             self.output.edit(Kind::Consumer, &name, |consumer| {
                 consumer["disabled"] = json!(true)
             });
-            // Disabling the consumer is the exact translation of an unscoped `request-termination`.
-            let is_equivalent = plugin.name == "request-termination" && plugin.scope().is_none();
-            if !is_equivalent {
+            // Disabling the consumer is an exact translation only if Kong blocks the consumer too.
+            if !blocks_consumer(&plugin) {
                 let text = format!(
                     "the consumer {name} is disabled, because its plugin `{}` has no equivalent. \
                      Use a group with its own limits",

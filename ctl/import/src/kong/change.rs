@@ -1,4 +1,7 @@
 //! Plugins that transform requests and responses, or respond directly.
+//!
+//! A transformer's config has a list for each *verb* (`add`, `remove`, ...) and each *part* of the
+//! message (`headers`, `querystring`, ...). Values become CEL expressions in braces.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,6 +19,17 @@ use crate::{
 /// The default methods of the plugin `cors`, without `CONNECT`.
 const CORS_METHODS: [&str; 8] = [
     "GET", "HEAD", "PUT", "PATCH", "POST", "DELETE", "OPTIONS", "TRACE",
+];
+
+/// Parts of header names that suggest a credential.
+const CREDENTIAL_WORDS: [&str; 7] = [
+    "auth",
+    "cookie",
+    "key",
+    "token",
+    "secret",
+    "jwt",
+    "signature",
 ];
 
 /// Returns the entries of a transformer's list, such as `remove.headers`.
@@ -53,6 +67,11 @@ fn header_expressions(
     expressions
 }
 
+/// True if an expression reads a value that may be missing at run time.
+fn can_fail(expression: &str) -> bool {
+    expression.contains("request.") || expression.contains("caller.")
+}
+
 /// Translates header changes. Returns the headers whose values can't be translated. These headers
 /// are also removed, so that clients can't spoof them.
 /// `message` is `request` or `response`.
@@ -71,11 +90,12 @@ fn change_headers(config: &Node, message: &str, headers: &mut Headers) -> BTreeS
         let map = format!("{message}.headers");
         let key = literal(name);
         let expression = match (replaced.get(name), added.get(name)) {
+            // Removal comes first, so the header is always missing.
             (_, Some(new)) if headers.remove.contains(name) => new.clone(),
             (Some(replacement), Some(new)) if replacement == new => new.clone(),
             (Some(replacement), Some(new)) => format!("{key} in {map} ? {replacement} : {new}"),
             // `orValue` would fail if the template fails, even if the header is there.
-            (None, Some(new)) if new.contains("request.") || new.contains("caller.") => {
+            (None, Some(new)) if can_fail(new) => {
                 format!("{key} in {map} ? {map}[{key}] : {new}")
             }
             (None, Some(new)) => format!("{map}[?{key}].orValue({new})"),
@@ -101,17 +121,7 @@ fn change_headers(config: &Node, message: &str, headers: &mut Headers) -> BTreeS
 
 /// True if the name of a header suggests that it carries a credential.
 fn is_credential(header: &str) -> bool {
-    [
-        "auth",
-        "cookie",
-        "key",
-        "token",
-        "secret",
-        "jwt",
-        "signature",
-    ]
-    .iter()
-    .any(|word| header.contains(word))
+    CREDENTIAL_WORDS.iter().any(|word| header.contains(word))
 }
 
 /// True if the plugin changes a part of the message that is not a header.
@@ -125,13 +135,15 @@ fn changes_part(config: &Node, part: &str) -> bool {
 }
 
 impl Kong<'_> {
+    /// Translates the plugin `request-transformer`.
     pub(super) fn change_request(
         &mut self,
         position: &SourcePosition,
         config: &Node,
         rule: &mut Rule,
     ) {
-        for name in change_headers(config, "request", &mut rule.treatment.request) {
+        let untranslated = change_headers(config, "request", &mut rule.treatment.request);
+        for name in untranslated {
             let text = format!(
                 "the change of the header `{name}` has no equivalent. Use `request.headers`"
             );
@@ -173,6 +185,7 @@ impl Kong<'_> {
         }
     }
 
+    /// Translates the removal and addition of query parameters. Any other change closes the route.
     fn change_query(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
         let mut query = json!({"remove": entries(config, "remove", "querystring"), "set": {}});
         for (name, value) in pairs(config, "add", "querystring") {
@@ -194,6 +207,7 @@ impl Kong<'_> {
         }
     }
 
+    /// Translates the plugin `response-transformer`.
     pub(super) fn change_response(
         &mut self,
         position: &SourcePosition,
@@ -213,14 +227,14 @@ impl Kong<'_> {
         config: &Node,
         rule: &mut Rule,
     ) {
-        let credentials = config.is_on("credentials");
+        let allows_credentials = config.is_on("credentials");
         let mut origins = config.texts("origins");
         if origins.is_empty() {
             origins.push("*".to_owned());
         }
 
-        let is_regex = |text: &&String| *text == "*" || regex::Regex::new(text).is_ok();
-        if let Some(invalid) = origins.iter().find(|text| !is_regex(text)) {
+        let is_valid_origin = |text: &&String| *text == "*" || regex::Regex::new(text).is_ok();
+        if let Some(invalid) = origins.iter().find(|text| !is_valid_origin(text)) {
             let text = format!(
                 "the origin `{invalid}` can't be read. Replace variables before the import"
             );
@@ -229,13 +243,15 @@ impl Kong<'_> {
 
         let origins: Vec<Value> = origins
             .iter()
-            .map(|text| translate_origin(text, credentials))
+            .map(|text| translate_origin(text, allows_credentials))
             .collect();
+
         let mut methods = config.texts("methods");
         if methods.is_empty() {
             methods.extend(CORS_METHODS.map(str::to_owned));
         }
         methods.retain(|method| method != "CONNECT");
+
         let mut headers = config.texts("headers");
         if headers.is_empty() {
             // By default, Kong allows all headers that the preflight requests.
@@ -244,7 +260,11 @@ impl Kong<'_> {
 
         let mut policy =
             json!({"type": "cors", "origins": origins, "methods": methods, "headers": headers});
-        put(&mut policy, "credentials", credentials.then_some(true));
+        put(
+            &mut policy,
+            "credentials",
+            allows_credentials.then_some(true),
+        );
         put(&mut policy, "expose", config.texts("exposed_headers"));
         if let Some(age_s) = config.number("max_age") {
             policy["max_age"] = milliseconds(age_s.min(CORS_AGE_MAX_S) * 1_000).into();
@@ -290,15 +310,19 @@ impl Kong<'_> {
         let agent = "request.headers[?'user-agent'].orValue('')";
         let denied = [config.texts("deny"), config.texts("blacklist")].concat();
         let patterns = std::iter::once("(?i)bot|crawl|spider|slurp".to_owned()).chain(denied);
+
         let allowed = [config.texts("allow"), config.texts("whitelist")].concat();
         let exemptions: String = allowed
             .iter()
             .map(|text| format!(" && !{agent}.matches({})", literal(text)))
             .collect();
-        let deny = patterns.map(
-            |text| json!({"when": format!("{agent}.matches({}){exemptions}", literal(&text))}),
-        );
-        let policy = json!({"type": "authorize", "deny": deny.collect::<Vec<_>>()});
+
+        let mut deny = Vec::new();
+        for pattern in patterns {
+            let condition = format!("{agent}.matches({}){exemptions}", literal(&pattern));
+            deny.push(json!({"when": condition}));
+        }
+        let policy = json!({"type": "authorize", "deny": deny});
         self.output.attach(rule, "no-bots", policy, position);
 
         let text = "bots are recognised by the words bot, crawl, spider and slurp in \
@@ -306,6 +330,7 @@ impl Kong<'_> {
         self.output.report(Effect::Changed, position, text, rule);
     }
 
+    /// Translates the plugin `request-termination` into a fixed response, with Kong's defaults.
     pub(super) fn translate_termination(&mut self, config: &Node, rule: &mut Rule) {
         let status = config.number("status_code").unwrap_or(503);
         let (body, content_type) = match (config.text("body"), config.text("message")) {
@@ -345,11 +370,11 @@ impl Kong<'_> {
 }
 
 /// Translates a CORS origin. Kong treats it as a regex if it contains non-URL characters.
-fn translate_origin(text: &str, credentials: bool) -> Value {
+fn translate_origin(text: &str, allows_credentials: bool) -> Value {
     let is_url_char = |char: char| char.is_ascii_alphanumeric() || ":/.-_[]".contains(char);
     match text {
         // Browsers reject `*` with credentials, so Kong reflects the request's origin.
-        "*" if credentials => json!({"regex": ".*"}),
+        "*" if allows_credentials => json!({"regex": ".*"}),
         "*" | "null" => json!(text),
         _ if text.chars().all(is_url_char) && text.contains("://") => {
             json!(text.trim_end_matches('/'))
@@ -357,8 +382,12 @@ fn translate_origin(text: &str, credentials: bool) -> Value {
         _ => {
             // Kong compares the whole origin, or its whole host if the expression has no scheme.
             let regex = text.trim_start_matches('^').trim_end_matches('$');
-            let by_host = format!("https?://(?:{regex})(:[0-9]+)?");
-            json!({"regex": if text.contains(':') { regex } else { by_host.as_str() }})
+            let has_scheme = text.contains(':');
+            if has_scheme {
+                json!({"regex": regex})
+            } else {
+                json!({"regex": format!("https?://(?:{regex})(:[0-9]+)?")})
+            }
         }
     }
 }

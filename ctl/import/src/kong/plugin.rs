@@ -17,10 +17,12 @@ enum Owner<'k> {
 }
 
 impl<'k> Owner<'k> {
+    /// Returns the object that a field of the plugin refers to, such as `route`.
     fn named(plugin: &'k Node, field: &str) -> Option<Self> {
         reference(plugin, field).map(Self::Name)
     }
 
+    /// True if `node` is this object. An object may have no name, so nodes are compared by address.
     fn is(self, node: Option<&Node>) -> bool {
         node.is_some_and(|node| match self {
             Self::Name(name) => is_named(node, Some(name)),
@@ -78,6 +80,18 @@ impl<'k> Plugin<'k> {
         self.consumer?.name()
     }
 
+    /// True if the plugin runs for all consumers of this route.
+    fn applies_to(&self, route: &Node, service: Option<&Node>) -> bool {
+        self.consumer.is_none()
+            && self.route.is_none_or(|owner| owner.is(Some(route)))
+            && self.service.is_none_or(|owner| owner.is(service))
+    }
+
+    /// A sort key. From most to least specific: route and service, route, service, global.
+    fn specificity(&self) -> (bool, bool) {
+        (self.route.is_some(), self.service.is_some())
+    }
+
     /// Returns the plugin's `config`, or an empty node if it has none.
     pub(super) fn config(&self) -> Node {
         self.node
@@ -130,18 +144,14 @@ impl<'k> Kong<'k> {
         rule: &mut Rule,
     ) {
         let mut chosen: BTreeMap<&str, Plugin<'k>> = BTreeMap::new();
-        // From most to least specific: route and service, route, service, global.
-        let specificity = |plugin: &Plugin<'_>| (plugin.route.is_some(), plugin.service.is_some());
         for plugin in &self.plugins {
-            if plugin.consumer.is_some() {
+            if !plugin.applies_to(route, service) {
                 continue;
             }
-            let applies_to_route = plugin.route.is_none_or(|owner| owner.is(Some(route)))
-                && plugin.service.is_none_or(|owner| owner.is(service));
             let is_more_specific = chosen
                 .get(plugin.name)
-                .is_none_or(|other| specificity(plugin) > specificity(other));
-            if applies_to_route && is_more_specific {
+                .is_none_or(|other| plugin.specificity() > other.specificity());
+            if is_more_specific {
                 chosen.insert(plugin.name, *plugin);
             }
         }
@@ -149,12 +159,19 @@ impl<'k> Kong<'k> {
         let mut auth_plugins = AuthPlugins::default();
         for plugin in chosen.into_values() {
             self.record_use(plugin.node, rule);
-            self.apply(&plugin, rule, &mut auth_plugins);
+            self.apply_plugin(&plugin, rule, &mut auth_plugins);
         }
         self.require_credentials(auth_plugins, rule);
     }
 
-    fn apply(&mut self, plugin: &Plugin<'k>, rule: &mut Rule, auth_plugins: &mut AuthPlugins) {
+    /// Translates one plugin for a rule. Authentication plugins depend on each other, so they are
+    /// only collected in `auth_plugins`. An unknown plugin closes the rule.
+    fn apply_plugin(
+        &mut self,
+        plugin: &Plugin<'k>,
+        rule: &mut Rule,
+        auth_plugins: &mut AuthPlugins,
+    ) {
         let config = plugin.config();
         let position = &plugin.node.position;
         match plugin.name {

@@ -1,4 +1,8 @@
-//! Routes of Kong.
+//! Translates Kong's routes: their conditions, their priority, and how they rewrite the path.
+//!
+//! Kong ranks each path of a route separately, so a route becomes one rule per path. The upstream
+//! path is the path of the service followed by the request path. With `strip_path`, which is the
+//! default, Kong first removes the part of the request path that the route matched.
 
 use serde_json::{Value, json};
 
@@ -64,6 +68,15 @@ fn is_regex(path: &str, expects_tilde: bool) -> bool {
     }
 }
 
+/// True if a route lists only TLS protocols. The opposite case needs no condition, because Kong
+/// also accepts HTTPS on routes for HTTP.
+fn requires_tls(protocols: &[String]) -> bool {
+    let has_protocol = |wanted: &str| protocols.iter().any(|protocol| protocol == wanted);
+    let accepts_tls = has_protocol("https") || has_protocol("grpcs");
+    let accepts_plaintext = has_protocol("http") || has_protocol("grpc");
+    accepts_tls && !accepts_plaintext
+}
+
 impl<'k> Kong<'k> {
     /// Translates a route. The result has a rule for each path.
     pub(super) fn translate_route(
@@ -100,11 +113,7 @@ impl<'k> Kong<'k> {
         }
 
         let condition = self.translate_condition(route, &mut rule);
-        let has_protocol = |wanted: &str| protocols.iter().any(|protocol| protocol == wanted);
-        // Kong also accepts HTTPS on routes for HTTP.
-        rule.treatment.https_redirect = (has_protocol("https") || has_protocol("grpcs"))
-            && !has_protocol("http")
-            && !has_protocol("grpc");
+        rule.treatment.https_redirect = requires_tls(&protocols);
 
         if let Some(service) = service {
             let upstream = self.ensure_upstream(service, &mut rule);
@@ -130,7 +139,7 @@ impl<'k> Kong<'k> {
         self.build_path_rules(route, service, &rule, &condition)
     }
 
-    /// Translates all conditions except the path.
+    /// Translates all conditions except the path. The hosts are stored in `rule`.
     fn translate_condition(&self, route: &Node, rule: &mut Rule) -> Condition {
         let mut condition = Condition::new(Path::ANY);
         condition.methods = route
@@ -149,6 +158,7 @@ impl<'k> Kong<'k> {
             let text = "only the first label of a host can be a wildcard. Name the other hosts";
             rule.close(&route.position, text);
         }
+
         if let Some(headers) = route.get("headers") {
             for (name, _) in headers.fields() {
                 condition.headers.insert(
@@ -157,6 +167,7 @@ impl<'k> Kong<'k> {
                 );
             }
         }
+
         if !route.list("snis").is_empty() {
             rule.close(
                 &route.position,
@@ -176,16 +187,18 @@ impl<'k> Kong<'k> {
         condition: &Condition,
     ) -> Vec<(Priority, Rule)> {
         let service_path = service.map(upstream::path).unwrap_or_default();
-        let is_stripped = route.flag("strip_path") != Some(false);
+        let strip_path = route.flag("strip_path") != Some(false);
         let paths = route.texts("paths");
         // A plugin may have replaced the whole path.
         let forwards_request_path =
             rule.treatment.rewrite == Rewrite::None && !rule.treatment.responds_directly();
+
+        // With `v1`, Kong concatenates the paths without a slash: `/s` and `req` give `/sreq`.
         let joins_segments = route.text("path_handling") == Some("v1")
             && !service_path.is_empty()
             && forwards_request_path;
         let may_lack_slash =
-            !is_stripped || paths.is_empty() || paths.iter().any(|path| path.ends_with('/'));
+            !strip_path || paths.is_empty() || paths.iter().any(|path| path.ends_with('/'));
 
         let mut rule = rule.clone();
         if joins_segments && may_lack_slash {
@@ -193,6 +206,7 @@ impl<'k> Kong<'k> {
                         without a slash. If it doesn't here, use `v0`";
             rule.close(&route.position, text);
         }
+
         if paths.is_empty() {
             if forwards_request_path && !service_path.is_empty() {
                 rule.treatment.rewrite = Rewrite::Prefix(service_path);
@@ -201,29 +215,30 @@ impl<'k> Kong<'k> {
             return vec![(Priority::new(route, None, self.expects_tilde()), rule)];
         }
 
-        let is_stripped = is_stripped && forwards_request_path;
+        // The rewrite of a plugin overrides both `strip_path` and the path of the service.
+        let is_stripped = strip_path && forwards_request_path;
         let service_path = if forwards_request_path {
             service_path.as_str()
         } else {
             ""
         };
         let mut rules = Vec::new();
-        for text in &paths {
+        for kong_path in &paths {
             let mut rule = Rule {
                 is_synthetic: !rules.is_empty(),
                 ..rule.clone()
             };
-            let (path, rewrite) = if is_regex(text, self.expects_tilde()) {
+            let (path, rewrite) = if is_regex(kong_path, self.expects_tilde()) {
                 translate_regex_path(
-                    text.trim_start_matches('~'),
+                    kong_path.trim_start_matches('~'),
                     is_stripped,
                     service_path,
                     &mut rule,
                 )
-            } else if path::is_normal(text) {
-                translate_plain_path(text, is_stripped, service_path)
+            } else if path::is_normal(kong_path) {
+                translate_plain_path(kong_path, is_stripped, service_path)
             } else {
-                let text = format!("no request has the path `{text}` after it was normalised");
+                let text = format!("no request has the path `{kong_path}` after it was normalised");
                 self.output.skip(&route.position, &rule.name, &text);
                 continue;
             };
@@ -235,7 +250,8 @@ impl<'k> Kong<'k> {
                 path,
                 ..condition.clone()
             }];
-            rules.push((Priority::new(route, Some(text), self.expects_tilde()), rule));
+            let priority = Priority::new(route, Some(kong_path), self.expects_tilde());
+            rules.push((priority, rule));
         }
         rules
     }
@@ -297,9 +313,9 @@ fn translate_regex_path(
     };
 
     // Kong strips the matched part, which is the whole path for such expressions.
-    let covers_all = source.ends_with('$') || source.ends_with(".*") || source.ends_with(".+");
+    let matches_to_end = source.ends_with('$') || source.ends_with(".*") || source.ends_with(".+");
     let source = source.trim_start_matches('^');
-    if is_stripped && covers_all {
+    if is_stripped && matches_to_end {
         let path = if service_path.is_empty() {
             "/"
         } else {
@@ -311,6 +327,7 @@ fn translate_regex_path(
         return (Path::Regex(full_match), Rewrite::None);
     }
 
+    // Capture the part of the request path that Kong appends to the path of the service.
     let (regex, separator) = if !is_stripped {
         (format!("(?<rest>{full_match})"), "")
     } else if service_path.is_empty() {

@@ -17,6 +17,8 @@ use crate::{
 
 /// The default connect and read timeout of a service, in milliseconds.
 const DEFAULT_TIMEOUT_MS: u64 = 60_000;
+/// Kong's default for a service without `url` and `port`, whatever its protocol.
+const DEFAULT_SERVICE_PORT: u64 = 80;
 const DEFAULT_TARGET_PORT: u16 = 8000;
 const DEFAULT_TARGET_WEIGHT: u64 = 100;
 /// The minimum interval and timeout of an imported health check, in milliseconds.
@@ -51,7 +53,7 @@ fn address(service: &Node) -> Option<Address> {
         return Address::parse(url);
     }
     let protocol = service.text("protocol").unwrap_or("http");
-    let port = service.number("port").unwrap_or(80);
+    let port = service.number("port").unwrap_or(DEFAULT_SERVICE_PORT);
     Address::parse(&format!("{protocol}://{}:{port}", service.text("host")?))
 }
 
@@ -74,20 +76,13 @@ impl<'k> Kong<'k> {
             return "unknown".to_owned();
         };
 
-        let verifies = address::is_tls(&address.scheme) && service.is_on("tls_verify");
-        let mut upstream = address.upstream(verifies);
+        let verifies_certificate = address::is_tls(&address.scheme) && service.is_on("tls_verify");
+        let mut upstream = address.upstream(verifies_certificate);
         if let Some(pool) = self.find_pool(&address.host) {
             self.translate_pool(pool, &mut upstream);
         }
         if let Some(tls) = upstream.get_mut("tls") {
-            let ids = service.texts("ca_certificates");
-            let pem: String = self
-                .root
-                .list("ca_certificates")
-                .iter()
-                .filter(|ca| ids.iter().any(|id| is_named(ca, Some(id))))
-                .filter_map(|ca| Some(ca.text("cert")?.trim().to_owned() + "\n"))
-                .collect();
+            let pem = self.ca_bundle(service);
             put(tls, "ca", (!pem.is_empty()).then_some(pem));
         }
 
@@ -111,7 +106,18 @@ impl<'k> Kong<'k> {
         name
     }
 
-    /// Returns the upstream of Kong with this name.
+    /// Returns the CA certificates that a service refers to, as concatenated PEM.
+    fn ca_bundle(&self, service: &Node) -> String {
+        let ids = service.texts("ca_certificates");
+        self.root
+            .list("ca_certificates")
+            .iter()
+            .filter(|ca| ids.iter().any(|id| is_named(ca, Some(id))))
+            .filter_map(|ca| Some(ca.text("cert")?.trim().to_owned() + "\n"))
+            .collect()
+    }
+
+    /// Returns the pool with this name. The name is a host name, so its case is ignored.
     fn find_pool(&self, name: &str) -> Option<&'k Node> {
         let mut upstreams = self.root.list("upstreams").iter();
         upstreams.find(|upstream| {
@@ -138,19 +144,19 @@ impl<'k> Kong<'k> {
         Some(host.unwrap_or(address.host))
     }
 
-    /// Translates the targets, the balancing and the health checks of an upstream.
-    fn translate_pool(&self, pool: &Node, fields: &mut Value) {
-        fields["targets"] = Value::Array(self.targets(pool));
-        put(fields, "balance", balance(pool));
+    /// Adds the targets, the load balancing and the health checks of a pool to `upstream`.
+    fn translate_pool(&self, pool: &Node, upstream: &mut Value) {
+        upstream["targets"] = Value::Array(self.targets(pool));
+        put(upstream, "balance", balance(pool));
 
         let mut health = json!({});
         let active = pool.at(&["healthchecks", "active"]);
         put(&mut health, "active", active.and_then(active_check));
         put(&mut health, "passive", passive_check(pool));
-        put(fields, "health", health);
+        put(upstream, "health", health);
     }
 
-    /// Returns the targets of an upstream, whether nested or at the top level.
+    /// Returns the targets of a pool, whether nested or at the top level.
     fn targets(&self, pool: &Node) -> Vec<Value> {
         let top_level = self
             .root
@@ -183,6 +189,7 @@ fn translate_target(target: &Node) -> Option<Value> {
     Some(json!({"address": format!("{host}:{port}"), "weight": weight}))
 }
 
+/// Returns the field `balance`, or `None` to keep the default. `hash_on` overrides `algorithm`.
 fn balance(pool: &Node) -> Option<Value> {
     let setting = |field: &str| pool.text(field).unwrap_or_default();
     let key = match setting("hash_on") {
@@ -212,34 +219,37 @@ fn passive_check(pool: &Node) -> Option<Value> {
     Some(json!({"failures": failures}))
 }
 
+/// Reads a number of seconds, which may have a fraction. Returns `None` unless it is positive.
+fn positive_seconds(node: &Node, path: &[&str]) -> Option<f64> {
+    let seconds = node.at(path)?.as_text()?.parse::<f64>().ok()?;
+    (seconds > 0.0).then_some(seconds)
+}
+
+/// Formats the interval or timeout of a health check, clamped to the supported range.
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "the cast saturates"
+)]
+fn format_check_duration(seconds: f64) -> String {
+    let duration_ms = (seconds * 1_000.0) as u64;
+    milliseconds(duration_ms.clamp(HEALTH_CHECK_MS_MIN, TIMEOUT_MS_MAX))
+}
+
 /// Translates active health checks. They are off while the interval is 0.
 fn active_check(active: &Node) -> Option<Value> {
-    let seconds = |path: &[&str]| {
-        active
-            .at(path)?
-            .as_text()?
-            .parse::<f64>()
-            .ok()
-            .filter(|seconds| *seconds > 0.0)
-    };
-    let interval =
-        seconds(&["healthy", "interval"]).or_else(|| seconds(&["unhealthy", "interval"]))?;
+    let interval_s = positive_seconds(active, &["healthy", "interval"])
+        .or_else(|| positive_seconds(active, &["unhealthy", "interval"]))?;
+    let interval = format_check_duration(interval_s);
 
-    // The cast saturates for negative and very large numbers.
-    #[expect(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "saturates"
-    )]
-    let duration = |seconds: f64| {
-        milliseconds(((seconds * 1_000.0) as u64).clamp(HEALTH_CHECK_MS_MIN, TIMEOUT_MS_MAX))
-    };
     let path = active.text("http_path").unwrap_or("/");
     let mut check = match active.text("type") {
-        Some("tcp") => json!({"tcp": {}, "interval": duration(interval)}),
-        _ => json!({"http": {"path": path}, "interval": duration(interval)}),
+        Some("tcp") => json!({"tcp": {}, "interval": interval}),
+        _ => json!({"http": {"path": path}, "interval": interval}),
     };
-    put(&mut check, "timeout", seconds(&["timeout"]).map(duration));
+
+    let timeout_s = positive_seconds(active, &["timeout"]);
+    put(&mut check, "timeout", timeout_s.map(format_check_duration));
     for (field, counter) in [("healthy", "successes"), ("unhealthy", "http_failures")] {
         let count = active.get(field).and_then(|node| node.number(counter));
         put(&mut check, field, count.filter(|count| *count > 0));
