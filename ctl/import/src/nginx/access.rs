@@ -11,6 +11,10 @@ use crate::{Effect, field::put, rule::Rule, text};
 
 /// The default `client_max_body_size` of nginx.
 const DEFAULT_MAX_BODY_SIZE: &str = "1m";
+/// The default `limit_req_status` and `limit_conn_status` of nginx.
+const NGINX_LIMIT_STATUS: &str = "503";
+/// The status with which Phalanx refuses a request over a limit, unless the policy sets another.
+const PHALANX_LIMIT_STATUS: u16 = 429;
 
 impl<'n> Nginx<'n> {
     /// Translates rules for addresses and credentials.
@@ -29,22 +33,28 @@ impl<'n> Nginx<'n> {
         }
 
         if let Some(realm) = realm {
-            let file = scope.text("auth_basic_user_file");
-            let user_files = (self.files)(file);
-            let users: Vec<&str> = user_files
-                .iter()
-                .flat_map(|file| file.text.lines())
-                .filter_map(|line| line.split_once(':'))
-                .map(|(user, _)| user.trim())
-                .filter(|user| !user.is_empty() && !user.starts_with('#'))
-                .collect();
-            self.output
-                .add_users(rule, file, &users, false, &realm.position);
+            self.translate_auth_basic(realm, rule, scope);
         }
 
         if let Some(request) = scope.enabled("auth_request") {
             self.translate_auth_request(request, rule, scope);
         }
+    }
+
+    /// Translates `auth_basic`. Only the user names are taken from the htpasswd file.
+    fn translate_auth_basic(&mut self, realm: &Directive, rule: &mut Rule, scope: &Scope<'_>) {
+        let path = scope.text("auth_basic_user_file");
+        let user_files = (self.files)(path);
+        let users: Vec<&str> = user_files
+            .iter()
+            .flat_map(|file| file.text.lines())
+            .filter_map(|line| line.split_once(':'))
+            .map(|(user, _)| user.trim())
+            .filter(|user| !user.is_empty() && !user.starts_with('#'))
+            .collect();
+        let hides_credentials = false;
+        self.output
+            .add_users(rule, path, &users, hides_credentials, &realm.position);
     }
 
     /// Translates `limit_except`, which usually denies all other methods.
@@ -84,18 +94,18 @@ impl<'n> Nginx<'n> {
         else {
             return;
         };
-        let list: Vec<&Directive> = block
+        let address_rules: Vec<&Directive> = block
             .iter()
             .filter(|directive| is_address_rule(directive))
             .collect();
-        for directive in &list {
+        for directive in &address_rules {
             directive.mark_read();
         }
 
         let mut allowed = Vec::new();
         let mut denied = Vec::new();
         let mut ends_with_deny_all = false;
-        for directive in &list {
+        for directive in &address_rules {
             match (directive.name.as_str(), directive.first()) {
                 (name, "all") => {
                     ends_with_deny_all = name == "deny";
@@ -113,13 +123,14 @@ impl<'n> Nginx<'n> {
             }
         }
 
-        let position = &list[0].position;
+        let position = &address_rules[0].position;
         if ends_with_deny_all && allowed.is_empty() {
             rule.treatment.answer("respond", json!({"status": 403}));
             return;
         }
         if ends_with_deny_all || !denied.is_empty() {
             let mut policy = json!({"type": "ip"});
+            // Without a final `deny all`, nginx also accepts the addresses that no `allow` lists.
             put(&mut policy, "allow", ends_with_deny_all.then_some(allowed));
             put(&mut policy, "deny", denied);
             self.output.attach(rule, "ip", policy, position);
@@ -166,8 +177,8 @@ impl<'n> Nginx<'n> {
         self.report(Effect::Changed, request, text, rule);
     }
 
-    /// Translates rate limits and body size limits.
-    pub(super) fn translate_limits(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
+    /// Translates `client_max_body_size`. Its default is a limit too.
+    fn translate_body_limit(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
         let size = scope
             .one("client_max_body_size")
             .map_or(DEFAULT_MAX_BODY_SIZE, Directive::first)
@@ -186,6 +197,11 @@ impl<'n> Nginx<'n> {
             let name = format!("body-{}", text::name(&size));
             self.output.attach(rule, &name, policy, &position);
         }
+    }
+
+    /// Translates rate limits and body size limits.
+    pub(super) fn translate_limits(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
+        self.translate_body_limit(rule, scope);
 
         for limit in [scope.all("limit_req"), scope.all("limit_conn")].concat() {
             match self.translate_limit(limit, rule, scope) {
@@ -221,39 +237,51 @@ impl<'n> Nginx<'n> {
 
         let status = scope
             .one(&format!("{}_status", limit.name))
-            .map_or("503", Directive::first)
+            .map_or(NGINX_LIMIT_STATUS, Directive::first)
             .parse::<u16>()
             .ok()?;
         let mut policy = if limit.name == "limit_conn" {
-            json!({"type": "concurrency", "limit": limit.arguments.get(1)?.parse::<u32>().ok()?})
+            let max_connections = limit.arguments.get(1)?.parse::<u32>().ok()?;
+            json!({"type": "concurrency", "limit": max_connections})
         } else {
-            let (requests, unit) = zone.option("rate")?.split_once("r/")?;
-            let burst = limit
-                .option("burst")
-                .and_then(|burst| burst.parse::<u64>().ok())
-                .unwrap_or(0);
-            if burst > 0 && !limit.has("nodelay") {
-                let text =
-                    "`limit_req` without `nodelay` delays a burst. Here the target gets it at once";
-                self.report(Effect::Changed, limit, text, rule);
-            }
-
-            let requests = requests.parse::<u64>().ok()?;
-            let per_ms = parse_duration_ms(&format!("1{unit}"))?;
-            // nginx counts only the excess requests as the burst, and Phalanx also the first.
-            let burst = text::burst(burst.saturating_add(1), requests, per_ms);
-            let limit = json!({"requests": requests, "per": format!("1{unit}"), "burst": burst});
-            json!({"type": "rate-limit", "limit": limit})
+            self.translate_request_rate(limit, zone, rule)?
         };
 
         policy["by"] = by;
         if scope.is_on(&format!("{}_dry_run", limit.name)) {
             policy["shadow"] = json!(true);
         }
-        if status != 429 {
+        if status != PHALANX_LIMIT_STATUS {
             policy["refusal"] = json!({"status": status});
         }
         Some(policy)
+    }
+
+    /// Returns the policy `rate-limit` for a `limit_req` whose zone has a rate such as `10r/s`.
+    fn translate_request_rate(
+        &mut self,
+        limit: &Directive,
+        zone: &Directive,
+        rule: &Rule,
+    ) -> Option<Value> {
+        let (requests, unit) = zone.option("rate")?.split_once("r/")?;
+        let excess = limit
+            .option("burst")
+            .and_then(|burst| burst.parse::<u64>().ok())
+            .unwrap_or(0);
+        if excess > 0 && !limit.has("nodelay") {
+            let text =
+                "`limit_req` without `nodelay` delays a burst. Here the target gets it at once";
+            self.report(Effect::Changed, limit, text, rule);
+        }
+
+        let requests = requests.parse::<u64>().ok()?;
+        let period = format!("1{unit}");
+        let period_ms = parse_duration_ms(&period)?;
+        // nginx counts only the excess requests as the burst, and Phalanx also the first.
+        let burst = text::burst(excess.saturating_add(1), requests, period_ms);
+        let rate = json!({"requests": requests, "per": period, "burst": burst});
+        Some(json!({"type": "rate-limit", "limit": rate}))
     }
 
     /// Translates changes to responses.
@@ -299,6 +327,7 @@ impl<'n> Nginx<'n> {
                 self.report(Effect::Changed, header, text, rule);
             }
 
+            // The forms are `add_header Name value` and `more_set_headers "Name: value" ...`.
             let pairs: Vec<(&str, &str)> = match &header.arguments[..] {
                 [name, value, ..] if is_added => vec![(name.as_str(), value.as_str())],
                 lines => lines
@@ -422,6 +451,7 @@ fn translate_limit_key(key: &str, scope: &Scope<'_>) -> Option<Value> {
     })
 }
 
+/// Describes how the translated key counts differently, as the end of a sentence for the report.
 fn describe_key_difference(key: &str, scope: &Scope<'_>) -> Option<&'static str> {
     match key {
         "$server_name" if scope.text("server_name").is_empty() => {

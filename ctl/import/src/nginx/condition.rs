@@ -21,10 +21,23 @@ use crate::{
 
 /// The effect of an `if` on the rule that contains it.
 pub(super) enum Branch {
-    /// Requests that match any of the conditions, and the optional host, are handled differently.
-    Route(Vec<Condition>, Option<String>),
+    /// Requests that match any of the conditions, and the host if there is one, get their own rule.
+    Route {
+        conditions: Vec<Condition>,
+        host: Option<String>,
+    },
     /// Requests for which this expression is true are refused.
     Refused(String),
+}
+
+impl Branch {
+    /// Creates a branch for all hosts of the rule.
+    fn for_conditions(conditions: Vec<Condition>) -> Self {
+        Self::Route {
+            conditions,
+            host: None,
+        }
+    }
 }
 
 /// The rules for the `if` blocks of a rule.
@@ -41,6 +54,19 @@ struct HostComparison {
     is_negated: bool,
     /// The hosts of the rule that match the value.
     matching: Vec<String>,
+}
+
+impl HostComparison {
+    /// Returns the host patterns of the rule whose requests enter the `if`.
+    fn branch_hosts(&self, rule: &Rule) -> Vec<String> {
+        if !self.is_negated {
+            return self.matching.clone();
+        }
+        rule.patterns()
+            .map(str::to_owned)
+            .filter(|host| !self.matching.contains(host))
+            .collect()
+    }
 }
 
 impl<'n> Nginx<'n> {
@@ -60,9 +86,10 @@ impl<'n> Nginx<'n> {
             let is_passive_block = body
                 .iter()
                 .all(|directive| is_passive(directive) || self.is_passive_set(directive));
+            let only_logs = body.iter().all(|directive| directive.name.contains("log"));
             if !is_passive_block {
                 self.translate_if(block, rule, path, &scope.within(body), &mut branches);
-            } else if body.iter().any(|directive| !directive.name.contains("log")) {
+            } else if !only_logs {
                 let text = "this `if` is left out, with its changes to responses. For CORS, use \
                             the policy `cors`";
                 self.report(Effect::Breaking, block, text, rule);
@@ -85,16 +112,8 @@ impl<'n> Nginx<'n> {
             return close_for_if(block, &text, rule);
         };
 
-        if let Some(HostComparison {
-            is_negated,
-            matching,
-        }) = compare_hosts(&text, rule)
-        {
-            let mut hosts = matching.clone();
-            if is_negated {
-                hosts = rule.patterns().map(str::to_owned).collect();
-                hosts.retain(|host| !matching.contains(host));
-            }
+        if let Some(comparison) = compare_hosts(&text, rule) {
+            let hosts = comparison.branch_hosts(rule);
             if hosts.is_empty() {
                 return;
             }
@@ -105,8 +124,8 @@ impl<'n> Nginx<'n> {
             self.report_unread(&block.block, &branch);
             // A route can't match "all hosts except these". So narrow the rule to the exceptions,
             // and let the branch serve the remaining hosts.
-            if is_negated && !matching.is_empty() {
-                rule.hosts = matching;
+            if comparison.is_negated && !comparison.matching.is_empty() {
+                rule.hosts = comparison.matching;
                 branches.other_hosts.insert(0, branch);
             } else {
                 branches.before.push(branch);
@@ -116,6 +135,7 @@ impl<'n> Nginx<'n> {
 
         let status = reply::parse_reply(reply).map_or(0, |(status, _)| status);
         match parse(&text, path) {
+            // A refusal always has the status 403, so it can only replace an error response.
             Some(Branch::Refused(expression)) if status >= 400 => {
                 if status != 403 {
                     let text = format!("clients get 403 instead of {status}");
@@ -124,7 +144,7 @@ impl<'n> Nginx<'n> {
                 self.report_unread(&block.block, rule);
                 rule.refused.push(expression);
             }
-            Some(Branch::Route(conditions, host)) => {
+            Some(Branch::Route { conditions, host }) => {
                 let mut branch = branch_rule(block, conditions, rule);
                 if let Some(host) = host {
                     // Skip hosts that this server never receives.
@@ -195,25 +215,12 @@ fn compare_hosts(text: &str, rule: &Rule) -> Option<HostComparison> {
         _ => return None,
     };
 
-    let mut hosts = rule.hosts.clone();
-    if rule.patterns().any(|pattern| pattern.starts_with('*')) {
-        // Only a regex for whole hosts tells which hosts of a wildcard match.
-        if !regex.starts_with('^') || !regex.ends_with('$') {
-            return None;
-        }
-        let listed = names::expand_regex(&regex)?;
-        let are_exact = listed
-            .iter()
-            .all(|name| !name.contains('*') && host::is_valid(name));
-        if !are_exact {
-            return None;
-        }
-        hosts = listed
-            .iter()
-            .map(|name| name.to_ascii_lowercase())
-            .collect();
-        hosts.retain(|name| rule.patterns().any(|pattern| host::covers(pattern, name)));
-    }
+    let has_wildcard = rule.patterns().any(|pattern| pattern.starts_with('*'));
+    let mut hosts = if has_wildcard {
+        list_hosts(&regex, rule)?
+    } else {
+        rule.hosts.clone()
+    };
 
     let regex = regex::RegexBuilder::new(&regex)
         .case_insensitive(operator.ends_with('*'))
@@ -226,7 +233,29 @@ fn compare_hosts(text: &str, rule: &Rule) -> Option<HostComparison> {
     })
 }
 
-/// Parses a condition such as `$request_method = POST`.
+/// Lists the hosts that a regex such as `^(a|b)\.example\.com$` names and that the rule serves.
+/// Returns `None` unless the regex stands for a finite list of whole hosts.
+fn list_hosts(regex: &str, rule: &Rule) -> Option<Vec<String>> {
+    if !regex.starts_with('^') || !regex.ends_with('$') {
+        return None;
+    }
+    let listed = names::expand_regex(regex)?;
+    let are_exact = listed
+        .iter()
+        .all(|name| !name.contains('*') && host::is_valid(name));
+    if !are_exact {
+        return None;
+    }
+
+    let hosts = listed
+        .iter()
+        .map(|name| name.to_ascii_lowercase())
+        .filter(|name| rule.patterns().any(|pattern| host::covers(pattern, name)))
+        .collect();
+    Some(hosts)
+}
+
+/// Parses a condition such as `$request_method = POST`. Returns `None` if it has no equivalent.
 pub(super) fn parse(text: &str, path: &Path) -> Option<Branch> {
     let mut words = text.splitn(3, ' ');
     let variable = words.next()?.strip_prefix('$')?;
@@ -237,7 +266,9 @@ pub(super) fn parse(text: &str, path: &Path) -> Option<Branch> {
         ("https", "on") => ("scheme", "https"),
         other => other,
     };
-    if value.contains('$') && !operator.contains('~') {
+    // In a regex, `$` is an anchor.
+    let value_has_variable = value.contains('$') && !operator.contains('~');
+    if value_has_variable {
         return None;
     }
 
@@ -246,7 +277,7 @@ pub(super) fn parse(text: &str, path: &Path) -> Option<Branch> {
     let operator = operator.strip_prefix('!').unwrap_or(operator);
     if is_negated && variable == "scheme" && value == "https" {
         condition.scheme = Some("http");
-        return Some(Branch::Route(vec![condition], None));
+        return Some(Branch::for_conditions(vec![condition]));
     }
 
     let is_regex = operator.starts_with('~');
@@ -262,13 +293,14 @@ pub(super) fn parse(text: &str, path: &Path) -> Option<Branch> {
 
     match variable {
         "host" | "http_host" if !is_regex && host::is_valid(value) => {
-            return Some(Branch::Route(
-                vec![condition],
-                Some(value.to_ascii_lowercase()),
-            ));
+            return Some(Branch::Route {
+                conditions: vec![condition],
+                host: Some(value.to_ascii_lowercase()),
+            });
         }
         "scheme" if value == "http" => condition.scheme = Some("http"),
         "request_method" => {
+            // Accept `POST` and `^(GET|HEAD)$`, but no other regex.
             let methods = value
                 .trim_matches(['^', '$', '(', ')'])
                 .split('|')
@@ -282,9 +314,13 @@ pub(super) fn parse(text: &str, path: &Path) -> Option<Branch> {
         "request_uri" | "uri" | "document_uri" if *path == Path::ANY => {
             condition.path = comparison.path()?;
         }
-        _ => return Some(Branch::Route(comparison.value_conditions(path)?, None)),
+        _ => {
+            return comparison
+                .value_conditions(path)
+                .map(Branch::for_conditions);
+        }
     }
-    Some(Branch::Route(vec![condition], None))
+    Some(Branch::for_conditions(vec![condition]))
 }
 
 /// Compares a variable with a value or a regex.
@@ -332,7 +368,8 @@ impl Comparison<'_> {
         if self.variable == "request_uri" && !is_prefix {
             None
         } else if self.is_regex {
-            pattern::to_full_match(self.value, !self.flags.is_empty()).map(Path::Regex)
+            let ignores_case = !self.flags.is_empty();
+            pattern::to_full_match(self.value, ignores_case).map(Path::Regex)
         } else {
             Some(Path::Exact(self.value.to_owned()))
         }

@@ -1,10 +1,12 @@
 //! What an import does with each directive of nginx and of its common third-party modules.
+//!
+//! The lists in this module are names separated by spaces. A `*` at the start or end of a name
+//! matches any text.
 
 use crate::Effect::{self, Breaking, Changed, Closed};
 
 /// Directives that are translated, or reported by the code for their topic. Where no code reads
-/// them, they are reported as left out. In all lists, a `*` at the start or end of a name matches
-/// any text.
+/// them, they are reported as left out.
 const READ: &str = "server location listen server_name upstream map set if return rewrite \
                     internal proxy_pass grpc_pass proxy_set_header grpc_set_header \
                     proxy_hide_header add_header expires more_set_headers more_clear_headers \
@@ -64,147 +66,163 @@ const HARMLESS: &str = "access_log error_log log_* open_* rewrite_log uninitiali
                         opentracing* datadog* vhost_traffic_status* status_zone req_status* \
                         check_shm_size session_log* break";
 
-/// Directives without a translation: the effect on a route, the names, and what to do. This table
-/// takes precedence over [`HARMLESS`].
-const UNSUPPORTED: &[(Effect, &str, &str)] = &[
-    (
-        Closed,
-        "proxy_method",
-        "Let the target accept the client's method",
-    ),
-    (
-        Closed,
-        "proxy_set_body proxy_pass_request_*",
-        "Use the policy `transform`",
-    ),
-    (
-        Closed,
-        "more_set_input_headers more_clear_input_headers",
-        "Use `request.headers` of the route",
-    ),
-    (
-        Closed,
-        "ssl_crl",
-        "Upload the list with `gwctl certificate set NAME --client-crl FILE`",
-    ),
-    (
-        Closed,
-        "modsecurity SecRulesEnabled app_protect_enable",
-        "Use the policy `waf`",
-    ),
-    (Closed, "auth_jwt", "Use the policy `jwt`"),
-    (
-        Closed,
-        "auth_ldap auth_pam auth_digest auth_gss",
-        "Use the policy `forward-auth`",
-    ),
-    (
-        Closed,
-        "js_content js_access perl echo* access_by_lua* rewrite_by_lua* server_rewrite_by_lua* \
-         content_by_lua* set_by_lua*",
-        "Use expressions, or the policy `forward-auth`",
-    ),
-    (
-        Breaking,
-        "sub_filter subs_filter ssi xslt_stylesheet image_filter",
-        "Let the target do this",
-    ),
-    (
-        Breaking,
-        "js_body_filter js_header_filter body_filter_by_lua* header_filter_by_lua*",
-        "Use `response.headers` of the route, or the policy `transform`",
-    ),
-    (
-        Breaking,
-        "proxy_redirect proxy_cookie_path proxy_cookie_domain",
-        "Use `response.public_urls` of the route",
-    ),
-    (
-        Breaking,
-        "proxy_ssl_certificate grpc_ssl_certificate",
-        "Use `tls.certificate` of the upstream",
-    ),
-    (
-        Breaking,
-        "proxy_ssl_trusted_certificate grpc_ssl_trusted_certificate",
-        "Use `tls.ca` of the upstream",
-    ),
-    (
-        Breaking,
-        "grpc_ssl_verify grpc_ssl_name proxy_ssl_crl grpc_ssl_crl",
-        "See `tls` of the upstream",
-    ),
-    (
-        Breaking,
-        "ssl_verify_client",
-        "Use the policy `client-certificate`",
-    ),
-    (
-        Breaking,
-        "proxy_bind grpc_bind",
-        "Let the target accept the addresses of the nodes",
-    ),
-    (
-        Changed,
-        "add_before_body add_after_body add_trailer gunzip userid pagespeed",
-        "Let the target do this",
-    ),
-    (
-        Changed,
-        "proxy_cookie_flags set_cookie_flag",
-        "Let the target set the flags",
-    ),
-    (
-        Changed,
-        "charset security_headers grpc_hide_header",
-        "Use `response.headers` of the route",
-    ),
-    (
-        Changed,
-        "proxy_pass_header grpc_pass_header",
-        "Check the headers that clients get",
-    ),
-    (
-        Changed,
-        "proxy_ignore_headers grpc_ignore_headers",
-        "See `override` of the policy `cache`",
-    ),
-    (
-        Changed,
-        "proxy_intercept_errors grpc_intercept_errors",
-        "Use the policy `error-pages` with `of: all`",
-    ),
-    (
-        Changed,
-        "merge_slashes",
-        "Only routes with `raw_path` keep `//`",
-    ),
-    (
-        Changed,
-        "proxy_ignore_client_abort",
-        "A request ends when its client disconnects",
-    ),
-    (
-        Changed,
-        "grpc_next_upstream* proxy_next_upstream_timeout",
-        "Use `retry` of the upstream",
-    ),
-    (
-        Changed,
-        "health_check match",
-        "Use `health` of the upstream",
-    ),
-    (Changed, "mirror post_action", "Use `mirror` of the route"),
-    (
-        Changed,
-        "brotli zstd",
-        "Use `encodings` of the policy `compress`",
-    ),
-    (
-        Changed,
-        "limit_rate proxy_limit_rate",
-        "The speed of responses can't be limited",
-    ),
+/// A group of directives without a translation.
+struct Unsupported {
+    /// The effect on a route that has such a directive.
+    effect: Effect,
+    names: &'static str,
+    /// Tells the user what to use instead.
+    advice: &'static str,
+}
+
+/// This table takes precedence over [`HARMLESS`].
+const UNSUPPORTED: &[Unsupported] = &[
+    Unsupported {
+        effect: Closed,
+        names: "proxy_method",
+        advice: "Let the target accept the client's method",
+    },
+    Unsupported {
+        effect: Closed,
+        names: "proxy_set_body proxy_pass_request_*",
+        advice: "Use the policy `transform`",
+    },
+    Unsupported {
+        effect: Closed,
+        names: "more_set_input_headers more_clear_input_headers",
+        advice: "Use `request.headers` of the route",
+    },
+    Unsupported {
+        effect: Closed,
+        names: "ssl_crl",
+        advice: "Upload the list with `gwctl certificate set NAME --client-crl FILE`",
+    },
+    Unsupported {
+        effect: Closed,
+        names: "modsecurity SecRulesEnabled app_protect_enable",
+        advice: "Use the policy `waf`",
+    },
+    Unsupported {
+        effect: Closed,
+        names: "auth_jwt",
+        advice: "Use the policy `jwt`",
+    },
+    Unsupported {
+        effect: Closed,
+        names: "auth_ldap auth_pam auth_digest auth_gss",
+        advice: "Use the policy `forward-auth`",
+    },
+    Unsupported {
+        effect: Closed,
+        names: "js_content js_access perl echo* access_by_lua* rewrite_by_lua* \
+                server_rewrite_by_lua* content_by_lua* set_by_lua*",
+        advice: "Use expressions, or the policy `forward-auth`",
+    },
+    Unsupported {
+        effect: Breaking,
+        names: "sub_filter subs_filter ssi xslt_stylesheet image_filter",
+        advice: "Let the target do this",
+    },
+    Unsupported {
+        effect: Breaking,
+        names: "js_body_filter js_header_filter body_filter_by_lua* header_filter_by_lua*",
+        advice: "Use `response.headers` of the route, or the policy `transform`",
+    },
+    Unsupported {
+        effect: Breaking,
+        names: "proxy_redirect proxy_cookie_path proxy_cookie_domain",
+        advice: "Use `response.public_urls` of the route",
+    },
+    Unsupported {
+        effect: Breaking,
+        names: "proxy_ssl_certificate grpc_ssl_certificate",
+        advice: "Use `tls.certificate` of the upstream",
+    },
+    Unsupported {
+        effect: Breaking,
+        names: "proxy_ssl_trusted_certificate grpc_ssl_trusted_certificate",
+        advice: "Use `tls.ca` of the upstream",
+    },
+    Unsupported {
+        effect: Breaking,
+        names: "grpc_ssl_verify grpc_ssl_name proxy_ssl_crl grpc_ssl_crl",
+        advice: "See `tls` of the upstream",
+    },
+    Unsupported {
+        effect: Breaking,
+        names: "ssl_verify_client",
+        advice: "Use the policy `client-certificate`",
+    },
+    Unsupported {
+        effect: Breaking,
+        names: "proxy_bind grpc_bind",
+        advice: "Let the target accept the addresses of the nodes",
+    },
+    Unsupported {
+        effect: Changed,
+        names: "add_before_body add_after_body add_trailer gunzip userid pagespeed",
+        advice: "Let the target do this",
+    },
+    Unsupported {
+        effect: Changed,
+        names: "proxy_cookie_flags set_cookie_flag",
+        advice: "Let the target set the flags",
+    },
+    Unsupported {
+        effect: Changed,
+        names: "charset security_headers grpc_hide_header",
+        advice: "Use `response.headers` of the route",
+    },
+    Unsupported {
+        effect: Changed,
+        names: "proxy_pass_header grpc_pass_header",
+        advice: "Check the headers that clients get",
+    },
+    Unsupported {
+        effect: Changed,
+        names: "proxy_ignore_headers grpc_ignore_headers",
+        advice: "See `override` of the policy `cache`",
+    },
+    Unsupported {
+        effect: Changed,
+        names: "proxy_intercept_errors grpc_intercept_errors",
+        advice: "Use the policy `error-pages` with `of: all`",
+    },
+    Unsupported {
+        effect: Changed,
+        names: "merge_slashes",
+        advice: "Only routes with `raw_path` keep `//`",
+    },
+    Unsupported {
+        effect: Changed,
+        names: "proxy_ignore_client_abort",
+        advice: "A request ends when its client disconnects",
+    },
+    Unsupported {
+        effect: Changed,
+        names: "grpc_next_upstream* proxy_next_upstream_timeout",
+        advice: "Use `retry` of the upstream",
+    },
+    Unsupported {
+        effect: Changed,
+        names: "health_check match",
+        advice: "Use `health` of the upstream",
+    },
+    Unsupported {
+        effect: Changed,
+        names: "mirror post_action",
+        advice: "Use `mirror` of the route",
+    },
+    Unsupported {
+        effect: Changed,
+        names: "brotli zstd",
+        advice: "Use `encodings` of the policy `compress`",
+    },
+    Unsupported {
+        effect: Changed,
+        names: "limit_rate proxy_limit_rate",
+        advice: "The speed of responses can't be limited",
+    },
 ];
 
 /// What an import does with a directive.
@@ -220,15 +238,17 @@ pub(super) enum Handling {
 
 /// True if a list of names, separated by spaces, contains `name`.
 pub(super) fn is_listed(list: &str, name: &str) -> bool {
-    list.split(' ').any(|entry| {
-        entry == name
-            || entry
-                .strip_suffix('*')
-                .is_some_and(|start| name.starts_with(start))
-            || entry
-                .strip_prefix('*')
-                .is_some_and(|end| name.ends_with(end))
-    })
+    list.split(' ').any(|entry| matches_entry(entry, name))
+}
+
+fn matches_entry(entry: &str, name: &str) -> bool {
+    let matches_prefix = entry
+        .strip_suffix('*')
+        .is_some_and(|prefix| name.starts_with(prefix));
+    let matches_suffix = entry
+        .strip_prefix('*')
+        .is_some_and(|suffix| name.ends_with(suffix));
+    entry == name || matches_prefix || matches_suffix
 }
 
 /// Looks up a directive by its name.
@@ -238,9 +258,9 @@ pub(super) fn look_up(name: &str) -> Handling {
     }
     let unsupported = UNSUPPORTED
         .iter()
-        .find(|(_, names, _)| is_listed(names, name));
+        .find(|group| is_listed(group.names, name));
     match unsupported {
-        Some(&(effect, _, advice)) => Handling::Unsupported(effect, advice),
+        Some(group) => Handling::Unsupported(group.effect, group.advice),
         None if is_listed(HARMLESS, name) => Handling::Accepted,
         None => Handling::Unknown,
     }

@@ -32,33 +32,38 @@ const PROXY_PARAMS: &str = "proxy_set_header Host $http_host;";
 /// Parses a config and expands its includes. An `include` of a missing file is left in place.
 pub(super) fn read(file: &str, text: &str, files: &Files<'_>) -> Result<Vec<Directive>, Error> {
     let dump = split_dump(text);
-    // Relative includes start at the directory of the main file, which a dump lists first.
-    let folder = dump
-        .first()
-        .and_then(|(name, _)| name.rsplit_once('/'))
-        .map_or("", |(folder, _)| folder);
-    let from_dump = |pattern: &str| -> Vec<IncludedFile> {
-        let absolute = if pattern.starts_with('/') {
-            pattern.to_owned()
-        } else {
-            format!("{folder}/{pattern}")
-        };
-        let matching = dump.iter().filter(|(name, _)| matches(&absolute, name));
-        matching
-            .map(|(name, text)| IncludedFile {
-                name: (*name).to_owned(),
-                text: text.clone(),
-            })
-            .collect()
-    };
     let mut count = 0;
-    match dump.first() {
-        Some((name, text)) => expand(syntax::parse(name, text)?, &from_dump, 0, &mut count),
-        None => expand(syntax::parse(file, text)?, files, 0, &mut count),
-    }
+    let Some((main_name, main_text)) = dump.first() else {
+        return expand(syntax::parse(file, text)?, files, 0, &mut count);
+    };
+
+    // Relative includes start at the directory of the main file, which a dump lists first.
+    let directory = main_name
+        .rsplit_once('/')
+        .map_or("", |(directory, _)| directory);
+    let from_dump = |pattern: &str| find_in_dump(&dump, directory, pattern);
+    let directives = syntax::parse(main_name, main_text)?;
+    expand(directives, &from_dump, 0, &mut count)
 }
 
-/// Splits the output of `nginx -T` into its files. Returns nothing for other input.
+/// Returns the files of a dump that match an `include` pattern, which is relative to `directory`.
+fn find_in_dump(dump: &[(&str, String)], directory: &str, pattern: &str) -> Vec<IncludedFile> {
+    let absolute = if pattern.starts_with('/') {
+        pattern.to_owned()
+    } else {
+        format!("{directory}/{pattern}")
+    };
+    dump.iter()
+        .filter(|(name, _)| matches(&absolute, name))
+        .map(|(name, text)| IncludedFile {
+            name: (*name).to_owned(),
+            text: text.clone(),
+        })
+        .collect()
+}
+
+/// Splits the output of `nginx -T` into the name and text of each file. Returns nothing for other
+/// input.
 fn split_dump(text: &str) -> Vec<(&str, String)> {
     let mut files: Vec<(&str, String)> = Vec::new();
     for line in text.lines() {
@@ -105,10 +110,9 @@ fn expand(
         if included.is_empty() && pattern.ends_with("proxy_params") {
             expanded.extend(syntax::parse("proxy_params", PROXY_PARAMS)?);
         } else if included.is_empty() && !is_harmless(pattern) {
-            let file_name = pattern.rsplit('/').next().unwrap_or(pattern);
             // A glob may match nothing, and TLS snippets rarely restrict access. Any other missing
             // file stays an `include`, which closes the routes of its block.
-            let is_probably_safe = pattern.contains('*') || file_name.contains("ssl");
+            let is_probably_safe = pattern.contains('*') || file_name(pattern).contains("ssl");
             if is_probably_safe {
                 MISSING.clone_into(&mut directive.name);
             }
@@ -123,9 +127,13 @@ fn expand(
     Ok(expanded)
 }
 
+fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}
+
 /// True for files that usually contain only settings that are irrelevant to Phalanx.
 fn is_harmless(path: &str) -> bool {
-    let name = path.rsplit('/').next().unwrap_or(path);
+    let name = file_name(path);
     name == "mime.types" || name.ends_with("_params") || name.starts_with("fastcgi")
 }
 

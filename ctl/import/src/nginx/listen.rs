@@ -27,6 +27,7 @@ pub(super) fn has_port(server: &Directive, port: u16) -> bool {
         .any(|listener| listener.port == port)
 }
 
+/// True if a `listen` of the server has `default_server`, or its old spelling `default`.
 pub(super) fn is_marked_default(server: &Directive) -> bool {
     server
         .all("listen")
@@ -57,6 +58,13 @@ fn is_site(server: &Directive) -> bool {
     forwards(server) || blocks.any(serves_files)
 }
 
+/// True if the server listens only on loopback addresses or Unix sockets.
+fn is_local(server: &Directive) -> bool {
+    listeners(server)
+        .iter()
+        .all(|listener| listener.reach == Reach::Local)
+}
+
 /// Returns the servers that may be internal, and then the public servers.
 ///
 /// A server is internal if it is less reachable than some site (see [`is_site`]), or if it listens
@@ -71,11 +79,6 @@ pub(super) fn split_internal<'n>(
         .filter(|server| is_site(server))
         .flat_map(listeners)
         .collect();
-    let is_local = |server: &Directive| {
-        listeners(server)
-            .iter()
-            .all(|listener| listener.reach == Reach::Local)
-    };
     let is_all_local = servers.iter().copied().all(is_local);
     let is_internal = |server: &&Directive| {
         listener::is_internal(&listeners(server), &site_listeners)

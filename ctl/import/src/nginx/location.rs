@@ -100,6 +100,7 @@ impl<'n> Nginx<'n> {
         scope: &Scope<'n>,
     ) -> Vec<Rule> {
         // `return` and `rewrite` at server level run before nginx searches for a location.
+        // `blank_rule` has no action yet, and is the template for the rules of rewrites.
         let blank_rule = Rule {
             conditions: vec![Condition::new(Path::ANY)],
             ..base.clone()
@@ -115,6 +116,7 @@ impl<'n> Nginx<'n> {
             return rules;
         }
 
+        // A problem at server level closes all locations.
         let base = Rule {
             problems: server_rule.problems,
             ..base.clone()
@@ -138,21 +140,21 @@ impl<'n> Nginx<'n> {
         ranked: &mut Vec<RankedRule>,
     ) {
         for location in block.all("location") {
-            let Some((kind, text)) = parse_location(location) else {
+            let Some((kind, pattern_text)) = parse_location(location) else {
                 continue;
             };
-            let Some(mut rule) = self.begin_rule(location, kind, &text, base) else {
+            let Some(mut rule) = self.begin_rule(location, kind, &pattern_text, base) else {
                 continue;
             };
 
             let (class, prefix) = match kind {
                 Kind::Exact => (Class::Exact, parent),
-                Kind::Final => (Class::Final, text.as_str()),
+                Kind::Final => (Class::Final, pattern_text.as_str()),
                 Kind::Regex { .. } if parent.is_empty() => (Class::Regex, ""),
                 Kind::Regex { .. } => (Class::Final, parent),
-                Kind::Prefix => (Class::Prefix, text.as_str()),
+                Kind::Prefix => (Class::Prefix, pattern_text.as_str()),
             };
-            let path = translate_pattern(kind, &text, parent, &mut rule);
+            let path = translate_pattern(kind, &pattern_text, parent, &mut rule);
             let location_scope = scope.within(&location.block);
             let branches = self.translate_conditions(&mut rule, &path, &location_scope);
             rule.conditions = vec![Condition::new(path.clone())];
@@ -165,7 +167,7 @@ impl<'n> Nginx<'n> {
                     self.add_slash_redirect(block, start, &rule, ranked);
                 }
                 // Nested locations take precedence over their parent.
-                self.collect_locations(location, &text, base, &location_scope, ranked);
+                self.collect_locations(location, &pattern_text, base, &location_scope, ranked);
             } else if let Some(nested) = find_wider_child(location, &path) {
                 let text = "this location is within a regular expression. Move it to the server";
                 rule.close(&nested.position, text);
@@ -263,7 +265,8 @@ impl<'n> Nginx<'n> {
             parse_location(location)
                 .is_some_and(|(kind, text)| !matches!(kind, Kind::Regex { .. }) && text == path)
         };
-        if path.is_empty() || path == start || block.all("location").any(has_same_path) {
+        let has_trailing_slash = path != start;
+        if path.is_empty() || !has_trailing_slash || block.all("location").any(has_same_path) {
             return;
         }
 
@@ -304,6 +307,17 @@ struct FinalPrefix {
     is_nested: bool,
 }
 
+impl FinalPrefix {
+    /// True if this location would wrongly take the requests of a longer `prefix`, which is nested
+    /// in the prefix `parent`.
+    fn shadows(&self, prefix: &str, parent: &str) -> bool {
+        let is_longer = prefix.len() > self.prefix.len() && prefix.starts_with(&self.prefix);
+        // A regex takes precedence over the prefixes in the same location.
+        let is_sibling_regex = self.is_nested && parent.starts_with(&self.prefix);
+        is_longer && !is_sibling_regex
+    }
+}
+
 /// Closes ambiguous prefixes below a [`Class::Final`] location. Such a prefix beats that location,
 /// but loses to the server's regexes. No linear order can express both, so the prefix is closed if
 /// the server has regex locations.
@@ -322,27 +336,21 @@ fn close_ambiguous_prefixes(ranked: &mut [RankedRule]) {
     let has_nested = finals.iter().any(|prefix| prefix.is_nested);
 
     for location in ranked {
-        let RankedRule {
-            rank,
-            rule,
-            prefix,
-            parent,
-        } = location;
-        let is_below = |outer: &FinalPrefix| {
-            let is_longer = prefix.len() > outer.prefix.len() && prefix.starts_with(&outer.prefix);
-            // A regex takes precedence over the prefixes in the same location.
-            let is_sibling_regex = outer.is_nested && parent.starts_with(&outer.prefix);
-            is_longer && !is_sibling_regex
-        };
-        if rank.class != Class::Prefix || !finals.iter().any(is_below) {
+        let is_shadowed = location.rank.class == Class::Prefix
+            && finals
+                .iter()
+                .any(|outer| outer.shadows(&location.prefix, &location.parent));
+        if !is_shadowed {
             continue;
         }
 
-        rank.class = Class::Final;
-        if has_regex || (has_nested && !parent.is_empty()) {
+        // Within one class, the longer prefix comes first.
+        location.rank.class = Class::Final;
+        let may_lose_to_regex = has_regex || (has_nested && !location.parent.is_empty());
+        if may_lose_to_regex {
             let text = "a shorter location has `^~` or regular expressions of its own, and other \
                         expressions win against this one. Add `^~` here, and import again";
-            rule.close_itself(text);
+            location.rule.close_itself(text);
         }
     }
 }
@@ -360,7 +368,7 @@ fn is_within(location: &Directive, outer: &Path) -> bool {
         return false;
     };
     pattern::to_full_match(&text, ignores_case)
-        .is_some_and(|whole| outer.covers(&Path::Regex(whole)))
+        .is_some_and(|full_match| outer.covers(&Path::Regex(full_match)))
 }
 
 /// True if the location only serves the files of an ACME client (RFC 8555, section 8.3).
@@ -416,25 +424,28 @@ fn translate_pattern(kind: Kind, text: &str, parent: &str, rule: &mut Rule) -> P
         };
     };
 
-    let mut whole = pattern::to_full_match(text, ignores_case);
-    if whole.is_none() {
+    let mut full_match = pattern::to_full_match(text, ignores_case);
+    if full_match.is_none() {
         rule.close_itself(format!(
             "the expression `{text}` uses look-around or back references. Write it without them"
         ));
-        whole = pattern::without_look_around(text)
+        // The closed route must match at least the requests of the original.
+        full_match = pattern::without_look_around(text)
             .and_then(|wider| pattern::to_full_match(&wider, ignores_case));
     }
-    let Some(whole) = whole else { return Path::ANY };
+    let Some(full_match) = full_match else {
+        return Path::ANY;
+    };
 
     // A nested regex without `^` only sees paths below its parent, so prepend the parent's prefix:
     // `\.php$` within `/app/` becomes `/app/.*\.php`.
-    let is_unanchored = whole.trim_start_matches("(?i)").starts_with(".*");
+    let is_unanchored = full_match.trim_start_matches("(?i)").starts_with(".*");
     Path::Regex(match parent.strip_suffix('/') {
-        _ if !is_unanchored || parent.is_empty() => whole,
+        _ if !is_unanchored || parent.is_empty() => full_match,
         // The expression may match the last slash of the prefix.
         Some(parent) if text.starts_with('/') && !text.contains('|') => {
-            regex::escape(parent) + &whole.replacen(".*", "(?:/.*)?", 1)
+            regex::escape(parent) + &full_match.replacen(".*", "(?:/.*)?", 1)
         }
-        _ => regex::escape(parent) + &whole,
+        _ => regex::escape(parent) + &full_match,
     })
 }

@@ -1,4 +1,7 @@
 //! A `map` that chooses the address of `proxy_pass`.
+//!
+//! A route can't compute its upstream, so each entry of such a map becomes a rule with the entry's
+//! key as its condition. The rule of the location itself gets the default of the map.
 
 use std::cmp::Reverse;
 
@@ -55,6 +58,47 @@ impl Choice<'_> {
     }
 }
 
+/// The kinds of keys in the order in which nginx tries them.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum KeyRank {
+    Exact,
+    /// The longest wildcard comes first.
+    Wildcard(Reverse<usize>),
+    Regex,
+}
+
+impl KeyRank {
+    fn from_key(key: &str) -> Self {
+        match key.chars().next() {
+            Some('~') => Self::Regex,
+            Some('*') => Self::Wildcard(Reverse(key.len())),
+            _ => Self::Exact,
+        }
+    }
+}
+
+/// Splits a key into the operator and the value that an `if` would compare with.
+fn split_key(key: &str) -> (&'static str, &str) {
+    for operator in ["~*", "~"] {
+        if let Some(regex) = key.strip_prefix(operator) {
+            return (operator, regex);
+        }
+    }
+    ("=", key)
+}
+
+/// True if a directive is a `map`, small enough to translate, whose variable occurs in `url`.
+fn is_map_for(directive: &Directive, url: &str, scope: &Scope<'_>) -> bool {
+    let [_, variable] = &directive.arguments[..] else {
+        return false;
+    };
+    if directive.name != "map" || directive.block.len() > ENTRIES_MAX {
+        return false;
+    }
+    // The URL uses the variable if giving it a value changes the URL.
+    scope.with_variable(variable, "").expand_constants(url) != url
+}
+
 impl<'n> Nginx<'n> {
     /// Returns the entries of the `map` in `proxy_pass` in the order in which nginx tries them, and
     /// the scope for its default. Returns `None` without such a map, or if a key has no equivalent.
@@ -67,14 +111,12 @@ impl<'n> Nginx<'n> {
     ) -> Option<(Vec<Choice<'n>>, Scope<'n>)> {
         let url = scope.expand_constants(scope.find_local("proxy_pass")?.first());
         let http = self.http;
-        let (map, source, variable) = http.iter().find_map(|map| match &map.arguments[..] {
-            [source, variable] if map.name == "map" && map.block.len() <= ENTRIES_MAX => {
-                // The URL uses the variable if giving it a value changes the URL.
-                let is_used = scope.with_variable(variable, "").expand_constants(&url) != url;
-                is_used.then_some((map, source, variable))
-            }
-            _ => None,
-        })?;
+        let map = http
+            .iter()
+            .find(|directive| is_map_for(directive, &url, scope))?;
+        let [source, variable] = &map.arguments[..] else {
+            return None;
+        };
 
         let is_key = |entry: &&Directive| {
             !matches!(entry.name.as_str(), "default" | "hostnames" | "volatile")
@@ -88,31 +130,25 @@ impl<'n> Nginx<'n> {
             return None;
         }
 
-        // Exact keys come first, then the longest wildcards, then regexes in their order.
-        entries.sort_by_key(|entry| match entry.name.chars().next() {
-            Some('~') => (2, Reverse(0)),
-            Some('*') => (1, Reverse(entry.name.len())),
-            _ => (0, Reverse(0)),
-        });
+        // The sort is stable, so regexes keep their order.
+        entries.sort_by_key(|entry| KeyRank::from_key(&entry.name));
 
         let mut choices = Vec::new();
         for entry in entries {
-            let key = entry.name.as_str();
-            let operator = ["~*", "~"]
-                .into_iter()
-                .find(|operator| key.starts_with(*operator));
-            let key = &key[operator.map_or(0, str::len)..];
-            // Express the entry as the condition of an `if`, to reuse that parser.
-            let test = format!("{source} {} {key}", operator.unwrap_or("="));
-
+            let (operator, key) = split_key(&entry.name);
             // An `include` remains if its file is missing.
             if key.ends_with("include") {
                 return None;
             }
-            let Some(Branch::Route(conditions, host)) = condition::parse(&test, path) else {
+
+            // Express the entry as the condition of an `if`, to reuse that parser.
+            let test = format!("{source} {operator} {key}");
+            let Some(Branch::Route { conditions, host }) = condition::parse(&test, path) else {
                 return None;
             };
-            if operator.is_none() && host.is_none() && source != "$request_method" {
+
+            let can_case_vary = host.is_none() && source != "$request_method";
+            if operator == "=" && can_case_vary {
                 let text = "`map` ignores the case of its keys. Here the case must match";
                 self.report(Effect::Changed, map, text, rule);
             }

@@ -71,8 +71,21 @@ pub(super) fn has_own_path(scope: &Scope<'_>) -> bool {
         .is_some_and(|(_, rest)| rest.contains(['/', '$']))
 }
 
+/// Explains why the URL of a `proxy_pass` can't become a target.
+fn describe_unusable_url(url: &str) -> String {
+    let reason = if url.contains("unix:") {
+        "is a local socket"
+    } else if url.contains('$') {
+        "has variables"
+    } else {
+        "has no valid host"
+    };
+    format!("the address `{url}` {reason}. Name the servers in `targets`")
+}
+
 impl<'n> Nginx<'n> {
-    /// Translates the content of a location.
+    /// Translates the directives of a location. `return` runs before the access checks, and these
+    /// run before the content handler.
     pub(super) fn translate_content(
         &mut self,
         location: &'n Directive,
@@ -101,7 +114,12 @@ impl<'n> Nginx<'n> {
         }
         self.translate_limits(rule, scope);
         self.translate_response_changes(rule, scope);
+        self.translate_handler(location, rule, scope);
+    }
 
+    /// Translates the directive that produces the response. Only proxying over HTTP and gRPC has an
+    /// equivalent, so any other handler closes the rule.
+    fn translate_handler(&mut self, location: &Directive, rule: &mut Rule, scope: &Scope<'n>) {
         let find_local = |name: &str| scope.find_local(name);
         let advice = if self.output.options.old_gateway.is_some() {
             "Keep nginx for it"
@@ -138,14 +156,17 @@ impl<'n> Nginx<'n> {
     /// or if the old gateway can serve the files.
     fn translate_try_files(&mut self, rule: &mut Rule, scope: &Scope<'n>) -> bool {
         // Look without marking it as read, so that it is reported if nothing translates it.
-        let Some(files) = scope
+        let Some(try_files) = scope
             .local_block()
             .iter()
-            .find(|files| files.name == "try_files")
+            .find(|directive| directive.name == "try_files")
         else {
             return false;
         };
-        let fallback = files.arguments.last().filter(|name| name.starts_with('@'));
+        let fallback = try_files
+            .arguments
+            .last()
+            .filter(|name| name.starts_with('@'));
         let Some(named_location) = fallback.and_then(|name| find_named_location(name, scope))
         else {
             return false;
@@ -154,8 +175,8 @@ impl<'n> Nginx<'n> {
         let has_logic = ["try_files", "if", "rewrite", "return", "internal"]
             .into_iter()
             .any(|name| named_location.has_child(name));
-        let is_plain = named_location.has_child("proxy_pass") && !has_logic;
-        if !is_plain
+        let only_forwards = named_location.has_child("proxy_pass") && !has_logic;
+        if !only_forwards
             || scope.find_local("proxy_pass").is_some()
             || self.output.options.old_gateway.is_some()
         {
@@ -166,7 +187,7 @@ impl<'n> Nginx<'n> {
             "`try_files` is left out, so the target gets the requests for files. \
              {WEB_SERVER_ADVICE}"
         );
-        self.report(Effect::Breaking, files.mark_read(), &text, rule);
+        self.report(Effect::Breaking, try_files.mark_read(), &text, rule);
         self.translate_content(
             named_location,
             rule,
@@ -185,23 +206,13 @@ impl<'n> Nginx<'n> {
         let (without_query, keeps_query) = reply::without_query(&url);
         // `http://app$request_uri` forwards the path unchanged, like `http://app`. A path in front
         // of such a variable has no equivalent.
-        let server = ["$request_uri", "$uri"]
+        let before_path_variable = ["$request_uri", "$uri"]
             .iter()
-            .find_map(|path| without_query.strip_suffix(path));
-        let address = reply::parse_address(server.unwrap_or(without_query));
-        let Some(address) = address.filter(|address| server.is_none() || address.path.is_empty())
-        else {
-            let reason = if url.contains("unix:") {
-                "is a local socket"
-            } else if url.contains('$') {
-                "has variables"
-            } else {
-                "has no valid host"
-            };
-            return rule.close(
-                &pass.position,
-                format!("the address `{url}` {reason}. Name the servers in `targets`"),
-            );
+            .find_map(|variable| without_query.strip_suffix(variable));
+        let address = reply::parse_address(before_path_variable.unwrap_or(without_query))
+            .filter(|address| before_path_variable.is_none() || address.path.is_empty());
+        let Some(address) = address else {
+            return rule.close(&pass.position, describe_unusable_url(&url));
         };
 
         if has_own_path(scope) && !keeps_query {
@@ -216,12 +227,12 @@ impl<'n> Nginx<'n> {
         rule.treatment.rewrite = self.translate_pass_path(pass, &address.path, rule);
         self.translate_request_headers(&address, rule, scope);
 
-        let keeps_location = match scope.text("proxy_redirect") {
+        let keeps_location_header = match scope.text("proxy_redirect") {
             // The directive is absent.
             "" => pass.first().contains('$'),
             value => value == "off",
         };
-        if keeps_location {
+        if keeps_location_header {
             let text = "with `proxy_redirect off` or variables in `proxy_pass`, nginx does not \
                         change `Location`. Here a link to the target gets the client's scheme and \
                         host";
@@ -273,6 +284,7 @@ impl<'n> Nginx<'n> {
 
     /// Translates the upstream request headers.
     fn translate_request_headers(&mut self, address: &Address, rule: &mut Rule, scope: &Scope<'_>) {
+        // By default, nginx sends the host of `proxy_pass`.
         rule.treatment.host = Some(address.authority());
         for header in [scope.all("proxy_set_header"), scope.all("grpc_set_header")].concat() {
             let name = header.first().to_ascii_lowercase();
@@ -298,6 +310,7 @@ impl<'n> Nginx<'n> {
             }
 
             match super::value::translate_header(&value, scope) {
+                // nginx omits a header whose value is empty.
                 Some(text) if text.is_empty() => rule.treatment.request.remove.push(name),
                 Some(text) => {
                     rule.treatment.request.set.insert(name, text);
@@ -316,6 +329,7 @@ impl<'n> Nginx<'n> {
                         header.name
                     );
                     self.report_lost_header(header, &name, &text, rule);
+                    // nginx overwrote the header, so the client's value must not reach the target.
                     rule.treatment.request.remove.push(name);
                 }
             }

@@ -1,4 +1,5 @@
-//! `return`, and redirects.
+//! Translates *replies*: the responses that nginx sends itself, for `return` or for a `rewrite`
+//! that redirects.
 
 use serde_json::{Value, json};
 
@@ -20,6 +21,34 @@ const HOST_VARIABLES: [&str; 3] = ["$host", "$http_host", "$ssl_server_name"];
 /// The non-standard status that makes nginx close the connection without a response.
 const CLOSE_CONNECTION_STATUS: u16 = 444;
 
+/// A reply as a field of a route.
+struct Action {
+    /// `respond` or `redirect`.
+    field: &'static str,
+    value: Value,
+}
+
+impl Action {
+    fn respond(value: Value) -> Self {
+        Self {
+            field: "respond",
+            value,
+        }
+    }
+
+    fn redirect(value: Value) -> Self {
+        Self {
+            field: "redirect",
+            value,
+        }
+    }
+
+    /// True if the route gets `raw_path`, as only a redirect that keeps the path does.
+    fn gets_raw_path(&self) -> bool {
+        self.field == "redirect" && self.value["path"].is_null()
+    }
+}
+
 /// The parts of a URL in a redirect. A scheme or host of `None` keeps the request's value.
 struct Target<'t> {
     scheme: Option<&'t str>,
@@ -30,13 +59,15 @@ struct Target<'t> {
 impl<'t> Target<'t> {
     fn parse(url: &'t str) -> Option<Self> {
         let (scheme, rest) = url.split_once("://")?;
-        let end = rest.find(['/', '?']).or_else(|| {
+        // In `https://$host$request_uri`, only the variable marks the start of the path.
+        let host_end = rest.find(['/', '?']).or_else(|| {
             PATH_VARIABLES
                 .iter()
                 .filter_map(|path| rest.find(path))
                 .min()
         });
-        let (host, path) = rest.split_at(end.unwrap_or(rest.len()));
+        let (host, path) = rest.split_at(host_end.unwrap_or(rest.len()));
+
         let scheme = match scheme {
             "$scheme" => None,
             "http" | "https" => Some(scheme),
@@ -95,8 +126,10 @@ pub(super) fn is_to_https(reply: &Directive) -> bool {
         return false;
     };
     let (url, _) = without_query(&url);
-    Target::parse(url).is_some_and(|to| {
-        to.scheme == Some("https") && to.host.is_none() && PATH_VARIABLES.contains(&to.path)
+    Target::parse(url).is_some_and(|target| {
+        target.scheme == Some("https")
+            && target.host.is_none()
+            && PATH_VARIABLES.contains(&target.path)
     })
 }
 
@@ -144,19 +177,20 @@ impl Nginx<'_> {
         } else if content.contains('$') {
             None
         } else {
-            Some(("respond", respond(status, &content, scope)))
+            Some(Action::respond(fixed_response(status, &content, scope)))
         };
         self.add_reply_headers(rule, scope);
 
-        // Only a redirect that keeps the path gets `raw_path`.
-        let is_raw = action
-            .as_ref()
-            .is_none_or(|(field, to)| *field == "redirect" && to["path"].is_null());
+        let Some(action) = action else {
+            let text = format!("`{content}` has variables without an equivalent");
+            return rule.close(&reply.position, text);
+        };
+
         let is_exact = rule
             .conditions
             .iter()
             .all(|condition| matches!(condition.path, Path::Exact(_)));
-        if status < 400 && !is_raw && !is_exact {
+        if status < 400 && !action.gets_raw_path() && !is_exact {
             let text = format!(
                 "paths with `%2F` or `%5C` get 400 instead of the response of `{}`",
                 reply.name
@@ -164,32 +198,25 @@ impl Nginx<'_> {
             self.report(Effect::Changed, reply, &text, rule);
         }
 
-        match action {
-            Some((field, value)) => {
-                // A redirect to an HTTPS URL makes the separate HTTPS redirect unnecessary.
-                if value["scheme"] == "https" {
-                    rule.treatment.https_redirect = false;
-                }
-                rule.treatment.answer(field, value);
-            }
-            None => rule.close(
-                &reply.position,
-                format!("`{content}` has variables without an equivalent"),
-            ),
+        // A redirect to an HTTPS URL makes the separate HTTPS redirect unnecessary.
+        if action.value["scheme"] == "https" {
+            rule.treatment.https_redirect = false;
         }
+        rule.treatment.answer(action.field, action.value);
     }
 
-    /// Returns the name and value of the route's field that redirects to `url`.
+    /// Returns the action that redirects to `url`, or `None` if a variable has no equivalent. Also
+    /// gives the rule the regex or the `Location` header that the action needs.
     fn redirect_action(
         &mut self,
         reply: &Directive,
         status: u16,
         url: &str,
         rule: &mut Rule,
-    ) -> Option<(&'static str, Value)> {
+    ) -> Option<Action> {
         if !url.contains('$') {
             let respond = json!({"status": status, "headers": {"location": url}});
-            return Some(("respond", respond));
+            return Some(Action::respond(respond));
         }
 
         let (base, keeps_query) = without_query(url);
@@ -198,7 +225,7 @@ impl Nginx<'_> {
                 let text = "nginx drops the query in this redirect. Here it stays";
                 self.report(Effect::Changed, reply, text, rule);
             }
-            return Some(("redirect", redirect));
+            return Some(Action::redirect(redirect));
         }
 
         let location = location_template(url)?;
@@ -206,7 +233,7 @@ impl Nginx<'_> {
             .response
             .set
             .insert("location".to_owned(), location);
-        Some(("respond", json!({"status": status})))
+        Some(Action::respond(json!({"status": status})))
     }
 
     fn add_reply_headers(&mut self, rule: &mut Rule, scope: &Scope<'_>) {
@@ -222,8 +249,9 @@ impl Nginx<'_> {
     }
 }
 
-fn respond(status: u16, body: &str, scope: &Scope<'_>) -> Value {
-    if body.is_empty() || matches!(status, 204 | 205 | 304) {
+fn fixed_response(status: u16, body: &str, scope: &Scope<'_>) -> Value {
+    let forbids_body = matches!(status, 204 | 205 | 304);
+    if body.is_empty() || forbids_body {
         return json!({"status": status});
     }
     let content_type = scope
@@ -276,21 +304,23 @@ fn build_redirect(status: u16, url: &str, rule: &mut Rule) -> Option<Value> {
     Some(redirect)
 }
 
+/// True if the text after a `$` names a variable that a request may lack.
+fn is_optional_variable(text: &str) -> bool {
+    let name = text.trim_start_matches('{');
+    let is_from_client = ["arg_", "http_", "content_", "remote_user"]
+        .iter()
+        .any(|prefix| name.starts_with(prefix));
+    is_from_client && !name.starts_with("http_host")
+}
+
 /// Returns the header `Location` with expressions, for a URL that `redirect` can't express.
 fn location_template(url: &str) -> Option<String> {
     // An expression fails if its header or parameter is missing, and then there would be no
     // `Location`.
-    let is_optional = |variable: &str| {
-        let name = variable.trim_start_matches('{');
-        ["arg_", "http_", "content_", "remote_user"]
-            .iter()
-            .any(|start| name.starts_with(start))
-            && !name.starts_with("http_host")
-    };
-
+    let has_optional_variable = url.split('$').skip(1).any(is_optional_variable);
     // A `rewrite` joins its own query and the request's query with `&`.
     let has_two_queries = url.contains('?') && url.ends_with("$is_args$args");
-    if has_two_queries || url.split('$').skip(1).any(is_optional) {
+    if has_two_queries || has_optional_variable {
         return None;
     }
 

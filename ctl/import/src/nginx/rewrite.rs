@@ -139,6 +139,13 @@ pub(super) fn has_groups(path: &Path, replacement: &str) -> bool {
     })
 }
 
+/// True if a part of a regex or replacement is empty or a plain path without a trailing slash.
+fn is_literal_prefix(text: &str) -> bool {
+    let is_path = text.is_empty() || path::is_normal(text);
+    let has_special_chars = text.contains(['$', '(', '[', '*', '+', '{']);
+    is_path && !text.ends_with('/') && !has_special_chars
+}
+
 /// A `rewrite` that replaces a prefix, such as `^/a/(.*)$ /b/$1`.
 struct PrefixRewrite<'r> {
     old_prefix: &'r str,
@@ -160,23 +167,20 @@ impl<'r> PrefixRewrite<'r> {
         ];
 
         let regex = regex.trim_start_matches('^').trim_end_matches('$');
-        let is_literal_prefix = |text: &str| {
-            (text.is_empty() || path::is_normal(text))
-                && !text.ends_with('/')
-                && !text.contains(['$', '(', '[', '*', '+', '{'])
-        };
-        SUFFIX_PAIRS
-            .iter()
-            .find_map(|(regex_suffix, replacement_suffix)| {
-                let old_prefix = regex.strip_suffix(regex_suffix)?;
-                let new_prefix = replacement.strip_suffix(replacement_suffix)?;
-                let needs_slash = matches!(*regex_suffix, "/(.*)" | "(/.*)");
-                (is_literal_prefix(old_prefix) && is_literal_prefix(new_prefix)).then_some(Self {
+        for (regex_suffix, replacement_suffix) in SUFFIX_PAIRS {
+            if let Some(old_prefix) = regex.strip_suffix(regex_suffix)
+                && let Some(new_prefix) = replacement.strip_suffix(replacement_suffix)
+                && is_literal_prefix(old_prefix)
+                && is_literal_prefix(new_prefix)
+            {
+                return Some(Self {
                     old_prefix,
                     new_prefix,
-                    needs_slash,
-                })
-            })
+                    needs_slash: matches!(regex_suffix, "/(.*)" | "(/.*)"),
+                });
+            }
+        }
+        None
     }
 
     /// Returns the paths of `location` that are rewritten, and the rewrite.

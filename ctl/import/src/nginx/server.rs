@@ -41,6 +41,26 @@ pub(super) struct Server<'n> {
     accepts_tls: bool,
 }
 
+/// Decides which server keeps a host that several servers have. Earlier variants win.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Precedence {
+    StandardPort,
+    Forwarding,
+    Other,
+}
+
+impl Precedence {
+    fn from_server(server: &Directive) -> Self {
+        if has_port(server, 80) || has_port(server, 443) {
+            Self::StandardPort
+        } else if forwards(server) {
+            Self::Forwarding
+        } else {
+            Self::Other
+        }
+    }
+}
+
 /// Returns the arguments of all `server_name` directives of a server.
 fn server_names(server: &Directive) -> impl Iterator<Item = &String> {
     server.all("server_name").flat_map(|names| &names.arguments)
@@ -151,19 +171,9 @@ impl<'n> Server<'n> {
             .iter()
             .map(|node| Self::new(node, &public, domains))
             .collect();
+        candidates.sort_by_key(|server| Precedence::from_server(server.node));
 
-        // If servers share a host, the usual ports win, and then the servers that forward.
-        candidates.sort_by_key(|server| {
-            let has_usual_port = has_port(server.node, 80) || has_port(server.node, 443);
-            if has_usual_port {
-                0
-            } else if forwards(server.node) {
-                1
-            } else {
-                2
-            }
-        });
-
+        // Internal servers come last, so that they never take a host from a public one.
         let closed = internal
             .iter()
             .map(|node| Self::new(node, &internal, domains));
@@ -187,9 +197,9 @@ impl<'n> Server<'n> {
     /// must be left out.
     fn claim_hosts(&mut self, earlier: &[Self], output: &mut Output) -> Result<(), String> {
         // Closed routes must not take the requests of a public server.
-        if self.is_internal
-            && (self.hosts.is_empty() || earlier.iter().any(|server| server.serves(self)))
-        {
+        let lacks_own_host =
+            self.hosts.is_empty() || earlier.iter().any(|server| server.serves(self));
+        if self.is_internal && lacks_own_host {
             return Err(format!(
                 "this server {INTERNAL}. It needs a host of its own. {HOW_TO_OPEN}"
             ));
@@ -287,6 +297,8 @@ impl<'n> Server<'n> {
         }
     }
 
+    /// Reads the hosts and schemes of a `server` block. `servers` are the blocks that it competes
+    /// with, and `domains` replace a trailing `*` in its names.
     fn new(node: &'n Directive, servers: &[&Directive], domains: &[String]) -> Self {
         let server_listeners = listeners(node);
         let is_all_tls = node.all("ssl").any(|ssl| ssl.first() == "on");
@@ -385,12 +397,27 @@ impl<'n> Server<'n> {
             .node
             .all("location")
             .find(|location| location.arguments == ["/"]);
-        let by_if = self.node.all("if").any(returns_redirect);
-        !self.accepts_tls
-            && (has_rewrite
-                || returns_redirect(self.node)
-                || by_if
-                || root.is_some_and(returns_redirect))
+        let has_return = returns_redirect(self.node)
+            || self.node.all("if").any(returns_redirect)
+            || root.is_some_and(returns_redirect);
+        !self.accepts_tls && (has_rewrite || has_return)
+    }
+
+    /// True if `other` is a different server that has a host in common, or takes all hosts.
+    fn shares_host(&self, other: &Self) -> bool {
+        let has_common_host =
+            other.hosts.is_empty() || self.hosts.iter().any(|host| other.hosts.contains(host));
+        other.node.position != self.node.position && has_common_host
+    }
+
+    /// True if this server redirects to HTTPS, and each of its hosts has a TLS server in `others`.
+    fn is_redundant_redirect(&self, others: &[&Self]) -> bool {
+        let has_tls_server = |host: &String| {
+            others
+                .iter()
+                .any(|other| other.accepts_tls && other.hosts.contains(host))
+        };
+        self.redirects_to_https() && !self.hosts.is_empty() && self.hosts.iter().all(has_tls_server)
     }
 }
 
@@ -407,21 +434,11 @@ impl<'n> Nginx<'n> {
         base.parents.push(server.origin());
         base.hosts.clone_from(&server.hosts);
 
-        let shares_host = |other: &&Server<'_>| {
-            other.node.position != server.node.position
-                && (other.hosts.is_empty()
-                    || server.hosts.iter().any(|host| other.hosts.contains(host)))
-        };
-        let others: Vec<&Server<'_>> = servers.iter().filter(shares_host).collect();
+        let others: Vec<&Server<'n>> = servers
+            .iter()
+            .filter(|other| server.shares_host(other))
+            .collect();
         let scheme = self.choose_scheme(server, &others, &mut base);
-        let has_tls_server = |host: &String| {
-            others
-                .iter()
-                .any(|other| other.accepts_tls && other.hosts.contains(host))
-        };
-        let is_redundant_redirect = server.redirects_to_https()
-            && !server.hosts.is_empty()
-            && server.hosts.iter().all(has_tls_server);
         self.translate_tls(server, &scope, &name, &mut base);
 
         let BranchRules {
@@ -435,27 +452,18 @@ impl<'n> Nginx<'n> {
 
         let has_all_paths = locations.iter().any(location::matches_all_paths);
         rules.extend(locations);
-        if !is_redundant_redirect && !has_all_paths {
-            let text = "nginx serves files for paths without a location. Here they get 404";
-            self.output.report_change(&server.node.position, text);
-        }
-        if is_redundant_redirect {
+        if server.is_redundant_redirect(&others) {
             // The other server's routes already redirect to HTTPS.
             rules.retain(|rule| !location::matches_all_paths(rule) && !is_https_redirect(rule));
-        } else if !has_all_paths
-            && (!other_hosts.is_empty()
-                || servers.iter().any(|other| other.is_fallback_for(server)))
-        {
-            // Unmatched requests must not fall through to other servers.
-            let mut not_found = Rule {
-                is_synthetic: true,
-                ..base
-            };
-            not_found.name.push_str("-rest");
-            not_found
-                .treatment
-                .answer("respond", json!({"status": 404}));
-            rules.push(not_found);
+        } else if !has_all_paths {
+            let text = "nginx serves files for paths without a location. Here they get 404";
+            self.output.report_change(&server.node.position, text);
+
+            let could_fall_through = !other_hosts.is_empty()
+                || servers.iter().any(|other| other.is_fallback_for(server));
+            if could_fall_through {
+                rules.push(not_found_rule(base));
+            }
         }
 
         rules.extend(other_hosts);
@@ -478,6 +486,9 @@ impl<'n> Nginx<'n> {
 
     /// Returns the only scheme that the routes of a server take, if another server has the other
     /// scheme. `others` are the servers that share a host with this one.
+    ///
+    /// Also sets `https_redirect` in `base` if the server has only TLS, and no other server has
+    /// content for plain HTTP.
     fn choose_scheme(
         &mut self,
         server: &Server<'_>,
@@ -544,7 +555,7 @@ impl<'n> Nginx<'n> {
         if let Some(chain) = scope.one("ssl_certificate")
             && let Some(key) = scope.one("ssl_certificate_key")
         {
-            // An authority can't reach an internal host, so the whole order would fail.
+            // An ACME CA can't reach an internal host, so the whole order would fail.
             let domains = &self.output.options.domains;
             let hosts: Vec<String> = if server.is_internal {
                 Vec::new()
@@ -564,6 +575,18 @@ impl<'n> Nginx<'n> {
             );
         }
     }
+}
+
+/// Returns a rule that responds with 404, so that the unmatched requests of a server don't fall
+/// through to other servers.
+fn not_found_rule(base: Rule) -> Rule {
+    let mut rule = Rule {
+        is_synthetic: true,
+        ..base
+    };
+    rule.name.push_str("-rest");
+    rule.treatment.answer("respond", json!({"status": 404}));
+    rule
 }
 
 fn is_https_redirect(rule: &Rule) -> bool {

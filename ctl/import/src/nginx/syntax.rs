@@ -107,32 +107,36 @@ impl Lexer<'_> {
         next
     }
 
-    /// Returns the next token with its line.
-    fn token(&mut self) -> Result<Option<(Token, usize)>, String> {
-        loop {
-            match self.rest.peek() {
-                None => return Ok(None),
-                Some('#') => while self.next().is_some_and(|char| char != '\n') {},
-                Some(char) if char.is_whitespace() => {
-                    self.next();
-                }
-                Some(_) => break,
+    fn skip_whitespace_and_comments(&mut self) {
+        while let Some(&char) = self.rest.peek() {
+            if char == '#' {
+                while self.next().is_some_and(|char| char != '\n') {}
+            } else if char.is_whitespace() {
+                self.next();
+            } else {
+                break;
             }
         }
+    }
+
+    /// Returns the next token with its line, or `None` at the end of the file.
+    fn next_token(&mut self) -> Result<Option<(Token, usize)>, String> {
+        self.skip_whitespace_and_comments();
 
         let line = self.line;
         let token = match self.next() {
             Some(';') => Token::Semicolon,
             Some('{') => Token::OpenBrace,
             Some('}') => Token::CloseBrace,
-            Some(quote @ ('"' | '\'')) => Token::Word(self.quoted(quote)?),
+            Some(quote @ ('"' | '\'')) => Token::Word(self.read_quoted(quote)?),
             Some(first) => Token::Word(self.read_word(first)),
             None => return Ok(None),
         };
         Ok(Some((token, line)))
     }
 
-    fn quoted(&mut self, quote: char) -> Result<String, String> {
+    /// Reads up to the closing quote. Unknown escapes keep their backslash, which regexes need.
+    fn read_quoted(&mut self, quote: char) -> Result<String, String> {
         let mut text = String::new();
         loop {
             match self.next().ok_or("a quote is not closed")? {
@@ -149,12 +153,13 @@ impl Lexer<'_> {
         }
     }
 
+    /// Reads the rest of an unquoted word. An escaped character never ends the word.
     fn read_word(&mut self, first: char) -> String {
         let mut text = String::from(first);
         while let Some(&char) = self.rest.peek() {
             // The brace of `${name}` doesn't open a block.
-            let is_variable = char == '{' && text.ends_with('$');
-            if char.is_whitespace() || char == ';' || (char == '{' && !is_variable) {
+            let opens_block = char == '{' && !text.ends_with('$');
+            if char.is_whitespace() || char == ';' || opens_block {
                 break;
             }
             self.next();
@@ -167,7 +172,7 @@ impl Lexer<'_> {
     }
 
     /// Skips a Lua block, assuming balanced braces.
-    fn skip_code(&mut self) {
+    fn skip_lua_block(&mut self) {
         let mut depth = 0_usize;
         while let Some(char) = self.next() {
             match char {
@@ -203,20 +208,20 @@ pub(super) fn parse(file: &str, text: &str) -> Result<Vec<Directive>, Error> {
     let mut words: Vec<String> = Vec::new();
     let mut directive_line = 1;
     while let Some((token, line)) = lexer
-        .token()
+        .next_token()
         .map_err(|message| fail(directive_line, &message))?
     {
         if let Token::Word(word) = &token {
             if words.is_empty() {
                 directive_line = line;
             }
-            let is_code = words.is_empty() && word.ends_with("_by_lua_block");
+            let is_lua_block = words.is_empty() && word.ends_with("_by_lua_block");
             words.push(word.clone());
-            if !is_code {
+            if !is_lua_block {
                 continue;
             }
             // A Lua block has another syntax, and ends its directive without a `;`.
-            lexer.skip_code();
+            lexer.skip_lua_block();
         }
 
         let directive = Directive::from_words(std::mem::take(&mut words), position(directive_line));
@@ -235,6 +240,7 @@ pub(super) fn parse(file: &str, text: &str) -> Result<Vec<Directive>, Error> {
             (Token::CloseBrace, Some(_)) => {
                 return Err(fail(directive_line, "the directive does not end with `;`"));
             }
+            // The only word that gets here is the name of a Lua block.
             (Token::Semicolon | Token::Word(_), Some(directive)) => directive,
             (Token::Semicolon | Token::Word(_), None) => continue,
         };

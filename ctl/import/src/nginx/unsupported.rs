@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{Effect, rule::Rule};
 
-/// The headers that applications need, or that protect them.
+/// The headers that applications need, or that protect them. Losing one is a breaking change.
 const VITAL_HEADERS: &str = "*authorization *authenticate *cookie *-key *-token *-user *-cert \
     x-auth* x-ssl-* location content-* strict-transport-security x-frame-options cross-origin-* \
     cache-control";
@@ -25,6 +25,19 @@ fn is_neutral(directive: &Directive) -> bool {
         "ssl_verify_client" => matches!(directive.first(), "on" | "off"),
         _ => matches!(directive.first(), "off" | "default"),
     }
+}
+
+/// True if the directive makes a subrequest or an internal redirect to this path prefix.
+fn refers_to_path(directive: &Directive, path: &str) -> bool {
+    let can_refer = directives::is_listed(
+        "auth_request error_page try_files rewrite mirror",
+        &directive.name,
+    );
+    can_refer
+        && directive
+            .arguments
+            .iter()
+            .any(|argument| argument.starts_with(path))
 }
 
 impl Nginx<'_> {
@@ -47,6 +60,7 @@ impl Nginx<'_> {
         text: &str,
         rule: &Rule,
     ) {
+        // `more_set_headers` has the name and the value in one argument.
         let name = name
             .split(':')
             .next()
@@ -91,27 +105,7 @@ impl Nginx<'_> {
                         self.report(effect, directive, &text, rule);
                     }
                 }
-                Handling::Unknown if name == include::MISSING => {
-                    let text = include::describe_missing(directive);
-                    self.report(Effect::Changed, directive, &text, rule);
-                }
-                Handling::Unknown if is_neutral(directive) => {}
-                // Missing includes in `http` are reported only once, and rarely contain access
-                // checks.
-                Handling::Unknown if name == "include" && self.http.contains(directive) => {}
-                Handling::Unknown if name == "include" => {
-                    let file = directive.first();
-                    let text =
-                        format!("the file `{file}` is missing. Import the output of `nginx -T`");
-                    rule.close(&directive.position, text);
-                }
-                Handling::Unknown => {
-                    let text = format!(
-                        "`{name}` is not known, and might decide who may send requests. If it \
-                         does not, remove it and import again"
-                    );
-                    rule.close(&directive.position, text);
-                }
+                Handling::Unknown => self.report_unknown(directive, rule),
             }
         }
 
@@ -119,6 +113,31 @@ impl Nginx<'_> {
             self.report_error_page(page, rule);
         }
         self.report_ignored_parameters(rule, scope);
+    }
+
+    /// Handles a directive that is in none of the lists, such as the `include` of a missing file.
+    fn report_unknown(&mut self, directive: &Directive, rule: &mut Rule) {
+        match directive.name.as_str() {
+            include::MISSING => {
+                let text = include::describe_missing(directive);
+                self.report(Effect::Changed, directive, &text, rule);
+            }
+            _ if is_neutral(directive) => {}
+            // Missing includes in `http` are reported only once, and rarely contain access checks.
+            "include" if self.http.contains(directive) => {}
+            "include" => {
+                let file = directive.first();
+                let text = format!("the file `{file}` is missing. Import the output of `nginx -T`");
+                rule.close(&directive.position, text);
+            }
+            name => {
+                let text = format!(
+                    "`{name}` is not known, and might decide who may send requests. If it does \
+                     not, remove it and import again"
+                );
+                rule.close(&directive.position, text);
+            }
+        }
     }
 
     fn report_ignored_parameters(&mut self, rule: &Rule, scope: &Scope<'_>) {
@@ -148,20 +167,24 @@ impl Nginx<'_> {
             }
 
             let name = directive.name.as_str();
-            let first = directive.first();
+            let argument = directive.first();
             let subject = match name {
-                // Other variables are expanded or reported where they are used.
-                "set" if first != "$limit_rate" && value::translate(first).is_none() => continue,
-                "location" if !first.starts_with('@') => continue,
-                "set" | "location" => format!("{name} {first}"),
-                "include" | include::MISSING => format!("include {first}"),
+                // Setting a built-in variable changes what nginx does. Custom variables are
+                // expanded or reported where they are used.
+                "set" if argument != "$limit_rate" && value::translate(argument).is_none() => {
+                    continue;
+                }
+                // Locations for paths have their own rules.
+                "location" if !argument.starts_with('@') => continue,
+                "set" | "location" => format!("{name} {argument}"),
+                "include" | include::MISSING => format!("include {argument}"),
                 _ if directives::can_have_effect(name, forwards) => name.to_owned(),
                 _ => continue,
             };
             let text = format!("`{subject}` is left out: it is not translated here");
             match name {
                 "add_header" | "more_set_headers" => {
-                    self.report_lost_header(directive, first, &text, rule)
+                    self.report_lost_header(directive, argument, &text, rule)
                 }
                 "set" | "try_files" | "rewrite" | "set_real_ip_from" => {
                     self.report(Effect::Breaking, directive, &text, rule);
@@ -211,17 +234,7 @@ impl Nginx<'_> {
     /// Reports an `internal` location that only the header `X-Accel-Redirect` can reach.
     pub(super) fn report_internal(&mut self, location: &Directive, rule: &Rule, scope: &Scope<'_>) {
         let path = location.arguments.last().map_or("", String::as_str);
-        let refers_to_location = |directive: &Directive| {
-            let can_refer = directives::is_listed(
-                "auth_request error_page try_files rewrite mirror",
-                &directive.name,
-            );
-            can_refer
-                && directive
-                    .arguments
-                    .iter()
-                    .any(|argument| argument.starts_with(path))
-        };
+        let refers_to_location = |directive: &Directive| refers_to_path(directive, path);
         let server = scope.server().local_block();
         let is_referenced = self.http.iter().any(refers_to_location)
             || server

@@ -1,4 +1,7 @@
 //! Upstreams with their targets and timeouts.
+//!
+//! An `upstream` block of nginx is called a *pool* here, to tell it from the resulting upstream of
+//! Phalanx, which also has the timeouts and retries of a location.
 
 use model::Kind;
 use serde_json::{Value, json};
@@ -12,10 +15,16 @@ use crate::{
     text::milliseconds,
 };
 
+const DAY_MS: u64 = 86_400_000;
+/// The port of a `server` in a pool that names none.
+const DEFAULT_TARGET_PORT: u16 = 80;
+/// The priority of `backup` servers.
+const BACKUP_PRIORITY: u16 = 1;
+
 /// The default idle timeout of Phalanx within a response, in milliseconds.
 const DEFAULT_IDLE_MS: u64 = 300_000;
 /// The maximum idle timeout of Phalanx, in milliseconds.
-const IDLE_MS_MAX: u64 = 86_400_000;
+const IDLE_MS_MAX: u64 = DAY_MS;
 /// The default connect and read timeout of nginx, in milliseconds.
 const DEFAULT_TIMEOUT_MS: u64 = 60_000;
 
@@ -59,18 +68,20 @@ pub(super) fn parse_duration_ms(text: &str) -> Option<u64> {
             .find(|char: char| !char.is_ascii_alphabetic())
             .unwrap_or(after.len());
         let (unit, after) = after.split_at(letters);
+
         let unit_ms = match unit {
             "ms" => 1,
             "" | "s" => 1_000,
             "m" => 60_000,
             "h" => 3_600_000,
-            "d" => 86_400_000,
-            "w" => 604_800_000,
-            "M" => 2_592_000_000,
-            "y" => 31_536_000_000,
+            "d" => DAY_MS,
+            "w" => 7 * DAY_MS,
+            "M" => 30 * DAY_MS,
+            "y" => 365 * DAY_MS,
             _ => return None,
         };
-        total_ms = total_ms.checked_add(number.parse::<u64>().ok()?.checked_mul(unit_ms)?)?;
+        let part_ms = number.parse::<u64>().ok()?.checked_mul(unit_ms)?;
+        total_ms = total_ms.checked_add(part_ms)?;
         rest = after.trim_start();
     }
     Some(total_ms)
@@ -119,9 +130,15 @@ impl Nginx<'_> {
 
     /// Translates an `upstream` block.
     fn translate_pool(&mut self, pool: &Directive, upstream: &mut Value, rule: &Rule) {
+        self.translate_targets(pool, upstream, rule);
+        self.report_untranslated_parts(pool, rule);
+        self.translate_balancing(pool, upstream, rule);
+    }
+
+    fn translate_targets(&mut self, pool: &Directive, upstream: &mut Value, rule: &Rule) {
         let mut targets = Vec::new();
         for server in pool.all("server").filter(|server| !server.has("down")) {
-            let Some((host, port)) = split_port(server.first(), 80) else {
+            let Some((host, port)) = split_port(server.first(), DEFAULT_TARGET_PORT) else {
                 let text = format!(
                     "the target `{}` is left out: it has no host and port",
                     server.first()
@@ -135,15 +152,19 @@ impl Nginx<'_> {
                 .option("weight")
                 .and_then(|weight| weight.parse::<u16>().ok());
             put(&mut target, "weight", weight);
-            put(&mut target, "priority", server.has("backup").then_some(1));
+            let priority = server.has("backup").then_some(BACKUP_PRIORITY);
+            put(&mut target, "priority", priority);
             targets.push(target);
 
+            // An upstream has one passive check for all targets, so the last one wins.
             if let Some(passive) = passive_check(server) {
                 upstream["health"] = json!({"passive": passive});
             }
         }
         upstream["targets"] = Value::Array(targets);
+    }
 
+    fn report_untranslated_parts(&mut self, pool: &Directive, rule: &Rule) {
         for directive in &pool.block {
             for name in untranslated_parts(directive) {
                 let text = format!("`{name}` of the upstream `{}` is left out", pool.first());
@@ -157,8 +178,11 @@ impl Nginx<'_> {
                 self.report(effect, directive, &text, rule);
             }
         }
+    }
 
-        let balance = pool.block.iter().find_map(translate_balance);
+    /// Sets the load balancing method, and reports session affinity that is lost.
+    fn translate_balancing(&mut self, pool: &Directive, upstream: &mut Value, rule: &Rule) {
+        let balance = pool.block.iter().find_map(balancing_method);
         let affinity = pool
             .block
             .iter()
@@ -211,7 +235,7 @@ fn passive_check(server: &Directive) -> Option<Value> {
     Some(passive)
 }
 
-fn translate_balance(directive: &Directive) -> Option<Value> {
+fn balancing_method(directive: &Directive) -> Option<Value> {
     match directive.name.as_str() {
         "least_conn" | "least_time" => Some(json!("least_requests")),
         "random" => Some(json!("random")),
@@ -236,28 +260,28 @@ fn hash_key(variable: &str) -> Option<Value> {
 
 /// Translates `proxy_next_upstream`.
 fn retry(scope: &Scope<'_>) -> Option<Value> {
-    let next = scope.one("proxy_next_upstream")?;
-    if next.has("off") {
+    let next_upstream = scope.one("proxy_next_upstream")?;
+    if next_upstream.has("off") {
         return Some(json!({"attempts": 0}));
     }
 
-    let mut on = Vec::new();
-    for word in &next.arguments {
+    let mut triggers = Vec::new();
+    for word in &next_upstream.arguments {
         match word.as_str() {
-            "error" => on.extend([json!("connect"), json!("reset")]),
-            "timeout" => on.push(json!("timeout")),
+            "error" => triggers.extend([json!("connect"), json!("reset")]),
+            "timeout" => triggers.push(json!("timeout")),
             word => {
                 if let Some(status) = word.strip_prefix("http_")
                     && let Ok(status) = status.parse::<u16>()
                 {
-                    on.push(json!(status));
+                    triggers.push(json!(status));
                 }
             }
         }
     }
 
-    let mut retry = json!({"on": on});
-    if next.has("non_idempotent") {
+    let mut retry = json!({"on": triggers});
+    if next_upstream.has("non_idempotent") {
         retry["methods"] = json!([
             "GET", "HEAD", "PUT", "DELETE", "OPTIONS", "TRACE", "POST", "PATCH"
         ]);
