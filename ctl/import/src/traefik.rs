@@ -46,7 +46,8 @@ const MISSING_ADVICE: &str = "Name its file too: `gwctl import traefik FILE FILE
 /// The key of a synthetic field. An object from labels gets it if it uses a variable that is not
 /// set. The value is the name of that variable.
 const UNSET_VARIABLE_KEY: &str = "unset variable";
-/// Most applications work without these options, and without the options in them.
+/// Options whose loss is reported as a change, not as breaking, because most applications work
+/// without them. This includes the options nested in them.
 const HARMLESS_OPTIONS: [&str; 20] = [
     "addvaryheader",
     "ciphersuites",
@@ -70,6 +71,7 @@ const HARMLESS_OPTIONS: [&str; 20] = [
     "trustforwardheader",
 ];
 
+/// The state of a translation.
 struct Traefik<'t> {
     sources: &'t Sources,
     output: Output,
@@ -87,6 +89,7 @@ pub fn traefik(
     environment: &dyn Fn(&str) -> Option<String>,
     options: &Options,
 ) -> Result<Imported, Error> {
+    // The name of the input in messages.
     let file = files
         .iter()
         .map(|(file, _)| *file)
@@ -318,20 +321,20 @@ impl<'t> Traefik<'t> {
         exposure: &Exposure<'_>,
         base: &Rule,
     ) -> Vec<String> {
-        let mut defaults: Vec<_> = exposure
+        let mut entry_point_lists: Vec<_> = exposure
             .entry_points
             .iter()
             .map(EntryPoint::middlewares)
             .collect();
-        defaults.dedup();
-        if defaults.len() > 1 {
+        entry_point_lists.dedup();
+        if entry_point_lists.len() > 1 {
             let text =
                 "the `middlewares` of all entry points of the router apply to both HTTP and HTTPS";
             self.output
                 .report(Effect::Breaking, &router.position, text, base);
         }
 
-        defaults
+        entry_point_lists
             .concat()
             .into_iter()
             .chain(texts(router, "middlewares"))
@@ -370,6 +373,7 @@ impl<'t> Traefik<'t> {
         middlewares: &[String],
         rule: &mut Rule,
     ) {
+        // Remember which problems come from the service, because they may turn out not to matter.
         let earlier_problems = rule.problems.len();
         if let Some(service) = router.text("service") {
             self.translate_service(&qualify(service, name), rule);
@@ -398,10 +402,12 @@ impl<'t> Traefik<'t> {
         }
     }
 
-    /// Closes the rule if its TLS options ask for client certificates.
-    fn check_tls(&mut self, router: &str, tls: &Node, rule: &mut Rule) {
+    /// Closes the rule if its TLS options ask for client certificates, or are missing.
+    fn check_tls(&mut self, router_name: &str, tls: &Node, rule: &mut Rule) {
+        const DEFAULT_OPTIONS: &str = "default@file";
+
         let name = tls.text("options").filter(|name| *name != "default");
-        let name = qualify(name.unwrap_or("default@file"), router);
+        let name = qualify(name.unwrap_or(DEFAULT_OPTIONS), router_name);
         let advice = "For client certificates, use `gwctl certificate set --client-ca` and the \
                       policy `client-certificate`";
         let sources = self.sources;
@@ -413,7 +419,7 @@ impl<'t> Traefik<'t> {
                 );
             }
             Some(options) => self.report_unread("TLS", options, &[], rule),
-            None if name != "default@file" => {
+            None if name != DEFAULT_OPTIONS => {
                 let text = format!("the TLS options `{name}` are missing. {MISSING_ADVICE}");
                 rule.close_without_fallback(&tls.position, text);
             }
@@ -435,17 +441,7 @@ impl<'t> Traefik<'t> {
         };
 
         if let Some(weighted) = service.get("weighted") {
-            let mut upstreams = Vec::new();
-            for part in weighted.list("services") {
-                let name = qualify(part.text("name").unwrap_or_default(), name);
-                let weight = part.number("weight").unwrap_or(1);
-                let Some(service) = self.find_or_close("services", &name, rule) else {
-                    continue;
-                };
-                if let Some(upstream) = self.ensure_upstream(&name, service, rule) {
-                    upstreams.push(json!({"upstream": upstream, "weight": weight}));
-                }
-            }
+            let upstreams = self.translate_weighted(name, weighted, rule);
             rule.treatment
                 .action
                 .insert("upstreams".to_owned(), upstreams.into());
@@ -453,6 +449,22 @@ impl<'t> Traefik<'t> {
         } else if let Some(upstream) = self.ensure_upstream(name, service, rule) {
             rule.treatment.forward_to(&upstream);
         }
+    }
+
+    /// Returns an entry of `upstreams` for each member of the weighted service `name`.
+    fn translate_weighted(&mut self, name: &str, weighted: &Node, rule: &mut Rule) -> Vec<Value> {
+        let mut upstreams = Vec::new();
+        for member in weighted.list("services") {
+            let member_name = qualify(member.text("name").unwrap_or_default(), name);
+            let weight = member.number("weight").unwrap_or(1);
+            let Some(service) = self.find_or_close("services", &member_name, rule) else {
+                continue;
+            };
+            if let Some(upstream) = self.ensure_upstream(&member_name, service, rule) {
+                upstreams.push(json!({"upstream": upstream, "weight": weight}));
+            }
+        }
+        upstreams
     }
 
     /// Adds the upstream for a service, and returns its name. Closes the rule and returns `None` if
@@ -476,6 +488,7 @@ impl<'t> Traefik<'t> {
             rule.close(&balancer.position, text);
             return None;
         }
+        // All targets of an upstream share the scheme, so the first server determines it.
         let first = &addresses[0];
 
         let transport = match balancer.text("serverstransport") {
@@ -487,11 +500,11 @@ impl<'t> Traefik<'t> {
         let skips_verification =
             transport.is_some_and(|transport| transport.is_on("insecureskipverify"));
         let mut upstream = first.upstream(!skips_verification);
-        let target = |(address, server): (&Address, &Node)| match server.number("weight") {
-            Some(weight) => json!({"address": address.target(), "weight": weight}),
-            None => json!({"address": address.target()}),
-        };
-        upstream["targets"] = addresses.iter().zip(servers).map(target).collect();
+        upstream["targets"] = addresses
+            .iter()
+            .zip(servers)
+            .map(|(address, server)| translate_target(address, server))
+            .collect();
         upstream["timeout"] = json!({"response": RESPONSE_TIMEOUT});
         if let Some(transport) = transport {
             self.report_unread("`serversTransport`", transport, &[], rule);
@@ -526,6 +539,14 @@ impl<'t> Traefik<'t> {
     }
 }
 
+fn translate_target(address: &Address, server: &Node) -> Value {
+    match server.number("weight") {
+        Some(weight) => json!({"address": address.target(), "weight": weight}),
+        None => json!({"address": address.target()}),
+    }
+}
+
+/// Translates the `healthCheck` of a load balancer.
 fn active_check(check: &Node) -> Value {
     let mut active = json!({"http": {"path": check.text("path").unwrap_or("/")}});
     for field in ["interval", "timeout"] {

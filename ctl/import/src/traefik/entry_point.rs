@@ -17,6 +17,11 @@ use crate::{
 const HTTP_NAMES: [&str; 2] = ["web", "http"];
 const HTTPS_NAMES: [&str; 4] = ["websecure", "https", "web-secure", "web_secure"];
 
+const HTTP_PORT: u16 = 80;
+const HTTPS_PORT: u16 = 443;
+/// The usual HTTPS port of containers.
+const CONTAINER_HTTPS_PORT: u16 = 8443;
+
 /// Returns the address of an entry point, or an empty string if it is unknown.
 fn address(config: Option<&Node>) -> &str {
     config
@@ -25,26 +30,35 @@ fn address(config: Option<&Node>) -> &str {
         .trim_end_matches("/tcp")
 }
 
+fn has_address(config: Option<&Node>) -> bool {
+    !address(config).is_empty()
+}
+
 /// Returns the listener of an entry point. If the address is unknown, an unusual name is parsed as
 /// a host name, which makes the listener private and distinct from all others.
 fn find_listener(name: &str, settings: &Node) -> Listener {
     let has_usual_name = HTTP_NAMES.contains(&name) || HTTPS_NAMES.contains(&name);
-    let mut listener = Listener::parse(match address(settings.at(&["entrypoints", name])) {
-        "" if has_usual_name => "80",
-        "" => name,
-        address => address,
-    });
-    // The usual HTTPS port of containers.
-    listener.is_tls |= listener.port == 8443;
+    let config = settings.at(&["entrypoints", name]);
+    let mut listener = match address(config) {
+        "" if has_usual_name => Listener::parse(&HTTP_PORT.to_string()),
+        "" => Listener::parse(name),
+        address => Listener::parse(address),
+    };
+    listener.is_tls |= listener.port == CONTAINER_HTTPS_PORT;
 
-    // The usual names stand in for the standard ports, unless an entry point has one.
-    let mut addresses = settings
-        .entries("entrypoints")
-        .map(|(_, config)| address(Some(config)));
-    if has_usual_name && !addresses.any(|address| standard_port(address).is_some()) {
-        listener.port = 80;
+    // The usual names stand in for the standard ports, unless an entry point has one. Both standard
+    // ports count as equally public, so the HTTP port also serves for HTTPS.
+    if has_usual_name && !uses_standard_port(settings) {
+        listener.port = HTTP_PORT;
     }
     listener
+}
+
+/// True if any entry point has port 80 or 443.
+fn uses_standard_port(settings: &Node) -> bool {
+    settings
+        .entries("entrypoints")
+        .any(|(_, config)| standard_port(address(Some(config))).is_some())
 }
 
 /// Returns the listeners of the entry points that have a usual name, or port 80 or 443.
@@ -61,14 +75,16 @@ fn usual_listeners(settings: &Node) -> Vec<Listener> {
 /// Returns the port if the address names 80 or 443.
 fn standard_port(address: &str) -> Option<u16> {
     let port = Listener::parse(address).port;
-    (matches!(port, 80 | 443) && address.ends_with(&format!(":{port}"))).then_some(port)
+    // The parser also returns 80 for an address without a port.
+    let is_explicit = address.ends_with(&format!(":{port}"));
+    (is_explicit && matches!(port, HTTP_PORT | HTTPS_PORT)).then_some(port)
 }
 
 /// Decides by its port, or else by its name, whether an entry point is for HTTPS. Returns `None` if
 /// both are unusual.
 fn is_secure(name: &str, address: &str) -> Option<bool> {
     match standard_port(address) {
-        Some(port) => Some(port == 443),
+        Some(port) => Some(port == HTTPS_PORT),
         _ if HTTP_NAMES.contains(&name) => Some(false),
         _ => HTTPS_NAMES.contains(&name).then_some(true),
     }
@@ -78,13 +94,13 @@ fn is_secure(name: &str, address: &str) -> Option<bool> {
 pub(super) fn is_internal(router: &Node, http: &Node, settings: &Node) -> bool {
     let has_addresses = settings
         .entries("entrypoints")
-        .any(|(_, config)| !address(Some(config)).is_empty());
+        .any(|(_, config)| has_address(Some(config)));
     let listeners = |router: &Node| {
         let mut names = entry_point_names(router, settings);
         // If the static config is known, ignore names that it doesn't define.
-        names.retain(|name| {
-            !has_addresses || !address(settings.at(&["entrypoints", name.as_str()])).is_empty()
-        });
+        if has_addresses {
+            names.retain(|name| has_address(settings.at(&["entrypoints", name.as_str()])));
+        }
         names
             .iter()
             .map(|name| find_listener(name, settings))
@@ -110,12 +126,14 @@ pub(super) fn is_internal(router: &Node, http: &Node, settings: &Node) -> bool {
 fn entry_point_names(router: &Node, settings: &Node) -> Vec<String> {
     let mut names = texts(router, "entrypoints");
     if names.is_empty() {
-        let configured = || settings.entries("entrypoints");
-        let defaults = configured().filter(|(_, config)| config.is_on("asdefault"));
+        let defaults = settings
+            .entries("entrypoints")
+            .filter(|(_, config)| config.is_on("asdefault"));
         names.extend(defaults.map(|(name, _)| name.to_owned()));
-        if names.is_empty() {
-            names.extend(configured().map(|(name, _)| name.to_owned()));
-        }
+    }
+    if names.is_empty() {
+        let configured = settings.entries("entrypoints");
+        names.extend(configured.map(|(name, _)| name.to_owned()));
     }
     if names.is_empty() {
         names = vec![HTTP_NAMES[0].to_owned(), HTTPS_NAMES[0].to_owned()];
@@ -224,6 +242,7 @@ impl<'e> Exposure<'e> {
             .iter()
             .any(|entry_point| !entry_point.is_secure);
         let has_secure = entry_points.iter().any(|entry_point| entry_point.is_secure);
+        // A router with its own `tls` ignores plain HTTP on every entry point.
         let scheme = if !has_plain || router_tls(router).is_some() {
             Some("https")
         } else if has_secure {
@@ -278,7 +297,7 @@ impl<'e> Exposure<'e> {
         // addresses can cause a finding.
         let router_listeners: Vec<Listener> = addresses
             .map(|address| Listener {
-                port: 80,
+                port: HTTP_PORT,
                 ..Listener::parse(address)
             })
             .collect();

@@ -1,10 +1,16 @@
-//! Labels of containers in Compose files.
+//! Reads Traefik's labels on the containers of Compose files.
+//!
+//! A label such as `traefik.http.routers.shop.rule` is a path into the dynamic config. This module
+//! builds that config, and adds the addresses that Traefik would get from Docker.
 
 use super::{TCP_ADVICE, UNSET_VARIABLE_KEY, variables::Variables};
 use crate::{
     node::{DEPTH_MAX, Node},
     output::Output,
 };
+
+/// The port that is assumed for a container that lists none.
+const FALLBACK_PORT: u16 = 80;
 
 /// A label, flag or environment variable, after variables were replaced.
 pub(super) struct Pair {
@@ -69,34 +75,17 @@ pub(super) fn read(
     }
 
     let mut http = Node::null(&container.position);
-    for Pair { key, value, unset } in &labels {
-        if let Some(advice) = unsupported_router_advice(key) {
-            output.skip(&value.position, name, advice);
+    for label in &labels {
+        if let Some(advice) = unsupported_router_advice(&label.key) {
+            output.skip(&label.value.position, name, advice);
         }
-
-        let Some(path) = key.strip_prefix("traefik.http.") else {
-            continue;
-        };
-        let path: Vec<&str> = path.splitn(DEPTH_MAX, '.').collect();
-        http.insert(&path, value.clone());
-        if let Some(variable) = unset
-            && let [kind, object, ..] = &path[..]
-        {
-            http.insert(
-                &[*kind, *object, UNSET_VARIABLE_KEY],
-                Node::scalar(&value.position, variable),
-            );
-        }
+        insert_label(&mut http, label);
     }
 
-    let names = |kind: &str| -> Vec<String> {
-        http.entries(kind)
-            .map(|(name, _)| name.to_owned())
-            .collect()
-    };
-    let mut routers = names("routers");
-    let mut services = names("services");
-    if routers.is_empty() && is_enabled == Some(true) && http.get("middlewares").is_none() {
+    let mut routers = object_names(&http, "routers");
+    let mut services = object_names(&http, "services");
+    let is_explicitly_enabled = is_enabled == Some(true);
+    if routers.is_empty() && is_explicitly_enabled && http.get("middlewares").is_none() {
         let text =
             "the container has no router for HTTP. If it relies on `defaultRule`, give it a `rule`";
         output.report_step(&container.position, text);
@@ -109,6 +98,7 @@ pub(super) fn read(
         services.push(name.to_ascii_lowercase());
     }
 
+    // Labels have one `server`. Convert it to `servers`, as in a file.
     for service in &services {
         let server = http.at(&["services", service, "loadbalancer", "server"]);
         let url = server_url(server, name, definitions, variables, output);
@@ -129,6 +119,29 @@ pub(super) fn read(
         }
     }
     Some(http)
+}
+
+/// Adds a label below `traefik.http` to the section `http`. If the value uses a variable that is
+/// not set, also marks the router, service or middleware that the label belongs to.
+fn insert_label(http: &mut Node, label: &Pair) {
+    let Some(path) = label.key.strip_prefix("traefik.http.") else {
+        return;
+    };
+    let path: Vec<&str> = path.splitn(DEPTH_MAX, '.').collect();
+    http.insert(&path, label.value.clone());
+
+    if let Some(variable) = &label.unset
+        && let [kind, object, ..] = &path[..]
+    {
+        let marker = Node::scalar(&label.value.position, variable);
+        http.insert(&[*kind, *object, UNSET_VARIABLE_KEY], marker);
+    }
+}
+
+fn object_names(http: &Node, kind: &str) -> Vec<String> {
+    http.entries(kind)
+        .map(|(name, _)| name.to_owned())
+        .collect()
 }
 
 /// Returns the last label with each key in the definitions of a container.
@@ -188,7 +201,7 @@ fn server_url(
     format!("{scheme}://{host}:{port}")
 }
 
-/// Returns the container's side of an entry in `expose` or `ports`.
+/// Returns the container's side of an entry in `expose` or `ports`: 80 for `8080:80/tcp`.
 fn parse_port(entry: &Node, variables: &Variables<'_>) -> Option<u16> {
     let text = entry.as_text().or_else(|| entry.text("target"))?;
     let mapping = variables.expand(text, &mut None);
@@ -214,7 +227,7 @@ fn guess_port(
         })
         .filter_map(|entry| parse_port(entry, variables))
         .collect();
-    let port = ports.iter().min().copied().unwrap_or(80);
+    let port = ports.iter().min().copied().unwrap_or(FALLBACK_PORT);
     if ports.len() != 1
         && let Some(container) = definitions.first()
     {

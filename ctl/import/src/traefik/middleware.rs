@@ -1,4 +1,6 @@
-//! Middlewares of Traefik.
+//! Translates Traefik's middlewares into policies and fields of a route.
+//!
+//! All option names are in lower case here, because Traefik ignores their case.
 
 use std::time::Duration;
 
@@ -26,6 +28,8 @@ const IP_STRATEGY: (&str, &str) = (
 );
 /// The maximum number of middlewares of a router, including the members of chains.
 const MIDDLEWARES_MAX: usize = 200;
+/// Traefik's default `period` of `rateLimit`, in milliseconds.
+const DEFAULT_PERIOD_MS: u64 = 1_000;
 
 impl Traefik<'_> {
     /// Applies the middlewares with these qualified names, in this order.
@@ -78,15 +82,7 @@ impl Traefik<'_> {
         rule: &mut Rule,
     ) {
         let source = config.get("sourcecriterion");
-        let header = source.and_then(|source| source.text("requestheadername"));
-        policy["by"] = match (header, source.and_then(|source| source.flag("requesthost"))) {
-            (Some(header), _) => json!({"header": header}),
-            (None, Some(true)) => json!({"expression": "request.host"}),
-            _ if source.is_some_and(|source| source.get("ipstrategy").is_some()) => {
-                json!("address")
-            }
-            _ => default_key,
-        };
+        policy["by"] = source.and_then(limit_key).unwrap_or(default_key);
 
         if let Some(source) = source {
             self.report_options(source, &[IP_STRATEGY], rule);
@@ -95,6 +91,8 @@ impl Traefik<'_> {
         self.output.attach(rule, &name, policy, &config.position);
     }
 
+    /// Applies one middleware to a rule, and then reports its unread options. A middleware that is
+    /// left out as a whole returns early, because its options need no findings of their own.
     fn translate_middleware(&mut self, name: &str, kind: &str, config: &Node, rule: &mut Rule) {
         let position = &config.position;
         match kind {
@@ -123,6 +121,7 @@ impl Traefik<'_> {
                 self.output.attach(rule, "ip", policy, position);
             }
             "ratelimit" => {
+                // An average of 0, the default, turns the limit off.
                 let Some(average) = config.number("average").filter(|average| *average > 0) else {
                     return;
                 };
@@ -205,13 +204,15 @@ impl Traefik<'_> {
     fn translate_basic_auth(&mut self, name: &str, config: &Node, rule: &mut Rule) {
         let position = &config.position;
         let hide = config.is_on("removeheader");
-        let users = texts(config, "users");
-        let users: Vec<&str> = users
+        // Each entry has the form `name:password-hash`.
+        let entries = texts(config, "users");
+        let users: Vec<&str> = entries
             .iter()
-            .filter_map(|user| user.split(':').next())
+            .filter_map(|entry| entry.split(':').next())
             .collect();
-        let list = config.text("usersfile").unwrap_or(name);
-        self.output.add_users(rule, list, &users, hide, position);
+        let group_name = config.text("usersfile").unwrap_or(name);
+        self.output
+            .add_users(rule, group_name, &users, hide, position);
 
         let text = "with `basicAuth`, targets also get the name of the user in `X-Consumer`";
         self.output.report(Effect::Changed, position, text, rule);
@@ -288,6 +289,21 @@ impl Traefik<'_> {
     }
 }
 
+/// Translates the `sourceCriterion` of a limit to the field `by` of a policy.
+fn limit_key(source: &Node) -> Option<Value> {
+    let header = source.text("requestheadername");
+    let is_by_host = source.is_on("requesthost");
+    if let Some(header) = header {
+        Some(json!({"header": header}))
+    } else if is_by_host {
+        Some(json!({"expression": "request.host"}))
+    } else if source.get("ipstrategy").is_some() {
+        Some(json!("address"))
+    } else {
+        None
+    }
+}
+
 /// Translates `rateLimit`, which allows `average` requests in each period.
 fn rate_limit_policy(config: &Node, average: u64) -> Value {
     let period = config
@@ -296,7 +312,7 @@ fn rate_limit_policy(config: &Node, average: u64) -> Value {
         .or_else(|| config.number("period").map(Duration::from_secs));
     let period_ms = period
         .and_then(|period| u64::try_from(period.as_millis()).ok())
-        .unwrap_or(1_000);
+        .unwrap_or(DEFAULT_PERIOD_MS);
     let burst = burst(config.number("burst").unwrap_or(1), average, period_ms);
     let limit = json!({"requests": average, "per": milliseconds(period_ms), "burst": burst});
     json!({"type": "rate-limit", "limit": limit})
@@ -329,6 +345,7 @@ fn add_security_headers(config: &Node, response: &mut Headers) {
         }
     }
 
+    // These come last, so that a custom value overrides the switches above.
     for (field, name) in [
         ("customframeoptionsvalue", "x-frame-options"),
         ("custombrowserxssvalue", "x-xss-protection"),
@@ -348,7 +365,7 @@ fn add_security_headers(config: &Node, response: &mut Headers) {
     }
 }
 
-/// Translates the CORS options of the middleware `headers`, if they allow any origin.
+/// Translates the CORS options of the middleware `headers`. Returns `None` if they list no origin.
 fn cors_policy(config: &Node) -> Option<Value> {
     let origins = [
         texts(config, "accesscontrolalloworiginlist"),

@@ -61,6 +61,7 @@ impl Alternative {
         if !merged.methods.is_empty() && !added.methods.is_empty() {
             return Err("a second condition for the method".to_owned());
         }
+
         both.excluded.extend(other.excluded.iter().cloned());
         merged.methods.extend(added.methods.iter().cloned());
         merged.headers.extend(added.headers.clone());
@@ -84,18 +85,26 @@ pub(super) fn parse(text: &str) -> Result<Vec<Alternative>, String> {
     }
 }
 
+/// A recursive descent parser for this grammar:
+///
+/// ```text
+/// or      = and { "||" and }
+/// and     = operand { "&&" operand }
+/// operand = "!" operand | "(" or ")" | NAME "(" quoted values ")"
+/// ```
 struct Parser<'t> {
     rest: &'t str,
     depth: usize,
 }
 
 impl Parser<'_> {
+    /// Skips `token` and the whitespace after it. Returns false if the input has another token.
     fn consume(&mut self, token: &str) -> bool {
-        let rest = self.rest.strip_prefix(token);
-        if let Some(rest) = rest {
-            self.rest = rest.trim_start();
-        }
-        rest.is_some()
+        let Some(rest) = self.rest.strip_prefix(token) else {
+            return false;
+        };
+        self.rest = rest.trim_start();
+        true
     }
 
     fn parse_or(&mut self) -> Result<Vec<Alternative>, String> {
@@ -124,6 +133,7 @@ impl Parser<'_> {
     /// Parses the operand of `!`, which may only contain path conditions.
     fn parse_negation(&mut self) -> Result<Vec<Alternative>, String> {
         let refused = || "`!` before other conditions than paths".to_owned();
+        // Rejecting `!!` also bounds the recursion, because only parentheses count as depth.
         if self.rest.starts_with('!') {
             return Err(refused());
         }
@@ -149,41 +159,51 @@ impl Parser<'_> {
             return self.parse_negation();
         }
         if self.consume("(") {
-            self.depth += 1;
-            if self.depth > DEPTH_MAX {
-                return Err("too many parentheses".to_owned());
-            }
-            let inner = self.parse_or()?;
-            self.depth -= 1;
-            return if self.consume(")") {
-                Ok(inner)
-            } else {
-                Err("a missing `)`".to_owned())
-            };
+            return self.parse_group();
         }
+        self.parse_matcher()
+    }
 
-        let end = self
-            .rest
-            .find('(')
-            .ok_or_else(|| format!("`{}`", self.rest))?;
-        let name = self.rest[..end].trim().to_ascii_lowercase();
-        self.rest = self.rest[end + 1..].trim_start();
+    /// Parses the rest of an expression in parentheses.
+    fn parse_group(&mut self) -> Result<Vec<Alternative>, String> {
+        self.depth += 1;
+        if self.depth > DEPTH_MAX {
+            return Err("too many parentheses".to_owned());
+        }
+        let alternatives = self.parse_or()?;
+        self.depth -= 1;
+
+        if !self.consume(")") {
+            return Err("a missing `)`".to_owned());
+        }
+        Ok(alternatives)
+    }
+
+    fn parse_matcher(&mut self) -> Result<Vec<Alternative>, String> {
+        let Some((name, rest)) = self.rest.split_once('(') else {
+            return Err(format!("`{}`", self.rest));
+        };
+        self.rest = rest.trim_start();
 
         let mut arguments = Vec::new();
         while !self.consume(")") {
-            let quote = self
-                .rest
-                .chars()
-                .next()
-                .filter(|char| "`\"'".contains(*char))
-                .ok_or("a value without quotes")?;
-            let value = &self.rest[1..];
-            let end = value.find(quote).ok_or("a value without an end")?;
-            arguments.push(value[..end].to_owned());
-            self.rest = value[end + 1..].trim_start();
+            arguments.push(self.parse_quoted()?);
             self.consume(",");
         }
-        translate_matcher(&name, &arguments)
+        translate_matcher(&name.trim().to_ascii_lowercase(), &arguments)
+    }
+
+    fn parse_quoted(&mut self) -> Result<String, String> {
+        let mut chars = self.rest.chars();
+        let Some(quote @ ('`' | '"' | '\'')) = chars.next() else {
+            return Err("a value without quotes".to_owned());
+        };
+        let (value, rest) = chars
+            .as_str()
+            .split_once(quote)
+            .ok_or("a value without an end")?;
+        self.rest = rest.trim_start();
+        Ok(value.to_owned())
     }
 }
 
@@ -283,7 +303,8 @@ fn wildcard(text: &str) -> Option<String> {
     (host == host::ANY || host::is_valid(&host)).then_some(host)
 }
 
-/// Returns the regex for a path with variables of Traefik 2.
+/// Returns the regex for a path with variables of Traefik 2: `/{name}/{id:[0-9]+}` becomes
+/// `/[^/]+/[0-9]+`.
 fn variables_to_regex(path: &str) -> String {
     let mut regex = String::new();
     let mut rest = path;

@@ -1,4 +1,7 @@
 //! Joins Compose files, dynamic configs and the static config.
+//!
+//! Traefik's *static config* has the entry points and the providers. Each *provider*, such as
+//! `file` or `docker`, supplies a *dynamic config* with routers, services and middlewares.
 
 use std::{cell::RefCell, collections::BTreeSet, path::Path};
 
@@ -34,12 +37,8 @@ pub(super) fn qualify(name: &str, owner: &str) -> String {
         .or_else(|| owner.split_once('@'))
         .map_or("file", |(_, provider)| provider);
     // Labels are stored under `docker`, whichever of the two providers reads them.
-    format!(
-        "{}@{}",
-        unqualified(name),
-        provider.replace("swarm", "docker")
-    )
-    .to_ascii_lowercase()
+    let provider = provider.replace("swarm", "docker");
+    format!("{}@{provider}", unqualified(name)).to_ascii_lowercase()
 }
 
 /// Returns the name without its provider.
@@ -52,7 +51,7 @@ struct Container<'c> {
     name: &'c str,
     folder: Option<&'c Path>,
     /// Its definition in each file.
-    parts: Vec<&'c Node>,
+    definitions: Vec<&'c Node>,
     variables: &'c Variables<'c>,
 }
 
@@ -71,16 +70,16 @@ fn collect_containers<'c>(files: &'c [ParsedFile<'c>]) -> Vec<Container<'c>> {
             .documents
             .iter()
             .flat_map(|document| document.entries("services"));
-        for (name, part) in services {
+        for (name, definition) in services {
             let existing = containers
                 .iter_mut()
                 .find(|container| container.name == name && container.folder == folder);
             match existing {
-                Some(container) => container.parts.push(part),
+                Some(container) => container.definitions.push(definition),
                 None => containers.push(Container {
                     name,
                     folder,
-                    parts: vec![part],
+                    definitions: vec![definition],
                     variables: &file.variables,
                 }),
             }
@@ -96,16 +95,17 @@ fn is_main_file(file: &str) -> bool {
         .is_some_and(|stem| stem == "compose" || stem == "docker-compose")
 }
 
+/// True if the documents have a section of the dynamic config.
+fn is_dynamic(documents: &[Node]) -> bool {
+    documents
+        .iter()
+        .flat_map(Node::fields)
+        .map(|(key, _)| key.to_ascii_lowercase())
+        .any(|key| ["http", "tcp", "udp", "tls"].contains(&key.as_str()))
+}
+
 /// Parses a file. Like Traefik, expands templates only in a dynamic config.
 fn parse(file: &str, text: &str, variables: &Variables<'_>) -> Result<Vec<Node>, Error> {
-    let is_dynamic = |documents: &[Node]| {
-        let mut keys = documents
-            .iter()
-            .flat_map(Node::fields)
-            .map(|(key, _)| key.to_ascii_lowercase());
-        keys.any(|key| ["http", "tcp", "udp", "tls"].contains(&key.as_str()))
-    };
-
     // A dynamic config may be valid only after the expansion.
     let unexpanded = Node::parse_with_toml(file, text);
     if let Ok(documents) = &unexpanded
@@ -123,6 +123,8 @@ fn parse(file: &str, text: &str, variables: &Variables<'_>) -> Result<Vec<Node>,
 }
 
 impl Sources {
+    /// Parses and merges `files`, which are pairs of a name and a text. Labels are read last,
+    /// because the static config decides whether they count.
     pub(super) fn read(
         files: &[(&str, &str)],
         environment: &dyn Fn(&str) -> Option<String>,
@@ -168,8 +170,15 @@ impl Sources {
             file.variables.check_size(file.name)?;
         }
 
-        let names = Vec::from_iter(used_variables.take()).join(", ");
-        let router = sources.http.entries("routers").next();
+        sources.report_variables(used_variables.take(), output);
+        Ok(sources)
+    }
+
+    /// Warns that the values of these environment variables may be in the document. The finding
+    /// points to the file of the first router.
+    fn report_variables(&self, names: BTreeSet<String>, output: &mut Output) {
+        let names = Vec::from_iter(names).join(", ");
+        let router = self.http.entries("routers").next();
         if let Some((_, router)) = router
             && !names.is_empty()
         {
@@ -183,7 +192,6 @@ impl Sources {
             };
             output.report_change(&file_start, text);
         }
-        Ok(sources)
     }
 
     fn add_labels(&mut self, containers: &[Container<'_>], output: &mut Output) {
@@ -192,6 +200,7 @@ impl Sources {
                 .at(&["providers", provider, "exposedbydefault"])
                 .is_some_and(Node::is_false)
         });
+        // Without the static config, assume that Traefik reads labels.
         let providers = self.settings.get("providers");
         let reads_labels = providers.is_none_or(|providers| {
             providers
@@ -202,7 +211,7 @@ impl Sources {
         for container in containers {
             let http = labels::read(
                 container.name,
-                &container.parts,
+                &container.definitions,
                 is_exposed_by_default,
                 container.variables,
                 output,
@@ -251,6 +260,7 @@ impl Sources {
         }
     }
 
+    /// Adds a dynamic config of the provider `file`, with its certificates.
     fn add_dynamic(&mut self, document: &Node, output: &mut Output) {
         merge(document.get("http"), "file", &mut self.http, output);
         merge(document.get("tls"), "file", &mut self.tls, output);

@@ -24,7 +24,7 @@ pub(super) struct Variables<'v> {
     inserted: Cell<usize>,
 }
 
-/// True if the file has variables.
+/// True if the file is named `.env`.
 pub(super) fn is_env_file(file: &str) -> bool {
     Path::new(file)
         .file_name()
@@ -60,6 +60,7 @@ impl<'v> Variables<'v> {
     /// Adds a variable of `.env`, unless its value is too long or uses a variable that is not set.
     fn add_default(&mut self, name: &str, value: &str) {
         let mut unset = None;
+        // As in a shell, single quotes prevent expansion.
         let value = if let Some(literal) = unquote(value, '\'') {
             literal.to_owned()
         } else {
@@ -121,20 +122,12 @@ impl<'v> Variables<'v> {
     }
 
     fn expand_nested(&self, mut text: &str, unset: &mut Option<String>, depth: usize) -> String {
-        let name_end = |text: &str| {
-            text.find(|char: char| !char.is_ascii_alphanumeric() && char != '_')
-                .unwrap_or(text.len())
-        };
         let mut expanded = String::new();
         while let Some((before, after)) = text.split_once('$') {
             expanded.push_str(before);
             let (variable, rest) = match after.strip_prefix('{') {
-                Some(inner) => split_at_closing_brace(inner),
-                None if after
-                    .starts_with(|char: char| char.is_ascii_alphabetic() || char == '_') =>
-                {
-                    after.split_at(name_end(after))
-                }
+                Some(in_braces) => split_at_closing_brace(in_braces),
+                None if starts_with_name(after) => split_after_name(after),
                 // `$$` is an escaped `$`, and a lone `$` is literal.
                 None => {
                     expanded.push('$');
@@ -144,12 +137,16 @@ impl<'v> Variables<'v> {
             };
             text = rest;
 
-            let (name, modifier) = variable.split_at(name_end(variable));
-            // After a colon, an empty value counts as unset.
-            let value = self
-                .resolve(name)
-                .filter(|value| !value.is_empty() || !modifier.starts_with(':'));
-            match (modifier.trim_start_matches(':').split_at_checked(1), value) {
+            // For `${A:-text}`, the name is `A`, and the modifier is `:-text`.
+            let (name, modifier) = split_after_name(variable);
+            let mut value = self.resolve(name);
+            if modifier.starts_with(':') {
+                // After a colon, an empty value counts as unset.
+                value = value.filter(|value| !value.is_empty());
+            }
+
+            let operator_and_text = modifier.trim_start_matches(':').split_at_checked(1);
+            match (operator_and_text, value) {
                 // `${A-text}` gives `text` if A is unset, and `${A+text}` if A is set.
                 (Some(("-", substitute)), None) | (Some(("+", substitute)), Some(_))
                     if depth < DEPTH_MAX =>
@@ -166,6 +163,18 @@ impl<'v> Variables<'v> {
         }
         expanded + text
     }
+}
+
+fn starts_with_name(text: &str) -> bool {
+    text.starts_with(|char: char| char.is_ascii_alphabetic() || char == '_')
+}
+
+/// Splits the text into the leading variable name and the rest.
+fn split_after_name(text: &str) -> (&str, &str) {
+    let end = text
+        .find(|char: char| !char.is_ascii_alphanumeric() && char != '_')
+        .unwrap_or(text.len());
+    text.split_at(end)
 }
 
 /// Returns the text between a leading quote and the next quote.
