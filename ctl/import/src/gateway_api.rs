@@ -34,16 +34,7 @@ struct Manifests<'m> {
 /// Fails if the text has no such manifests.
 pub fn gateway_api(file: &str, text: &str, options: &Options) -> Result<Imported, Error> {
     let documents = Node::parse(file, text)?;
-    // `kubectl get -o yaml` prints a list.
-    let objects = documents
-        .iter()
-        .flat_map(|document| match document.text("kind") {
-            Some("List") => document.list("items").iter().collect(),
-            _ => vec![document],
-        });
-    let objects: Vec<(&str, &Node)> = objects
-        .filter_map(|object| Some((object.text("kind")?, object)))
-        .collect();
+    let objects = collect_objects(&documents);
     if !objects.iter().any(|(kind, _)| kind.ends_with("Route")) {
         let has_ingress = objects.iter().any(|(kind, _)| *kind == "Ingress");
         let message = if has_ingress {
@@ -61,37 +52,26 @@ pub fn gateway_api(file: &str, text: &str, options: &Options) -> Result<Imported
     };
     manifests.report_gateways();
 
-    let mut rules = Vec::new();
-    for (kind, route) in manifests.objects.clone() {
-        match kind {
-            "HTTPRoute" => rules.extend(manifests.translate_route(ResourceKind::HttpRoute, route)),
-            "GRPCRoute" => rules.extend(manifests.translate_route(ResourceKind::GrpcRoute, route)),
-            "TLSRoute" | "TCPRoute" => manifests.add_tcp_route(kind, route),
-            "Ingress" => {
-                let text = "convert the Ingress to the Gateway API with `ingress2gateway print`";
-                manifests.output.skip(&route.position, name(route), text);
-            }
-            "UDPRoute" => {
-                manifests
-                    .output
-                    .skip(&route.position, name(route), "UDP is not supported")
-            }
-            _ => {}
-        }
-    }
-
-    // Gateway API precedence: the most specific match, then the oldest, then by name.
-    let specificity = |rule: &Rule| {
-        let host = rule.patterns().map(host::rank).max();
-        (host, rule.conditions.first().map(Condition::rank))
-    };
-    rules.sort_by_cached_key(|rule| std::cmp::Reverse(specificity(rule)));
-
+    let rules = manifests.translate_routes();
     let rules = order::settle(rules, &mut manifests.output);
     manifests.output.add_rules(rules, Source::GatewayApi);
     Ok(manifests.output.finish())
 }
 
+/// Returns the objects of all documents with their kinds. Unwraps the `List` that
+/// `kubectl get -o yaml` prints.
+fn collect_objects(documents: &[Node]) -> Vec<(&str, &Node)> {
+    documents
+        .iter()
+        .flat_map(|document| match document.text("kind") {
+            Some("List") => document.list("items").iter().collect(),
+            _ => vec![document],
+        })
+        .filter_map(|object| Some((object.text("kind")?, object)))
+        .collect()
+}
+
+/// Returns the name of an object, or a placeholder if it has none.
 fn name(object: &Node) -> &str {
     object
         .at(&["metadata", "name"])
@@ -133,6 +113,37 @@ impl<'m> Manifests<'m> {
             .collect()
     }
 
+    /// Translates all routes. Returns the HTTP and gRPC rules in order of precedence, and adds TCP
+    /// and TLS routes directly to the output.
+    fn translate_routes(&mut self) -> Vec<Rule> {
+        let mut rules = Vec::new();
+        for (kind, route) in self.objects.clone() {
+            match kind {
+                "HTTPRoute" => rules.extend(self.translate_route(ResourceKind::HttpRoute, route)),
+                "GRPCRoute" => rules.extend(self.translate_route(ResourceKind::GrpcRoute, route)),
+                "TLSRoute" | "TCPRoute" => self.add_tcp_route(kind, route),
+                "Ingress" => {
+                    let text =
+                        "convert the Ingress to the Gateway API with `ingress2gateway print`";
+                    self.output.skip(&route.position, name(route), text);
+                }
+                "UDPRoute" => {
+                    let text = "UDP is not supported";
+                    self.output.skip(&route.position, name(route), text);
+                }
+                _ => {}
+            }
+        }
+
+        // The most specific match wins. The sort is stable, so ties keep the order of the file.
+        let specificity = |rule: &Rule| {
+            let host = rule.patterns().map(host::rank).max();
+            (host, rule.conditions.first().map(Condition::rank))
+        };
+        rules.sort_by_cached_key(|rule| std::cmp::Reverse(specificity(rule)));
+        rules
+    }
+
     /// Returns a rule for each match of a route.
     fn translate_route(&mut self, kind: ResourceKind, route: &'m Node) -> Vec<Rule> {
         let Some(spec) = route.get("spec") else {
@@ -142,23 +153,14 @@ impl<'m> Manifests<'m> {
             return Vec::new();
         };
 
-        let protocols: Vec<&str> = listeners
-            .iter()
-            .filter_map(|listener| listener.text("protocol"))
-            .collect();
-        let scheme = match (protocols.contains(&"HTTP"), protocols.contains(&"HTTPS")) {
-            (true, false) => Some("http"),
-            (false, true) => Some("https"),
-            _ => None,
-        };
-
+        let scheme = required_scheme(&listeners);
         let hosts = hosts(spec, &listeners);
-        let nodes = spec.list("rules");
+        let rule_nodes = spec.list("rules");
         let mut rules = Vec::new();
-        for (rule_index, node) in nodes.iter().enumerate() {
+        for (rule_index, node) in rule_nodes.iter().enumerate() {
             let name = match node.text("name") {
-                Some(rule) => format!("{}-{rule}", name(route)),
-                None if nodes.len() > 1 => format!("{}-{}", name(route), rule_index + 1),
+                Some(rule_name) => format!("{}-{rule_name}", name(route)),
+                None if rule_nodes.len() > 1 => format!("{}-{}", name(route), rule_index + 1),
                 None => name(route).to_owned(),
             };
             let mut rule = Rule::new(&name, &node.position);
@@ -179,7 +181,8 @@ impl<'m> Manifests<'m> {
 
             // The matches of a rule differ in precedence, so each is sorted on its own. Only the
             // first counts as a route of the old config.
-            for (index, condition) in std::mem::take(&mut rule.conditions).into_iter().enumerate() {
+            let matches = std::mem::take(&mut rule.conditions);
+            for (index, condition) in matches.into_iter().enumerate() {
                 let conditions = vec![Condition {
                     scheme,
                     ..condition
@@ -194,6 +197,19 @@ impl<'m> Manifests<'m> {
                 .report_unread("the rule", node, &[], &[rule.origin()]);
         }
         rules
+    }
+}
+
+/// Returns the scheme that requests must have if the listeners serve only HTTP or only HTTPS.
+fn required_scheme(listeners: &[&Node]) -> Option<&'static str> {
+    let protocols: Vec<&str> = listeners
+        .iter()
+        .filter_map(|listener| listener.text("protocol"))
+        .collect();
+    match (protocols.contains(&"HTTP"), protocols.contains(&"HTTPS")) {
+        (true, false) => Some("http"),
+        (false, true) => Some("https"),
+        _ => None,
     }
 }
 

@@ -40,11 +40,20 @@ pub fn openapi(
     let mut output = Output::new(file, options);
     output.refer(Kind::Upstream, upstream.as_str());
 
-    let document_servers = read_servers(root, &mut output);
+    let rules = translate_paths(root, upstream, &mut output);
+    let rules = order::settle(rules, &mut output);
+    output.add_rules(rules, Source::OpenApi);
+    report_security(root, &mut output);
+    Ok(output.finish())
+}
+
+/// Returns the rules for all paths of a document, the most specific first.
+fn translate_paths(root: &Node, upstream: &Name, output: &mut Output) -> Vec<Rule> {
+    let document_servers = read_servers(root, output);
     let mut rules = Vec::new();
-    for (template, item) in root.entries("paths") {
+    for (path_key, item) in root.entries("paths") {
         // Other keys are extensions, such as `x-internal`.
-        if !template.starts_with('/') {
+        if !path_key.starts_with('/') {
             continue;
         }
 
@@ -56,7 +65,7 @@ pub fn openapi(
             if item.get("$ref").is_some() {
                 output.skip(
                     &item.position,
-                    template,
+                    path_key,
                     "the path is in another file. Combine them before the import",
                 );
             }
@@ -64,8 +73,7 @@ pub fn openapi(
         }
 
         // Vendors describe one path twice by adding a suffix such as `#lock` or `?action=lock`.
-        let path_key = template;
-        let template = template.split(['#', '?']).next().unwrap_or(template);
+        let template = path_key.split(['#', '?']).next().unwrap_or(path_key);
         if !path::is_normal(template) {
             output.skip(
                 &item.position,
@@ -75,23 +83,15 @@ pub fn openapi(
             continue;
         }
 
-        for (path_servers, methods) in
-            group_by_servers(item, &methods, &document_servers, &mut output)
-        {
-            let mut rule = draft_rule(item, path_key, template, &path_servers, &methods);
+        for group in group_by_servers(item, &methods, &document_servers, output) {
+            let mut rule = draft_rule(item, path_key, template, &group.servers, &group.methods);
             rule.treatment.forward_to(upstream.as_str());
             rules.push((specificity(template), rule));
         }
     }
 
     rules.sort_by(|(left, _), (right, _)| left.cmp(right));
-    let rules = order::settle(
-        rules.into_iter().map(|(_, rule)| rule).collect(),
-        &mut output,
-    );
-    output.add_rules(rules, Source::OpenApi);
-    report_security(root, &mut output);
-    Ok(output.finish())
+    rules.into_iter().map(|(_, rule)| rule).collect()
 }
 
 /// Returns the rule for these methods of a path. `path_key` is the key of the path item, and
@@ -144,6 +144,7 @@ struct Server {
 }
 
 impl Server {
+    /// Parses an absolute URL, or a relative one such as `/v1`, which has no host.
     fn parse(url: &str) -> Option<Self> {
         let (host, path) = match Address::parse(url) {
             Some(address) => (Some(address.host), address.path),
@@ -151,9 +152,16 @@ impl Server {
             None => (None, url.to_owned()),
         };
         let path = path.trim_end_matches('/').to_owned();
-        let is_valid = (path.is_empty() || path::is_normal(&path)) && !path.contains('{');
-        (is_valid && host.as_deref().is_none_or(host::is_valid)).then_some(Self { host, path })
+        let has_valid_path = (path.is_empty() || path::is_normal(&path)) && !path.contains('{');
+        let has_valid_host = host.as_deref().is_none_or(host::is_valid);
+        (has_valid_path && has_valid_host).then_some(Self { host, path })
     }
+}
+
+/// The methods of a path that have the same servers.
+struct MethodGroup<'m> {
+    servers: Vec<Server>,
+    methods: Vec<&'m str>,
 }
 
 /// Groups the methods of a path by their servers. An operation overrides the servers of its path,
@@ -163,24 +171,24 @@ fn group_by_servers<'m>(
     methods: &[&'m str],
     document_servers: &[Server],
     output: &mut Output,
-) -> Vec<(Vec<Server>, Vec<&'m str>)> {
-    let mut groups: Vec<(Vec<Server>, Vec<&'m str>)> = Vec::new();
+) -> Vec<MethodGroup<'m>> {
+    let mut groups: Vec<MethodGroup<'m>> = Vec::new();
     for &method in methods {
         let owner = item
             .get(method)
             .into_iter()
             .chain([item])
             .find(|node| !node.list("servers").is_empty());
-        let method_servers = match owner {
+        let servers = match owner {
             Some(node) => read_servers(node, output),
             None => document_servers.to_vec(),
         };
-        match groups
-            .iter_mut()
-            .find(|(servers, _)| *servers == method_servers)
-        {
-            Some((_, group)) => group.push(method),
-            None => groups.push((method_servers, vec![method])),
+        match groups.iter_mut().find(|group| group.servers == servers) {
+            Some(group) => group.methods.push(method),
+            None => groups.push(MethodGroup {
+                servers,
+                methods: vec![method],
+            }),
         }
     }
     groups
@@ -189,6 +197,7 @@ fn group_by_servers<'m>(
 /// Returns the servers of a document, path or operation, and reports invalid URLs. Without a valid
 /// server, returns a server that matches all hosts.
 fn read_servers(node: &Node, output: &mut Output) -> Vec<Server> {
+    // OpenAPI 2.0 has `host` and `basePath` instead of `servers`.
     if node.get("swagger").is_some() {
         let path = node
             .text("basePath")
@@ -236,12 +245,6 @@ fn translate_template(template: &str) -> Path {
     if !template.contains('{') {
         return Path::Exact(template.to_owned());
     }
-    let is_literal_or_variable = |segment: &str| {
-        let variable = segment
-            .strip_prefix('{')
-            .and_then(|rest| rest.strip_suffix('}'));
-        !segment.contains(['{', '}']) || variable.is_some_and(|name| !name.contains(['{', '}']))
-    };
     if !template.split('/').all(is_literal_or_variable) {
         return Path::Regex(template_to_regex(template));
     }
@@ -255,6 +258,14 @@ fn translate_template(template: &str) -> Path {
         return Path::Regex(template_to_regex(template));
     }
     Path::Template(segments.join("/"))
+}
+
+/// True for the segments that a Phalanx template supports: `users` and `{id}`, but not `{id}.json`.
+fn is_literal_or_variable(segment: &str) -> bool {
+    let variable = segment
+        .strip_prefix('{')
+        .and_then(|rest| rest.strip_suffix('}'));
+    !segment.contains(['{', '}']) || variable.is_some_and(|name| !name.contains(['{', '}']))
 }
 
 /// Replaces the characters that the name of a variable can't have. Other segments are unchanged.

@@ -15,7 +15,8 @@ use crate::{
     rule::Rule,
 };
 
-/// Words by which users and cloud providers mark an internal load balancer.
+/// Words by which users and cloud providers mark an internal load balancer. `rilb` is GKE's
+/// regional internal load balancer.
 const PRIVATE_WORDS: [&str; 4] = ["internal", "private", "intranet", "rilb"];
 const HTTP_PORT: u16 = 80;
 
@@ -104,6 +105,15 @@ fn listen_addresses(gateway: &Node, listener: &Node) -> Vec<ListenAddress> {
         .collect()
 }
 
+/// Returns the addresses of the attachments whose listener has the same hostname as `listener`.
+fn addresses_with_hostname(attachments: &[&Attachment<'_>], listener: &Node) -> Vec<ListenAddress> {
+    attachments
+        .iter()
+        .filter(|attachment| attachment.listener.text("hostname") == listener.text("hostname"))
+        .map(|attachment| attachment.address.clone())
+        .collect()
+}
+
 impl<'m> Manifests<'m> {
     /// Returns the most public listeners to which a route is attached. Reports the route and
     /// returns `None` if it may be internal.
@@ -124,16 +134,11 @@ impl<'m> Manifests<'m> {
             .map(|attachment| attachment.address.clone())
             .collect();
 
+        // Keep a listener if its hostname is public and the route has no more public address.
         let mut public_listeners: Vec<&'m Node> = Vec::new();
         for Attachment { listener, address } in &attachments {
-            let same_hostname: Vec<ListenAddress> = usable
-                .iter()
-                .filter(|attachment| {
-                    attachment.listener.text("hostname") == listener.text("hostname")
-                })
-                .map(|attachment| attachment.address.clone())
-                .collect();
-            let is_hostname_public = !is_internal(&same_hostname, &http_addresses);
+            let hostname_addresses = addresses_with_hostname(&usable, listener);
+            let is_hostname_public = !is_internal(&hostname_addresses, &http_addresses);
             if is_hostname_public && !address.is_outranked(&route_addresses) {
                 public_listeners.push(*listener);
             }
@@ -153,6 +158,7 @@ impl<'m> Manifests<'m> {
             return None;
         }
 
+        // This rule only gives the report the name and position of the route.
         let rule = Rule::new(name(route), &route.position);
         self.output
             .report_reach(&route_addresses, &http_addresses, &rule);
@@ -173,6 +179,7 @@ impl<'m> Manifests<'m> {
         addresses
     }
 
+    /// Returns every address of every listener that the route's `parentRefs` select.
     fn attachments(&self, route: &Node, spec: &Node) -> Vec<Attachment<'m>> {
         let mut attachments = Vec::new();
         for gateway in self.gateways() {
