@@ -2,10 +2,15 @@
 //!
 //! A node has one address for HTTP and one for HTTPS, so each of its clients can reach every route.
 //! These addresses take the place of the most public listeners of the old gateway.
+//!
+//! A *site* is a part of the config with its own listeners, such as a `server` of nginx.
 
 use std::net::IpAddr;
 
 use crate::address::split_port;
+
+const HTTP_PORT: u16 = 80;
+const HTTPS_PORT: u16 = 443;
 
 /// The reason why a part of a config is not published.
 pub(crate) const INTERNAL: &str =
@@ -52,12 +57,13 @@ pub(crate) struct Listener {
 }
 
 impl Listener {
-    /// Parses `host:port`, `host`, `:port` or `port`. Text that is none of these counts as local.
+    /// Parses `host:port`, `host`, `:port` or `port`. Any other text, such as the path of a Unix
+    /// socket, counts as local. The default port is 80, and port 443 implies TLS.
     pub(crate) fn parse(address: &str) -> Self {
         let (host, port) = match address.trim_start_matches(['*', ':']).parse::<u16>() {
             Ok(port) => ("0.0.0.0", port),
-            Err(_) if address == "*" => ("0.0.0.0", 80),
-            Err(_) => split_port(address, 80).unwrap_or(("localhost", 80)),
+            Err(_) if address == "*" => ("0.0.0.0", HTTP_PORT),
+            Err(_) => split_port(address, HTTP_PORT).unwrap_or(("localhost", HTTP_PORT)),
         };
         let ip = host
             .trim_matches(['[', ']'])
@@ -79,7 +85,7 @@ impl Listener {
             host: host.to_owned(),
             reach,
             port,
-            is_tls: port == 443,
+            is_tls: port == HTTPS_PORT,
         }
     }
 
@@ -91,14 +97,19 @@ impl Listener {
             (Reach::Private, Reach::Private) => self.host == other.host,
             (reach, other_reach) => reach >= other_reach,
         };
-        // Containers use 8080 and 8443 in place of the standard ports.
-        let are_container_ports = matches!(
-            [(self.port, self.is_tls), (other.port, other.is_tls)],
-            [(8080, false), (8443, true)] | [(8443, true), (8080, false)]
-        );
-        let has_standard_port = matches!(self.port, 80 | 443);
-        let covers_port = has_standard_port || self.port == other.port || are_container_ports;
+
+        let has_standard_port = matches!(self.port, HTTP_PORT | HTTPS_PORT);
+        let covers_port =
+            has_standard_port || self.port == other.port || self.is_container_pair(other);
         covers_address && covers_port
+    }
+
+    /// True if one listener is HTTP on 8080 and the other is HTTPS on 8443. Containers use these
+    /// ports in place of the standard ones.
+    fn is_container_pair(&self, other: &Self) -> bool {
+        let is_http = |listener: &Self| listener.port == 8080 && !listener.is_tls;
+        let is_https = |listener: &Self| listener.port == 8443 && listener.is_tls;
+        (is_http(self) && is_https(other)) || (is_https(self) && is_http(other))
     }
 
     /// True if another listener of the same site is more public.
@@ -115,8 +126,7 @@ impl Listener {
 /// True if a site may be internal: the config has a listener whose clients may have been unable to
 /// reach any listener of the site.
 pub(crate) fn is_internal(site_listeners: &[Listener], config_listeners: &[Listener]) -> bool {
-    !site_listeners.is_empty()
-        && config_listeners
-            .iter()
-            .any(|other| !site_listeners.iter().any(|listener| listener.covers(other)))
+    let is_covered =
+        |other: &Listener| site_listeners.iter().any(|listener| listener.covers(other));
+    !site_listeners.is_empty() && !config_listeners.iter().all(is_covered)
 }

@@ -14,8 +14,9 @@ use crate::{Error, SourcePosition};
 pub(crate) const DEPTH_MAX: usize = 100;
 /// The maximum number of values after alias expansion.
 const VALUES_MAX: usize = 2_000_000;
-/// This many bytes of a string count as one value.
+/// This many bytes of a string count as one value, so that [`VALUES_MAX`] also bounds memory.
 const VALUE_BYTES: usize = 64;
+const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// A value in a file.
 #[derive(Debug, Clone)]
@@ -57,7 +58,7 @@ impl Node {
 
     /// Parses all documents in a file of YAML or JSON.
     pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Self>, Error> {
-        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+        let text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text);
         if let Some(root) = Source::new(file, text).parse_json() {
             return Ok(vec![root?]);
         }
@@ -128,6 +129,8 @@ impl Node {
                 }
                 continue;
             }
+
+            // Descend only into maps of options. Other maps, such as headers, are read as a whole.
             for nested in self.list(name).iter().filter(|nested| nested.is_searched()) {
                 for (path, node) in nested.unread(ignored) {
                     unread.push((format!("{name}.{path}"), node));
@@ -316,7 +319,8 @@ struct YamlConverter {
     file: Arc<str>,
     /// The number of values so far. Limited, because nested aliases expand exponentially.
     values: usize,
-    /// By the id of the value, so that an anchor counts as read if one of its aliases is.
+    /// The usage of each YAML value by its id. An anchor and its aliases share one entry, so
+    /// reading any of them marks all as read.
     usages: HashMap<usize, Rc<Usage>>,
 }
 
@@ -348,11 +352,12 @@ impl YamlConverter {
             yaml::Content::Map(children) => {
                 let mut fields = Vec::new();
                 // Keys and values alternate.
-                for [key, value] in children.as_chunks::<2>().0 {
+                let (pairs, _) = children.as_chunks::<2>();
+                for [key, value] in pairs {
                     let key = self.convert(key)?.as_text().unwrap_or_default().to_owned();
                     fields.push((key, self.convert(value)?));
                 }
-                merge(&mut fields);
+                expand_merge_keys(&mut fields);
                 Content::Map(fields)
             }
         };
@@ -365,7 +370,7 @@ impl YamlConverter {
 }
 
 /// Expands the YAML merge key `<<`. The map's own fields take precedence.
-fn merge(fields: &mut Vec<(String, Node)>) {
+fn expand_merge_keys(fields: &mut Vec<(String, Node)>) {
     while let Some(index) = fields.iter().position(|(key, _)| key == "<<") {
         let (_, merged) = fields.remove(index);
         let maps = if let Content::List(maps) = merged.content {

@@ -13,7 +13,7 @@ mod boundary;
 mod literals;
 mod regexes;
 
-use std::collections::HashSet;
+use std::{cmp::Ordering, collections::HashSet};
 
 use crate::{
     host,
@@ -40,15 +40,25 @@ pub(crate) fn settle(mut rules: Vec<Rule>, output: &mut Output) -> Vec<Rule> {
     for rule in &mut rules {
         literals::preserve(rule, output);
     }
+    solve_conflicts(&mut rules, &mut output.findings);
 
+    rules.retain(|rule| !rule.conditions.is_empty());
+    rules.sort_by_key(|rule| rule.rank);
+    regexes::pad(&mut rules);
+    merge(rules)
+}
+
+/// Solves the conflicts between all pairs of rules. A solution can add or change rules, and so
+/// cause new conflicts. The search therefore repeats until a pass finds none.
+fn solve_conflicts(rules: &mut Vec<Rule>, findings: &mut Report) {
     let mut solved = HashSet::new();
     for _ in 0..PASSES_MAX {
         let mut has_changed = false;
         for winner in 0..rules.len() {
             for loser in 0..rules.len() {
-                while let Some(conflict) = Conflict::find(&rules, winner, loser, &solved) {
-                    solved.insert(conflict.key(&rules));
-                    conflict.solve(&mut rules, &mut output.findings);
+                while let Some(conflict) = Conflict::find(rules, winner, loser, &solved) {
+                    solved.insert(conflict.key(rules));
+                    conflict.solve(rules, findings);
                     has_changed = true;
                 }
             }
@@ -57,11 +67,6 @@ pub(crate) fn settle(mut rules: Vec<Rule>, output: &mut Output) -> Vec<Rule> {
             break;
         }
     }
-
-    rules.retain(|rule| !rule.conditions.is_empty());
-    rules.sort_by_key(|rule| rule.rank);
-    regexes::pad(&mut rules);
-    merge(rules)
 }
 
 /// Merges rules that come from the same route and differ only in their conditions.
@@ -88,6 +93,21 @@ fn can_merge(left: &Rule, right: &Rule) -> bool {
     has_same_origin && left.hosts == right.hosts && left.has_same_handling(right)
 }
 
+/// Returns the pairwise intersections of the host patterns of both rules. The ordering is
+/// `Greater` if the pattern of `left` is more specific.
+fn intersect_hosts<'r>(left: &'r Rule, right: &'r Rule) -> Vec<(&'r str, Ordering)> {
+    let mut shared_hosts = Vec::new();
+    for left_host in left.patterns() {
+        for right_host in right.patterns() {
+            if let Some(shared) = host::intersect(left_host, right_host) {
+                let host_order = host::rank(left_host).cmp(&host::rank(right_host));
+                shared_hosts.push((shared, host_order));
+            }
+        }
+    }
+    shared_hosts
+}
+
 /// Two overlapping rules, of which Phalanx would pick the wrong one.
 struct Conflict {
     /// The index of the rule that the old gateway picks.
@@ -109,20 +129,13 @@ impl Conflict {
         let winning = &rules[winner];
         let losing = &rules[loser];
         let is_earlier = winning.rank < losing.rank;
+        // A later rule wins only on paths that the earlier rule excludes.
         let can_win = is_earlier || !losing.excluded.is_empty();
         if winner == loser || !can_win || winning.treats_alike(losing) {
             return None;
         }
 
-        let mut shared_hosts = Vec::new();
-        for winning_host in winning.patterns() {
-            for losing_host in losing.patterns() {
-                if let Some(shared) = host::intersect(winning_host, losing_host) {
-                    let host_order = host::rank(winning_host).cmp(&host::rank(losing_host));
-                    shared_hosts.push((shared, host_order));
-                }
-            }
-        }
+        let shared_hosts = intersect_hosts(winning, losing);
         if shared_hosts.is_empty() {
             return None;
         }
@@ -148,9 +161,11 @@ impl Conflict {
                         host: host.to_owned(),
                         by_host: host_order.is_lt(),
                     };
-                    let is_routed_correctly = host_order.is_gt()
-                        || (host_order.is_eq()
-                            && is_preferred(winning_condition, losing_condition));
+                    let is_routed_correctly = match host_order {
+                        Ordering::Greater => true,
+                        Ordering::Equal => is_preferred(winning_condition, losing_condition),
+                        Ordering::Less => false,
+                    };
                     if !is_routed_correctly && !solved.contains(&conflict.key(rules)) {
                         return Some(conflict);
                     }
@@ -160,6 +175,7 @@ impl Conflict {
         None
     }
 
+    /// Returns the overlapping conditions of the winner and of the loser.
     fn conditions<'r>(&self, rules: &'r [Rule]) -> (&'r Condition, &'r Condition) {
         (
             &rules[self.winner].conditions[self.winner_condition],
@@ -167,7 +183,8 @@ impl Conflict {
         )
     }
 
-    /// Identifies the conflict, so that it is solved only once.
+    /// Identifies the conflict, so that it is solved only once. The key has the winner's rank
+    /// instead of its index, so that copies of the winner share the key.
     fn key(&self, rules: &[Rule]) -> String {
         let (winner, loser) = self.conditions(rules);
         format!(
@@ -182,6 +199,7 @@ impl Conflict {
         let winner = winner.clone();
         let loser = loser.clone();
         if self.by_host {
+            // Repeat the winner for the loser's host, so that the paths decide.
             let mut copy = synthetic_copy(&rules[self.winner]);
             copy.hosts = vec![self.host.clone()];
             copy.conditions = vec![winner];
@@ -365,25 +383,26 @@ fn intersect_conditions(winner: &Condition, specific: &Condition) -> Option<Cond
         _ => false,
     };
 
-    let mut both = specific.clone();
-    if both.methods.is_empty() {
-        both.methods.clone_from(&winner.methods);
+    let mut shared = specific.clone();
+    if shared.methods.is_empty() {
+        shared.methods.clone_from(&winner.methods);
     } else if !winner.methods.is_empty() {
-        both.methods
+        shared
+            .methods
             .retain(|method| winner.methods.contains(method));
     }
-    both.scheme = both.scheme.or(winner.scheme);
+    shared.scheme = shared.scheme.or(winner.scheme);
 
-    for (from, to) in [
-        (&winner.headers, &mut both.headers),
-        (&winner.query, &mut both.query),
+    for (required, matchers) in [
+        (&winner.headers, &mut shared.headers),
+        (&winner.query, &mut shared.query),
     ] {
-        for (name, value) in from {
-            let old = to.insert(name.clone(), value.clone());
+        for (name, value) in required {
+            let old = matchers.insert(name.clone(), value.clone());
             if old.is_some_and(|old| old != *value) {
                 return None;
             }
         }
     }
-    is_within.then_some(both)
+    is_within.then_some(shared)
 }

@@ -48,6 +48,17 @@ struct Object {
     comments: Vec<String>,
 }
 
+impl Object {
+    /// Parses the source position in the first comment.
+    fn position(&self) -> Option<SourcePosition> {
+        let (file, line) = self.comments.first()?.rsplit_once(':')?;
+        Some(SourcePosition {
+            file: file.into(),
+            line: line.parse().ok()?,
+        })
+    }
+}
+
 /// The document that is being built.
 #[derive(Debug, Default)]
 pub(crate) struct Output {
@@ -225,11 +236,11 @@ impl Output {
             .treatment
             .policies
             .iter()
-            .any(|name| self.is_check(name) && !rule.treatment.policies.contains(name))
+            .any(|name| self.restricts_access(name) && !rule.treatment.policies.contains(name))
     }
 
     /// True if the policy with this name can restrict access.
-    fn is_check(&self, policy: &str) -> bool {
+    fn restricts_access(&self, policy: &str) -> bool {
         !HARMLESS_POLICIES
             .iter()
             .any(|kind| self.has_policy(policy, kind))
@@ -261,7 +272,7 @@ impl Output {
     /// Completes the document and checks it.
     pub(crate) fn finish(mut self) -> Imported {
         self.write_certificates();
-        let value = self.value();
+        let value = self.to_json();
         for violation in self.violations(&value) {
             let position = self.position_of(&violation.path);
             let text = format!("`gwctl apply` refuses {violation}");
@@ -280,6 +291,7 @@ impl Output {
         }
     }
 
+    /// Tells the user to run the credentials script, if it has any commands.
     fn report_credentials(&mut self) {
         let count = self
             .script
@@ -307,6 +319,7 @@ impl Output {
         );
         write_comment("", &title, &mut document);
         for finding in findings {
+            // A closed route has its reasons in its own comment.
             if finding.effect != Effect::Closed {
                 write_comment("", &format!("- {finding:#}"), &mut document);
             }
@@ -339,22 +352,32 @@ impl Output {
         )
     }
 
-    fn value(&self) -> Value {
-        let mut top = Map::from_iter([("version".to_owned(), json!(1))]);
+    /// Returns the document without comments.
+    fn to_json(&self) -> Value {
+        let mut root = Map::from_iter([("version".to_owned(), json!(1))]);
         for ((kind, name), object) in &self.objects {
             if KINDS.contains(kind) {
-                let section = top.entry(kind.plural()).or_insert_with(|| json!({}));
+                let section = root.entry(kind.plural()).or_insert_with(|| json!({}));
                 section[name.as_str()] = object.value.clone();
             }
         }
-        Value::Object(top)
+        Value::Object(root)
     }
 
     /// Returns the violations that `gwctl plan` would report, without the checks of the data plane.
     fn violations(&self, value: &Value) -> Vec<model::Violation> {
         let (document, mut violations) = document::Document::read_leniently(&value.to_string());
+        let config = self.placeholder_config();
+        let prune = false;
+        let change = document.change(&config, prune);
+        violations.extend(check::check(&config, &change, &NoPolicyTypes));
+        violations
+    }
+
+    /// Returns a config with a placeholder for each outside object, so that references to these
+    /// objects pass the checks.
+    fn placeholder_config(&self) -> Config {
         let mut config = Config::default();
-        // Create placeholders for outside objects, so that references to them pass the checks.
         let outside = self.outside.iter().filter_map(|(kind, name)| {
             let doc = match kind {
                 Kind::Upstream => json!({"targets": [{"address": "outside:80"}]}),
@@ -370,11 +393,7 @@ impl Output {
             base: Revision::default(),
             ops: outside.collect(),
         });
-
-        let prune = false;
-        let change = document.change(&config, prune);
-        violations.extend(check::check(&config, &change, &NoPolicyTypes));
-        violations
+        config
     }
 
     /// Returns the source position of the object that contains a field, such as `routes.a.hosts`.
@@ -385,22 +404,17 @@ impl Output {
                 .is_some_and(|rest| !rest.starts_with(|char: char| char.is_alphanumeric()))
         });
         // `routes.a-2` also matches the object `a`. The longest matching name sorts last.
-        let comment = objects
-            .filter_map(|(_, object)| object.comments.first())
-            .next_back();
-        let position = comment.and_then(|comment| {
-            let (file, line) = comment.rsplit_once(':')?;
-            Some(SourcePosition {
-                file: file.into(),
-                line: line.parse().ok()?,
-            })
-        });
-        position.unwrap_or_else(|| self.start.clone())
+        objects
+            .map(|(_, object)| object)
+            .rfind(|object| !object.comments.is_empty())
+            .and_then(Object::position)
+            .unwrap_or_else(|| self.start.clone())
     }
 }
 
 /// Writes a YAML comment. It may quote the old config, so it must not inject new lines.
 fn write_comment(indent: &str, comment: &str, document: &mut String) {
+    // Besides control characters: Unicode's line separators, and two code points that YAML forbids.
     let is_unsafe = |char: char| {
         char.is_control() || matches!(char, '\u{2028}' | '\u{2029}' | '\u{fffe}' | '\u{ffff}')
     };

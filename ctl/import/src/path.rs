@@ -1,4 +1,14 @@
 //! Conditions for the path of a request.
+//!
+//! Other gateways compare prefixes as strings, but Phalanx compares whole segments. The variants
+//! of [`Path`] describe the difference:
+//!
+//! | condition      | `/a` | `/a/b` | `/ab` |
+//! |----------------|------|--------|-------|
+//! | `Start("/a")`  | yes  | yes    | yes   |
+//! | `Below("/a")`  | yes  | yes    | no    |
+//! | `Inside("/a")` | no   | yes    | no    |
+//! | `Longer("/a")` | no   | no     | yes   |
 
 use model::route::regex_prefix;
 use serde_json::{Value, json};
@@ -56,14 +66,7 @@ impl Path {
             Self::Below(path) => regex::escape(path) + "(/.*)?",
             Self::Inside(path) => regex::escape(path) + "/.*",
             Self::Longer(path) => regex::escape(path) + "[^/].*",
-            Self::Template(path) => {
-                let segment = |segment: &str| match segment.strip_prefix('{') {
-                    Some(variable) if variable.ends_with("...}") => ".*".to_owned(),
-                    Some(_) => "[^/]+".to_owned(),
-                    None => regex::escape(segment),
-                };
-                path.split('/').map(segment).collect::<Vec<_>>().join("/")
-            }
+            Self::Template(template) => template_to_regex(template),
             Self::Regex(pattern) => pattern.clone(),
         }
     }
@@ -151,8 +154,11 @@ impl Path {
         // Every pair of routes is compared, so decide most pairs without parsing a regex.
         let left = self.plain_start();
         let right = other.plain_start();
+        if !left.starts_with(right) && !right.starts_with(left) {
+            return false;
+        }
+
         match (self, other) {
-            _ if !left.starts_with(right) && !right.starts_with(left) => false,
             (Self::Exact(path), condition) | (condition, Self::Exact(path)) => {
                 condition.matches(path)
             }
@@ -191,6 +197,19 @@ impl Path {
             },
         }
     }
+}
+
+/// Converts a path template to a regex: `/a/{id}/{rest...}` becomes `/a/[^/]+/.*`.
+fn template_to_regex(template: &str) -> String {
+    let segments: Vec<String> = template
+        .split('/')
+        .map(|segment| match segment.strip_prefix('{') {
+            Some(variable) if variable.ends_with("...}") => ".*".to_owned(),
+            Some(_) => "[^/]+".to_owned(),
+            None => regex::escape(segment),
+        })
+        .collect();
+    segments.join("/")
 }
 
 /// The precedence of a path condition, in ascending order.

@@ -6,65 +6,70 @@
 ///
 /// `\.php$` becomes `.*\.php`, and `^/api` becomes `/api.*`.
 pub(crate) fn to_full_match(pattern: &str, ignores_case: bool) -> Option<String> {
-    regex::Regex::new(pattern).ok()?;
+    if !is_supported(pattern) {
+        return None;
+    }
     let flags = if ignores_case { "(?i)" } else { "" };
     if has_alternation(pattern) {
         // An anchor applies to only one alternative, so it can't be removed.
         return Some(format!("{flags}.*(?:{pattern}).*"));
     }
 
-    let (start, rest) = match pattern.strip_prefix('^') {
-        Some(rest) => ("", rest),
-        None => (".*", pattern),
-    };
-    let has_end_anchor = rest.ends_with('$') && !is_escaped(rest, rest.len() - 1);
-    let (rest, end) = if has_end_anchor {
-        (&rest[..rest.len() - 1], "")
-    } else {
-        (rest, ".*")
-    };
+    let has_start_anchor = pattern.starts_with('^');
+    let mut body = pattern.strip_prefix('^').unwrap_or(pattern);
+    let has_end_anchor = body.ends_with('$') && !is_escaped(body, body.len() - 1);
+    if has_end_anchor {
+        body = &body[..body.len() - 1];
+    }
 
     // Drop a `.*` that would be doubled, unless it is part of something else, as in `\.*` or `.*?`.
-    let is_still_valid =
-        |shorter: &&str| regex::Regex::new(shorter).is_ok() && !shorter.ends_with('\\');
-    let rest = if start.is_empty() {
-        rest
-    } else {
-        rest.strip_prefix(".*")
-            .filter(is_still_valid)
-            .unwrap_or(rest)
-    };
-    let rest = if end.is_empty() {
-        rest
-    } else {
-        rest.strip_suffix(".*")
-            .filter(is_still_valid)
-            .unwrap_or(rest)
-    };
-    let text = format!("{flags}{start}{rest}{end}");
-    regex::Regex::new(&text).is_ok().then_some(text)
+    let is_still_valid = |shorter: &str| is_supported(shorter) && !shorter.ends_with('\\');
+    if !has_start_anchor
+        && let Some(shorter) = body.strip_prefix(".*")
+        && is_still_valid(shorter)
+    {
+        body = shorter;
+    }
+    if !has_end_anchor
+        && let Some(shorter) = body.strip_suffix(".*")
+        && is_still_valid(shorter)
+    {
+        body = shorter;
+    }
+
+    let start = if has_start_anchor { "" } else { ".*" };
+    let end = if has_end_anchor { "" } else { ".*" };
+    let full_match = format!("{flags}{start}{body}{end}");
+    is_supported(&full_match).then_some(full_match)
+}
+
+/// True if the `regex` crate can compile the pattern.
+fn is_supported(pattern: &str) -> bool {
+    regex::Regex::new(pattern).is_ok()
 }
 
 /// Like [`to_full_match`], for a regex that is anchored only at the start, as in Kong.
 pub(crate) fn from_start(pattern: &str) -> Option<String> {
-    if has_alternation(pattern) {
-        to_full_match(&format!("^(?:{pattern})"), false)
+    let anchored = if has_alternation(pattern) {
+        format!("^(?:{pattern})")
     } else if pattern.starts_with('^') {
-        to_full_match(pattern, false)
+        pattern.to_owned()
     } else {
-        to_full_match(&format!("^{pattern}"), false)
-    }
+        format!("^{pattern}")
+    };
+    let ignores_case = false;
+    to_full_match(&anchored, ignores_case)
 }
 
 /// True if the expression has a `|` outside of groups and classes.
 fn has_alternation(pattern: &str) -> bool {
     let mut depth = 0_usize;
     let mut in_class = false;
-    let mut is_escaped = false;
+    let mut follows_backslash = false;
     for char in pattern.chars() {
         match char {
-            _ if is_escaped => is_escaped = false,
-            '\\' => is_escaped = true,
+            _ if follows_backslash => follows_backslash = false,
+            '\\' => follows_backslash = true,
             ']' => in_class = false,
             _ if in_class => {}
             '[' => in_class = true,
@@ -101,11 +106,15 @@ pub(crate) fn literal_start(pattern: &str) -> String {
 /// Like [`literal_start`], but without parsing, so it ends at the first special character.
 pub(crate) fn plain_start(pattern: &str) -> &str {
     let text = without_padding(pattern);
+    // Another alternative may begin differently.
+    if text.contains('|') {
+        return "";
+    }
+
     let end = text
         .find(|char: char| !char.is_ascii_alphanumeric() && !"/_-".contains(char))
         .unwrap_or(text.len());
     match text.as_bytes().get(end) {
-        _ if text.contains('|') => "",
         // A quantifier applies to the preceding character, so drop that character too.
         Some(b'?' | b'*' | b'+' | b'{') => &text[..end.saturating_sub(1)],
         _ => &text[..end],
@@ -135,7 +144,7 @@ pub(crate) fn without_look_around(pattern: &str) -> Option<String> {
         let end = find_group_end(&rest, start)?;
         rest.replace_range(start..end, "");
     }
-    regex::Regex::new(&rest).is_ok().then_some(rest)
+    is_supported(&rest).then_some(rest)
 }
 
 fn find_look_around(pattern: &str) -> Option<usize> {

@@ -172,7 +172,7 @@ impl Rule {
         self.close(&self.position.clone(), text);
     }
 
-    /// Closes the route and returns false if no request can have this path.
+    /// Returns true if a request can have this path. Otherwise, closes the route.
     pub(crate) fn check_path(&mut self, path: &str) -> bool {
         let is_normal = crate::path::is_normal(path);
         if !is_normal {
@@ -247,7 +247,8 @@ impl Rule {
         self.excluded.iter().any(|excluded| excluded.covers(path))
     }
 
-    /// True if both rules treat requests in the same way.
+    /// True if it makes no difference which of the two rules takes a request. Unlike
+    /// [`Self::has_same_handling`], this accounts for rewrites that depend on the matched path.
     pub(crate) fn treats_alike(&self, other: &Self) -> bool {
         // The same replacement gives different paths if the matched prefixes differ.
         let uses_match = matches!(self.rewrite(), Rewrite::Prefix(_) | Rewrite::Parts(_))
@@ -401,6 +402,7 @@ impl Headers {
         }
     }
 
+    /// Returns the field `headers` of a route, or `None` if there are no changes.
     pub(crate) fn to_json(&self) -> Option<Value> {
         let mut fields = json!({});
         put(&mut fields, "remove", json!(self.remove));

@@ -18,8 +18,8 @@ use crate::{
 /// loses them. They get 404 if they would otherwise fall through to a rule with fewer checks.
 pub(super) fn resolve(rules: &mut Vec<Rule>, output: &mut Output) {
     for rule_index in 0..rules.len() {
-        for index in 0..rules[rule_index].conditions.len() {
-            let condition = rules[rule_index].conditions[index].clone();
+        for condition_index in 0..rules[rule_index].conditions.len() {
+            let condition = rules[rule_index].conditions[condition_index].clone();
             let Path::Start(start) = &condition.path else {
                 continue;
             };
@@ -31,12 +31,12 @@ pub(super) fn resolve(rules: &mut Vec<Rule>, output: &mut Output) {
             };
             let has_trailing_slash = base != *start;
             if base.is_empty() {
-                rules[rule_index].conditions[index].path = Path::ANY;
+                rules[rule_index].conditions[condition_index].path = Path::ANY;
             } else if !has_trailing_slash {
-                rules[rule_index].conditions[index].path = Path::Below(base.clone());
+                rules[rule_index].conditions[condition_index].path = Path::Below(base.clone());
                 handle_partial_segments(rules, rule_index, with_path(Path::Longer(base)), output);
             } else {
-                rules[rule_index].conditions[index].path = Path::Inside(base.clone());
+                rules[rule_index].conditions[condition_index].path = Path::Inside(base.clone());
                 preserve_exact_path(rules, rule_index, &with_path(Path::Exact(base)), output);
             }
         }
@@ -50,6 +50,7 @@ fn handle_partial_segments(
     longer: Condition,
     output: &mut Output,
 ) {
+    // Without an extra condition, these paths fall through to the next overlapping rule.
     let next = find_next_overlap(rules, rule_index, &longer);
     let next_is_equivalent = next.is_some_and(|(next, condition)| {
         let covers_paths = condition.path == Path::ANY || condition.path.covers(&longer.path);
@@ -58,6 +59,7 @@ fn handle_partial_segments(
             && covers_except_path(next, condition, &rules[rule_index], &longer)
     });
     let next = next.map(|(next, _)| next);
+
     let replaces_prefix = matches!(rules[rule_index].rewrite(), Rewrite::Prefix(_));
     if !replaces_prefix && !output.options.whole_segments {
         if !next_is_equivalent {
@@ -67,17 +69,7 @@ fn handle_partial_segments(
     }
 
     if next.is_some_and(|next| output.is_weaker(next, &rules[rule_index])) {
-        let mut not_found = synthetic_copy(&rules[rule_index]);
-        not_found.name.push_str("-rest");
-        not_found.conditions = vec![longer];
-        not_found.notes = vec![format!(
-            "Keeps these paths from a route with fewer checks. `{}` took them before.",
-            rules[rule_index].name
-        )];
-        not_found.treatment = Treatment::default();
-        not_found
-            .treatment
-            .answer("respond", json!({"status": 404}));
+        let not_found = not_found_rule(&rules[rule_index], longer);
         rules.push(not_found);
     }
 
@@ -88,6 +80,22 @@ fn handle_partial_segments(
         text,
         &rules[rule_index],
     );
+}
+
+/// Returns a rule that responds with 404 to requests that `rule` no longer matches.
+fn not_found_rule(rule: &Rule, condition: Condition) -> Rule {
+    let mut not_found = synthetic_copy(rule);
+    not_found.name.push_str("-rest");
+    not_found.conditions = vec![condition];
+    not_found.notes = vec![format!(
+        "Keeps these paths from a route with fewer checks. `{}` took them before.",
+        rule.name
+    )];
+    not_found.treatment = Treatment::default();
+    not_found
+        .treatment
+        .answer("respond", json!({"status": 404}));
+    not_found
 }
 
 /// The old prefix `/a/` does not match `/a`, but a Phalanx prefix does. So the rules that used to
@@ -117,33 +125,15 @@ fn preserve_exact_path(
         // No copy is needed if the other rule wins anyway, or if the choice makes no difference.
         let is_settled =
             other.rank < rule.rank || condition.path == exact.path || other.treats_alike(&rule);
-        let from = match &condition.path {
-            Path::Start(start) => Condition {
-                path: Path::below(start),
-                ..condition.clone()
-            },
-            _ => condition.clone(),
-        };
         if !is_settled {
-            let to = Condition {
-                path: exact.path.clone(),
-                ..condition.clone()
-            };
-            let Some(mut copy) = narrow(other, &from, to) else {
+            let Some(mut copy) = copy_for_path(other, condition, &exact.path) else {
                 break;
             };
-
-            let shared = other.patterns().flat_map(|left| {
-                rule.patterns()
-                    .filter_map(move |right| host::intersect(left, right))
-            });
-            copy.hosts = shared
-                .filter(|host| *host != host::ANY)
-                .map(str::to_owned)
-                .collect();
+            copy.hosts = shared_hosts(other, &rule);
             copies.push(copy);
         }
 
+        // Once a rule takes all requests for the exact path, later rules get none.
         is_fully_covered = covers_except_path(other, condition, &rule, exact);
         if is_fully_covered {
             break;
@@ -157,6 +147,39 @@ fn preserve_exact_path(
     }
 }
 
+/// Returns a copy of `rule` with `condition` narrowed to `path`. Returns `None` if the copy can't
+/// preserve the path rewrite.
+fn copy_for_path(rule: &Rule, condition: &Condition, path: &Path) -> Option<Rule> {
+    let from = match &condition.path {
+        // `resolve` has not reached this condition yet.
+        Path::Start(start) => Condition {
+            path: Path::below(start),
+            ..condition.clone()
+        },
+        _ => condition.clone(),
+    };
+    let to = Condition {
+        path: path.clone(),
+        ..condition.clone()
+    };
+    narrow(rule, &from, to)
+}
+
+/// Returns the host patterns that two overlapping rules share. Empty for all hosts.
+fn shared_hosts(left: &Rule, right: &Rule) -> Vec<String> {
+    let mut hosts = Vec::new();
+    for left_host in left.patterns() {
+        for right_host in right.patterns() {
+            if let Some(shared) = host::intersect(left_host, right_host)
+                && shared != host::ANY
+            {
+                hosts.push(shared.to_owned());
+            }
+        }
+    }
+    hosts
+}
+
 /// True if `wider` covers all hosts of `rule`, and `condition` is no stricter than `wanted`,
 /// ignoring the path.
 fn covers_except_path(
@@ -167,10 +190,9 @@ fn covers_except_path(
 ) -> bool {
     let covers_hosts = rule
         .patterns()
-        .all(|host| wider.patterns().any(|wider| host::covers(wider, host)));
-    covers_hosts
-        && (condition.equals_except_path(wanted)
-            || condition.equals_except_path(&Condition::new(Path::ANY)))
+        .all(|host| wider.patterns().any(|pattern| host::covers(pattern, host)));
+    let has_only_path = condition.equals_except_path(&Condition::new(Path::ANY));
+    covers_hosts && (has_only_path || condition.equals_except_path(wanted))
 }
 
 /// Returns the next rule by rank that overlaps `condition`, and its overlapping condition.

@@ -23,16 +23,19 @@ const ACME_HOSTS_MAX: usize = 100;
 const PRIVATE_DOMAINS: &str = "arpa consul corp home internal intranet invalid lan local \
     localdomain localhost private svc test";
 
+/// True if a public CA can issue a certificate for this host name.
 fn is_public(name: &str) -> bool {
-    let is_private = |top_level_domain: &str| {
-        PRIVATE_DOMAINS
-            .split(' ')
-            .any(|domain| domain == top_level_domain)
+    let Some((_, top_level_domain)) = name.rsplit_once('.') else {
+        return false;
     };
-    name.parse::<IpAddr>().is_err()
-        && name
-            .rsplit_once('.')
-            .is_some_and(|(_, top_level_domain)| !is_private(top_level_domain))
+    let is_private = PRIVATE_DOMAINS
+        .split(' ')
+        .any(|domain| domain == top_level_domain);
+    !is_private && !is_ip_address(name)
+}
+
+fn is_ip_address(name: &str) -> bool {
+    name.parse::<IpAddr>().is_ok()
 }
 
 /// A certificate of the old gateway.
@@ -51,7 +54,8 @@ pub(super) struct Certificate {
 
 impl Output {
     /// Adds a certificate whose files are on the machine of the old gateway. If several servers use
-    /// the same files, the certificate gets the hosts of all.
+    /// the same files, the certificate gets the hosts of all. `chain` and `key` are paths.
+    /// `options` has further options for `gwctl certificate set`, each with a leading space.
     pub(crate) fn add_certificate(
         &mut self,
         preferred_name: &str,
@@ -78,7 +82,8 @@ impl Output {
             .iter_mut()
             .find(|certificate| certificate.files == files);
         if let Some(existing) = existing {
-            return existing.hosts.extend_from_slice(hosts);
+            existing.hosts.extend_from_slice(hosts);
+            return;
         }
 
         let is_acme = chain
@@ -139,15 +144,15 @@ impl Output {
             .map(|certificate| certificate.chain.clone())
             .collect();
         for certificate in &mut self.certificates {
-            let users = chains
+            let same_chain_count = chains
                 .iter()
                 .filter(|chain| **chain == certificate.chain)
                 .count();
-            if certificate.chain.is_empty() || users == 1 {
+            if certificate.chain.is_empty() || same_chain_count == 1 {
                 continue;
             }
             for name in &certificate.hosts {
-                if host::is_valid(name) && name.parse::<IpAddr>().is_err() {
+                if host::is_valid(name) && !is_ip_address(name) {
                     certificate
                         .files
                         .push_str(&format!(" --host {}", text::shell(name)));
@@ -164,6 +169,8 @@ impl Output {
         }
     }
 
+    /// Adds the commands that upload a certificate and turn on ACME. If the script can't turn on
+    /// the renewal, reports what the user must do instead.
     fn write_certificate(&mut self, certificate: Certificate) {
         let Certificate {
             preferred_name,
@@ -188,18 +195,23 @@ impl Output {
             .iter()
             .map(|host| format!(" --host {}", text::shell(host)))
             .collect();
-        let add = format!("gwctl certificate add {name}");
-        let set = format!("gwctl certificate set {name}");
+        let add_command = format!("gwctl certificate add {name}");
+        let set_command = format!("gwctl certificate set {name}");
         let mut commands = Vec::new();
         if !files.is_empty() {
-            commands.push(format!("{set}{files}"));
+            commands.push(format!("{set_command}{files}"));
         }
 
         let has_wildcard = host_options.contains('*');
-        if !is_acme || hosts.is_empty() || hosts.len() > ACME_HOSTS_MAX {
+        let can_use_acme = is_acme && !hosts.is_empty() && hosts.len() <= ACME_HOSTS_MAX;
+        if !can_use_acme {
             self.report_no_renewal(&position);
         } else if has_wildcard {
-            let command = if files.is_empty() { add } else { set };
+            let command = if files.is_empty() {
+                add_command
+            } else {
+                set_command
+            };
             let text = format!(
                 "nothing renews this certificate, because wildcards need DNS-01. Run \
                  `{command} --acme{host_options}` with `--acme-dns-server` or `--acme-dns-webhook`"
@@ -208,11 +220,11 @@ impl Output {
         } else {
             // `set` needs an existing certificate, and `add` fails if the script runs again.
             let create = if files.is_empty() {
-                format!("{add} --acme{host_options} || ")
+                format!("{add_command} --acme{host_options} || ")
             } else {
                 String::new()
             };
-            commands.push(format!("{create}{set} --acme{host_options}"));
+            commands.push(format!("{create}{set_command} --acme{host_options}"));
             let renew = format!("gwctl certificate renew {name}");
             commands.push(format!("echo 'After the DNS change, run: {renew}'"));
             let text = format!(
@@ -226,7 +238,8 @@ impl Output {
         }
     }
 
-    /// Reserves a name for a certificate of the script.
+    /// Reserves a unique name for a certificate of the script. The empty object that holds the name
+    /// is not written to the document.
     pub(crate) fn reserve_certificate_name(&mut self, preferred_name: &str) -> String {
         self.add(
             Kind::Certificate,

@@ -64,17 +64,7 @@ impl Output {
     /// refuses to forward them.
     pub(super) fn report_trailing_slashes(&mut self, rules: &[Rule]) {
         for guard in rules {
-            let status = guard
-                .treatment
-                .action
-                .get("respond")
-                .and_then(|respond| respond["status"].as_u64());
-            let is_error = if guard.problems.is_empty() {
-                status.is_some_and(|status| status >= 400)
-            } else {
-                self.old_gateway_for(guard).is_none()
-            };
-
+            let is_error = self.responds_with_error(guard);
             for condition in &guard.conditions {
                 let Path::Exact(path) = &condition.path else {
                     continue;
@@ -103,6 +93,18 @@ impl Output {
         }
     }
 
+    /// True if the rule has a fixed error response, or is closed without an old gateway.
+    fn responds_with_error(&self, rule: &Rule) -> bool {
+        if !rule.problems.is_empty() {
+            return self.old_gateway_for(rule).is_none();
+        }
+        rule.treatment
+            .action
+            .get("respond")
+            .and_then(|respond| respond["status"].as_u64())
+            .is_some_and(|status| status >= 400)
+    }
+
     /// True if `guard` is not a redirect, and has a policy that `baseline` lacks.
     fn has_further_policy(&self, guard: &Rule, baseline: &Rule) -> bool {
         let mut extra_policies = guard
@@ -114,8 +116,10 @@ impl Output {
             // A route to the old gateway keeps only these policies.
             return extra_policies.any(|name| self.has_policy(name, "ip"));
         }
-        !guard.treatment.action.contains_key("redirect")
-            && (extra_policies.next().is_some() || !guard.refused.is_empty())
+        let is_redirect = guard.treatment.action.contains_key("redirect");
+        // The expressions in `refused` become a policy later.
+        let has_extra_policy = extra_policies.next().is_some() || !guard.refused.is_empty();
+        !is_redirect && has_extra_policy
     }
 
     /// Reports how an open route treats paths and headers differently than before.
@@ -153,6 +157,7 @@ fn choose_path_mode(rule: &Rule, rules: &[Rule], delegated: &[&Rule], source: So
         return PathMode::Normal;
     }
     if !rule.treatment.forwards() {
+        // Of the direct responses, only a redirect that keeps the path uses the request's path.
         return match rule.treatment.action.get("redirect") {
             Some(redirect) if redirect.get("path").is_none() => PathMode::Raw,
             _ => PathMode::Normal,
@@ -194,9 +199,11 @@ fn find_route_with_slash<'r>(
             Some((rule, &condition.path))
         });
     let (rule, matched) = matching.min_by_key(|(rule, _)| rule.rank)?;
+
+    // `Inside` becomes a prefix in Phalanx, which also matches the path without the slash.
     let matches_both = matches!(matched, Path::Inside(_)) || matched.matches(path);
-    (matches_both && rule.problems.is_empty() && rule.treatment.forwards())
-        .then_some((rule, matched))
+    let forwards = rule.problems.is_empty() && rule.treatment.forwards();
+    (matches_both && forwards).then_some((rule, matched))
 }
 
 /// True if `rule` is open, and sets or removes a request header that the client controls on the
@@ -220,21 +227,23 @@ fn scrubs_more_headers(rule: &Rule, baseline: &Rule) -> bool {
 /// The data plane refuses such a request if `other` has a further policy (ADR 0081), but it can't
 /// know the checks of the old gateway, and it does not compare changes to headers.
 fn could_bypass(rule: &Rule, other: &Rule) -> bool {
-    rule.shares_host(other)
-        && rule.conditions.iter().any(|condition| {
-            // However a path is normalised, it stays below its prefix, where only earlier rules
-            // win. That doesn't hold for a regex: `/[^/]+` matches `/admin%2Fusers`, but not
-            // `/admin/users`.
-            let can_lose = other.rank < rule.rank
-                || matches!(condition.path, Path::Regex(_) | Path::Template(_));
-            let start = condition.path.start();
-            let mut other_starts = other
-                .conditions
-                .iter()
-                .map(|condition| condition.path.start());
-            can_lose
-                && other_starts.any(|other_start| {
-                    other_start.starts_with(&start) || start.starts_with(&other_start)
-                })
-        })
+    if !rule.shares_host(other) {
+        return false;
+    }
+
+    rule.conditions.iter().any(|condition| {
+        // However a path is normalised, it stays below its prefix, where only earlier rules win.
+        // That doesn't hold for a regex: `/[^/]+` matches `/admin%2Fusers`, but not `/admin/users`.
+        let can_lose =
+            other.rank < rule.rank || matches!(condition.path, Path::Regex(_) | Path::Template(_));
+        can_lose && has_overlapping_prefix(other, &condition.path.start())
+    })
+}
+
+/// True if the literal prefix of any path of the rule begins with `prefix`, or the reverse.
+fn has_overlapping_prefix(rule: &Rule, prefix: &str) -> bool {
+    rule.conditions.iter().any(|condition| {
+        let start = condition.path.start();
+        start.starts_with(prefix) || prefix.starts_with(&start)
+    })
 }

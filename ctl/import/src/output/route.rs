@@ -1,4 +1,7 @@
-//! Turns rules into routes.
+//! Turns rules into the routes of the output document.
+//!
+//! A rule with problems becomes a *closed* route. Such a route responds with 501 or forwards to
+//! the old gateway, and has its translated action in a comment, for the user to complete.
 
 use model::{Kind, check::check_route_alone};
 use serde_json::{Map, Value, json};
@@ -90,6 +93,7 @@ impl Output {
         Address::parse(self.options.old_gateway.as_deref()?)
     }
 
+    /// Adds the route for a rule, open or closed, and counts it for the summary.
     fn add_rule(&mut self, mut rule: Rule, mode: PathMode, source: Source) {
         // Findings must have the name that the route gets in the document.
         let name = self.unique_name(Kind::Route, &rule.name);
@@ -100,7 +104,7 @@ impl Output {
 
         resolve_https_redirect(&mut rule);
         self.drop_reserved_headers(&mut rule);
-        close_if_refused(&mut rule, mode);
+        close_if_invalid(&mut rule, mode);
         if !rule.is_synthetic {
             self.routes += 1;
             if !rule.problems.is_empty() {
@@ -114,14 +118,7 @@ impl Output {
 
         let mut comments = vec![rule.position.to_string()];
         comments.append(&mut rule.notes);
-        let mut route = json!({});
-        put(&mut route, "hosts", json!(rule.hosts));
-        if rule.conditions != [Condition::new(Path::ANY)] {
-            route["match"] = rule.conditions.iter().map(Condition::to_json).collect();
-        }
-        if rule.treatment.https_redirect {
-            route["https_redirect"] = json!(true);
-        }
+        let mut route = matching_fields(&rule);
 
         let mut action = forwarding_fields(&rule);
         if mode == PathMode::Raw {
@@ -219,23 +216,34 @@ impl Output {
         };
 
         if !action.is_empty() {
-            let is_complete = action.contains_key("upstream") || rule.treatment.responds_directly();
-            let rest = if is_complete {
-                ""
-            } else {
-                " an `upstream` of your own, and"
-            };
-            comments.push(format!(
-                "When this is solved, replace `{placeholder_field}` by{rest}:"
-            ));
-            let text = yaml::to_string(&action).unwrap_or_default();
-            comments.extend(text.lines().map(|line| format!("  {line}")));
+            comments.extend(reopening_instructions(rule, placeholder_field, &action));
         }
     }
 }
 
-/// Closes a rule whose action Phalanx would refuse, such as a new path with a literal `$1`.
-fn close_if_refused(rule: &mut Rule, mode: PathMode) {
+/// Returns the comment lines that tell the user to replace `placeholder_field` with `action`.
+fn reopening_instructions(
+    rule: &Rule,
+    placeholder_field: &str,
+    action: &Map<String, Value>,
+) -> Vec<String> {
+    let is_complete = action.contains_key("upstream") || rule.treatment.responds_directly();
+    let missing_part = if is_complete {
+        ""
+    } else {
+        " an `upstream` of your own, and"
+    };
+    let mut lines = vec![format!(
+        "When this is solved, replace `{placeholder_field}` by{missing_part}:"
+    )];
+
+    let text = yaml::to_string(action).unwrap_or_default();
+    lines.extend(text.lines().map(|line| format!("  {line}")));
+    lines
+}
+
+/// Closes a rule whose action fails validation, such as a new path with a literal `$1`.
+fn close_if_invalid(rule: &mut Rule, mode: PathMode) {
     if !rule.problems.is_empty() {
         return;
     }
@@ -249,20 +257,34 @@ fn close_if_refused(rule: &mut Rule, mode: PathMode) {
     }
 }
 
-/// `https_redirect` only applies to routes that match both schemes.
+/// `https_redirect` only applies to routes that match both schemes. Replaces it with a plain
+/// redirect if the rule is only for HTTP, and removes it if the rule is only for HTTPS.
 fn resolve_https_redirect(rule: &mut Rule) {
-    let is_only = |scheme| {
+    let matches_only = |scheme| {
         rule.conditions
             .iter()
             .all(|condition| condition.scheme == Some(scheme))
     };
-    if rule.treatment.https_redirect && is_only("http") {
+    if rule.treatment.https_redirect && matches_only("http") {
         rule.treatment = Treatment::default();
         rule.treatment
             .answer("redirect", json!({"status": 308, "scheme": "https"}));
-    } else if is_only("https") {
+    } else if matches_only("https") {
         rule.treatment.https_redirect = false;
     }
+}
+
+/// Returns the fields of a route that define which requests it takes.
+fn matching_fields(rule: &Rule) -> Value {
+    let mut route = json!({});
+    put(&mut route, "hosts", json!(rule.hosts));
+    if rule.conditions != [Condition::new(Path::ANY)] {
+        route["match"] = rule.conditions.iter().map(Condition::to_json).collect();
+    }
+    if rule.treatment.https_redirect {
+        route["https_redirect"] = json!(true);
+    }
+    route
 }
 
 /// Returns the fields of a route that define how it handles requests.
@@ -285,6 +307,7 @@ fn forwarding_fields(rule: &Rule) -> Map<String, Value> {
         Rewrite::None => None,
         Rewrite::Prefix(path) if path.is_empty() => Some(json!({"prefix": "/"})),
         Rewrite::Prefix(path) => Some(json!({"prefix": path})),
+        // `full` is a template, so literal braces are doubled.
         Rewrite::Full(path) => Some(json!({"full": path.replace('{', "{{").replace('}', "}}")})),
         Rewrite::Parts(text) => Some(json!({"full": text})),
     };
