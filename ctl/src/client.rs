@@ -1,5 +1,8 @@
 //! A client for the admin API, over TLS or the local socket of a node. It trusts only the CA of the
 //! cluster.
+//!
+//! A request passes through three layers: `exchange` turns error responses into failures, `request`
+//! fails over between the addresses of the nodes, and `attempt` talks to one node.
 
 mod addresses;
 mod call;
@@ -46,6 +49,10 @@ const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// The hint for a request that got no response.
 const CRASH_HINT: &str =
     "If the node has crashed, read its log first: the request may crash others too";
+/// The error code of a node that was removed from the cluster.
+const REMOVED_CODE: &str = "removed";
+/// The error code of a node whose disk has a fault.
+const DISK_FAULT_CODE: &str = "disk";
 
 /// A client for one cluster, or for one node over its local socket.
 pub(crate) struct Client {
@@ -260,7 +267,7 @@ impl Client {
             if head.status.is_server_error() {
                 let failure = Failure::from_response(head.status.as_u16(), &body);
                 // After these errors, `request` tries the next node.
-                if matches!(failure.code.as_str(), "removed" | "disk") {
+                if matches!(failure.code.as_str(), REMOVED_CODE | DISK_FAULT_CODE) {
                     return Ok(Err(failure));
                 }
             }
@@ -277,7 +284,7 @@ impl Client {
     ) -> Result<T, Failure> {
         let method = call.method.clone();
         let path = call.path.clone();
-        let read = async |response: Response<Incoming>| {
+        let read_or_refuse = async |response: Response<Incoming>| {
             let status = response.status();
             if status.is_success() {
                 return read(response).await.map(Ok);
@@ -286,7 +293,7 @@ impl Client {
             let failure = Failure::from_response(status.as_u16(), &problem);
             Ok(Err(hint::refused(failure, &method, &path, self.is_local())))
         };
-        self.request(call, read).await
+        self.request(call, read_or_refuse).await
     }
 
     /// Sends the request to the first member that accepts a connection. `read` consumes the
@@ -309,13 +316,15 @@ impl Client {
         };
         let mut reasons = Vec::new();
         for address in &addresses {
+            let is_only_node = addresses.len() == 1;
+            let is_last_node = addresses.last() == Some(address);
             match self.attempt(address, &call, &read).await {
-                Ok(Err(failure)) if failure.code == "removed" && addresses.len() > 1 => {
+                Ok(Err(failure)) if failure.code == REMOVED_CODE && !is_only_node => {
                     self.addresses.avoid(address);
                     reasons.push(format!("{address}: the node was removed from the cluster"));
                 }
                 // With no node left to try, the disk error itself is returned.
-                Ok(Err(failure)) if failure.code == "disk" && addresses.last() != Some(address) => {
+                Ok(Err(failure)) if failure.code == DISK_FAULT_CODE && !is_last_node => {
                     self.addresses.avoid(address);
                     reasons.push(format!("{address}: {}", failure.text));
                 }
@@ -376,6 +385,7 @@ impl Client {
         };
 
         let watches_status = call.is_write() && self.watches_status;
+        // `biased` prefers a response that arrives together with the timeout.
         tokio::select! {
             biased;
             result = exchange => return result,

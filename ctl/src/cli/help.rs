@@ -30,14 +30,15 @@ const GROUPS: [(&str, &str); 5] = [
         "cluster floating-ip token sso login logout context audit",
     ),
 ];
-/// The commands that users mean with the words of other tools.
+/// Command names of other tools, separated by spaces, each with the commands to suggest instead.
 const SYNONYMS: [(&str, &[&str]); 4] = [
     ("status health", &["cluster status", "doctor"]),
     ("log logs tail", &["tap", "request", "audit"]),
     ("node nodes", &["cluster members"]),
     ("stats metrics", &["traffic", "top"]),
 ];
-/// The verbs of other tools, each with the verb that it stands for.
+/// Pairs of an alias and the verb that it stands for. Some commands have `add` and others have
+/// `create`, so each is an alias of the other.
 const ALIASES: &[(&str, &str)] = &[
     ("create", "add"),
     ("add", "create"),
@@ -52,7 +53,7 @@ To apply a policy to a route: gwctl route set ROUTE --add policies=POLICY
 Without --type, --help shows all types and options.";
 /// The width of the column with the names of commands.
 const NAME_WIDTH: usize = 13;
-/// The width of the descriptions, so that a line has at most 80 columns.
+/// The width of the descriptions, so that a line with its indent of 2 has at most 80 columns.
 const ABOUT_WIDTH: usize = 78 - NAME_WIDTH;
 
 /// Lists the commands in groups in the help. clap has only one heading for all commands.
@@ -97,7 +98,8 @@ pub(super) fn with_types(mut root: Command, chosen: Option<&str>) -> Command {
 
 fn add_type_help(command: Command, kind: Kind, chosen: Option<&str>) -> Command {
     let text = match chosen.and_then(|name| guide::describe_type(kind, name)) {
-        // Unlike sinks, policies have no options for their fields.
+        // Unlike sinks, policies have no options for their fields, so the description of the type
+        // replaces the whole help.
         Some(text) if kind == Kind::Policy => {
             return command.override_help(format!("{text}\n{POLICY_FOOTER}"));
         }
@@ -165,6 +167,7 @@ pub(super) fn suggest(root: &Command, words: &[OsString], mut error: Error) -> E
         return error;
     };
 
+    // For an unknown subcommand, as in `gwctl route status`, clap's suggestions fit better.
     let follows_a_command = words
         .iter()
         .skip(1)
@@ -201,9 +204,13 @@ fn related_commands(root: &Command, word: &str) -> Vec<String> {
 /// option, such as `--ca` for `--cache`, is not suggested.
 fn suggest_field(root: &Command, words: &[OsString], mut error: Error) -> Error {
     // Descend to the innermost subcommand, skipping options and values.
-    let command = words.iter().fold(root, |command, word| {
-        command.find_subcommand(word).unwrap_or(command)
-    });
+    let mut command = root;
+    for word in words {
+        if let Some(subcommand) = command.find_subcommand(word) {
+            command = subcommand;
+        }
+    }
+
     let has_option = |option: &str| {
         command
             .get_arguments()

@@ -36,6 +36,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A certificate is marked if it has fewer days left than this.
 const WARNING_DAYS: u64 = 14;
 const SECONDS_PER_DAY: u64 = 86_400;
+/// The subject of the certificate that nodes serve until the ACME authority has issued one.
+const PLACEHOLDER_SUBJECT: &str = "CN=not issued yet";
+const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// Commands for certificates.
 #[derive(Debug, Subcommand)]
@@ -88,10 +91,10 @@ fn format_expiries(items: &[Object], now_s: u64) -> String {
         })
         .column("STATE", |item| describe_state(&item.spec, now_s))
         .column("RENEWAL", |item| {
-            if item.spec["acme"].is_null() {
-                "manual"
-            } else {
+            if uses_acme(&item.spec) {
                 "ACME"
+            } else {
+                "manual"
             }
         })
         .column("HOSTS", |item| format_hosts(&item.spec))
@@ -113,9 +116,13 @@ fn describe_state(spec: &Value, now_s: u64) -> &'static str {
     }
 }
 
+fn uses_acme(spec: &Value) -> bool {
+    !spec["acme"].is_null()
+}
+
 /// True if the ACME authority has not issued the certificate yet, so the nodes serve a placeholder.
 fn is_placeholder(spec: &Value) -> bool {
-    !spec["acme"].is_null() && spec["leaf"]["subject"] == "CN=not issued yet"
+    uses_acme(spec) && spec["leaf"]["subject"] == PLACEHOLDER_SUBJECT
 }
 
 /// Returns when an issued certificate expires, in seconds since the Unix epoch.
@@ -126,6 +133,7 @@ fn expiry_s(spec: &Value) -> Option<u64> {
     spec["leaf"]["not_after_s"].as_u64()
 }
 
+/// Formats the configured hosts, or else the hosts that the certificate itself names.
 fn format_hosts(spec: &Value) -> String {
     match &spec["hosts"] {
         Value::Null => join_strings(&spec["leaf"]["hosts"]),
@@ -266,14 +274,14 @@ impl CertificateSpec {
             field::put(spec, &["client", "crl"], read_crl(file)?.into());
         }
         if self.no_client_crl && spec["client"].is_object() {
-            // A missing field would keep the stored lists.
+            // A missing field would keep the stored CRLs.
             field::put(spec, &["client", "crl"], json!(""));
         }
         Ok(())
     }
 
     fn change_acme(&self, spec: &mut Value) -> Result<(), Failure> {
-        if self.acme && spec["acme"].is_null() {
+        if self.acme && !uses_acme(spec) {
             field::put(spec, &["acme"], json!({}));
         }
         field::put_option(spec, &["acme", "directory"], &self.acme_directory);
@@ -320,11 +328,11 @@ fn read_crl(file: &str) -> Result<String, Failure> {
     }
 
     match str::from_utf8(&bytes) {
-        // A failed download must not remove the lists.
+        // The empty file of a failed download must not remove the CRLs.
         Ok("") => Err(invalid(
             "it is empty; to remove the lists, use --no-client-crl".to_owned(),
         )),
-        Ok(text) => Ok(text.trim_start_matches('\u{feff}').to_owned() + "\n"),
+        Ok(text) => Ok(text.trim_start_matches(BYTE_ORDER_MARK).to_owned() + "\n"),
         // Binary content is DER.
         Err(_) => Ok(format!(
             "-----BEGIN X509 CRL-----\n{}\n-----END X509 CRL-----\n",
@@ -333,21 +341,21 @@ fn read_crl(file: &str) -> Result<String, Failure> {
     }
 }
 
-/// Formats the number of revoked certificates, and the date on which the first list expires.
+/// Formats the number of revoked certificates, and the date on which the first CRL expires.
 fn format_crls(spec: &Value) -> String {
-    let numbers = |field: &'static str| {
+    let crl_values = |field: &'static str| {
         spec["crls"]
             .as_array()
             .into_iter()
             .flatten()
-            .filter_map(move |list| list[field].as_u64())
+            .filter_map(move |crl| crl[field].as_u64())
     };
-    let Some(expires_at_s) = numbers("next_update_s").min() else {
+    let Some(expires_at_s) = crl_values("next_update_s").min() else {
         return String::new();
     };
     format!(
         "{} revoked, expires {}",
-        numbers("revoked").sum::<u64>(),
+        crl_values("revoked").sum::<u64>(),
         format_date(expires_at_s)
     )
 }
@@ -390,7 +398,8 @@ Examples:
     }
 
     fn check(spec: &Value) -> Result<(), Failure> {
-        if spec["acme"].is_null() && (spec["chain"].is_null() || spec["key"].is_null()) {
+        let has_key_pair = !spec["chain"].is_null() && !spec["key"].is_null();
+        if !uses_acme(spec) && !has_key_pair {
             return Err(Failure::usage(
                 "a new certificate needs --chain and --key, or --acme and --host",
             ));

@@ -168,6 +168,7 @@ impl Proxy {
         })
     }
 
+    /// Refuses writes in read-only mode, cross-site API requests (CSRF), and cookie logins.
     fn check_access(&self, request: &Request<Incoming>, path: &str) -> Result<(), Refusal> {
         // `Explain` is the only POST operation without side effects.
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD)
@@ -179,6 +180,7 @@ impl Proxy {
         }
 
         // Cross-site links may open the page, but cross-site API requests are refused.
+        // Browsers send `none` if the user has opened the address directly.
         let site = request.headers().get("sec-fetch-site");
         let is_cross_site = site.is_some_and(|site| site != "same-origin" && site != "none");
         if is_cross_site && !path.starts_with("/console") {
@@ -218,6 +220,7 @@ impl Proxy {
         };
         session.context.clone_from(&self.context);
         if let Ok(body) = serde_json::to_vec(&session) {
+            // The length of the original body no longer applies.
             response.headers_mut().remove(header::CONTENT_LENGTH);
             *response.body_mut() = body.into();
         }

@@ -106,18 +106,23 @@ fn parse_headers(texts: &[String]) -> Result<Vec<(String, String)>, Failure> {
     for text in texts {
         match text.strip_prefix('@') {
             None => headers.push(parse_header(text)?),
-            Some(path) => {
-                // Don't quote the line in the error: it may contain a credential.
-                let invalid_line =
-                    || Failure::usage(format!("{path}: each line must have the form NAME: VALUE"));
-                let content = input::read(path)?;
-                for line in content.lines().filter(|line| !line.trim().is_empty()) {
-                    headers.push(parse_header(line).map_err(|_| invalid_line())?);
-                }
-            }
+            Some(path) => headers.extend(read_header_file(path)?),
         }
     }
     Ok(headers)
+}
+
+/// Reads one header from each line that is not empty.
+fn read_header_file(path: &str) -> Result<Vec<(String, String)>, Failure> {
+    // Don't quote the line in the error: it may contain a credential.
+    let invalid_line =
+        || Failure::usage(format!("{path}: each line must have the form NAME: VALUE"));
+    let content = input::read(path)?;
+    content
+        .lines()
+        .filter(|line| !line.trim().is_empty())
+        .map(|line| parse_header(line).map_err(|_| invalid_line()))
+        .collect()
 }
 
 fn parse_header(text: &str) -> Result<(String, String), Failure> {
@@ -128,13 +133,13 @@ fn parse_header(text: &str) -> Result<(String, String), Failure> {
 }
 
 /// Rejects a URL without a host, because its explanation would be misleading.
-fn check_url(url: &str, has_host: bool) -> Result<(), Failure> {
+fn check_url(url: &str, has_host_header: bool) -> Result<(), Failure> {
     let rest = url
         .strip_prefix("http://")
         .or_else(|| url.strip_prefix("https://"));
     let is_valid = match rest {
         Some(rest) => !rest.is_empty() && !rest.starts_with(['/', '?', ':']),
-        None => url.starts_with('/') && has_host,
+        None => url.starts_with('/') && has_host_header,
     };
     let hint = "write http://HOST/PATH, or /PATH with -H 'Host: HOST'";
     if is_valid {
@@ -152,18 +157,19 @@ fn format_explanation(explanation: &Explanation) -> String {
         .column("RESULT", |candidate| {
             candidate.failed.as_deref().unwrap_or("matches")
         });
-    format!(
-        "{} {} at revision {}\n{}\n{}{}{}\n{}{}",
-        sanitize(&explanation.host),
-        sanitize(&explanation.path),
-        explanation.revision,
-        sanitize(&format_verdict(explanation)),
-        format_dropped_headers(&explanation.dropped_headers),
-        format_policies(&explanation.policies),
-        format_steps(&explanation.steps),
-        table.text(),
-        omitted_rows(explanation.candidates_left_out),
-    )
+
+    let host = sanitize(&explanation.host);
+    let path = sanitize(&explanation.path);
+    let mut text = format!("{host} {path} at revision {}\n", explanation.revision);
+    text += &sanitize(&format_verdict(explanation));
+    text.push('\n');
+    text += &format_dropped_headers(&explanation.dropped_headers);
+    text += &format_policies(&explanation.policies);
+    text += &format_steps(&explanation.steps);
+    text.push('\n');
+    text += &table.text();
+    text += &omitted_rows(explanation.candidates_left_out);
+    text
 }
 
 /// Says in one line what happens to the request.

@@ -116,12 +116,7 @@ pub(crate) struct CommonOptions {
 impl Command {
     /// Runs the command. It needs no cluster.
     pub(crate) fn run(self, global: &Global) -> Result<(), Failure> {
-        let (Self::Kong { common, .. }
-        | Self::Nginx { common, .. }
-        | Self::Traefik { common, .. }
-        | Self::Openapi { common, .. }
-        | Self::GatewayApi { common }) = &self;
-
+        let common = self.common_options();
         let imported = self.translate(common)?;
         common.write(global, &imported)?;
 
@@ -131,9 +126,20 @@ impl Command {
         Ok(())
     }
 
+    fn common_options(&self) -> &CommonOptions {
+        match self {
+            Self::Kong { common, .. }
+            | Self::Nginx { common, .. }
+            | Self::Traefik { common, .. }
+            | Self::Openapi { common, .. }
+            | Self::GatewayApi { common } => common,
+        }
+    }
+
     /// Reads the old config, and passes it to the importer of its format.
     fn translate(&self, common: &CommonOptions) -> Result<Imported, Failure> {
         let file = display_name(&common.file);
+        // Read lazily, because the input for Traefik may be a folder.
         let read = || input::read(&common.file);
         let mut options = Options {
             old_gateway: common.old_gateway.clone(),
@@ -179,6 +185,7 @@ fn display_name(path: &str) -> &str {
 }
 
 impl CommonOptions {
+    /// Writes the credentials script if it was requested, and then the document.
     fn write(&self, global: &Global, imported: &Imported) -> Result<(), Failure> {
         let document = match global.output {
             Format::Json => format!("{:#}\n", imported.value),
@@ -217,7 +224,7 @@ fn create_new_file(file: &Path, text: &str, mode: u32) -> Result<(), Failure> {
         })
 }
 
-/// Reports the number of imported routes, and the warnings.
+/// Formats the number of imported routes, and the findings grouped by their effect.
 fn summary(file: &str, imported: &Imported, has_old_gateway: bool) -> String {
     let Imported { routes, closed, .. } = imported;
     let mut text = format!(

@@ -167,10 +167,10 @@ async fn import_keys(
 
     let mut last = None;
     for (index, key) in keys.into_iter().enumerate() {
-        match options
+        let result = options
             .issue(global, client, write_options, Some(key))
-            .await
-        {
+            .await;
+        match result {
             Ok(imported) => last = Some(imported),
             Err(mut failure) => {
                 failure.text = format!(
@@ -208,7 +208,8 @@ fn read_keys(file: &str) -> Result<Vec<String>, Failure> {
     Ok(keys)
 }
 
-/// Revokes all keys of a consumer.
+/// Revokes all keys of a consumer. clap ensures that `consumer` is set if the command has no key
+/// id.
 async fn revoke_all(
     global: &Global,
     client: &Client,
@@ -237,12 +238,15 @@ async fn list_keys(global: &Global, client: &Client) -> Result<(), Failure> {
         last_use: Some(true),
         ..ListObjects::new(Kind::Key)
     };
-    let Listing { items, silent } = list_with(client, request).await?;
+    let Listing {
+        items,
+        silent: unresponsive_nodes,
+    } = list_with(client, request).await?;
     output::print_list(global.output, &items, |items| {
         format_table(items, Timestamp::now().as_secs())
     })?;
 
-    for id in silent {
+    for id in unresponsive_nodes {
         let node = client.node_names().await.name(id);
         output::note(&format!(
             "warning: node {node} did not respond, so its key usage is missing"
@@ -266,33 +270,42 @@ fn print_new_key(global: &Global, issued: &NewKey) -> Result<(), Failure> {
 
 /// Formats the keys as a table.
 fn format_table(items: &[Object], now_s: u64) -> String {
-    let text = |key: &Object, field: &str| optional(key.spec[field].as_str());
-    let seconds = |key: &Object, field: &str| key.spec[field].as_u64();
+    let text_field = |key: &Object, field: &str| optional(key.spec[field].as_str());
     Columns::new(items)
         .column("ID", |key| &key.name)
-        .column("CONSUMER", |key| text(key, "consumer"))
-        .column("LABEL", |key| text(key, "label"))
-        .column("ENDS WITH", |key| text(key, "hint"))
+        .column("CONSUMER", |key| text_field(key, "consumer"))
+        .column("LABEL", |key| text_field(key, "label"))
+        .column("ENDS WITH", |key| text_field(key, "hint"))
         .column("CREATED", |key| {
-            optional(seconds(key, "issued_at_s").map(format_date))
+            optional(key.spec["issued_at_s"].as_u64().map(format_date))
         })
-        .column("EXPIRES", |key| match seconds(key, "expires_at_s") {
-            Some(at_s) => format!(
-                "{} ({})",
-                format_date(at_s),
-                format_expiry(at_s.saturating_mul(1_000))
-            ),
-            None => "never".to_owned(),
-        })
-        .column("LAST USED", |key| {
-            match (seconds(key, "last_used_s"), seconds(key, "unused_since_s")) {
-                (Some(at_s), _) => format!("{} ago", format_span(now_s.saturating_sub(at_s))),
-                (None, Some(since_s)) => format!("not since {}", format_date(since_s)),
-                (None, None) => String::new(),
-            }
-        })
+        .column("EXPIRES", format_key_expiry)
+        .column("LAST USED", |key| format_last_use(key, now_s))
         .with_optional(&["CREATED", "ENDS WITH", "LABEL"])
         .text()
+}
+
+fn format_key_expiry(key: &Object) -> String {
+    let Some(expires_at_s) = key.spec["expires_at_s"].as_u64() else {
+        return "never".to_owned();
+    };
+    let expires_at_ms = expires_at_s.saturating_mul(1_000);
+    format!(
+        "{} ({})",
+        format_date(expires_at_s),
+        format_expiry(expires_at_ms)
+    )
+}
+
+/// Formats the time since the last use, or else the date since which no use is recorded.
+fn format_last_use(key: &Object, now_s: u64) -> String {
+    if let Some(used_at_s) = key.spec["last_used_s"].as_u64() {
+        format!("{} ago", format_span(now_s.saturating_sub(used_at_s)))
+    } else if let Some(since_s) = key.spec["unused_since_s"].as_u64() {
+        format!("not since {}", format_date(since_s))
+    } else {
+        String::new()
+    }
 }
 
 #[cfg(test)]

@@ -42,6 +42,11 @@ fn is_healthy(member: &MemberStatus) -> bool {
     member.health == "healthy"
 }
 
+/// True if the member's disk has a fault.
+fn is_faulty(member: &MemberStatus) -> bool {
+    member.health == "faulty"
+}
+
 /// Fetches the status, and updates the addresses in this user's contexts.
 pub(super) async fn fetch_and_update_contexts(global: &Global) -> Result<ClusterStatus, Failure> {
     let client = global.client()?;
@@ -94,6 +99,7 @@ pub(crate) async fn wait(global: &Global, timeout: Duration) -> Result<(), Failu
                     healthy_since = None;
                 }
             }
+            // Waiting can't fix these errors. Others may come from a node that is restarting.
             Err(failure) if matches!(failure.exit, AUTH | USAGE) => return Err(failure.clone()),
             Err(_) => healthy_since = None,
         }
@@ -129,7 +135,7 @@ fn responder(status: &ClusterStatus) -> Option<&MemberStatus> {
 
 /// Returns the responding node if its disk has a fault. Its view of the cluster may then be old.
 fn faulty_responder(status: &ClusterStatus) -> Option<&MemberStatus> {
-    responder(status).filter(|member| member.health == "faulty")
+    responder(status).filter(|member| is_faulty(member))
 }
 
 /// Returns the reason why the cluster refuses changes, or `None` if it accepts them.
@@ -138,10 +144,7 @@ fn change_refusal(status: &ClusterStatus) -> Option<Failure> {
         return None;
     }
 
-    let has_faulty_member = status
-        .members
-        .iter()
-        .any(|member| member.health == "faulty");
+    let has_faulty_member = status.members.iter().any(is_faulty);
     let failure = if status.removed {
         Failure::unavailable("the responding node was removed from the cluster")
             .hint("use another node: --address HOST:PORT")
@@ -190,28 +193,29 @@ fn quorum_hint(status: &ClusterStatus, action: &str) -> String {
 }
 
 fn print(global: &Global, status: &ClusterStatus) -> Result<(), Failure> {
-    output::print(global.output, status, |status| {
-        let leader = status.leader.map_or("none".to_owned(), |leader| {
-            NodeNames::from(status).name(leader)
-        });
-        format!(
-            "{}\ncluster {} epoch {} leader {leader} term {} revision {} feature level {}\n{}\n\
-             {}{}",
-            summary(status),
-            sanitize(status.cluster_id.as_deref().unwrap_or("-")),
-            status.epoch,
-            status.term,
-            status.revision,
-            status.feature_level,
-            format_notes(status),
-            format_members(status),
-            format_problems(status),
-        )
-    })
+    output::print(global.output, status, format_status)
 }
 
-/// Formats notes on zones, a freeze, an unconfirmed change, unfinished removals and pending
-/// features.
+fn format_status(status: &ClusterStatus) -> String {
+    let cluster_id = sanitize(status.cluster_id.as_deref().unwrap_or("-"));
+    let leader = match status.leader {
+        Some(id) => NodeNames::from(status).name(id),
+        None => "none".to_owned(),
+    };
+    let details = format!(
+        "cluster {cluster_id} epoch {} leader {leader} term {} revision {} feature level {}",
+        status.epoch, status.term, status.revision, status.feature_level,
+    );
+
+    let summary = summary(status);
+    let notes = format_notes(status);
+    let members = format_members(status);
+    let problems = format_problems(status);
+    format!("{summary}\n{details}\n{notes}\n{members}{problems}")
+}
+
+/// Formats notes on zones, a freeze, an unconfirmed change, unfinished removals, running transfers
+/// and pending features.
 fn format_notes(status: &ClusterStatus) -> String {
     let mut notes = String::new();
     let names = NodeNames::from(status);
@@ -291,7 +295,11 @@ fn format_problems(status: &ClusterStatus) -> String {
 /// address.
 pub(crate) async fn fetch(client: &Client) -> Result<ClusterStatus, Failure> {
     let mut status = client.call(&GetCluster {}).await?;
-    while status.removed && client.addresses.skip_current() {
+    while status.removed {
+        let has_other_address = client.addresses.skip_current();
+        if !has_other_address {
+            break;
+        }
         status = client.call(&GetCluster {}).await.map_err(|mut failure| {
             let note = "a node has responded, but it was removed from the cluster";
             failure.lines.push(note.to_owned());
@@ -299,8 +307,13 @@ pub(crate) async fn fetch(client: &Client) -> Result<ClusterStatus, Failure> {
         })?;
     }
 
+    if faulty_responder(&status).is_none() {
+        return Ok(status);
+    }
+
     // A faulty node's view may be stale, so try one other node, and fall back to the first status.
-    if faulty_responder(&status).is_none() || !client.addresses.skip_current() {
+    let has_other_address = client.addresses.skip_current();
+    if !has_other_address {
         return Ok(status);
     }
     match client.call(&GetCluster {}).await {
