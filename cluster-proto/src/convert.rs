@@ -84,6 +84,8 @@ impl TryFrom<command::Op> for Op {
     fn try_from(op: command::Op) -> Result<Self, Error> {
         let kind = parse_kind(&op.kind)?;
         let name = parse_name(&op.name)?;
+
+        // The message has no tag: the field that is set determines the operation.
         Ok(match (op.doc, op.created) {
             (Some(doc), _) => Self::Put {
                 kind,
