@@ -2,6 +2,11 @@
 //!
 //! rustls would check a certificate only in a full handshake, and only up to the first trusted CA.
 //! So the serial numbers are kept in an index, which each request can afford to search (ADR 0146).
+//!
+//! - `RevocationLists` has the CRLs of one server certificate, grouped by the CA that signed
+//!   them.
+//! - `CrlIndex` combines those of all server certificates.
+//! - [`ClientChain`] has the certificates of one client, and caches the result of their last check.
 
 use std::{
     cell::Cell,
@@ -80,9 +85,11 @@ struct SharedLists {
 struct Authority {
     /// The subject in DER format.
     name: Vec<u8>,
+    /// The public key. Together with `name`, it identifies the CA.
     key: Vec<u8>,
     /// The name of the CA that has signed this one, in DER format.
     parent: Vec<u8>,
+    /// The CRLs that this CA has signed.
     lists: Vec<ListVersion>,
     /// True if the CA itself is revoked, and with it all its certificates.
     is_revoked: bool,
@@ -95,6 +102,7 @@ struct Authority {
 struct ListVersion {
     /// The issuing distribution point, if the CA partitions its lists (RFC 5280, section 5.2.5).
     scope: Option<Vec<u8>>,
+    /// The CRL number, which grows with each new list (RFC 5280, section 5.2.3).
     number: Option<BigUint>,
     info: CrlInfo,
 }
@@ -139,9 +147,11 @@ impl ListVersion {
             (Some(new), Some(old)) => new.cmp(old),
             _ => by_time,
         };
-        // Two lists without a number can be from the same second.
+        // Two lists without a number can be from the same second. Then the longer one is newer.
         let by_size = self.info.revoked.cmp(&old.info.revoked);
-        by_time.is_ge() && by_number.then(by_time).then(by_size).is_ge()
+        let order = by_number.then(by_time).then(by_size);
+        // Even a higher number does not make up for an earlier issue time.
+        by_time.is_ge() && order.is_ge()
     }
 }
 
@@ -251,8 +261,10 @@ impl Authority {
         let Ok((_, trusted)) = X509Certificate::from_der(trusted) else {
             return false;
         };
-        let is_parent = self.parent != self.name && *self.parent == *trusted.subject().as_raw();
-        is_parent || *self.key == *trusted.public_key().subject_public_key.data
+        let is_self_signed = self.parent == self.name;
+        let is_parent = !is_self_signed && *self.parent == *trusted.subject().as_raw();
+        let is_same_ca = *self.key == *trusted.public_key().subject_public_key.data;
+        is_parent || is_same_ca
     }
 
     /// True if the CA has made this signature, with an algorithm that handshakes accept.
@@ -309,9 +321,9 @@ impl RevocationLists {
         trusted: &[CertificateDer<'_>],
         roots: &Arc<RootCertStore>,
     ) -> Result<Self, String> {
-        let mut lists = Self::default();
+        let mut crls = Self::default();
         if pem.is_empty() {
-            return Ok(lists);
+            return Ok(crls);
         }
 
         let encoded_lists: Vec<_> = CertificateRevocationListDer::pem_slice_iter(pem.as_bytes())
@@ -330,15 +342,14 @@ impl RevocationLists {
             .map(|(_, certificate)| certificate)
             .collect();
         for certificate in &trusted {
-            lists.add_authority(certificate);
+            crls.add_authority(certificate);
         }
         for (index, der) in encoded_lists.iter().enumerate() {
-            lists
-                .add_list(der, roots)
+            crls.add_list(der, roots)
                 .map_err(|error| format!("list {} {error}", index + 1))?;
         }
-        lists.mark_revoked_authorities(&trusted);
-        Ok(lists)
+        crls.mark_revoked_authorities(&trusted);
+        Ok(crls)
     }
 
     fn add_authority(&mut self, certificate: &X509Certificate<'_>) {
@@ -364,7 +375,7 @@ impl RevocationLists {
             .find(|authority| *authority.name == *name && *authority.key == **key)
     }
 
-    /// Adds a list to the index.
+    /// Verifies a CRL, and adds its serial numbers to the CA that has signed it.
     fn add_list(&mut self, der: &[u8], roots: &Arc<RootCertStore>) -> Result<(), String> {
         let list = parse_list(der)?;
         let version = ListVersion::read(&list)?;
@@ -399,13 +410,16 @@ impl RevocationLists {
     /// Marks the trusted CAs that a list revokes, and the trusted CAs below them. This is needed
     /// because a client does not have to present a trusted CA in its chain.
     fn mark_revoked_authorities(&mut self, trusted: &[X509Certificate<'_>]) {
-        let mut valid: Vec<_> = trusted
+        let mut unrevoked: Vec<_> = trusted
             .iter()
             .filter_map(|parsed| Some((parsed, IssuedCertificate::read(parsed.as_raw())?)))
             .collect();
         // Each revoked CA may revoke further ones, so the search starts again until it finds none.
-        while let Some(index) = valid.iter().position(|(_, issued)| self.contains(issued)) {
-            let (revoked, _) = valid.swap_remove(index);
+        while let Some(index) = unrevoked
+            .iter()
+            .position(|(_, issued)| self.contains(issued))
+        {
+            let (revoked, _) = unrevoked.swap_remove(index);
             if let Some(authority) = self.authority_of(revoked) {
                 authority.is_revoked = true;
             }
@@ -413,6 +427,7 @@ impl RevocationLists {
     }
 
     /// Returns a list that none in `remaining` supersedes, although its CA is still `trusted`.
+    /// Removing such a list could let revoked clients connect again.
     pub(super) fn find_lost(
         &self,
         remaining: &[&Self],

@@ -3,6 +3,8 @@
 //!
 //! A name is a sequence of relative distinguished names (RDNs), separated by `,`. An RDN usually
 //! has one attribute, but can have several, joined by `+`.
+//!
+//! Section numbers in this file refer to RFC 4514.
 
 use std::{fmt::Write, str::Chars};
 
@@ -11,7 +13,8 @@ use x509_parser::{
     x509::{AttributeTypeAndValue, X509Name},
 };
 
-/// Attribute types with a short name (RFC 4514, section 3; RFC 4519; RFC 2985 for `emailAddress`).
+/// Attribute types with a short name, as pairs of that name and the OID (RFC 4514, section 3; RFC
+/// 4519; RFC 2985 for `emailAddress`).
 const TYPES: [(&str, &str); 15] = [
     ("CN", "2.5.4.3"),
     ("SN", "2.5.4.4"),
@@ -53,7 +56,8 @@ pub fn canonical(text: &str) -> Option<String> {
     loop {
         let (attribute, tail) = read_attribute(rest)?;
         attributes.push(attribute);
-        if !tail.starts_with('+') {
+        let ends_rdn = !tail.starts_with('+');
+        if ends_rdn {
             rdns.push(join_rdn(std::mem::take(&mut attributes)));
         }
         match tail.strip_prefix(SEPARATORS) {
@@ -71,19 +75,20 @@ fn join_rdn(mut attributes: Vec<String>) -> String {
 
 fn format_attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     let oid = attribute.attr_type().to_id_string();
-    let short = TYPES
+    let short_name = TYPES
         .iter()
         .find(|(_, type_oid)| *type_oid == oid)
         .map(|(name, _)| *name);
-    match (short, attribute.as_str()) {
-        (Some(name), Ok(value)) => format!("{name}={}", escape(value)),
-        (name, _) => {
-            // Any other attribute is written as `#` and its DER encoding in hexadecimal (section
-            // 2.4).
-            let der = attribute.attr_value().to_der_vec().unwrap_or_default();
-            format!("{}=#{}", name.unwrap_or(&oid), base::hex::encode(&der))
-        }
+    if let Some(name) = short_name
+        && let Ok(value) = attribute.as_str()
+    {
+        return format!("{name}={}", escape(value));
     }
+
+    // Any other attribute is written as `#` and its DER encoding in hexadecimal (section 2.4).
+    let name = short_name.unwrap_or(&oid);
+    let der = attribute.attr_value().to_der_vec().unwrap_or_default();
+    format!("{name}=#{}", base::hex::encode(&der))
 }
 
 /// Escapes a value as required by section 2.4. Control characters become hexadecimal pairs.
@@ -107,14 +112,15 @@ pub(super) fn to_ascii(text: &str) -> String {
     let mut ascii = String::with_capacity(text.len());
     for character in text.chars() {
         if character.is_ascii() {
-            ascii.push(character)
+            ascii.push(character);
         } else {
-            push_hex_escapes(&mut ascii, character)
+            push_hex_escapes(&mut ascii, character);
         }
     }
     ascii
 }
 
+/// Appends the UTF-8 bytes of a character as escapes: `\C3\A9` for `é`.
 fn push_hex_escapes(text: &mut String, character: char) {
     for byte in character.encode_utf8(&mut [0; 4]).bytes() {
         // Writing to a String never fails.
@@ -142,8 +148,10 @@ fn read_attribute(text: &str) -> Option<(String, &str)> {
         return Some((format!("{name}=#{digits}"), tail));
     }
 
+    // Only a type with a short name has its value as text, as in `format_attribute`.
+    let name = short_name?;
     let (value, tail) = read_value(rest)?;
-    Some((format!("{}={}", short_name?, escape(&value)), tail))
+    Some((format!("{name}={}", escape(&value)), tail))
 }
 
 fn is_oid(name: &str) -> bool {
@@ -153,7 +161,8 @@ fn is_oid(name: &str) -> bool {
 
 /// Reads hexadecimal pairs. Returns them in lower case, and the text from the next separator on.
 fn read_hex_value(text: &str) -> Option<(String, &str)> {
-    let (value, tail) = text.split_at(text.find(SEPARATORS).unwrap_or(text.len()));
+    let end = text.find(SEPARATORS).unwrap_or(text.len());
+    let (value, tail) = text.split_at(end);
     let digits = value.trim_end_matches(' ');
     let is_valid = !digits.is_empty()
         && digits.len().is_multiple_of(2)
@@ -163,6 +172,7 @@ fn read_hex_value(text: &str) -> Option<(String, &str)> {
 
 /// Reads a value. Returns it without its escapes, and the text from the next separator on.
 fn read_value(text: &str) -> Option<(String, &str)> {
+    // Bytes instead of a string, because one escape may be only a part of a character.
     let mut value = Vec::new();
     // Spaces at the end belong to the value only if they are escaped.
     let mut end_of_value = 0;
