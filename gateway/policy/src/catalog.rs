@@ -46,7 +46,8 @@ pub struct Catalog {
     log_fields: Arc<Vec<LogField>>,
 }
 
-/// The constants and functions of a [`PolicyType`], as a value. Only the proxy reads it.
+/// The constants and functions of a [`PolicyType`], with the type erased, so that one list can hold
+/// all types. The public fields are meant only for the proxy.
 #[derive(Debug, Clone)]
 pub struct Registration {
     /// See [`PolicyType::NAME`].
@@ -136,7 +137,8 @@ impl Catalog {
     /// Adds a type, which runs after the types of its stage that the catalog already has.
     ///
     /// # Panics
-    /// If the catalog has a type with the same name, if the name of a log field is taken or
+    ///
+    /// Panics if the catalog has a type with the same name, if the name of a log field is taken or
     /// invalid, or if a path does not begin with `/.`.
     #[must_use]
     pub fn with<T: PolicyType>(mut self) -> Self {
@@ -145,13 +147,10 @@ impl Catalog {
             "two policy types have the name {}",
             T::NAME
         );
-        assert!(
-            T::PATHS
-                .iter()
-                .all(|path| path.starts_with(POLICY_PATH_PREFIX)),
-            "paths of {} must begin with /.",
-            T::NAME
-        );
+        let has_valid_paths = T::PATHS
+            .iter()
+            .all(|path| path.starts_with(POLICY_PATH_PREFIX));
+        assert!(has_valid_paths, "paths of {} must begin with /.", T::NAME);
 
         for field in T::LOG_FIELDS {
             let name = field.name();
@@ -220,11 +219,12 @@ impl Catalog {
     #[inline]
     pub fn has_path(&self, path: &str) -> bool {
         // The common prefix rules out most paths without a search.
-        path.starts_with(POLICY_PATH_PREFIX)
-            && self
-                .iter()
-                .flat_map(|policy_type| policy_type.paths)
-                .any(|prefix| path.starts_with(prefix))
+        if !path.starts_with(POLICY_PATH_PREFIX) {
+            return false;
+        }
+        self.iter()
+            .flat_map(|policy_type| policy_type.paths)
+            .any(|prefix| path.starts_with(prefix))
     }
 
     /// Returns the type with this name.
@@ -240,8 +240,8 @@ impl PolicyCatalog for Catalog {
 
         // Add the secrets that the policy's expressions name, as in `secret('NAME')`.
         let fields = policy.body.clone().into();
-        for reference in model::expressions::secret_references(policy_type.object_schema(), &fields)
-        {
+        let secrets = model::expressions::secret_references(policy_type.object_schema(), &fields);
+        for reference in secrets {
             if !references.contains(&reference) {
                 references.push(reference);
             }
@@ -250,7 +250,8 @@ impl PolicyCatalog for Catalog {
     }
 
     fn credentials(&self, name: &Name, policy: &model::Policy) -> Option<CredentialUse> {
-        (self.get(&policy.kind)?.credentials)(name, policy)
+        let policy_type = self.get(&policy.kind)?;
+        (policy_type.credentials)(name, policy)
     }
 
     fn schema(&self, policy_type: &str) -> Option<&ObjectSchema> {

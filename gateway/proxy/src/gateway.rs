@@ -1,4 +1,8 @@
 //! The data plane: starts the server, installs configs, and registers metrics.
+//!
+//! Workers serve requests with the current [`Plan`], a compiled config. A separate thread compiles
+//! the next Plan and swaps it in, when the config changes or a *source* of targets, such as a DNS
+//! name, has a new answer.
 
 mod availability;
 mod explain;
@@ -104,8 +108,9 @@ impl Gateway {
     /// the gateway accepts requests.
     ///
     /// # Errors
-    /// If a listener can't be bound, the access log can't be opened, a thread or a policy type
-    /// can't start, or a metric is already registered. An invalid config is not an error: see
+    ///
+    /// Fails if a listener can't be bound, the access log can't be opened, a thread or a policy
+    /// type can't start, or a metric is already registered. An invalid config is not an error: see
     /// [`Self::installed`].
     pub fn start(
         settings: Settings,
@@ -130,6 +135,7 @@ impl Gateway {
             shutdown.clone(),
         )?;
         start_policy_types(&plan, &settings, registry, shutdown.clone())?;
+
         // Compiling needs the same stack size here as on the installer's thread.
         panics::with_stack(INSTALL_THREAD, STACK_BYTES, || {
             installer.install(&first_config);
@@ -148,10 +154,13 @@ impl Gateway {
         counts.push(sink_counts);
 
         let shared = &server.shared;
-        let memories = [shared.body_memory.clone(), shared.response_memory.clone()];
         register_counts(registry, &counts, shared.access.clone())?;
         metrics::register(registry, &plan)?;
-        register_body_memory(registry, memories)?;
+        register_body_memory(
+            registry,
+            shared.body_memory.clone(),
+            shared.response_memory.clone(),
+        )?;
         register_request_memory(registry, shared.client.request_budget.clone())?;
         installer.spawn(config, shutdown)?;
 
@@ -209,7 +218,10 @@ impl Gateway {
 
     /// Explains which route matches a request, why the other routes do not, and what its policies
     /// decide. If a config is given, it is used instead of the installed one. Values that `role`
-    /// may not see are hidden. Blocks the thread for up to two seconds.
+    /// may not see are hidden.
+    ///
+    /// The work runs on a blocking thread. The outer error means that this task has failed, and
+    /// the inner one that `config` is invalid.
     pub fn explain(
         &self,
         request: ExplainRequest,
@@ -339,7 +351,7 @@ fn start_policy_types(
     registry: &Registry,
     shutdown: watch::Receiver<()>,
 ) -> Result<(), Error> {
-    let mut started = Plan::clone(&plan.load());
+    let mut next_plan = Plan::clone(&plan.load());
     let mut state = StateMap::default();
 
     // A weak reference avoids a cycle, because the state in the Plan may store it.
@@ -352,7 +364,7 @@ fn start_policy_types(
         }
     });
 
-    let mut node = StartContext {
+    let mut context = StartContext {
         limits: &settings.limits,
         workers: settings.worker_count(),
         http_client: HttpClient::new(settings.options.connector()),
@@ -363,13 +375,13 @@ fn start_policy_types(
         policies,
         state: &mut state,
     };
-    for policy_type in started.catalog.iter() {
-        (policy_type.start)(&mut node)?;
+    for policy_type in next_plan.catalog.iter() {
+        (policy_type.start)(&mut context)?;
     }
 
-    started.compile_context.tokens = node.token_source;
-    started.policy_state = Arc::new(state);
-    plan.store(Arc::new(started));
+    next_plan.compile_context.tokens = context.token_source;
+    next_plan.policy_state = Arc::new(state);
+    plan.store(Arc::new(next_plan));
     Ok(())
 }
 
@@ -400,7 +412,8 @@ fn register_counts(
 /// Exports the usage of the memory budgets for request and response bodies.
 fn register_body_memory(
     registry: &Registry,
-    memories: [Arc<Memory>; 2],
+    requests: Arc<Memory>,
+    responses: Arc<Memory>,
 ) -> Result<(), prometheus::Error> {
     const MEMORY: (&str, &str) = (
         "phalanx_body_memory_bytes",
@@ -408,13 +421,14 @@ fn register_body_memory(
          `responses`. If one reaches the setting `body_memory`, clients get 503.",
     );
     registry.add(MetricType::GAUGE, MEMORY, &["budget"], move || {
-        let budgets = ["requests", "responses"].into_iter().zip(&memories);
-        budgets
-            .map(|(budget, memory)| gauge(&[("budget", budget)], memory.used_bytes() as f64))
-            .collect()
+        vec![
+            gauge(&[("budget", "requests")], requests.used_bytes() as f64),
+            gauge(&[("budget", "responses")], responses.used_bytes() as f64),
+        ]
     })
 }
 
+/// Exports the usage of the memory budget for HTTP/2 requests.
 fn register_request_memory(
     registry: &Registry,
     budget: RequestBudget,
@@ -433,6 +447,7 @@ fn register_request_memory(
 struct Installer {
     plan: Arc<ArcSwap<Plan>>,
     sources: Arc<Sources>,
+    /// Reports the result of each installation to [`Gateway::installed`].
     publish: watch::Sender<Installed>,
     failures: IntCounter,
     /// The revision that could not be installed, or 0 while the latest config is installed.
@@ -510,10 +525,8 @@ impl Installer {
         let before = &old.config;
         let after = &new.config;
         let drained = before.drains.upstreams().chain(after.drains.upstreams());
-        let names = drained
-            .chain(before.leases.upstreams())
-            .chain(after.leases.upstreams());
-        for upstream in names.filter_map(|name| new.upstream(name)) {
+        let leased = before.leases.upstreams().chain(after.leases.upstreams());
+        for upstream in drained.chain(leased).filter_map(|name| new.upstream(name)) {
             upstream.enforce_drains();
         }
         self.plan.store(Arc::new(new));
@@ -529,6 +542,7 @@ impl Installer {
             return;
         }
 
+        // After a panic, the previous Plan stays in use.
         let Ok(new) = panics::catch(|| old.refreshed(&outdated)) else {
             return;
         };
@@ -574,8 +588,10 @@ impl Installer {
             panic_location,
         });
 
-        // Even so, callers whose access was revoked must be refused.
-        if let Ok(Ok(new)) = panics::catch(|| old.install(&old.config().with_callers_of(config))) {
+        // Even so, callers whose access was revoked must be refused. So install the old config with
+        // the callers of the new one.
+        let fallback = panics::catch(|| old.install(&old.config().with_callers_of(config)));
+        if let Ok(Ok(new)) = fallback {
             self.activate(&old, new);
         }
     }

@@ -78,6 +78,7 @@ pub struct Plan {
     // An ordered map: with many small entries, it needs a quarter of the memory of a persistent
     // hash map, and each request needs at most one look-up in it.
     pub(crate) routes: OrdMap<Name, Arc<CompiledRoute>>,
+    /// The API keys, by their digests, with the time of their last use.
     keys: KnownKeys,
     /// A hash map of the config's consumers. The config's ordered map would compare names at each
     /// level.
@@ -111,6 +112,7 @@ pub struct Plan {
     own_routes: OwnRoutes,
     /// The prefixes of the private cookies of all policies.
     private_cookies: Vec<&'static str>,
+    /// The revoked access tokens.
     revocations: Revocations,
     /// Changes whenever a caller may have lost access.
     pub(crate) access_version: u64,
@@ -136,7 +138,8 @@ pub struct Matched<'p> {
     pub route: &'p Arc<CompiledRoute>,
     /// The index of the route's match.
     pub index: usize,
-    /// The partial requirements of the route that do not hold for the request.
+    /// Of the requirements that cover only some requests of the route, those that don't cover this
+    /// request. A bit set, so 0 is empty.
     pub(crate) exempt: RequirementSet,
 }
 
@@ -206,12 +209,13 @@ impl Plan {
 
     /// Returns this data plane's compiler for the policies of `config`.
     pub(crate) fn compiler<'a>(&'a self, config: &'a Config) -> Compiler<'a> {
+        let purpose = if self.is_trial {
+            Purpose::Trial
+        } else {
+            Purpose::Serve
+        };
         Compiler {
-            purpose: if self.is_trial {
-                Purpose::Trial
-            } else {
-                Purpose::Serve
-            },
+            purpose,
             node: Some(&self.policy_state),
             ..Compiler::check(&self.catalog, config)
         }
@@ -288,15 +292,16 @@ impl Plan {
     /// Returns when the API keys in this range of names were last used.
     /// Keys that this node has not seen are left out.
     pub(crate) fn key_uses(&self, names: RangeInclusive<Name>) -> BTreeMap<Name, Timestamp> {
-        let keys = self.config.keys.range((
-            Bound::Included(names.start().as_str()),
-            Bound::Included(names.end().as_str()),
-        ));
-        keys.filter_map(|key| {
-            let last_used = Timestamp::from_secs(self.keys.last_used_s(key)?);
-            Some((key.name(), last_used))
-        })
-        .collect()
+        let first = Bound::Included(names.start().as_str());
+        let last = Bound::Included(names.end().as_str());
+
+        let mut uses = BTreeMap::new();
+        for key in self.config.keys.range((first, last)) {
+            if let Some(last_used_s) = self.keys.last_used_s(key) {
+                uses.insert(key.name(), Timestamp::from_secs(last_used_s));
+            }
+        }
+        uses
     }
 
     /// Returns the policies that run for any request of a route, in their order. A missing policy
@@ -331,6 +336,7 @@ impl Plan {
 
     /// Returns the counters of all policies that can refuse, with the policies' names.
     pub fn stats(&self) -> impl Iterator<Item = (&Name, &Arc<PolicyStats>)> {
+        // Without groups, this selects the base policy, whose counters all its variants share.
         let policies = self.policies.values().map(|policy| policy.for_groups(&[]));
         policies
             .filter(|policy| policy.is_counted())

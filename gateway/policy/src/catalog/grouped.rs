@@ -1,4 +1,7 @@
 //! A policy together with its variants for groups that override some of its fields.
+//!
+//! A group of consumers can, for example, have a higher rate limit. Each such *variant* is compiled
+//! as a policy of its own, and the caller's groups select one for each request.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -19,6 +22,7 @@ const EXCLUSIVE_FIELDS: [(&str, &str); 2] = [("limit", "limits"), ("limits", "li
 /// A policy with its variants for groups.
 #[derive(Debug)]
 pub struct GroupedPolicy {
+    /// The policy without overrides, for callers whose groups have no variant.
     pub(super) base: Arc<CompiledPolicy>,
     by_group: BTreeMap<Name, Variant>,
     /// A digest of the config, and of the objects that it references.
@@ -39,7 +43,8 @@ impl GroupedPolicy {
     /// Compiles the policy and its variants for groups. Keeps the previous version's statistics.
     ///
     /// # Errors
-    /// The errors of the policy, or else of the first variant that has any.
+    ///
+    /// Returns the errors of the policy, or else of the first variant that has any.
     pub fn build(
         name: &Name,
         policy: &model::Policy,
@@ -66,6 +71,7 @@ impl GroupedPolicy {
             changed_body::version(&inputs)
         };
 
+        // All variants count in the statistics of the base policy.
         let variant_compiler = Compiler {
             previous_stats: Some(base.stats()),
             ..compiler
@@ -98,7 +104,7 @@ impl GroupedPolicy {
         })
     }
 
-    /// Returns the variant for the first of these groups that has one.
+    /// Returns the variant for the first of these groups that has one, or else the base policy.
     pub fn for_groups(&self, groups: &[Name]) -> &CompiledPolicy {
         if self.by_group.is_empty() {
             return &self.base;
@@ -138,6 +144,7 @@ impl GroupedPolicy {
         let declaration = self.declaration();
         match &declaration.gives {
             Some(facts) => facts.contains(&fact),
+            // Without a declared list, a policy that deals with callers may set any fact.
             None => self.stage == Stage::Authenticate || declaration.requires_caller(),
         }
     }
@@ -146,7 +153,9 @@ impl GroupedPolicy {
 /// Compiles the variant of a policy for a group that overrides these fields.
 ///
 /// # Errors
-/// A field is invalid, or groups can't override it. The errors have their path in the group.
+///
+/// Fails if a field is invalid, or if groups can't override it. The paths of the errors point into
+/// the group.
 pub fn build_override(
     name: &Name,
     policy: &model::Policy,
@@ -158,7 +167,7 @@ pub fn build_override(
     let overridable = compiler
         .catalog
         .get(&policy.kind)
-        .map_or(&[][..], |kind| kind.overridable);
+        .map_or(&[][..], |policy_type| policy_type.overridable);
     let rejected: Vec<Violation> = fields
         .keys()
         .filter(|field| !overridable.contains(&field.as_str()))

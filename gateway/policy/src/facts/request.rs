@@ -1,4 +1,7 @@
 //! The view of a request that expressions get, and owned copies of it.
+//!
+//! A *fact* is a variable that expressions can read, such as `request.path`. Facts such as
+//! `request.headers` are maps, whose *entries* are looked up by a key.
 
 use std::{borrow::Cow, net::IpAddr, str};
 
@@ -72,7 +75,7 @@ impl Params<'_> {
 }
 
 impl RequestView<'_> {
-    /// Returns a fact about the request.
+    /// Returns a fact that has a single value. For maps, see [`entry`](Self::entry).
     pub fn value(&self, fact: Fact) -> Option<Value> {
         match fact {
             Fact::Method => Some(self.method.as_str().into()),
@@ -107,7 +110,8 @@ impl RequestView<'_> {
             .authority()
             .rsplit_once(':')
             .and_then(|(_, port)| port.parse().ok());
-        explicit_port.unwrap_or(if self.scheme == "https" { 443 } else { 80 })
+        let default_port = if self.scheme == "https" { 443 } else { 80 };
+        explicit_port.unwrap_or(default_port)
     }
 
     /// Returns a header, a cookie, a query parameter or a variable of the path, in the first
@@ -115,7 +119,8 @@ impl RequestView<'_> {
     /// [`Decision`](super::Decision).
     ///
     /// # Errors
-    /// If the value is not UTF-8.
+    ///
+    /// Fails if the value is not UTF-8.
     pub fn entry(&self, fact: Fact, key: &str) -> Result<Option<Value>, Failure> {
         if matches!(fact, Fact::Headers) && key.eq_ignore_ascii_case("host") {
             // A reading strips the port from `Host`, but links need it.
@@ -131,6 +136,7 @@ impl RequestView<'_> {
         fact: Fact,
         key: &str,
     ) -> Result<Option<Value>, Failure> {
+        // Hiding stored secrets may need a copy, so do that only for the part that is read.
         let query = match self.query {
             Some(query) if fact == Fact::Query => Some(self.secrets.visible_query(query)),
             _ => None,
@@ -142,6 +148,7 @@ impl RequestView<'_> {
 
         let bytes = match fact {
             Fact::Query => reading.parameter(query.as_deref(), key),
+            // A reading needs the name in lower case. Allocate only if it is not.
             Fact::Headers if key.bytes().any(|byte| byte.is_ascii_uppercase()) => {
                 reading.header(&headers, &key.to_ascii_lowercase())
             }
@@ -300,7 +307,7 @@ impl RequestCopy {
         if facts.id {
             copy.id = request.id.cloned();
         }
-        // The caller has the hidden headers and parameters.
+        // Credentials that a policy has removed are kept in the caller: see `hidden_entry`.
         if facts.caller || facts.headers || facts.query {
             copy.caller = request.caller.map(Caller::detached);
         }

@@ -142,6 +142,7 @@ impl<'a> RequestSnapshot<'a> {
         }
     }
 
+    /// Exchanges the snapshot with the state of the request. A second call undoes this.
     fn swap(&mut self, exchange: &mut Exchange<'a>) {
         mem::swap(&mut self.headers, exchange.headers);
         mem::swap(&mut self.query, &mut exchange.query);
@@ -177,15 +178,16 @@ impl PolicyDryRun<'_> {
 
         // The simulated peer counts as a trusted proxy, so that `X-Forwarded-For` can set the
         // client.
-        let proxies = self.settings.options.trusted_proxies.iter().cloned();
-        let proxies: Vec<Cidr> = proxies.chain("127.0.0.0/8".parse().ok()).collect();
+        let mut proxies = self.settings.options.trusted_proxies.clone();
+        proxies.extend("127.0.0.0/8".parse::<Cidr>().ok());
+
         let id = HeaderValue::from_static("explain");
         let memory = Memory::new(self.settings.limits.body_memory);
         let mut body =
             (!self.body.is_empty()).then(|| Upload::from_bytes(self.body.to_owned().into()));
         let mut hooks = HookQueue::default();
 
-        let request = RoutedRequest {
+        let routed = RoutedRequest {
             route: &matched.route.name,
             method: &request.method,
             host: &request.host,
@@ -206,7 +208,7 @@ impl PolicyDryRun<'_> {
             rates: &self.settings.rate_limits,
             memory: &memory,
         };
-        let mut exchange = Exchange::new(environment, request, &mut hooks);
+        let mut exchange = Exchange::new(environment, routed, &mut hooks);
 
         self.check_all(policies, &mut exchange).await;
         match matched.route.canary() {
@@ -236,11 +238,9 @@ impl PolicyDryRun<'_> {
                 _ => {}
             }
 
-            // These refusals depend on the caller, which a skipped policy might have identified.
-            let caller_reasons = [Reason::RuleDenied, Reason::ScopeMissing].map(Reason::as_str);
+            // A policy that was not checked might have identified the caller.
             if let Some(first) = unchecked.first()
-                && let Some(reason) = policy.reason.as_deref()
-                && caller_reasons.contains(&reason)
+                && is_refused_for_caller(policy)
             {
                 let why = policy.why.get_or_insert_default();
                 why.push_str(&format!(
@@ -262,6 +262,7 @@ impl PolicyDryRun<'_> {
                        decided: &Result<Verdict, Refusal>,
                        exchange: &mut Exchange<'e>| {
             objection = match decided {
+                // The policy has not decided yet.
                 Ok(Verdict::Wait(_) | Verdict::ReadBody(_) | Verdict::ReadBodyThen(..)) => return,
                 Ok(Verdict::Pass | Verdict::Respond(_)) => None,
                 Ok(Verdict::Deny(reason, _)) | Err(Refusal { reason, .. }) => Some(*reason),
@@ -276,33 +277,33 @@ impl PolicyDryRun<'_> {
         timer::refresh();
         let deadlines = Deadlines::default();
         let running = run_policies(&deadlines, iter::once(Some(&policy)), exchange, observe);
-        let outcome = tokio::time::timeout_at(self.deadline, running).await;
+        let Ok(outcome) = tokio::time::timeout_at(self.deadline, running).await else {
+            // Undo the changes of the policy that timed out.
+            before.swap(exchange);
+            let why = match policy.stage {
+                Stage::Authenticate => "the identity provider has not answered within 2 s",
+                _ => "the check has taken more than 2 s",
+            };
+            explained.why = Some(why.to_owned());
+            return;
+        };
 
         match (outcome, objection) {
-            (Ok(Ok(None)), None) => {
+            (Ok(None), None) => {
                 let caller = exchange.caller.as_ref().map(describe_caller);
                 let is_new = caller != before.caller.as_ref().map(describe_caller);
                 explained.result = PolicyResult::Passes;
                 explained.caller = if is_new { caller } else { None };
             }
-            (Ok(Ok(None)), Some(reason)) => {
+            (Ok(None), Some(reason)) => {
                 explained.result = PolicyResult::WouldRefuse;
                 explained.reason = Some(reason.as_str().to_owned());
             }
-            (Ok(Ok(Some(response))), _) => {
+            (Ok(Some(response)), _) => {
                 explained.result = PolicyResult::Answers;
                 explained.status = Some(response.status().as_u16());
             }
-            (Ok(Err(refused)), _) => record_refusal(explained, refused.refusal),
-            (Err(_), _) => {
-                // Undo the changes of the policy that timed out.
-                before.swap(exchange);
-                let why = match policy.stage {
-                    Stage::Authenticate => "the identity provider has not answered within 2 s",
-                    _ => "the check has taken more than 2 s",
-                };
-                explained.why = Some(why.to_owned());
-            }
+            (Err(refused), _) => record_refusal(explained, refused.refusal),
         }
     }
 
@@ -315,6 +316,12 @@ impl PolicyDryRun<'_> {
         };
         GroupedPolicy::build(name, &config.policies.get(name)?.spec, None, compiler).ok()
     }
+}
+
+/// True if the policy has objected for a reason that depends on who the caller is.
+fn is_refused_for_caller(policy: &ExplainedPolicy) -> bool {
+    let reason = policy.reason.as_deref();
+    reason == Some(Reason::RuleDenied.as_str()) || reason == Some(Reason::ScopeMissing.as_str())
 }
 
 fn record_refusal(explained: &mut ExplainedPolicy, refusal: Refusal) {

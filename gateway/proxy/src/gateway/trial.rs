@@ -81,7 +81,9 @@ fn failed(error: impl std::fmt::Display) -> TrialError {
 /// untouched.
 ///
 /// # Errors
-/// If the request or the config is not valid, or nothing can listen on the loopback address.
+///
+/// Fails if the request or the config is invalid, if nothing can listen on the loopback address, or
+/// if the trial times out.
 pub async fn run(
     settings: Settings,
     catalog: Catalog,
@@ -108,10 +110,7 @@ async fn run_untimed(
     };
     let (message, is_tls) =
         build_request(&explain_request, &settings.limits).map_err(TrialError::Request)?;
-    for response in request.responses.values() {
-        header_map::parse(&response.headers, h1::response::HEADERS_MAX)
-            .map_err(|error| TrialError::Request(error.to_string()))?;
-    }
+    check_canned_headers(request)?;
 
     let route = find_route(&settings, &catalog, config.clone(), explain_request).await?;
     let mut config = config_with_only_route(&config, route.as_ref());
@@ -171,6 +170,15 @@ async fn run_untimed(
     Ok(trial)
 }
 
+/// Checks the headers of the canned responses now, because a recorder can't report an error.
+fn check_canned_headers(request: &TrialRequest) -> Result<(), TrialError> {
+    for response in request.responses.values() {
+        header_map::parse(&response.headers, h1::response::HEADERS_MAX)
+            .map_err(|error| TrialError::Request(error.to_string()))?;
+    }
+    Ok(())
+}
+
 /// Compiles the config on another thread, and returns the route that matches the request.
 async fn find_route(
     settings: &Settings,
@@ -219,18 +227,18 @@ fn build_request(
 
 /// Returns a copy of the config that contains only this route.
 fn config_with_only_route(config: &Config, route: Option<&Name>) -> Config {
-    let entry = route.and_then(|name| Some((name.clone(), config.routes.get(name)?.clone())));
-    let mut config = config.clone();
-    config.routes = Objects::default();
-    config.tcp_routes = Objects::default();
-    if let Some((name, entry)) = entry {
-        config.routes.insert(name, entry);
+    let mut reduced = config.clone();
+    reduced.routes = Objects::default();
+    reduced.tcp_routes = Objects::default();
+    if let Some(name) = route
+        && let Some(entry) = config.routes.get(name)
+    {
+        reduced.routes.insert(name.clone(), entry.clone());
     }
-    config
+    reduced
 }
 
-/// Starts a single-worker data plane on the loopback address. Only the relay gateway forwards
-/// client identity headers, because they come from the first gateway.
+/// Starts a data plane for this trial. Fails if the config can't be installed.
 fn start_gateway(
     settings: &Settings,
     catalog: &Catalog,
@@ -239,7 +247,22 @@ fn start_gateway(
 ) -> Result<Gateway, TrialError> {
     // A trial is not real traffic, so its traces and log records are not exported.
     config.sinks = Objects::default();
-    let mut settings = settings.clone();
+    let settings = trial_settings(settings, hop)?;
+
+    // The config never changes, so the sender is not needed.
+    let (_, configs) = watch::channel(Arc::new(config));
+    let gateway = Gateway::start(settings, catalog.clone(), configs, &super::Registry::new())
+        .map_err(failed)?;
+    let error = gateway.installed().borrow().error.clone();
+    match error {
+        Some(error) => Err(TrialError::Config(error)),
+        None => Ok(gateway),
+    }
+}
+
+/// Returns the node's settings, changed to one worker on a free port of the loopback address.
+fn trial_settings(node_settings: &Settings, hop: Hop) -> Result<Settings, TrialError> {
+    let mut settings = node_settings.clone();
     let listen: SocketAddr = ([127, 0, 0, 1], 0).into();
     let loopback = "127.0.0.0/8"
         .parse()
@@ -251,24 +274,20 @@ fn start_gateway(
     settings.listen_tcp.clear();
     settings.options.proxy_protocol = None;
     settings.access_log = None;
+
+    // Only the relay forwards identity headers, because it gets them from the first gateway.
     settings.options.trusted_identity_proxies = match hop {
         Hop::Route => Vec::new(),
         Hop::Relay => vec![loopback],
     };
     settings.options.trusted_proxies = vec![loopback];
+
+    // The trial must not share this state with the real data plane.
     settings.rate_limits = RateLimits::standalone();
     settings.checks = Arc::default();
     settings.samples = Arc::default();
     settings.is_trial = true;
-
-    let (_, configs) = watch::channel(Arc::new(config));
-    let gateway = Gateway::start(settings, catalog.clone(), configs, &super::Registry::new())
-        .map_err(failed)?;
-    let error = gateway.installed().borrow().error.clone();
-    match error {
-        Some(error) => Err(TrialError::Config(error)),
-        None => Ok(gateway),
-    }
+    Ok(settings)
 }
 
 /// Returns the error for a canned response whose step the route does not have. The request of a
@@ -327,16 +346,12 @@ async fn divert_to_recorders(
         .any(|step| !request.responses.contains_key(step));
     let secret = random_secret()?;
     let relay = if is_relayed {
-        Some(start_relay(relay_config(config, &spec, &secret)?)?)
+        let relay_config = relay_config(config, &spec, &secret)?;
+        Some(start_relay(relay_config)?)
     } else {
         None
     };
 
-    // `safe: true` does not count, because a document can claim it for any request.
-    let has_side_effects = |name: &str| {
-        let step = entry.spec.compose.as_ref()?.steps.get(name)?;
-        Some(!step.is_safe() || !matches!(step.method.as_str(), "GET" | "HEAD"))
-    };
     for UpstreamCallMut { step, upstream } in spec.calls_mut() {
         let response = request.responses.get(step);
         let real_upstream = config.upstreams.get(upstream).map(|entry| &*entry.spec);
@@ -345,7 +360,7 @@ async fn divert_to_recorders(
             UpstreamHeaders::compile(upstream, real_upstream, &config.secrets).ok()?
         });
         let recorder = Recorder {
-            has_side_effects: has_side_effects(step),
+            has_side_effects: step_has_side_effects(&entry.spec, step),
             host: target.and_then(|target| HeaderValue::from_str(target.address.as_deref()?).ok()),
             headers: headers.map(Arc::from),
             has_token: real_upstream.is_some_and(|real_upstream| real_upstream.token.is_some()),
@@ -358,20 +373,29 @@ async fn divert_to_recorders(
             log: log.clone(),
         };
         let address = recorder.start(recorders).await.map_err(failed)?;
-
-        // Each upstream is named after its port, which is unique.
-        let name = Name::new(&format!("trial-{}", address.port())).map_err(failed)?;
-        let recorder_upstream =
-            json!({"targets": [{"address": address.to_string()}], "retry": {"attempts": 1}});
-        config
-            .upstreams
-            .insert(name.clone(), new_entry(&recorder_upstream)?);
-        *upstream = name;
+        *upstream = add_recorder_upstream(config, address)?;
     }
 
     let spec = Arc::new(spec);
     config.routes.insert(route.clone(), Entry { spec, ..entry });
     Ok(relay)
+}
+
+/// Returns whether a step of a composition has side effects, or `None` if there is no such step.
+fn step_has_side_effects(route: &Route, name: &str) -> Option<bool> {
+    let step = route.compose.as_ref()?.steps.get(name)?;
+    // `safe: true` is not enough, because a document can claim it for any request.
+    let has_safe_method = matches!(step.method.as_str(), "GET" | "HEAD");
+    Some(!step.is_safe() || !has_safe_method)
+}
+
+/// Adds an upstream whose target is the recorder at `address`, and returns its name.
+fn add_recorder_upstream(config: &mut Config, address: SocketAddr) -> Result<Name, TrialError> {
+    // Each upstream is named after its port, which is unique.
+    let name = Name::new(&format!("trial-{}", address.port())).map_err(failed)?;
+    let spec = json!({"targets": [{"address": address.to_string()}], "retry": {"attempts": 1}});
+    config.upstreams.insert(name.clone(), new_entry(&spec)?);
+    Ok(name)
 }
 
 /// The value of [`RELAY_HEADER`] for an upstream. The secret keeps other local processes out.
@@ -404,6 +428,7 @@ fn relay_config(config: &Config, route: &Route, secret: &str) -> Result<Config, 
     Ok(relay)
 }
 
+/// Creates a config entry from JSON. It is never stored, so its revisions are arbitrary.
 fn new_entry<T: serde::de::DeserializeOwned>(
     spec: &serde_json::Value,
 ) -> Result<Entry<T>, TrialError> {

@@ -29,40 +29,11 @@ pub(super) struct Affected<'c> {
 }
 
 impl<'c> Affected<'c> {
-    /// Takes the policies that `ops` don't change from `plan`, if there is one.
+    /// Finds the routes that `ops` affect. Unchanged policies are reused from `plan`, if there is
+    /// one, instead of being compiled again.
     pub(super) fn new(kinds: PolicyKinds<'c>, ops: &[Op], plan: Option<&Plan>) -> Self {
-        let config = kinds.config;
-        let changed_names =
-            |kind: Kind| ops.iter().filter(move |op| op.kind() == kind).map(Op::name);
-        let mut changed_policies =
-            dependent_policies(kinds.catalog, config, ops, &[Kind::Policy, Kind::Schema]);
-        changed_policies.extend(changed_names(Kind::Policy));
-        let groups = changed_names(Kind::Group).filter_map(|name| config.groups.get(name));
-        changed_policies.extend(groups.flat_map(|group| group.spec.policies.keys()));
-
-        let changed_routes: BTreeSet<&Name> = changed_names(Kind::Route).collect();
-        let changes_requirement = changed_names(Kind::Requirement).next().is_some();
-        let has_changed_policy = |route: &Route| {
-            config
-                .all_policies_of(route)
-                .any(|name| changed_policies.contains(name))
-        };
-        let routes = if changes_requirement {
-            config.routes.iter().collect()
-        } else if !changed_policies.is_empty() {
-            config
-                .routes
-                .iter()
-                .filter(|(name, entry)| {
-                    changed_routes.contains(name) || has_changed_policy(&entry.spec)
-                })
-                .collect()
-        } else {
-            changed_routes
-                .iter()
-                .filter_map(|name| config.routes.get_key_value(*name))
-                .collect()
-        };
+        let changed_policies = find_changed_policies(kinds.catalog, kinds.config, ops);
+        let routes = find_affected_routes(kinds.config, ops, &changed_policies);
 
         let reusable = plan
             .iter()
@@ -78,7 +49,8 @@ impl<'c> Affected<'c> {
         }
     }
 
-    /// Returns a policy, or `None` if it is missing or not valid. That is reported elsewhere.
+    /// Returns a policy, which is compiled at its first use. Returns `None` if it is missing or
+    /// invalid, which other checks report.
     pub(super) fn policy(&self, name: &Name) -> Option<Arc<GroupedPolicy>> {
         let PolicyKinds { catalog, config } = self.kinds;
         let compile = || {
@@ -87,12 +59,60 @@ impl<'c> Affected<'c> {
                 .ok()
                 .map(Arc::new)
         };
-        self.compiled
-            .borrow_mut()
-            .entry(name.clone())
-            .or_insert_with(compile)
-            .clone()
+
+        let mut compiled = self.compiled.borrow_mut();
+        compiled.entry(name.clone()).or_insert_with(compile).clone()
     }
+}
+
+/// Returns the names of the objects of this kind that `ops` change.
+fn changed_names(ops: &[Op], kind: Kind) -> impl Iterator<Item = &Name> {
+    ops.iter().filter(move |op| op.kind() == kind).map(Op::name)
+}
+
+/// Returns the policies that change: directly, through a policy or schema that they refer to, or
+/// through a group that overrides them.
+fn find_changed_policies<'a>(
+    catalog: &Catalog,
+    config: &'a Config,
+    ops: &'a [Op],
+) -> BTreeSet<&'a Name> {
+    let mut policies = dependent_policies(catalog, config, ops, &[Kind::Policy, Kind::Schema]);
+    policies.extend(changed_names(ops, Kind::Policy));
+    let groups = changed_names(ops, Kind::Group).filter_map(|name| config.groups.get(name));
+    policies.extend(groups.flat_map(|group| group.spec.policies.keys()));
+    policies
+}
+
+/// Returns the routes that `ops` put, and the routes that have one of the `changed_policies`.
+fn find_affected_routes<'c>(
+    config: &'c Config,
+    ops: &[Op],
+    changed_policies: &BTreeSet<&Name>,
+) -> Vec<(&'c Name, &'c Entry<Route>)> {
+    // A requirement can add policies to any route.
+    if ops.iter().any(|op| op.kind() == Kind::Requirement) {
+        return config.routes.iter().collect();
+    }
+
+    let changed_routes: BTreeSet<&Name> = changed_names(ops, Kind::Route).collect();
+    if changed_policies.is_empty() {
+        return changed_routes
+            .iter()
+            .filter_map(|name| config.routes.get_key_value(*name))
+            .collect();
+    }
+
+    let has_changed_policy = |route: &Route| {
+        config
+            .all_policies_of(route)
+            .any(|name| changed_policies.contains(name))
+    };
+    config
+        .routes
+        .iter()
+        .filter(|(name, entry)| changed_routes.contains(name) || has_changed_policy(&entry.spec))
+        .collect()
 }
 
 /// Returns the policies that refer to a changed object whose kind is in `kinds`.

@@ -1,9 +1,13 @@
 //! A proxy between a route and an upstream that records requests and responses.
+//!
+//! In a trial, a recorder takes the place of each upstream. It answers with a *canned* response
+//! that the user has supplied, or forwards the request to the *relay*: a second gateway that has
+//! the real upstreams.
 
 use std::{convert::Infallible, io, net::SocketAddr, sync::Arc, time::Instant};
 
 use bytes::Bytes;
-use gateway_core::message::{h1, header_map};
+use gateway_core::message::{grpc, h1, header_map};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header, request::Parts};
 use http_body_util::Full;
 use hyper::{body::Incoming, service::service_fn};
@@ -100,7 +104,7 @@ impl Recorder {
         let (mut head, body) = request.into_parts();
         let body = match message::read(body).await {
             Ok(body) => body,
-            Err(problem) => return error_response(&problem.to_string()).map(Full::new),
+            Err(error) => return error_response(&error.to_string()).map(Full::new),
         };
 
         // A composition takes the recorder for its target, and sends the recorder's address.
@@ -144,7 +148,8 @@ impl Recorder {
             });
         });
 
-        // The body stays empty, or policies would report a body that the target never sent.
+        // A request that was not sent gets an error. Its body is empty, or policies would report a
+        // body that the target never sent.
         response
             .unwrap_or_else(|| error_response(""))
             .map(Full::new)
@@ -172,33 +177,39 @@ impl Recorder {
         let Some(relay) = self.relay else {
             return error_response("There is no upstream.");
         };
-        if let Ok(upstream) =
-            HeaderValue::from_str(&relay_header_value(&self.secret, &self.upstream))
-        {
-            head.headers.insert(RELAY_HEADER, upstream);
+        let selector = relay_header_value(&self.secret, &self.upstream);
+        if let Ok(selector) = HeaderValue::from_str(&selector) {
+            head.headers.insert(RELAY_HEADER, selector);
         }
         message::strip_forwarding_entries(&mut head.headers);
 
-        let forwarding = async {
-            let request = Request::from_parts(head, Full::new(body));
-            let is_tls = false;
-            let (mut head, body) = message::exchange(relay, request, is_tls)
-                .await?
-                .into_parts();
-            head.headers.remove(header::TRANSFER_ENCODING);
-            let body = message::collect(body).await?;
-            // The buffered response has no trailers, so the gRPC status moves to the headers.
-            if let Some(trailers) = body.trailers() {
-                gateway_core::message::grpc::copy_status(trailers, &mut head.headers);
-            }
-            io::Result::Ok(Response::from_parts(head, body.to_bytes()))
-        };
-        forwarding
-            .await
-            .unwrap_or_else(|problem| error_response(&problem.to_string()))
+        let request = Request::from_parts(head, Full::new(body));
+        match fetch_buffered(relay, request).await {
+            Ok(response) => response,
+            Err(error) => error_response(&error.to_string()),
+        }
     }
 }
 
+/// Sends a request to the relay gateway, and reads the whole response.
+async fn fetch_buffered(
+    relay: SocketAddr,
+    request: Request<Full<Bytes>>,
+) -> io::Result<Response<Bytes>> {
+    let is_tls = false;
+    let response = message::exchange(relay, request, is_tls).await?;
+    let (mut head, body) = response.into_parts();
+    head.headers.remove(header::TRANSFER_ENCODING);
+
+    let body = message::collect(body).await?;
+    // The buffered response has no trailers, so the gRPC status moves to the headers.
+    if let Some(trailers) = body.trailers() {
+        grpc::copy_status(trailers, &mut head.headers);
+    }
+    Ok(Response::from_parts(head, body.to_bytes()))
+}
+
+/// Returns the response that the route gets if the recorder has none from a target.
 fn error_response(text: &str) -> Response<Bytes> {
     let mut response = Response::new(Bytes::copy_from_slice(text.as_bytes()));
     *response.status_mut() = StatusCode::NOT_IMPLEMENTED;
@@ -214,6 +225,7 @@ fn canned_response(spec: &TrialResponse) -> Response<Bytes> {
     *response.status_mut() = StatusCode::from_u16(spec.status).unwrap_or_default();
 
     let headers = response.headers_mut();
+    // The headers were validated before the trial began.
     *headers = header_map::parse(&spec.headers, h1::response::HEADERS_MAX).unwrap_or_default();
     // Drop the framing headers, because the length follows from the canned body.
     headers.remove(header::CONTENT_LENGTH);
