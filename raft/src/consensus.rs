@@ -1,4 +1,8 @@
 //! The Raft group as the rest of the node uses it.
+//!
+//! [`Consensus`] wraps openraft. This file starts it, and gives access to the applied state. Its
+//! other methods are in the child modules: `call` for changes and reads, `status` for the leader
+//! and the voters, `health` for disk faults, and `removal` for removing a member.
 
 mod call;
 mod compaction;
@@ -92,9 +96,11 @@ const FORM_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time limit for each attempt to commit that entry.
 const FORM_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The state that all clones of a [`Consensus`] share.
 struct Inner {
     raft: Raft<Types, StateMachine>,
     peers: Peers,
+    /// The large messages that other members upload in parts.
     inbox: Inbox,
     /// Per-member memory budgets for large queries and their replies. See [`questions`].
     questions: Budgets,
@@ -111,8 +117,11 @@ struct Inner {
     fatal: watch::Receiver<Option<String>>,
     stop: CancellationToken,
     tasks: tokio::sync::Mutex<JoinSet<()>>,
+    /// The public keys by which members are authenticated.
     directory: Directory,
+    /// Further addresses to try for members that have moved.
     addresses: Addresses,
+    /// The feature level that each member supports.
     levels: Levels,
     probe_times: stopped::ProbeTimes,
     health: health::Health,
@@ -123,7 +132,7 @@ struct Inner {
 /// A change that waits for its confirmation.
 #[derive(Debug)]
 pub struct PendingChange {
-    /// The open change.
+    /// The change, which is reverted unless it is confirmed in time.
     pub change: Unconfirmed,
     /// The time that is left to confirm it.
     pub time_left: Duration,
@@ -149,7 +158,9 @@ impl Consensus {
         admission: Arc<dyn Admission>,
         settings: Settings,
     ) -> Result<Self, Error> {
-        // A malicious leader could invent members with higher ids, and the log can't disprove them.
+        // Ids grow with each admission, so the members at the time of joining have no higher id
+        // than this node. A malicious leader could invent higher ones, and the log can't disprove
+        // them.
         announced.retain(|node, _| *node <= identity.node_id);
         let directory = Directory::following(&storage, announced);
         let addresses = Addresses::default();
@@ -345,8 +356,9 @@ impl Consensus {
         // On a slow disk, even a node alone needs a while to commit an entry.
         let deadline = Instant::now() + FORM_TIMEOUT;
         let outcome = loop {
-            let attempt = self.cluster_change(change.clone(), "init", None, FORM_ATTEMPT_TIMEOUT);
-            match attempt.await {
+            let committing =
+                self.cluster_change(change.clone(), "init", None, FORM_ATTEMPT_TIMEOUT);
+            match committing.await {
                 Err(Error::NoQuorum | Error::TimedOut(_)) if Instant::now() < deadline => {}
                 outcome => break outcome?,
             }
@@ -361,6 +373,7 @@ impl Consensus {
         }
     }
 
+    /// True if the first change of this cluster is applied.
     fn is_formed(&self) -> bool {
         let cluster = self.cluster().borrow().clone();
         cluster
@@ -390,6 +403,8 @@ impl Consensus {
             .uploader(node, &self.address_of(node)?, no_term)
     }
 
+    /// Returns the address of a member. The fallbacks are for members that the applied state does
+    /// not list.
     fn address_of(&self, node: NodeId) -> Result<String, Error> {
         self.address_in_state(node)
             .or_else(|| self.address_in_raft(node))
@@ -449,7 +464,7 @@ impl Consensus {
         self.state().past()
     }
 
-    /// The open change, and the time that is left for its confirmation.
+    /// Returns the change that waits for its confirmation, if any, and the time that is left.
     pub fn unconfirmed(&self) -> Option<PendingChange> {
         let waiting = self.inner.state_machine.waiting();
         waiting.borrow().as_ref().map(|waiting| PendingChange {
@@ -491,8 +506,8 @@ impl Consensus {
         member_probe::ask(self).await;
     }
 
-    /// Also tries these addresses for all other members, after all of them have moved. Returns the
-    /// members that answer.
+    /// Adds addresses at which to look for the other members, and probes the members. This reunites
+    /// a cluster in which every address has changed. Returns the members that answer.
     ///
     /// # Errors
     /// An address is not `host:port`, or there are too many.
@@ -508,8 +523,10 @@ impl Consensus {
                 "give at most {SUGGESTED_MAX} addresses: members pass on the others"
             ));
         }
-        if let Some(bad) = addresses.iter().find(|address| !is_host_port(address)) {
-            return invalid(format!("{bad:?} is not an address such as 10.0.0.2:7000"));
+        if let Some(malformed) = addresses.iter().find(|address| !is_host_port(address)) {
+            return invalid(format!(
+                "{malformed:?} is not an address such as 10.0.0.2:7000"
+            ));
         }
 
         self.inner.addresses.suggest(addresses);

@@ -28,6 +28,18 @@ use crate::{
     },
 };
 
+/// Maximum number of items in a report of quota usage.
+pub(crate) const USAGE_ITEMS_MAX: usize = 1_000;
+
+/// The heartbeats with which the leader confirms its leadership for a read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Heartbeats {
+    /// It sends extra heartbeats at once.
+    Immediate,
+    /// It waits for its next regular heartbeats.
+    Scheduled,
+}
+
 impl Consensus {
     /// Changes the config. The leader checks the change against the newest config and commits it.
     /// Works on any node.
@@ -45,7 +57,6 @@ impl Consensus {
         // The local check runs only once, however many attempts there are.
         let prechecked = &OnceCell::new();
 
-        // `leader` is `None` if this node is the leader.
         let attempt = |leader: Option<NodeId>, time_left| async move {
             let Some(leader) = leader else {
                 return self
@@ -107,6 +118,7 @@ impl Consensus {
         idempotency_key: Option<String>,
         timeout: Duration,
     ) -> Result<ClusterOutcome, Error> {
+        // As in `change`, a key makes retries safe. A repeatable change needs none.
         let idempotency_key = match idempotency_key {
             None if !change.is_repeatable() => Some(random_key()),
             key => key,
@@ -175,6 +187,7 @@ impl Consensus {
         {
             self.inner.levels.set(*node, level);
         }
+        // A node that reports its shutdown must keep running until its vote is handed over.
         if let Some(node) = stopped_node
             && response == Response::Cluster(ClusterOutcome::Done)
         {
@@ -196,22 +209,16 @@ impl Consensus {
     ) -> Result<(), Error> {
         let report = &report;
         let attempt = |leader: Option<NodeId>, time_left| async move {
-            match leader {
-                None => {
-                    self.proposer()
-                        .request(
-                            usage_request(report.clone()),
-                            Conditions::default(),
-                            time_left,
-                        )
-                        .await
-                }
-                Some(leader) => {
-                    let client = self.forward_to(leader, time_left)?;
-                    self.unless_replaced(leader, client.report_usage(report))
-                        .await
-                }
-            }
+            let Some(leader) = leader else {
+                let request = usage_request(report.clone());
+                return self
+                    .proposer()
+                    .request(request, Conditions::default(), time_left)
+                    .await;
+            };
+            let client = self.forward_to(leader, time_left)?;
+            self.unless_replaced(leader, client.report_usage(report))
+                .await
         };
         self.call_leader(timeout, attempt).await.map(drop)
     }
@@ -221,14 +228,14 @@ impl Consensus {
     fn check_feature_level_for(
         &self,
         leader: NodeId,
-        needed: impl FnOnce(&dyn Admission) -> FeatureLevel,
+        required_level: impl FnOnce(&dyn Admission) -> FeatureLevel,
     ) -> Result<(), ForwardError> {
         let leader_level = self.inner.levels.get(leader);
         if leader_level >= Some(self.inner.levels.own()) {
             return Ok(());
         }
 
-        let needed = needed(self.proposer().admission());
+        let needed = required_level(self.proposer().admission());
         let checked = self.inner.levels.check(&needed, &self.cluster().borrow());
         match checked {
             Ok(()) => Ok(()),
@@ -245,7 +252,7 @@ impl Consensus {
     /// # Errors
     /// [`Error::NoQuorum`] after the timeout, and [`Error::Fatal`] if consensus has stopped.
     pub async fn read_barrier(&self, timeout: Duration) -> Result<(), Error> {
-        self.barrier(timeout, false).await
+        self.barrier(timeout, Heartbeats::Immediate).await
     }
 
     /// Like [`Self::read_barrier`], but the leader waits for its next heartbeats instead of sending
@@ -254,10 +261,11 @@ impl Consensus {
     /// # Errors
     /// See [`Self::read_barrier`].
     pub async fn background_read_barrier(&self, timeout: Duration) -> Result<(), Error> {
-        self.barrier(timeout, true).await
+        self.barrier(timeout, Heartbeats::Scheduled).await
     }
 
-    async fn barrier(&self, timeout: Duration, is_background: bool) -> Result<(), Error> {
+    async fn barrier(&self, timeout: Duration, heartbeats: Heartbeats) -> Result<(), Error> {
+        let is_background = heartbeats == Heartbeats::Scheduled;
         let attempt = |leader: Option<NodeId>, time_left| async move {
             let Some(leader) = leader else {
                 return self.read_index(time_left, is_background).await;
@@ -274,13 +282,13 @@ impl Consensus {
         };
 
         let mut applied = self.inner.state_machine.applied();
-        let reached = pin!(async {
+        let catching_up = pin!(async {
             applied
                 .wait_for(|applied| *applied >= Some(index))
                 .await
                 .is_ok()
         });
-        match while_progressing(timeout, || self.inner.inbox.received(), reached).await {
+        match while_progressing(timeout, || self.inner.inbox.received(), catching_up).await {
             Some(true) => {
                 self.inner.directory.confirm_state();
                 Ok(())
@@ -296,8 +304,9 @@ impl Consensus {
         timeout: Duration,
         is_background: bool,
     ) -> Result<u64, ForwardError> {
+        let sends_heartbeats = !is_background;
         // With an age of zero, only heartbeats that are sent after this call count.
-        let option = LinearizerOption::new(Some(Duration::ZERO), !is_background);
+        let option = LinearizerOption::new(Some(Duration::ZERO), sends_heartbeats);
         let read_index =
             tokio::time::timeout(timeout, self.inner.raft.get_read_log_id(option)).await;
         match read_index {
@@ -323,9 +332,6 @@ impl Consensus {
         .await
     }
 }
-
-/// Maximum number of items in a report of quota usage.
-pub(crate) const USAGE_ITEMS_MAX: usize = 1_000;
 
 /// Returns the request that commits a report of quota usage.
 pub(crate) fn usage_request(report: Vec<QuotaUsage>) -> Request {

@@ -55,30 +55,37 @@ pub(super) struct Contact {
 }
 
 impl Contact {
-    /// Returns the contact for a message that arrives `at` a time, after the `previous` one.
+    /// Returns the contact for a new message. The history in `previous` is kept if the leader and
+    /// its term are the same.
     pub(super) fn after(
         previous: Option<Self>,
         vote: Vote,
-        at: Instant,
+        arrived_at: Instant,
         settings: &Settings,
     ) -> Self {
         let previous = previous.filter(|previous| previous.vote == vote);
-        // A leader that is back after a silence is judged again.
+        // A leader that was lost and is back starts without its earlier failures.
         let is_failing = previous.is_some_and(|previous| previous.is_failing && !previous.is_lost);
-        let lateness = previous.map(|previous| {
-            let gap = at.saturating_duration_since(previous.at);
-            let remembered = previous.lateness.saturating_sub(gap / LATENESS_DECAY);
-            gap.saturating_sub(settings.heartbeat)
-                .max(remembered)
-                .min(settings.election_min)
-        });
+        let lateness = match previous {
+            Some(previous) => previous.next_lateness(arrived_at, settings),
+            None => Duration::ZERO,
+        };
         Self {
             vote,
-            at,
-            lateness: lateness.unwrap_or_default(),
+            at: arrived_at,
+            lateness,
             is_lost: false,
             is_failing,
         }
+    }
+
+    /// Returns the lateness after the next message: a peak that decays, capped at the minimum
+    /// election timeout.
+    fn next_lateness(&self, arrived_at: Instant, settings: &Settings) -> Duration {
+        let gap = arrived_at.saturating_duration_since(self.at);
+        let delay = gap.saturating_sub(settings.heartbeat);
+        let decayed_peak = self.lateness.saturating_sub(gap / LATENESS_DECAY);
+        delay.max(decayed_peak).min(settings.election_min)
     }
 
     fn leader(&self) -> NodeId {
@@ -87,10 +94,12 @@ impl Contact {
 
     /// The silence after which the leader is probed.
     fn overdue_after(&self, settings: &Settings) -> Duration {
-        settings.heartbeat + settings.election_min / 10 + self.lateness
+        let margin = settings.election_min / 10;
+        settings.heartbeat + margin + self.lateness
     }
 
-    /// The time that the leader has to answer a probe.
+    /// The time that the leader has to answer a probe. It is shorter than an election timeout,
+    /// unless recent heartbeats were late.
     fn probe_timeout(&self, settings: &Settings) -> Duration {
         settings.election_min * 3 / 4 + self.lateness * 2
     }
@@ -113,6 +122,7 @@ async fn watch_heartbeats(consensus: &Consensus) {
             if let Some(contact) = contact {
                 replace_if_lost(consensus, contact).await;
             }
+            // Make only one attempt per message.
             std::future::pending::<()>().await;
         };
         // Each message of a leader cancels the attempt. `consensus` keeps the sender alive.
@@ -216,27 +226,26 @@ async fn poll_voters(consensus: &Consensus, contact: &Contact) -> Option<NodeId>
         .filter(|voter| ![me, contact.leader()].contains(voter));
     let mut answers: FuturesUnordered<_> = others
         .map(|voter| async move {
-            (
-                *voter,
-                poll_until_lost(consensus, *voter, contact.vote).await,
-            )
+            let last_log_id = poll_until_lost(consensus, *voter, contact.vote).await;
+            (*voter, last_log_id)
         })
         .collect();
 
     let own_state = consensus.leader_state(me).await.ok()?;
-    let mut logs = BTreeMap::from([(me, own_state.last.map(wire::read_log_id))]);
-    while !status.has_majority(|voter| logs.contains_key(&voter)) {
+    let mut last_log_ids = BTreeMap::from([(me, own_state.last.map(wire::read_log_id))]);
+    while !status.has_majority(|voter| last_log_ids.contains_key(&voter)) {
         let (voter, last) = answers.next().await?;
-        logs.insert(voter, last);
+        last_log_ids.insert(voter, last);
     }
 
     // Voters that are a little slower may be better candidates, and would stand too.
     let grace_period = started_at.elapsed() + BACKOFF * 2;
-    let mut late = std::pin::pin!(answers.take_until(sleep(grace_period)));
-    while let Some((voter, last)) = late.next().await {
-        logs.insert(voter, last);
+    let mut late_answers = std::pin::pin!(answers.take_until(sleep(grace_period)));
+    while let Some((voter, last)) = late_answers.next().await {
+        last_log_ids.insert(voter, last);
     }
-    logs.into_iter()
+    last_log_ids
+        .into_iter()
         .max_by_key(|(voter, last)| (*last, Reverse(*voter)))
         .map(|(voter, _)| voter)
 }
@@ -271,12 +280,12 @@ impl Consensus {
     /// whose Raft hangs gives none.
     pub(super) async fn leader_state(&self, caller: NodeId) -> Result<LeaderState, Status> {
         // `with_raft_state` would log an error for each caller that has given up.
-        let (sender, state) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let reading = self.inner.raft.external_request(|state| {
             let _ = sender.send((*state.vote_ref(), state.log_ids.last().copied()));
         });
         reading.await.map_err(stopped)?;
-        let (vote, mut last) = state.await.map_err(stopped)?;
+        let (vote, mut last) = receiver.await.map_err(stopped)?;
 
         // A node whose disk has a fault reports no log, so that it is the last choice as a
         // candidate.

@@ -56,6 +56,8 @@ const NO_QUORUM: &str = "no_quorum";
 const REFUSED_PREFIX: &str = "refused.";
 /// The failure code while another change must be confirmed.
 const UNCONFIRMED: &str = "unconfirmed";
+/// The failure code of any other error. The caller treats it like an unknown code.
+const FATAL: &str = "fatal";
 
 /// Maximum size of a reply, in bytes. Lists of violations in large documents can be long.
 const OUTCOME_BYTES_MAX: usize = 16 << 20;
@@ -106,6 +108,7 @@ pub(super) fn never_connected(status: &Status) -> bool {
         .any(|error| error.is::<tonic::ConnectError>())
 }
 
+/// Decodes the answer to a change. After an answer of another type, the outcome is unknown.
 fn read_response(answer: Answer) -> Result<Response, ForwardError> {
     let Answer::Response(response) = answer else {
         return Err(ForwardError::Lost);
@@ -122,8 +125,8 @@ pub(super) struct LeaderClient {
 }
 
 impl Consensus {
-    /// Prepares a call to `leader` that may take `timeout`. A node that has just joined may not
-    /// know the leader's address yet. Then nothing was sent.
+    /// Prepares a call to `leader` that may take `timeout`. Fails with [`ForwardError::NotReady`]
+    /// if the leader's address is unknown, as on a node that has just joined.
     pub(super) fn forward_to(
         &self,
         leader: NodeId,
@@ -174,7 +177,8 @@ impl LeaderClient {
             reverts_unconfirmed: edit.reverts_unconfirmed.unwrap_or_default().0,
             ..content
         };
-        read_response(await_answer(self.timeout, self.client.change(request)).await?)
+        let answer = await_answer(self.timeout, self.client.change(request)).await?;
+        read_response(answer)
     }
 
     /// Uploads a large change. The leader proposes nothing yet, so a failed upload can be repeated.
@@ -188,11 +192,14 @@ impl LeaderClient {
 
         match while_progressing(self.timeout, bytes_sent, sending).await {
             Some(Ok(upload)) => Ok(upload),
-            Some(Err(status)) if status.code() == tonic::Code::OutOfRange => Err(Error::Refused {
-                code: Code::Invalid,
-                reason: status.message().to_owned(),
+            // The change exceeds the leader's size limit, so a retry would not help.
+            Some(Err(status)) if status.code() == tonic::Code::OutOfRange => {
+                let reason = status.message().to_owned();
+                Err(ForwardError::Failed(Error::Refused {
+                    code: Code::Invalid,
+                    reason,
+                }))
             }
-            .into()),
             Some(Err(_)) | None => Err(ForwardError::NotReady),
         }
     }
@@ -215,7 +222,8 @@ impl LeaderClient {
             timeout_ms: millis(self.timeout),
             action: convert::optional_bytes(request.action.as_ref()),
         };
-        read_response(await_answer(self.timeout, self.client.cluster_change(request)).await?)
+        let answer = await_answer(self.timeout, self.client.cluster_change(request)).await?;
+        read_response(answer)
     }
 
     /// Asks the leader to store the usage of quotas.
@@ -228,7 +236,8 @@ impl LeaderClient {
             report: Some(usage_report(report)),
             timeout_ms: millis(self.timeout),
         };
-        read_response(await_answer(self.timeout, self.client.report_usage(request)).await?)
+        let answer = await_answer(self.timeout, self.client.report_usage(request)).await?;
+        read_response(answer)
     }
 
     /// Returns the log index that this node must apply before a linearizable read.
@@ -321,10 +330,11 @@ pub(crate) fn encode_failure(error: &ForwardError) -> proto::Failure {
             &format!("{REFUSED_PREFIX}{}", code.as_str()),
             reason.clone(),
         ),
-        ForwardError::Failed(error) => with_code("fatal", error.to_string()),
+        ForwardError::Failed(error) => with_code(FATAL, error.to_string()),
     }
 }
 
+/// The inverse of [`encode_failure`].
 fn read_failure(failure: proto::Failure) -> ForwardError {
     let proto::Failure {
         code,
@@ -341,6 +351,7 @@ fn read_failure(failure: proto::Failure) -> ForwardError {
         LOST => return ForwardError::Lost,
         NO_QUORUM => Error::NoQuorum,
         UNCONFIRMED => Error::Unconfirmed(reason),
+        // The next two codes are the names of `Code::Invalid` and `Code::Conflict`.
         "invalid" => {
             let decode = |proto::Violation { path, message }| Violation { path, message };
             Error::Invalid(violations.into_iter().map(decode).collect())

@@ -3,6 +3,9 @@
 //! Each member judges itself, and each probe carries its report. A member sends extra probes only
 //! while it has a fault or may be behind. Raft's own task takes no part in this, because it may
 //! hang on the disk.
+//!
+//! A revision of the config is *applied* once the state machine has it, and *installed* once the
+//! node serves clients with it.
 
 mod backlog;
 mod monitor;
@@ -63,6 +66,7 @@ pub enum Outdated {
 pub(super) struct Health {
     disk: DiskWatch,
     syncer: Syncer,
+    /// See [`Consensus::follow_installed`].
     installed: OnceLock<watch::Receiver<Revision>>,
     tracked: Mutex<HealthState>,
 }
@@ -71,12 +75,17 @@ pub(super) struct Health {
 #[derive(Default)]
 struct HealthState {
     reports: BTreeMap<NodeId, Report>,
-    /// The revision that each member serves according to gossip, and when it was last heard.
-    gossiped: BTreeMap<NodeId, (Revision, Instant)>,
+    gossiped: BTreeMap<NodeId, GossipedRevision>,
     backlog: Backlog,
-    start: StartupPhase,
+    startup: StartupPhase,
     /// The last entry that this node had acknowledged before its disk was rolled back.
     lost: Option<LogId>,
+}
+
+/// The revision that a member serves according to gossip.
+struct GossipedRevision {
+    installed: Revision,
+    heard_at: Instant,
 }
 
 /// This node's judgement of itself.
@@ -106,7 +115,7 @@ impl Health {
             .retain(|_, report| report.at.elapsed() < REPORT_LIFETIME);
         tracked
             .gossiped
-            .retain(|_, (_, heard)| heard.elapsed() < REPORT_LIFETIME);
+            .retain(|_, gossip| gossip.heard_at.elapsed() < REPORT_LIFETIME);
         tracked
     }
 
@@ -128,7 +137,8 @@ impl Health {
     /// Writes to the disk if it has been idle for this long, or if the last probe has failed.
     fn probe_if_idle(&self, idle_for: Duration) {
         let state = self.disk.state();
-        let must_retry = state.failure.is_some() && !state.idle_for.is_zero();
+        let is_busy = state.idle_for.is_zero();
+        let must_retry = state.failure.is_some() && !is_busy;
         if state.idle_for >= idle_for || must_retry {
             let disk = self.disk.clone();
             self.syncer.submit(MarkUpdate::Probe, move |result| {
@@ -145,11 +155,15 @@ impl Consensus {
         self.inner.health.installed.get_or_init(|| installed);
     }
 
-    /// Records the revision that another member serves according to gossip, which was last `heard`
-    /// at that time. Gossip may still arrive while the calls between members fail.
+    /// Records the revision that another member serves according to gossip. `heard` is when the
+    /// member was last heard from. Gossip may still arrive while the calls between members fail.
     pub fn record_gossip(&self, node: NodeId, installed: Revision, heard: std::time::Instant) {
+        let gossip = GossipedRevision {
+            installed,
+            heard_at: heard.into(),
+        };
         let mut tracked = self.inner.health.lock();
-        tracked.gossiped.insert(node, (installed, heard.into()));
+        tracked.gossiped.insert(node, gossip);
     }
 
     /// Returns why a member, which may be this node, can't store changes although it runs. Returns
@@ -172,10 +186,11 @@ impl Consensus {
     /// True if too many voters have faults, or are silent according to `followers`. A follower
     /// can't tell this from heartbeats, because a leader sends them also without a majority.
     pub fn lacks_majority(&self, followers: Option<&Followers>) -> bool {
-        let is_silent = |node: NodeId| {
-            let silence = followers.and_then(|followers| followers.get(&node));
-            // The inner `None` stands for a follower that has never answered.
-            silence.is_some_and(|silence| silence.is_none_or(|silence| silence >= STALLED_AFTER))
+        let is_silent = |node: NodeId| match followers.and_then(|followers| followers.get(&node)) {
+            Some(Some(silence)) => *silence >= STALLED_AFTER,
+            // The follower has never answered.
+            Some(None) => true,
+            None => false,
         };
         !self
             .status()
@@ -234,10 +249,12 @@ impl Consensus {
         let mut tracked = health.lock();
         let newest = newest_served(&tracked, &status);
         tracked.backlog.update(position.installed, newest);
-        tracked.start = tracked.start.advance(position);
+        tracked.startup = tracked.startup.advance(position);
 
         let is_lagging = tracked.backlog.missing().is_some();
         let overdue = tracked.backlog.overdue();
+        // `None` is less than any `Some`, so the comparisons are false if nothing is lost or
+        // overdue.
         let fault = match fatal.or(disk.failure) {
             Some(error) => Some(Fault::Failed(error)),
             None if disk.delay >= STALLED_AFTER => Some(Fault::Stalled(disk.operation)),
@@ -247,12 +264,13 @@ impl Consensus {
         };
 
         let follows_leader = status.quorum && status.role != Role::Leader;
+        let is_starting = tracked.startup != StartupPhase::CaughtUp;
         let disk_fault = fault.as_ref().filter(|fault| **fault != Fault::Behind);
         let outdated = if !is_admitted {
             Some(Outdated::New)
         } else if is_lagging && let Some(fault) = disk_fault {
             Some(Outdated::Faulty(newest, fault.clone()))
-        } else if tracked.start != StartupPhase::CaughtUp && (follows_leader || is_lagging) {
+        } else if is_starting && (follows_leader || is_lagging) {
             Some(Outdated::CatchingUp)
         } else if overdue.is_some() {
             Some(Outdated::Behind(newest))
@@ -268,6 +286,7 @@ impl Consensus {
         }
     }
 
+    /// Assesses this node, and returns the report that its probes carry.
     pub(super) fn own_report(&self) -> Report {
         let Assessment {
             position, fault, ..
@@ -342,8 +361,8 @@ impl Consensus {
         }
     }
 
-    /// Refuses a candidate whose log ends with `last`, if this node would have refused it before
-    /// its disk was rolled back.
+    /// Refuses a candidate whose last log entry is older than the entries that this node has lost.
+    /// Before its disk was rolled back, this node would not have voted for that candidate.
     pub(super) fn check_candidate(&self, last: Option<LogId>) -> Result<(), Status> {
         if last < self.inner.health.lock().lost {
             return Err(Status::failed_precondition(
@@ -360,7 +379,8 @@ impl Consensus {
 fn newest_served(tracked: &HealthState, status: &super::Status) -> Revision {
     let revision_of = |node: NodeId| {
         let reported = tracked.reports.get(&node).map(|report| report.installed);
-        reported.max(tracked.gossiped.get(&node).map(|(revision, _)| *revision))
+        let gossiped = tracked.gossiped.get(&node).map(|gossip| gossip.installed);
+        reported.max(gossiped)
     };
     let members: BTreeSet<NodeId> = tracked
         .reports
@@ -372,6 +392,7 @@ fn newest_served(tracked: &HealthState, status: &super::Status) -> Revision {
     revisions.sort_unstable();
 
     let members_needed = if status.quorum { 2 } else { 1 };
+    // The n-th highest revision is the newest that n members have reached.
     let confirmed = revisions.into_iter().nth_back(members_needed - 1);
     confirmed
         .max(status.leader.and_then(revision_of))

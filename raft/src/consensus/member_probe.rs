@@ -41,6 +41,7 @@ const INTERVAL_WITHOUT_QUORUM: Duration = Duration::from_secs(1);
 /// How many followers a node with an unconfirmed state asks besides the voters.
 const SAMPLE_SIZE: usize = 2;
 
+/// Hashes the member lists, so that a reply can leave them out if they are the same.
 fn digest_of(lists: &Members) -> Vec<u8> {
     digest(&SHA256, &lists.encode_to_vec()).as_ref().to_vec()
 }
@@ -74,9 +75,9 @@ pub(crate) async fn repeat(consensus: Consensus) {
         } else {
             probe_members(&consensus, choose_sample(&consensus, round, is_current)).await
         };
-        is_in_doubt = result.is_outdated
-            || result.refusals > 0
-            || (is_in_doubt && result.answered.is_empty());
+        // A probe that no member has answered does not resolve a doubt.
+        let is_unresolved = is_in_doubt && result.answered.is_empty();
+        is_in_doubt = result.is_outdated || result.refusals > 0 || is_unresolved;
 
         let is_removed = consensus.inner.directory.is_removed_itself();
         if is_removed && !was_removed {
@@ -117,26 +118,28 @@ fn choose_sample(consensus: &Consensus, round: usize, is_current: bool) -> Vec<N
     if status.role != Role::Leader {
         followers.truncate(if is_current { 0 } else { SAMPLE_SIZE });
     }
-    followers.extend(
-        status
-            .voters
-            .iter()
-            .filter(|id| cluster.nodes.contains_key(id)),
-    );
-    followers
+
+    let voters = status
+        .voters
+        .iter()
+        .filter(|id| cluster.nodes.contains_key(id));
+    let mut sample = followers;
+    sample.extend(voters);
+    sample
 }
 
 /// Asks all other members that this node knows: see [`probe_members`].
 pub(crate) async fn ask(consensus: &Consensus) -> ProbeResult {
     let cluster = consensus.cluster().borrow().clone();
-    let listed = cluster
+    let me = consensus.identity().node_id;
+    // Members may have swapped addresses, so any of them may be at any listed address.
+    let addresses = cluster
         .nodes
         .iter()
-        .filter(|(id, _)| **id != consensus.identity().node_id);
-    consensus
-        .inner
-        .addresses
-        .set_listed(listed.map(|(_, node)| node.address.clone()).collect());
+        .filter(|(id, _)| **id != me)
+        .map(|(_, node)| node.address.clone())
+        .collect();
+    consensus.inner.addresses.set_listed(addresses);
     probe_members(consensus, known_ids(consensus)).await
 }
 
@@ -159,11 +162,9 @@ async fn probe_members(consensus: &Consensus, mut asked: Vec<NodeId>) -> ProbeRe
     let known_members = known_ids(consensus);
     asked.retain(|id| *id != me.node_id);
 
-    let detail = ProbeDetail::Members.into();
-    let members_digest = digest_of(&own_lists).into();
     let request = &ProbeRequest {
-        detail,
-        members_digest,
+        detail: ProbeDetail::Members.into(),
+        members_digest: digest_of(&own_lists).into(),
         ..ProbeRequest::default()
     };
     let own_members = public_keys(own_lists.members);
@@ -176,13 +177,14 @@ async fn probe_members(consensus: &Consensus, mut asked: Vec<NodeId>) -> ProbeRe
     let mut refusals = 0;
     let mut is_outdated = false;
     let started_at = Instant::now();
-    let mut round_trip = Duration::ZERO;
+    let mut longest_round_trip = Duration::ZERO;
     loop {
         // Wait for a majority of the voters, and for half of all asked members. Followers may
         // answer before the voters, and the known voters may have been removed.
-        let has_majority = status.has_majority(|id| id == me.node_id || answered.contains(&id))
-            && 2 * answered.len() >= asked.len();
-        let wait = if has_majority {
+        let has_voter_majority =
+            status.has_majority(|id| id == me.node_id || answered.contains(&id));
+        let has_half_of_asked = 2 * answered.len() >= asked.len();
+        let wait = if has_voter_majority && has_half_of_asked {
             ANSWER_TIMEOUT + consensus.distance_allowance()
         } else {
             MAJORITY_TIMEOUT
@@ -198,7 +200,7 @@ async fn probe_members(consensus: &Consensus, mut asked: Vec<NodeId>) -> ProbeRe
             }
             Ok(None) | Err(_) => continue,
         };
-        round_trip = started_at.elapsed();
+        longest_round_trip = started_at.elapsed();
         record_relayed_addresses(consensus, from, &lists.members);
 
         let report = read_report(from, lists, &own_members, &own_leaving);
@@ -208,21 +210,24 @@ async fn probe_members(consensus: &Consensus, mut asked: Vec<NodeId>) -> ProbeRe
         reports.push(report);
     }
 
-    consensus.set_longest_round_trip(round_trip);
-    list_vacated_addresses(consensus, &cluster, &asked, &answered);
-    consensus
-        .inner
-        .addresses
-        .retain(|node| known_members.contains(&node));
-
-    let is_known = |node| cluster.nodes.contains_key(&node) || cluster.leaving.contains_key(&node);
-    consensus.inner.levels.retain(is_known);
+    consensus.set_longest_round_trip(longest_round_trip);
+    record_vacated_addresses(consensus, &cluster, &asked, &answered);
+    forget_former_members(consensus, &cluster, &known_members);
     consensus.inner.directory.update(&reports, refusals);
     ProbeResult {
         answered,
         refusals,
         is_outdated,
     }
+}
+
+/// Drops the addresses and feature levels of the nodes that have left the cluster.
+fn forget_former_members(consensus: &Consensus, cluster: &Cluster, known_members: &[NodeId]) {
+    let inner = &consensus.inner;
+    inner.addresses.retain(|node| known_members.contains(&node));
+
+    let is_known = |node| cluster.nodes.contains_key(&node) || cluster.leaving.contains_key(&node);
+    inner.levels.retain(is_known);
 }
 
 /// Reads a member's answer, which leaves out the lists if they equal this node's lists.
@@ -257,16 +262,20 @@ fn record_relayed_addresses(consensus: &Consensus, from: NodeId, members: &[Know
     }
 }
 
-/// Lists the addresses at which to look for silent members. A silent member can't be at the
+/// Stores the addresses at which to look for silent members. A silent member can't be at the
 /// address of a member that still answers there.
-fn list_vacated_addresses(
+fn record_vacated_addresses(
     consensus: &Consensus,
     cluster: &Cluster,
     asked: &[NodeId],
     answered: &[NodeId],
 ) {
     let addresses = &consensus.inner.addresses;
-    let has_moved = |id, listed: &str| addresses.self_reported(id).is_some_and(|own| own != listed);
+    let has_moved = |id, listed: &str| {
+        addresses
+            .self_reported(id)
+            .is_some_and(|reported| reported != listed)
+    };
     let vacated = cluster
         .nodes
         .iter()

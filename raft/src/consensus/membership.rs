@@ -62,14 +62,15 @@ pub(crate) async fn reconcile(consensus: Consensus) {
             () = tokio::time::sleep(INTERVAL) => {}
         }
 
-        let Some(step) = next_step(&consensus, &mut tracker) else {
+        let Some(step) = update_plan(&consensus, &mut tracker) else {
             continue;
         };
         if let Step::SetVoters(voters) = &step {
-            // The change can't be undone if it needs a member that has just crashed, has begun to
-            // shut down, or has a disk that hangs.
-            let mut is_due = || next_step(&consensus, &mut tracker).as_ref() == Some(&step);
-            let obsolete = async {
+            // A change of the voters can't be undone if it needs a member that has just crashed,
+            // has begun to shut down, or has a disk that hangs. So first confirm that the new
+            // voters can store entries, and give up if the plan changes meanwhile.
+            let mut is_due = || update_plan(&consensus, &mut tracker).as_ref() == Some(&step);
+            let until_obsolete = async {
                 while is_due() {
                     tokio::time::sleep(INTERVAL).await;
                 }
@@ -77,7 +78,7 @@ pub(crate) async fn reconcile(consensus: Consensus) {
             let confirmed = tokio::select! {
                 biased;
                 confirmed = Box::pin(health::confirm_storing(&consensus, voters)) => confirmed,
-                () = obsolete => None,
+                () = until_obsolete => None,
             };
             if confirmed.is_none() || !is_due() {
                 continue;
@@ -92,9 +93,9 @@ pub(crate) async fn reconcile(consensus: Consensus) {
     }
 }
 
-/// Returns the step that is due. Also publishes the stopped members that may exit: all of them if
-/// no step is due, and none otherwise.
-fn next_step(consensus: &Consensus, tracker: &mut Tracker) -> Option<Step> {
+/// Updates the tracker, and returns the step that is due. Also publishes the stopped members that
+/// may exit: all of them if no step is due, and none otherwise.
+fn update_plan(consensus: &Consensus, tracker: &mut Tracker) -> Option<Step> {
     let cluster = consensus.cluster().borrow().clone();
     // Read before the metrics are borrowed, because this borrows them too.
     let faulty: Vec<NodeId> = cluster
@@ -125,6 +126,7 @@ fn next_step(consensus: &Consensus, tracker: &mut Tracker) -> Option<Step> {
         let membership = metrics.membership_config.membership();
         let can_store = |id: NodeId| is_answering(&metrics, id.0) && !faulty.contains(&id);
         step = plan_step(NodeId(metrics.id), &cluster, membership, fitness, can_store);
+        // A member whose fitness is not known yet could still lead to another step.
         if step.is_none() && cluster.serving().all(|id| tracker.is_known(&metrics, id.0)) {
             dismissed = cluster
                 .nodes
@@ -172,10 +174,11 @@ fn plan_step(
         }
     }
 
-    let sets = membership.get_joint_config();
-    let voters: BTreeSet<NodeId> = sets.last()?.iter().copied().map(NodeId).collect();
+    // During joint consensus there are two sets, and the last one is the new set.
+    let voter_sets = membership.get_joint_config();
+    let voters: BTreeSet<NodeId> = voter_sets.last()?.iter().copied().map(NodeId).collect();
     let mut chosen = voters::choose(cluster, &voters, Some(me), fitness);
-    let is_joint = sets.len() > 1;
+    let is_joint = voter_sets.len() > 1;
     let needs_change = chosen != voters || is_joint;
     if needs_change && has_quorum(&chosen, &is_answering) {
         let successor = chosen
@@ -208,9 +211,9 @@ fn plan_step(
         .map(Step::Remove)
 }
 
-fn has_quorum(voters: &BTreeSet<NodeId>, agrees: &impl Fn(NodeId) -> bool) -> bool {
-    let agreeing = voters.iter().filter(|id| agrees(**id)).count();
-    2 * agreeing > voters.len()
+fn has_quorum(voters: &BTreeSet<NodeId>, is_answering: &impl Fn(NodeId) -> bool) -> bool {
+    let answering = voters.iter().filter(|id| is_answering(**id)).count();
+    2 * answering > voters.len()
 }
 
 /// Returns the presence of a node, or `None` if the node is not a member.
@@ -218,6 +221,7 @@ fn presence(cluster: &Cluster, id: NodeId) -> Option<Presence> {
     cluster.nodes.get(&id).map(|node| node.presence)
 }
 
+/// Carries out a step. The error is a text, because it is only logged.
 async fn run_step(consensus: &Consensus, step: Step) -> Result<(), String> {
     let raft = &consensus.inner.raft;
     // Members that lose their vote stay in the group as learners.
@@ -241,25 +245,28 @@ async fn run_step(consensus: &Consensus, step: Step) -> Result<(), String> {
             let keep_as_learner = false;
             raft.change_membership(change, keep_as_learner).await
         }
-        Step::Release(node_ids) => {
-            let secrets = MemberSecrets {
-                gossip: random_secret(),
-                tickets: random_secret(),
-            };
-            let release = ClusterChange::Release { node_ids, secrets };
-            let request = Request::new("membership", Command::Cluster(release));
-            let released = consensus
-                .proposer()
-                .request(request, Conditions::default(), STEP_TIMEOUT)
-                .await;
-            return released.map(drop).map_err(|error| format!("{error:?}"));
-        }
+        Step::Release(node_ids) => return rotate_secrets(consensus, node_ids).await,
         Step::TransferLeadership(to) => {
             let transferred = transfer(consensus, Some(to), STEP_TIMEOUT).await;
             return transferred.map(drop).map_err(|error| error.to_string());
         }
     };
     changed.map(drop).map_err(|error| error.to_string())
+}
+
+/// Commits new shared secrets, which completes the removal of these nodes.
+async fn rotate_secrets(consensus: &Consensus, node_ids: Vec<NodeId>) -> Result<(), String> {
+    let secrets = MemberSecrets {
+        gossip: random_secret(),
+        tickets: random_secret(),
+    };
+    let release = ClusterChange::Release { node_ids, secrets };
+    let request = Request::new("membership", Command::Cluster(release));
+    let released = consensus
+        .proposer()
+        .request(request, Conditions::default(), STEP_TIMEOUT)
+        .await;
+    released.map(drop).map_err(|error| format!("{error:?}"))
 }
 
 /// 256 random bits: 64 hexadecimal digits.
@@ -292,18 +299,18 @@ pub(crate) async fn transfer(
     };
 
     let deadline = Instant::now() + timeout;
-    let mut watched = consensus.inner.raft.metrics();
+    let mut metrics_watch = consensus.inner.raft.metrics();
     let triggered = consensus.inner.raft.trigger().transfer_leader(to.0).await;
     triggered.map_err(|error| Error::Fatal(error.to_string()))?;
 
     loop {
-        let leader = watched.borrow_watched().current_leader;
+        let leader = metrics_watch.borrow_watched().current_leader;
         if let Some(leader) = leader
             && leader != me.0
         {
             return Ok(NodeId(leader));
         }
-        match tokio::time::timeout_at(deadline, WatchReceiver::changed(&mut watched)).await {
+        match tokio::time::timeout_at(deadline, WatchReceiver::changed(&mut metrics_watch)).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return Err(Error::Fatal("consensus has ended".into()).into()),
             Err(_) => return Err(Error::TimedOut(timeout).into()),
@@ -349,6 +356,7 @@ fn choose_successor(consensus: &Consensus, metrics: &Metrics) -> Result<NodeId, 
         .into_iter()
         .filter(|&id| id != me && presence_of(id).is_some())
         .max_by_key(|&id| {
+            // The criteria, from the most important to the least.
             (
                 is_answering(metrics, id.0),
                 consensus.fault(id).is_none(),

@@ -165,7 +165,7 @@ impl Proposer {
         (handle, worker.run(queue, stop))
     }
 
-    /// The checks of this node.
+    /// Returns the validator that decides whether an edit may be proposed.
     pub(crate) fn admission(&self) -> &dyn Admission {
         &*self.admission
     }
@@ -225,8 +225,8 @@ impl Proposer {
         let sent = tokio::time::timeout_at(deadline, self.jobs.send(job)).await;
         match sent {
             Ok(Ok(())) => {}
-            Ok(Err(_)) => return Err(Error::Fatal("this node is stopping".into()).into()),
-            Err(_) => return Err(ForwardError::NotReady),
+            Ok(Err(_closed)) => return Err(Error::Fatal("this node is stopping".into()).into()),
+            Err(_elapsed) => return Err(ForwardError::NotReady),
         }
 
         if let Ok(Ok(answer)) = tokio::time::timeout_at(deadline, answer_receiver).await {
@@ -272,7 +272,7 @@ impl Worker {
             jobs.retain(|job| try_claim(&job.claimed));
         } else {
             // A caller that times out while its job is claimed must report an unknown outcome.
-            // So a node that can't propose claims nothing.
+            // So a node that can't propose drops the jobs unclaimed, and their callers retry.
             jobs.clear();
         }
     }
@@ -317,14 +317,15 @@ impl Worker {
         let admission = self.admission.clone();
         let levels = self.levels.clone();
         let checking = blocking::run(move || check(jobs, &state_machine, &levels, &*admission));
-        let Ok(CheckedBatch {
+        let Ok(batch) = checking.await else {
+            // The jobs were dropped, so their callers report an unknown outcome.
+            return Vec::new();
+        };
+        let CheckedBatch {
             admitted,
             refused,
             revision,
-        }) = checking.await
-        else {
-            return Vec::new();
-        };
+        } = batch;
 
         let outcome = self.commit(admitted).await;
         if refused.is_empty() {
@@ -372,6 +373,7 @@ impl Worker {
             let Ok(mut results) = writing.await else {
                 return;
             };
+            // The results arrive in the order of the requests.
             while let Some(result) = results.next().await {
                 let Some(job) = jobs.next() else { return };
                 let outcome = match result {

@@ -45,6 +45,7 @@ impl Consensus {
             self.read_barrier(timeout).await?;
         }
 
+        // A repeated call finds the removal committed already, and only waits for its completion.
         let needs_proposal =
             !is_leaving() && (is_this_node || self.cluster().borrow().nodes.contains_key(&node_id));
         if needs_proposal {
@@ -54,6 +55,7 @@ impl Consensus {
                 .act(change, author, action, idempotency_key, time_left)
                 .await;
             match outcome {
+                // The removal of another node is verified below.
                 Ok(ClusterOutcome::Done) if !is_this_node => {}
                 // The leader rejects calls from a removed node, so a successful removal can end in
                 // an error.
@@ -116,19 +118,20 @@ impl Attendance {
         members: &[NodeId],
         node: NodeId,
     ) -> Result<(), Vec<NodeId>> {
-        let mut others: Vec<NodeId> = members.iter().copied().filter(|id| *id != node).collect();
+        let mut remaining: Vec<NodeId> = members.iter().copied().filter(|id| *id != node).collect();
         // If the only voter leaves, the learners replace it.
-        if others.iter().any(|id| self.voters.contains(id)) {
-            others.retain(|id| self.voters.contains(id));
+        if remaining.iter().any(|id| self.voters.contains(id)) {
+            remaining.retain(|id| self.voters.contains(id));
         }
 
-        let silent: Vec<NodeId> = others
+        let silent: Vec<NodeId> = remaining
             .iter()
             .copied()
             .filter(|id| !self.answering.contains(id))
             .collect();
         let loses_voter = members.contains(&node) && self.voters.contains(&node);
-        let keeps_majority = silent.is_empty() || 2 * silent.len() < others.len();
+        // The first condition covers the removal of the last member, which the proposer refuses.
+        let keeps_majority = silent.is_empty() || 2 * silent.len() < remaining.len();
         if !loses_voter || keeps_majority {
             Ok(())
         } else {
@@ -165,7 +168,7 @@ pub(crate) async fn commit(
     if matches!(response, Response::Cluster(ClusterOutcome::Done)) {
         let released =
             tokio::time::timeout_at(deadline, wait_until_released(consensus, node)).await;
-        // The next leader continues the removal and knows its outcome.
+        // After a timeout the caller retries, and the leader at that time reports the outcome.
         released.unwrap_or(Err(ForwardError::Lost))?;
     }
     Ok(response)
@@ -178,11 +181,11 @@ async fn wait_for_majority_without(
     node: NodeId,
     timeout: Duration,
 ) -> Result<Attendance, ForwardError> {
-    let start = Instant::now();
-    let mut watched = consensus.inner.raft.metrics();
+    let started_at = Instant::now();
+    let mut metrics_watch = consensus.inner.raft.metrics();
     loop {
         let members: Vec<NodeId> = consensus.cluster().borrow().nodes.keys().copied().collect();
-        let metrics = watched.borrow_watched().clone();
+        let metrics = metrics_watch.borrow_watched().clone();
         if metrics.current_leader != Some(metrics.id) {
             return Err(ForwardError::NotReady);
         }
@@ -192,8 +195,9 @@ async fn wait_for_majority_without(
                 .heartbeat
                 .as_ref()
                 .and_then(|heartbeats| heartbeats.get(&id.0)?.as_ref());
+            // openraft has its own type for instants, so compare their ages.
             let has_new_ack = id.0 == metrics.id
-                || acked_at.is_some_and(|acked_at| acked_at.elapsed() <= start.elapsed());
+                || acked_at.is_some_and(|acked_at| acked_at.elapsed() <= started_at.elapsed());
             has_new_ack && consensus.fault(*id).is_none()
         };
         let attendance = Attendance {
@@ -204,7 +208,7 @@ async fn wait_for_majority_without(
             return Ok(attendance);
         };
 
-        if start.elapsed() >= timeout {
+        if started_at.elapsed() >= timeout {
             // A timeout of only a few heartbeats is too short to conclude that a node is down.
             let is_too_short = timeout < consensus.inner.settings.election_min;
             if is_too_short || !consensus.status().quorum {
@@ -213,8 +217,8 @@ async fn wait_for_majority_without(
             return Err(quorum_loss_error(consensus, node, &silent).into());
         }
 
-        let next_change = WatchReceiver::changed(&mut watched);
-        if let Ok(changed) = tokio::time::timeout_at(start + timeout, next_change).await {
+        let next_change = WatchReceiver::changed(&mut metrics_watch);
+        if let Ok(changed) = tokio::time::timeout_at(started_at + timeout, next_change).await {
             changed.map_err(|_| ForwardError::NotReady)?;
         }
     }
@@ -238,11 +242,12 @@ fn quorum_loss_error(consensus: &Consensus, node: NodeId, silent: &[NodeId]) -> 
 
 /// Waits until a removed node has left the Raft group and the secrets that it knows are replaced.
 async fn wait_until_released(consensus: &Consensus, node: NodeId) -> Result<(), ForwardError> {
-    let mut watched = consensus.inner.raft.metrics();
+    let mut metrics_watch = consensus.inner.raft.metrics();
     let mut cluster = consensus.cluster();
     loop {
+        // The block releases the metrics before the wait.
         {
-            let metrics = watched.borrow_watched();
+            let metrics = metrics_watch.borrow_watched();
             let has_left_group = metrics
                 .committed_membership_config
                 .membership()
@@ -256,7 +261,7 @@ async fn wait_until_released(consensus: &Consensus, node: NodeId) -> Result<(), 
             }
         }
         tokio::select! {
-            changed = WatchReceiver::changed(&mut watched) => {
+            changed = WatchReceiver::changed(&mut metrics_watch) => {
                 changed.map_err(|_| ForwardError::Lost)?;
             }
             changed = cluster.changed() => changed.map_err(|_| ForwardError::Lost)?,

@@ -36,7 +36,9 @@ use crate::{
 #[derive(Clone)]
 pub(crate) struct Service {
     pub(crate) consensus: Consensus,
+    /// The snapshot that is being received.
     pub(crate) incoming: Incoming,
+    /// The memory budget of each member for its messages.
     pub(crate) budgets: Arc<Budgets>,
 }
 
@@ -50,7 +52,7 @@ pub(crate) fn convert_error(error: cluster_proto::convert::Error) -> Status {
 
 /// Checks that a member's call is addressed to this node and cluster, and that the sender in the
 /// header is the authenticated caller.
-pub(crate) fn check(
+pub(crate) fn check_header(
     consensus: &Consensus,
     peer: Option<&PeerId>,
     header: Option<Header>,
@@ -105,16 +107,17 @@ impl Consensus {
         extensions: &Extensions,
         header: Option<Header>,
     ) -> Result<NodeId, Status> {
-        check(self, extensions.get(), header)
+        check_header(self, extensions.get(), header)
     }
 }
 
+/// Returns the status for a call that fails because Raft has stopped.
 pub(super) fn stopped(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("consensus has stopped: {error}"))
 }
 
-fn missing_field(what: &'static str) -> Status {
-    Status::invalid_argument(format!("the request has no {what}"))
+fn missing_field(field: &'static str) -> Status {
+    Status::invalid_argument(format!("the request has no {field}"))
 }
 
 impl Service {
@@ -126,7 +129,7 @@ impl Service {
         self.raft().metrics().borrow_watched().current_term
     }
 
-    /// Returns the calling member and its message, if the header passes the [`check`].
+    /// Returns the calling member and its message, if the header passes [`check_header`].
     pub(super) fn authenticate<T>(
         &self,
         request: Request<T>,
@@ -161,7 +164,8 @@ impl Service {
         Ok(vote)
     }
 
-    fn vote_request(
+    /// Authenticates, decodes and validates a request for a vote or a pre-vote.
+    fn read_vote_request(
         &self,
         request: Request<proto::VoteRequest>,
     ) -> Result<VoteRequest<Types>, Status> {
@@ -221,9 +225,11 @@ impl RaftService for Service {
         message_validation::check_log_id(rpc.leader_commit.as_ref(), &vote)?;
 
         let reply = self.raft().append_entries(rpc).await.map_err(stopped)?;
+        // Even a conflict shows that the current leader is alive.
         if !matches!(reply, Err(AppendError::HigherVote(_))) {
             self.consensus.record_leader_contact(vote);
         }
+        // After a failure the upload is kept, so that a retry need not send it again.
         if reply.is_ok()
             && let Some(upload) = &message.upload
         {
@@ -247,13 +253,13 @@ impl RaftService for Service {
     }
 
     async fn vote(&self, request: Request<proto::VoteRequest>) -> Reply<proto::VoteReply> {
-        let rpc = self.vote_request(request)?;
+        let rpc = self.read_vote_request(request)?;
         let reply = self.raft().vote(rpc).await.map_err(stopped)?;
         Ok(vote_reply(reply))
     }
 
     async fn pre_vote(&self, request: Request<proto::VoteRequest>) -> Reply<proto::VoteReply> {
-        let rpc = self.vote_request(request)?;
+        let rpc = self.read_vote_request(request)?;
         let reply = self.raft().pre_vote(rpc).await.map_err(stopped)?;
         Ok(vote_reply(reply))
     }
@@ -271,12 +277,12 @@ impl RaftService for Service {
         }
 
         // openraft checks the vote too, but only once the whole snapshot is on the disk.
-        let current = self.raft().metrics().borrow_watched().vote;
+        let own_vote = self.raft().metrics().borrow_watched().vote;
         // Votes are only partially ordered, so the negation is not the same as `<`.
-        let is_current = vote >= current;
+        let is_current = vote >= own_vote;
         if !is_current {
             return Ok(Response::new(proto::SnapshotReply {
-                vote: Some(wire::vote_message(&current)),
+                vote: Some(wire::vote_message(&own_vote)),
                 received: None,
             }));
         }
@@ -328,11 +334,8 @@ impl RaftService for Service {
             .upload
             .as_ref()
             .ok_or_else(|| missing_field("upload"))?;
-        let received = self
-            .consensus
-            .inner
-            .inbox
-            .begin(from, message.kind(), upload)?;
+        let inbox = &self.consensus.inner.inbox;
+        let received = inbox.begin(from, message.kind(), upload)?;
         Ok(Response::new(proto::BeginUploadReply { received }))
     }
 
@@ -343,11 +346,9 @@ impl RaftService for Service {
         if is_from_old_leader {
             return Err(Status::aborted("the sender is no longer the leader"));
         }
-        self.consensus
-            .inner
-            .inbox
-            .store(from, part.key, part.offset, part.data)
-            .await?;
+
+        let inbox = &self.consensus.inner.inbox;
+        inbox.store(from, part.key, part.offset, part.data).await?;
         Ok(Response::new(proto::PartReply {}))
     }
 
@@ -378,11 +379,11 @@ impl RaftService for Service {
 
     async fn probe(&self, request: Request<proto::ProbeRequest>) -> Reply<proto::ProbeReply> {
         let connection = request.extensions().get::<PeerConnection>();
-        let caller = connection.and_then(|connection| connection.certificate.clone());
+        let certificate = connection.and_then(|connection| connection.certificate.clone());
         let (_, message) = self.authenticate(request, |message| message.header.take())?;
-        let caller = caller.ok_or_else(|| missing_field("certificate"))?;
+        let certificate = certificate.ok_or_else(|| missing_field("certificate"))?;
         self.consensus
-            .answer_probe(&caller, message)
+            .answer_probe(&certificate, message)
             .await
             .map(Response::new)
     }

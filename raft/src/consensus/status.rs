@@ -62,21 +62,20 @@ impl Status {
 
     /// True if `agrees` holds for a majority of each voter set.
     pub fn has_majority(&self, agrees: impl Fn(NodeId) -> bool) -> bool {
-        let count =
-            |voters: &BTreeSet<NodeId>| voters.iter().filter(|voter| agrees(**voter)).count();
-        self.voter_sets
-            .iter()
-            .all(|voters| count(voters) > voters.len() / 2)
+        self.voter_sets.iter().all(|voters| {
+            let agreeing = voters.iter().filter(|voter| agrees(**voter)).count();
+            agreeing >= majority_of(voters)
+        })
     }
 
     /// Returns how many more voters may fail before the quorum is lost. `is_reached` says which
     /// voters are reachable now.
     pub fn tolerates(&self, is_reached: impl Fn(NodeId) -> bool) -> usize {
-        let spare = |voters: &BTreeSet<NodeId>| {
+        let spare_voters = |voters: &BTreeSet<NodeId>| {
             let reached = voters.iter().filter(|voter| is_reached(**voter)).count();
-            reached.saturating_sub(voters.len() / 2 + 1)
+            reached.saturating_sub(majority_of(voters))
         };
-        self.voter_sets.iter().map(spare).min().unwrap_or(0)
+        self.voter_sets.iter().map(spare_voters).min().unwrap_or(0)
     }
 
     /// Returns whether the reachable voters keep a quorum if any one zone fails. Returns `None` if
@@ -86,17 +85,29 @@ impl Status {
         cluster: &Cluster,
         is_reached: impl Fn(NodeId) -> bool,
     ) -> Option<bool> {
-        let zone = |id: NodeId| {
+        // The members without a zone count as one zone, with an empty name.
+        let zone_of = |id: NodeId| {
             cluster
                 .nodes
                 .get(&id)
                 .map_or("", |node| node.voting.zone.as_str())
         };
-        let survives_zone_loss =
-            |lost: NodeId| self.has_majority(|id| is_reached(id) && zone(id) != zone(lost));
-        let has_zones = cluster.nodes.keys().any(|id| !zone(*id).is_empty());
-        has_zones.then(|| self.quorum && self.voters.iter().copied().all(survives_zone_loss))
+        let has_zones = cluster.nodes.keys().any(|id| !zone_of(*id).is_empty());
+        if !has_zones {
+            return None;
+        }
+
+        let survives_zone_loss = |voter: NodeId| {
+            let lost_zone = zone_of(voter);
+            self.has_majority(|id| is_reached(id) && zone_of(id) != lost_zone)
+        };
+        Some(self.quorum && self.voters.iter().copied().all(survives_zone_loss))
     }
+}
+
+/// Returns the size of the smallest majority.
+fn majority_of(voters: &BTreeSet<NodeId>) -> usize {
+    voters.len() / 2 + 1
 }
 
 impl Consensus {
@@ -151,6 +162,7 @@ impl Consensus {
             voters,
             voter_sets,
             leader_contact,
+            // A new leader may have no acknowledgement yet, but has heard from its predecessor.
             quorum_contact: quorum_contact.or(since_leader),
         }
     }
@@ -223,6 +235,7 @@ impl Consensus {
         let cluster = self.inner.state_machine.cluster();
         let cluster = cluster.borrow();
         let applied = *self.inner.state_machine.applied().borrow();
-        cluster.founding.is_some() && !cluster.nodes.contains_key(&node) && Some(node.0) <= applied
+        let is_admission_applied = Some(node.0) <= applied;
+        cluster.founding.is_some() && is_admission_applied && !cluster.nodes.contains_key(&node)
     }
 }

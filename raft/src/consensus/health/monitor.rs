@@ -39,6 +39,7 @@ struct Monitor<'a> {
     slow_since: Option<Instant>,
     /// The last term in which this node has stepped down.
     stepped_down_term: Option<u64>,
+    /// On the leader: the members that have lost log entries which they had acknowledged.
     rollbacks: Rollbacks,
 }
 
@@ -76,6 +77,7 @@ impl Monitor<'_> {
                 _ = ticks.tick() => self.check(),
                 Some((node, recovered)) = calls.next() => {
                     in_flight.remove(&node);
+                    // Another rollback may have been found during the call, and must be kept.
                     if self.rollbacks.lost.get(&node).copied() == recovered {
                         self.rollbacks.lost.remove(&node);
                     }
@@ -100,19 +102,24 @@ impl Monitor<'_> {
             is_lagging,
             ..
         } = consensus.assess();
-        let has_changed = self.record_fault(fault.as_ref());
+        let has_fault_changed = self.record_fault(fault.as_ref());
 
         let is_slow = status.role == Role::Leader
             && (fault.is_some() || consensus.disk_delay() >= SLOW_AFTER);
-        self.slow_since = is_slow.then(|| self.slow_since.unwrap_or_else(Instant::now));
+        if !is_slow {
+            self.slow_since = None;
+        } else if self.slow_since.is_none() {
+            self.slow_since = Some(Instant::now());
+        }
 
         let before = std::mem::replace(&mut self.position, position);
         // Stuck: work that was already pending at the previous check is still not done.
         let is_stuck = position.applied < before.committed || position.installed < before.revision;
         let may_lag = is_lagging || !status.quorum || is_stuck;
-        let must_announce = fault.is_some() || has_changed;
+        let must_announce = fault.is_some() || has_fault_changed;
         let needs_exchange = must_announce || is_slow || may_lag;
         if !needs_exchange || consensus.was_removed_itself() {
+            // Members that were rolled back must still be notified.
             return self.rollbacks.lost.keys().copied().collect();
         }
 
@@ -149,11 +156,10 @@ impl Monitor<'_> {
         let rolled_back = {
             let metrics = self.consensus.inner.raft.metrics();
             let metrics = metrics.borrow_watched();
-            let none = BTreeMap::new();
-            self.rollbacks.observe(
-                metrics.current_term,
-                metrics.replication.as_ref().unwrap_or(&none),
-            )
+            // Only a leader has replication metrics.
+            let no_followers = BTreeMap::new();
+            let replication = metrics.replication.as_ref().unwrap_or(&no_followers);
+            self.rollbacks.observe(metrics.current_term, replication)
         };
         for node in &rolled_back {
             tracing::warn!(
@@ -168,7 +174,9 @@ impl Monitor<'_> {
     /// Transfers the leadership if a majority without this node has much faster disks. If all disks
     /// are slow, another leader would not help.
     async fn step_down_if_slowest(&mut self) {
-        let Some(since) = self.slow_since else { return };
+        let Some(slow_since) = self.slow_since else {
+            return;
+        };
         let consensus = self.consensus;
         let status = consensus.status();
         let disk = consensus.inner.health.disk.state();
@@ -178,16 +186,14 @@ impl Monitor<'_> {
         } else {
             disk.delay
         };
-        if status.role != Role::Leader
-            || delay < SLOW_AFTER
-            || self.stepped_down_term == Some(status.term)
-        {
+        let has_stepped_down = self.stepped_down_term == Some(status.term);
+        if status.role != Role::Leader || delay < SLOW_AFTER || has_stepped_down {
             return;
         }
 
         // The first report makes a member probe its disk. Only later ones show the result.
         let shows_fast_disk = |report: &Report| {
-            report.at >= since + INTERVAL
+            report.at >= slow_since + INTERVAL
                 && report.fault.is_none()
                 && report.disk_delay < delay / SLOWER_FACTOR
         };
@@ -197,20 +203,12 @@ impl Monitor<'_> {
             return;
         }
 
-        let matched = consensus
-            .inner
-            .raft
-            .metrics()
-            .borrow_watched()
-            .replication
-            .clone()
-            .unwrap_or_default();
         let candidates = status
             .voters
             .iter()
             .copied()
             .filter(|voter| is_fast(*voter));
-        let Some(to) = candidates.max_by_key(|voter| matched.get(&voter.0).copied()) else {
+        let Some(to) = choose_newest_log(consensus, candidates) else {
             return;
         };
 
@@ -233,8 +231,22 @@ impl Monitor<'_> {
     }
 }
 
-/// Exchanges reports with a member, and tells it of the entry that it has `lost`. Returns the
-/// member, and that entry if the member has it again.
+/// Returns the candidate to which this leader has replicated the most.
+fn choose_newest_log(
+    consensus: &Consensus,
+    candidates: impl Iterator<Item = NodeId>,
+) -> Option<NodeId> {
+    let metrics = consensus.inner.raft.metrics();
+    let matched = metrics
+        .borrow_watched()
+        .replication
+        .clone()
+        .unwrap_or_default();
+    candidates.max_by_key(|voter| matched.get(&voter.0).copied())
+}
+
+/// Exchanges reports with a member. `lost` is the log entry that the member has lost in a rollback,
+/// if any. Returns the member's id, and `lost` if the member has recovered.
 async fn exchange_reports(
     consensus: &Consensus,
     node: NodeId,

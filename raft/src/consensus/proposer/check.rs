@@ -1,4 +1,6 @@
 //! Checks a batch of jobs in order, each against the config as changed by the jobs before it.
+//!
+//! No job of the batch is committed yet, so [`ProjectedState`] tracks their expected effects.
 
 mod edit;
 
@@ -24,6 +26,7 @@ use crate::{
 
 /// The result of checking a batch of jobs.
 pub(super) struct CheckedBatch {
+    /// The valid jobs, each with the request to propose.
     pub(super) admitted: Vec<(Job, Request)>,
     /// Jobs with an invalid edit. Each was checked against the config as changed by the jobs before
     /// it. Their callers get the error only after those jobs are committed, because until then the
@@ -52,7 +55,8 @@ struct ProjectedState<'a> {
     config: Config,
     /// The id of the change that produces the revision of `config`.
     made_by: u64,
-    /// The revision after which only controllers have changed `config`.
+    /// The oldest revision on which an edit may be based. Since then, only controllers have changed
+    /// `config`.
     oldest_base: Revision,
     cluster: &'a Cluster,
     /// The members that earlier jobs of the batch remove.
@@ -217,7 +221,7 @@ impl ProjectedState<'_> {
 
     /// True if an admin token or login does not exist after the earlier jobs of the batch.
     fn is_token_deleted(&self, id: &str) -> bool {
-        // An earlier job of the batch may have changed the `sso` of a login.
+        // Use the projected config: an earlier job may have changed the SSO settings of a login.
         let is_valid_login = self
             .cluster
             .logins
@@ -253,9 +257,9 @@ impl ProjectedState<'_> {
         Ok(())
     }
 
-    /// Fails if the proposal needs the role admin, and its sender has a lower one. That depends on
-    /// the config, which the sender's node may not know yet.
-    fn check_role(&self, proposal: &Proposal, after: &Config) -> Result<(), Error> {
+    /// Fails if the proposal needs the admin role, and its sender has a lower role. The leader
+    /// checks this, because it depends on the newest config, which the sender's node may lack.
+    fn check_role(&self, proposal: &Proposal, config_after: &Config) -> Result<(), Error> {
         let role = proposal.action().and_then(|action| action.role);
         let Some(role) = role.filter(|role| *role < Role::Admin) else {
             return Ok(());
@@ -264,7 +268,7 @@ impl ProjectedState<'_> {
         let checked = match proposal {
             Proposal::Edit(edit) => catch_panic(|| {
                 self.admission
-                    .authorize_operator(&self.config, after, &edit.ops)
+                    .authorize_operator(&self.config, config_after, &edit.ops)
             })?,
             Proposal::Request(request) => match &request.command {
                 Command::Cluster(change) => model::check::target_change(&self.config, change, role),
@@ -312,10 +316,11 @@ impl ProjectedState<'_> {
         Ok(())
     }
 
-    /// Prepares the proposal of a request that does not change the config.
+    /// Checks a request that does not change the config, and adds its effect to this state.
     fn admit_request(&mut self, request: &Request) -> Result<Request, Error> {
         match &request.command {
             Command::Cluster(ClusterChange::Confirm { revision }) => {
+                // A valid confirmation closes the open change for the later jobs of the batch.
                 if let Some(waiting) = &self.waiting
                     && waiting
                         .change
@@ -332,15 +337,14 @@ impl ProjectedState<'_> {
             Command::Cluster(
                 ClusterChange::Admit { node, .. } | ClusterChange::Update { node, .. },
             ) => {
-                model::check::member_addresses(node, &self.config).map_err(|error| {
-                    Error::Refused {
-                        code: Code::Invalid,
-                        reason: error.to_string(),
-                    }
+                let checked = model::check::member_addresses(node, &self.config);
+                checked.map_err(|error| Error::Refused {
+                    code: Code::Invalid,
+                    reason: error.to_string(),
                 })?;
             }
             Command::Cluster(ClusterChange::DeleteAdminToken { id }) => {
-                self.deleted_tokens.push(id.clone())
+                self.deleted_tokens.push(id.clone());
             }
             _ => {}
         }
@@ -360,15 +364,18 @@ impl ProjectedState<'_> {
         };
         levels.check(&level, self.cluster)?;
 
-        let after = match proposal {
+        let config_after = match proposal {
             Proposal::Request(_) => self.config.clone(),
             Proposal::Edit(edit) => self.check_edit(edit)?,
         };
-        Ok((level, after))
+        Ok((level, config_after))
     }
 
-    /// Returns the level that keeps a proposal from displacing the audit records of admins. A
-    /// higher level prevents a downgrade, so it is only used when these records are at risk.
+    /// Returns the feature level that a proposal needs to protect the audit records of admins.
+    ///
+    /// From [`PER_ROLE_LEVEL`] on, the records of lower roles can't displace those of admins.
+    /// Raising the level prevents a downgrade, so this happens only once the history is nearly
+    /// full.
     fn audit_level(&self, proposal: &Proposal, levels: &Levels) -> FeatureLevel {
         let is_by_lower_role = proposal
             .action()

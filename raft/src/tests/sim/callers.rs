@@ -155,7 +155,7 @@ async fn a_call_for_another_cluster_node_or_sender_is_refused() {
         from: second.0,
         ..leader.header(leader.identity().node_id)
     };
-    assert!(crate::consensus::service::check(&leader, Some(&peer), Some(valid())).is_ok());
+    assert!(crate::consensus::service::check_header(&leader, Some(&peer), Some(valid())).is_ok());
 
     for (peer, header, code) in [
         (Some(peer), None, Code::InvalidArgument),
@@ -183,7 +183,7 @@ async fn a_call_for_another_cluster_node_or_sender_is_refused() {
         (None, Some(valid()), Code::Unauthenticated),
     ] {
         assert_eq!(
-            crate::consensus::service::check(&leader, peer.as_ref(), header)
+            crate::consensus::service::check_header(&leader, peer.as_ref(), header)
                 .unwrap_err()
                 .code(),
             code

@@ -1,6 +1,8 @@
 //! Checks an edit of the config, and turns it into the request to propose.
 //!
 //! The *open change* is a revision that awaits its confirmation, and is reverted without one.
+//! A *tentative* edit opens such a change. A *controller* is an automated author that owns some
+//! objects.
 
 use model::{Change, Code, Config, Kind, Op, Revision, cluster::ConfigFreeze};
 
@@ -77,6 +79,8 @@ impl ProjectedState<'_> {
             base: self.config.revision,
             ops: edit.ops.clone(),
         };
+        // Tie the change to its predecessor, so that it applies only to the config that was
+        // checked.
         let link = Link {
             id: random(),
             after: self.made_by,
@@ -115,7 +119,8 @@ impl ProjectedState<'_> {
         request
     }
 
-    /// True if the edit only revokes access. An automatic revert would restore that access.
+    /// True if the edit only revokes access. A tentative edit does not count, because its automatic
+    /// revert would restore the access.
     fn only_revokes_access(&self, edit: &Edit) -> bool {
         let now = now();
         !edit.is_tentative()
@@ -138,6 +143,7 @@ impl ProjectedState<'_> {
         else {
             return false;
         };
+        // Only the cluster's own edits have no action for the audit log.
         if edit.action.is_some() || edit.is_tentative() || edit.reverts_unconfirmed.is_some() {
             return false;
         }
@@ -169,15 +175,15 @@ impl ProjectedState<'_> {
         let Some(waiting) = &self.waiting else {
             return Ok(());
         };
-        let before = || match &self.before_open {
-            Some(before) => before.clone(),
+        let config_before_open = || match &self.before_open {
+            Some(config) => config.clone(),
             None => self.past.without_open_change(),
         };
         unconfirmed::check_edit(
             waiting,
             edit,
             &self.config,
-            before,
+            config_before_open,
             self.admission.catalog(),
         )
     }
@@ -188,17 +194,18 @@ impl ProjectedState<'_> {
         let conflict = |what: String| Err(Error::Conflict { what, current });
 
         // Controllers change only their own objects, so a busy one must not starve other authors.
-        let oldest = if edit.controller().is_some() {
+        let oldest_base = if edit.controller().is_some() {
             current
         } else {
             self.oldest_base
         };
         if let Some(base) = edit.base
-            && !(oldest..=current).contains(&base)
+            && !(oldest_base..=current).contains(&base)
         {
             return conflict(format!("the change was made for revision {base}"));
         }
 
+        // An expectation without a revision requires that the object does not exist.
         for expect in &edit.expect {
             let kind = expect.kind;
             let name = &expect.name;
