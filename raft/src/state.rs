@@ -54,8 +54,8 @@ const PURGE: u8 = b'p';
 const HISTORY: u8 = b'h';
 /// Parts of large objects. They are read before the objects.
 const PART: u8 = b'l';
-/// The key prefixes of all other records. The cluster is read first, because its first record says
-/// whether this build is too old to read the rest.
+/// All spaces, in the order in which they are loaded. The cluster is read first, because its first
+/// record says whether this build is too old to read the rest.
 pub(crate) const SPACES: [u8; 7] = [CLUSTER, PART, OBJECT, OUTCOME, USAGE, PURGE, HISTORY];
 
 /// Maximum number of bytes of a document in one record: the store can't hold values of 64 KiB.
@@ -74,6 +74,7 @@ pub(crate) struct State {
     pub usage: Usage,
     pub purges: Purges,
     pub history: History,
+    /// The responses to recent requests, by idempotency key.
     outcomes: Outcomes,
     /// The size of the config's objects.
     object_bytes: u64,
@@ -112,9 +113,7 @@ pub(crate) fn kind_byte(kind: Kind) -> u8 {
 
 /// The kind with this byte.
 pub(crate) fn kind_from_byte(byte: u8) -> Result<Kind, BadRecord> {
-    let kind = Kind::ALL
-        .into_iter()
-        .find(|known| kind_byte(*known) == byte);
+    let kind = Kind::ALL.into_iter().find(|kind| kind_byte(*kind) == byte);
     kind.ok_or_else(|| {
         BadRecord::Payload("an object of a kind that this version does not know".to_owned())
     })
@@ -324,11 +323,14 @@ impl State {
         index: u64,
         steps: &mut Vec<Step>,
     ) -> ClusterOutcome {
-        let keys = self.config.keys.clone();
+        // A clone, because `change_cluster` borrows all of `self`.
+        let api_keys = self.config.keys.clone();
         let outcome = self.change_cluster(steps, |cluster| {
             let outcome = cluster.apply(change, index, Timestamp::from_millis(request.at_ms));
             if matches!(change, ClusterChange::ReplaceSecrets { .. }) {
-                cluster.forget_old_peppers(&keys.iter().map(|key| key.pepper).collect());
+                // An old pepper is still needed while an API key is hashed with it.
+                let peppers_in_use = api_keys.iter().map(|key| key.pepper).collect();
+                cluster.forget_old_peppers(&peppers_in_use);
             }
             outcome
         });
@@ -370,7 +372,7 @@ impl State {
             .add_event(&event, (subjects, total), None, touched);
     }
 
-    /// Deletes the tokens of each `sso` that these applied operations have changed or deleted.
+    /// Ends the logins whose SSO provider these applied operations have changed or deleted.
     fn end_logins(&mut self, ops: &[Op], steps: &mut Vec<Step>) {
         if ops.iter().any(|op| op.kind() == Kind::Sso) {
             let config = self.config.clone();
@@ -388,8 +390,11 @@ impl State {
         }
     }
 
-    fn history_step(&self, part: &HistoryKey) -> Step {
-        Step::set(key(HISTORY, &part.to_bytes()), self.history.payload(part))
+    fn history_step(&self, history_key: &HistoryKey) -> Step {
+        Step::set(
+            key(HISTORY, &history_key.to_bytes()),
+            self.history.payload(history_key),
+        )
     }
 
     /// Returns the outcome that is stored under this idempotency key, or an error if the key was
@@ -398,6 +403,7 @@ impl State {
         self.outcomes.find(key, fingerprint)
     }
 
+    /// Stores the outcome of the log entry `index`, and evicts the oldest outcomes.
     fn store_outcome(&mut self, index: u64, outcome: StoredOutcome, steps: &mut Vec<Step>) {
         let outcome_key = |index: u64| key(OUTCOME, &index.to_be_bytes());
         let record = OutcomeRecord::from(&outcome).encode_to_vec();
@@ -409,6 +415,7 @@ impl State {
         }
     }
 
+    /// Returns the step that stores this usage, or deletes it if it no longer exists.
     fn usage_step(&self, usage_key: u64) -> Step {
         let payload = self
             .usage
@@ -417,6 +424,7 @@ impl State {
         Step::set(key(USAGE, &usage_key.to_be_bytes()), payload)
     }
 
+    /// Returns the step that stores this purge, or deletes it if it no longer exists.
     fn purge_step(&self, number: u64) -> Step {
         Step::set(
             key(PURGE, &number.to_be_bytes()),
@@ -450,6 +458,7 @@ impl State {
             steps.push(Step::set(key(CLUSTER, &login_part(id)), login.map(json)));
         }
 
+        // The difference also contains changed leases. The next loop overwrites those.
         for (upstream, address, _) in old_leases.difference(&self.cluster.leases) {
             if self.cluster.leases.find(upstream, address).is_none() {
                 steps.push(Step::Delete(key(CLUSTER, &lease_part(upstream, address))));

@@ -151,14 +151,7 @@ impl Storage {
     pub fn open(data: &DataDir) -> Result<Self, Error> {
         let dir = data.path();
         if !dir.exists() {
-            std::fs::create_dir_all(dir).map_err(|error| Error::io(dir, &error))?;
-            let parent = dir
-                .parent()
-                .filter(|parent| !parent.as_os_str().is_empty())
-                .unwrap_or(Path::new("."));
-            SystemFiles
-                .sync_folder(parent)
-                .map_err(|error| Error::io(parent, &error))?;
+            create_dir_durably(dir)?;
         }
 
         let disk = DiskWatch::default();
@@ -202,8 +195,11 @@ impl Storage {
     }
 
     /// Reads the state that results from the snapshot and the log in `data`, up to the entry that
-    /// `upto` returns.
-    fn read(data: &DataDir, upto: impl Fn(&Journal, &Mark) -> Option<u64>) -> Result<State, Error> {
+    /// `choose_last_index` returns.
+    fn read(
+        data: &DataDir,
+        choose_last_index: impl Fn(&Journal, &Mark) -> Option<u64>,
+    ) -> Result<State, Error> {
         let dir = data.path();
         Self::check_log_exists(dir)?;
 
@@ -214,11 +210,10 @@ impl Storage {
             HighWater::open(&SystemFiles, &dir.join(HIGH_WATER_FILE), journal.is_empty())?;
         check_end(&journal, high_water.mark())?;
 
-        let upto = upto(&journal, high_water.mark());
         let loader = StateLoader {
             journal: &journal,
             snapshots: &snapshots,
-            upto,
+            last_index: choose_last_index(&journal, high_water.mark()),
         };
         loader.replay(loader.load_from_snapshot()?, None)
     }
@@ -253,14 +248,16 @@ impl Storage {
         let loader = StateLoader {
             journal: &journal,
             snapshots: &snapshots,
-            upto: mark.applied,
+            last_index: mark.applied,
         };
         let state = match store.load(snapshots.last())? {
+            // The store is usable, and only lacks the newest entries.
             Some(state) => {
                 journal.begin()?;
                 abstain_from_reserved_terms(&journal, &mark)?;
                 loader.replay(state, Some(&store))?
             }
+            // The store must be rebuilt.
             None => {
                 let state = loader.replay(loader.load_from_snapshot()?, None)?;
                 // This is the first write: only now are the log and the snapshot known to be
@@ -290,6 +287,7 @@ impl Storage {
             state_machine,
             snapshots,
             syncer,
+            // `open` replaces this with the watch that its backend reports to.
             disk: DiskWatch::default(),
         };
         Ok((storage, worker))
@@ -326,8 +324,8 @@ impl Storage {
 struct StateLoader<'a> {
     journal: &'a Journal,
     snapshots: &'a Snapshots,
-    /// The index of the last entry that was applied.
-    upto: Option<u64>,
+    /// The index of the last entry to apply.
+    last_index: Option<u64>,
 }
 
 impl StateLoader<'_> {
@@ -340,7 +338,7 @@ impl StateLoader<'_> {
 
     /// Applies the missing entries of the log to this state, and to the store if there is one.
     fn replay(&self, mut state: State, store: Option<&StoreWriter>) -> Result<State, Error> {
-        let Some(upto) = self.upto else {
+        let Some(last_index) = self.last_index else {
             return Ok(state);
         };
 
@@ -349,7 +347,7 @@ impl StateLoader<'_> {
             .as_ref()
             .map_or(0, |applied| applied.index + 1);
         let mut steps = Vec::new();
-        log::read(self.journal, next, upto.saturating_add(1), |entry| {
+        log::read(self.journal, next, last_index.saturating_add(1), |entry| {
             if entry.log_id.index != next {
                 // A gap in the log, which is reported below.
                 return Ok(());
@@ -357,7 +355,7 @@ impl StateLoader<'_> {
             state.apply(&entry, &mut steps);
             next += 1;
             match store {
-                Some(store) if next > upto || store.is_batch_full(&steps) => {
+                Some(store) if next > last_index || store.is_batch_full(&steps) => {
                     store.write(std::mem::take(&mut steps), &state)?;
                 }
                 Some(_) => {}
@@ -366,7 +364,7 @@ impl StateLoader<'_> {
             Ok(())
         })?;
 
-        if next <= upto {
+        if next <= last_index {
             let reason = "it is missing. This node had applied it, but neither the snapshot nor \
                           the store contains it";
             return Err(Error::damaged(
@@ -377,6 +375,19 @@ impl StateLoader<'_> {
         }
         Ok(state)
     }
+}
+
+/// Creates a directory, and syncs its parent so that the new entry survives a power failure.
+fn create_dir_durably(dir: &Path) -> Result<(), Error> {
+    std::fs::create_dir_all(dir).map_err(|error| Error::io(dir, &error))?;
+    // The parent of a relative path such as `data` is the empty path.
+    let parent = dir
+        .parent()
+        .filter(|parent| !parent.as_os_str().is_empty())
+        .unwrap_or(Path::new("."));
+    SystemFiles
+        .sync_folder(parent)
+        .map_err(|error| Error::io(parent, &error))
 }
 
 /// Makes sure that this node does not vote in the reserved terms again. It may have voted in such a
@@ -417,10 +428,10 @@ fn cover_purged_entries(
 /// Fails if the journal ends before its mark. It has lost acknowledged writes, even if it looks
 /// complete.
 fn check_end(journal: &Journal, mark: &Mark) -> Result<(), Error> {
-    let lost_writes = |what: String| {
+    let lost_writes = |detail: String| {
         let end = journal.end();
         let reason = format!(
-            "{what}: it lost writes that this node acknowledged, which high-water beside it shows"
+            "{detail}: it lost writes that this node acknowledged, which high-water beside it shows"
         );
         Err(Error::damaged(end.file, end.location, reason))
     };

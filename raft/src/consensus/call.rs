@@ -57,6 +57,7 @@ impl Consensus {
         // The local check runs only once, however many attempts there are.
         let prechecked = &OnceCell::new();
 
+        // `leader` is `None` if this node is the leader.
         let attempt = |leader: Option<NodeId>, time_left| async move {
             let Some(leader) = leader else {
                 return self

@@ -32,10 +32,13 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 const FAILURE_BACKOFF: Duration = Duration::from_secs(10);
 /// The time limit for one attempt.
 const TIMEOUT: Duration = Duration::from_secs(10);
+// The audit log records a decision of the leader as the equivalent request to the admin API.
+const CONFIRM_REQUEST: &str = "POST /v1/confirm";
+const REVERT_REQUEST: &str = "POST /v1/revert";
 
 /// Checks that an edit is allowed while a change is open. Operators can still revoke access, add
 /// consumers and issue keys, if the revert of the open change stays valid. `before` returns the
-/// config without the open change. That can be slow, so only a new consumer calls it.
+/// config without the open change. That can be slow, so it is only called to check a new consumer.
 pub(crate) fn check_edit(
     waiting: &PendingConfirmation,
     edit: &Edit,
@@ -65,10 +68,11 @@ pub(crate) fn check_edit(
         return Ok(());
     }
 
-    let left = model::duration::format(Duration::from_secs(waiting.time_left().as_secs()));
+    // Round down to whole seconds for the message.
+    let time_left = model::duration::format(Duration::from_secs(waiting.time_left().as_secs()));
     let state = match guard {
         Some(_) => "is guarded, and has no verdict yet: see `gwctl rollout status`".to_owned(),
-        None => format!("must be confirmed first, and is reverted in {left} otherwise"),
+        None => format!("must be confirmed first, and is reverted in {time_left} otherwise"),
     };
     Err(Error::Unconfirmed(format!(
         "revision {revision} by {author} {state}. Nothing was changed. To keep it: gwctl confirm; \
@@ -76,11 +80,11 @@ pub(crate) fn check_edit(
     )))
 }
 
-/// True if the revert of the `open` revision would neither undo this operation, nor fail because
+/// True if the revert of the open change would neither undo this operation, nor fail because
 /// of it.
 fn survives_revert(
     op: &Op,
-    open: Revision,
+    open_revision: Revision,
     config: &Config,
     before: &impl Deref<Target = Config>,
 ) -> bool {
@@ -88,7 +92,7 @@ fn survives_revert(
         config
             .consumers
             .get(consumer)
-            .is_some_and(|consumer| consumer.changed != open)
+            .is_some_and(|consumer| consumer.changed != open_revision)
     };
     match op {
         Op::Put {
@@ -132,9 +136,9 @@ impl Consensus {
     pub async fn end_guard(&self, revision: Revision, report: GuardReport) -> Result<(), Error> {
         let is_revert = report.verdict == Verdict::Reverted;
         let request = if is_revert {
-            "POST /v1/revert"
+            REVERT_REQUEST
         } else {
-            "POST /v1/confirm"
+            CONFIRM_REQUEST
         };
         let action = Action::of_cluster(request, report.message.clone());
         let action = Action {
@@ -184,6 +188,7 @@ impl Consensus {
             .await;
     }
 
+    /// On the leader: commits the revert of the open change.
     async fn revert_open(&self, revision: Revision, action: Action) -> Result<(), Error> {
         let edit = Edit {
             ops: self.past().revert(revision)?,
@@ -200,6 +205,7 @@ impl Consensus {
     }
 }
 
+/// Converts the error of a local proposal, which is not retried here.
 fn to_error(error: ForwardError) -> Error {
     match error {
         ForwardError::Failed(error) => error,
@@ -261,15 +267,16 @@ async fn end_expired(
     let mut message = format!("nobody has confirmed revision {revision} within {within}");
 
     let ended = if let Some(obstacle) = obstacle {
-        // An open change would block the repair, and could be reverted at any later time.
+        // Confirm it. Left open, it would block the repair, and could be reverted at any later
+        // time.
         message = format!("{message}, but it stays: {obstacle}");
-        let action = Action::of_cluster("POST /v1/confirm", message.clone());
+        let action = Action::of_cluster(CONFIRM_REQUEST, message.clone());
         let confirm = ClusterChange::Confirm {
             revision: *revision,
         };
         consensus.decide(confirm, action).await.map(|()| "kept")
     } else {
-        let action = Action::of_cluster("POST /v1/revert", message.clone());
+        let action = Action::of_cluster(REVERT_REQUEST, message.clone());
         consensus
             .revert_open(*revision, action)
             .await

@@ -8,6 +8,9 @@ use model::{
     cluster::{Cluster, Presence},
 };
 
+/// The smallest number of voters, or of zones, that tolerates the failure of one of them.
+const FAULT_TOLERANT_MIN: usize = 3;
+
 /// How well a member can take part in a quorum. Better values come first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fitness {
@@ -16,7 +19,8 @@ pub(super) enum Fitness {
     /// It is up to date. It may replace a voter or become the third one, but is no reason for other
     /// changes.
     Current,
-    /// It lags, or has missed some heartbeats. It keeps a vote, but gets none.
+    /// It lags, or has missed some heartbeats. A voter keeps its vote, but a learner is not
+    /// promoted.
     Late,
     /// It is shutting down, can't store changes, or has been silent for long. It keeps a vote only
     /// if no other member can take it, or if another zone would get the majority.
@@ -32,7 +36,8 @@ struct Candidate<'a> {
 }
 
 impl Candidate<'_> {
-    /// Lower ranks are chosen first. Within a rank, zones decide.
+    /// Lower ranks are chosen first. Within a rank, zones decide. A voter that is not lost has the
+    /// best rank, so that a brief lag does not cost it its vote.
     fn rank(&self) -> Fitness {
         if self.is_voter && self.fitness != Fitness::Lost {
             Fitness::Stable
@@ -52,11 +57,27 @@ pub(super) fn choose(
     leader: Option<NodeId>,
     fitness: impl Fn(NodeId) -> Fitness,
 ) -> BTreeSet<NodeId> {
-    let eligible = cluster
+    let candidates = find_candidates(cluster, voters, fitness);
+    let size = voter_count(&candidates, voters.len(), cluster.voters_max());
+    // The best voters without a limit per zone.
+    let fittest = pick(&candidates, leader, size, size);
+    if fittest.is_empty() || fittest == *voters {
+        return voters.clone();
+    }
+
+    spread_over_zones(&candidates, leader, size, voters, &fittest).unwrap_or(fittest)
+}
+
+/// Returns the members that may vote, and that are voters already or fit to become one.
+fn find_candidates<'a>(
+    cluster: &'a Cluster,
+    voters: &BTreeSet<NodeId>,
+    fitness: impl Fn(NodeId) -> Fitness,
+) -> Vec<Candidate<'a>> {
+    cluster
         .nodes
         .iter()
-        .filter(|(_, node)| !node.voting.never_votes);
-    let candidates: Vec<Candidate<'_>> = eligible
+        .filter(|(_, node)| !node.voting.never_votes)
         .map(|(id, node)| Candidate {
             id: *id,
             zone: &node.voting.zone,
@@ -68,16 +89,7 @@ pub(super) fn choose(
             },
         })
         .filter(|candidate| candidate.is_voter || candidate.fitness <= Fitness::Current)
-        .collect();
-
-    let size = voter_count(&candidates, voters.len(), cluster.voters_max());
-    // The best voters without a limit per zone.
-    let fittest = pick(&candidates, leader, size, size);
-    if fittest.is_empty() || fittest == *voters {
-        return voters.clone();
-    }
-
-    spread_over_zones(&candidates, leader, size, voters, &fittest).unwrap_or(fittest)
+        .collect()
 }
 
 /// Returns the best set of at most `size_max` voters in which no zone has a majority. The set must
@@ -89,20 +101,21 @@ fn spread_over_zones(
     present: &BTreeSet<NodeId>,
     fittest: &BTreeSet<NodeId>,
 ) -> Option<BTreeSet<NodeId>> {
-    let mut required = tolerated_failures(candidates, present)
+    let mut required_tolerance = tolerated_failures(candidates, present)
         .min(tolerated_failures(candidates, fittest))
         .unwrap_or(0);
 
     let mut best = None;
-    for size in (3..=size_max).step_by(2) {
+    // Only odd sizes: one more voter adds no tolerance.
+    for size in (FAULT_TOLERANT_MIN..=size_max).step_by(2) {
         let minority = size / 2;
         let set = pick(candidates, leader, size, minority);
         // Of two equally tolerant sets, the larger one wins.
         if set.len() == size
             && let Some(tolerated) = tolerated_failures(candidates, &set)
-            && tolerated >= required
+            && tolerated >= required_tolerance
         {
-            required = tolerated;
+            required_tolerance = tolerated;
             best = Some(set);
         }
     }
@@ -130,15 +143,18 @@ fn pick(
     let mut chosen = BTreeSet::<NodeId>::new();
     let mut by_zone = BTreeMap::<&str, usize>::new();
     for _ in 0..size {
-        let in_zone = |candidate: &Candidate<'_>| by_zone.get(candidate.zone).copied().unwrap_or(0);
+        let chosen_in_zone =
+            |candidate: &Candidate<'_>| by_zone.get(candidate.zone).copied().unwrap_or(0);
         let best = candidates
             .iter()
-            .filter(|candidate| !chosen.contains(&candidate.id) && in_zone(candidate) < per_zone)
+            .filter(|candidate| {
+                !chosen.contains(&candidate.id) && chosen_in_zone(candidate) < per_zone
+            })
             .min_by_key(|candidate| {
                 // `false` sorts first, so ties go to current voters, and then to the leader.
                 (
                     candidate.rank(),
-                    in_zone(candidate),
+                    chosen_in_zone(candidate),
                     !candidate.is_voter,
                     Some(candidate.id) != leader,
                     candidate.fitness,
@@ -163,7 +179,8 @@ pub(super) fn stand_in_for(
     let zone = |id: &NodeId| cluster.nodes.get(id).map(|node| node.voting.zone.as_str());
     let zones: BTreeSet<_> = chosen.iter().map(zone).collect();
     // Another new voter must remain, to become the successor.
-    if zones.len() < 3 || chosen.contains(&leader) || chosen.difference(voters).count() < 2 {
+    let has_spare_new_voter = chosen.difference(voters).count() >= 2;
+    if zones.len() < FAULT_TOLERANT_MIN || chosen.contains(&leader) || !has_spare_new_voter {
         return None;
     }
     chosen
@@ -175,7 +192,7 @@ pub(super) fn stand_in_for(
 /// Returns the number of voters that tolerates the most further failures; on a tie, the larger one.
 /// Above three it is odd, because a fourth or sixth voter adds no tolerance. Failures never bring
 /// it below three, so that a change is always stored on two machines.
-fn voter_count(candidates: &[Candidate<'_>], voters: usize, voters_max: usize) -> usize {
+fn voter_count(candidates: &[Candidate<'_>], present_count: usize, voters_max: usize) -> usize {
     let count_with_rank = |rank| {
         candidates
             .iter()
@@ -187,17 +204,21 @@ fn voter_count(candidates: &[Candidate<'_>], voters: usize, voters_max: usize) -
     let proven = candidates.len() - count_with_rank(Fitness::Current);
 
     // Two voters tolerate no failure, so even a flapping third voter is better than none.
-    let count_without_waiting = if voters == 2 { 3 } else { voters };
+    let count_without_waiting = if present_count == 2 {
+        FAULT_TOLERANT_MIN
+    } else {
+        present_count
+    };
     let possible = candidates
         .len()
         .min(count_without_waiting.max(proven))
         .min(voters_max);
-    if possible <= 3 {
+    if possible <= FAULT_TOLERANT_MIN {
         return possible;
     }
 
     // Keep at most one lost voter.
-    let useful = possible.min(healthy + 1).max(3);
+    let useful = possible.min(healthy + 1).max(FAULT_TOLERANT_MIN);
     if useful.is_multiple_of(2) {
         useful - 1
     } else {

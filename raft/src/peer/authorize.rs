@@ -28,11 +28,12 @@ use crate::peer::{
 const PROBE_PATH: &str = "/phalanx.raft.Raft/Probe";
 
 /// The metadata key that marks a rejection because the caller was removed from the cluster.
-const REMOVED: &str = "phalanx-removed";
+const REMOVED_METADATA_KEY: &str = "phalanx-removed";
 
 /// True if a member refused the call of this node because the cluster has removed it.
 pub(crate) fn is_removal_refusal(refusal: &Status) -> bool {
-    refusal.code() == Code::PermissionDenied && refusal.metadata().contains_key(REMOVED)
+    refusal.code() == Code::PermissionDenied
+        && refusal.metadata().contains_key(REMOVED_METADATA_KEY)
 }
 
 /// The member that makes a call. Set in the request's extensions once the call is authorized.
@@ -109,42 +110,42 @@ where
                 status
             };
 
-            match authorize(&authenticator, request.uri().path(), certificate).await {
-                Ok(Access::Member(caller)) => {
-                    let peer = PeerId(caller.certificate.node_id);
-                    // Lift the pre-auth limit now, because a new member may have been unknown at
-                    // the handshake.
-                    if let Some(preauth_limit) = request.extensions().get::<PreauthLimit>() {
-                        preauth_limit.lift();
-                    }
-                    request.extensions_mut().insert(peer);
-
-                    let reserved = Reservation::default();
-                    let budget = budgets.budget_of(peer.0);
-                    // Runs for each frame of the body, because the caller may be removed during the
-                    // call.
-                    let check = move || {
-                        let peer_status = authenticator.directory.status(&caller.certificate);
-                        match caller.may_call(peer_status) {
-                            Ok(true) => Ok(()),
-                            Ok(false) => Err(raft_only_refusal(peer.0)),
-                            Err(status) => Err(refuse(status)),
-                        }
-                    };
-                    let request =
-                        request.map(|body| BudgetedBody::new(body, budget, reserved.clone()));
-                    let request =
-                        request.map(|inner| tonic::body::Body::new(CheckedBody { inner, check }));
-                    let answer = dispatch(routes, request).await;
-                    // The decoded message outlives the body, so its memory stays reserved until
-                    // here.
-                    drop(reserved);
-                    answer
+            let caller = match authorize(&authenticator, request.uri().path(), certificate).await {
+                Ok(Access::Member(caller)) => caller,
+                Ok(Access::Join) => {
+                    return dispatch(routes, request.map(tonic::body::Body::new)).await;
                 }
-                Ok(Access::Join) => dispatch(routes, request.map(tonic::body::Body::new)).await,
-                Ok(Access::RaftOnly(id)) => Ok(raft_only_refusal(id).into_http()),
-                Err(status) => Ok(refuse(status).into_http()),
+                Ok(Access::RaftOnly(id)) => return Ok(raft_only_refusal(id).into_http()),
+                Err(status) => return Ok(refuse(status).into_http()),
+            };
+
+            let node_id = caller.certificate.node_id;
+            // Lift the pre-auth limit now, because a new member may have been unknown at the
+            // handshake.
+            if let Some(preauth_limit) = request.extensions().get::<PreauthLimit>() {
+                preauth_limit.lift();
             }
+            request.extensions_mut().insert(PeerId(node_id));
+
+            // Runs for each frame of the body, because the caller may be removed during the call.
+            let check = move || {
+                let peer_status = authenticator.directory.status(&caller.certificate);
+                match caller.may_call(peer_status) {
+                    Ok(true) => Ok(()),
+                    Ok(false) => Err(raft_only_refusal(node_id)),
+                    Err(status) => Err(refuse(status)),
+                }
+            };
+            let reserved = Reservation::default();
+            let budget = budgets.budget_of(node_id);
+            let request = request
+                .map(|body| BudgetedBody::new(body, budget, reserved.clone()))
+                .map(|inner| tonic::body::Body::new(CheckedBody { inner, check }));
+
+            let answer = dispatch(routes, request).await;
+            // The decoded message outlives the body, so its memory stays reserved until here.
+            drop(reserved);
+            answer
         })
     }
 }
@@ -217,7 +218,7 @@ impl Caller {
                 let mut refusal = Status::permission_denied(reason);
                 refusal
                     .metadata_mut()
-                    .insert(REMOVED, MetadataValue::from_static("1"));
+                    .insert(REMOVED_METADATA_KEY, MetadataValue::from_static("1"));
                 Err(refusal)
             }
             PeerStatus::Impostor(reason) => Err(Status::permission_denied(reason)),
@@ -238,7 +239,8 @@ async fn authorize(
 
     let certificate =
         certificate.ok_or_else(|| Status::unauthenticated("only members may make this call"))?;
-    // The handler of a probe does this wait itself, because a request for the members must skip it.
+    // After a start, first learn from the other members which nodes were removed. Their probes for
+    // the member list must not wait for that, so the handler of a probe decides itself.
     if path != PROBE_PATH {
         authenticator.directory.wait_for_first_probe().await;
     }

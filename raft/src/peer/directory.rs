@@ -3,6 +3,10 @@
 //! Members recognise each other by their public keys, which are part of the replicated state. A
 //! certificate that the cluster's CA has signed proves nothing here, because anyone with a copy of
 //! the CA's key can sign one.
+//!
+//! The applied state can be old, for example after a restart. So the directory also uses *member
+//! probes*, in which this node asks the others for their member lists. A node that most of them
+//! list is *announced*, and may make Raft calls before this node has applied its admission.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -76,11 +80,11 @@ impl PeerCertificate {
 
         // The key is read with the parser of rustls, not with x509-parser, because the TLS
         // handshake has verified exactly this key.
-        let public_key = ParsedCertificate::try_from(der)
+        let key_info = ParsedCertificate::try_from(der)
             .ok()?
             .subject_public_key_info();
-        let digest = digest::digest(&digest::SHA256, &public_key);
-        let public_key = base::hex::encode(digest.as_ref());
+        let key_digest = digest::digest(&digest::SHA256, &key_info);
+        let public_key = base::hex::encode(key_digest.as_ref());
         Some(Self {
             node_id,
             public_key,
@@ -122,6 +126,11 @@ impl MemberReport {
     /// The public key of a node that is a member or leaving.
     pub(crate) fn public_key(&self, node: NodeId) -> Option<&String> {
         self.members.get(&node).or_else(|| self.leaving.get(&node))
+    }
+
+    /// True if the member has applied the admission of `node`, whose id is the index of that entry.
+    fn has_applied_admission(&self, node: NodeId) -> bool {
+        self.applied >= node.0
     }
 }
 
@@ -176,7 +185,7 @@ fn is_missing_for_most(
 ) -> bool {
     let votes = answers
         .iter()
-        .filter(|answer| answer.from != node && answer.applied >= node.0);
+        .filter(|answer| answer.from != node && answer.has_applied_admission(node));
     let (listed, missing): (Vec<_>, Vec<_>) = votes.partition(|answer| is_listed(answer, node));
     missing.len() > listed.len()
 }
@@ -194,7 +203,7 @@ fn announced_by_most(
     for answer in answers {
         if answer.public_key(node) == Some(public_key) {
             announcers.push(answer.from);
-        } else if !answer.may_lag || answer.applied >= node.0 {
+        } else if !answer.may_lag || answer.has_applied_admission(node) {
             objections += 1;
         }
     }
@@ -219,14 +228,15 @@ fn find_new_members(
         })
         .collect();
 
-    let mut new = BTreeMap::new();
+    let mut new_members = BTreeMap::new();
     for (node, public_key) in unknown {
         if let Some(announced) = announced_by_most(answers, *node, public_key) {
-            new.insert(*node, announced);
+            new_members.insert(*node, announced);
         }
     }
-    // In a cluster that scales, all members may be new to a node that was down.
-    new.into_iter().take(NODES_MAX).collect()
+    // The limit can't be lower: in a cluster that scales, all members may be new to a node that was
+    // down.
+    new_members.into_iter().take(NODES_MAX).collect()
 }
 
 impl PeerReports {
@@ -300,6 +310,7 @@ impl Directory {
         let cluster = self.cluster.borrow();
         let applied = *self.applied.borrow();
         let reports = self.reports.lock();
+        // The reports of other members count only while the applied state may be old.
         let is_reported =
             |nodes: &BTreeSet<NodeId>| nodes.contains(node_id) && !reports.is_state_current();
 
@@ -398,7 +409,7 @@ impl Directory {
             .iter()
             .filter(|answer| !gone.contains(&answer.from))
             .collect();
-        let new = find_new_members(&trusted, &cluster);
+        let new_members = find_new_members(&trusted, &cluster);
 
         let mut reports = self.reports.lock();
         reports.removed = removed;
@@ -410,7 +421,7 @@ impl Directory {
         }
         // Without any answer, keep the known announcements, such as those from the join.
         if !answers.is_empty() {
-            reports.joined = new;
+            reports.joined = new_members;
         }
         drop(reports);
         self.was_probed.send_replace(true);

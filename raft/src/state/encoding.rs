@@ -52,15 +52,16 @@ impl State {
             .saturating_sub(object_bytes(name, old.as_ref()));
 
         if kind.is_stored_in_parts() {
-            let part_at = |number| key(PART, &part_key(&object, number));
+            let key_of_part = |number| key(PART, &part_key(&object, number));
+            // Delete all old parts first, because the new document may have fewer.
             if let Some(old) = &old {
                 for (number, _) in further_parts(kind, &old.doc) {
-                    steps.push(Step::Delete(part_at(number)));
+                    steps.push(Step::Delete(key_of_part(number)));
                 }
             }
             if let Some(stored) = &stored {
                 for (number, part) in further_parts(kind, &stored.doc) {
-                    steps.push(Step::set(part_at(number), Some(part)));
+                    steps.push(Step::set(key_of_part(number), Some(part)));
                 }
             }
         }
@@ -76,6 +77,7 @@ impl State {
         record: &ObjectRecord,
     ) -> Result<Vec<u8>, BadRecord> {
         let mut doc = record.doc.clone();
+        // Part 0 is in the record itself.
         let mut number = 1;
         while (doc.len() as u64) < record.bytes {
             let Some(part) = self.parts.remove(&part_key(object, number)) else {
@@ -125,21 +127,13 @@ impl State {
                 .map_err(|_| journal::BadRecord::Short)
         };
         match space {
-            OBJECT => {
-                let (kind, name) = rest.split_first().ok_or(journal::BadRecord::Short)?;
-                let kind = kind_from_byte(*kind)?;
-                let name = read_name(name)?;
-                let object = record::decode(payload)?;
-                let doc = self.take_document(rest, &object)?;
-                let stored = stored_object(ObjectRecord { doc, ..object });
-                self.object_bytes += object_bytes(&name, Some(&stored));
-                self.config.insert(kind, name, stored);
-            }
+            OBJECT => self.load_object(rest, payload)?,
             PART => {
                 self.parts.insert(rest.to_vec(), payload.to_vec());
             }
             CLUSTER => {
                 insert_cluster_part(Arc::make_mut(&mut self.cluster), rest, payload)?;
+                // The config has copies of these parts of the cluster.
                 self.config.cluster_secrets = secrets(&self.cluster);
                 self.config.drains = self.cluster.drains.clone();
                 self.config.leases = self.cluster.leases.clone();
@@ -169,11 +163,25 @@ impl State {
         Ok(())
     }
 
-    /// Calls `each` with every record of the state: the key's first byte, the rest of the key, and
+    /// Adds an object to the config. Its key is the byte of its kind, followed by its name.
+    fn load_object(&mut self, key: &[u8], payload: &[u8]) -> Result<(), BadRecord> {
+        let (kind, name) = key.split_first().ok_or(journal::BadRecord::Short)?;
+        let kind = kind_from_byte(*kind)?;
+        let name = read_name(name)?;
+
+        let object = record::decode(payload)?;
+        let doc = self.take_document(key, &object)?;
+        let stored = stored_object(ObjectRecord { doc, ..object });
+        self.object_bytes += object_bytes(&name, Some(&stored));
+        self.config.insert(kind, name, stored);
+        Ok(())
+    }
+
+    /// Calls `emit` with every record of the state: its space, the rest of its key, and
     /// the payload.
     pub(crate) fn records<E>(
         &self,
-        mut each: impl FnMut(u8, &[u8], &[u8]) -> Result<(), E>,
+        mut emit: impl FnMut(u8, &[u8], &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         let mut parts = cluster_parts(&self.cluster);
         for (id, login) in self.cluster.logins.iter() {
@@ -183,10 +191,11 @@ impl State {
             parts.insert(lease_part(upstream, address), json(&lease));
         }
         for (part, value) in parts {
-            each(CLUSTER, &part, &value)?;
+            emit(CLUSTER, &part, &value)?;
         }
 
         for kind in Kind::ALL {
+            // Objects that this build can't parse belong to the state too.
             let unreadable = self
                 .config
                 .unreadable
@@ -199,28 +208,29 @@ impl State {
                     continue;
                 };
                 let object = object_key(kind, &name);
+                // The parts come first, because loading the object consumes them.
                 for (number, part) in further_parts(kind, &stored.doc) {
-                    each(PART, &part_key(&object, number), part)?;
+                    emit(PART, &part_key(&object, number), part)?;
                 }
                 let payload = object_record(kind, &stored).encode_to_vec();
-                each(OBJECT, &object, &payload)?;
+                emit(OBJECT, &object, &payload)?;
             }
         }
 
         for (index, outcome) in self.outcomes.iter() {
             let payload = OutcomeRecord::from(outcome).encode_to_vec();
-            each(OUTCOME, &index.to_be_bytes(), &payload)?;
+            emit(OUTCOME, &index.to_be_bytes(), &payload)?;
         }
         for used in self.usage.iter() {
             let payload = command::QuotaUsage::from(&**used).encode_to_vec();
-            each(USAGE, &used.key.to_be_bytes(), &payload)?;
+            emit(USAGE, &used.key.to_be_bytes(), &payload)?;
         }
         for (number, purge) in self.purges.iter() {
-            each(PURGE, &number.to_be_bytes(), &json(purge))?;
+            emit(PURGE, &number.to_be_bytes(), &json(purge))?;
         }
         for part in self.history.keys() {
             let payload = self.history.payload(&part).unwrap_or_default();
-            each(HISTORY, &part.to_bytes(), &payload)?;
+            emit(HISTORY, &part.to_bytes(), &payload)?;
         }
         Ok(())
     }
@@ -228,7 +238,8 @@ impl State {
 
 /// Reads the name of an object in a key.
 pub(super) fn read_name(bytes: &[u8]) -> Result<Name, BadRecord> {
-    Name::new(str::from_utf8(bytes).map_err(BadRecord::payload)?).map_err(BadRecord::payload)
+    let text = str::from_utf8(bytes).map_err(BadRecord::payload)?;
+    Name::new(text).map_err(BadRecord::payload)
 }
 
 /// Returns the object in a record that has its whole document.

@@ -5,6 +5,9 @@
 //! All nodes must keep the same records. So the limits depend only on numbers of records and on
 //! uncompressed bytes, and no clock is used.
 //!
+//! Old versions are kept only for *objects in documents*: the kinds that a config document
+//! contains. Keys, certificates and secrets are not among them, so their changes can't be undone.
+//!
 //! A *controller* is a program that owns some objects, such as the Kubernetes controller. Methods
 //! that change the history add the keys of the affected records to `touched`, so that the caller
 //! can write these records to the store.
@@ -52,6 +55,7 @@ const EVENT_OVERHEAD_BYTES: u64 = 4 * OVERHEAD_BYTES;
 #[derive(Debug, Clone, Default)]
 pub struct History {
     head: Head,
+    /// The events by their numbers.
     events: OrdMap<u64, Arc<Event>>,
     /// The event number of each revision.
     event_of: OrdMap<Revision, u64>,
@@ -90,19 +94,19 @@ fn first_key(revision: Revision) -> (Revision, Kind, Name) {
 
 /// Returns the size that an old version counts towards the limit.
 fn old_version_size(name: &Name, stored: Option<&StoredObject>) -> u64 {
-    let doc = stored.map_or(0, |stored| stored.doc.len());
-    OVERHEAD_BYTES + (name.as_str().len() + doc) as u64
+    let doc_len = stored.map_or(0, |stored| stored.doc.len());
+    OVERHEAD_BYTES + (name.as_str().len() + doc_len) as u64
 }
 
 /// Returns the size that an event counts towards the limit.
 fn event_size(event: &Event) -> u64 {
-    let texts = event.author.len() + event.action.request.len() + event.action.message.len();
-    let objects: u64 = event
+    let text_bytes = event.author.len() + event.action.request.len() + event.action.message.len();
+    let object_bytes: u64 = event
         .objects
         .iter()
         .map(|object| OVERHEAD_BYTES + object.name.len() as u64)
         .sum();
-    let guarded_routes: u64 = event
+    let guarded_route_bytes: u64 = event
         .action
         .guard
         .iter()
@@ -110,7 +114,24 @@ fn event_size(event: &Event) -> u64 {
         .flat_map(|row| &row.routes)
         .map(|route| OVERHEAD_BYTES + route.len() as u64)
         .sum();
-    EVENT_OVERHEAD_BYTES + texts as u64 + objects + guarded_routes
+    EVENT_OVERHEAD_BYTES + text_bytes as u64 + object_bytes + guarded_route_bytes
+}
+
+/// Returns the old version of each object that the operations have really changed.
+fn find_changed_objects<'a>(
+    ops: &'a [Op],
+    before: &Config,
+    after: &Config,
+) -> BTreeMap<(Kind, &'a Name), Option<StoredObject>> {
+    let mut changed = BTreeMap::new();
+    for op in ops {
+        let (kind, name) = op.target();
+        let old = before.get(kind, name);
+        if old != after.get(kind, name) {
+            changed.insert((kind, name), old);
+        }
+    }
+    changed
 }
 
 /// An action that was applied, for a new event.
@@ -168,14 +189,7 @@ impl History {
         touched: &mut Vec<HistoryKey>,
     ) {
         let revision = after.revision;
-        let mut changed: BTreeMap<(Kind, &Name), Option<StoredObject>> = BTreeMap::new();
-        for op in ops {
-            let (kind, name) = op.target();
-            let old = before.get(kind, name);
-            if old != after.get(kind, name) {
-                changed.insert((kind, name), old);
-            }
-        }
+        let mut changed = find_changed_objects(ops, before, after);
 
         let objects = changed.iter().take(OBJECTS_MAX).map(|((kind, name), old)| {
             let verb = match (old, after.get(*kind, name)) {
@@ -190,6 +204,7 @@ impl History {
         });
         let objects: Vec<Subject> = objects.collect();
         let objects_total = changed.len();
+        // The event lists objects of all kinds, but only some kinds keep their old versions.
         changed.retain(|(kind, _), _| kind.is_in_documents());
 
         // Skip internal changes, such as the deletion of expired keys.
@@ -225,6 +240,7 @@ impl History {
             number,
             at_ms: applied.at_ms,
             author: applied.author.to_owned(),
+            // Without an action, the cluster itself has made the change.
             action: action.unwrap_or_else(|| Action::of_cluster("", String::new())),
             objects,
             objects_total,
@@ -264,7 +280,8 @@ impl History {
         old: Option<StoredObject>,
     ) {
         let bytes = old_version_size(&name, old.as_ref());
-        // When records are loaded, all events come before the old versions.
+        // A revision by a controller is registered before its old versions are inserted. This also
+        // holds at a restart, which loads all events first.
         if self.by_controllers.contains(revision) {
             self.by_controllers.add(revision, bytes);
         } else {
@@ -274,11 +291,16 @@ impl History {
         self.old.insert((revision, kind, name), old);
     }
 
+    /// True if there are too many changes, or they are too large. A single change may have any
+    /// size.
+    fn exceeds_change_limits(&self) -> bool {
+        let count = self.changes.len();
+        count > CHANGES_MAX || (self.bytes > OLD_BYTES_MAX && count > 1)
+    }
+
     /// Drops the oldest changes until the others are within the limits.
     fn drop_changes(&mut self, touched: &mut Vec<HistoryKey>) {
-        while self.changes.len() > CHANGES_MAX
-            || (self.bytes > OLD_BYTES_MAX && self.changes.len() > 1)
-        {
+        while self.exceeds_change_limits() {
             let Some((revision, bytes)) = self.changes.get_min().copied() else {
                 return;
             };

@@ -1,5 +1,8 @@
 //! Measures disk operations while they run, because a disk can hang instead of failing
 //! (docs/adr/0094).
+//!
+//! Each operation is *due* when the slowest working disk would have finished it. Its *delay* is the
+//! time by which it exceeds that.
 
 use std::{
     collections::BTreeMap,
@@ -21,6 +24,8 @@ use crate::runtime::blocking;
 /// The throughput of the slowest working disk, in bytes per second. An operation is only late after
 /// the time that this disk would need for its bytes.
 const BYTES_PER_SECOND_MIN: f64 = 8e6;
+/// The size of an operation that moves no file content, such as a rename. It is due at once.
+const NO_BYTES: usize = 0;
 
 /// The kind of a disk operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,14 +52,15 @@ struct Operations {
     sync_delays: [Duration; 2],
     /// The last sync, and when it ended.
     last_sync: Option<(Operation, Instant)>,
+    /// The error of the last probe, which is a test write to an idle disk.
     failure: Option<String>,
 }
 
 /// The state of a disk at one moment.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct DiskState {
-    /// How late the oldest running operation is, or the faster of the last two syncs if that was
-    /// later. So a single slow sync in the past does not count.
+    /// The delay of the most overdue running operation, or the smaller delay of the last two syncs,
+    /// whichever is longer. So a single slow sync in the past does not count.
     pub(crate) delay: Duration,
     /// Like `delay`, but one slow sync counts too.
     pub(crate) worst_delay: Duration,
@@ -83,7 +89,8 @@ impl Drop for Pending<'_> {
         if let Some(sync) = ended
             && sync.access == Access::Sync
         {
-            operations.sync_delays = [sync.due.elapsed(), operations.sync_delays[0]];
+            let [previous_delay, _] = operations.sync_delays;
+            operations.sync_delays = [sync.due.elapsed(), previous_delay];
             operations.last_sync = Some((sync, Instant::now()));
         }
     }
@@ -128,27 +135,29 @@ impl DiskWatch {
 
     pub(crate) fn state(&self) -> DiskState {
         let operations = self.0.lock();
-        let oldest = operations
+        let most_overdue = operations
             .pending
             .values()
             .min_by_key(|operation| operation.due);
-        let running = oldest.map_or(Duration::ZERO, |operation| operation.due.elapsed());
+        let running_delay =
+            most_overdue.map_or(Duration::ZERO, |operation| operation.due.elapsed());
 
         let [last, previous] = operations.sync_delays;
-        let sustained = last.min(previous);
+        let sustained_delay = last.min(previous);
         let last_sync = operations.last_sync.as_ref();
-        let operation = if running >= sustained {
-            oldest
+        let operation = if running_delay >= sustained_delay {
+            most_overdue
         } else {
             last_sync.map(|(sync, _)| sync)
         };
 
         DiskState {
-            delay: running.max(sustained),
-            worst_delay: running.max(last).max(previous),
+            delay: running_delay.max(sustained_delay),
+            worst_delay: running_delay.max(last).max(previous),
             operation: operation.map(Operation::describe).unwrap_or_default(),
-            idle_for: match oldest {
+            idle_for: match most_overdue {
                 Some(_) => Duration::ZERO,
+                // A disk that was never synced counts as idle for any length of time.
                 None => last_sync.map_or(Duration::MAX, |(_, ended)| ended.elapsed()),
             },
             failure: operations.failure.clone(),
@@ -175,6 +184,8 @@ pub(crate) struct WatchedFiles<F> {
 }
 
 impl<F> WatchedFiles<F> {
+    /// Tracks the operations on an open file. `unsynced` is the number of bytes that its first sync
+    /// has to write.
     fn wrap(&self, file: Arc<dyn OpenFile>, path: &Path, unsynced: usize) -> Arc<dyn OpenFile> {
         Arc::new(WatchedFile {
             file,
@@ -189,47 +200,51 @@ impl<F: Files> Files for WatchedFiles<F> {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>> {
         let file = self
             .watch
-            .run(Access::Write, path, 0, || self.files.create(path))?;
+            .run(Access::Write, path, NO_BYTES, || self.files.create(path))?;
         Ok(self.wrap(file, path, 0))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>> {
         let file = self
             .watch
-            .run(Access::Read, path, 0, || self.files.open(path))?;
+            .run(Access::Read, path, NO_BYTES, || self.files.open(path))?;
         // The whole file may have been written through another handle, and not synced yet.
-        let length = self.watch.run(Access::Read, path, 0, || file.length())?;
+        let length = self
+            .watch
+            .run(Access::Read, path, NO_BYTES, || file.length())?;
         Ok(self.wrap(file, path, usize::try_from(length).unwrap_or_default()))
     }
 
     fn exists(&self, path: &Path) -> bool {
         self.watch
-            .run(Access::Read, path, 0, || self.files.exists(path))
+            .run(Access::Read, path, NO_BYTES, || self.files.exists(path))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.watch
-            .run(Access::Write, to, 0, || self.files.rename(from, to))
+            .run(Access::Write, to, NO_BYTES, || self.files.rename(from, to))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.watch
-            .run(Access::Write, path, 0, || self.files.remove(path))
+            .run(Access::Write, path, NO_BYTES, || self.files.remove(path))
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
         self.watch
-            .run(Access::Read, folder, 0, || self.files.list(folder))
+            .run(Access::Read, folder, NO_BYTES, || self.files.list(folder))
     }
 
     fn sync_folder(&self, folder: &Path) -> io::Result<()> {
-        self.watch
-            .run(Access::Sync, folder, 0, || self.files.sync_folder(folder))
+        self.watch.run(Access::Sync, folder, NO_BYTES, || {
+            self.files.sync_folder(folder)
+        })
     }
 
     fn free_space(&self, folder: &Path) -> io::Result<u64> {
-        self.watch
-            .run(Access::Read, folder, 0, || self.files.free_space(folder))
+        self.watch.run(Access::Read, folder, NO_BYTES, || {
+            self.files.free_space(folder)
+        })
     }
 }
 
@@ -265,7 +280,9 @@ impl OpenFile for WatchedFile {
 
     fn length(&self) -> io::Result<u64> {
         self.watch
-            .run(Access::Read, self.path.clone(), 0, || self.file.length())
+            .run(Access::Read, self.path.clone(), NO_BYTES, || {
+                self.file.length()
+            })
     }
 }
 

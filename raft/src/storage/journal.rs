@@ -1,7 +1,7 @@
 //! Stores the Raft log and the vote in a [`Chain`] of segment files.
 //!
-//! The journal itself can't know whether records are missing at its end: the high-water mark does
-//! (`high_water.rs`).
+//! The journal itself can't detect that records are missing at its end. The high-water mark
+//! (`high_water.rs`) detects that.
 //!
 //! The log is not in sled, which does not survive writes that reach the disk out of order
 //! (docs/adr/0011).
@@ -43,6 +43,7 @@ pub(crate) struct Journal {
     bytes: AtomicU64,
 }
 
+/// The segment files and their index in memory, which must change together.
 struct Inner {
     index: Index,
     chain: Chain,
@@ -82,7 +83,7 @@ impl Journal {
         if let Some(inner) = self.inner.try_lock() {
             return inner;
         }
-        // The holder of the lock may hang on the disk.
+        // The holder of the lock may hang on the disk, so let the runtime's other tasks move on.
         blocking::in_place(|| self.inner.lock())
     }
 
@@ -129,22 +130,22 @@ impl Journal {
         self.lock().index.bytes(from, to)
     }
 
-    /// Shortens the index range `from..to` until its entries have at most `bytes_max`, and returns
+    /// Shortens the index range `from..to` until its entries fit into `bytes_max`, and returns
     /// the new end. The first entry is always included, whatever its size.
     pub(crate) fn end_within(&self, from: u64, to: u64, bytes_max: u64) -> u64 {
         let inner = self.lock();
-        let is_excess = |index: &u64| inner.index.bytes(from, index + 1) > bytes_max;
+        let exceeds_limit = |index: &u64| inner.index.bytes(from, index + 1) > bytes_max;
         inner
             .index
             .range(from, to)
             .skip(1)
             .map(|entry| entry.id.index)
-            .find(is_excess)
+            .find(exceeds_limit)
             .unwrap_or(to)
     }
 
-    /// The last entry that must be purged so that the entries before index `to` have at most
-    /// `bytes_max`. `None` if they fit already.
+    /// Returns the last entry that must be purged so that the remaining entries before index `to`
+    /// fit into `bytes_max`. Returns `None` if they fit already.
     pub(crate) fn last_index_to_purge(&self, to: u64, bytes_max: u64) -> Option<u64> {
         let inner = self.lock();
         let indexes = inner.index.range(0, to).map(|entry| entry.id.index);
@@ -153,18 +154,18 @@ impl Journal {
             .last()
     }
 
-    /// Calls `each` with the stored entries from index `from` up to, but not including, `to`, in
-    /// order.
+    /// Calls `on_entry` with the stored entries from index `from` up to, but not including, `to`,
+    /// in order.
     pub(crate) fn read(
         &self,
         from: u64,
         to: u64,
-        mut each: impl FnMut(EntryV1) -> Result<(), Error>,
+        mut on_entry: impl FnMut(EntryV1) -> Result<(), Error>,
     ) -> Result<(), Error> {
         // Read without the lock, so that writers are not blocked.
         for (index, stored) in self.locate(from, to) {
             let entry = read_entry(index, &stored)?;
-            each(entry)?;
+            on_entry(entry)?;
         }
         Ok(())
     }
@@ -192,6 +193,7 @@ impl Journal {
 
         let mut inner = self.lock();
         let Inner { index, chain } = &mut *inner;
+        // If the write starts a new segment, the closure provides the state for its header.
         let positions = chain.append(&payloads, || index.state())?;
         self.bytes.store(chain.bytes(), Ordering::Relaxed);
 
@@ -228,6 +230,7 @@ impl Journal {
     }
 }
 
+/// Reads a log entry from the disk. `index` is only for the error message.
 fn read_entry(index: u64, stored: &Stored) -> Result<EntryV1, Error> {
     let decode = |payload: &[u8]| match Record::decode(payload) {
         Ok(Record::Entry(entry)) => Ok(entry),

@@ -45,7 +45,7 @@ const TEMPORARY_PREFIX: &str = "incoming-";
 /// The file name of the newest snapshot.
 const CURRENT_NAME: &str = "current";
 
-/// The file of a snapshot. A temporary file is deleted when the last handle to it is dropped.
+/// The file of a snapshot. A temporary file is deleted when this handle is dropped.
 #[derive(Debug)]
 pub(crate) struct SnapshotFile {
     files: Arc<dyn Files>,
@@ -90,34 +90,20 @@ impl SnapshotFile {
         self.read_each(|_, _, _, _| Ok(()))
     }
 
+    /// Reads the file, and calls `on_record` with the space, the rest of the key, and the payload
+    /// of each record.
     fn read_each(
         &self,
-        each: impl FnMut(&mut State, u8, &[u8], &[u8]) -> Result<(), BadRecord>,
+        on_record: impl FnMut(&mut State, u8, &[u8], &[u8]) -> Result<(), BadRecord>,
     ) -> Result<State, Error> {
         let file = self.open().map_err(|error| Error::io(&self.path, &error))?;
-        read_all(Sequential::new(file), &self.path, FRAME_BYTES_MAX, each)
+        read_all(
+            Sequential::new(file),
+            &self.path,
+            FRAME_BYTES_MAX,
+            on_record,
+        )
     }
-}
-
-/// Reads and verifies a backup. `path` is for error messages.
-pub(crate) fn read_backup(path: &Path, input: impl Read) -> Result<State, Error> {
-    read_all(input, path, BACKUP_FRAME_BYTES_MAX, State::load)
-}
-
-fn read_all(
-    input: impl Read,
-    path: &Path,
-    frame_bytes_max: usize,
-    each: impl FnMut(&mut State, u8, &[u8], &[u8]) -> Result<(), BadRecord>,
-) -> Result<State, Error> {
-    let mut frames = 0_u64;
-    let result = read_frames(
-        &mut BufReader::new(input),
-        &mut frames,
-        frame_bytes_max,
-        each,
-    );
-    result.map_err(|error| Error::bad_record(path, format!("frame {frames}"), error))
 }
 
 impl Drop for SnapshotFile {
@@ -127,6 +113,28 @@ impl Drop for SnapshotFile {
             let _ = self.remove();
         }
     }
+}
+
+/// Reads and verifies a backup. `path` is for error messages.
+pub(crate) fn read_backup(path: &Path, input: impl Read) -> Result<State, Error> {
+    read_all(input, path, BACKUP_FRAME_BYTES_MAX, State::load)
+}
+
+/// Like [`read_frames`], but an error names the file and the bad frame.
+fn read_all(
+    input: impl Read,
+    path: &Path,
+    frame_bytes_max: usize,
+    on_record: impl FnMut(&mut State, u8, &[u8], &[u8]) -> Result<(), BadRecord>,
+) -> Result<State, Error> {
+    let mut frame_number = 0_u64;
+    let result = read_frames(
+        &mut BufReader::new(input),
+        &mut frame_number,
+        frame_bytes_max,
+        on_record,
+    );
+    result.map_err(|error| Error::bad_record(path, format!("frame {frame_number}"), error))
 }
 
 /// The directory with this node's newest snapshot and temporary snapshot files. Cheap to clone.
@@ -209,6 +217,7 @@ impl Snapshots {
     /// its beginning is damaged.
     pub(crate) fn last(&self) -> Option<LogId> {
         let mut input = Sequential::new(self.current()?.open().ok()?);
+        // Skip the magic bytes. The checksum of the first frame is verified anyway.
         input.read_exact(&mut [0; MAGIC.len()]).ok()?;
         let applied = read_frame(&mut input, 0, FRAME_BYTES_MAX).ok()?;
         record::decode::<AppliedRecord>(&applied)
@@ -234,8 +243,9 @@ impl Snapshots {
     /// Durably installs this file as the node's newest snapshot.
     pub(crate) fn adopt(&self, file: SnapshotFile) -> Result<SnapshotFile, Error> {
         let current = self.file(CURRENT_NAME);
+        // Sync the content before the rename, so that a crash can't leave an incomplete snapshot.
         file.open()
-            .and_then(|file| file.sync())
+            .and_then(|opened| opened.sync())
             .and_then(|()| self.files.rename(file.path(), current.path()))
             .and_then(|()| self.files.sync_folder(&self.folder))
             .map_err(|error| Error::io(current.path(), &error))?;
@@ -253,10 +263,11 @@ fn write_frames(file: Arc<dyn OpenFile>, state: &State) -> std::io::Result<()> {
     };
     writer.out.write_all(MAGIC)?;
     writer.write_frame(&state.applied_payload())?;
-    state.records(|space, rest, payload| {
-        let length = u16::try_from(rest.len()).map_err(std::io::Error::other)?;
-        writer.write_frame(&[&[space][..], &length.to_le_bytes(), rest, payload].concat())
+    state.records(|space, key, payload| {
+        let key_len = u16::try_from(key.len()).map_err(std::io::Error::other)?;
+        writer.write_frame(&[&[space][..], &key_len.to_le_bytes(), key, payload].concat())
     })?;
+
     let count = writer.frames.to_le_bytes();
     writer.write_frame(&[TRAILER, &count].concat())?;
     writer.out.flush()
@@ -264,6 +275,7 @@ fn write_frames(file: Arc<dyn OpenFile>, state: &State) -> std::io::Result<()> {
 
 struct FrameWriter {
     out: BufWriter<Sequential>,
+    /// The number of frames written so far.
     frames: u64,
 }
 
@@ -278,14 +290,14 @@ impl FrameWriter {
     }
 }
 
-/// Reads a whole snapshot. After an error, `frames` is the number of the bad frame.
+/// Reads a whole snapshot. After an error, `frame_number` identifies the bad frame.
 fn read_frames(
     input: &mut impl Read,
-    frames: &mut u64,
+    frame_number: &mut u64,
     frame_bytes_max: usize,
-    mut each: impl FnMut(&mut State, u8, &[u8], &[u8]) -> Result<(), BadRecord>,
+    mut on_record: impl FnMut(&mut State, u8, &[u8], &[u8]) -> Result<(), BadRecord>,
 ) -> Result<State, BadRecord> {
-    let mut magic = [0; 8];
+    let mut magic = [0; MAGIC.len()];
     input.read_exact(&mut magic).map_err(read_error)?;
     if magic != *MAGIC {
         return Err(BadRecord::payload(
@@ -293,14 +305,14 @@ fn read_frames(
         ));
     }
 
-    let first = read_frame(input, *frames, frame_bytes_max)?;
+    let first = read_frame(input, *frame_number, frame_bytes_max)?;
     let mut state = State::begin(record::decode(&first)?)?;
     loop {
-        *frames += 1;
-        let frame = read_frame(input, *frames, frame_bytes_max)?;
+        *frame_number += 1;
+        let frame = read_frame(input, *frame_number, frame_bytes_max)?;
         // No key of the state begins with the first byte of the trailer.
         if let Some(count) = frame.strip_prefix(TRAILER) {
-            let is_complete = count == frames.to_le_bytes() && is_at_end(input);
+            let is_complete = count == frame_number.to_le_bytes() && is_at_end(input);
             if !is_complete {
                 return Err(BadRecord::payload(
                     "the trailer does not match the rest of the file",
@@ -309,14 +321,14 @@ fn read_frames(
             return Ok(state);
         }
 
-        let (space, frame) = frame.split_first().ok_or(journal::BadRecord::Short)?;
-        let (length, frame) = frame
+        let (space, rest) = frame.split_first().ok_or(journal::BadRecord::Short)?;
+        let (key_len, rest) = rest
             .split_first_chunk::<2>()
             .ok_or(journal::BadRecord::Short)?;
-        let (rest, payload) = frame
-            .split_at_checked(u16::from_le_bytes(*length).into())
+        let (key, payload) = rest
+            .split_at_checked(u16::from_le_bytes(*key_len).into())
             .ok_or(journal::BadRecord::Short)?;
-        each(&mut state, *space, rest, payload)?;
+        on_record(&mut state, *space, key, payload)?;
     }
 }
 
@@ -331,6 +343,7 @@ fn read_error(error: std::io::Error) -> BadRecord {
     }
 }
 
+/// Reads the frame with this number, verifies its checksum, and returns its payload.
 fn read_frame(input: &mut impl Read, number: u64, bytes_max: usize) -> Result<Vec<u8>, BadRecord> {
     let mut length = [0; 4];
     input.read_exact(&mut length).map_err(read_error)?;

@@ -45,6 +45,8 @@ pub(crate) struct StateMachine {
     /// Held while a snapshot is built or installed. Otherwise a snapshot that was started before an
     /// install could replace the newer, installed one.
     snapshot_lock: Arc<tokio::sync::Mutex<()>>,
+
+    // Each part of the state has its own channel, so that a subscriber wakes only for its part.
     config: watch::Sender<Arc<Config>>,
     past: watch::Sender<Past>,
     cluster: watch::Sender<Arc<Cluster>>,
@@ -56,7 +58,7 @@ pub(crate) struct StateMachine {
 
 type RaftSnapshot = Snapshot<CommittedLeaderId, Membership, SnapshotFile>;
 
-fn meta(state: &State) -> SnapshotMeta {
+fn snapshot_meta(state: &State) -> SnapshotMeta {
     RaftSnapshotMeta {
         last_log_id: state.applied,
         last_membership: state.membership.clone(),
@@ -144,7 +146,8 @@ impl StateMachine {
         self.state.lock().clone()
     }
 
-    /// Publishes a state that the next start can load or rebuild.
+    /// Durably records that this state is applied, and then publishes it to all subscribers. The
+    /// next start must be able to load or rebuild the state.
     async fn publish(&self, state: State) -> Result<(), Error> {
         // Clients must not see a revision that could be lost in a power failure.
         let applied = state.applied.as_ref().map(|id| id.index);
@@ -222,6 +225,7 @@ fn apply_entries(
     let mut steps = Vec::new();
     let mut responses = Vec::with_capacity(entries.len());
     for entry in entries {
+        // Write only between entries, so that the store always matches an applied index.
         if store.is_batch_full(&steps) {
             store.write(std::mem::take(&mut steps), &state)?;
         }
@@ -258,9 +262,10 @@ impl RaftSnapshotBuilder<Types> for StateMachine {
         let _snapshot_guard = self.snapshot_lock.lock().await;
         let state = self.state.lock().clone();
         let snapshots = self.snapshots.clone();
-        let meta = meta(&state);
+        let meta = snapshot_meta(&state);
         let snapshot = blocking::run(move || snapshots.write(&state)).await??;
 
+        // The size of the snapshot shows how much of the store is live data.
         let store = self.store.clone();
         let snapshot_bytes = self.snapshots.bytes();
         blocking::run(move || store.shrink(snapshot_bytes)).await??;
@@ -297,6 +302,7 @@ impl RaftStateMachine<Types> for StateMachine {
 
             self.publish(state.clone()).await?;
             for (responder, response) in responders.into_iter().zip(responses) {
+                // Only entries that this node has proposed have a responder.
                 if let Some(responder) = responder {
                     responder.send(response);
                 }
@@ -329,7 +335,7 @@ impl RaftStateMachine<Types> for StateMachine {
         // a second copy of the state would double the memory.
         match blocking::run(move || file.check().map(|state| (state, file))).await? {
             Ok((state, file)) => Ok(Some(Snapshot {
-                meta: meta(&state),
+                meta: snapshot_meta(&state),
                 snapshot: file,
             })),
             // This node has the complete state, and the log may lack entries that only a snapshot

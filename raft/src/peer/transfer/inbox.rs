@@ -1,5 +1,8 @@
 //! The receiving side of uploads. Each member has its own limits, so a member that sends too much
 //! only displaces its own uploads.
+//!
+//! A large message or a snapshot is uploaded in parts, under a key that its sender chooses. The
+//! call that needs the data then refers to this key. An interrupted upload can be resumed.
 
 use std::{
     collections::BTreeMap,
@@ -37,11 +40,14 @@ const OUT_OF_ORDER_PARTS_MAX: usize = 1_024;
 const KEEP_INCOMPLETE: Duration = Duration::from_secs(600);
 /// How long a complete upload is kept, so that its call can be repeated.
 const KEEP_COMPLETE: Duration = Duration::from_secs(30);
+/// How often an upload is checked for its expiry.
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(KEEP_COMPLETE.as_secs() / 2);
 
 /// The sender and the key of an upload.
 type UploadId = (NodeId, Bytes);
 type Slots = BTreeMap<UploadId, Slot>;
 
+/// Where the bytes of an upload are stored. Only snapshots go to a file.
 enum Content {
     Memory(Arc<Vec<u8>>),
     File(SnapshotFile, Arc<dyn OpenFile>),
@@ -88,6 +94,8 @@ impl Slot {
         let before = self.received;
         let stored_end = self.out_of_order.entry(start).or_default();
         *stored_end = end.max(*stored_end);
+
+        // Absorb all parts that now connect to the received prefix.
         while let Some(part) = self.out_of_order.first_entry()
             && *part.key() <= self.received
         {
@@ -150,11 +158,13 @@ impl Inbox {
         discard(&self.slots, |other, slot| *other == id && slot.kind != kind);
 
         let mut slots = self.slots.lock();
+        // Take the slot out, so that `make_room` can't evict it.
         let empty_slot = || self.new_slot(&id, kind, Content::Memory(Arc::default()), 0);
         let mut slot = slots.remove(&id).unwrap_or_else(empty_slot);
         make_room(&mut slots, from, bytes.max(slot.memory_bytes()));
 
-        // A repeated upload of log entries may have further entries at its end.
+        // Grow the buffer. A new slot is empty, and a repeated upload of log entries may have
+        // further entries at its end.
         if let Content::Memory(data) = &mut slot.content
             && data.len() < bytes
         {
@@ -229,12 +239,13 @@ impl Inbox {
     ) -> Result<(), Status> {
         let id = (from, key);
         let end = offset.saturating_add(part.len() as u64);
-        let outside = || Status::invalid_argument("the part is outside of its upload");
+        let out_of_bounds = || Status::invalid_argument("the part is outside of its upload");
+        // A part for the memory is stored under the lock. A file is written after releasing it.
         let file = {
             let mut slots = self.slots.lock();
             let slot = slots.get_mut(&id).ok_or_else(unknown_upload)?;
             if end > slot.total {
-                return Err(outside());
+                return Err(out_of_bounds());
             }
             if offset > slot.received && slot.out_of_order.len() >= OUT_OF_ORDER_PARTS_MAX {
                 return Err(Status::resource_exhausted(
@@ -245,10 +256,10 @@ impl Inbox {
             slot.last_used = Instant::now();
             match &mut slot.content {
                 Content::Memory(data) => {
-                    let start = usize::try_from(offset).map_err(|_| outside())?;
+                    let start = usize::try_from(offset).map_err(|_| out_of_bounds())?;
                     let destination = Arc::make_mut(data)
                         .get_mut(start..start + part.len())
-                        .ok_or_else(outside)?;
+                        .ok_or_else(out_of_bounds)?;
                     destination.copy_from_slice(&part);
                     self.record(slot, offset, end);
                     return Ok(());
@@ -257,8 +268,8 @@ impl Inbox {
             }
         };
 
-        let written = file.clone();
-        blocking::run(move || written.write_at(&part, offset))
+        let writer = file.clone();
+        blocking::run(move || writer.write_at(&part, offset))
             .await
             .map_err(not_stored)?
             .map_err(not_stored)?;
@@ -275,9 +286,9 @@ impl Inbox {
 
     /// Records a stored part, and counts it for [`Self::received`].
     fn record(&self, slot: &mut Slot, start: u64, end: u64) {
-        let grown = slot.record(start, end);
+        let added_bytes = slot.record(start, end);
         if slot.kind != UploadKind::Question {
-            self.received.fetch_add(grown, Ordering::Relaxed);
+            self.received.fetch_add(added_bytes, Ordering::Relaxed);
         }
     }
 
@@ -312,7 +323,7 @@ impl Inbox {
         }
     }
 
-    /// The number of bytes that have arrived of one upload.
+    /// Returns how many bytes of an upload have arrived without a gap.
     pub(crate) fn received_of(&self, from: NodeId, key: &Bytes) -> u64 {
         self.slots
             .lock()
@@ -366,8 +377,8 @@ fn new_id(from: NodeId, upload: &Upload) -> Result<UploadId, Status> {
     Ok((from, Bytes::copy_from_slice(&upload.key)))
 }
 
-/// Removes uploads of the member `from` from the memory until another of `bytes` bytes fits:
-/// complete uploads first, starting with the least recently used.
+/// Evicts in-memory uploads of the member `from` until a new upload of this size fits. Complete
+/// uploads go first, starting with the least recently used.
 fn make_room(slots: &mut Slots, from: NodeId, bytes: usize) {
     loop {
         let uploads: Vec<_> = slots
@@ -392,7 +403,7 @@ fn make_room(slots: &mut Slots, from: NodeId, bytes: usize) {
 /// Removes an upload once it has been unused for too long.
 async fn expire(slots: Weak<Mutex<Slots>>, id: UploadId) {
     loop {
-        sleep(KEEP_COMPLETE / 2).await;
+        sleep(EXPIRY_CHECK_INTERVAL).await;
         let Some(slots) = slots.upgrade() else { return };
         // Dropping the slot aborts this task.
         discard(&slots, |other, slot| *other == id && slot.is_expired());

@@ -35,8 +35,15 @@ pub struct Difference {
     pub after: Option<StoredObject>,
 }
 
-/// Old versions of objects.
+/// Old versions of objects. `None` means that the object did not exist.
 type Versions = BTreeMap<(Kind, Name), Option<StoredObject>>;
+
+/// One change of an object.
+struct ObjectChange<'a> {
+    revision: Revision,
+    /// The version before the change.
+    old: Option<&'a StoredObject>,
+}
 
 fn restore_object(config: &mut Config, kind: Kind, name: Name, old: Option<StoredObject>) {
     match old {
@@ -104,6 +111,7 @@ impl Past {
     fn versions_at(&self, revision: Revision) -> Versions {
         let mut versions = Versions::new();
         let first = first_key(revision.next());
+        // The keys are ordered by revision, and the first later change has the wanted version.
         for ((_, kind, name), old) in self.history.old.range(first..) {
             versions
                 .entry((*kind, name.clone()))
@@ -129,9 +137,9 @@ impl Past {
 
     /// Returns the config that a process may give its data plane.
     ///
-    /// An unconfirmed (*open*) change may be tried on one *first node*. All other processes, and
-    /// `None`, then get the old versions of the objects of that change. They still get later
-    /// revocations, and the newest revision number.
+    /// An unconfirmed (*open*) change may be tried on one *first node*. Any other process, or an
+    /// unknown one (`None`), then gets the old versions of the objects of that change. It still
+    /// gets later revocations, and the newest revision number.
     pub fn served_by(&self, process: Option<NodeProcess>) -> Config {
         if let Some(open) = self.history.unconfirmed()
             && let Some(first) = open.first_node()
@@ -146,8 +154,8 @@ impl Past {
     pub(crate) fn without_open_change(&self) -> Config {
         let mut config = self.config.clone();
         if let Some(open) = self.history.unconfirmed() {
-            let of_change = first_key(open.revision)..first_key(open.revision.next());
-            for ((_, kind, name), old) in self.history.old.range(of_change) {
+            let keys = first_key(open.revision)..first_key(open.revision.next());
+            for ((_, kind, name), old) in self.history.old.range(keys) {
                 restore_object(&mut config, *kind, name.clone(), old.clone());
             }
             config.held_back = Some(open.revision);
@@ -168,15 +176,18 @@ impl Past {
     }
 
     fn differences(&self, from: Revision, to: Revision) -> Vec<Difference> {
-        let mut befores = self.versions_at(from);
-        let mut afters = self.versions_at(to);
-        let objects: BTreeSet<(Kind, Name)> =
-            befores.keys().chain(afters.keys()).cloned().collect();
+        let mut from_versions = self.versions_at(from);
+        let mut to_versions = self.versions_at(to);
+        let objects: BTreeSet<(Kind, Name)> = from_versions
+            .keys()
+            .chain(to_versions.keys())
+            .cloned()
+            .collect();
 
         let mut differences = Vec::new();
         for object in objects {
-            let before = befores.remove(&object);
-            let after = afters.remove(&object);
+            let before = from_versions.remove(&object);
+            let after = to_versions.remove(&object);
 
             // An object without a later change still has its current version.
             let (kind, name) = object;
@@ -240,23 +251,10 @@ impl Past {
             code: Code::Conflict,
             reason,
         };
-        let first = first_key(revision);
-
-        // The changes of each object from this revision on, with the version before each change.
-        let mut changes = BTreeMap::<(Kind, Name), Vec<(Revision, Option<&StoredObject>)>>::new();
-        for ((changed_in, kind, name), old) in self.history.old.range(first..) {
-            let object = (*kind, name.clone());
-            if *changed_in == revision || changes.contains_key(&object) {
-                changes
-                    .entry(object)
-                    .or_default()
-                    .push((*changed_in, old.as_ref()));
-            }
-        }
 
         let mut versions = Versions::new();
         let mut undone_by = None;
-        for ((kind, name), changes) in changes {
+        for ((kind, name), changes) in self.changes_since(revision) {
             let current = self.config.get(kind, &name);
 
             // Find the first change that gave the object its current content; the changes after it
@@ -265,10 +263,10 @@ impl Past {
             let source_index = changes
                 .iter()
                 .skip(1)
-                .take_while(|(_, old)| !has_same_doc(*old, current.as_ref()))
+                .take_while(|change| !has_same_doc(change.old, current.as_ref()))
                 .count();
-            let (_, before) = changes[0];
-            let (source, _) = changes[source_index];
+            let before = changes[0].old;
+            let source = changes[source_index].revision;
             if source != revision {
                 if !has_same_doc(before, current.as_ref()) {
                     return Err(conflict(format!(
@@ -292,6 +290,22 @@ impl Past {
         Ok(ops)
     }
 
+    /// For each object that `revision` has changed, returns that change and all later ones, the
+    /// oldest first. So no list is empty.
+    fn changes_since(&self, revision: Revision) -> BTreeMap<(Kind, Name), Vec<ObjectChange<'_>>> {
+        let mut changes: BTreeMap<(Kind, Name), Vec<_>> = BTreeMap::new();
+        for ((changed_in, kind, name), old) in self.history.old.range(first_key(revision)..) {
+            let object = (*kind, name.clone());
+            if *changed_in == revision || changes.contains_key(&object) {
+                changes.entry(object).or_default().push(ObjectChange {
+                    revision: *changed_in,
+                    old: old.as_ref(),
+                });
+            }
+        }
+        changes
+    }
+
     /// Returns the operations that restore these versions, including their `created` revisions.
     fn restore(&self, versions: Versions) -> Vec<Op> {
         let mut ops = Vec::new();
@@ -301,10 +315,7 @@ impl Past {
                 (None, None) => {}
                 (None, Some(_)) => ops.push(Op::Delete { kind, name }),
                 (Some(version), current) => {
-                    if current
-                        .as_ref()
-                        .is_none_or(|current| current.doc != version.doc)
-                    {
+                    if !has_same_doc(current.as_ref(), Some(&version)) {
                         ops.push(Op::Put {
                             kind,
                             name: name.clone(),
@@ -324,8 +335,8 @@ impl Past {
         ops
     }
 
-    /// The newest changes of objects in documents after this revision, the oldest first, at most
-    /// `max`.
+    /// Returns the events of the last `max` changes after this revision that can be undone, the
+    /// oldest first.
     pub fn events_after(&self, revision: Revision, max: usize) -> Vec<Arc<Event>> {
         let changes = self
             .history

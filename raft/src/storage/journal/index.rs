@@ -74,21 +74,7 @@ impl Index {
                     term: entry.term,
                     index: entry.index,
                 };
-                if let Some(last) = self.entries.back()
-                    && last.id.index.checked_add(1) != Some(id.index)
-                {
-                    let reason = format!("entry {} follows entry {}", id.index, last.id.index);
-                    return Err(BadRecord::Payload(reason));
-                }
-
-                let highest_index = self.highest_index.entry(position.segment).or_default();
-                *highest_index = id.index.max(*highest_index);
-                let offset = self.entries.back().map_or(0, Entry::next_offset);
-                self.entries.push_back(Entry {
-                    id,
-                    position,
-                    offset,
-                });
+                self.push_entry(id, position)?;
             }
             Record::Vote(vote) => self.vote = Some(*vote),
             Record::Truncated(None) => self.entries.clear(),
@@ -107,6 +93,41 @@ impl Index {
         Ok(())
     }
 
+    /// Appends an entry. Fails if it does not directly follow the last one.
+    fn push_entry(&mut self, id: LogIdRecord, position: Position) -> Result<(), BadRecord> {
+        if let Some(last) = self.entries.back()
+            && last.id.index.checked_add(1) != Some(id.index)
+        {
+            let reason = format!("entry {} follows entry {}", id.index, last.id.index);
+            return Err(BadRecord::Payload(reason));
+        }
+
+        let highest_index = self.highest_index.entry(position.segment).or_default();
+        *highest_index = id.index.max(*highest_index);
+
+        let offset = self.end_offset();
+        self.entries.push_back(Entry {
+            id,
+            position,
+            offset,
+        });
+        Ok(())
+    }
+
+    /// Returns the offset after the last entry.
+    fn end_offset(&self) -> u64 {
+        self.entries.back().map_or(0, Entry::next_offset)
+    }
+
+    /// Returns the offset of the first entry from this index on, or the end offset if there is
+    /// none.
+    fn offset_of(&self, index: u64) -> u64 {
+        match self.range(index, u64::MAX).next() {
+            Some(entry) => entry.offset,
+            None => self.end_offset(),
+        }
+    }
+
     /// Returns the number of entries up to and including this index.
     fn count_up_to(&self, index: u64) -> usize {
         self.entries
@@ -115,8 +136,13 @@ impl Index {
 
     /// True if a segment contains only purged entries.
     pub(super) fn is_purged(&self, segment: u64) -> bool {
-        let purged = self.purged.as_ref().map(|purged| purged.index);
-        purged.is_some() && self.highest_index.get(&segment).copied() <= purged
+        let Some(purged) = &self.purged else {
+            return false;
+        };
+        // A segment that is not in the map has no entries left.
+        self.highest_index
+            .get(&segment)
+            .is_none_or(|highest| *highest <= purged.index)
     }
 
     /// The last entry, or the last purged one if there are no entries.
@@ -136,22 +162,16 @@ impl Index {
 
     /// The size of the entries from index `from` up to, but not including, `to`.
     pub(super) fn bytes(&self, from: u64, to: u64) -> u64 {
-        let end = self.entries.back().map_or(0, Entry::next_offset);
-        let offset = |index| {
-            self.range(index, u64::MAX)
-                .next()
-                .map_or(end, |entry| entry.offset)
-        };
-        offset(to).saturating_sub(offset(from))
+        self.offset_of(to).saturating_sub(self.offset_of(from))
     }
 
     /// The first and last missing index between the last purged entry and the first stored one.
     pub(super) fn gap(&self) -> Option<(u64, u64)> {
-        let from = self
+        let expected = self
             .purged
             .as_ref()
             .map_or(0, |purged| purged.index.saturating_add(1));
         let first = self.entries.front()?.id.index;
-        (first > from).then(|| (from, first - 1))
+        (first > expected).then(|| (expected, first - 1))
     }
 }

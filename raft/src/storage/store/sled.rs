@@ -22,6 +22,7 @@ use crate::{
 /// The size of sled's page cache. It is small because frequently used data, such as the config, is
 /// in memory anyway.
 const CACHE_BYTES: u64 = 8 << 20;
+
 // `DiskWatch` derives the expected duration of an operation from its bytes. These constants express
 // other work as an equivalent number of bytes.
 /// The allowance for the CPU time of one step.
@@ -29,7 +30,7 @@ const STEP_ALLOWANCE_BYTES: usize = 2 << 10;
 /// The allowance for deleting a store and creating a new one.
 const RECREATE_ALLOWANCE_BYTES: usize = 32 << 20;
 
-/// The folder of a node's store.
+/// Opens or recreates the store in a directory.
 pub(crate) struct SledStores {
     pub(crate) dir: DataDir,
     pub(crate) watch: DiskWatch,
@@ -42,23 +43,24 @@ impl Stores for SledStores {
 
     fn make(&self) -> Result<Arc<dyn Store>, Error> {
         let path = self.dir.path();
-        let make = || match std::fs::remove_dir_all(path) {
+        let recreate = || match std::fs::remove_dir_all(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io(path, &error)),
             _ => self.open(),
         };
         self.watch
-            .run(Access::Write, path, RECREATE_ALLOWANCE_BYTES, make)
+            .run(Access::Write, path, RECREATE_ALLOWANCE_BYTES, recreate)
     }
 }
 
 /// A store in sled.
 struct SledStore {
     db: sled::Db,
-    /// Encrypts the values. The keys are only names and numbers.
+    /// Encrypts the values. The keys stay in plain text, because they are only names and numbers.
     cipher: Option<Cipher>,
+    /// The path of sled's data file, for errors and for the `watch`.
     file: Arc<Path>,
     watch: DiskWatch,
-    /// The bytes of the single steps since the last flush.
+    /// The bytes that [`Store::write`] has written since the last flush.
     unflushed: AtomicUsize,
     /// True after a failed write. Then the state of the disk is unknown, so every further write
     /// fails until a restart.
@@ -80,6 +82,7 @@ impl SledStore {
         let db = sled::Config::new()
             .path(dir.path())
             .cache_capacity(CACHE_BYTES)
+            // No background flushes: the caller decides when to flush.
             .flush_every_ms(None)
             .open()
             .map_err(open_error)?;
@@ -119,7 +122,7 @@ impl SledStore {
         bytes: usize,
         write: impl FnOnce() -> sled::Result<()>,
     ) -> Result<(), Error> {
-        // Usually the disk is full. This doesn't mean that existing data is damaged.
+        // An I/O error, not damage: usually the disk is full, and the existing data is intact.
         let write_error = |reason| Error::Io {
             file: self.file.to_path_buf(),
             reason,
@@ -151,10 +154,10 @@ impl Store for SledStore {
     }
 
     fn scan(&self, from: &[u8], to: &[u8]) -> Box<dyn Iterator<Item = ScanItem> + '_> {
-        Box::new(self.db.range(from..to).map(|pair| {
+        Box::new(self.db.range(from..to).map(|pair| -> ScanItem {
             let (key, value) = pair.map_err(|error| self.damage_error("scanning", &error))?;
-            self.decrypt(&key, &value)
-                .map(|value| (key.to_vec(), value))
+            let plaintext = self.decrypt(&key, &value)?;
+            Ok((key.to_vec(), plaintext))
         }))
     }
 
