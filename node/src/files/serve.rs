@@ -156,9 +156,9 @@ impl Files {
             .find(|(kind, name)| config.get(*kind, name).is_some());
         match overwritten {
             Some((kind, object)) => bail!(
-                "{} has a config that is not from files, and {file_names} would overwrite its {kind} \
-                 {object}. {ADVICE}. Or serve the output of `gwctl export`, or choose another \
-                 directory with --data",
+                "{} has a config that is not from files, and {file_names} would overwrite its \
+                 {kind} {object}. {ADVICE}. Or serve the output of `gwctl export`, or choose \
+                 another directory with --data",
                 data.path().display()
             ),
             None => Ok(()),
