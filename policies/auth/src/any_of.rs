@@ -1,5 +1,8 @@
 //! Policy `any-of`: accepts any of several credentials. Only the member policy that matches the
 //! request's credential is evaluated.
+//!
+//! Several members can read the same source, such as `Authorization: Bearer`. The credential then
+//! belongs to the member that it fits best, for example by its issuer. That member is its *owner*.
 
 use std::sync::Arc;
 
@@ -61,6 +64,7 @@ pub(crate) struct AnyOf {
 #[derive(Debug)]
 struct Member {
     policy: Arc<CompiledPolicy>,
+    /// Where this member reads its credential.
     sources: Vec<CredentialSource>,
     /// The credential sources of the other members, which are not verified if this member is
     /// chosen.
@@ -146,13 +150,14 @@ impl Member {
             .map_or(Fit::Foreign, |authenticator| authenticator.fit(exchange))
     }
 
+    /// True if this member would redirect the request to a login page.
     fn asks_to_log_in(&self, exchange: &Exchange<'_>) -> bool {
         self.authenticator()
             .is_some_and(|authenticator| authenticator.asks_to_log_in(exchange))
     }
 }
 
-/// Returns a declaration that holds whichever member is chosen.
+/// Returns a declaration that is true regardless of which member is chosen.
 fn merge_declarations(policies: &[Arc<CompiledPolicy>], otherwise: Otherwise) -> Declaration {
     let members: Vec<&Declaration> = policies.iter().map(|policy| policy.declaration()).collect();
     // If the facts of any member are unknown, so are the facts of the whole list.
@@ -247,7 +252,8 @@ impl AnyOf {
     fn member_with_credential(&self, exchange: &Exchange<'_>) -> Option<&Member> {
         let mut first_owner: Option<usize> = None;
         for (index, member) in self.members.iter().enumerate() {
-            // An owner is never before the member that led to it, so no later member can win.
+            // This member's sources can only be owned by this member or a later one, so an owner
+            // at or before `index` is final.
             if first_owner.is_some_and(|first_owner| first_owner <= index) {
                 break;
             }
@@ -272,8 +278,8 @@ impl AnyOf {
             .find(|member| member.asks_to_log_in(exchange))
     }
 
-    /// Returns the member that owns the credential in `source`. Falls back to `first`, the first
-    /// member that reads this source, so that unrecognized credentials are refused.
+    /// Returns the index of the member that owns the credential in `source`. Falls back to `first`,
+    /// the first member that reads this source, so that unrecognized credentials are refused.
     fn owner(&self, source: &CredentialSource, first: usize, exchange: &Exchange<'_>) -> usize {
         let candidates = (first..self.members.len())
             .filter(|index| self.members[*index].sources.contains(source));
@@ -289,6 +295,7 @@ impl AnyOf {
             .unwrap_or(first)
     }
 
+    /// Passes the request as anonymous, or refuses it with the challenges of all members.
     fn decide_without_credential(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         if self.otherwise == Otherwise::Anonymous {
             exchange.remove_headers(&self.declaration.identity_headers);

@@ -1,4 +1,7 @@
 //! Policy `authorize`: allow and deny rules on the caller and the request.
+//!
+//! The rules fail closed. A target may act on another method than the one in the request line, for
+//! example because of a method override, so the rules must allow each of these methods.
 
 mod decide;
 mod explain;
@@ -71,11 +74,13 @@ struct RuleSpec {
 #[derive(Debug)]
 pub(crate) struct Authorize {
     deny: Box<[Rule]>,
+    /// `None` allows every request that is not denied.
     allow: Option<Box<[Rule]>>,
     /// True if a rule depends on the method.
     reads_method: bool,
 }
 
+/// A compiled [`RuleSpec`]. A field that is `None` or empty matches every request.
 #[derive(Debug)]
 struct Rule {
     groups: Option<BTreeSet<Name>>,
@@ -189,7 +194,8 @@ impl RuleSpec {
             review.warn(format!("{path}.when"), message);
         }
 
-        // Some providers issue such scopes, so they can't be refused.
+        // A scope that looks like a pattern or a list is probably an error. It only gets a warning,
+        // because some providers issue such scopes.
         for scope in self.scopes.iter().flatten() {
             if !scope.contains(['*', ' ', ',']) {
                 continue;
@@ -395,9 +401,9 @@ impl Policy for Authorize {
             Ok(Some(Objection::Denied(denial))) => Err(refuse(exchange, &denial)),
             Err(TooManyMethods) => Err(refuse(exchange, &Denial::TooManyMethods)),
             Ok(Some(Objection::AmbiguousBody(ambiguous))) => Err(ambiguous.refusal()),
-            Ok(Some(Objection::UnreadBody(form))) => match exchange.load_body(form)? {
+            Ok(Some(Objection::UnreadBody(body_use))) => match exchange.load_body(body_use)? {
                 Some(wait) => Ok(wait),
-                // The body is loaded now, so this happens at most once for each form.
+                // The body is loaded now, so this recurses at most once for each `BodyUse`.
                 None => self.request(exchange),
             },
         }
@@ -410,7 +416,7 @@ impl Policy for Authorize {
             .flat_map(Program::names)
             .cloned()
             .collect();
-        let reads = |prefix: &str| {
+        let reads_variable = |prefix: &str| {
             variables
                 .iter()
                 .any(|name| name.as_str().starts_with(prefix))
@@ -418,13 +424,14 @@ impl Policy for Authorize {
 
         let field_names = if rules().any(|rule| rule.body != BodyUse::None) {
             FieldNames::Exact
-        } else if reads("request.query") {
+        } else if reads_variable("request.query") {
             FieldNames::AnySpelling
         } else {
             FieldNames::Unused
         };
-        let reads_content =
-            field_names != FieldNames::Unused || self.reads_method || reads("request.path");
+        let reads_content = field_names != FieldNames::Unused
+            || self.reads_method
+            || reads_variable("request.path");
 
         let needs = rules().flat_map(Rule::needs).collect();
         let denies_by = self.deny.iter().flat_map(Rule::needs).collect();
@@ -457,24 +464,24 @@ impl Authorize {
         exchange: &Exchange<'_>,
         mut find: impl FnMut(&str) -> Option<T>,
     ) -> Result<Option<T>, TooManyMethods> {
-        let sent = exchange.method.as_str();
+        let sent_method = exchange.method.as_str();
         if !self.reads_method {
-            return Ok(find(sent));
+            return Ok(find(sent_method));
         }
 
-        let methods = reading::methods(sent, exchange.query.as_deref(), exchange.headers);
+        let methods = reading::methods(sent_method, exchange.query.as_deref(), exchange.headers);
         if methods.len() > METHODS_MAX {
             return Err(TooManyMethods);
         }
 
-        let named = methods
+        let explicit_methods = methods
             .iter()
             .flatten()
             .filter_map(|method| str::from_utf8(method).ok());
 
         // Targets usually handle HEAD with their GET handler (RFC 9110, section 9.3.2).
-        let implied = (sent == "HEAD").then_some("GET");
-        Ok(named.chain(implied).find_map(find))
+        let implied_method = (sent_method == "HEAD").then_some("GET");
+        Ok(explicit_methods.chain(implied_method).find_map(find))
     }
 }
 
@@ -486,11 +493,13 @@ fn refuse(exchange: &mut Exchange<'_>, denial: &Denial<'_>) -> Refusal {
         .notes
         .insert(RefusalCause(denial.to_string()));
 
-    let mut refusal = identity::denied(match denial {
+    let reason = match denial {
         Denial::Deny(_, Some(Mismatch::Failed(_))) => reasons::RULE_FAILED,
         Denial::Scopes(..) => Reason::ScopeMissing,
         _ => Reason::RuleDenied,
-    });
+    };
+    let mut refusal = identity::denied(reason);
+
     if let Denial::Scopes(_, scopes) = denial {
         let challenge = format!(
             r#"Bearer error="insufficient_scope", scope="{}""#,

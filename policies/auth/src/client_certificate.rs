@@ -20,6 +20,8 @@ use crate::{csrf, reasons};
 
 /// The maximum number of entries in a list.
 const ENTRIES_MAX: usize = 1_000;
+/// The number of hexadecimal digits in a SHA-256 fingerprint.
+const FINGERPRINT_DIGITS: usize = 64;
 
 /// Accepts only clients with a certificate that was verified in the TLS handshake.
 #[derive(Deserialize, JsonSchema)]
@@ -91,17 +93,7 @@ impl PolicyType for ClientCertificatePolicy {
         let mut violations = Violations::default();
         if let Some(allow) = &mut spec.allow {
             check_allow(allow, &mut violations);
-            // Normalize the entries to the form in which certificates report them.
-            allow.fingerprints = allow
-                .fingerprints
-                .iter()
-                .map(|text| text.to_ascii_lowercase())
-                .collect();
-            allow.subjects = allow
-                .subjects
-                .iter()
-                .filter_map(|text| distinguished_name::canonical(text))
-                .collect();
+            allow.normalize();
         }
 
         violations.into_result()?;
@@ -143,7 +135,7 @@ fn check_allow(allow: &Allow, violations: &mut Violations) {
     }
 
     for text in &allow.fingerprints {
-        if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        if text.len() != FINGERPRINT_DIGITS || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             violations.add(
                 "allow.fingerprints",
                 format!("{text:?} is not 64 hexadecimal digits"),
@@ -153,15 +145,29 @@ fn check_allow(allow: &Allow, violations: &mut Violations) {
 }
 
 impl Allow {
+    /// Converts the entries to the form in which certificates report them.
+    fn normalize(&mut self) {
+        self.fingerprints = self
+            .fingerprints
+            .iter()
+            .map(|text| text.to_ascii_lowercase())
+            .collect();
+        self.subjects = self
+            .subjects
+            .iter()
+            .filter_map(|text| distinguished_name::canonical(text))
+            .collect();
+    }
+
     fn matches(&self, certificate: &ClientCertificate) -> bool {
-        let is_named = |name: &str| {
+        let is_allowed_name = |name: &str| {
             self.names
                 .iter()
                 .any(|pattern| pattern_matches(pattern, name))
         };
         self.fingerprints.contains(&certificate.info.fingerprint)
             || self.subjects.contains(&certificate.info.subject)
-            || certificate.names.iter().any(|name| is_named(name))
+            || certificate.names.iter().any(|name| is_allowed_name(name))
     }
 }
 
@@ -224,6 +230,7 @@ impl Policy for ClientCertificatePolicy {
         let certificate = exchange
             .certificate
             .ok_or_else(|| refuse(reasons::CERTIFICATE_MISSING))?;
+        // A connection can outlive the certificate that its handshake has verified.
         if certificate.info.not_after_s <= exchange.now.as_secs() {
             return Err(refuse(reasons::CERTIFICATE_EXPIRED));
         }
@@ -232,20 +239,21 @@ impl Policy for ClientCertificatePolicy {
         {
             return Err(refuse(reasons::CERTIFICATE_NOT_ALLOWED));
         }
+        // Browsers send a client certificate automatically, like a cookie.
         csrf::check(&SOURCES, exchange)?;
 
-        let Some(part) = self.consumer else {
+        let Some(consumer_by) = self.consumer else {
             return Ok(Verdict::Pass);
         };
-        let text = part
+        let claimed_name = consumer_by
             .read(certificate)
             .ok_or_else(|| refuse(reasons::CONSUMER_UNKNOWN))?;
 
         // Common names often contain upper-case letters.
         let directory = exchange.directory;
         let (name, consumer) = directory
-            .consumer(text)
-            .or_else(|| directory.consumer(&text.to_ascii_lowercase()))
+            .consumer(claimed_name)
+            .or_else(|| directory.consumer(&claimed_name.to_ascii_lowercase()))
             .ok_or_else(|| refuse(reasons::CONSUMER_UNKNOWN))?;
         exchange.verified_consumer = Some(name);
 
@@ -275,6 +283,7 @@ impl Authenticator for ClientCertificatePolicy {
     }
 
     fn challenge(&self) -> Option<HeaderValue> {
+        // HTTP has no authentication scheme for client certificates.
         None
     }
 }

@@ -21,6 +21,10 @@ use serde::Deserialize;
 
 use crate::{reasons, sentence::list};
 
+// Schemes of the `Authorization` header, which are compared without regard to case.
+const BEARER: &[u8] = b"bearer";
+const BASIC: &[u8] = b"basic";
+
 /// Why a request has no credential that can be checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NotFound {
@@ -100,13 +104,17 @@ impl SourceSpec {
             Self::Header(name) => {
                 let path = format!("{path}.header");
                 let name = changes::header_name(&name, path.clone(), violations)?;
-                let instead = match name {
+                // These headers have their own syntax, and therefore their own kind of source.
+                let suggestion = match name {
                     header::AUTHORIZATION => "bearer",
                     header::COOKIE => "{cookie: NAME}",
                     header::SEC_WEBSOCKET_PROTOCOL => "{subprotocol: {prefix: TEXT}}",
                     _ => return Some(CredentialSource::Header(name)),
                 };
-                violations.add(path, format!("write {instead} for a credential in {name}"));
+                violations.add(
+                    path,
+                    format!("write {suggestion} for a credential in {name}"),
+                );
                 None
             }
             Self::Cookie(name) if is_cookie_name(&name) => {
@@ -144,6 +152,7 @@ impl SourcesSpec {
             Self::One(spec) => return spec.compile(path, violations).into_iter().collect(),
             Self::Several(specs) => specs,
         };
+
         let mut sources = Vec::with_capacity(specs.len());
         for (index, spec) in specs.into_iter().enumerate() {
             let path = format!("{path}[{index}]");
@@ -271,10 +280,10 @@ pub(crate) fn explain(
         CredentialSource::Basic => Some("Basic"),
         _ => None,
     });
+    let has_authorization = exchange.headers.contains_key(header::AUTHORIZATION);
+
     Some(match (problem, scheme) {
-        (NotFound::Missing, Some(scheme))
-            if exchange.headers.contains_key(header::AUTHORIZATION) =>
-        {
+        (NotFound::Missing, Some(scheme)) if has_authorization => {
             format!(
                 "the request has no {kind}: its `Authorization` header does not begin with \
                  `{scheme}`"
@@ -288,14 +297,10 @@ pub(crate) fn explain(
     })
 }
 
-/// Schemes of the `Authorization` header.
-const BEARER: &[u8] = b"bearer";
-const BASIC: &[u8] = b"basic";
-
 /// Returns the credential in an `Authorization` header, or `None` for other schemes than this one.
 fn strip_scheme<'v>(value: &'v HeaderValue, scheme: &[u8]) -> Option<&'v [u8]> {
     let (prefix, credential) = value.as_bytes().split_at_checked(scheme.len())?;
-    // Some servers also accept a tab.
+    // A space must follow the scheme. Any whitespace counts, because some servers accept a tab.
     let is_separate = credential.first().is_none_or(u8::is_ascii_whitespace);
     (is_separate && prefix.eq_ignore_ascii_case(scheme)).then(|| credential.trim_ascii())
 }
@@ -311,7 +316,8 @@ fn has_scheme(headers: &HeaderMap, scheme: &[u8]) -> bool {
 fn authorization<'h>(headers: &'h HeaderMap, scheme: &[u8]) -> Result<Option<&'h [u8]>, NotFound> {
     let lines = headers.get_all(header::AUTHORIZATION);
     let credential = lines.iter().find_map(|value| strip_scheme(value, scheme));
-    if credential.is_some() && lines.iter().nth(1).is_some() {
+    let is_repeated = credential.is_some() && lines.iter().nth(1).is_some();
+    if is_repeated {
         Err(NotFound::Repeated)
     } else {
         Ok(credential)
@@ -331,6 +337,7 @@ pub(crate) fn remove(sources: &[CredentialSource], exchange: &mut Exchange<'_>) 
     for source in sources {
         match source {
             CredentialSource::Bearer | CredentialSource::Basic => {
+                // Keep an `Authorization` header with another scheme.
                 if has_credential(source, exchange) {
                     exchange.headers.remove(header::AUTHORIZATION);
                 }
@@ -423,6 +430,7 @@ fn remove_parameters(exchange: &mut Exchange<'_>, name: &str, is_selected: impl 
         return;
     };
     let is_removed = |sent: &str| Spelling::Parameter.matches(sent, name) && is_selected(sent);
+    // Some servers also separate parameters with `;`.
     let mut pairs = query.split(['&', ';']);
     if pairs.any(|pair| is_removed(&query_edit::name(pair))) {
         let remaining = query_edit::without(query, is_removed).join("&");

@@ -1,5 +1,8 @@
 //! Policy `introspect`: validates opaque tokens by asking the identity provider (token
 //! introspection, RFC 7662).
+//!
+//! The provider's answers are cached by the digest of the token. While the provider is down, a
+//! stale answer can still be used for a limited time.
 
 mod answers;
 mod spec;
@@ -39,18 +42,22 @@ use crate::{
 /// The maximum length of a token, in bytes.
 const TOKEN_BYTES_MAX: usize = 16 * 1024;
 
+/// A compiled `introspect` policy.
 #[derive(Debug)]
 struct Introspect {
     identity: Identity,
     /// The expected `iss`, if the provider sends one.
     issuer: Box<str>,
+    /// The accepted audiences. If it is empty, the audience is not checked.
     audience: Box<[Box<str>]>,
     sources: Box<[CredentialSource]>,
     provider: Arc<Provider>,
     /// The introspection endpoint, if the config has one.
     url: Option<Box<str>>,
+    /// The gateway's credentials for requests to the provider.
     credentials: Credentials,
     providers: Arc<Providers>,
+    /// The cache of the provider's answers.
     answers: Answers,
     /// True if the provider was last logged as unreachable.
     has_failed: AtomicBool,
@@ -100,12 +107,13 @@ impl PolicyType for IntrospectPolicy {
 
 impl Policy for IntrospectPolicy {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        self.0.identity.check_request(exchange, &self.0.sources)?;
-        if !self.0.needs_discovery(exchange) {
-            return self.0.decide(exchange);
+        let Self(policy) = self;
+        policy.identity.check_request(exchange, &policy.sources)?;
+        if !policy.needs_discovery(exchange) {
+            return policy.decide(exchange);
         }
 
-        let policy = self.0.clone();
+        let policy = policy.clone();
         let fetching = policy
             .provider
             .fetch_endpoints(exchange.client.single(), &policy.providers.waiting);
@@ -145,6 +153,7 @@ impl Authenticator for Introspect {
             Some(issuer) if issuer == *self.issuer => Fit::Related,
             Some(_) => Fit::Foreign,
             None if token::looks_like_jwt(&token) => Fit::Related,
+            // An opaque token.
             None => Fit::Good,
         }
     }
@@ -169,8 +178,8 @@ impl Introspect {
             Ok(_) => return Err(token::refusal(reasons::TOKEN_MALFORMED)),
             Err(problem) => return Err(token::refusal(problem.token_reason())),
         };
-        let key = token::digest(&token);
-        let stale = match self.answers.get(&key) {
+        let cache_key = token::digest(&token);
+        let stale = match self.answers.get(&cache_key) {
             CacheLookup::Fresh(answer) => return self.apply_answer(exchange, &answer),
             CacheLookup::Stale(answer) => Some(answer),
             CacheLookup::Nothing => None,
@@ -186,8 +195,8 @@ impl Introspect {
         let Some(request) = self.introspection_request(&token) else {
             return self.finish_without_provider(exchange, stale.as_deref());
         };
-        let sending = || self.providers.send(request, exchange.client.single());
-        let pending = self.answers.introspect(key, sending);
+        let send_request = || self.providers.send(request, exchange.client.single());
+        let pending = self.answers.introspect(cache_key, send_request);
         let policy = self.clone();
         Ok(Verdict::wait(async move {
             let answer = pending
@@ -195,7 +204,7 @@ impl Introspect {
                 .and_then(|response| policy.parse_response(&response));
             policy.report_change(answer.as_ref().err());
             if let Ok(answer) = &answer {
-                policy.answers.insert(key, answer.clone());
+                policy.answers.insert(cache_key, answer.clone());
             }
 
             // Use a stale answer only if the provider is down. Otherwise, clients could extend a
@@ -319,6 +328,7 @@ impl Introspect {
             return None;
         }
 
+        // A token without `aud` is identified by its client. `aud` is a string or a list.
         let audience = claims.member("aud").or_else(|| claims.member("client_id"));
         let values = audience.map(|value| value.elements().unwrap_or_else(|| vec![value]));
         let is_accepted = |value: &Value| {

@@ -41,7 +41,7 @@ use crate::{
     },
 };
 
-/// The maximum number of times a request's token is rechecked after key set changes.
+/// The maximum number of times that a request's token is checked while the key set changes.
 const CHECKS_MAX: usize = 4;
 
 /// A compiled `jwt` policy.
@@ -106,7 +106,7 @@ impl PolicyType for JwtPolicy {
 
         let providers = Providers::from_context(context);
         let mut violations = Violations::default();
-        // The cluster issues tokens for consumers.
+        // In a token that this cluster has issued, the subject is the name of a consumer.
         let shared = if spec.is_own_issuer() {
             shared.with_consumer("claims.sub")
         } else {
@@ -157,8 +157,8 @@ impl Policy for JwtPolicy {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let Self(jwt) = self;
         jwt.identity.check_request(exchange, &jwt.rules.sources)?;
-        let checks = 1;
-        jwt.decide(exchange, checks)
+        let first_attempt = 1;
+        jwt.decide(exchange, first_attempt)
     }
 
     fn declare(&self) -> Declaration {
@@ -215,11 +215,11 @@ impl Authenticator for Jwt {
 }
 
 impl Jwt {
-    /// Decides about a request. `checks` counts the checks of its token, including this one.
+    /// Decides about a request. `attempt` counts the checks of its token, starting at 1.
     fn decide(
         self: &Arc<Self>,
         exchange: &mut Exchange<'_>,
-        checks: usize,
+        attempt: usize,
     ) -> Result<Verdict, Refusal> {
         let Err(problem) = self.authenticate(exchange) else {
             return Ok(Verdict::Pass);
@@ -234,9 +234,10 @@ impl Jwt {
             .map_err(|reason| self.refusal(reason))?;
 
         let client = exchange.client.single();
-        let may_check_again = checks < CHECKS_MAX;
+        let may_check_again = attempt < CHECKS_MAX;
         match provider.refresh(keys_version, client, &self.providers.waiting) {
-            Refresh::Changed if may_check_again => self.decide(exchange, checks + 1),
+            // The keys have changed since the token was checked.
+            Refresh::Changed if may_check_again => self.decide(exchange, attempt + 1),
             Refresh::Wait(fetch) if may_check_again && self.waits_for_keys => {
                 let policy = self.clone();
                 Ok(Verdict::wait(async move {
@@ -245,7 +246,7 @@ impl Jwt {
                         if !is_fetched {
                             return Err(policy.refusal(reason_if_failed));
                         }
-                        policy.decide(exchange, checks + 1)
+                        policy.decide(exchange, attempt + 1)
                     }
                 }))
             }

@@ -81,12 +81,15 @@ struct Login {
     client_id: Box<str>,
     /// The gateway's credentials for requests to the provider.
     credentials: Credentials,
+    /// The scopes to request, separated by spaces.
     scopes: String,
     /// Extra authorization request parameters, as a query string suffix.
     parameters: String,
+    /// The lifetime and the content of sessions.
     rules: Rules,
     cookies: Cookies,
     sources: [CredentialSource; 1],
+    /// Encrypts and decrypts the cookies.
     sealer: Sealer,
     /// The id of the newest session key. It is deleted last, unless all keys are rotated at once.
     newest_key: Option<CompactString>,
@@ -118,7 +121,7 @@ enum SessionProblem {
     Revoked,
 }
 
-/// The session of a request, and its caller.
+/// The decrypted session of a request, and its caller.
 struct OpenSession {
     session: Session,
     caller: AccessToken,
@@ -146,7 +149,8 @@ impl PolicyType for LoginPolicy {
         let mut violations = Violations::default();
         let identity = shared.compile(context.name, &mut violations);
         let login = spec.compile(identity, context, &mut violations);
-        Ok(Arc::new(LoginPolicy(Arc::new(violations.require(login)?))))
+        let login = violations.require(login)?;
+        Ok(Arc::new(Self(Arc::new(login))))
     }
 
     fn review(WithShared(spec, shared): &Self::Spec, review: &mut Review) {
@@ -159,10 +163,9 @@ impl PolicyType for LoginPolicy {
     }
 
     fn credentials(_: &Name, WithShared(spec, _): &Self::Spec) -> CredentialUse {
-        let rotating_keys = Some(KeyAlgorithm::Session);
         CredentialUse {
             issuer: Some(spec.issuer.clone()),
-            rotating_keys,
+            rotating_keys: Some(KeyAlgorithm::Session),
             ..CredentialUse::default()
         }
     }
@@ -204,7 +207,7 @@ impl PolicyType for LoginPolicy {
     }
 
     fn routes(name: &Name, _: &Self::Spec, _: &Config) -> Vec<PolicyRoute> {
-        let path = |end: &str| format!("/.auth/{name}/{end}");
+        let path = |endpoint: &str| format!("/.auth/{name}/{endpoint}");
         vec![
             PolicyRoute {
                 is_limited: true,
@@ -231,6 +234,8 @@ impl Policy for LoginPolicy {
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let login = &self.0;
+
+        // The policy answers requests to its own endpoints, `/.auth/NAME/ENDPOINT`.
         let endpoint = exchange
             .path
             .strip_prefix("/.auth/")
@@ -323,7 +328,8 @@ impl Login {
         let now_s = exchange.now.as_secs();
         // A missing or expired access token only ends the session if it can't be refreshed.
         let is_usable = session.needs_refresh(now_s) || !session.lacks_token(&self.rules, now_s);
-        if session.left_s(&self.rules, now_s) == 0 || !is_usable {
+        let is_expired = session.left_s(&self.rules, now_s) == 0;
+        if is_expired || !is_usable {
             return Err(SessionProblem::Ended);
         }
 
@@ -391,10 +397,10 @@ impl Login {
         session.renewed_s = now_s;
         // Drops optional parts of the session until it fits into the cookies.
         loop {
-            let text = serde_json::to_vec(&session).map_err(|_| page::unavailable())?;
+            let json = serde_json::to_vec(&session).map_err(|_| page::unavailable())?;
             let sealed = self
                 .sealer
-                .seal(Purpose::Session, scope, now_s, &text)
+                .seal(Purpose::Session, scope, now_s, &json)
                 .ok_or_else(page::unavailable)?;
             let left_s = session.left_s(&self.rules, now_s);
             let session_cookie = &self.cookies.session;
@@ -404,7 +410,7 @@ impl Login {
 
             if !session.shorten() {
                 let policy = self.identity.name();
-                let bytes = text.len();
+                let bytes = json.len();
                 tracing::warn!(
                     %policy,
                     bytes,
@@ -429,7 +435,8 @@ impl Login {
         let text = "The request has no login session, or its session has expired. Open a page of \
                     this site to log in.";
         let mut refusal = Refusal::new(Code::Unauthenticated, reasons::SESSION_MISSING, text);
-        // RFC 9110, section 15.5.2. Browsers show no dialog for a scheme that they don't know.
+        // A 401 needs a challenge (RFC 9110, section 15.5.2). Browsers show no dialog for a scheme
+        // that they don't know.
         refusal
             .headers
             .push((header::WWW_AUTHENTICATE, SESSION_CHALLENGE));
@@ -461,7 +468,7 @@ impl Login {
         }))
     }
 
-    /// Returns the parts that check the provider's tokens.
+    /// Returns this policy as an OpenID Connect relying party, which checks the provider's tokens.
     fn party(&self) -> RelyingParty<'_> {
         RelyingParty {
             name: self.identity.name(),

@@ -90,7 +90,7 @@ impl KeySource {
     /// Returns the URL to which the gateway sends a request for this URL of the provider.
     ///
     /// # Errors
-    /// The error in the URL, as the end of a sentence.
+    /// Fails if the gateway can't use this URL.
     pub(crate) fn resolve(&self, url: &str) -> Result<Uri, ProviderUrlError> {
         resolve_url(url, &self.issuer, self.internal_url.as_deref())
     }
@@ -187,6 +187,7 @@ struct Fetches {
     is_running: bool,
     /// The number of fetches that have ended.
     finished: u64,
+    /// True if the last fetch has failed.
     has_failed: bool,
     /// When a request last caused a fetch.
     requested: Option<Instant>,
@@ -246,10 +247,10 @@ impl Provider {
     pub(crate) fn request(
         &self,
         url: Box<str>,
-        client: &Credentials,
+        credentials: &Credentials,
         mut form: String,
     ) -> ProviderRequest {
-        let authorization = client.add_to(&mut form, self.endpoints().as_deref());
+        let authorization = credentials.add_to(&mut form, self.endpoints().as_deref());
         self.request_with(url, authorization, form)
     }
 
@@ -309,6 +310,7 @@ impl Provider {
             let finished = receiver.wait_for(|current| current.finished > state.finished);
             match tokio::time::timeout(WAIT_MAX, finished).await {
                 Ok(Ok(current)) => !current.has_failed,
+                // The time is over, or the provider was dropped.
                 _ => false,
             }
         })
@@ -335,6 +337,7 @@ impl Provider {
         client: Option<IpAddr>,
         waiting: &Arc<Budget>,
     ) -> impl Future<Output = ()> + use<> {
+        // One fetch gets both the discovery document and the keys.
         let refresh = self.refresh(self.keys().map(|keys| keys.version()), client, waiting);
         async move {
             if let Refresh::Wait(fetched) = refresh {
@@ -379,23 +382,29 @@ impl Provider {
 
 impl Drop for Provider {
     fn drop(&mut self) {
+        // Lets the fetcher end its task for this provider.
         self.wake.notify_one();
     }
 }
 
 /// All identity providers that policies use, and the tokens that were checked with their keys.
 pub struct Providers {
+    /// The providers in use. Policies with the same source share a provider.
     known: Mutex<HashMap<KeySource, Weak<Provider>>>,
+
+    // The queues to the fetcher thread. See `ProviderTasks`.
     added: mpsc::UnboundedSender<Weak<Provider>>,
     requests: mpsc::Sender<(ProviderRequest, oneshot::Sender<ProviderResponse>)>,
     own_tokens: mpsc::UnboundedSender<Arc<OwnToken>>,
-    /// The queues to the control plane. Empty if the gateway is not part of a cluster.
+
+    // The queues to the control plane. Empty if the gateway is not part of a cluster.
     logouts: OnceLock<mpsc::Sender<Logout>>,
     refreshes: OnceLock<mpsc::Sender<RefreshJob>>,
+
     /// The cached responses to this node's token refreshes.
     refreshed: Answers,
     pub(crate) tokens: TokenCache,
-    /// The requests that wait for a key set.
+    /// Limits the requests that wait for a key set.
     pub(crate) waiting: Arc<Budget>,
     /// Limits the requests that wait for a provider's response.
     request_budget: Arc<Budget>,
@@ -439,7 +448,7 @@ impl Providers {
         context.node_state().unwrap_or_else(|| DETACHED.clone())
     }
 
-    /// Sends a request to a provider for this client, or for an unknown client.
+    /// Sends a request to a provider. It counts against the limit of the network of `client`.
     pub(crate) fn send(
         &self,
         request: ProviderRequest,
@@ -449,8 +458,10 @@ impl Providers {
         // The fetcher thread enforces the timeout. This limit only guards against a stuck thread.
         let wait_max = request.timeout + WAIT_MAX;
         let permit = self.request_budget.try_acquire(client, 1);
-        // Without a permit or if the queue is full, the sender is dropped, which ends the wait.
-        let is_sent = permit.is_some() && self.requests.try_send((request, sender)).is_ok();
+        let is_sent = match &permit {
+            Some(_) => self.requests.try_send((request, sender)).is_ok(),
+            None => false,
+        };
 
         async move {
             let _permit = permit;

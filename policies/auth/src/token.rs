@@ -21,6 +21,10 @@ use crate::reasons;
 pub(crate) const TOKEN_BYTES_MAX: usize = 16 * 1024;
 /// The allowed clock skew between the provider and this node, in seconds.
 pub(crate) const LEEWAY_S: u64 = 30;
+/// The claims in which providers name the type of a token.
+const TYPE_CLAIMS: [&str; 3] = ["typ", "token_use", "token_type"];
+/// The values of these claims that mark a refresh token.
+const REFRESH_TYPES: [&str; 3] = ["refresh", "refresh_token", "offline"];
 
 /// A well-formed token with an accepted algorithm. Its signature is not verified yet.
 #[derive(Debug)]
@@ -28,7 +32,7 @@ pub(crate) struct Token<'t> {
     pub(crate) algorithm: Algorithm,
     /// The id of the key (`kid`).
     pub(crate) key_id: Option<String>,
-    /// The signing input.
+    /// The signing input: the encoded header and payload, with the dot between them.
     pub(crate) message: &'t [u8],
     pub(crate) signature: Vec<u8>,
     /// The claims as JSON.
@@ -93,7 +97,7 @@ impl<'t> Token<'t> {
 
         let malformed = reasons::TOKEN_MALFORMED;
         let (message, signature) = text.rsplit_once('.').ok_or(malformed)?;
-        let (header, claims) = message.split_once('.').ok_or(malformed)?;
+        let (header, payload) = message.split_once('.').ok_or(malformed)?;
         let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).map_err(|_| malformed);
         let header: JoseHeader = serde_json::from_slice(&decode(header)?).map_err(|_| malformed)?;
         let algorithm = parse_algorithm(&header.alg).ok_or(reasons::TOKEN_UNSUPPORTED)?;
@@ -115,7 +119,7 @@ impl<'t> Token<'t> {
             key_id: header.kid,
             message: message.as_bytes(),
             signature: decode(signature)?,
-            payload: decode(claims)?,
+            payload: decode(payload)?,
         })
     }
 
@@ -140,7 +144,7 @@ pub(crate) fn is_refresh_or_event(claims: &Value) -> bool {
     if claims.member("events").is_some() {
         return true;
     }
-    ["typ", "token_use", "token_type"]
+    TYPE_CLAIMS
         .iter()
         .filter_map(|name| claims.member(name))
         .any(|kind| is_refresh_type(&kind))
@@ -150,7 +154,7 @@ fn is_refresh_type(kind: &Value) -> bool {
     let Some(kind) = kind.as_text() else {
         return false;
     };
-    ["refresh", "refresh_token", "offline"]
+    REFRESH_TYPES
         .iter()
         .any(|name| kind.eq_ignore_ascii_case(name))
 }
@@ -192,6 +196,7 @@ impl Claims {
             return Err(reasons::TOKEN_AUDIENCE);
         }
 
+        // A token without `exp` would be valid forever, so it is refused.
         let expires_s = self.time("exp")?.ok_or(reasons::TOKEN_EXPIRED)?;
         if is_expired(expires_s, now_s) {
             return Err(reasons::TOKEN_EXPIRED);
@@ -228,22 +233,26 @@ impl Claims {
         }
     }
 
-    /// Returns a time in seconds since the Unix epoch, without its fraction (RFC 7519, section 2).
+    /// Returns the claim `name` in seconds since the Unix epoch, without its fraction (RFC 7519,
+    /// section 2), or `None` if the claim is missing.
+    ///
+    /// # Errors
+    /// If the claim is not a finite number, or is negative.
     pub(crate) fn time(&self, name: &str) -> Result<Option<u64>, Reason> {
         let Some(value) = self.0.member(name) else {
             return Ok(None);
         };
         let seconds = value
             .as_double()
-            .filter(|seconds| seconds.is_finite() && *seconds >= 0.0);
+            .filter(|seconds| seconds.is_finite() && *seconds >= 0.0)
+            .ok_or(reasons::TOKEN_MALFORMED)?;
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
             reason = "saturates"
         )]
-        seconds
-            .map(|seconds| Some(seconds as u64))
-            .ok_or(reasons::TOKEN_MALFORMED)
+        let whole_seconds = seconds as u64;
+        Ok(Some(whole_seconds))
     }
 }
 
@@ -275,11 +284,9 @@ pub(crate) fn is_expired(expires_s: u64, now_s: u64) -> bool {
 /// out (RFC 7515, section 4.1.9). Other tokens of the same provider, such as logout tokens, must
 /// not pass for access tokens.
 pub(crate) fn is_access_token(media_type: &str) -> bool {
-    let lower = media_type.to_ascii_lowercase();
-    matches!(
-        lower.strip_prefix("application/").unwrap_or(&lower),
-        "jwt" | "at+jwt"
-    )
+    let lowercase = media_type.to_ascii_lowercase();
+    let subtype = lowercase.strip_prefix("application/").unwrap_or(&lowercase);
+    matches!(subtype, "jwt" | "at+jwt")
 }
 
 /// True if a string is a valid scope name (RFC 6749, section 3.3).

@@ -1,4 +1,7 @@
 //! The users of a `basic` policy. A secret lists them in the format of an htpasswd file.
+//!
+//! bcrypt is too slow to run for each request. After the first successful check, the SHA-256 digest
+//! of the password is kept in memory, and later requests are compared with that digest.
 
 use std::{
     collections::HashMap,
@@ -39,6 +42,7 @@ const OTHER_HASHES: [&str; 10] = [
 const WAITING_MAX: usize = 256;
 /// The same limit for one client network.
 const WAITING_PER_NETWORK_MAX: usize = 32;
+/// The permits to wait for [`HASHING`].
 static WAITING: LazyLock<Arc<Budget>> =
     LazyLock::new(|| Budget::new(WAITING_MAX, WAITING_PER_NETWORK_MAX));
 /// A node computes one hash at a time, so wrong passwords can't occupy all helper threads.
@@ -64,8 +68,9 @@ pub(super) struct UsersSpec {
 #[derive(Default)]
 pub(super) struct Users {
     by_name: HashMap<Box<str>, User>,
-    /// The hash of any user. Other names are checked against it, so that the time of a refusal does
-    /// not show which users exist.
+    /// The hash of the first user that has one. Unknown names are checked against it, so that the
+    /// time of a refusal does not show which users exist. `None` if all passwords are in plain
+    /// text.
     decoy: Option<Box<str>>,
     /// When each penalty ends, in Unix milliseconds, by the hash of user and network.
     penalties: OnceLock<Box<[AtomicU64; PENALTY_SLOTS]>>,
@@ -130,11 +135,15 @@ impl Users {
 
     /// Adds the user of a line, or returns the error as the end of a sentence.
     fn add(&mut self, line: &str, identity: &Identity) -> Result<(), &'static str> {
-        let parts = line
-            .split_once(':')
-            .filter(|(name, password)| !name.is_empty() && !password.is_empty());
-        let (name, password) = parts.ok_or("is not USER:PASSWORD")?;
-        if OTHER_HASHES.iter().any(|start| password.starts_with(start)) {
+        let (name, password) = line.split_once(':').unwrap_or_default();
+        if name.is_empty() || password.is_empty() {
+            return Err("is not USER:PASSWORD");
+        }
+
+        let is_other_hash = OTHER_HASHES
+            .iter()
+            .any(|prefix| password.starts_with(prefix));
+        if is_other_hash {
             return Err(
                 "has a kind of hash that is not supported: create it with htpasswd -B (bcrypt)",
             );
@@ -142,9 +151,8 @@ impl Users {
 
         let is_hash = BCRYPT_PREFIXES
             .iter()
-            .any(|start| password.starts_with(start));
-        let is_valid = |hash: bcrypt::HashParts| COSTS.contains(&hash.get_cost());
-        if is_hash && !password.parse::<bcrypt::HashParts>().is_ok_and(is_valid) {
+            .any(|prefix| password.starts_with(prefix));
+        if is_hash && !is_valid_hash(password) {
             return Err("needs a complete bcrypt hash with a cost from 4 to 14");
         }
 
@@ -193,21 +201,25 @@ impl Users {
             return Some(is_right == Some(true));
         }
 
-        let penalties = self
-            .penalties
-            .get_or_init(|| Box::new([const { AtomicU64::new(0) }; _]));
-        let slot =
-            self.hasher.hash_one((name, client.map(address::network))) % penalties.len() as u64;
-        let penalty = penalties.get(usize::try_from(slot).ok()?)?;
-
+        let penalty_end_ms = self.penalty_slot(name, client)?;
         let now_ms = Timestamp::now().as_millis();
         if is_right == Some(false) {
-            penalty.store(now_ms + PENALTY_MS, Relaxed);
+            penalty_end_ms.store(now_ms + PENALTY_MS, Relaxed);
         }
-        if now_ms < penalty.load(Relaxed) {
+        if now_ms < penalty_end_ms.load(Relaxed) {
             return None;
         }
         is_right
+    }
+
+    /// Returns the slot with the end of the penalty for this user and the client's network.
+    fn penalty_slot(&self, name: &str, client: Option<IpAddr>) -> Option<&AtomicU64> {
+        let penalties = self
+            .penalties
+            .get_or_init(|| Box::new([const { AtomicU64::new(0) }; _]));
+        let hash = self.hasher.hash_one((name, client.map(address::network)));
+        let slot = hash % penalties.len() as u64;
+        penalties.get(usize::try_from(slot).ok()?)
     }
 
     /// Returns whether the password is right, or `None` if the user's digest is unknown.
@@ -228,6 +240,7 @@ impl Users {
         let waiting = WAITING.try_acquire(client, 1)?;
         let users = self.clone();
         Some(async move {
+            // Keep the place in the queue until the check has finished.
             let _waiting = waiting;
             let permit = HASHING.acquire().await;
             // The computation holds the permit, because it continues if the client leaves.
@@ -261,4 +274,10 @@ impl Users {
         }
         is_right
     }
+}
+
+/// True for a complete bcrypt hash with a cost in [`COSTS`].
+fn is_valid_hash(text: &str) -> bool {
+    text.parse::<bcrypt::HashParts>()
+        .is_ok_and(|hash| COSTS.contains(&hash.get_cost()))
 }

@@ -25,7 +25,7 @@ pub(crate) struct Spec {
     pub(super) upstream: Name,
     /// The path for requests to the service, with a query if needed.
     #[schemars(pattern("^/"), extend("x-text" = "path"))]
-    #[serde(default = "root")]
+    #[serde(default = "path_default")]
     path: String,
     /// Headers of the client's request that the service gets. The default is all except those in
     /// `take`, and always `Authorization` and `Cookie`.
@@ -68,7 +68,7 @@ struct CacheSpec {
     ttl: Duration,
 }
 
-fn root() -> String {
+fn path_default() -> String {
     "/".to_owned()
 }
 
@@ -114,7 +114,8 @@ impl Spec {
         }
     }
 
-    /// Compiles the config.
+    /// Returns the service, and the cache of its decisions if one is configured. Returns `None` if
+    /// `path` is invalid. All errors are added to `violations`.
     pub(super) fn compile(
         self,
         violations: &mut Violations,
@@ -155,33 +156,40 @@ impl Spec {
     }
 }
 
+/// Parses the list of header names at `path`. Invalid names are reported and left out.
 fn header_names(path: &str, names: &[String], violations: &mut Violations) -> Vec<HeaderName> {
-    let compile = |(index, name): (usize, &String)| {
-        changes::header_name(name, format!("{path}[{index}]"), violations)
-    };
-    names.iter().enumerate().filter_map(compile).collect()
+    let mut headers = Vec::new();
+    for (index, name) in names.iter().enumerate() {
+        if let Some(header) = changes::header_name(name, format!("{path}[{index}]"), violations) {
+            headers.push(header);
+        }
+    }
+    headers
 }
 
 impl CacheSpec {
+    /// Creates the cache. `send` lists the headers that the service gets, and `None` means all.
     fn compile(
         self,
         path: &str,
         send: Option<&[HeaderName]>,
         violations: &mut Violations,
     ) -> Option<Decisions> {
-        let by: Option<Vec<KeyPart>> = self
+        let key_parts: Option<Vec<KeyPart>> = self
             .by
             .iter()
             .map(|text| KeyPart::from_text(text))
             .collect();
-        let Some(by) = by else {
+        let Some(key_parts) = key_parts else {
             let message = "names headers, method, path or address, such as [authorization, path]";
             violations.add(format!("{path}.by"), message.to_owned());
             return None;
         };
 
-        // Otherwise a decision that depends on a header would be reused for requests without it.
-        let is_missing = |name: &&HeaderName| !by.contains(&KeyPart::Header((*name).clone()));
+        // The key must have each header that the service gets. Otherwise a decision that depends on
+        // a header would be reused for requests with another value.
+        let is_missing =
+            |name: &&HeaderName| !key_parts.contains(&KeyPart::Header((*name).clone()));
         match send {
             None => {
                 let message = "needs send: name the headers on which the service's answer depends";
@@ -194,6 +202,8 @@ impl CacheSpec {
                 }
             }
         }
-        violations.is_empty().then(|| Decisions::new(by, self.ttl))
+        violations
+            .is_empty()
+            .then(|| Decisions::new(key_parts, self.ttl))
     }
 }

@@ -120,7 +120,9 @@ impl Jwt {
         let header_text = |name| Some(header.member(name)?.as_text()?.into_owned());
         let algorithm = header_text("alg").unwrap_or_default();
         let keys = self.rules.keys.current();
-        if !parse_algorithm(&algorithm).is_some_and(|parsed| may_verify(keys.as_deref(), parsed)) {
+        let is_accepted =
+            parse_algorithm(&algorithm).is_some_and(|parsed| may_verify(keys.as_deref(), parsed));
+        if !is_accepted {
             return format!(
                 "the policy does not accept its algorithm {} (`alg`)",
                 quoted(&algorithm)
@@ -132,6 +134,7 @@ impl Jwt {
                 "its type is {} (`typ`), so it is no access token",
                 quoted(&kind)
             ),
+            // With a valid algorithm and type, this is the only remaining cause.
             None => "its head has `crit`, `jwk`, `jku` or `x5u`, which are not accepted".to_owned(),
         }
     }
@@ -145,6 +148,7 @@ fn explain_malformed(claims: &Claims) -> &'static str {
     }
 }
 
+/// Explains why a sender-constrained token (claim `cnf`, RFC 7800) is refused.
 fn explain_binding(claims: &Claims) -> &'static str {
     match Binding::from_claims(&claims.0) {
         Binding::Certificate(_) => {
@@ -154,6 +158,7 @@ fn explain_binding(claims: &Claims) -> &'static str {
     }
 }
 
+/// Explains why a token is not valid at `now_s`.
 fn explain_times(claims: &Claims, now_s: u64) -> String {
     let Ok(Some(expires_s)) = claims.time("exp") else {
         return "the token does not say when it expires (`exp`)".to_owned();
@@ -173,11 +178,12 @@ fn explain_times(claims: &Claims, now_s: u64) -> String {
     )
 }
 
+/// Explains a wrong signature or an unknown key, depending on `reason`.
 fn explain_signature(header: &Value, reason: Reason) -> String {
-    let key = header
+    let key_id = header
         .member("kid")
         .and_then(|id| Some(quoted(&id.as_text()?)));
-    let Some(id) = key else {
+    let Some(id) = key_id else {
         return "no key of the issuer has signed this token".to_owned();
     };
     if reason == reasons::TOKEN_SIGNATURE {

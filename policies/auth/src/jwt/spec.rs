@@ -108,7 +108,8 @@ enum KeysSpec {
     Secret(Name),
 }
 
-/// Lets viewers see the members that identify a key. The others might be private.
+/// Marks the JWK members that identify a key as plain text, so that users with the role viewer can
+/// see them. The other members might be private, and stay hidden.
 fn mark_key_names(schema: &mut Schema) {
     let members =
         ["kty", "kid", "alg", "crv", "use"].map(|name| (name, json!({"x-text": "plain"})));
@@ -191,6 +192,8 @@ impl Spec {
         let is_used = match (&self.issuer, &self.keys) {
             (IssuerSpec::Other(_), None) => true,
             (IssuerSpec::Other(issuer), Some(KeysSpec::Url(url))) => {
+                // `replace_origin` returns `None` unless the URL has the origin of its second
+                // argument.
                 let is_at_issuer = replace_origin(url, issuer, internal).is_some();
                 let is_at_internal_url = replace_origin(url, internal, internal).is_some();
                 is_at_issuer || is_at_internal_url
@@ -245,7 +248,7 @@ impl Spec {
                         "can't be set, because the cluster knows the keys of its own policy";
                     violations.add("keys", message.to_owned());
                 }
-                own_issuer(&policy, config, violations)?
+                compile_own_issuer(&policy, config, violations)?
             }
             IssuerSpec::Other(issuer) => {
                 let source = KeySource {
@@ -266,6 +269,7 @@ impl Spec {
             audience: self.audience.into_iter().map(Box::from).collect(),
             requires_audience: self.require_audience,
         };
+        // Only a valid policy may start to fetch keys.
         let keys = match keys {
             KeyOrigin::Config(keys) => Keys::Config(Arc::new(keys)),
             KeyOrigin::Provider(source) => Keys::Provider(providers.watch(source)),
@@ -290,7 +294,7 @@ enum KeyOrigin {
 }
 
 /// Returns the issuer and the keys of a `token-issuer` policy.
-fn own_issuer(
+fn compile_own_issuer(
     policy: &Name,
     config: Option<&Config>,
     violations: &mut Violations,
@@ -307,17 +311,17 @@ fn own_issuer(
         return None;
     };
 
-    let published = published(config, policy).to_string();
-    let keys = match KeySet::read(published.as_bytes()) {
+    let jwks = published(config, policy).to_string();
+    let keys = match KeySet::read(jwks.as_bytes()) {
         Ok((keys, _)) => keys,
-        // The cluster creates the first key right after the policy.
+        // There is no key yet: the cluster creates the first key right after the policy.
         Err(_) => KeySet::new(Vec::new()),
     };
     Some((issuer.into(), KeyOrigin::Config(keys)))
 }
 
 /// Returns the key set for a shared secret.
-fn shared_secret(
+fn compile_shared_secret(
     name: &Name,
     config: Option<&Config>,
     violations: &mut Violations,
@@ -343,7 +347,7 @@ fn shared_secret(
 }
 
 /// Reads a key set in the config. Each unusable key is an error.
-fn inline_keys(set: &Map<String, Value>, violations: &mut Violations) -> Option<KeyOrigin> {
+fn compile_inline_keys(set: &Map<String, Value>, violations: &mut Violations) -> Option<KeyOrigin> {
     let path = "keys.set";
     let json = serde_json::to_vec(set).unwrap_or_default();
     match KeySet::read(&json) {
@@ -369,6 +373,7 @@ fn compile_keys(
 ) -> Option<KeyOrigin> {
     match spec {
         None => {
+            // The keys are found by discovery, so the issuer must be a usable URL.
             let issuer = &source.issuer;
             if let Err(problem) = source.resolve(issuer) {
                 let hint = "if the issuer has no address, set keys";
@@ -385,7 +390,7 @@ fn compile_keys(
             source.url = Some(url.into());
             Some(KeyOrigin::Provider(source))
         }
-        Some(KeysSpec::Secret(name)) => shared_secret(&name, config, violations),
-        Some(KeysSpec::Set(set)) => inline_keys(&set, violations),
+        Some(KeysSpec::Secret(name)) => compile_shared_secret(&name, config, violations),
+        Some(KeysSpec::Set(set)) => compile_inline_keys(&set, violations),
     }
 }

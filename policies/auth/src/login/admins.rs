@@ -1,4 +1,8 @@
-//! Logins of admins: checks the proofs of people and pipelines (ADR 0144).
+//! Single sign-on for the admin API (ADR 0144). Each `sso` object of the config names an identity
+//! provider.
+//!
+//! A person proves their identity with an authorization code, and a CI pipeline with a JWT. The
+//! claims of the verified token then decide the admin's role.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -30,6 +34,7 @@ const DISCOVERY_WAIT: Duration = Duration::from_secs(2);
 struct Callback<'a> {
     code: AuthorizationCode<'a>,
     nonce: &'a str,
+    /// The issuer that the authorization response names (RFC 9207).
     iss: Option<&'a str>,
 }
 
@@ -150,26 +155,29 @@ fn all_claims(grant: &Grant) -> Result<Value, LoginError> {
 
 /// Returns the email address, or else the subject.
 fn display_name(claims: &Value) -> Option<String> {
-    let text = |name: &str| {
-        Some(claims.member(name)?.to_text()?.into_owned()).filter(|text| !text.is_empty())
+    let nonempty_claim = |name: &str| {
+        let text = claims.member(name)?.to_text()?.into_owned();
+        (!text.is_empty()).then_some(text)
     };
-    text("email").or_else(|| text("sub"))
+    nonempty_claim("email").or_else(|| nonempty_claim("sub"))
 }
 
 /// Returns the highest role among the grants whose condition is true. The conditions are compiled
 /// on each call, which only a verified login can cause.
 fn highest_granted_role(sso: &Sso, claims: &Value) -> Option<Role> {
-    let is_true = |grant: &&SsoGrant| {
-        Program::compile(&grant.when, &claims_scope()).is_ok_and(|when| {
-            when.run_condition(&ClaimFacts(claims), COST_ON_WORKER)
-                .unwrap_or(false)
-        })
-    };
     sso.grants
         .iter()
-        .filter(is_true)
+        .filter(|grant| grant_applies(grant, claims))
         .map(|grant| grant.role)
         .max()
+}
+
+/// True if the condition of a grant holds. A condition that fails to compile or run grants nothing.
+fn grant_applies(grant: &SsoGrant, claims: &Value) -> bool {
+    Program::compile(&grant.when, &claims_scope()).is_ok_and(|when| {
+        when.run_condition(&ClaimFacts(claims), COST_ON_WORKER)
+            .unwrap_or(false)
+    })
 }
 
 /// Derives the admin's name and role from the claims of a verified token.
@@ -228,6 +236,7 @@ impl AdminLogins {
         provider.endpoints()
     }
 
+    /// Verifies the JWT of a pipeline.
     async fn verify_jwt(
         &self,
         config: &Config,
@@ -251,6 +260,8 @@ impl AdminLogins {
         identify_admin(name, sso, &claims)
     }
 
+    /// Exchanges a person's authorization code for an ID token, and verifies that token.
+    /// `admit_code` is the rate limit for these requests to the provider.
     async fn verify_code(
         &self,
         config: &Config,
@@ -270,6 +281,7 @@ impl AdminLogins {
         };
 
         let provider = self.providers.watch(source(sso));
+        // The audience of an ID token is the client id.
         let expected = expected_claims(sso, std::slice::from_ref(&sso_client.id));
         let scopes = sso.scopes.join(" ");
         let party = RelyingParty {
@@ -322,9 +334,12 @@ impl SingleSignOn for AdminLogins {
     ) -> BoxFuture<'a, Option<String>> {
         Box::pin(async move {
             let provider = self.providers.watch(source(sso));
-            let endpoints =
-                tokio::time::timeout(DISCOVERY_WAIT, self.endpoints(&provider, client)).await;
-            let url = endpoints.ok()??.authorization.clone()?;
+            let discovery = self.endpoints(&provider, client);
+            let endpoints = tokio::time::timeout(DISCOVERY_WAIT, discovery)
+                .await
+                .ok()
+                .flatten()?;
+            let url = endpoints.authorization.clone()?;
 
             // Clients open this URL, so it must not have a scheme such as `javascript:`.
             provider.source.resolve(&url).ok()?;

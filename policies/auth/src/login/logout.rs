@@ -22,7 +22,7 @@ use crate::{
 /// The maximum size of a back-channel logout form, in bytes.
 const FORM_BYTES_MAX: usize = 32 * 1024;
 /// How old a logout token may be, in seconds. An older one could end a session that began later.
-const LOGOUT_TOKEN_S_MAX: u64 = 300;
+const LOGOUT_TOKEN_AGE_MAX_S: u64 = 300;
 /// The event in a logout token (section 2.4).
 const LOGOUT_EVENT: &str = "http://schemas.openid.net/event/backchannel-logout";
 
@@ -43,6 +43,7 @@ impl Login {
         if !matches!(*exchange.method, Method::GET | Method::HEAD | Method::POST) {
             return Err(page::wrong_method(&Method::GET));
         }
+        // Another site must not be able to log the user out (CSRF).
         if exchange.is_cross_origin() {
             return Err(page::confirm_logout());
         }
@@ -75,40 +76,40 @@ impl Login {
         self.with_endpoints(exchange, move |login, exchange, endpoints| {
             let cookies = login.cookies.remove(exchange.headers);
             let site = Site::new(exchange).ok_or_else(page::unavailable)?;
-            let url = endpoints.end_session.as_ref().map(|endpoint| {
+            let provider_url = endpoints.end_session.as_ref().map(|endpoint| {
                 let query = login.logout_query(&login.callback_url(&site), id_token.as_deref());
                 let separator = if endpoint.contains('?') { '&' } else { '?' };
                 format!("{endpoint}{separator}{query}")
             });
 
             if !is_stored {
-                let mut refusal = page::logout_not_stored(url.as_deref());
+                let mut refusal = page::logout_not_stored(provider_url.as_deref());
                 for cookie in cookies {
                     refusal.headers.push((header::SET_COOKIE, cookie));
                 }
                 return Err(refusal);
             }
 
-            let Some(url) = url else {
+            let Some(provider_url) = provider_url else {
                 return Ok(respond(page::logged_out(), cookies));
             };
-            redirect(&url, cookies)
+            redirect(&provider_url, cookies)
         })
     }
 
     /// Returns the parameters for the logout at the provider (OpenID Connect RP-Initiated Logout
     /// 1.0, section 2). The person returns to `return_url`.
     fn logout_query(&self, return_url: &str, id_token: Option<&str>) -> String {
-        let client = percent::encode_component(&self.client_id);
+        let client_id = percent::encode_component(&self.client_id);
         let return_url = percent::encode_component(return_url);
         // Cognito publishes the endpoint, but rejects the standard parameters.
         if self.expected.issuer.contains("cognito-idp.") {
-            return format!("client_id={client}&logout_uri={return_url}");
+            return format!("client_id={client_id}&logout_uri={return_url}");
         }
         let hint = id_token
             .map(|token| format!("&id_token_hint={token}"))
             .unwrap_or_default();
-        format!("client_id={client}&post_logout_redirect_uri={return_url}{hint}")
+        format!("client_id={client_id}&post_logout_redirect_uri={return_url}{hint}")
     }
 
     /// Handles a back-channel logout request from the provider.
@@ -181,7 +182,7 @@ impl Login {
         }
 
         let issued_s = claims.time("iat")?.ok_or(reasons::TOKEN_MALFORMED)?;
-        if issued_s.saturating_add(LOGOUT_TOKEN_S_MAX) < now_s {
+        if issued_s.saturating_add(LOGOUT_TOKEN_AGE_MAX_S) < now_s {
             return Err(reasons::TOKEN_EXPIRED);
         }
         // Some providers leave out `exp`.
@@ -207,6 +208,7 @@ impl Login {
             let text = claims.0.member(name)?.as_text()?.into_owned();
             (1..=CLAIM_BYTES_MAX).contains(&text.len()).then_some(text)
         };
+        // With `sid`, one session ends. With only `sub`, all sessions of that user end.
         let tokens = text_claim("sid")
             .map(RevokedTokens::Session)
             .or_else(|| text_claim("sub").map(RevokedTokens::Subject))
@@ -218,8 +220,10 @@ impl Login {
     /// copy of a session's cookies has expired.
     fn revocation(&self, tokens: RevokedTokens, issued_until_s: u64) -> Revocation {
         // The expiry does not depend on the current time, so a repeated logout token produces the
-        // same revocation.
-        let duration_s = LOGOUT_TOKEN_S_MAX + self.rules.idle_s + 2 * CLOCK_DIFFERENCE.as_secs();
+        // same revocation. A session can be renewed until the logout token arrives, and then lasts
+        // for `idle_s`. The rest allows for differences between the clocks.
+        let duration_s =
+            LOGOUT_TOKEN_AGE_MAX_S + self.rules.idle_s + 2 * CLOCK_DIFFERENCE.as_secs();
         Revocation {
             issuer: self.expected.issuer.to_string(),
             tokens,
@@ -231,11 +235,9 @@ impl Login {
 
 /// True for the types of logout tokens (section 2.4).
 fn is_logout_token(media_type: &str) -> bool {
-    let lower = media_type.to_ascii_lowercase();
-    matches!(
-        lower.strip_prefix("application/").unwrap_or(&lower),
-        "jwt" | "logout+jwt"
-    )
+    let lowercase = media_type.to_ascii_lowercase();
+    let subtype = lowercase.strip_prefix("application/").unwrap_or(&lowercase);
+    matches!(subtype, "jwt" | "logout+jwt")
 }
 
 fn invalid_token() -> Refusal {

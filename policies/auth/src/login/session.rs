@@ -82,7 +82,7 @@ pub(super) struct Tokens {
     /// When the access token expires, in seconds since the Unix epoch.
     #[serde(rename = "e")]
     pub(super) expires_s: u64,
-    /// When the tokens are refreshed, in seconds since the Unix epoch.
+    /// From when on the tokens are due for a refresh, in seconds since the Unix epoch.
     #[serde(rename = "n")]
     refreshed_from_s: u64,
 }
@@ -93,7 +93,7 @@ pub(super) struct Grant {
     pub(super) id_token: Option<String>,
     pub(super) access_token: Option<Box<str>>,
     refresh_token: Option<Box<str>>,
-    #[serde(default, deserialize_with = "seconds")]
+    #[serde(default, deserialize_with = "deserialize_seconds")]
     expires_in: Option<u64>,
     /// Claims of the person that the ID token lacks, as a JSON object.
     #[serde(skip)]
@@ -101,8 +101,10 @@ pub(super) struct Grant {
 }
 
 /// Deserializes a number of seconds. Some providers send it as a string.
-fn seconds<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u64>, D::Error> {
-    let value = serde_json::Value::deserialize(value)?;
+fn deserialize_seconds<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<u64>, D::Error> {
+    let value = serde_json::Value::deserialize(deserializer)?;
     Ok(value.as_u64().or_else(|| value.as_str()?.parse().ok()))
 }
 
@@ -169,10 +171,9 @@ impl Session {
 
     /// Returns the seconds until the session expires if it is not used again. 0 if it has expired.
     pub(super) fn left_s(&self, rules: &Rules, now_s: u64) -> u64 {
-        let unused_until_s = self.renewed_s.saturating_add(rules.idle_s);
-        unused_until_s
-            .min(self.started_s.saturating_add(rules.max_s))
-            .saturating_sub(now_s)
+        let idle_end_s = self.renewed_s.saturating_add(rules.idle_s);
+        let lifetime_end_s = self.started_s.saturating_add(rules.max_s);
+        idle_end_s.min(lifetime_end_s).saturating_sub(now_s)
     }
 
     /// True if the cookie should be written again, so that an active session does not expire.
@@ -200,7 +201,7 @@ impl Session {
 
     /// Returns the session's caller. Revocations can match it by its claims, its session id or the
     /// gateway's client id.
-    pub(super) fn caller(&self, issuer: &str, client: &str) -> Option<AccessToken> {
+    pub(super) fn caller(&self, issuer: &str, client_id: &str) -> Option<AccessToken> {
         let claims = Value::from_json(self.claims.get().to_owned()).ok()?;
         let mut token = AccessToken::new(claims, issuer);
 
@@ -208,7 +209,7 @@ impl Session {
         // one session or client.
         let ids = [
             RevokedTokens::Token(self.id.to_string()),
-            RevokedTokens::Client(client.to_owned()),
+            RevokedTokens::Client(client_id.to_owned()),
         ];
         let earlier_sid = self.earlier_sid.clone().map(RevokedTokens::Session);
         let session_groups = ids
@@ -229,11 +230,9 @@ impl Session {
 
     /// Returns the ID token, if the session contains all of it.
     pub(super) fn id_token(&self) -> Option<String> {
-        let (head, signature) = self.token_parts.as_ref()?;
-        Some(format!(
-            "{head}.{}.{signature}",
-            URL_SAFE_NO_PAD.encode(self.claims.get())
-        ))
+        let (header, signature) = self.token_parts.as_ref()?;
+        let payload = URL_SAFE_NO_PAD.encode(self.claims.get());
+        Some(format!("{header}.{payload}.{signature}"))
     }
 
     /// Drops the optional ID token parts to save space. Returns `false` if there are none.
@@ -271,7 +270,7 @@ fn read_sid(claims: &RawValue) -> Option<String> {
 /// Returns the claims to store, plus the rest of the ID token if it can be rebuilt from them.
 fn read_claims(grant: &Grant, rules: &Rules) -> Option<(Box<RawValue>, Option<TokenParts>)> {
     let (rest, signature) = grant.id_token.as_ref()?.rsplit_once('.')?;
-    let (head, payload) = rest.split_once('.')?;
+    let (header, payload) = rest.split_once('.')?;
     let payload = String::from_utf8(URL_SAFE_NO_PAD.decode(payload).ok()?).ok()?;
 
     // Filtered or merged claims no longer match the signature, so the token's other parts are
@@ -281,10 +280,13 @@ fn read_claims(grant: &Grant, rules: &Rules) -> Option<(Box<RawValue>, Option<To
             Some(json) => serde_json::from_slice(json).ok()?,
             None => BTreeMap::new(),
         };
-        claims.extend(serde_json::from_str::<BTreeMap<String, Box<RawValue>>>(&payload).ok()?);
+        // The claims of the ID token win over those from UserInfo.
+        let token_claims: BTreeMap<String, Box<RawValue>> = serde_json::from_str(&payload).ok()?;
+        claims.extend(token_claims);
         if let Some(names) = &rules.claims {
-            claims
-                .retain(|name, _| names.contains(name) || ALWAYS_STORED_CLAIMS.contains(&&**name));
+            claims.retain(|name, _| {
+                names.contains(name) || ALWAYS_STORED_CLAIMS.contains(&name.as_str())
+            });
         }
         return Some((to_raw_value(&claims).ok()?, None));
     }
@@ -293,5 +295,6 @@ fn read_claims(grant: &Grant, rules: &Rules) -> Option<(Box<RawValue>, Option<To
     let claims = RawValue::from_string(payload).ok()?;
     // Parsing trims surrounding whitespace, and then the token can't be rebuilt.
     let is_verbatim = claims.get().len() == length;
-    Some((claims, is_verbatim.then(|| (head.into(), signature.into()))))
+    let token_parts = is_verbatim.then(|| (header.into(), signature.into()));
+    Some((claims, token_parts))
 }

@@ -39,6 +39,8 @@ const RESERVED_PARAMETERS: [&str; 10] = [
     "scope",
     "state",
 ];
+/// Labels that form a public suffix below a country code, as in `co.uk`.
+const PUBLIC_SECOND_LEVELS: [&str; 7] = ["ac", "co", "com", "edu", "gov", "net", "org"];
 
 /// Lets people log in with a browser at an identity provider (OpenID Connect).
 #[derive(Deserialize, JsonSchema)]
@@ -124,7 +126,8 @@ enum Forward {
 pub(super) fn check_scopes(scopes: &[String], path: &str, violations: &mut Violations) {
     let is_scope =
         |scope: &String| !scope.is_empty() && scope.bytes().all(|byte| byte.is_ascii_graphic());
-    if !scopes.iter().any(|scope| scope == "openid") || !scopes.iter().all(is_scope) {
+    let has_openid = scopes.iter().any(|scope| scope == "openid");
+    if !has_openid || !scopes.iter().all(is_scope) {
         violations.add(
             path,
             "needs openid, and no scope may have spaces".to_owned(),
@@ -136,6 +139,7 @@ pub(super) fn check_scopes(scopes: &[String], path: &str, violations: &mut Viola
 /// of public suffixes are recognized. Browsers have the full list, and drop the cookies of the
 /// others.
 fn check_domain(domain: &str) -> Result<(), &'static str> {
+    // As in `[::1]` or `10.0.0.1`.
     let is_ip_address = domain.ends_with(|last: char| last == ']' || last.is_ascii_digit());
     if host::canonical(domain).as_deref() != Some(domain) || is_ip_address {
         return Err(
@@ -147,7 +151,7 @@ fn check_domain(domain: &str) -> Result<(), &'static str> {
     // A single label such as `com`, or a country's second level such as `co.uk`.
     let is_public = domain.split_once('.').is_none_or(|(first, rest)| {
         let is_country_code = rest.len() == 2;
-        is_country_code && ["ac", "co", "com", "edu", "gov", "net", "org"].contains(&first)
+        is_country_code && PUBLIC_SECOND_LEVELS.contains(&first)
     });
     if is_public {
         Err("is a public suffix, for which browsers store no cookies: name your own domain")
@@ -167,6 +171,7 @@ impl Spec {
     /// A review sees only one policy, so it misses a dropped claim that another policy reads.
     pub(super) fn review(&self, used_claims: &[String], review: &mut Review) {
         let session = &self.session;
+        // A short `lifetime` with the default `idle` is no error.
         let has_custom_idle = session.idle != SessionSpec::default().idle;
         if has_custom_idle && session.idle > session.lifetime {
             let lifetime = duration::format(session.lifetime);
@@ -212,7 +217,7 @@ impl Spec {
             || access_type.is_some_and(|value| value == "offline")
     }
 
-    /// Compiles the config.
+    /// Compiles the config, and adds its errors to `violations`.
     pub(super) fn compile(
         self,
         identity: Identity,
@@ -220,7 +225,7 @@ impl Spec {
         violations: &mut Violations,
     ) -> Option<Login> {
         let name = context.name;
-        let is_offline = self.requests_offline_access();
+        let has_offline_access = self.requests_offline_access();
         self.check(violations);
         let ca = self.tls.compile(violations);
         let parameters = encode_parameters(
@@ -232,22 +237,24 @@ impl Spec {
         let credentials = self.client.credentials(context.config, violations)?;
         let providers = Providers::from_context(context);
 
-        let keys: Vec<_> = context
+        let session_keys: Vec<_> = context
             .config
             .iter()
             .flat_map(|config| &config.rotating_keys)
             .filter(|(_, key)| key.spec.policy == *name)
             .collect();
-        let newest_key = keys.iter().max_by_key(|(_, key)| key.spec.used_from_s);
+        let newest_key = session_keys
+            .iter()
+            .max_by_key(|(_, key)| key.spec.used_from_s);
         let sealer = Sealer::new(
-            keys.iter().map(|(_, key)| &*key.spec),
+            session_keys.iter().map(|(_, key)| &*key.spec),
             &self.issuer,
             &self.client.id,
         );
 
         let cookies = Cookies::new(name, self.session.domain.as_deref());
         let forwards_token = self.forward == Forward::AccessToken;
-        let refreshes = forwards_token || is_offline;
+        let refreshes = forwards_token || has_offline_access;
         let rules = Rules {
             idle_s: self.session.idle.as_secs(),
             max_s: self.session.lifetime.as_secs(),

@@ -18,7 +18,7 @@ use crate::{
     token::{Claims, Expected, Token, verify::Problem},
 };
 
-/// The maximum number of times a token is rechecked after key set changes.
+/// The maximum number of times that a token is checked while the key set changes.
 const CHECKS_MAX: usize = 4;
 /// The maximum length of a provider's error code in the log.
 const ERROR_CHARS_MAX: usize = 100;
@@ -66,6 +66,7 @@ pub(super) struct RelyingParty<'a> {
 pub(super) struct AuthorizationCode<'a> {
     pub(super) code: &'a str,
     pub(super) redirect_uri: &'a str,
+    /// The PKCE code verifier.
     pub(super) verifier: &'a str,
 }
 
@@ -90,18 +91,18 @@ impl RelyingParty<'_> {
         self.providers.send(request, client).boxed()
     }
 
-    /// Verifies a token from the provider, waiting for new keys if necessary. `is_type` checks the
-    /// token's type, and `check` checks its claims.
+    /// Verifies a token from the provider, waiting for new keys if necessary. `accepts_type` checks
+    /// the token's type (`typ`), and `check` checks its claims.
     pub(super) async fn verify(
         &self,
         token: &str,
         client: Option<IpAddr>,
-        is_type: fn(&str) -> bool,
+        accepts_type: fn(&str) -> bool,
         check: impl Fn(&Claims) -> Result<(), Reason>,
     ) -> Result<Value, Reason> {
         for _ in 0..CHECKS_MAX {
             let keys = self.provider.keys();
-            let unverified = Token::read_with_type(token, is_type)?;
+            let unverified = Token::read_with_type(token, accepts_type)?;
             let (keys_version, reason) = match unverified.verify(keys.as_deref(), &check) {
                 Ok((claims, ())) => return Ok(claims),
                 Err(Problem::Refused(reason)) => return Err(reason),
@@ -113,16 +114,16 @@ impl RelyingParty<'_> {
                 }
             };
 
-            let has_new_keys =
-                match self
-                    .provider
-                    .refresh(keys_version, client, &self.providers.waiting)
-                {
-                    Refresh::Changed => true,
-                    Refresh::Wait(fetched) => fetched.await,
-                    Refresh::TooSoon => return Err(reason),
-                    Refresh::Unavailable => false,
-                };
+            // The provider may have rotated its keys.
+            let refresh = self
+                .provider
+                .refresh(keys_version, client, &self.providers.waiting);
+            let has_new_keys = match refresh {
+                Refresh::Changed => true,
+                Refresh::Wait(fetched) => fetched.await,
+                Refresh::TooSoon => return Err(reason),
+                Refresh::Unavailable => false,
+            };
             if !has_new_keys {
                 break;
             }
@@ -182,7 +183,7 @@ impl RelyingParty<'_> {
         // Some providers refuse a refresh token with another error, or with none.
         let is_refresh_refused = is_refresh
             && response.status() == StatusCode::BAD_REQUEST
-            && !GENERAL_ERRORS.contains(&&*error);
+            && !GENERAL_ERRORS.contains(&error.as_str());
         if error == "invalid_grant" || is_refresh_refused {
             return Err(GrantProblem::Ended);
         }
@@ -212,7 +213,7 @@ impl RelyingParty<'_> {
         nonce: Option<&str>,
         client: Option<IpAddr>,
     ) -> Result<Value, GrantProblem> {
-        let is_type = |media_type: &str| media_type.eq_ignore_ascii_case("jwt");
+        let accepts_type = |media_type: &str| media_type.eq_ignore_ascii_case("jwt");
         let check = |claims: &Claims| {
             claims.check(self.expected, Timestamp::now().as_secs())?;
             if let Some(nonce) = nonce
@@ -222,7 +223,7 @@ impl RelyingParty<'_> {
             }
             Ok(())
         };
-        self.verify(token, client, is_type, check)
+        self.verify(token, client, accepts_type, check)
             .await
             .map_err(|reason| match reason {
                 Reason::KeysUnavailable => GrantProblem::Unavailable,
@@ -262,7 +263,7 @@ impl RelyingParty<'_> {
         let mut authorization = HeaderValue::try_from(format!("Bearer {token}")).ok()?;
         authorization.set_sensitive(true);
 
-        let ask = || {
+        let send_request = || {
             let request = self
                 .provider
                 .request_with(url, Some(authorization), String::new());
@@ -274,8 +275,8 @@ impl RelyingParty<'_> {
         // Concurrent requests with the old cookies all get the same new token, so they share one
         // query.
         let response = match self.refreshes {
-            Some(refreshes) if is_refresh => refreshes.ask_once(token, ask).await?,
-            _ => ask().await?,
+            Some(refreshes) if is_refresh => refreshes.ask_once(token, send_request).await?,
+            _ => send_request().await?,
         };
 
         let Some(userinfo) = read_userinfo(&response, claims) else {
@@ -309,6 +310,7 @@ fn claim_for_scope(scope: &str) -> Option<&str> {
         "phone" => Some("phone_number"),
         // Entra and Google use URLs as API scopes, which have no claim.
         _ if scope.contains("://") => None,
+        // Other scopes, such as `email` and `groups`, have a claim with the same name.
         _ => Some(scope),
     }
 }

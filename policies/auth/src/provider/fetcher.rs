@@ -133,7 +133,9 @@ impl Providers {
 /// The state that all fetches share.
 struct Fetcher {
     client: Client,
+    /// Limits the concurrent fetches to [`FETCHES_MAX`].
     slots: Semaphore,
+    /// The key sets on disk.
     store: Store,
     metrics: ProviderMetrics,
 }
@@ -159,7 +161,7 @@ async fn run(mut tasks: ProviderTasks, client: HttpClient, store: Store, metrics
                 providers.push(panics::restart(task));
             }
             Some((request, sender)) = tasks.requests.recv() => {
-                let task = answer(fetcher.clone(), request, sender);
+                let task = send_request(fetcher.clone(), request, sender);
                 requests.push(panics::contain(panics::Operation::Background, task));
             }
             Some(token) = tasks.own_tokens.recv() => {
@@ -167,6 +169,7 @@ async fn run(mut tasks: ProviderTasks, client: HttpClient, store: Store, metrics
                 let task = move || own_tokens::renew_periodically(fetcher.clone(), token.clone());
                 own_tokens.push(panics::restart(task));
             }
+            // These arms drive the running tasks.
             Some(()) = own_tokens.next() => {}
             Some(()) = providers.next() => {}
             Some(()) = requests.next() => {}
@@ -175,7 +178,7 @@ async fn run(mut tasks: ProviderTasks, client: HttpClient, store: Store, metrics
 }
 
 /// Sends a policy's request, unless the caller has stopped waiting.
-async fn answer(
+async fn send_request(
     fetcher: Rc<Fetcher>,
     request: ProviderRequest,
     mut sender: oneshot::Sender<ProviderResponse>,
@@ -204,23 +207,23 @@ struct LastFetch {
 }
 
 /// Fetches the keys of a provider regularly, until no policy uses it.
-async fn refresh_periodically(fetcher: Rc<Fetcher>, provider: Weak<Provider>) {
+async fn refresh_periodically(fetcher: Rc<Fetcher>, weak_provider: Weak<Provider>) {
     let mut last = LastFetch::default();
-    let Some(strong) = provider.upgrade() else {
+    let Some(provider) = weak_provider.upgrade() else {
         return;
     };
 
-    let source = strong.source.clone();
-    let wake = strong.wake.clone();
-    let age = fetcher.load(&strong, &mut last);
-    drop(strong);
+    let source = provider.source.clone();
+    let wake = provider.wake.clone();
+    let age = fetcher.load(&provider, &mut last);
+    drop(provider);
 
     // Keys from the disk that are still fresh postpone the first fetch.
     if let Some(remaining) = age.and_then(|age| INTERVAL.checked_sub(age)) {
         sleep_or_wake(&wake, jitter(remaining)).await;
     }
 
-    while let Some(provider) = provider.upgrade() {
+    while let Some(provider) = weak_provider.upgrade() {
         let delay = fetcher.refresh(&provider, &mut last).await;
         // Release the provider, so that it can be dropped during the delay.
         drop(provider);
@@ -277,9 +280,11 @@ impl Fetcher {
         let now_s = Timestamp::now().as_secs();
         let (documents, fetched_s) = self.store.load(&provider.source, now_s)?;
         let (keys, _) = documents.read_keys().ok()?;
+
         provider.store(keys);
         provider.store_endpoints(documents.endpoints.clone());
         provider.end_fetch(Some(fetched_s));
+
         last.documents = documents;
         self.metrics.set_fetched(&provider.source.issuer, fetched_s);
         Some(Duration::from_secs(now_s.saturating_sub(fetched_s)))
@@ -291,6 +296,7 @@ impl Fetcher {
         let issuer = &*provider.source.issuer;
         let fetched = match self.slots.acquire().await {
             Ok(_slot) => document::fetch(&provider.source, &last.documents, &self.client).await,
+            // The semaphore is never closed.
             Err(_) => return BACKOFF.max,
         };
         let outcome = fetched.and_then(|documents| self.accept(provider, documents, last));
@@ -316,6 +322,7 @@ impl Fetcher {
                 jitter(INTERVAL)
             }
             Err(error) => {
+                // Log only the first failure of an outage.
                 if last.failures == 0 {
                     let keeps_keys = provider.keys().is_some();
                     tracing::warn!(
@@ -370,6 +377,8 @@ impl Fetcher {
         let task = tokio::task::spawn_blocking(move || {
             let _ = panics::catch(save);
         });
+
+        // After the timeout, the write continues in the background.
         let saving = last.saving.insert(task);
         let _ = tokio::time::timeout(SAVE_TIMEOUT, saving).await;
     }

@@ -117,6 +117,7 @@ pub(crate) struct SkippedKey {
     pub(crate) reason: &'static str,
 }
 
+/// A JSON Web Key Set. Each key is parsed separately, so that an invalid key can be skipped.
 #[derive(Deserialize)]
 struct Document {
     keys: Vec<Value>,
@@ -132,10 +133,15 @@ struct Jwk {
     usage: Option<String>,
     key_ops: Option<Vec<String>>,
     crv: Option<String>,
+    /// The RSA modulus.
     n: Option<String>,
+    /// The RSA exponent.
     e: Option<String>,
+    /// The x coordinate of an EC key, or the whole Ed25519 key.
     x: Option<String>,
+    /// The y coordinate of an EC key.
     y: Option<String>,
+    /// The private part, which a published key must not have.
     d: Option<Value>,
 }
 
@@ -155,9 +161,9 @@ impl KeySet {
         let mut used_ids = HashSet::new();
         for (index, value) in document.keys.into_iter().enumerate() {
             let id = value.get("kid").and_then(Value::as_str).map(str::to_owned);
-            let read =
+            let parsed =
                 serde_json::from_value::<Jwk>(value).map_err(|_| "has a member of a wrong type");
-            match read.and_then(|jwk| Key::new(&jwk, &mut used_ids)) {
+            match parsed.and_then(|jwk| Key::new(&jwk, &mut used_ids)) {
                 Ok(key) => keys.push(key),
                 Err(reason) => {
                     skipped.push(SkippedKey {
@@ -195,7 +201,7 @@ impl KeySet {
         }]))
     }
 
-    /// Creates a set.
+    /// Creates a set with a new version.
     pub(crate) fn new(keys: Vec<Key>) -> Self {
         static NEXT_VERSION: AtomicU64 = AtomicU64::new(1);
         // Verification panics without a crypto provider. An error means that one is already
@@ -233,6 +239,7 @@ impl KeySet {
         let mut has_matching_id = false;
         let mut tried_keys = 0;
         for key in &self.keys {
+            // The ids are only compared if both the token and the key have one.
             if let Some(id) = id
                 && let Some(key_id) = key.id.as_deref()
             {
@@ -254,6 +261,7 @@ impl KeySet {
             }
         }
 
+        // Without a matching id, the right key may just be missing from this set.
         if has_matching_id {
             Signature::Invalid
         } else {
@@ -291,6 +299,7 @@ impl Key {
             }
         }
 
+        // Keys may share an id if their algorithms differ. Otherwise the first key wins.
         if let Some(id) = &jwk.kid {
             verifiers.retain(|(algorithm, _)| !used_ids.contains(&(id.clone(), *algorithm)));
             if verifiers.is_empty() {
@@ -352,6 +361,7 @@ impl Jwk {
     fn rsa(&self) -> Result<Vec<(Algorithm, DecodingKey)>, &'static str> {
         let modulus = decode_number(&self.n)?;
         let exponent = decode_number(&self.e)?;
+        // The modulus is big-endian, and its first byte is not zero.
         let bits = modulus.first().map_or(0, |first| {
             8 * modulus.len() - first.leading_zeros() as usize
         });
@@ -373,6 +383,7 @@ impl Jwk {
     fn point(&self, coordinate_bytes: usize) -> Result<Vec<u8>, &'static str> {
         let mut point = vec![UNCOMPRESSED_POINT];
         for coordinate in [decode_number(&self.x)?, decode_number(&self.y)?] {
+            // Pad each coordinate to its fixed width.
             let zeros = coordinate_bytes
                 .checked_sub(coordinate.len())
                 .ok_or("has coordinates of a wrong length")?;
