@@ -77,7 +77,7 @@ pub(crate) fn key(exchange: &Exchange<'_>, version: u64, owners: &[Owner]) -> Op
     write_part(exchange.route.as_str().as_bytes(), &mut key);
     key.push(exchange.arrival.scheme(headers) as u8);
 
-    // With the port, because some targets put it into links.
+    // The host includes the port, because some targets put the port into links.
     write_lines(headers, header::HOST.as_str(), &mut key);
     write_part(exchange.path.as_bytes(), &mut key);
     // An empty query differs from no query.
@@ -173,6 +173,7 @@ pub(crate) fn write_identity(
         Some(certificate) if distinguishes_members => {
             write_part(certificate.info.fingerprint.as_bytes(), key)
         }
+        // An empty part keeps the positions of the following parts.
         _ => write_part(b"", key),
     }
 
@@ -186,7 +187,7 @@ pub(crate) fn write_identity(
             let json = caller.fact(fact).map(|value| value.to_json());
             write_part(&json.unwrap_or_default(), key);
         }
-        // A step can send the hidden credentials to its target.
+        // A step of a composed route can send the hidden credentials to its target.
         for value in caller.hidden.values() {
             write_part(value, key);
         }
@@ -306,19 +307,25 @@ fn write_forwarded(headers: &HeaderMap, key: &mut KeyBytes) {
         .any(affects_url);
     if is_relevant {
         for line in &lines {
-            for element in line.as_bytes().split(|byte| *byte == b',') {
-                let pairs = element
-                    .split(|byte| *byte == b';')
-                    .filter(|pair| affects_url(pair));
-                for pair in pairs {
-                    write_part(pair, key);
-                }
-                write_part(b",", key);
-            }
-            write_part(b"\n", key);
+            write_forwarded_line(line, key);
         }
     }
     end_list(key);
+}
+
+/// Writes the pairs that affect the URL, with a marker after each element and after the line.
+/// `for=a, for=b;host=c` becomes the parts `,`, `host=c`, `,` and a line feed.
+fn write_forwarded_line(line: &HeaderValue, key: &mut KeyBytes) {
+    for element in line.as_bytes().split(|byte| *byte == b',') {
+        let pairs = element
+            .split(|byte| *byte == b';')
+            .filter(|pair| affects_url(pair));
+        for pair in pairs {
+            write_part(pair, key);
+        }
+        write_part(b",", key);
+    }
+    write_part(b"\n", key);
 }
 
 /// True if a pair of `Forwarded` can change the host or scheme that a target reads. Some targets
@@ -330,7 +337,8 @@ fn affects_url(pair: &[u8]) -> bool {
     };
     let quotes = pair.iter().filter(|byte| **byte == b'"').count();
     let has_open_quote = quotes % 2 == 1;
-    contains_word(b"host") || contains_word(b"proto") || has_open_quote || pair.contains(&b'\\')
+    let has_escape = pair.contains(&b'\\');
+    contains_word(b"host") || contains_word(b"proto") || has_open_quote || has_escape
 }
 
 /// Writes all lines of a header.

@@ -150,6 +150,7 @@ impl Rules {
         times: Times,
         must_be_public: bool,
     ) -> Result<Storable, Unstorable> {
+        // The policy can opt in to other statuses by giving them a `ttl`.
         if !may_have_status(status) && self.ttl_for(status).is_none() {
             return Err(Unstorable::Status);
         }
@@ -167,10 +168,12 @@ impl Rules {
         if directives.private && !is_forced_public {
             return Err(Unstorable::Private);
         }
+
         let is_public = self.is_public || directives.public || directives.s_maxage.is_some();
         if must_be_public && !is_public {
             return Err(Unstorable::Identified);
         }
+
         if self.cookies == Cookies::Pass && headers.contains_key(header::SET_COOKIE) {
             return Err(Unstorable::Cookies);
         }
@@ -233,6 +236,7 @@ impl Rules {
             return by_policy;
         }
         if directives.no_cache {
+            // `no-cache` allows storing, but each use needs a revalidation.
             return Some((0, Source::Target));
         }
         if let Some(seconds) = directives.s_maxage.or(directives.max_age) {
@@ -260,8 +264,8 @@ impl Rules {
 
     /// Estimates a lifetime from the time since the last change (RFC 9111, section 4.2.2).
     fn heuristic_lifetime_s(&self, headers: &HeaderMap, date_s: u64) -> Option<u32> {
-        let changed_s = date::from_header(headers, &header::LAST_MODIFIED)?;
-        let seconds = date_s.saturating_sub(changed_s) as f64 * self.heuristic;
+        let last_modified_s = date::from_header(headers, &header::LAST_MODIFIED)?;
+        let seconds = date_s.saturating_sub(last_modified_s) as f64 * self.heuristic;
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
@@ -305,11 +309,11 @@ impl Rules {
 /// Otherwise one client could make a page unavailable for everyone (H. V. Nguyen, L. Lo Iacono, H.
 /// Federrath, "Your Cache Has Fallen: Cache-Poisoned Denial-of-Service Attack", 2019).
 pub fn may_have_status(status: StatusCode) -> bool {
-    !status.is_informational()
-        && !matches!(
-            status.as_u16(),
-            206 | 304 | 400 | 401 | 402 | 406..=409 | 411..=413 | 415..=417 | 421..=431 | 511
-        )
+    let code = status.as_u16();
+    let is_partial_or_conditional = matches!(code, 206 | 304);
+    let is_request_specific_error =
+        matches!(code, 400..=402 | 406..=409 | 411..=413 | 415..=417 | 421..=431 | 511);
+    !status.is_informational() && !is_partial_or_conditional && !is_request_specific_error
 }
 
 /// True for server-sent events. Such a body has no end, so a cache would read it long after its

@@ -12,6 +12,7 @@ const NAMES_MAX: usize = 16;
 // An encoded header is either `ABSENT`, or `PRESENT` followed by the length and the value.
 const ABSENT: u8 = 0;
 const PRESENT: u8 = 1;
+const MARKER_BYTES: usize = 1;
 const LENGTH_BYTES: usize = size_of::<u32>();
 
 /// Returns the request headers on which a response depends. Returns `None` if they can't be
@@ -60,26 +61,27 @@ pub fn write_values(names: &[HeaderName], request: &HeaderMap, out: &mut Vec<u8>
         let length_start = out.len();
         out.extend_from_slice(&[0; LENGTH_BYTES]);
 
-        let ignores_case = matches!(
-            *name,
-            header::ACCEPT
-                | header::ACCEPT_CHARSET
-                | header::ACCEPT_ENCODING
-                | header::ACCEPT_LANGUAGE
-        );
         let value_start = out.len();
         write_list(first, out);
         for line in lines {
             out.push(b',');
             write_list(line, out);
         }
-        if ignores_case {
+        if is_case_insensitive(name) {
             out[value_start..].make_ascii_lowercase();
         }
 
         let length = u32::try_from(out.len() - value_start).unwrap_or(u32::MAX);
         out[length_start..value_start].copy_from_slice(&length.to_le_bytes());
     }
+}
+
+/// True for the headers whose values are compared without regard to case.
+fn is_case_insensitive(name: &HeaderName) -> bool {
+    matches!(
+        *name,
+        header::ACCEPT | header::ACCEPT_CHARSET | header::ACCEPT_ENCODING | header::ACCEPT_LANGUAGE
+    )
 }
 
 /// True if a stored response matches a request. `names` is its `Vary`. `selected_by` is the output
@@ -92,16 +94,16 @@ pub fn fits(
     request: &HeaderMap,
 ) -> bool {
     let mut stored = selected_by;
-    let mut value = Vec::new();
+    let mut request_value = Vec::new();
     for name in names {
         let Some((stored_value, rest)) = split_first_value(stored) else {
             return false;
         };
         stored = rest;
 
-        value.clear();
-        write_values(std::slice::from_ref(name), request, &mut value);
-        if stored_value == value {
+        request_value.clear();
+        write_values(std::slice::from_ref(name), request, &mut request_value);
+        if stored_value == request_value {
             continue;
         }
 
@@ -120,10 +122,11 @@ pub fn fits(
 fn split_first_value(values: &[u8]) -> Option<(&[u8], &[u8])> {
     let end = match values {
         [PRESENT, rest @ ..] => match rest.first_chunk() {
-            Some(length) => 1 + LENGTH_BYTES + u32::from_le_bytes(*length) as usize,
+            Some(length) => MARKER_BYTES + LENGTH_BYTES + u32::from_le_bytes(*length) as usize,
+            // The input is truncated. An empty value equals no encoded header.
             None => 0,
         },
-        _ => 1,
+        _ => MARKER_BYTES,
     };
     values.split_at_checked(end)
 }
@@ -161,6 +164,7 @@ pub fn common_encodings(request: &HeaderMap) -> Cow<'static, str> {
     }
 }
 
+/// True if `Accept-Encoding` lists this encoding with a weight above 0. `*` does not count.
 fn accepts_encoding(request: &HeaderMap, name: &str) -> bool {
     request
         .get_all(header::ACCEPT_ENCODING)
@@ -173,7 +177,7 @@ fn accepts_encoding(request: &HeaderMap, name: &str) -> bool {
         })
 }
 
-/// True for the parameter `q=0` in any spelling.
+/// True for a weight of zero, such as `q=0` or `Q=0.000`.
 fn is_zero_weight(parameter: &str) -> bool {
     let Some((name, weight)) = parameter.split_once('=') else {
         return false;

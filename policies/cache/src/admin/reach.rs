@@ -93,6 +93,7 @@ fn has_cache(config: &Config, route: &Route) -> bool {
         .any(|policy| is_cache(config, policy))
 }
 
+/// True if the route composes its response from steps, and a step has a `cache` policy.
 fn has_cached_step(config: &Config, route: &Route) -> bool {
     let steps = route
         .compose
@@ -103,6 +104,7 @@ fn has_cached_step(config: &Config, route: &Route) -> bool {
         .any(|policy| is_cache(config, policy))
 }
 
+/// True if the route takes requests for this host. A route without hosts takes all of them.
 fn matches_host(route: &Route, host: &str) -> bool {
     let is_match = |pattern: &String| match pattern.strip_prefix('*') {
         Some(suffix) => host.ends_with(suffix),
@@ -130,9 +132,10 @@ fn literal_prefix(path: Option<&PathMatch>) -> &str {
         Some(PathMatch::Regex(_)) | None => "",
     };
     // Stop at the first character that may be written with or without percent-encoding.
-    let is_plain = |char: char| char.is_ascii_alphanumeric() || "/-._".contains(char);
+    let is_plain =
+        |character: char| character.is_ascii_alphanumeric() || "/-._".contains(character);
     prefix
-        .split(|char: char| !is_plain(char))
+        .split(|character: char| !is_plain(character))
         .next()
         .unwrap_or_default()
 }

@@ -54,6 +54,7 @@ pub(crate) struct CacheCounts([Stripe; STRIPES]);
 #[derive(Debug, Default)]
 #[repr(align(64))]
 struct Stripe {
+    /// The number of requests, indexed by [`CacheOutcome`].
     requests: [AtomicU64; CacheOutcome::ALL.len()],
     sent_bytes: AtomicU64,
 }
@@ -98,14 +99,11 @@ impl NodeCache {
             *requests.entry(outcome.to_owned()).or_default() += count;
         }
 
-        let bytes = self.store.bytes();
-        let pages = self.store.len();
-        let evictions = self.store.evictions();
         model::api::CacheUsage {
-            bytes,
+            bytes: self.store.bytes(),
             bytes_max: self.bytes_max,
-            pages,
-            evictions,
+            pages: self.store.len(),
+            evictions: self.store.evictions(),
             requests,
         }
     }
@@ -115,6 +113,7 @@ impl NodeCache {
         self: &Arc<Self>,
         registry: &Registry,
     ) -> Result<(), prometheus::Error> {
+        // `read` is called for each scrape.
         let add = |kind, metric, labels: &[&str], read: fn(&Self) -> Vec<Metric>| {
             let cache = self.clone();
             registry.add(kind, metric, labels, move || read(&cache))
@@ -137,6 +136,7 @@ impl NodeCache {
             vec![counter(&[], cache.store.evictions())]
         })?;
         add(MetricType::COUNTER, PURGES, &[], |cache| {
+            // The number of the newest purge serves as the count.
             vec![counter(&[], cache.purges.newest())]
         })?;
         add(MetricType::GAUGE, WAITING, &[], |cache| {

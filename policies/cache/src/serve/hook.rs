@@ -89,6 +89,7 @@ pub(super) struct StoreResponse {
 pub(super) struct Accepted {
     storable: Storable,
     vary: Vec<HeaderName>,
+    /// What a purge can select this response by.
     marks: Arc<[Mark]>,
     tags: Arc<[String]>,
 }
@@ -163,32 +164,37 @@ impl StoreResponse {
         (self.is_validation || self.fetch.is_some()) && update::has_conditions(&self.headers)
     }
 
+    /// Passes the result to the requests that wait for the shared fetch, if there is one.
     fn notify(&self, progress: Progress) {
         if let Some(fetch) = &self.fetch {
             fetch.notify(progress);
         }
     }
 
-    /// Records the cache outcome in the metrics, the access log and `Cache-Status`. `status` is the
-    /// target's status if the client gets another response.
+    /// Records the cache outcome in the metrics, the access log and `Cache-Status`.
+    ///
+    /// `replaced_status` is the target's status if the client gets another response. `stored` says
+    /// whether the response was stored, and is `None` if that was not attempted.
     fn record_outcome(
         &self,
         response: &mut Response<ResponseBody>,
         facts: &ResponseFacts<'_>,
         outcome: CacheOutcome,
-        status: Option<StatusCode>,
+        replaced_status: Option<StatusCode>,
         stored: Option<Result<(), Unstorable>>,
     ) {
         if self.is_in_background {
             return;
         }
-        self.policy.counts.count(outcome, 0);
+        let bytes_from_cache = 0;
+        self.policy.counts.count(outcome, bytes_from_cache);
         facts
             .log_fields
             .borrow_mut()
             .set_text(super::OUTCOME, outcome.as_str());
+
         if self.policy.settings.has_status_header {
-            let status = status.map(|status| status.as_u16());
+            let status = replaced_status.map(|status| status.as_u16());
             let value = CacheStatus::Forwarded {
                 why: self.why,
                 status,
@@ -224,6 +230,7 @@ impl StoreResponse {
         let merged = update::merged(&stale.headers, response.headers());
         let is_confirmed = update::confirms(&stale.headers, response.headers());
         let accepted = if !is_confirmed {
+            // The 304 is about another version, whose body the cache does not have.
             Err(Unstorable::Incomplete)
         } else if response.extensions().get::<NotShared>().is_some() {
             Err(Unstorable::Personal)
@@ -312,8 +319,8 @@ impl StoreResponse {
         }
 
         // `Identified` is specific to this request: another one may have no credential.
-        let is_for_all = self.fetch.is_some() && reason != Unstorable::Identified;
-        cache.record_unstorable(&self.request.key, reason, is_for_all, now);
+        let applies_to_all_requests = self.fetch.is_some() && reason != Unstorable::Identified;
+        cache.record_unstorable(&self.request.key, reason, applies_to_all_requests, now);
         self.notify(Progress::NotShared);
         if self.is_in_background {
             *response.body_mut() = ResponseBody::empty();
@@ -345,8 +352,9 @@ impl StoreResponse {
         }
     }
 
-    /// Returns the headers by which a response is judged. The gateway's own `private` is meant for
-    /// caches that don't know the caller.
+    /// Returns the headers by which a response is judged. If the gateway itself has added
+    /// `private`, that is meant for downstream caches. A cache that stores per caller can ignore
+    /// it.
     fn without_added_private<'h>(
         &self,
         response: &Response<ResponseBody>,
@@ -390,6 +398,7 @@ impl StoreResponse {
             .rules
             .judge(status, headers, times, self.request.must_be_public)?;
         let mut vary = variant::names(headers).ok_or(Unstorable::Varies)?;
+        // The gateway adds these headers when it forwards, so the cache can't compare their values.
         if vary.iter().any(forwarded::is_added) {
             return Err(Unstorable::Varies);
         }
@@ -519,7 +528,8 @@ impl StoreResponse {
 }
 
 /// True if this unstorable response makes the stored page obsolete. Server errors don't, and
-/// neither do ranges, or errors that a single request can cause, such as 400 and 429.
+/// neither do ranges, or errors that a single request can cause, such as 400 and 429. The exception
+/// is 401, which does remove the page.
 fn obsoletes_page(status: StatusCode, reason: Unstorable) -> bool {
     let is_request_error = reason == Unstorable::Status && status != StatusCode::UNAUTHORIZED;
     !status.is_server_error() && status != StatusCode::PARTIAL_CONTENT && !is_request_error
