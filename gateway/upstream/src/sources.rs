@@ -103,7 +103,7 @@ pub enum Resolution {
 }
 
 impl Resolution {
-    /// True if the source has answered, or an answer was adopted.
+    /// True if there is an answer, even one without instances.
     pub fn is_known(&self) -> bool {
         matches!(self, Self::Resolved(_) | Self::Listed(_))
     }
@@ -130,12 +130,12 @@ pub struct WatchedSource {
 }
 
 impl WatchedSource {
-    /// Returns the current result.
+    /// Returns the current answer.
     pub(crate) fn resolution(&self) -> Resolution {
         self.resolution.lock().clone()
     }
 
-    /// Returns the version of the current result.
+    /// Returns the version of the current answer.
     pub(crate) fn version(&self) -> u64 {
         self.version.load(Acquire)
     }
@@ -144,13 +144,16 @@ impl WatchedSource {
 /// All sources that upstreams use.
 #[derive(Debug)]
 pub struct Sources {
+    /// The references are weak, so a source is no longer watched once its last user is dropped.
     known: Mutex<HashMap<Source, Weak<WatchedSource>>>,
     /// The upstreams that must be compiled again, each with its due time in milliseconds since the
     /// Unix epoch.
     outdated: Mutex<BTreeSet<(u64, Name)>>,
     /// Passes new DNS names to the lookup thread.
     unresolved: mpsc::UnboundedSender<Weak<WatchedSource>>,
+    /// Notifies the clients of registries that there is a new service to watch.
     service_added: watch::Sender<()>,
+    /// The sender for [`Self::changes`].
     changed: watch::Sender<()>,
 }
 
@@ -209,7 +212,8 @@ impl Sources {
         known.values().filter_map(Weak::upgrade).collect()
     }
 
-    /// Notified when a source has another answer, or an upstream is outdated for another reason.
+    /// Returns a receiver that is notified when the answer of a source changes, or an upstream is
+    /// outdated for another reason.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
@@ -217,7 +221,8 @@ impl Sources {
     /// Stores the result of a query. After a failure, the known answer stays in use.
     fn store(&self, watched: &WatchedSource, new: Resolution) {
         self.update(watched, |old| {
-            (new.is_known() || !old.is_known()).then_some(new)
+            let would_lose_answer = old.is_known() && !new.is_known();
+            if would_lose_answer { None } else { Some(new) }
         });
     }
 
@@ -229,9 +234,12 @@ impl Sources {
         next: impl FnOnce(&Resolution) -> Option<Resolution>,
     ) {
         let mut resolution = watched.resolution.lock();
-        let Some(new) = next(&resolution).filter(|new| *new != *resolution) else {
+        let Some(new) = next(&resolution) else {
             return;
         };
+        if new == *resolution {
+            return;
+        }
         *resolution = new;
         watched.version.fetch_add(1, AcqRel);
         drop(resolution);

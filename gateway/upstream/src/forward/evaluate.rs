@@ -77,12 +77,10 @@ impl<'a> Forwarding<'a> {
     pub(super) async fn attempt(
         &self,
         caller: &Caller<'_>,
-        NextTarget {
-            endpoint: target,
-            fresh,
-        }: NextTarget<'a>,
+        next: NextTarget<'a>,
         mut request: Box<Request<RequestBody>>,
     ) -> AttemptResult {
+        let target = next.endpoint;
         let upstream = self.upstream;
         if let Some(headers) = &upstream.headers {
             headers.add_to(request.headers_mut(), &target.authority);
@@ -91,7 +89,7 @@ impl<'a> Forwarding<'a> {
 
         let mut load = Load::begin(&upstream.spec.balance, target);
         // The exact clock is read only if slow responses count as failures.
-        let began = (!upstream.spec.health.passive.slow.is_zero()).then(Instant::now);
+        let started_at = (!upstream.spec.health.passive.slow.is_zero()).then(Instant::now);
         let mut counted = CountedAttempt {
             forwarding: self,
             target,
@@ -106,19 +104,20 @@ impl<'a> Forwarding<'a> {
             caller,
             self.timeouts,
             request,
-            fresh,
+            next.fresh,
         )
         .await;
-        let took = began.map(|began| began.elapsed());
+        let time_to_head = started_at.map(|started_at| started_at.elapsed());
         if self.call.is_some() {
             attempted = Box::pin(self.read_call_status(attempted)).await;
         }
 
+        // The attempt was not abandoned, so it counts with its real status.
         counted.status = attempted.as_ref().ok().map(|answer| answer.status);
         counted.is_counted = true;
         match attempted {
             Ok(mut answer) => {
-                match self.failure_reason(answer.status, took) {
+                match self.failure_reason(answer.status, time_to_head) {
                     Some(reason) => {
                         load.record_failure();
                         outcome::record_failure(self.destination(target), Some(&reason));
@@ -129,6 +128,7 @@ impl<'a> Forwarding<'a> {
                     }
                 }
 
+                // A response that still carries the request tells the caller that it may retry.
                 if !self.is_retryable(answer.status) {
                     answer.request = None;
                 }
@@ -139,8 +139,8 @@ impl<'a> Forwarding<'a> {
             Err(mut failed) => {
                 self.restore_unprocessed(&mut failed);
                 // A target may close an idle connection at any time.
-                let is_harmless = failed.reused && self.can_resend(&failed);
-                if failed.kind.is_target_fault() && !is_harmless {
+                let was_stale_connection = failed.reused && self.can_resend(&failed);
+                if failed.kind.is_target_fault() && !was_stale_connection {
                     load.record_failure();
                     outcome::count_failure(self.destination(target), failed.kind);
                 }
@@ -214,15 +214,16 @@ impl<'a> Forwarding<'a> {
         }
     }
 
-    /// Returns a description of the failure if a response counts as one, by its status or by the
-    /// time that its head `took`.
-    fn failure_reason(&self, status: StatusCode, took: Option<Duration>) -> Option<String> {
+    /// Returns a description of the failure if a response counts as one, by its status or because
+    /// it was slow. `time_to_head` is `None` if slow responses don't count as failures.
+    fn failure_reason(&self, status: StatusCode, time_to_head: Option<Duration>) -> Option<String> {
         if let Some(reason) = outcome::status_failure(self.upstream, status) {
             return Some(reason);
         }
 
-        let took = took?;
-        let is_slow = self.upload.is_none() && took > self.upstream.spec.health.passive.slow;
-        is_slow.then(|| format!("the response took {} ms", took.as_millis()))
+        let elapsed = time_to_head?;
+        // With an upload, the time also depends on the client.
+        let is_slow = self.upload.is_none() && elapsed > self.upstream.spec.health.passive.slow;
+        is_slow.then(|| format!("the response took {} ms", elapsed.as_millis()))
     }
 }

@@ -75,6 +75,7 @@ pub(super) async fn race<'a>(
     let mut next_hedge = pin!(tokio::time::sleep(hedge.after));
     loop {
         tokio::select! {
+            // A finished attempt goes first, because it may make the next hedge unnecessary.
             biased;
             (index, attempted) = first_finished(&mut race.attempts) => {
                 let running = race.attempts.remove(index);
@@ -83,7 +84,7 @@ pub(super) async fn race<'a>(
                 }
             }
             () = next_hedge.as_mut(), if hedges_left > 0 => {
-                hedges_left = match race.hedge(record) {
+                hedges_left = match race.send_hedge(record) {
                     HedgeOutcome::Sent => {
                         forwarding.retries.set(forwarding.retries.get() + 1);
                         hedges_left - 1
@@ -109,7 +110,7 @@ struct Race<'r, 'a> {
     attempts: SmallVec<[RunningAttempt<'r, 'a>; 2]>,
 }
 
-/// A running attempt.
+/// An attempt that waits for its response.
 struct RunningAttempt<'r, 'a> {
     target: &'a Endpoint,
     attempt: Pin<Box<dyn Future<Output = AttemptResult> + 'r>>,
@@ -124,6 +125,7 @@ enum HedgeOutcome {
     Sent,
     /// The request is not completely sent yet.
     NotYet,
+    /// This request gets no further hedges.
     Impossible,
 }
 
@@ -141,14 +143,16 @@ impl<'r, 'a> Race<'r, 'a> {
 
     /// Sends the request to another healthy target that was not tried, if there is one and the
     /// upstream's limits and retry budget permit it.
-    fn hedge(&mut self, record: &mut ExchangeRecord) -> HedgeOutcome {
+    fn send_hedge(&mut self, record: &mut ExchangeRecord) -> HedgeOutcome {
         let forwarding = self.forwarding;
         if !forwarding.is_fully_sent() {
             return HedgeOutcome::NotYet;
         }
 
-        let Some(in_flight) = admit_hedge(forwarding.upstream) else {
-            return HedgeOutcome::Impossible;
+        let in_flight = match admit_hedge(forwarding.upstream) {
+            Admission::Counted(in_flight) => Some(in_flight),
+            Admission::Unlimited => None,
+            Admission::Refused => return HedgeOutcome::Impossible,
         };
         let Some(index) = self.choice.next_untried() else {
             return HedgeOutcome::Impossible;
@@ -207,30 +211,37 @@ impl<'r, 'a> Race<'r, 'a> {
             return None;
         }
 
-        let won = running.is_hedge && attempted.is_ok() && is_final;
-        if won {
+        let has_hedge_won = running.is_hedge && attempted.is_ok() && is_final;
+        if has_hedge_won {
             self.forwarding.stats.hedges_won.add(1);
         }
-        record.trail.end_race(&running.target.label, won);
+        record.trail.end_race(&running.target.label, has_hedge_won);
         Some((running.target, attempted))
     }
 }
 
-/// Counts one more request at the upstream. Returns `None` if its limit is reached or requests are
-/// waiting for connections, and `Some(None)` if the upstream does not limit requests.
-#[expect(
-    clippy::option_option,
-    reason = "an upstream without a limit has nothing to count"
-)]
-fn admit_hedge(upstream: &CompiledUpstream) -> Option<Option<InFlight>> {
+/// Whether the limits of an upstream allow a hedge.
+enum Admission {
+    /// The hedge counts towards the request limit until the guard is dropped.
+    Counted(InFlight),
+    /// The upstream does not limit requests.
+    Unlimited,
+    /// The limit is reached, or requests are waiting for connections.
+    Refused,
+}
+
+/// Counts a hedge as one more request at the upstream, if the limits allow that.
+fn admit_hedge(upstream: &CompiledUpstream) -> Admission {
     if let Some(connections) = &upstream.connections
         && connections.has_waiting_requests()
     {
-        return None;
+        return Admission::Refused;
     }
     match upstream.spec.limits.requests {
-        0 => Some(None),
-        limit => InFlight::begin(&upstream.state, limit).map(Some),
+        0 => Admission::Unlimited,
+        limit => {
+            InFlight::begin(&upstream.state, limit).map_or(Admission::Refused, Admission::Counted)
+        }
     }
 }
 
@@ -265,16 +276,16 @@ mod tests {
             CompiledUpstream::compile(&Name::new("u").unwrap(), &spec, None, &context, |_| None)
                 .unwrap()
         };
-        assert!(matches!(admit_hedge(&upstream("")), Some(None)));
+        assert!(matches!(admit_hedge(&upstream("")), Admission::Unlimited));
 
         let limited = upstream(r#""requests":2"#);
         let first_attempt = InFlight::begin(&limited.state, 2);
         let hedge = admit_hedge(&limited);
-        assert!(matches!(hedge, Some(Some(_))));
-        assert!(admit_hedge(&limited).is_none());
+        assert!(matches!(hedge, Admission::Counted(_)));
+        assert!(matches!(admit_hedge(&limited), Admission::Refused));
 
         drop(hedge);
-        assert!(admit_hedge(&limited).is_some());
+        assert!(matches!(admit_hedge(&limited), Admission::Counted(_)));
         drop(first_attempt);
     }
 }

@@ -1,5 +1,9 @@
 //! The health checks of one target: when they are due, which node runs them, and how their results
 //! change its health.
+//!
+//! Nodes can share the work: only `checkers` nodes are responsible for a target, and they publish
+//! their results. Another node skips its check while these results are healthy and its own requests
+//! succeed. Only a node's own checks change the health of the target on that node.
 
 use std::{
     cell::{Cell, RefCell},
@@ -24,7 +28,7 @@ use crate::{
 
 /// The keys of the hash function for digests: digits of e. They must never change, because all
 /// nodes must compute the same digests.
-const SEED: (u64, u64) = (2_718_281_828_459_045_235, 3_602_874_713_526_624_977);
+const DIGEST_KEYS: (u64, u64) = (2_718_281_828_459_045_235, 3_602_874_713_526_624_977);
 /// After a failed request, this node checks the target itself for this many intervals.
 const OWN_CHECK_INTERVALS: u64 = 10;
 
@@ -33,6 +37,7 @@ pub(super) struct CheckedTarget {
     upstream: RefCell<Arc<CompiledUpstream>>,
     /// The index of its endpoint in the upstream.
     index: Cell<usize>,
+    /// Identifies the target and its check settings in the results that nodes exchange.
     digest: Cell<u64>,
     due_at: Cell<CoarseInstant>,
     is_running: Cell<bool>,
@@ -40,7 +45,7 @@ pub(super) struct CheckedTarget {
     /// The last result of this node.
     last_own_result: Cell<Option<NodeResult>>,
     /// Until this time, results from other nodes may still be in transit.
-    waits_until: Cell<CoarseInstant>,
+    awaits_results_until: Cell<CoarseInstant>,
     /// Until this time, this node checks the target itself, regardless of other nodes' reports.
     own_checks_until: Cell<CoarseInstant>,
     /// The number of consecutive failed requests when this was last read.
@@ -67,7 +72,7 @@ impl CheckedTarget {
             is_running: Cell::new(false),
             history: RefCell::default(),
             last_own_result: Cell::new(None),
-            waits_until: Cell::new(if is_shared {
+            awaits_results_until: Cell::new(if is_shared {
                 now + result_ttl(active)
             } else {
                 CoarseInstant::ZERO
@@ -92,7 +97,7 @@ impl CheckedTarget {
         // Can't fail: all fields are plain values.
         let settings = serde_json::to_string(active).unwrap_or_default();
         let text = format!("{}\0{}\0{settings}", upstream.name, target.label);
-        SipHasher13::new_with_keys(SEED.0, SEED.1)
+        SipHasher13::new_with_keys(DIGEST_KEYS.0, DIGEST_KEYS.1)
             .hash(text.as_bytes())
             .h1
     }
@@ -105,15 +110,16 @@ impl CheckedTarget {
 
         *self.upstream.borrow_mut() = upstream.clone();
         self.index.set(index);
-        let next = timer::after(active.interval);
-        self.due_at.set(self.due_at.get().min(next));
+        let latest_due_at = timer::after(active.interval);
+        self.due_at.set(self.due_at.get().min(latest_due_at));
 
         let digest = self.compute_digest(active);
         let old_digest = self.digest.replace(digest);
         if old_digest != digest {
             // The other nodes' results were for the old settings.
             self.history.borrow_mut().forget_others();
-            self.waits_until.set(timer::after(result_ttl(active)));
+            self.awaits_results_until
+                .set(timer::after(result_ttl(active)));
         }
     }
 
@@ -130,7 +136,7 @@ impl CheckedTarget {
     /// Resets the target to healthy, because no further check will run that could restore it.
     pub(super) fn reset(&self) {
         let upstream = self.upstream.borrow();
-        let Some((_, target)) = self.find_in(&upstream) else {
+        let Some((_, target)) = self.settings_and_endpoint(&upstream) else {
             return;
         };
         target.state.unhealthy.store(false, Relaxed);
@@ -139,7 +145,10 @@ impl CheckedTarget {
     }
 
     /// Returns the settings of the health check, and the endpoint.
-    fn find_in<'u>(&self, upstream: &'u CompiledUpstream) -> Option<(&'u Active, &'u Endpoint)> {
+    fn settings_and_endpoint<'u>(
+        &self,
+        upstream: &'u CompiledUpstream,
+    ) -> Option<(&'u Active, &'u Endpoint)> {
         let active: &Active = upstream.spec.health.active.as_ref()?;
         let target = upstream.endpoints.all().get(self.index.get())?;
         Some((active, target))
@@ -152,7 +161,7 @@ impl CheckedTarget {
             return false;
         }
         let upstream = self.upstream.borrow();
-        let Some((active, target)) = self.find_in(&upstream) else {
+        let Some((active, target)) = self.settings_and_endpoint(&upstream) else {
             return false;
         };
 
@@ -165,7 +174,8 @@ impl CheckedTarget {
 
         let interval_ms = timer::millis(active.interval);
         let delay_ms = if is_skipped {
-            // Re-evaluate sooner, because the other nodes may stop reporting.
+            // Re-evaluate after 1/8 to 1/4 of the interval, because the other nodes may stop
+            // reporting.
             interval_ms / 8 + random::below(interval_ms / 8)
         } else {
             // The interval, with a jitter of 10 %.
@@ -196,16 +206,18 @@ impl CheckedTarget {
         nodes: &CheckingNodes,
     ) -> bool {
         let now = timer::now();
-        let is_shared = active.checkers > 0 && !nodes.is_alone();
         let is_suspect = target.state.unhealthy.load(Relaxed) || now < self.own_checks_until.get();
-        if !is_shared || is_suspect || nodes.is_responsible(self.digest.get(), active.checkers) {
+        if !are_checks_shared(active, nodes)
+            || is_suspect
+            || nodes.is_responsible(self.digest.get(), active.checkers)
+        {
             return false;
         }
 
         match self.history.borrow().others(active, now) {
             OtherNodes::Healthy => true,
             OtherNodes::Unhealthy => false,
-            OtherNodes::Unknown => now < self.waits_until.get(),
+            OtherNodes::Unknown => now < self.awaits_results_until.get(),
         }
     }
 
@@ -219,7 +231,7 @@ impl CheckedTarget {
     pub(super) fn apply(&self, checks: &Checks, result: Result<(), CheckFailure>) {
         let nodes = checks.nodes();
         let upstream = self.upstream.borrow();
-        let Some((active, target)) = self.find_in(&upstream) else {
+        let Some((active, target)) = self.settings_and_endpoint(&upstream) else {
             return;
         };
 
@@ -230,8 +242,9 @@ impl CheckedTarget {
             at: timer::now(),
         }));
 
-        let is_shared = active.checkers > 0 && !nodes.is_alone();
-        if is_shared && nodes.is_responsible(self.digest.get(), active.checkers) {
+        if are_checks_shared(active, &nodes)
+            && nodes.is_responsible(self.digest.get(), active.checkers)
+        {
             let has_changed = previous.is_none_or(|previous| previous.is_healthy != is_healthy);
             let outgoing = CheckResult {
                 target: self.digest.get(),
@@ -290,19 +303,22 @@ impl CheckedTarget {
     }
 
     /// Applies a result of another node.
-    pub(super) fn receive(&self, by: u64, is_healthy: bool) {
+    pub(super) fn receive(&self, node_id: u64, is_healthy: bool) {
         let upstream = self.upstream.borrow();
-        let Some((active, target)) = self.find_in(&upstream) else {
+        let Some((active, target)) = self.settings_and_endpoint(&upstream) else {
             return;
         };
 
         let result = NodeResult {
-            by,
+            by: node_id,
             is_healthy,
             at: timer::now(),
         };
-        let unhealthy = target.state.unhealthy.load(Relaxed);
-        let needs_check = self.history.borrow_mut().receive(active, unhealthy, result);
+        let is_unhealthy = target.state.unhealthy.load(Relaxed);
+        let needs_check = self
+            .history
+            .borrow_mut()
+            .receive(active, is_unhealthy, result);
         // With 0 checkers, nothing is shared: each node checks the target itself.
         if active.checkers == 0 {
             return;
@@ -325,4 +341,9 @@ impl CheckedTarget {
         results.sort_by_key(|result| result.by);
         target.state.check_results.store(Some(Arc::new(results)));
     }
+}
+
+/// True if this node shares the checks with other nodes. `checkers: 0` turns the sharing off.
+fn are_checks_shared(active: &Active, nodes: &CheckingNodes) -> bool {
+    active.checkers > 0 && !nodes.is_alone()
 }

@@ -20,7 +20,7 @@ use crate::{
 /// A target with this many failures in a row fails, even if it is not ejected.
 const FAILURES_MIN: u32 = 3;
 /// How long failures count if no further request arrives.
-const FAILING_FOR: Duration = Duration::from_secs(30);
+const FAILURE_WINDOW: Duration = Duration::from_secs(30);
 /// An ejected target that still gets requests has recovered if none has failed for this long.
 const RECOVERED_AFTER: Duration = Duration::from_secs(5);
 
@@ -83,16 +83,17 @@ pub struct FailingName {
 impl CompiledUpstream {
     /// Returns the failing targets, except those with weight 0.
     pub fn failing_targets(&self) -> Vec<FailingTarget> {
+        // The ages below are measured with the thread's cached clock, which may be stale.
         timer::refresh();
-        let weighted = || {
+        let weighted_endpoints = || {
             self.endpoints
                 .all()
                 .iter()
                 .filter(|endpoint| endpoint.weight > 0)
         };
         // Without an available target, ejected ones get the requests.
-        let is_last_resort = weighted().all(|endpoint| is_unavailable(&endpoint.state));
-        weighted()
+        let is_last_resort = weighted_endpoints().all(|endpoint| is_unavailable(&endpoint.state));
+        weighted_endpoints()
             .filter_map(|endpoint| diagnose(&endpoint.label, &endpoint.state, is_last_resort))
             .collect()
     }
@@ -134,7 +135,8 @@ impl CompiledUpstream {
         self.service(target)?.no_instance()
     }
 
-    /// Describes why a service or `registered` has no targets, or only held ones.
+    /// Describes why a service, or the source `registered` (hosts with leases), provides no
+    /// targets. Its previous targets may still be held in use.
     pub(crate) fn why_empty(&self, target: &str) -> String {
         let Some(service) = self.service(target) else {
             return "no host has a current lease".to_owned();
@@ -149,13 +151,15 @@ impl CompiledUpstream {
     }
 }
 
-/// Returns the time since `at_ms`, or `None` if it is 0.
+/// Returns the time since the timestamp `at_ms`, or `None` for 0, which means "never".
 fn elapsed(at_ms: &AtomicU64) -> Option<Duration> {
     let at_ms = at_ms.load(Relaxed);
     (at_ms != 0).then(|| Duration::from_millis(timer::now().as_millis().saturating_sub(at_ms)))
 }
 
 /// Describes a failing target. Returns `None` if the target works.
+///
+/// `is_last_resort` is true if no target is available, so that ejected targets get requests.
 fn diagnose(label: &str, state: &TargetState, is_last_resort: bool) -> Option<FailingTarget> {
     let outcomes = &state.outcomes;
     let failures = state.failures.load(Relaxed);
@@ -166,7 +170,7 @@ fn diagnose(label: &str, state: &TargetState, is_last_resort: bool) -> Option<Fa
         // An ejected target gets no requests, so it can only show a recovery as the last resort.
         !is_last_resort || failures > 0 || has_failed_within(RECOVERED_AFTER)
     } else {
-        failures >= FAILURES_MIN && has_failed_within(FAILING_FOR)
+        failures >= FAILURES_MIN && has_failed_within(FAILURE_WINDOW)
     };
     if !is_unhealthy && !is_failing {
         return None;
@@ -178,17 +182,20 @@ fn diagnose(label: &str, state: &TargetState, is_last_resort: bool) -> Option<Fa
     let worked_ago = match fault {
         TargetFault::Response if is_unhealthy => check_passed_ago,
         TargetFault::Response => request_succeeded_ago,
-        _ => request_succeeded_ago
-            .into_iter()
-            .chain(check_passed_ago)
-            .min(),
+        // Both a request and a health check prove that connections worked.
+        TargetFault::Unreachable | TargetFault::ExpiredCertificate | TargetFault::Handshake => {
+            request_succeeded_ago
+                .into_iter()
+                .chain(check_passed_ago)
+                .min()
+        }
     };
     Some(FailingTarget {
         label: label.to_owned(),
         fault,
         error,
         is_unhealthy,
-        fails_requests: failures > 0 && has_failed_within(FAILING_FOR),
+        fails_requests: failures > 0 && has_failed_within(FAILURE_WINDOW),
         failing_for: elapsed(&outcomes.failing_since_ms).unwrap_or_default(),
         failed_ago: elapsed(&outcomes.request_failed_ms),
         worked_ago,
@@ -209,7 +216,8 @@ fn find_fault(state: &TargetState) -> (TargetFault, String) {
     // The last failed connection may be older than the current problem.
     let is_wrong_protocol = problem == FailureKind::InvalidResponse.description()
         && failure.reason == Reason::WrongProtocol;
-    if problem != FailureKind::Connect.description() && !is_wrong_protocol {
+    let is_connect_problem = problem == FailureKind::Connect.description();
+    if !is_connect_problem && !is_wrong_protocol {
         return (TargetFault::Response, problem);
     }
 

@@ -27,6 +27,7 @@ struct Row<'u> {
     upstream: &'u CompiledUpstream,
     /// The target as in the config.
     target: Cow<'u, str>,
+    /// `None` if the target has no address.
     endpoint: Option<&'u Endpoint>,
 }
 
@@ -61,34 +62,35 @@ impl RowState {
     }
 }
 
-/// Describes the targets of these upstreams. `only` limits the result to an address or a DNS name.
+/// Describes the targets of these upstreams. `filter` limits the result to an address or a DNS
+/// name.
 pub fn targets_health<'u>(
     upstreams: impl Iterator<Item = &'u Arc<CompiledUpstream>>,
-    only: Option<&str>,
+    filter: Option<&str>,
 ) -> TargetHealthReport {
     timer::refresh();
-    let only = only.map(canonical_address);
+    let filter = filter.map(canonical_address);
 
     let mut rows = Vec::new();
-    let mut empty = Vec::new();
+    let mut empty_sources = Vec::new();
     for upstream in upstreams {
-        for row in list_rows(upstream, &mut empty) {
-            if only.as_deref().is_none_or(|address| row.matches(address)) {
+        for row in list_rows(upstream, &mut empty_sources) {
+            if filter.as_deref().is_none_or(|address| row.matches(address)) {
                 // Each state is read once, because it may change during the sort.
                 rows.push((row.state(), row));
             }
         }
     }
-    if only.is_some() {
-        empty.clear();
+    if filter.is_some() {
+        empty_sources.clear();
     }
-    empty.truncate(LISTED_TARGETS_MAX);
+    empty_sources.truncate(LISTED_TARGETS_MAX);
 
     // Rows with a problem come first, so that the limit does not hide them.
     rows.sort_by(|(left_state, left), (right_state, right)| {
-        (left_state.is_in_use(), left.key()).cmp(&(right_state.is_in_use(), right.key()))
+        (left_state.is_in_use(), left.sort_key()).cmp(&(right_state.is_in_use(), right.sort_key()))
     });
-    let out = rows.iter().filter(|(state, _)| !state.is_in_use()).count();
+    let out_of_use = rows.iter().filter(|(state, _)| !state.is_in_use()).count();
     let items = rows
         .iter()
         .take(LISTED_TARGETS_MAX)
@@ -96,16 +98,19 @@ pub fn targets_health<'u>(
         .collect();
     TargetHealthReport {
         targets: rows.len(),
-        out,
+        out: out_of_use,
         items,
-        empty,
+        empty: empty_sources,
         silent: Vec::new(),
     }
 }
 
 /// Returns a row for each address, and for each DNS name or service without an answer. Adds the
-/// other sources without an address to `empty`.
-fn list_rows<'u>(upstream: &'u CompiledUpstream, empty: &mut Vec<EmptySource>) -> Vec<Row<'u>> {
+/// other sources without an address to `empty_sources`.
+fn list_rows<'u>(
+    upstream: &'u CompiledUpstream,
+    empty_sources: &mut Vec<EmptySource>,
+) -> Vec<Row<'u>> {
     let mut rows = Vec::new();
     let mut resolved: HashSet<&str> = HashSet::new();
     let balanced = upstream.endpoints.all();
@@ -135,7 +140,7 @@ fn list_rows<'u>(upstream: &'u CompiledUpstream, empty: &mut Vec<EmptySource>) -
             });
         } else {
             let why = upstream.why_empty(&target);
-            empty.push(EmptySource {
+            empty_sources.push(EmptySource {
                 upstream: upstream.name.clone(),
                 target: target.into_owned(),
                 why,
@@ -146,8 +151,7 @@ fn list_rows<'u>(upstream: &'u CompiledUpstream, empty: &mut Vec<EmptySource>) -
 }
 
 impl<'u> Row<'u> {
-    /// Returns the key by which rows are sorted.
-    fn key(&self) -> (&str, &str) {
+    fn sort_key(&self) -> (&str, &str) {
         (self.upstream.name.as_str(), self.label())
     }
 
@@ -177,10 +181,12 @@ impl<'u> Row<'u> {
                 .is_ok_and(|address| self.address() == Some(address))
     }
 
+    /// Returns the drain that applies to this row, if any.
     fn drain(&self) -> Option<&'u String> {
         self.upstream.drained.drain(&self.target, self.address())
     }
 
+    /// True if the endpoint has left the upstream, and is still listed while it drains.
     fn has_departed(&self) -> bool {
         let Some(endpoint) = self.endpoint else {
             return false;
@@ -225,6 +231,7 @@ impl<'u> Row<'u> {
         }
     }
 
+    /// Returns where the address comes from, as the admin API names it.
     fn source(&self) -> &'static str {
         if let Some(discovery) = self.discovery() {
             return discovery.source;
@@ -252,9 +259,10 @@ impl<'u> Row<'u> {
     fn checked_endpoint(&self) -> Option<&'u Endpoint> {
         let endpoint = self.endpoint?;
         let spec = &self.upstream.spec;
-        let has_share = endpoint.weight > 0 || spec.sticky.is_some();
+        // Sticky sessions also reach a target with weight 0.
+        let can_be_chosen = endpoint.weight > 0 || spec.sticky.is_some();
         let is_balanced =
-            has_share && endpoint.readiness() == Readiness::Ready && self.drain().is_none();
+            can_be_chosen && endpoint.readiness() == Readiness::Ready && self.drain().is_none();
         (is_balanced && spec.health.active.is_some()).then_some(endpoint)
     }
 
