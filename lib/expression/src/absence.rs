@@ -78,7 +78,9 @@ pub(crate) fn effect(
 
 struct AbsenceAnalysis<'c> {
     names: &'c [Name],
+    /// Returns how the value of a name is absent, or `None` if it is present.
     absence: &'c dyn Fn(&Name) -> Option<Absence>,
+    /// The presence of the variables in scope, from the outermost to the innermost.
     variables: Vec<Presence>,
     /// True if an earlier part has tested for the presence of a value.
     tests_presence: bool,
@@ -87,6 +89,7 @@ struct AbsenceAnalysis<'c> {
 }
 
 impl AbsenceAnalysis<'_> {
+    /// Returns the presence of the code's value, and records presence tests in `tests_presence`.
     fn analyze(&mut self, code: &Code) -> Result<Presence, WouldFail> {
         Ok(match code {
             Code::Constant(_) => Presence::Value,
@@ -119,8 +122,14 @@ impl AbsenceAnalysis<'_> {
                     presence => presence,
                 }
             }
-            Code::Optional(member) if self.check_presence_test(member)? => Presence::EmptyOptional,
-            Code::Optional(_) => Presence::Value,
+            Code::Optional(member) => {
+                let is_missing = self.check_presence_test(member)?;
+                if is_missing {
+                    Presence::EmptyOptional
+                } else {
+                    Presence::Value
+                }
+            }
             Code::Has(member) => {
                 self.tests_presence |= self.check_presence_test(member)?;
                 Presence::Value
@@ -134,12 +143,16 @@ impl AbsenceAnalysis<'_> {
                 self.check_comparison(*relation, left, right)?
             }
             Code::Choice(parts, _) => {
-                let (condition, yes, no) = &**parts;
+                let (condition, if_true, if_false) = &**parts;
                 let tests_presence = self.check_condition(condition)?;
-                let yes = self.check_guarded(tests_presence, yes)?;
-                let no = self.check_guarded(tests_presence, no)?;
+                let if_true = self.check_guarded(tests_presence, if_true)?;
+                let if_false = self.check_guarded(tests_presence, if_false)?;
                 // Assume the branch that can be absent.
-                if yes == Presence::Value { no } else { yes }
+                if if_true == Presence::Value {
+                    if_false
+                } else {
+                    if_true
+                }
             }
             Code::List(elements, _) => self.check_list(elements)?,
             Code::Object(members, _) => self.check_object(members)?,
@@ -193,6 +206,7 @@ impl AbsenceAnalysis<'_> {
         Ok(Presence::Value)
     }
 
+    /// Returns how the name at this index is absent. In guarded code, every name counts as present.
     fn absence(&self, index: usize) -> Option<Absence> {
         if self.is_guarded {
             None
@@ -230,6 +244,7 @@ impl AbsenceAnalysis<'_> {
 
     /// Checks a condition. Returns true if it tests for the presence of a value.
     fn check_condition(&mut self, condition: &Code) -> Result<bool, WouldFail> {
+        // Clear the flag to see the tests of this condition alone, and merge it back afterwards.
         let tested_before = std::mem::take(&mut self.tests_presence);
         let checked = self.check_non_null(condition);
         let tests_presence = self.tests_presence;
@@ -264,6 +279,8 @@ impl AbsenceAnalysis<'_> {
         }
     }
 
+    /// Checks an arithmetic chain such as `a + b - c`. No operand may be null, and a concatenation
+    /// of lists keeps their null elements.
     fn check_chain(
         &mut self,
         first: &Code,
@@ -290,16 +307,20 @@ impl AbsenceAnalysis<'_> {
     ) -> Result<Presence, WouldFail> {
         let left_presence = self.analyze(left)?;
         let right_presence = self.analyze(right)?;
-        let is_null = |code: &Code| matches!(code, Code::Constant(value) if value.is_null());
+        let is_left_null = left_presence == Presence::Null;
+        let is_right_null = right_presence == Presence::Null;
+        let is_null_literal =
+            |code: &Code| matches!(code, Code::Constant(value) if value.is_null());
+
         match relation {
+            // `a == null` and `a != null` are presence tests.
             Relation::Equal | Relation::NotEqual => {
-                self.tests_presence |= (is_null(left) && right_presence == Presence::Null)
-                    || (is_null(right) && left_presence == Presence::Null);
+                self.tests_presence |= (is_null_literal(left) && is_right_null)
+                    || (is_null_literal(right) && is_left_null);
             }
-            Relation::In if right_presence != Presence::Null => {}
-            _ if left_presence == Presence::Null || right_presence == Presence::Null => {
-                return Err(WouldFail);
-            }
+            // A collection may be searched for null.
+            Relation::In if !is_right_null => {}
+            _ if is_left_null || is_right_null => return Err(WouldFail),
             _ => {}
         }
         Ok(Presence::Value)

@@ -75,8 +75,8 @@ impl Program {
         &self.0.text
     }
 
-    /// Returns the names of the scope that the expression reads, each once, and a lookup once for
-    /// each [key](Name::key). Loop variables are not among them.
+    /// Returns the names of the scope that the expression reads, without duplicates or loop
+    /// variables. A name that is read with several [keys](Name::key) is listed once for each key.
     pub fn names(&self) -> &[Name] {
         &self.0.names
     }
@@ -125,8 +125,11 @@ impl Program {
             kind => Value(kind),
         };
 
-        let counted = value.measure(cost).and_then(|size| cost.spend_memory(size));
-        counted.map_err(|failure| self.explain(failure))?;
+        // The result counts towards the limit with its size as JSON.
+        value
+            .measure(cost)
+            .and_then(|size| cost.spend_memory(size))
+            .map_err(|failure| self.explain(failure))?;
         Ok(value)
     }
 
@@ -190,7 +193,8 @@ impl Program {
     }
 }
 
-/// Adds a hint to a syntax error.
+/// Replaces a syntax error with a hint if the text shows a common error: an expression in braces,
+/// as in a template, or a string without quotes.
 fn add_syntax_hint(error: SourceError, text: &str, scope: &Scope) -> SourceError {
     let trimmed = text.trim();
     let in_braces = trimmed

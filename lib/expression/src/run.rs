@@ -1,4 +1,8 @@
 //! Evaluates compiled expressions.
+//!
+//! This is a tree-walking interpreter. Every step charges its time (in *ticks*) and its memory to
+//! the run's [`Cost`], which ends the run at its limit. *Facts* are the inputs that an expression
+//! reads by name.
 
 mod chain;
 mod repeat;
@@ -36,6 +40,13 @@ enum Key<'k> {
     Name(&'k str),
     /// The result of an expression, as in `a[b]`.
     Value(&'k Value),
+}
+
+/// A logical operator.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Logical {
+    And,
+    Or,
 }
 
 impl Run<'_, '_> {
@@ -79,8 +90,8 @@ impl Run<'_, '_> {
             Code::Has(member) => Ok(self.find(member)?.is_some().into()),
             Code::Not(operand, span) => Ok((!self.evaluate_boolean(operand, *span)?).into()),
             Code::Negative(operand, span) => self.negate(operand, *span),
-            Code::All(parts, span) => self.short_circuit(parts, false, *span),
-            Code::Any(parts, span) => self.short_circuit(parts, true, *span),
+            Code::All(parts, span) => self.short_circuit(parts, Logical::And, *span),
+            Code::Any(parts, span) => self.short_circuit(parts, Logical::Or, *span),
             Code::Chain(first, rest, span) => self.evaluate_chain(first, rest, *span),
             Code::Compare(relation, operands, span) => {
                 let (left, right) = &**operands;
@@ -90,9 +101,9 @@ impl Run<'_, '_> {
                 result.map(Value::from).map_err(|failure| failure.at(*span))
             }
             Code::Choice(parts, span) => {
-                let (condition, yes, no) = &**parts;
+                let (condition, if_true, if_false) = &**parts;
                 let is_true = self.evaluate_boolean(condition, *span)?;
-                self.evaluate(if is_true { yes } else { no })
+                self.evaluate(if is_true { if_true } else { if_false })
             }
             Code::List(elements, span) => self.evaluate_list(elements, *span),
             Code::Object(members, span) => self.evaluate_object(members, *span),
@@ -109,6 +120,7 @@ impl Run<'_, '_> {
             Code::BindOptional(parts, is_flat, span) => {
                 let (optional, result) = &**parts;
                 match self.bind_optional(optional, result, *span)? {
+                    // In the flat form, the result is already an optional.
                     Some(result) if *is_flat => Ok(result),
                     result => Ok(Value::optional(result)),
                 }
@@ -187,20 +199,22 @@ impl Run<'_, '_> {
     fn short_circuit(
         &mut self,
         parts: &[Code],
-        decisive: bool,
+        operator: Logical,
         span: Span,
     ) -> Result<Value, Failure> {
-        let mut failure = None;
+        // An operand with this value decides the result.
+        let decisive = operator == Logical::Or;
+        let mut first_failure = None;
         for part in parts {
             match self.evaluate_boolean(part, span) {
                 Ok(value) if value == decisive => return Ok(decisive.into()),
                 Ok(_) => {}
                 Err(error) if error.aborts_run() => return Err(error),
-                Err(error) => failure = failure.or(Some(error)),
+                Err(error) => first_failure = first_failure.or(Some(error)),
             }
         }
 
-        match failure {
+        match first_failure {
             Some(failure) => Err(failure),
             None => Ok((!decisive).into()),
         }
@@ -233,7 +247,7 @@ impl Run<'_, '_> {
         }
     }
 
-    /// Returns a member or element, or `None` if it is missing.
+    /// Like [`Self::member`], for a parent that is not an optional.
     fn select(&mut self, parent: &Value, key: Key<'_>) -> Result<Option<Value>, Failure> {
         let key = match key {
             Key::Name(name) => {
@@ -259,14 +273,14 @@ impl Run<'_, '_> {
 
         // A list in a JSON document has no random access.
         let element = elements.nth(index);
-        let searched = if element.is_some() {
+        let skipped_elements = if element.is_some() {
             index
         } else {
             parent.list().map_or(0, |elements| elements.size())
         };
 
         // Each skipped element can cause a cache miss.
-        self.cost.spend(searched as u64)?;
+        self.cost.spend(skipped_elements as u64)?;
         Ok(element)
     }
 
@@ -326,6 +340,8 @@ impl Run<'_, '_> {
         }
     }
 
+    /// Selects from a parent that may be missing or an optional. Returns `None` if the parent or
+    /// its member is absent.
     fn find_in(&mut self, parent: Option<Value>, key: Key<'_>) -> Result<Option<Value>, Failure> {
         match parent {
             None | Some(Value(Kind::Optional(None))) => Ok(None),
@@ -363,6 +379,7 @@ impl Run<'_, '_> {
     }
 
     fn evaluate_object(&mut self, members: &[ObjectMember], span: Span) -> Result<Value, Failure> {
+        // Each member has a key and a value.
         self.cost
             .spend_memory(members.len() * 2 * size_of::<Value>())?;
 

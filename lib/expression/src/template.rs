@@ -30,10 +30,13 @@ impl Template {
     ///
     /// All errors that were found, at least one. Columns count from the start of the template.
     pub fn compile(text: &str, scope: &Scope) -> Result<Self, Vec<Problem>> {
-        let problem =
+        let error_at =
             |offset, message: &str| vec![SourceError::new(offset, message).into_problem(text)];
         if text.len() > TEXT_MAX {
-            return Err(problem(0, "a text with expressions may have at most 4 KiB"));
+            return Err(error_at(
+                0,
+                "a text with expressions may have at most 4 KiB",
+            ));
         }
 
         let mut parts = Vec::new();
@@ -53,14 +56,14 @@ impl Template {
                 continue;
             }
             if brace == "}" {
-                return Err(problem(
+                return Err(error_at(
                     brace_offset,
                     "no expression begins before this brace; write `}}` for a brace",
                 ));
             }
 
             let length = find_closing_brace(&text[offset..])
-                .map_err(|error| problem(offset + error.offset, &error.message))?;
+                .map_err(|error| error_at(offset + error.offset, &error.message))?;
             if !literal.is_empty() {
                 parts.push(Part::Literal(std::mem::take(&mut literal).into()));
             }
@@ -129,7 +132,7 @@ impl Template {
     ///
     /// If an expression fails, or its value is null, a list or an object.
     pub fn render(&self, facts: &dyn Facts, cost_max: impl CostLimit) -> Result<String, Failure> {
-        self.fill(facts, cost_max, String::push_str, &mut |_, _| {}, &|_| None)
+        self.render_escaped(facts, cost_max, String::push_str)
     }
 
     /// Returns the query of a URL. Each value is percent-encoded, so that it stays within its name
@@ -143,7 +146,7 @@ impl Template {
         facts: &dyn Facts,
         cost_max: impl CostLimit,
     ) -> Result<String, Failure> {
-        self.fill(facts, cost_max, push_encoded, &mut |_, _| {}, &|_| None)
+        self.render_escaped(facts, cost_max, push_encoded)
     }
 
     /// Returns the path of a URL. Each value is percent-encoded, so that it stays within its
@@ -174,8 +177,8 @@ impl Template {
         substitute: &dyn Fn(&Program) -> Option<String>,
     ) -> Result<String, Failure> {
         let mut value_ranges = Vec::new();
-        let mut report = |range, program| value_ranges.push((range, program));
-        let path = self.fill(facts, cost_max, push_encoded, &mut report, substitute)?;
+        let mut record_range = |range, program| value_ranges.push((range, program));
+        let path = self.fill(facts, cost_max, push_encoded, &mut record_range, substitute)?;
 
         for (range, program) in value_ranges {
             if is_empty_or_dot_segment(path.as_bytes(), range) {
@@ -211,14 +214,33 @@ impl Template {
         }
     }
 
-    /// Renders the template, and reports the range of each value. `push` appends a value.
-    /// `substitute` can replace a value with a path fragment, whose range is not reported.
+    /// Renders the template. `push_value` appends each value, with the escaping that it needs.
+    fn render_escaped(
+        &self,
+        facts: &dyn Facts,
+        cost_max: impl CostLimit,
+        push_value: fn(&mut String, &str),
+    ) -> Result<String, Failure> {
+        self.fill(
+            facts,
+            cost_max,
+            push_value,
+            &mut |_range, _program| {},
+            &|_program| None,
+        )
+    }
+
+    /// Renders the template with these callbacks:
+    ///
+    /// - `push_value` appends a value, with the escaping that it needs.
+    /// - `record_range` receives the range of each appended value in the result.
+    /// - `substitute` can replace an expression with a text, which bypasses both other callbacks.
     fn fill<'t>(
         &'t self,
         facts: &dyn Facts,
         cost_max: impl CostLimit,
-        push: fn(&mut String, &str),
-        report: &mut dyn FnMut(Range<usize>, &'t Program),
+        push_value: fn(&mut String, &str),
+        record_range: &mut dyn FnMut(Range<usize>, &'t Program),
         substitute: &dyn Fn(&Program) -> Option<String>,
     ) -> Result<String, Failure> {
         Cost::limit(cost_max, &facts, |cost| {
@@ -233,8 +255,8 @@ impl Template {
                         }
                         let start = text.len();
                         let value = program.run_within(facts, cost)?;
-                        push(&mut text, &to_text(&value, program)?);
-                        report(start..text.len(), program);
+                        push_value(&mut text, &to_text(&value, program)?);
+                        record_range(start..text.len(), program);
                     }
                 }
             }

@@ -79,7 +79,9 @@ impl Value {
     /// [`JSON_LEVELS_MAX`](crate::JSON_LEVELS_MAX) levels.
     pub fn from_json(json: impl Into<Bytes>) -> Result<Self, InvalidJson> {
         let is_strict = false;
-        Document::parse(json.into(), is_strict).map(|document| View::new(&document, 0).to_value())
+        let document = Document::parse(json.into(), is_strict)?;
+        let root = View::new(&document, 0);
+        Ok(root.to_value())
     }
 
     /// Returns the memory that [`from_json`](Self::from_json) needs in addition to the document: at
@@ -181,8 +183,9 @@ impl Value {
     }
 
     /// Returns the elements of a list if there are at most `max`. The time depends only on `max`.
-    /// `None`: the list is longer, or this is another type.
+    /// Returns `None` if the list is longer, or for other types.
     pub fn elements_up_to(&self, max: usize) -> Option<Vec<Value>> {
+        // One extra element shows that the list is too long.
         let elements: Vec<Self> = self.list()?.take(max.saturating_add(1)).collect();
         (elements.len() <= max).then_some(elements)
     }
@@ -222,6 +225,7 @@ impl Value {
                 b'{' => Type::Map,
                 // A longer number can't be a 64-bit integer.
                 _ if View::new(document, *index).raw().len() > number::DIGITS_MAX => Type::Double,
+                // Only numbers are left: null and booleans are never `Kind::Json`.
                 _ => self
                     .number()
                     .map_or(Type::Double, |number| Self::from(number).type_of()),

@@ -1,4 +1,6 @@
 //! A document being edited. Only the lists and objects on the path to an edit are expanded.
+//!
+//! All other parts are copied byte for byte, so the document keeps its formatting.
 
 mod lookalikes;
 
@@ -37,7 +39,8 @@ struct Container<'d> {
 
 /// An element or a member. Large documents have many, so it is small.
 struct Entry<'d> {
-    /// The text between the previous value and this one: a comma, the name, and the colon.
+    /// The text before the value, from the end of the previous one. For `b` in `{"a": 1, "b": 2}`,
+    /// it is `, "b": `.
     prefix: &'d [u8],
     /// The range of the name in `prefix`, with its quotes. It is empty for elements.
     name: Range<u32>,
@@ -66,16 +69,17 @@ impl<'d> Draft<'d> {
     pub(super) fn rename(
         &mut self,
         path: &[Step],
-        new: &str,
+        new_name: &str,
         cost: &mut Cost<'_>,
     ) -> Result<(), Failure> {
         self.0.apply(path, cost, &mut |object, name, _| {
-            if name == new || !object.has_member(name) {
+            if name == new_name || !object.has_member(name) {
                 return Ok(());
             }
-            object.entries.retain(|entry| !entry.is_named(new));
+            // The renamed member replaces any member that already has the new name.
+            object.entries.retain(|entry| !entry.is_named(new_name));
             for entry in object.members_named(name) {
-                entry.new_name = Some(new.into());
+                entry.new_name = Some(new_name.into());
             }
             Ok(())
         })
@@ -130,7 +134,7 @@ impl<'d> Part<'d> {
         };
 
         match step {
-            Step::Member(name) if container.start == b'{' => {
+            Step::Member(name) if container.is_object() => {
                 cost.spend_search(container.entries.len())?;
                 if rest.is_empty() {
                     return change(container, name, cost);
@@ -139,7 +143,7 @@ impl<'d> Part<'d> {
                     entry.value.apply(rest, cost, change)?;
                 }
             }
-            Step::Each if container.start == b'[' => {
+            Step::Each if container.is_list() => {
                 for entry in &mut container.entries {
                     cost.spend(1)?;
                     entry.value.apply(rest, cost, change)?;
@@ -156,12 +160,12 @@ impl<'d> Part<'d> {
             return Ok(());
         };
 
-        let start = if *step == Step::Each { b'[' } else { b'{' };
+        let needs_list = *step == Step::Each;
         let container = self
             .open(cost)?
-            .filter(|container| container.start == start);
+            .filter(|container| container.is_list() == needs_list);
         let Some(container) = container else {
-            let needed = if start == b'[' { "a list" } else { "an object" };
+            let needed = if needs_list { "a list" } else { "an object" };
             return Err(Failure::invalid(format!(
                 "a value on the path to set is not {needed}"
             )));
@@ -234,13 +238,14 @@ impl<'d> Part<'d> {
                     entry.write(index == 0, json);
                 }
                 json.extend_from_slice(container.space);
-                json.push(if container.start == b'[' { b']' } else { b'}' });
+                json.push(if container.is_list() { b']' } else { b'}' });
             }
         }
     }
 }
 
 impl<'d> Container<'d> {
+    /// Splits a list or an object of the original document. The entries borrow its text.
     fn from_document(view: View<'d>, cost: &mut Cost<'_>) -> Result<Self, Failure> {
         let start = view.first_byte();
         let document = view.document();
@@ -281,6 +286,7 @@ impl<'d> Container<'d> {
         })
     }
 
+    /// Splits a value that an edit has set. Returns `None` if it is neither a list nor an object.
     fn from_value(value: &Value, cost: &mut Cost<'_>) -> Result<Option<Self>, Failure> {
         let (start, entries) = if let Some(elements) = value.list() {
             cost.spend_memory(elements.size() * size_of::<Entry<'_>>())?;
@@ -310,6 +316,14 @@ impl<'d> Container<'d> {
         }))
     }
 
+    fn is_list(&self) -> bool {
+        self.start == b'['
+    }
+
+    fn is_object(&self) -> bool {
+        self.start == b'{'
+    }
+
     fn has_member(&self, name: &str) -> bool {
         self.entries.iter().any(|entry| entry.is_named(name))
     }
@@ -325,13 +339,14 @@ impl<'d> Container<'d> {
     fn add(&mut self, name: &str, value: Part<'d>, cost: &mut Cost<'_>) -> Result<(), Failure> {
         let entry = Entry::new(name, value, self.entries.first());
         // The allocator reuses the old buffer of a short list, so that copy is free.
-        let copied = if self.entries.len() > SHORT_LIST_MAX {
+        let copied_entries = if self.entries.len() > SHORT_LIST_MAX {
             self.entries.len()
         } else {
             0
         };
-        cost.spend_fixed_memory((copied + 1) * size_of::<Entry<'_>>())?;
+        cost.spend_fixed_memory((copied_entries + 1) * size_of::<Entry<'_>>())?;
         cost.spend_memory(name.len() + entry.prefix.len())?;
+        // Grow by exactly one entry, because no more was charged.
         self.entries.reserve_exact(1);
         self.entries.push(entry);
         Ok(())
@@ -368,7 +383,12 @@ impl<'d> Entry<'d> {
         let name = RawText::plain(name.as_bytes());
         let may_have_escapes = true;
         let can_be_equal = RawText::json(raw_name, may_have_escapes).work_to_equal(name) > 0;
-        can_be_equal && RawText::json(raw_name, raw_name.contains(&b'\\')).equals(name)
+        if !can_be_equal {
+            return false;
+        }
+
+        let has_escapes = raw_name.contains(&b'\\');
+        RawText::json(raw_name, has_escapes).equals(name)
     }
 
     fn write(&self, is_first: bool, json: &mut Vec<u8>) {
@@ -376,20 +396,20 @@ impl<'d> Entry<'d> {
         let name_end = self.name.end as usize;
         // Elements have no name, and only white space and a comma before them.
         let is_element = name_start == name_end && self.new_name.is_none();
-        let space = if is_element {
+        let separator = if is_element {
             self.prefix
         } else {
             &self.prefix[..name_start]
         };
 
         // Entries before this one may have been removed or added, so its comma may be wrong.
-        match space.iter().position(|byte| *byte == b',') {
-            Some(comma) if is_first => json.extend_from_slice(&space[comma + 1..]),
+        match separator.iter().position(|byte| *byte == b',') {
+            Some(comma) if is_first => json.extend_from_slice(&separator[comma + 1..]),
             None if !is_first => {
                 json.push(b',');
-                json.extend_from_slice(space);
+                json.extend_from_slice(separator);
             }
-            _ => json.extend_from_slice(space),
+            _ => json.extend_from_slice(separator),
         }
 
         if !is_element {

@@ -38,6 +38,7 @@ pub(crate) fn parse(text: &str) -> Result<Tree, SourceError> {
 
 struct Parser<'t> {
     lexer: Lexer<'t>,
+    /// The lookahead: the next token that is not consumed yet.
     token: Token<'t>,
     /// The end of the token before `token`.
     last_end: usize,
@@ -51,8 +52,8 @@ const LOWEST_PRECEDENCE: u8 = 1;
 /// The kind of a binary operator.
 #[derive(Clone, Copy)]
 enum Binary {
-    Any,
-    All,
+    Or,
+    And,
     Compare(Relation),
     Calculate(Operation),
 }
@@ -60,8 +61,8 @@ enum Binary {
 /// Returns an operator and its precedence. A higher precedence binds more tightly.
 fn binary_operator(kind: &Kind<'_>) -> Option<(Binary, u8)> {
     Some(match kind {
-        Kind::Symbol("||") => (Binary::Any, 1),
-        Kind::Symbol("&&") => (Binary::All, 2),
+        Kind::Symbol("||") => (Binary::Or, LOWEST_PRECEDENCE),
+        Kind::Symbol("&&") => (Binary::And, 2),
         Kind::Symbol("==") => (Binary::Compare(Relation::Equal), 3),
         Kind::Symbol("!=") => (Binary::Compare(Relation::NotEqual), 3),
         Kind::Symbol("<") => (Binary::Compare(Relation::Less), 3),
@@ -83,7 +84,15 @@ fn is_additive(operation: Operation) -> bool {
     matches!(operation, Operation::Add | Operation::Subtract)
 }
 
+/// True if `operation` has the precedence of a chain's operators, and so can extend the chain.
+fn continues_chain(chain: &[(Operation, Tree)], operation: Operation) -> bool {
+    chain
+        .first()
+        .is_some_and(|(first, _)| is_additive(*first) == is_additive(operation))
+}
+
 impl<'t> Parser<'t> {
+    /// Consumes the next token, and returns it.
     fn advance(&mut self) -> Result<Token<'t>, SourceError> {
         let next = self.lexer.next()?;
         self.last_end = self.token.end;
@@ -91,16 +100,16 @@ impl<'t> Parser<'t> {
     }
 
     /// Consumes a symbol. Returns `false` if the next token is something else.
-    fn skip(&mut self, symbol: &'static str) -> Result<bool, SourceError> {
-        let is_here = self.token.kind == Kind::Symbol(symbol);
-        if is_here {
+    fn consume_if(&mut self, symbol: &'static str) -> Result<bool, SourceError> {
+        let is_match = self.token.kind == Kind::Symbol(symbol);
+        if is_match {
             self.advance()?;
         }
-        Ok(is_here)
+        Ok(is_match)
     }
 
     fn expect(&mut self, symbol: &'static str) -> Result<(), SourceError> {
-        if self.skip(symbol)? {
+        if self.consume_if(symbol)? {
             Ok(())
         } else {
             Err(self.unexpected(&format!("`{symbol}`")))
@@ -127,6 +136,7 @@ impl<'t> Parser<'t> {
         if child_levels >= LEVELS_MAX {
             return Err(too_deep(start));
         }
+        // Offsets fit, because the text has at most `TEXT_MAX` bytes.
         let position = |offset| u16::try_from(offset).unwrap_or(u16::MAX);
         let span = Span {
             start: position(start),
@@ -139,6 +149,12 @@ impl<'t> Parser<'t> {
         })
     }
 
+    /// Returns a node without children that spans from `start` to the previous token.
+    fn new_leaf(&self, start: usize, form: Form) -> Result<Tree, SourceError> {
+        self.new_node(start, 0, form)
+    }
+
+    /// Parses a complete expression, which may be a conditional: `a ? b : c`.
     fn parse_expression(&mut self) -> Result<Tree, SourceError> {
         let start = self.token.start;
         if self.levels == LEVELS_MAX {
@@ -147,12 +163,16 @@ impl<'t> Parser<'t> {
 
         self.levels += 1;
         let mut tree = self.parse_binary(LOWEST_PRECEDENCE)?;
-        if self.skip("?")? {
-            let yes = self.parse_binary(LOWEST_PRECEDENCE)?;
+        if self.consume_if("?")? {
+            let if_true = self.parse_binary(LOWEST_PRECEDENCE)?;
             self.expect(":")?;
-            let no = self.parse_expression()?;
-            let child_levels = tree.levels.max(yes.levels).max(no.levels);
-            tree = self.new_node(start, child_levels, Form::Choice(Box::new([tree, yes, no])))?;
+            let if_false = self.parse_expression()?;
+            let child_levels = tree.levels.max(if_true.levels).max(if_false.levels);
+            tree = self.new_node(
+                start,
+                child_levels,
+                Form::Choice(Box::new([tree, if_true, if_false])),
+            )?;
         }
         self.levels -= 1;
         Ok(tree)
@@ -186,28 +206,26 @@ impl<'t> Parser<'t> {
         let chained_levels = (left.levels - 1).max(right.levels);
 
         let (child_levels, form) = match (operator, left.form) {
-            (Binary::Any, Form::Any(mut parts)) => {
+            (Binary::Or, Form::Any(mut parts)) => {
                 parts.push(right);
                 (chained_levels, Form::Any(parts))
             }
-            (Binary::All, Form::All(mut parts)) => {
+            (Binary::And, Form::All(mut parts)) => {
                 parts.push(right);
                 (chained_levels, Form::All(parts))
             }
-            // Only operators of the same precedence share a chain.
             (Binary::Calculate(operation), Form::Chain(first, mut rest))
-                if rest
-                    .first()
-                    .is_some_and(|(other, _)| is_additive(*other) == is_additive(operation)) =>
+                if continues_chain(&rest, operation) =>
             {
                 rest.push((operation, right));
                 (chained_levels, Form::Chain(first, rest))
             }
             (operator, form) => {
+                // The match has moved the form out of `left`, so put it back.
                 let left = Tree { form, ..left };
                 let form = match operator {
-                    Binary::Any => Form::Any(vec![left, right]),
-                    Binary::All => Form::All(vec![left, right]),
+                    Binary::Or => Form::Any(vec![left, right]),
+                    Binary::And => Form::All(vec![left, right]),
                     Binary::Compare(relation) => Form::Compare(relation, Box::new([left, right])),
                     Binary::Calculate(operation) => {
                         Form::Chain(Box::new(left), vec![(operation, right)])
@@ -234,7 +252,7 @@ impl<'t> Parser<'t> {
             let value = 0_i64
                 .checked_sub_unsigned(magnitude)
                 .ok_or_else(|| SourceError::new(start, "this number is too small"))?;
-            let literal = self.new_node(start, 0, Form::Literal(value.into()))?;
+            let literal = self.new_leaf(start, Form::Literal(value.into()))?;
             return self.parse_selectors(start, literal);
         }
 
@@ -258,9 +276,9 @@ impl<'t> Parser<'t> {
     /// Parses `.name`, `.name(…)` and `[key]` after a value.
     fn parse_selectors(&mut self, start: usize, mut tree: Tree) -> Result<Tree, SourceError> {
         loop {
-            if self.skip(".")? {
+            if self.consume_if(".")? {
                 tree = self.parse_member_or_method(start, tree)?;
-            } else if self.skip("[")? {
+            } else if self.consume_if("[")? {
                 tree = self.parse_index(start, tree)?;
             } else {
                 return Ok(tree);
@@ -270,7 +288,7 @@ impl<'t> Parser<'t> {
 
     /// Parses `name`, `?name` or `name(…)` after a dot.
     fn parse_member_or_method(&mut self, start: usize, parent: Tree) -> Result<Tree, SourceError> {
-        let is_optional = self.skip("?")?;
+        let is_optional = self.consume_if("?")?;
         let (Kind::Name(name) | Kind::Quoted(name)) = self.token.kind else {
             return Err(self.unexpected("the name of a member"));
         };
@@ -278,7 +296,7 @@ impl<'t> Parser<'t> {
 
         let name = name.to_owned();
         let parent_levels = parent.levels;
-        if !is_optional && self.skip("(")? {
+        if !is_optional && self.consume_if("(")? {
             let (arguments, levels) = self.parse_arguments()?;
             let form = Form::Call {
                 target: Some(Box::new(parent)),
@@ -298,7 +316,7 @@ impl<'t> Parser<'t> {
 
     /// Parses `key]` or `?key]` after an opening bracket.
     fn parse_index(&mut self, start: usize, parent: Tree) -> Result<Tree, SourceError> {
-        let is_optional = self.skip("?")?;
+        let is_optional = self.consume_if("?")?;
         let key = self.parse_expression()?;
         self.expect("]")?;
 
@@ -316,13 +334,13 @@ impl<'t> Parser<'t> {
         match self.token.kind.clone() {
             Kind::Literal(value) => {
                 self.advance()?;
-                self.new_node(start, 0, Form::Literal(value))
+                self.new_leaf(start, Form::Literal(value))
             }
             Kind::Integer(value) => {
                 let value = i64::try_from(value)
                     .map_err(|_| SourceError::new(start, "this number is too large"))?;
                 self.advance()?;
-                self.new_node(start, 0, Form::Literal(value.into()))
+                self.new_leaf(start, Form::Literal(value.into()))
             }
             Kind::Name(name) if name != "in" => {
                 self.advance()?;
@@ -358,14 +376,14 @@ impl<'t> Parser<'t> {
             }
             _ => Form::Name(name.to_owned()),
         };
-        self.new_node(start, 0, form)
+        self.new_leaf(start, form)
     }
 
     /// Parses the remaining arguments of a call. Also returns their depth.
     fn parse_arguments(&mut self) -> Result<(Vec<Tree>, usize), SourceError> {
         let mut arguments = Vec::new();
         let mut levels = 0;
-        while !self.skip(")")? {
+        while !self.consume_if(")")? {
             if !arguments.is_empty() {
                 self.expect(",")?;
             }
@@ -381,8 +399,8 @@ impl<'t> Parser<'t> {
 
         let mut elements = Vec::new();
         let mut levels = 0;
-        while !self.skip("]")? {
-            let is_optional = self.skip("?")?;
+        while !self.consume_if("]")? {
+            let is_optional = self.consume_if("?")?;
             let value = self.parse_expression()?;
             levels = levels.max(value.levels);
             elements.push(Element { value, is_optional });
@@ -398,8 +416,8 @@ impl<'t> Parser<'t> {
 
         let mut members = Vec::new();
         let mut levels = 0;
-        while !self.skip("}")? {
-            let is_optional = self.skip("?")?;
+        while !self.consume_if("}")? {
+            let is_optional = self.consume_if("?")?;
             let key = self.parse_expression()?;
             self.expect(":")?;
             let value = self.parse_expression()?;

@@ -46,7 +46,7 @@ impl EditedNames<'_> {
             return Ok(());
         };
 
-        let is_list = container.start == b'[';
+        let is_list = container.is_list();
         let entries = &mut container.entries;
         match path.split_first() {
             Some((Step::Each, rest)) => {
