@@ -62,6 +62,7 @@ pub struct ChainEnd {
 pub struct Chain {
     files: Arc<dyn Files>,
     folder: PathBuf,
+    /// A segment that has reached this size gets no further records.
     segment_bytes: u64,
     /// The segments by number. New records go to the last one.
     segments: BTreeMap<u64, Segment>,
@@ -91,6 +92,7 @@ struct Torn {
 pub struct PendingSync {
     file: Arc<dyn OpenFile>,
     path: PathBuf,
+    /// The chain's number of writes when this sync was requested.
     written: u64,
 }
 
@@ -124,13 +126,12 @@ impl Stored {
         let Position { segment, at, bytes } = self.position;
         let frame = segment::read(&*self.file, at, bytes as u64)
             .map_err(|error| Error::io(&self.path, &error))?;
-        let payload = match frame::open(segment, at, &frame) {
-            Ok(Some((payload, _))) => Ok(payload),
-            Ok(None) => Err("the record is not there any more".to_owned()),
-            Err(error) => Err(error.to_string()),
-        };
         let damaged = |reason: String| Error::damaged_at(&self.path, at, reason);
-        let payload = payload.map_err(damaged)?;
+        let payload = match frame::open(segment, at, &frame) {
+            Ok(Some((payload, _))) => payload,
+            Ok(None) => return Err(damaged("the record is not there any more".to_owned())),
+            Err(error) => return Err(damaged(error.to_string())),
+        };
         decode(payload).map_err(|error| damaged(error.to_string()))
     }
 }
@@ -179,8 +180,9 @@ impl Chain {
         self.segments.values().next_back()
     }
 
-    /// Prepares the chain for writing. Called after it is certain that no records are missing at
-    /// the end. Until then, nothing on the disk is changed. `state` is the state of the user.
+    /// Prepares the chain for writing. Call it once it is certain that no records are missing at
+    /// the end; until then, nothing on the disk is changed. `state` returns a snapshot of the
+    /// caller's state, and is only called if a new segment begins.
     ///
     /// # Errors
     /// If the disk fails, or no number is left for a new segment.
@@ -238,7 +240,8 @@ impl Chain {
     }
 
     /// Appends these records in one write, and returns their positions. They are durable after the
-    /// next [`PendingSync`]. `state` is the state of the user before these records.
+    /// next [`PendingSync`]. `state` returns a snapshot of the caller's state before these records,
+    /// and is only called if a new segment begins.
     ///
     /// # Errors
     /// If the disk fails. Then all further writes fail, too. If a record is too large, nothing is
@@ -265,11 +268,8 @@ impl Chain {
         })
     }
 
-    fn append_frames(
-        &mut self,
-        payloads: &[Vec<u8>],
-        state: impl FnOnce() -> Vec<u8>,
-    ) -> Result<Vec<Position>, Error> {
+    /// Starts a new segment if the newest one is full.
+    fn rotate_if_full(&mut self, state: impl FnOnce() -> Vec<u8>) -> Result<(), Error> {
         if let Some(newest) = self.newest()
             && newest.end >= self.segment_bytes
         {
@@ -280,6 +280,15 @@ impl Chain {
             self.synced = self.written;
             self.start_segment(number, state())?;
         }
+        Ok(())
+    }
+
+    fn append_frames(
+        &mut self,
+        payloads: &[Vec<u8>],
+        state: impl FnOnce() -> Vec<u8>,
+    ) -> Result<Vec<Position>, Error> {
+        self.rotate_if_full(state)?;
 
         let Some(newest) = self.segments.values_mut().next_back() else {
             let reason = "the journal is not open for writing".to_owned();
@@ -338,11 +347,13 @@ impl Chain {
     pub fn finish_sync(
         &mut self,
         pending: &PendingSync,
-        synced: io::Result<()>,
+        result: io::Result<()>,
     ) -> Result<(), Error> {
-        self.poisoned |= synced.is_err();
+        self.poisoned |= result.is_err();
+        // Concurrent syncs can finish out of order. After a failure, the chain is poisoned, and the
+        // count no longer matters.
         self.synced = self.synced.max(pending.written);
-        synced.map_err(|error| Error::io(&pending.path, &error))
+        result.map_err(|error| Error::io(&pending.path, &error))
     }
 
     /// Removes the oldest segments, as long as `is_unused` returns true for their number. The

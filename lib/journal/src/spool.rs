@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The name of the file with the position after the last confirmed record.
-const CONFIRMED: &str = "confirmed";
+const CONFIRMED_FILE: &str = "confirmed";
 /// An upper bound for the size of that file.
 const CONFIRMED_BYTES_MAX: u64 = 32;
 
@@ -54,14 +54,14 @@ pub struct Spool {
     files: Arc<dyn Files>,
     folder: PathBuf,
     /// The end of each segment, the oldest first.
-    ends: VecDeque<Position>,
+    segment_ends: VecDeque<Position>,
     /// The newest segment, unless it is full or belongs to an earlier process.
     newest: Option<Segment>,
     next_number: u64,
     /// The end of the confirmed records.
     confirmed: Position,
     /// The end of the records that were read last.
-    read: Position,
+    read_until: Position,
 }
 
 impl Spool {
@@ -72,35 +72,37 @@ impl Spool {
     pub fn open(files: Arc<dyn Files>, folder: &Path) -> Result<Self, Error> {
         let ends = read_segment_ends(&*files, folder)?;
         // Without this position, some records are read a second time.
-        let confirmed = read_position(&*files, &folder.join(CONFIRMED)).unwrap_or_default();
+        let confirmed = read_position(&*files, &folder.join(CONFIRMED_FILE)).unwrap_or_default();
         // A new segment must come after the confirmed position, even if all segments were deleted.
-        let last = ends
+        let last_number = ends
             .last()
             .map_or(0, |end| end.segment)
             .max(confirmed.segment);
-        let next_number = segment::next_number(folder, last)?;
+        let next_number = segment::next_number(folder, last_number)?;
 
         Ok(Self {
             files,
             folder: folder.to_owned(),
-            ends: ends.into(),
+            segment_ends: ends.into(),
             newest: None,
             next_number,
             confirmed,
-            read: confirmed,
+            read_until: confirmed,
         })
     }
 
     /// The size of all segments.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.ends.iter().map(|end| end.offset).sum()
+        self.segment_ends.iter().map(|end| end.offset).sum()
     }
 
     /// True if all records are confirmed.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.ends.back().is_none_or(|end| *end <= self.confirmed)
+        self.segment_ends
+            .back()
+            .is_none_or(|end| *end <= self.confirmed)
     }
 
     /// Stores records in order, until a segment is full or the spool would have more than
@@ -115,9 +117,11 @@ impl Spool {
         bytes_max: u64,
     ) -> Result<usize, Error> {
         let segment_bytes = segment::bytes_max(bytes_max);
-        let mut room = bytes_max.saturating_sub(self.bytes());
+        let mut free_bytes = bytes_max.saturating_sub(self.bytes());
+        // The iterator is lazy, so it takes no further records from the caller once the segment is
+        // full.
         let mut fitting = records.map_while(|record| {
-            room = room.checked_sub(record.len() as u64 + OVERHEAD_BYTES)?;
+            free_bytes = free_bytes.checked_sub(record.len() as u64 + OVERHEAD_BYTES)?;
             Some(record)
         });
         let Some(first) = fitting.next() else {
@@ -137,9 +141,10 @@ impl Spool {
             newest.end = previous_end;
         }
 
-        if let Some(end) = self.ends.back_mut() {
+        if let Some(end) = self.segment_ends.back_mut() {
             end.offset = newest.end;
         }
+        // A full segment is closed, and the next call starts a new one.
         if newest.end < segment_bytes {
             self.newest = Some(newest);
         }
@@ -150,24 +155,25 @@ impl Spool {
         let number = self.next_number;
         let segment = Segment::create(&*self.files, &self.folder, number, &Head::default())?;
         self.next_number = number.saturating_add(1);
-        self.ends.push_back(Position {
+        self.segment_ends.push_back(Position {
             segment: number,
             offset: segment.end,
         });
         Ok(segment)
     }
 
-    /// Reads the oldest records that are not confirmed, until they have at least this many bytes.
+    /// Reads the oldest unconfirmed records, until their size reaches `wanted_bytes` or none is
+    /// left. Without a call of [`Self::confirm`], the next read begins with the same records.
     ///
     /// # Errors
     /// If the disk fails.
-    pub fn read(&mut self, bytes: usize) -> Result<Unconfirmed, Error> {
+    pub fn read(&mut self, wanted_bytes: usize) -> Result<Unconfirmed, Error> {
         let mut reader = Reader {
             position: self.confirmed,
-            bytes_left: bytes,
+            bytes_left: wanted_bytes,
             unconfirmed: Unconfirmed::default(),
         };
-        for &end in &self.ends {
+        for &end in &self.segment_ends {
             if reader.wants_records_before(end) {
                 let path = segment::path(&self.folder, end.segment);
                 reader
@@ -176,7 +182,7 @@ impl Spool {
             }
         }
 
-        self.read = reader.position;
+        self.read_until = reader.position;
         Ok(reader.unconfirmed)
     }
 
@@ -186,13 +192,13 @@ impl Spool {
     /// # Errors
     /// If the disk fails. Even then, this process does not read the records again.
     pub fn confirm(&mut self) -> Result<(), Error> {
-        if self.confirmed == self.read {
+        if self.confirmed == self.read_until {
             return Ok(());
         }
-        self.confirmed = self.read;
+        self.confirmed = self.read_until;
         self.remove_confirmed_segments()?;
 
-        let path = self.folder.join(CONFIRMED);
+        let path = self.folder.join(CONFIRMED_FILE);
         write_position(&*self.files, &path, self.confirmed)
             .map_err(|error| Error::io(&path, &error))
     }
@@ -200,7 +206,7 @@ impl Spool {
     /// Removes the segments that have only confirmed records, unless they are open for writing.
     fn remove_confirmed_segments(&mut self) -> Result<(), Error> {
         let open_segment = self.newest.as_ref().map(|newest| newest.number);
-        while let Some(&end) = self.ends.front()
+        while let Some(&end) = self.segment_ends.front()
             && end <= self.confirmed
             && Some(end.segment) != open_segment
         {
@@ -211,7 +217,7 @@ impl Spool {
             {
                 return Err(Error::io(&path, &error));
             }
-            self.ends.pop_front();
+            self.segment_ends.pop_front();
         }
         Ok(())
     }
@@ -225,6 +231,7 @@ impl Reader {
     /// Reads records from the segment at `path`, which ends at `end`.
     fn read_segment(&mut self, files: &dyn Files, path: &Path, end: Position) -> io::Result<()> {
         let start = Position { offset: 0, ..end };
+        // Continue within the segment if a part of it is already confirmed.
         self.position = self.position.max(start);
 
         let file = match files.open(path) {
@@ -309,9 +316,10 @@ fn write_records(
 
 /// Reads the length-prefixed frame at offset `offset`, without reading past `end`.
 fn read_frame(file: &dyn OpenFile, offset: u64, end: u64) -> io::Result<Vec<u8>> {
-    let start = segment::read(file, offset, frame::LENGTH_BYTES as u64)?;
-    let Some(length) = start.first_chunk() else {
-        return Ok(start);
+    let prefix = segment::read(file, offset, frame::LENGTH_BYTES as u64)?;
+    let Some(length) = prefix.first_chunk() else {
+        // The frame is truncated. The caller reports that as damage.
+        return Ok(prefix);
     };
     let frame_bytes = u64::from(u32::from_le_bytes(*length)) + frame::LENGTH_BYTES as u64;
     segment::read(file, offset, frame_bytes.min(end - offset))
@@ -324,7 +332,7 @@ fn write_position(files: &dyn Files, path: &Path, position: Position) -> io::Res
         position.offset.to_le_bytes(),
     ]
     .concat();
-    let record = record::seal(CONFIRMED.as_bytes(), &payload);
+    let record = record::seal(CONFIRMED_FILE.as_bytes(), &payload);
     files.create(path)?.write_at(&record, 0)
 }
 
@@ -332,7 +340,7 @@ fn write_position(files: &dyn Files, path: &Path, position: Position) -> io::Res
 fn read_position(files: &dyn Files, path: &Path) -> Option<Position> {
     let file = files.open(path).ok()?;
     let bytes = segment::read(&*file, 0, CONFIRMED_BYTES_MAX).ok()?;
-    let payload = record::open(CONFIRMED.as_bytes(), &bytes).ok()?;
+    let payload = record::open(CONFIRMED_FILE.as_bytes(), &bytes).ok()?;
     let (segment, offset) = payload.split_first_chunk()?;
     Some(Position {
         segment: u64::from_le_bytes(*segment),

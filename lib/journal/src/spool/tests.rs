@@ -46,7 +46,7 @@ fn damage_costs_only_the_rest_of_its_segment() {
     let path = segment::path(Path::new("spool"), 1);
     let bytes = files.bytes(&path);
     files.put(&path, &bytes[..bytes.len() - 1]);
-    files.put(&Path::new("spool").join(CONFIRMED), b"no position");
+    files.put(&Path::new("spool").join(CONFIRMED_FILE), b"no position");
 
     let Unconfirmed { records, damage } = open(&files).read(usize::MAX).unwrap();
     // A segment has three records.
