@@ -3,6 +3,8 @@
 //! Each admitted request adds its cost to an entry of the key's [`Log`]. A *charge* is final. A
 //! *hold* lasts until its request ends: see [`holds`]. To bound the memory, requests that are close
 //! in time share one entry.
+//!
+//! The log also has the entries of other nodes. Each node *pushes* its own entries to its peers.
 
 mod holds;
 mod pushes;
@@ -64,6 +66,7 @@ pub struct Receipt {
     /// When the request was admitted.
     pub(crate) at: Timestamp,
     pub(crate) entry: EntryId,
+    /// The key's number of resets at the admission. A later reset makes the receipt void.
     resets: u32,
 }
 
@@ -119,9 +122,10 @@ struct Overload {
     /// The sum of the refused costs. Wraps around.
     refused: u32,
     /// When this node last had evidence that the key exceeds its limit.
-    refused_at: Option<Timestamp>,
-    /// The highest usage above the limit, and when this node began to measure it.
+    overloaded_at: Option<Timestamp>,
+    /// The highest usage above the limit since `excess_since`.
     excess_max: u64,
+    /// When this node began to measure `excess_max`.
     excess_since: Timestamp,
 }
 
@@ -157,6 +161,7 @@ impl Counter {
             && newest.is_some_and(|entry| entry.at > context.now + CLOCK_LAG_MAX);
         if was_clock_set_back {
             self.log.clamp(context.now);
+            // The entries have new times, so the next push must include all of them.
             self.push.include_all();
         }
 
@@ -192,6 +197,7 @@ impl Counter {
             return Duration::ZERO;
         }
 
+        // The jitter stays the same for a key, a node and a window, without being stored.
         let window_number = context.now.as_micros() / micros(window);
         let random = mix_bits(key.get() ^ context.seed ^ mix_bits(window_number));
         let jitter_max = FLOODED_FOR.min(window / JITTER_DIVISOR);
@@ -217,7 +223,7 @@ impl Counter {
         self.log.used() + u64::from(cost) <= self.rule.limit().into()
     }
 
-    /// Decides by the known requests alone.
+    /// Admits or refuses a request by the entries that this node knows, without asking the peers.
     pub(crate) fn decide(&mut self, request: Request, kind: Kind, context: Context) -> Decision {
         if self.fits(request.cost) {
             return self.admit(request, kind, context);
@@ -240,6 +246,7 @@ impl Counter {
         let remaining = self.remaining();
         Decision {
             admission: Some(Admission { remaining, receipt }),
+            // The remainder grows as soon as one more unit fits.
             refill_after: self.time_until_room_for(remaining + 1, context.now),
             needs_name: self.name.is_none(),
         }
@@ -276,6 +283,7 @@ impl Counter {
                 return Some((entry.at + window).since(now).min(window));
             }
         }
+        // The cost is higher than the whole limit.
         Some(window)
     }
 
@@ -344,8 +352,8 @@ impl Counter {
         };
         let latest = newest_first.find(|entry| entry.at <= at)?;
 
-        let parts = ENTRY_COST_DIVISOR * u64::from(self.nodes(context));
-        let cost_max = u64::from(self.rule.limit()) / parts;
+        let entries_per_limit = ENTRY_COST_DIVISOR * u64::from(self.nodes(context));
+        let cost_max = u64::from(self.rule.limit()) / entries_per_limit;
         let has_room = u64::from(latest.cost) + u64::from(cost) <= cost_max;
         if has_room || at.since(latest.at) <= window / ENTRY_TIME_DIVISOR {
             Some(latest)
@@ -374,6 +382,7 @@ impl Counter {
     pub(crate) fn merge_local(&mut self, entry: Entry) {
         let used_before = self.log.used();
         self.log.merge(entry);
+        // The growth is negative after a refund.
         let growth = self.log.used().wrapping_sub(used_before).cast_signed();
         self.push.record_change(entry.at, growth);
     }
@@ -408,7 +417,7 @@ impl Counter {
 
     /// Notes that the key has asked for more than its limit.
     pub(crate) fn record_overload(&mut self, now: Timestamp) {
-        self.overload.get_or_insert_default().refused_at = Some(now);
+        self.overload.get_or_insert_default().overloaded_at = Some(now);
     }
 
     /// Returns the sum of the costs that this node has refused. Wraps around.
@@ -427,12 +436,12 @@ impl Counter {
     }
 
     fn was_overloaded_within(&self, duration: Duration, now: Timestamp) -> bool {
-        let refused_at = self
+        let overloaded_at = self
             .overload
             .as_ref()
-            .and_then(|overload| overload.refused_at);
+            .and_then(|overload| overload.overloaded_at);
         // A refusal far in the future means that the clock was set back.
-        refused_at.is_some_and(|at| at < now + CLOCK_LAG_MAX && now < at + duration)
+        overloaded_at.is_some_and(|at| at < now + CLOCK_LAG_MAX && now < at + duration)
     }
 
     /// True if forgetting the key changes no decision, on this node or on a peer.

@@ -96,14 +96,17 @@ impl Queues {
 ///
 /// A thread that holds the lock of a shard may take any other lock, but never the other way round.
 pub struct Limiter {
+    /// See [`Settings::seed`].
     pub(crate) seed: u64,
     pub(crate) table: Table,
     pub(crate) queues: Mutex<Queues>,
+    /// Provides the stored usage of quotas.
     store: RwLock<Option<Box<dyn UsageStore>>>,
     /// The number of reachable nodes, including this one.
     pub(crate) nodes: AtomicU32,
     /// True if the cluster has other members, reachable or not.
     pub(crate) has_peers: AtomicBool,
+    /// True if this node reaches no majority of the voters.
     pub(crate) is_isolated: AtomicBool,
     /// The sum of all jumps of the wall clock, in microseconds. See [`Self::step_clock`].
     clock_steps_us: AtomicI64,
@@ -169,6 +172,8 @@ impl Limiter {
         self.hold_or_wait(request, HoldSize::Large, now, make_waiter)
     }
 
+    /// Decides about a hold on this node if possible. Otherwise queues the request for the pusher,
+    /// and returns `None`.
     fn hold_or_wait(
         &self,
         request: Request,
@@ -210,6 +215,7 @@ impl Limiter {
 
     /// Makes the cost of an admitted request final, without changing the cost.
     pub fn confirm(&self, receipt: Receipt) {
+        // A charge is final already.
         if receipt.entry.kind() == Kind::Hold {
             self.settle_with_context(
                 receipt,
@@ -254,6 +260,7 @@ impl Limiter {
 
     /// Tells the limiter that the clock has jumped from `from` to `to`. Requests keep their age.
     pub fn step_clock(&self, from: Timestamp, to: Timestamp) {
+        // The step is negative if the clock was set back.
         let step_us = to.as_micros().wrapping_sub(from.as_micros()).cast_signed();
         self.clock_steps_us.fetch_add(step_us, Relaxed);
     }
@@ -367,6 +374,7 @@ impl Limiter {
         change: impl FnOnce(&mut Counter) -> T,
     ) -> T {
         let mut guard = self.table.lock(key);
+        // Reborrow, so that the fields of the shard can be borrowed separately.
         let shard = &mut *guard;
         let counter = shard.counters.entry(key).or_insert_with(|| {
             let counter = self.load_counter(key, rule);
@@ -401,6 +409,7 @@ impl Limiter {
     /// Queues a key for a push. Returns true if the queues were empty, so that the caller must wake
     /// the pusher.
     pub(crate) fn queue_push(&self, key: Key, counter: &mut Counter, priority: Priority) -> bool {
+        // `None` is less than any priority. A key is queued again only with a higher priority.
         let is_already_queued = counter.push.queued >= Some(priority);
         if is_already_queued || !self.has_peers.load(Relaxed) {
             return false;

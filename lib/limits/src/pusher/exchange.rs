@@ -72,6 +72,7 @@ struct Exchange {
     holds: Vec<Entry>,
     /// The peers that have not replied yet.
     awaited: Vec<Node>,
+    /// The peers that have replied.
     replied: Vec<Node>,
     /// The sum of the allowances in the replies.
     peer_allowances: u32,
@@ -82,6 +83,8 @@ struct Exchange {
 impl Exchange {
     /// Returns the part of `limit` that is neither in use, nor in the allowance of a peer.
     fn unclaimed(&self, counter: &Counter, limit: u32) -> u32 {
+        // The log may no longer have the permits that peers have released since their replies. The
+        // peers may reuse these permits, so the higher usage counts.
         let used_with_permits = counter.certain_usage() + self.peer_permits;
         let used = counter.log.used().max(used_with_permits);
         let remaining = limit.saturating_sub(u32::try_from(used).unwrap_or(u32::MAX));
@@ -104,7 +107,7 @@ impl Pusher {
     /// Advances the exchanges of all keys with waiting requests. Returns when the next step is due.
     pub(super) fn advance_exchanges(&mut self, context: Context) -> Option<Timestamp> {
         let arrived = std::mem::take(&mut self.limiter.queues.lock().waiting);
-        // The queues are moved out, because `advance` borrows the whole pusher.
+        // The queues are moved out, because `advance_exchange` borrows the whole pusher.
         let mut queues = std::mem::take(&mut self.exchanges.by_key);
         for waiting in arrived {
             let queue = queues.entry(waiting.request.key).or_default();
@@ -112,7 +115,7 @@ impl Pusher {
         }
 
         for queue in queues.values_mut() {
-            self.advance(queue, context);
+            self.advance_exchange(queue, context);
         }
         queues.retain(|_, queue| !queue.requests.is_empty());
 
@@ -122,7 +125,7 @@ impl Pusher {
     }
 
     /// Begins the exchange of one key, repeats its query, or finishes it.
-    fn advance(&mut self, queue: &mut WaitQueue, context: Context) {
+    fn advance_exchange(&mut self, queue: &mut WaitQueue, context: Context) {
         queue
             .requests
             .retain(|waiting| !waiting.waiter.is_cancelled());
@@ -132,7 +135,7 @@ impl Pusher {
 
         let is_due = queue.due_at <= context.now;
         if queue.exchange.is_none() && is_due {
-            queue.exchange = Some(self.begin(latest, &queue.requests, context));
+            queue.exchange = Some(self.begin_exchange(latest, &queue.requests, context));
         }
         let Some(mut exchange) = queue.exchange.take() else {
             return;
@@ -143,7 +146,7 @@ impl Pusher {
             .retain(|node| self.peers.is_reachable(*node));
         let deadline = exchange.started_at + EXCHANGE_TIMEOUT;
         if exchange.awaited.is_empty() || deadline <= context.now {
-            self.finish(latest, &exchange, &mut queue.requests, context);
+            self.finish_exchange(latest, &exchange, &mut queue.requests, context);
             queue.due_at = context.now + BACKOFF;
             return;
         }
@@ -160,7 +163,7 @@ impl Pusher {
 
     /// Claims the costs of the waiting requests that may fit, and an even share of the remainder.
     /// `latest` is the last of the requests, which has the newest rule.
-    fn begin(
+    fn begin_exchange(
         &mut self,
         latest: Request,
         requests: &[WaitingRequest],
@@ -168,9 +171,13 @@ impl Pusher {
     ) -> Exchange {
         self.exchanges.last_number = self.exchanges.last_number.wrapping_add(1);
         self.limiter.update_refreshed(latest, context, |counter| {
-            let room = u64::from(latest.rule.limit()).saturating_sub(counter.certain_usage());
-            let need = cost_that_fits(requests, room);
+            let available = u64::from(latest.rule.limit()).saturating_sub(counter.certain_usage());
+            let need = cost_that_fits(requests, available);
             let share = counter.remaining().saturating_sub(need) / context.nodes;
+            let peers = self.peers.reachable.iter();
+            let awaited = peers.map(|process| process.node).collect();
+
+            // The claim replaces the allowance, and is not used until the peers have replied.
             counter.allowance = 0;
             Exchange {
                 query: Query {
@@ -182,12 +189,7 @@ impl Pusher {
                 claim: need + share,
                 need,
                 holds: counter.holds(),
-                awaited: self
-                    .peers
-                    .reachable
-                    .iter()
-                    .map(|process| process.node)
-                    .collect(),
+                awaited,
                 replied: Vec::new(),
                 peer_allowances: 0,
                 peer_permits: 0,
@@ -236,9 +238,9 @@ impl Pusher {
         reply.allowance = reply.allowance.saturating_add(counter.allowance);
 
         let newest_first = counter.log.entries().iter().rev();
-        let mut local = newest_first.filter(|entry| entry.is_local());
-        let entries: Vec<Entry> = local.by_ref().take(ENTRIES_MAX).copied().collect();
-        reply.is_complete = local.next().is_none();
+        let mut local_entries = newest_first.filter(|entry| entry.is_local());
+        let entries: Vec<Entry> = local_entries.by_ref().take(ENTRIES_MAX).copied().collect();
+        reply.is_complete = local_entries.next().is_none();
         reply.record = Some(Record::new(key, counter, &entries, context));
         if !reply.is_complete {
             // The peer must also leave room for the unpushed entries that don't fit into the reply.
@@ -293,7 +295,7 @@ impl Pusher {
 
     /// Takes the allowance that the peers have left, and decides about the waiting requests. Those
     /// without a decision stay in `requests`.
-    fn finish(
+    fn finish_exchange(
         &self,
         latest: Request,
         exchange: &Exchange,
@@ -331,12 +333,13 @@ impl Pusher {
     }
 }
 
-/// Sums the costs of the requests in order, and skips each cost that would exceed `room`.
-fn cost_that_fits(requests: &[WaitingRequest], room: u64) -> u32 {
+/// Sums the costs of the requests in order, and skips each cost with which the sum would exceed
+/// `available`.
+fn cost_that_fits(requests: &[WaitingRequest], available: u64) -> u32 {
     let mut sum = 0;
     for waiting in requests {
         let cost = waiting.request.cost;
-        if u64::from(sum) + u64::from(cost) <= room {
+        if u64::from(sum) + u64::from(cost) <= available {
             sum += cost;
         }
     }
