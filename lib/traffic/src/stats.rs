@@ -151,11 +151,10 @@ impl RequestStats {
         }
     }
 
-    /// Merges statistics from another `Counts`. `codes` maps its code ids to the code ids of
-    /// `self`.
-    pub(crate) fn merge_translated(&mut self, other: &Self, codes: &[u32]) {
+    /// Merges statistics from another `Counts`. `code_ids` maps its code ids to those of `self`.
+    pub(crate) fn merge_translated(&mut self, other: &Self, code_ids: &[u32]) {
         self.merge_counts(other, |code| {
-            codes.get(code as usize).copied().unwrap_or(OTHERS_ID)
+            code_ids.get(code as usize).copied().unwrap_or(OTHERS_ID)
         });
     }
 
@@ -267,9 +266,9 @@ pub struct Totals {
 }
 
 impl Totals {
-    /// Merges the totals of another thread. `codes` maps its code ids to the code ids of `self`.
-    pub(crate) fn merge(&mut self, other: &Self, codes: &[u32]) {
-        self.stats.merge_translated(&other.stats, codes);
+    /// Merges the totals of another thread. `code_ids` maps its code ids to those of `self`.
+    pub(crate) fn merge(&mut self, other: &Self, code_ids: &[u32]) {
+        self.stats.merge_translated(&other.stats, code_ids);
         self.response_times.merge(&other.response_times);
         for (revision, installed_s) in &other.installs {
             self.install(*revision, *installed_s);

@@ -9,6 +9,8 @@
 //! - One client may be *ignored*, if its many requests would hide the harm to the others.
 //! - A *lockout* is harm to one consumer that a policy refuses. It counts although only one client
 //!   is affected.
+//!
+//! A *slice* has the responses of a few seconds, and a *period* is a run of slices.
 
 mod scope;
 
@@ -43,6 +45,8 @@ const Z_SCORE_SURCHARGE_FOR_RATES: f64 = 0.5;
 const DOMINANCE_FACTOR: u64 = 9;
 /// With fewer served requests than this, the other clients count as absent.
 const OTHERS_SERVED_MIN: u64 = 3;
+/// A consumer is locked out if client errors exceed this share of its responses.
+const LOCKOUT_SHARE_MIN: f64 = 0.5;
 /// The empty set of clients.
 const NO_CLIENTS: Clients = 0;
 
@@ -93,19 +97,20 @@ impl Harm {
         let limit = self
             .slice_limit()
             .min(self.usual + 3.0 * self.symptom.margin(self.usual));
-        let parts = self
+        let proportions = self
             .select(responses)
             .slices()
             .into_iter()
             .map(|(_, sum)| sum.proportion(self.symptom));
-        parts
-            .filter(|part| part.all > 0)
-            .map(|part| part.share() > limit)
+        proportions
+            .filter(|proportion| proportion.all > 0)
+            .map(|proportion| proportion.share() > limit)
             .collect()
     }
 
     /// True if a revision had the same failure, and at least half of the rise, while its targets
-    /// were unchanged. False if it has had too few such requests to tell.
+    /// were unchanged. False if it has had too few such requests to tell. `sides` has the baseline,
+    /// and then the responses in which the harm was found.
     #[must_use]
     pub fn began_with(&self, revision: u64, sides: [&Responses; 2]) -> bool {
         let [baseline, responses] = sides;
@@ -113,12 +118,7 @@ impl Harm {
         let candidate = self
             .select(responses)
             .select(|key| key.revision == revision);
-        let harms = compare(
-            (&baseline, Baseline::Shares),
-            &candidate,
-            &[],
-            Z_SCORE_OF_TOTALS,
-        );
+        let harms = compare_shares(&baseline, &candidate, Z_SCORE_OF_TOTALS);
         harms
             .iter()
             .filter(|harm| harm.symptom == self.symptom && harm.failure == self.failure)
@@ -147,7 +147,7 @@ impl Harm {
 pub(super) enum Baseline {
     /// The same clients at an earlier time, so the rates can be compared too.
     Earlier,
-    /// Other clients at an earlier time.
+    /// Other clients at an earlier time, so only the shares can be compared.
     Shares,
     /// Other clients at the same time. Each period has its own baseline.
     Concurrent,
@@ -156,18 +156,28 @@ pub(super) enum Baseline {
 /// Returns the harm in `candidate`, the worst first. Each of the `periods` must be worse than the
 /// baseline by `z_score_min` standard deviations. Without periods, the totals must be.
 pub(super) fn compare(
-    (baseline, relation): (&Responses, Baseline),
+    baseline: &Responses,
+    relation: Baseline,
     candidate: &Responses,
     periods: &[Range<u64>],
     z_score_min: f64,
 ) -> Vec<Harm> {
-    let comparison = Comparison::new((baseline, relation), candidate, periods, z_score_min);
+    let comparison = Comparison::new(baseline, relation, candidate, periods, z_score_min);
     let mut harms: Vec<Harm> = Symptom::ALL
         .into_iter()
         .filter_map(|symptom| comparison.find_harm(symptom))
         .collect();
     sort(&mut harms);
     harms
+}
+
+/// Like [`compare`], for the totals of a baseline of the kind [`Baseline::Shares`].
+pub(super) fn compare_shares(
+    baseline: &Responses,
+    candidate: &Responses,
+    z_score_min: f64,
+) -> Vec<Harm> {
+    compare(baseline, Baseline::Shares, candidate, &[], z_score_min)
 }
 
 /// Puts certain harm first, and harm to many clients before the lockout of one consumer.
@@ -182,7 +192,7 @@ pub(super) fn find_failure(
     symptom: Symptom,
 ) -> Option<Failure> {
     // The search for the failure tests no significance, so the threshold does not matter.
-    Comparison::new((baseline, Baseline::Shares), candidate, &[], 0.0)
+    Comparison::new(baseline, Baseline::Shares, candidate, &[], 0.0)
         .find_failure(symptom, Scope::ALL)
 }
 
@@ -230,21 +240,22 @@ struct Comparison<'r> {
 
 impl<'r> Comparison<'r> {
     fn new(
-        (baseline, relation): (&'r Responses, Baseline),
+        baseline: &'r Responses,
+        relation: Baseline,
         candidate: &'r Responses,
         periods: &[Range<u64>],
         z_score_min: f64,
     ) -> Self {
         let clients = examined_clients(baseline, candidate);
-        let always = 0..u64::MAX;
+        let all_times_s = 0..u64::MAX;
         let periods = if periods.is_empty() {
-            std::slice::from_ref(&always)
+            std::slice::from_ref(&all_times_s)
         } else {
             periods
         };
 
-        let before = Sums::new(baseline, &always, &clients);
-        let after = Sums::new(candidate, &always, &clients);
+        let before = Sums::new(baseline, &all_times_s, &clients);
+        let after = Sums::new(candidate, &all_times_s, &clients);
         let is_concurrent = relation == Baseline::Concurrent;
         let periods = periods
             .iter()
@@ -303,6 +314,7 @@ impl<'r> Comparison<'r> {
         was_alone || served(&self.after, Scope::without(client)) < OTHERS_SERVED_MIN
     }
 
+    /// Returns the harm with this symptom: a lockout, else widespread harm, else harm to a suspect.
     fn find_harm(&self, symptom: Symptom) -> Option<Harm> {
         if self.after.sum(Scope::ALL).bad(symptom) == 0 {
             return None;
@@ -314,7 +326,7 @@ impl<'r> Comparison<'r> {
             return Some(lockout);
         }
         match widespread {
-            Some(scope) => Some(self.harm(symptom, scope)),
+            Some(scope) => Some(self.describe_harm(symptom, scope)),
             None => self.find_harm_to_suspect(symptom, &suspects),
         }
     }
@@ -344,7 +356,7 @@ impl<'r> Comparison<'r> {
                 continue;
             }
 
-            let harm = self.harm(symptom, Scope::only(bit));
+            let harm = self.describe_harm(symptom, Scope::only(bit));
             // A consumer can also send invalid requests, or leave early.
             if harm.failure.policy.is_some() {
                 return Some(Harm {
@@ -375,15 +387,15 @@ impl<'r> Comparison<'r> {
             .max_by_key(|(bit, _)| self.after.sum(Scope::only(*bit)).bad(symptom))?;
         Some(Harm {
             doubt: Some(Doubt::OneClient((*client).clone())),
-            ..self.harm(symptom, Scope::ALL)
+            ..self.describe_harm(symptom, Scope::ALL)
         })
     }
 
     /// True if a client has lost most of its successes to client errors.
-    fn is_locked_out(&self, symptom: Symptom, only: Clients) -> bool {
-        let scope = Scope::only(only);
+    fn is_locked_out(&self, symptom: Symptom, client: Clients) -> bool {
+        let scope = Scope::only(client);
         symptom == Symptom::ClientErrors
-            && self.after.sum(scope).proportion(symptom).share() > 0.5
+            && self.after.sum(scope).proportion(symptom).share() > LOCKOUT_SHARE_MIN
             && self.is_worse(symptom, scope)
     }
 
@@ -392,9 +404,9 @@ impl<'r> Comparison<'r> {
         let before = self.before.sum(scope);
         let total = self.before.sum(Scope::ALL);
         // A route with only a few requests, all of them served, has no usable baseline.
-        let is_new = total.requests() < BASELINE_REQUESTS_MIN
+        let is_new_route = total.requests() < BASELINE_REQUESTS_MIN
             && total.good(Symptom::Errors) == total.requests();
-        if is_new && symptom != Symptom::Errors {
+        if is_new_route && symptom != Symptom::Errors {
             return false;
         }
 
@@ -405,7 +417,7 @@ impl<'r> Comparison<'r> {
         };
         for period in &self.periods {
             let usual = match &period.baseline {
-                _ if is_new => ERRORS_OF_NEW_ROUTES,
+                _ if is_new_route => ERRORS_OF_NEW_ROUTES,
                 Some(baseline) => baseline.sum(scope).proportion(symptom),
                 None => before.proportion(symptom),
             };
@@ -414,6 +426,8 @@ impl<'r> Comparison<'r> {
                 return false;
             }
         }
+
+        // A symptom that rises while clearly more requests are served is no harm.
         if self.after.sum(scope).is_better_than(before) {
             return false;
         }
@@ -470,8 +484,9 @@ impl<'r> Comparison<'r> {
         self.each_client().any(|(only, _)| {
             let before = self.before.sum(Scope { only, ..scope });
             let after = self.after.sum(Scope { only, ..scope });
-            before.good(symptom) >= BASELINE_REQUESTS_MIN
-                && after.bad(symptom) > 2 * (after.good(symptom) + 1)
+            let was_served = before.good(symptom) >= BASELINE_REQUESTS_MIN;
+            let mostly_fails = after.bad(symptom) > 2 * (after.good(symptom) + 1);
+            was_served && mostly_fails
         })
     }
 
@@ -484,7 +499,8 @@ impl<'r> Comparison<'r> {
                 .is_some_and(|failure| failure.status.is_none())
     }
 
-    fn harm(&self, symptom: Symptom, scope: Scope) -> Harm {
+    /// Builds the report of a harm that was found within `scope`.
+    fn describe_harm(&self, symptom: Symptom, scope: Scope) -> Harm {
         let usual = self.before.sum(scope).proportion(symptom).share();
         let share = self.after.sum(scope).proportion(symptom).share();
         let failure = self.find_failure(symptom, scope).unwrap_or_default();

@@ -12,7 +12,7 @@ use base::clock::{self, Timestamp};
 use super::{
     Failure, Measurement, Responses, SLICE_S, Symptom,
     regression::is_suspect,
-    responses::{CONSUMERS_MAX, Key, whole_seconds},
+    responses::{CONSUMERS_MAX, Key, slice_start_s, whole_seconds},
     stored,
 };
 use crate::{
@@ -42,6 +42,10 @@ const RANKING_SLICES: usize = 20;
 const ACCEPTED_SLICES: usize = 4;
 /// For how many seconds slices are dropped after a change was undone: the open slice and the next.
 const UNDO_SETTLING_S: u64 = 2 * SLICE_S;
+/// A route can be a suspect for this many seconds after the start of its last slice with a symptom.
+const SUSPECT_FOR_S: u64 = 3 * SLICE_S;
+/// An incident counts as ended this many seconds after the end of its excluded time.
+const INCIDENT_SETTLING_S: u64 = 3 * SLICE_S;
 
 /// The owner of measurements. A route can have one measurement for each.
 #[derive(Debug, Clone, Copy)]
@@ -117,15 +121,8 @@ impl History {
         let now_s = now.as_secs();
         if now_s / SLICE_S != self.open_s / SLICE_S {
             self.flush();
-            self.open_s = now_s / SLICE_S * SLICE_S;
-            // A full table forgets idle routes much sooner, to make room for new ones.
-            let idle_max_s = if self.routes.len() < ROUTES_MAX {
-                IDLE_MAX_S
-            } else {
-                HALF_LIFE_S
-            };
-            self.routes
-                .retain(|_, route| route.last_s + idle_max_s >= now_s);
+            self.open_s = slice_start_s(now);
+            self.evict_idle_routes(now_s);
         }
 
         let Some(batch) = batch else { return };
@@ -144,7 +141,18 @@ impl History {
         }
     }
 
-    /// Makes the requests of the unfinished slice visible.
+    fn evict_idle_routes(&mut self, now_s: u64) {
+        // A full table forgets idle routes much sooner, to make room for new ones.
+        let idle_max_s = if self.routes.len() < ROUTES_MAX {
+            IDLE_MAX_S
+        } else {
+            HALF_LIFE_S
+        };
+        self.routes
+            .retain(|_, route| route.last_s + idle_max_s >= now_s);
+    }
+
+    /// Appends the responses of the open slice to each route's series and measurements.
     pub fn flush(&mut self) {
         for (name, route) in &mut self.routes {
             if route.open.is_empty() {
@@ -156,8 +164,10 @@ impl History {
                 seconds: 0,
             };
             slice.keep_busiest(SLICE_ADDRESSES_MAX, CONSUMERS_MAX);
+
+            // The upper bound matters only if the clock was set back.
             let has_undone_responses =
-                (self.open_s + 1..=self.open_s + UNDO_SETTLING_S).contains(&route.undone_s);
+                self.open_s < route.undone_s && route.undone_s <= self.open_s + UNDO_SETTLING_S;
             if !has_undone_responses {
                 route.push(self.open_s, &slice);
             }
@@ -183,7 +193,7 @@ impl History {
     pub fn suspects(&self, now: Timestamp) -> impl Iterator<Item = &str> {
         let mut suspects = Vec::new();
         for (name, route) in &self.routes {
-            let has_recent_symptom = route.last_bad_s + 3 * SLICE_S > now.as_secs();
+            let has_recent_symptom = route.last_bad_s + SUSPECT_FOR_S > now.as_secs();
             if has_recent_symptom && (&**name == NONE || is_suspect(&route.series)) {
                 let recent = route.series.last(RANKING_SLICES).sum();
                 let rank = Reverse((recent.bad(Symptom::Errors), recent.requests()));
@@ -214,6 +224,7 @@ impl History {
         self.flush();
         if let Some(route) = self.routes.get_mut(route) {
             let mut series = route.series.last(ACCEPTED_SLICES);
+            // All these slices become older responses, with which later slices are compared.
             series.age(u64::MAX, &[]);
             *route = RouteHistory {
                 series,
@@ -239,7 +250,7 @@ impl History {
                 before.clone_from(series);
                 // Leave out an incident that has ended. In the baseline, it would hide the harm of
                 // the change.
-                if excluded_s.end + 3 * SLICE_S < self.open_s {
+                if excluded_s.end + INCIDENT_SETTLING_S < self.open_s {
                     before.remove(excluded_s);
                 }
             }
@@ -268,9 +279,9 @@ impl History {
                 && let Some(measurement) = measurement
                 && let Some(route) = self.routes.get_mut(name)
             {
-                route
-                    .series
-                    .remove(&(measurement.from_s - SLICE_S..u64::MAX));
+                // The change began during the slice before the first whole one.
+                let changed_s = measurement.from_s - SLICE_S;
+                route.series.remove(&(changed_s..u64::MAX));
                 route.undone_s = self.open_s + UNDO_SETTLING_S;
             }
         }
@@ -298,6 +309,7 @@ impl History {
 }
 
 impl RouteHistory {
+    /// Counts a response in the open slice, which begins at `at_s`.
     fn count(&mut self, at_s: u64, record: &Record, batch: &Batch) {
         let symptom = match record.status {
             _ if record.is_error() => Some(Symptom::Errors),
@@ -309,19 +321,20 @@ impl RouteHistory {
             }
         };
 
-        let name = |names: &NameList, id| match id {
+        let resolve_name = |names: &NameList, id| match id {
             NONE_ID => None,
             id => names.get(id).cloned(),
         };
         let failure = symptom.map(|_| Failure {
+            // A status below 300 does not explain the symptom.
             status: Some(record.status).filter(|status| *status >= 300),
-            reason: name(&batch.names.codes, record.code_id()),
-            policy: name(&batch.names.keys, record.policy),
-            upstream: name(&batch.names.keys, record.upstream),
+            reason: resolve_name(&batch.names.codes, record.code_id()),
+            policy: resolve_name(&batch.names.keys, record.policy),
+            upstream: resolve_name(&batch.names.keys, record.upstream),
             is_unreachable: record.fault == Some(Fault::Unreachable),
         });
         let address = record.address;
-        let consumer = name(&batch.names.consumers, record.consumer);
+        let consumer = resolve_name(&batch.names.consumers, record.consumer);
         let Record { side, revision, .. } = *record;
         let key = Key {
             at_s,
@@ -345,8 +358,9 @@ impl RouteHistory {
 
         self.series.push(at_s, slice);
         if let Some(end_s) = self.series.find_aged() {
-            self.series
-                .remove(&(self.excluded_s.start..self.excluded_s.end.min(end_s)));
+            // Drop the slices of an incident before they age into the baseline.
+            let incident_s = self.excluded_s.start..self.excluded_s.end.min(end_s);
+            self.series.remove(&incident_s);
             self.series.age(end_s, &[]);
         }
 
@@ -358,7 +372,7 @@ impl RouteHistory {
     }
 }
 
-/// 304 says that the client already has the response, so it is a success.
+/// True for a 3xx status, except 304: the client already has the response, so that is a success.
 pub(super) fn is_redirect(status: u32) -> bool {
     (300..400).contains(&status) && status != 304
 }

@@ -12,14 +12,26 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Doubt, Harm, Responses, Symptom,
-    compare::{BASELINE_REQUESTS_MIN, Baseline, Z_SCORE_OF_TOTALS, compare, sort},
-    responses::{FIRST_SLICE_S, OLDER_S, slice_start_s},
+    compare::{BASELINE_REQUESTS_MIN, Baseline, Z_SCORE_OF_TOTALS, compare, compare_shares, sort},
+    responses::{FIRST_SLICE_S, OLDER_S, Window, slice_start_s},
 };
 use crate::Variant;
 
-/// How many slices form a period, and how many periods must be worse. With three, a burst decides
-/// nothing.
-const WINDOWS: [(usize, usize); 3] = [(1, 3), (3, 3), (9, 3)];
+/// The windows that are judged. Each has three periods, so that a burst decides nothing.
+const WINDOWS: [Window; 3] = [
+    Window {
+        periods: 3,
+        slices_per_period: 1,
+    },
+    Window {
+        periods: 3,
+        slices_per_period: 3,
+    },
+    Window {
+        periods: 3,
+        slices_per_period: 9,
+    },
+];
 /// The significance threshold for each period, in standard deviations. It is lower than for a
 /// [`Regression`](super::Regression), because a rollout is judged for minutes, not for weeks.
 const Z_SCORE_MIN: f64 = 3.0;
@@ -28,8 +40,13 @@ const Z_SCORE_MIN: f64 = 3.0;
 const Z_SCORE_OF_DOUBTS: f64 = 2.0;
 /// The numbers of slices before a change in which an outage may have begun.
 const OUTAGE_SLICES: [usize; 5] = [1, 2, 4, 9, 20];
-/// The maximum number of slices that count as bursts. Each burst can spoil two.
-const BURST_SLICES_MAX: usize = 6;
+/// The number of slices that one burst can spoil.
+const SLICES_PER_BURST: usize = 2;
+/// The maximum number of slices that count as bursts.
+const BURST_SLICES_MAX: usize = 3 * SLICES_PER_BURST;
+/// The minimum number of a canary's recent slices that are compared with an outage of the stable
+/// side.
+const CANARY_SLICES_MIN: usize = 4;
 /// From this share on, harm is a lockout: hardly any request is served.
 const LOCKOUT_SHARE: f64 = 0.95;
 
@@ -51,10 +68,17 @@ struct View {
 }
 
 impl View {
+    /// Returns the view that spans these periods, or `None` if there are none.
+    fn from_periods(periods: Vec<Range<u64>>) -> Option<Self> {
+        let times_s = periods.first()?.start..periods.last()?.end;
+        Some(Self { times_s, periods })
+    }
+
     /// Returns the harm in this part of `candidate`.
     fn compare(
         &self,
-        (baseline, relation): (&Responses, Baseline),
+        baseline: &Responses,
+        relation: Baseline,
         candidate: &Responses,
     ) -> Vec<Harm> {
         let concurrent =
@@ -62,14 +86,14 @@ impl View {
         let baseline = concurrent.as_ref().unwrap_or(baseline);
         let candidate = candidate.during_s(&self.times_s);
         if !self.periods.is_empty() {
-            let mut harms = compare((baseline, relation), &candidate, &self.periods, Z_SCORE_MIN);
+            let mut harms = compare(baseline, relation, &candidate, &self.periods, Z_SCORE_MIN);
             harms.retain(|harm| is_in_most_slices(harm, &candidate));
             return harms;
         }
 
         // Totals have no periods that filter out bursts. So check each harm again without its worst
         // slices.
-        let mut harms = compare((baseline, relation), &candidate, &[], Z_SCORE_OF_TOTALS);
+        let mut harms = compare(baseline, relation, &candidate, &[], Z_SCORE_OF_TOTALS);
         for harm in &mut harms {
             if harm.doubt.is_some() || harm.consumer.is_some() {
                 continue;
@@ -79,7 +103,7 @@ impl View {
             if rest.sum().successes() < BASELINE_REQUESTS_MIN {
                 continue;
             }
-            let lasting = compare((baseline, relation), &rest, &[], Z_SCORE_MIN);
+            let lasting = compare(baseline, relation, &rest, &[], Z_SCORE_MIN);
             if !confirms(&lasting, harm.symptom) {
                 harm.doubt = Some(Doubt::Burst);
             }
@@ -91,27 +115,34 @@ impl View {
     /// revert would lead back.
     fn excuse_earlier_outage(
         &self,
-        (before, relation): (&Responses, Baseline),
+        before: &Responses,
+        relation: Baseline,
         after: &Responses,
         harms: &mut Vec<Harm>,
     ) {
         let candidate = after.during_s(&self.times_s);
         for slices in OUTAGE_SLICES {
-            let end = before.last(slices);
-            let before_end = before.during_s(&(0..before.start_of_last(slices)));
-            let outage = find_lasting(&end, &before_end);
+            // Look for an outage in the last slices before the change.
+            let baseline_end = before.last(slices);
+            let baseline_start = before.during_s(&(0..before.start_of_last(slices)));
+            let outage = find_lasting(&baseline_end, &baseline_start);
             let is_lockout = |harm: &Harm| {
                 outage
                     .as_ref()
-                    .is_some_and(|outage| is_new_lockout(harm, outage, &end))
+                    .is_some_and(|outage| is_new_lockout(harm, outage, &baseline_end))
             };
-            if outage.is_some() || slices > 2 {
-                let is_repair = no_worse_than(&candidate, &end);
+
+            // Drop a harm if the traffic was at least as bad before. Without an outage, that
+            // evidence must be longer than a burst.
+            if outage.is_some() || slices > SLICES_PER_BURST {
+                let is_repair = no_worse_than(&candidate, &baseline_end);
                 harms.retain(|harm| is_lockout(harm) || !is_repair(harm));
             }
 
+            // Doubt the remaining harms, unless they are worse than the outage. Any failure is
+            // worse than slow responses.
             let Some(outage) = &outage else { continue };
-            let worse = self.compare((&end, relation), after);
+            let worse = self.compare(&baseline_end, relation, after);
             for harm in &mut *harms {
                 let is_worse = outage.symptom == Symptom::Slow
                     || is_lockout(harm)
@@ -174,15 +205,10 @@ impl Measurement {
         };
 
         let finished = candidate.during_s(&(self.from_s.max(FIRST_SLICE_S)..slice_start_s(now)));
-        let view = |periods: Vec<Range<u64>>| {
-            Some(View {
-                times_s: periods.first()?.start..periods.last()?.end,
-                periods,
-            })
-        };
         WINDOWS
             .into_iter()
-            .filter_map(|window| view(finished.last_periods(window)?))
+            .filter_map(|window| finished.last_periods(window))
+            .filter_map(View::from_periods)
             .collect()
     }
 
@@ -215,13 +241,16 @@ impl Measurement {
         let views = self.views(&canary, now);
         let mut harms: Vec<Harm> = views
             .iter()
-            .flat_map(|view| view.compare((&stable, Baseline::Concurrent), &canary))
+            .flat_map(|view| view.compare(&stable, Baseline::Concurrent, &canary))
             .collect();
 
         // The stable side may have failed just now.
         for slices in OUTAGE_SLICES {
-            let is_excused =
-                LazyCell::new(|| no_worse_than(&canary.last(slices.max(4)), &stable.last(slices)));
+            // The comparison is expensive, and is only needed if there is a harm.
+            let is_excused = LazyCell::new(|| {
+                let recent_canary = canary.last(slices.max(CANARY_SLICES_MIN));
+                no_worse_than(&recent_canary, &stable.last(slices))
+            });
             for harm in harms.iter_mut().filter(|harm| is_excused(harm)) {
                 harm.doubt.get_or_insert(Doubt::Alike);
             }
@@ -230,6 +259,8 @@ impl Measurement {
         harms
     }
 
+    /// Returns the harm in `after` compared with the earlier responses `before`, the worst first.
+    /// Adds doubts for an earlier outage, and for the same harm in the `control` group.
     fn judge_against(
         &self,
         before: &Responses,
@@ -240,12 +271,12 @@ impl Measurement {
     ) -> Vec<Harm> {
         let mut harms = Vec::new();
         for view in self.views(after, now) {
-            let mut view_harms = view.compare((before, relation), after);
+            let mut view_harms = view.compare(before, relation, after);
             if view_harms.is_empty() {
                 continue;
             }
 
-            view.excuse_earlier_outage((before, relation), after, &mut view_harms);
+            view.excuse_earlier_outage(before, relation, after, &mut view_harms);
             for harm in &mut view_harms {
                 if control.is_some_and(|control| control.fails_alike(after, &view, harm)) {
                     harm.doubt.get_or_insert(Doubt::Alike);
@@ -261,47 +292,36 @@ impl Measurement {
     fn fails_alike(&self, changed: &Responses, view: &View, harm: &Harm) -> bool {
         let control = self.after.during_s(&view.times_s);
         let changed = changed.during_s(&view.times_s);
-        let control_harms = compare(
-            (&self.before, Baseline::Shares),
-            &control,
-            &[],
-            Z_SCORE_OF_DOUBTS,
-        );
+        let control_harms = compare_shares(&self.before, &control, Z_SCORE_OF_DOUBTS);
 
-        // Harm to a single client counts if the control group serves hardly any other client.
-        let is_evidence = |alike: &&Harm| match &alike.doubt {
-            Some(Doubt::OneClient(client)) => {
-                control.without(client).sum().good(harm.symptom) < BASELINE_REQUESTS_MIN
+        for control_harm in &control_harms {
+            if control_harm.symptom != harm.symptom {
+                continue;
             }
-            _ => true,
-        };
-        let mut alike = control_harms
-            .iter()
-            .filter(|alike| alike.symptom == harm.symptom)
-            .filter(is_evidence);
-        let is_changed_worse = || {
-            let harms = compare(
-                (&control, Baseline::Shares),
-                &changed,
-                &[],
-                Z_SCORE_OF_TOTALS,
-            );
-            confirms(&harms, harm.symptom)
-        };
-        alike.any(|alike| harm.is_half_reached_by(alike) || !is_changed_worse())
+            // Harm to a single client counts only if the control group serves hardly any other
+            // client.
+            if let Some(Doubt::OneClient(client)) = &control_harm.doubt
+                && control.without(client).sum().good(harm.symptom) >= BASELINE_REQUESTS_MIN
+            {
+                continue;
+            }
+
+            if harm.is_half_reached_by(control_harm) {
+                return true;
+            }
+            let extra_harms = compare_shares(&control, &changed, Z_SCORE_OF_TOTALS);
+            if !confirms(&extra_harms, harm.symptom) {
+                return true;
+            }
+        }
+        false
     }
 }
 
 /// Returns the worst harm that most slices of `responses` seem to have more often than the
 /// baseline.
 fn find_lasting(responses: &Responses, baseline: &Responses) -> Option<Harm> {
-    let harms = compare(
-        (baseline, Baseline::Shares),
-        responses,
-        &[],
-        Z_SCORE_OF_DOUBTS,
-    );
-    harms
+    compare_shares(baseline, responses, Z_SCORE_OF_DOUBTS)
         .into_iter()
         .filter(|harm| harm.doubt.is_none() && !harm.is_minor)
         .find(|harm| is_in_most_slices(harm, responses))

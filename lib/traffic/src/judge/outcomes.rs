@@ -38,16 +38,18 @@ impl Symptom {
     }
 }
 
-/// The number of requests with each symptom, and then the number of those without one.
+/// Request counts by outcome. The index is the [`Symptom`]; the last element counts the requests
+/// without one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Outcomes(pub(super) [u64; Symptom::ALL.len() + 1]);
 
 impl Outcomes {
     /// The index of the requests without a symptom.
-    const FAST: usize = Symptom::ALL.len();
+    const NO_SYMPTOM: usize = Symptom::ALL.len();
 
     pub(super) fn add(&mut self, symptom: Option<Symptom>, count: u32) {
-        self.0[symptom.map_or(Self::FAST, |symptom| symptom as usize)] += u64::from(count);
+        let index = symptom.map_or(Self::NO_SYMPTOM, |symptom| symptom as usize);
+        self.0[index] += u64::from(count);
     }
 
     /// The number of all requests.
@@ -62,8 +64,9 @@ impl Outcomes {
         self.0[symptom as usize]
     }
 
+    /// The number of successful responses, whether fast or slow.
     pub(super) fn successes(self) -> u64 {
-        self.0[Self::FAST] + self.bad(Symptom::Slow)
+        self.0[Self::NO_SYMPTOM] + self.bad(Symptom::Slow)
     }
 
     /// The number of responses that this symptom could replace. Some routes serve only redirects,
@@ -75,7 +78,7 @@ impl Outcomes {
                 self.successes() + self.bad(Symptom::Redirects)
             }
             Symptom::Redirects => self.successes(),
-            Symptom::Slow => self.0[Self::FAST],
+            Symptom::Slow => self.0[Self::NO_SYMPTOM],
         }
     }
 
@@ -89,15 +92,20 @@ impl Outcomes {
 
     /// True if clearly more of these requests are served than of the `other` requests.
     pub(super) fn is_better_than(self, other: Self) -> bool {
+        /// The significance threshold, in standard deviations.
         const Z_SCORE_MIN: f64 = 2.0;
+
         // Redirects count as served only if there is nothing better.
-        let symptom = if self.successes() + other.successes() == 0 {
-            Symptom::Errors
-        } else {
-            Symptom::Redirects
+        let has_successes = self.successes() + other.successes() > 0;
+        let served = |outcomes: Self| {
+            if has_successes {
+                outcomes.successes()
+            } else {
+                outcomes.bad(Symptom::Redirects)
+            }
         };
         let unserved = |outcomes: Self| Proportion {
-            bad: outcomes.requests() - outcomes.good(symptom),
+            bad: outcomes.requests() - served(outcomes),
             all: outcomes.requests(),
         };
         // The symptom only selects the margin.

@@ -10,14 +10,27 @@ use base::clock::Timestamp;
 
 use super::{
     Harm, Outcomes, Responses, SLICE_S, Symptom,
-    compare::{BASELINE_REQUESTS_MIN, Baseline, compare, find_failure},
+    compare::{BASELINE_REQUESTS_MIN, Baseline, compare, compare_shares, find_failure},
     proportion::Proportion,
-    responses::{slice_start_s, whole_seconds},
+    responses::{Window, slice_start_s, whole_seconds},
 };
 
-/// How many slices form a period, and how many periods must be worse. Busy routes are judged after
-/// 15 s, and quiet routes after 9 or 27 slices with requests.
-const WINDOWS: [(usize, usize); 3] = [(1, 5), (3, 3), (9, 3)];
+/// The windows that are judged. Busy routes are judged after 15 s, and quiet routes after 9 or 27
+/// slices with requests.
+const WINDOWS: [Window; 3] = [
+    Window {
+        periods: 5,
+        slices_per_period: 1,
+    },
+    Window {
+        periods: 3,
+        slices_per_period: 3,
+    },
+    Window {
+        periods: 3,
+        slices_per_period: 9,
+    },
+];
 /// The significance threshold for each period, in standard deviations.
 const Z_SCORE_MIN: f64 = 3.5;
 /// The numbers of recent slices from which the current share is taken. The first with enough
@@ -31,6 +44,10 @@ const FAILURE_SLICES: usize = 9;
 const WORST_CLIENT_SLICES: usize = 4;
 /// The lengths of the shortest and the longest of the [`WINDOWS`], in slices.
 const SUSPECT_SLICES: [usize; 2] = [5, 27];
+/// The number of consecutive bad slices that bursts don't explain. A burst can spoil two slices.
+const UNBROKEN_BAD_SLICES_MIN: usize = 5;
+/// The same number if there are good slices between the bad ones.
+const SCATTERED_BAD_SLICES_MIN: usize = 7;
 
 /// A time in which traffic is worse than its baseline.
 #[derive(Debug, Clone, PartialEq)]
@@ -56,6 +73,7 @@ impl Regression {
             ended.remove(&whole_seconds(times));
         }
 
+        // Prefer harm to many clients over the lockout of one consumer, and then the worst symptom.
         let mut regression = WINDOWS
             .into_iter()
             .filter_map(|window| ended.last_periods(window))
@@ -65,11 +83,12 @@ impl Regression {
         regression.ended_at.is_none().then_some(regression)
     }
 
+    /// Returns a regression if each of the periods is worse than the traffic before the first.
     fn find_in(series: &Responses, periods: &[Range<u64>]) -> Option<Self> {
         let from_s = periods.first()?.start;
         let before = series.during_s(&(0..from_s));
         let window = series.during_s(&(from_s..u64::MAX));
-        let harms = compare((&before, Baseline::Earlier), &window, periods, Z_SCORE_MIN);
+        let harms = compare(&before, Baseline::Earlier, &window, periods, Z_SCORE_MIN);
         let harm = harms.into_iter().find(|harm| harm.doubt.is_none())?;
 
         let series = harm.select(series);
@@ -126,14 +145,12 @@ impl Regression {
         }
 
         // Update the failure only while the share is at least halfway to its peak.
-        if self.harm.share * 2.0 >= self.peak() + self.harm.usual
-            && let Some(failure) = find_failure(
-                &series.during(Timestamp::EPOCH..self.since),
-                &affected.last(FAILURE_SLICES),
-                symptom,
-            )
-        {
-            self.harm.failure = failure;
+        if self.harm.share * 2.0 >= self.peak() + self.harm.usual {
+            let baseline = series.during(Timestamp::EPOCH..self.since);
+            let latest = affected.last(FAILURE_SLICES);
+            if let Some(failure) = find_failure(&baseline, &latest, symptom) {
+                self.harm.failure = failure;
+            }
         }
 
         self.ended_at = self.find_end(&affected);
@@ -164,19 +181,19 @@ impl Regression {
             .rfind(|(_, sum)| sum.proportion(symptom).share() >= limit);
         match last_bad {
             Some((at_s, _)) => Some(Timestamp::from_secs(at_s + SLICE_S)),
+            // No recent slice is bad, so the regression had ended by the first of them.
             None => Some(Timestamp::from_secs(affected.start_of_last(usize::MAX))),
         }
     }
 }
 
-/// True if bursts don't explain the bad slices. A burst can spoil two slices. So
-/// five slices must be bad without a good slice after the first, or else most slices and at least
-/// seven.
+/// True if bursts don't explain the bad slices. `slices` is true for each bad slice, the oldest
+/// first.
 fn is_lasting(slices: &[bool]) -> bool {
     let bad = slices.iter().filter(|is_bad| **is_bad).count();
     let since_first_bad = slices.iter().skip_while(|is_bad| !**is_bad).count();
-    let is_mostly_bad = bad >= 7 && bad * 2 > since_first_bad;
-    let is_unbroken = bad >= 5 && bad == since_first_bad;
+    let is_mostly_bad = bad >= SCATTERED_BAD_SLICES_MIN && bad * 2 > since_first_bad;
+    let is_unbroken = bad >= UNBROKEN_BAD_SLICES_MIN && bad == since_first_bad;
     is_mostly_bad || is_unbroken
 }
 
@@ -202,10 +219,10 @@ pub(super) fn is_suspect(series: &Responses) -> bool {
     const Z_SCORE_OF_SUSPECTS: f64 = 1.5;
     SUSPECT_SLICES.into_iter().any(|slices| {
         let before = series.during_s(&(0..series.start_of_last(slices)));
+        // With so small a baseline, this node can't rule out a regression by itself.
         if before.sum().requests() < BASELINE_REQUESTS_MIN {
             return true;
         }
-        let baseline = (&before, Baseline::Shares);
-        !compare(baseline, &series.last(slices), &[], Z_SCORE_OF_SUSPECTS).is_empty()
+        !compare_shares(&before, &series.last(slices), Z_SCORE_OF_SUSPECTS).is_empty()
     })
 }

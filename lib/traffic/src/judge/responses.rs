@@ -40,6 +40,21 @@ pub(super) const CLIENTS_MAX: usize = 3;
 const OLDER_ADDRESSES_MAX: usize = 8;
 /// The number of revisions of each outcome that a slice keeps apart.
 const REVISIONS_MAX: usize = 3;
+/// The revision of a row that adds up several revisions.
+const NO_REVISION: u64 = 0;
+/// The number of newest slices whose busiest consumers are notable in addition to those of longer
+/// times.
+const NEWEST_SLICES: usize = 4;
+/// A route is failing if errors exceed this share.
+const FAILING_SHARE: f64 = 0.5;
+
+/// Divides the newest slices with requests into periods of equal length. Each period must show a
+/// harm.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Window {
+    pub(super) periods: usize,
+    pub(super) slices_per_period: usize,
+}
 
 /// The sender of requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -114,15 +129,15 @@ pub struct Responses {
 /// Returns the seconds from the start of the first of these slices to the end of the last, without
 /// pauses.
 fn span_s(times_s: &[u64]) -> u64 {
+    if times_s.is_empty() {
+        return 0;
+    }
+
     let gaps_s: u64 = times_s
         .windows(2)
         .map(|pair| pair[1].abs_diff(pair[0]).min(GAP_MAX_S))
         .sum();
-    if times_s.is_empty() {
-        0
-    } else {
-        gaps_s + SLICE_S
-    }
+    gaps_s + SLICE_S
 }
 
 /// Returns the start of the slice that contains `time`, in seconds since the Unix epoch.
@@ -208,14 +223,14 @@ impl Responses {
     /// True if most requests get an error. One address can't cause that, unless it is the only one.
     #[must_use]
     pub fn is_failing(&self) -> bool {
-        if self.sum().proportion(Symptom::Errors).share() <= 0.5 {
+        if self.sum().proportion(Symptom::Errors).share() <= FAILING_SHARE {
             return false;
         }
         let Some(client) = self.worst_address(Symptom::Errors) else {
             return true;
         };
         let others = self.without(&client).sum().proportion(Symptom::Errors);
-        others.all == 0 || others.share() > 0.5
+        others.all == 0 || others.share() > FAILING_SHARE
     }
 
     /// Returns the address that has the most responses with this symptom.
@@ -264,17 +279,16 @@ impl Responses {
         self.during_s(&(self.start_of_last(slices)..u64::MAX))
     }
 
-    /// Divides the last slices with requests into `count` periods of `length` slices, if there are
-    /// enough.
-    pub(super) fn last_periods(&self, (length, count): (usize, usize)) -> Option<Vec<Range<u64>>> {
+    /// Returns the times of the window's periods, or `None` if too few slices have requests.
+    pub(super) fn last_periods(&self, window: Window) -> Option<Vec<Range<u64>>> {
+        let length = window.slices_per_period;
         let times_s = self.times_s();
-        let window = &times_s[times_s.len().checked_sub(length * count)?..];
-        Some(
-            window
-                .chunks(length)
-                .map(|period| period[0]..period[length - 1] + 1)
-                .collect(),
-        )
+        let first = times_s.len().checked_sub(length * window.periods)?;
+        // Rows are selected by the start of their slice, so a range ends just after the last start.
+        let periods = times_s[first..]
+            .chunks(length)
+            .map(|period| period[0]..period[length - 1] + 1);
+        Some(periods.collect())
     }
 
     /// Returns the sum of each recent slice, by its start.
@@ -286,6 +300,7 @@ impl Responses {
         slices.into_iter().collect()
     }
 
+    /// Returns the wanted rows. They count for the same time as the whole table.
     pub(super) fn select(&self, is_wanted: impl Fn(&Key) -> bool) -> Self {
         Self {
             rows: self
@@ -312,6 +327,7 @@ impl Responses {
         }
 
         let mut busiest = Vec::new();
+        // There is one outcome for each symptom, and one for responses without a symptom.
         for outcome in 0..=Symptom::ALL.len() {
             let counts = sums
                 .iter()
@@ -332,7 +348,7 @@ impl Responses {
         let revisions = self.busiest(REVISIONS_MAX, |key| Some(key.revision));
         for (key, _) in &mut self.rows {
             if !revisions.contains(&key.revision) {
-                key.revision = 0;
+                key.revision = NO_REVISION;
             }
             key.address
                 .take_if(|address| addresses.binary_search(address).is_err());
@@ -353,15 +369,15 @@ impl Responses {
     /// Returns the consumers that a comparison with these responses may name.
     pub(super) fn notable_consumers(&self) -> HashSet<Arc<str>> {
         let mut consumers = HashSet::default();
-        for part in [&self.last(4), &self.last(RECENT_SLICES), self] {
+        for part in [&self.last(NEWEST_SLICES), &self.last(RECENT_SLICES), self] {
             consumers.extend(part.most_refused());
             consumers.extend(part.busiest(CLIENTS_MAX, |key| key.consumer.clone()));
         }
         consumers
     }
 
-    /// Returns the consumers that policies refuse most often. Busy consumers may have more 4xx from
-    /// targets.
+    /// Returns the consumers that policies refuse most often. A ranking by all client errors could
+    /// miss them, because busy consumers may get more 4xx from targets.
     pub(super) fn most_refused(&self) -> Vec<Arc<str>> {
         self.busiest(CLIENTS_MAX, |key| {
             let failure = key.failure.as_ref()?;
@@ -376,8 +392,9 @@ impl Responses {
     /// Appends the responses of the slice that begins at `at_s`. If the clock was set back, later
     /// slices are removed.
     pub(super) fn push(&mut self, at_s: u64, slice: &Self) {
-        self.rows
-            .truncate(self.rows.partition_point(|(key, _)| key.at_s <= at_s));
+        let kept_rows = self.rows.partition_point(|(key, _)| key.at_s <= at_s);
+        self.rows.truncate(kept_rows);
+
         let last_s = self.rows.last().map(|(key, _)| key.at_s);
         self.seconds += last_s.map_or(SLICE_S, |last_s| (at_s - last_s).min(GAP_MAX_S));
         self.rows.reserve_exact(slice.rows.len());
@@ -409,9 +426,10 @@ impl Responses {
         };
         for (key, _) in &mut older.rows {
             key.at_s = OLDER_S;
-            key.revision = 0;
+            key.revision = NO_REVISION;
         }
         older.keep_busiest(OLDER_ADDRESSES_MAX, CONSUMERS_MAX);
+        // The older responses go to the front, which keeps the rows sorted by time.
         self.rows.splice(..0, older.rows);
     }
 
@@ -419,15 +437,18 @@ impl Responses {
     pub(super) fn fade(&mut self) {
         const REQUESTS_MIN: u64 = 200;
         let older = self.during_s(&(OLDER_S..FIRST_SLICE_S));
-        if older.sum().requests() >= REQUESTS_MIN {
-            self.seconds -= older.seconds / 2;
-            for (key, count) in &mut self.rows {
-                if key.at_s == OLDER_S {
-                    *count /= 2;
-                }
-            }
-            self.rows.retain(|(_, count)| *count > 0);
+        if older.sum().requests() < REQUESTS_MIN {
+            return;
         }
+
+        // Their time is halved too, so that their rate stays the same.
+        self.seconds -= older.seconds / 2;
+        for (key, count) in &mut self.rows {
+            if key.at_s == OLDER_S {
+                *count /= 2;
+            }
+        }
+        self.rows.retain(|(_, count)| *count > 0);
     }
 
     /// Sorts the rows, and joins those with the same key.

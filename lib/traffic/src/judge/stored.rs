@@ -133,7 +133,8 @@ pub fn compare_stored(
         }
 
         let harms = compare(
-            (&baseline, Baseline::Earlier),
+            &baseline,
+            Baseline::Earlier,
             candidate,
             &[],
             Z_SCORE_OF_TOTALS,

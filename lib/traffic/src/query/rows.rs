@@ -1,4 +1,7 @@
-//! Builds the rows of an answer.
+//! Builds the rows of the result of a [`Query`], with one function for each dimension.
+//!
+//! A *group* is a route, or all routes with the same value of the label that the query groups by.
+//! The `label` parameters return that value for a route. A *caller* is a consumer on one route.
 
 use std::collections::BTreeMap;
 
@@ -25,9 +28,17 @@ impl Quantiles {
     }
 }
 
+/// The requests of a consumer. Ordered by requests, and then by name, so that ties don't depend on
+/// the order of a hash map.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ConsumerRequests<'a> {
+    requests: u64,
+    name: &'a str,
+}
+
 /// True if `name` passes a filter.
 fn passes(filter: Option<&str>, name: &str) -> bool {
-    filter.is_none_or(|only| only == name)
+    filter.is_none_or(|wanted| wanted == name)
 }
 
 /// Adds up the rows that have the same key.
@@ -41,6 +52,7 @@ fn add_up<'a, K: Ord>(
     sums
 }
 
+/// Returns the row for a part of the traffic, such as an upstream, a target or a node.
 fn part_row(keys: &[&str], LatencyStats { tally, times }: &LatencyStats) -> Row {
     let Tally {
         requests,
@@ -59,6 +71,26 @@ fn part_row(keys: &[&str], LatencyStats { tally, times }: &LatencyStats) -> Row 
         requests,
         cost,
         columns,
+    }
+}
+
+/// Returns the row for the statistics of consumers. Empty keys are left out.
+fn consumer_row(keys: [&str; 2], stats: &ConsumerStats) -> Row {
+    let tally = &stats.tally;
+    let keys = keys.into_iter().filter(|key| !key.is_empty());
+    Row {
+        keys: keys.map(str::to_owned).collect(),
+        requests: tally.requests,
+        cost: tally.cost,
+        columns: Columns::Consumer {
+            client_errors: tally.client_errors,
+            errors: tally.errors,
+            refused: tally.refused,
+            failed: tally.failed,
+            bytes: tally.bytes,
+            average: tally.average_duration(),
+            last_at: Timestamp::from_secs(stats.last_request_s),
+        },
     }
 }
 
@@ -123,21 +155,21 @@ impl Query {
                 errors: stats.tally.errors,
                 bytes: stats.tally.bytes,
                 durations: Quantiles::from_durations(&stats.durations),
-                busiest: busiest.get(group).map(|(requests, consumer)| Busiest {
-                    consumer: (*consumer).to_owned(),
-                    requests: *requests,
+                busiest: busiest.get(group).map(|consumer| Busiest {
+                    consumer: consumer.name.to_owned(),
+                    requests: consumer.requests,
                 }),
             },
         });
         rows.collect()
     }
 
-    /// Returns the requests and the name of the busiest consumer in each group of routes.
+    /// Returns the busiest consumer in each group of routes.
     fn busiest_consumers<'a>(
         &self,
         counts: &'a Counts,
         label: impl Fn(&str) -> Option<&'a str>,
-    ) -> HashMap<&'a str, (u64, &'a str)> {
+    ) -> HashMap<&'a str, ConsumerRequests<'a>> {
         let mut callers = HashMap::<(&str, u32), u64>::default();
         for ((route, consumer), caller) in &counts.callers {
             // The first ids are "none" and "others".
@@ -149,9 +181,12 @@ impl Query {
             }
         }
 
-        let mut busiest = HashMap::<&str, (u64, &str)>::default();
+        let mut busiest = HashMap::<&str, ConsumerRequests<'_>>::default();
         for ((group, consumer), requests) in callers {
-            let caller = (requests, counts.consumers.name(consumer));
+            let caller = ConsumerRequests {
+                requests,
+                name: counts.consumers.name(consumer),
+            };
             busiest
                 .entry(group)
                 .and_modify(|top| *top = caller.max(*top))
@@ -184,37 +219,14 @@ impl Query {
             groups.entry(key).or_default().merge(caller);
         }
 
-        let rows = groups.into_iter().map(
-            |(
-                (group, consumer),
-                ConsumerStats {
-                    tally,
-                    last_request_s,
-                },
-            )| Row {
-                keys: [group, consumer]
-                    .into_iter()
-                    .filter(|key| !key.is_empty())
-                    .map(str::to_owned)
-                    .collect(),
-                requests: tally.requests,
-                cost: tally.cost,
-                columns: Columns::Consumer {
-                    client_errors: tally.client_errors,
-                    errors: tally.errors,
-                    refused: tally.refused,
-                    failed: tally.failed,
-                    bytes: tally.bytes,
-                    average: tally.average_duration(),
-                    last_at: Timestamp::from_secs(last_request_s),
-                },
-            },
-        );
-        rows.collect()
+        groups
+            .into_iter()
+            .map(|((group, consumer), stats)| consumer_row([group, consumer], &stats))
+            .collect()
     }
 
     /// True if a route and an upstream pass the filters.
-    fn selects(&self, route: &str, upstream: &str) -> bool {
+    fn passes_filters(&self, route: &str, upstream: &str) -> bool {
         passes(self.route.as_deref(), route) && passes(self.upstream.as_deref(), upstream)
     }
 
@@ -223,7 +235,7 @@ impl Query {
         let rows = counts
             .upstreams
             .iter(&counts.keys)
-            .filter(|([route, upstream], _)| self.selects(route, upstream))
+            .filter(|([route, upstream], _)| self.passes_filters(route, upstream))
             .map(|([route, upstream], row)| match self.by {
                 By::Route => (route, row),
                 _ => (upstream, row),
@@ -238,7 +250,7 @@ impl Query {
         let rows = counts
             .targets
             .iter(&counts.keys)
-            .filter(|([route, upstream, _], _)| self.selects(route, upstream))
+            .filter(|([route, upstream, _], _)| self.passes_filters(route, upstream))
             .map(|([_, upstream, target], row)| ([target, upstream], row));
         add_up(rows)
             .into_iter()
@@ -254,7 +266,7 @@ impl Query {
             for summary in summaries {
                 counts.add(summary);
             }
-            let mut selected = self.select(&counts);
+            let mut selected = self.sum_filtered(&counts);
             // See `Columns::Part`: without a filter, a node's row shows the response times of its
             // targets.
             if !is_filtered {
@@ -277,7 +289,7 @@ impl Query {
     /// consumer.
     #[must_use]
     pub fn total(&self, counts: &Counts) -> QueryTotal {
-        let LatencyStats { tally, times } = self.select(counts);
+        let LatencyStats { tally, times } = self.sum_filtered(counts);
         QueryTotal {
             tally,
             durations: Quantiles::from_durations(&times),
@@ -288,13 +300,13 @@ impl Query {
     pub fn add_total(&self, summary: &Summary, counts: &mut Counts) {
         let mut unfiltered = Counts::default();
         unfiltered.add(summary);
-        let LatencyStats { tally, times } = self.select(&unfiltered);
+        let LatencyStats { tally, times } = self.sum_filtered(&unfiltered);
         counts.totals.stats.tally.merge(&tally);
         counts.totals.stats.durations.merge(&times);
     }
 
     /// Adds up the requests that pass the filters.
-    fn select(&self, counts: &Counts) -> LatencyStats {
+    fn sum_filtered(&self, counts: &Counts) -> LatencyStats {
         let mut sum = LatencyStats::default();
         if let Some(wanted_consumer) = self.consumer.as_deref() {
             for ((route, consumer), caller) in &counts.callers {
@@ -307,7 +319,7 @@ impl Query {
             }
         } else if self.upstream.is_some() {
             for ([route, upstream], row) in counts.upstreams.iter(&counts.keys) {
-                if self.selects(route, upstream) {
+                if self.passes_filters(route, upstream) {
                     sum.merge(row);
                 }
             }
@@ -334,6 +346,7 @@ impl Query {
         let mut sums = BTreeMap::<(&str, Option<&str>), LatencyStats>::new();
         for ([route, code, policy, consumer], row) in counts.failures.iter(&counts.keys) {
             if passes(self.route.as_deref(), route) && passes(self.consumer.as_deref(), consumer) {
+                // An error without a code of the gateway comes from the target.
                 let reason = if code == NONE { TARGET_ERROR } else { code };
                 let policy = (self.by == By::ReasonPolicy).then_some(policy);
                 sums.entry((reason, policy)).or_default().merge(row);

@@ -1,4 +1,4 @@
-//! Builds a summary from counts.
+//! Builds a [`Summary`], the columnar form of statistics, from the [`Counts`] in memory.
 
 use std::{borrow::Cow, cmp::Reverse, collections::BTreeMap, ops::Range};
 
@@ -19,17 +19,17 @@ use crate::{
 };
 
 /// Returns the busiest rows, at most [`SUMMARY_ROWS_MAX`], sorted by key. Each remaining row is
-/// merged into the row whose key `others` returns.
+/// merged into an "others" row, whose key `others_key` returns.
 fn busiest<'a, K: Ord + Copy, T: Mergeable>(
     rows: impl Iterator<Item = (K, &'a T)>,
-    others: impl Fn(K) -> K,
+    others_key: impl Fn(K) -> K,
 ) -> Vec<(K, Cow<'a, T>)> {
     let mut rows: Vec<(K, &T)> = rows.filter(|(_, row)| row.requests() > 0).collect();
     let mut others_rows = BTreeMap::<K, T>::new();
     if rows.len() > SUMMARY_ROWS_MAX {
         rows.sort_unstable_by_key(|(key, row)| (Reverse(row.requests()), *key));
         for (key, row) in rows.split_off(SUMMARY_ROWS_MAX) {
-            others_rows.entry(others(key)).or_default().merge(row);
+            others_rows.entry(others_key(key)).or_default().merge(row);
         }
     }
 
@@ -50,12 +50,30 @@ fn busiest<'a, K: Ord + Copy, T: Mergeable>(
     result
 }
 
+/// Writes each distinct name to a column once, so that rows can refer to names by position.
+#[derive(Default)]
+struct Dictionary<'a> {
+    column: StringColumn,
+    positions: BTreeMap<&'a str, u32>,
+}
+
+impl<'a> Dictionary<'a> {
+    /// Returns the position of a name in the column, and appends the name if it is new.
+    fn intern(&mut self, name: &'a str) -> u32 {
+        let next = u32::try_from(self.positions.len()).unwrap_or(u32::MAX);
+        *self.positions.entry(name).or_insert_with(|| {
+            self.column.push(name);
+            next
+        })
+    }
+}
+
 /// Writes statistics into columns.
 struct StatsWriter<'a> {
     columns: StatsColumns,
+    /// Resolves the code ids of the counts.
     names: &'a Names,
-    /// The positions of codes in the columns.
-    positions: BTreeMap<&'a str, u32>,
+    codes: Dictionary<'a>,
 }
 
 impl<'a> StatsWriter<'a> {
@@ -63,7 +81,7 @@ impl<'a> StatsWriter<'a> {
         Self {
             columns: StatsColumns::default(),
             names,
-            positions: BTreeMap::new(),
+            codes: Dictionary::default(),
         }
     }
 
@@ -72,7 +90,7 @@ impl<'a> StatsWriter<'a> {
         self.columns.durations.push(&stats.durations);
         self.columns.statuses.push(stats.statuses.iter().collect());
 
-        // Sort by name, because equal counts may have assigned different ids.
+        // Sort by name, so that the result does not depend on the order in which ids were assigned.
         let mut codes: Vec<(&str, u64)> = stats
             .codes
             .iter()
@@ -82,22 +100,14 @@ impl<'a> StatsWriter<'a> {
 
         let codes = codes
             .into_iter()
-            .map(|(name, count)| (self.intern_code(name), count))
+            .map(|(name, count)| (self.codes.intern(name), count))
             .collect();
         self.columns.codes.push(codes);
     }
 
-    /// Returns the position of a code in `code_names`, and appends the code if it is new.
-    fn intern_code(&mut self, code: &'a str) -> u32 {
-        let next = u32::try_from(self.positions.len()).unwrap_or(u32::MAX);
-        *self.positions.entry(code).or_insert_with(|| {
-            self.columns.code_names.push(code);
-            next
-        })
-    }
-
     fn finish(mut self) -> StatsColumns {
         self.columns.tallies.finish();
+        self.columns.code_names = self.codes.column;
         self.columns
     }
 }
@@ -148,6 +158,7 @@ impl Counts {
         }
     }
 
+    /// Returns the part with the consumers of each route, for a summary that ends at `to_s`.
     fn callers_part(&self, to_s: u64) -> Callers {
         let mut part = Callers {
             failures: self.grid_columns(&self.failures),
@@ -193,6 +204,8 @@ impl Counts {
         part
     }
 
+    /// Returns the columns for a table whose keys have `N` names. In rows beyond the limit, the
+    /// last name becomes "others".
     fn grid_columns<const N: usize>(&self, grid: &Grid<N>) -> GridColumns {
         let rows = busiest(grid.iter(&self.keys), |mut key| {
             key[N - 1] = OTHERS;
@@ -200,19 +213,15 @@ impl Counts {
         });
 
         let mut columns = GridColumns::default();
-        let mut positions = BTreeMap::<&str, u32>::new();
+        let mut names = Dictionary::default();
         for (key, row) in rows {
             for name in key {
-                let next = u32::try_from(positions.len()).unwrap_or(u32::MAX);
-                let position = *positions.entry(name).or_insert_with(|| {
-                    columns.names.push(name);
-                    next
-                });
-                columns.keys.push(position);
+                columns.keys.push(names.intern(name));
             }
             columns.tallies.push(&row.tally);
             columns.times.push(&row.times);
         }
+        columns.names = names.column;
         columns.tallies.finish();
         columns
     }

@@ -2,6 +2,8 @@
 //!
 //! A numeric column is omitted if all its values are 0. Newer versions can add columns, which older
 //! versions ignore.
+//!
+//! Decoding does not check that the columns fit together. The `is_valid` methods do that.
 
 use std::iter::repeat_n;
 
@@ -15,7 +17,8 @@ use crate::{
     stats::{ConsumerStats, Mergeable},
 };
 
-/// The maximum length of a name in a summary, in bytes. Sums keep the names of many summaries.
+/// The maximum length of a name in a summary, in bytes. It bounds the memory of a sum, which keeps
+/// the names of many summaries.
 const TEXT_BYTES_MAX: u32 = 512;
 
 /// Splits a flat list of values into one slice per row.
@@ -40,7 +43,7 @@ fn value_at(column: &[u64], row: usize) -> u64 {
     column.get(row).copied().unwrap_or_default()
 }
 
-/// A column of strings.
+/// A column of strings: their concatenation, and the length of each in bytes.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct StringColumn {
     #[prost(string, tag = "1")]
@@ -67,6 +70,13 @@ impl StringColumn {
             from = to;
             text
         })
+    }
+
+    /// True if each position refers to a string of this column.
+    fn has_positions(&self, positions: &[u32]) -> bool {
+        positions
+            .iter()
+            .all(|position| (*position as usize) < self.len())
     }
 
     pub(super) fn is_valid(&self) -> bool {
@@ -163,6 +173,12 @@ pub(super) struct Breakdowns {
     counts: Vec<u64>,
 }
 
+/// A row of [`Breakdowns`]. Both slices have the same length.
+struct BreakdownRow<'a> {
+    keys: &'a [u32],
+    counts: &'a [u64],
+}
+
 impl Breakdowns {
     /// Adds a row with these pairs of key and count.
     pub(super) fn push(&mut self, mut pairs: Vec<(u32, u64)>) {
@@ -172,8 +188,10 @@ impl Breakdowns {
         self.counts.extend(pairs.iter().map(|(_, count)| count));
     }
 
-    fn rows(&self) -> impl Iterator<Item = (&[u32], &[u64])> {
-        split(&self.lengths, &self.keys).zip(split(&self.lengths, &self.counts))
+    fn rows(&self) -> impl Iterator<Item = BreakdownRow<'_>> {
+        split(&self.lengths, &self.keys)
+            .zip(split(&self.lengths, &self.counts))
+            .map(|(keys, counts)| BreakdownRow { keys, counts })
     }
 
     fn is_valid(&self, rows: usize) -> bool {
@@ -204,8 +222,8 @@ pub(crate) struct StatsColumns {
 pub(crate) struct StatsRow<'a> {
     tally: Tally,
     durations: HistogramRow<'a>,
-    statuses: (&'a [u32], &'a [u64]),
-    codes: (&'a [u32], &'a [u64]),
+    statuses: BreakdownRow<'a>,
+    codes: BreakdownRow<'a>,
 }
 
 impl StatsRow<'_> {
@@ -214,13 +232,11 @@ impl StatsRow<'_> {
         stats.tally.merge(&self.tally);
         self.durations.add_to(&mut stats.durations);
 
-        let (statuses, counts) = self.statuses;
-        for (status, count) in statuses.iter().zip(counts) {
+        for (status, count) in self.statuses.keys.iter().zip(self.statuses.counts) {
             stats.statuses.add(*status, *count);
         }
 
-        let (positions, counts) = self.codes;
-        for (position, count) in positions.iter().zip(counts) {
+        for (position, count) in self.codes.keys.iter().zip(self.codes.counts) {
             let code = codes.get(*position as usize).copied().unwrap_or_default();
             stats.codes.add(code, *count);
         }
@@ -353,16 +369,11 @@ impl Callers {
             .zip(&self.positions)
             .enumerate()
             .map(move |(row, (route, consumer))| {
-                let last_request_s = to_s.saturating_sub(value_at(&self.idle_s, row));
-                let tally = self.tallies.row(row);
-                (
-                    route,
-                    *consumer as usize,
-                    ConsumerStats {
-                        tally,
-                        last_request_s,
-                    },
-                )
+                let stats = ConsumerStats {
+                    tally: self.tallies.row(row),
+                    last_request_s: to_s.saturating_sub(value_at(&self.idle_s, row)),
+                };
+                (route, *consumer as usize, stats)
             })
     }
 
@@ -371,10 +382,7 @@ impl Callers {
             && self.consumers.is_valid()
             && self.lengths.len() == self.routes.len()
             && total_length(&self.lengths) == self.positions.len() as u64
-            && self
-                .positions
-                .iter()
-                .all(|position| (*position as usize) < self.consumers.len())
+            && self.consumers.has_positions(&self.positions)
             && self.failures.is_valid::<4>()
     }
 }
@@ -422,13 +430,11 @@ impl GridColumns {
         }
     }
 
+    /// True if the columns fit together, for keys of `N` names.
     pub(super) fn is_valid<const N: usize>(&self) -> bool {
         self.names.is_valid()
             && self.keys.len().is_multiple_of(N)
-            && self
-                .keys
-                .iter()
-                .all(|position| (*position as usize) < self.names.len())
+            && self.names.has_positions(&self.keys)
             && self.times.is_valid(self.keys.len() / N)
     }
 }
