@@ -66,7 +66,8 @@ impl Outline {
         Ok(Self { root, tags })
     }
 
-    /// Replaces the custom tags with spaces. `text` must be the text that was parsed.
+    /// Replaces the custom tags with spaces, so that all positions stay valid. `text` must be the
+    /// text that was parsed.
     pub fn remove_tags(&self, text: &str) -> String {
         let mut text = text.to_owned();
         for CustomTag { range, .. } in self.tags.values() {
@@ -79,9 +80,10 @@ impl Outline {
     ///
     /// # Errors
     /// A key has a custom tag, or the result needs more than `bytes_max` bytes.
-    pub fn tagged(&self, mut bytes_max: usize) -> Result<Vec<Tagged>, Error> {
+    pub fn tagged(&self, bytes_max: usize) -> Result<Vec<Tagged>, Error> {
+        let mut budget = bytes_max;
         let mut tagged = Vec::new();
-        self.collect(&self.root, &mut String::new(), &mut bytes_max, &mut tagged)?;
+        self.collect(&self.root, &mut String::new(), &mut budget, &mut tagged)?;
         Ok(tagged)
     }
 
@@ -98,6 +100,8 @@ impl Outline {
         match &node.content {
             Content::Plain(text) | Content::String(text) => {
                 if let Some(tag) = self.tags.get(&node.position) {
+                    // Aliases can repeat a scalar many times, so the result can be far larger than
+                    // the text.
                     let bytes = size_of::<Tagged>() + text.len() + pointer_length;
                     let too_large =
                         || Error::custom("the tags make this document too large").at(node.position);
@@ -123,14 +127,8 @@ impl Outline {
                     if self.tags.contains_key(&key.position) {
                         return Err(Error::custom("a key can't have a tag").at(key.position));
                     }
-                    // The escapes of JSON pointers (RFC 6901, section 3).
-                    let name = key
-                        .text()
-                        .unwrap_or_default()
-                        .replace('~', "~0")
-                        .replace('/', "~1");
                     pointer.push('/');
-                    pointer.push_str(&name);
+                    pointer.push_str(&escape_pointer_token(key.text().unwrap_or_default()));
                     self.collect(value, pointer, budget, tagged)?;
                     pointer.truncate(pointer_length);
                 }
@@ -156,14 +154,19 @@ impl Outline {
     pub fn line(&self, path: &str) -> usize {
         let mut node = &self.root;
         let mut line = self.root.position.line;
-        let mut path = path;
-        while let Some(step) = descend(node, path) {
+        let mut rest = path;
+        while let Some(step) = descend(node, rest) {
             node = step.child;
             line = step.line;
-            path = step.rest;
+            rest = step.rest;
         }
         line
     }
+}
+
+/// Escapes a key for a JSON pointer (RFC 6901, section 3).
+fn escape_pointer_token(key: &str) -> String {
+    key.replace('~', "~0").replace('/', "~1")
 }
 
 /// The result of following one segment of a path.

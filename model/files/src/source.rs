@@ -9,6 +9,10 @@ use yaml::{Outline, Tagged};
 use crate::{Error, STDIN_PATH, read};
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
+/// The YAML marker that begins a document.
+const DOCUMENT_START: &str = "---";
+/// The YAML marker that ends a document.
+const DOCUMENT_END: &str = "...";
 pub(crate) const VALUE_TAG: &str = "!value";
 /// The tags that refer to values.
 const TAGS: [&str; 2] = [VALUE_TAG, "!sub"];
@@ -64,7 +68,7 @@ impl Source {
         let mut has_content = false;
         let mut is_after_directive = false;
         for (index, line) in self.text.split_inclusive('\n').enumerate() {
-            let after_start = strip_marker(line, "---");
+            let after_start = strip_marker(line, DOCUMENT_START);
             if after_start.is_some() {
                 // A directive such as `%YAML 1.2` belongs to the document that this marker begins.
                 if !is_after_directive {
@@ -77,7 +81,8 @@ impl Source {
                 is_after_directive = false;
             }
 
-            let after_marker = after_start.or_else(|| strip_marker(line, "..."));
+            // Content may follow a marker on the same line. Directives and comments are no content.
+            let after_marker = after_start.or_else(|| strip_marker(line, DOCUMENT_END));
             let rest = after_marker.unwrap_or(line).trim();
             if !has_content && line.starts_with('%') {
                 is_after_directive = true;
@@ -122,11 +127,13 @@ impl Source {
     }
 
     /// Adds the file and line to a node's errors about the object at the path `object`, such as
-    /// `routes.a`. The file has the fields of this object, or the output of `get`.
+    /// `routes.a`. The file has the object's fields at its top level, or under `spec` as
+    /// `gwctl get` prints them.
     pub fn locate_object_errors(&self, object: &str, errors: &mut [String]) {
         let has_spec = self.parse().is_ok_and(|value| value.get("spec").is_some());
         let root = if has_spec { "spec" } else { "" };
         for error in errors {
+            // An error has the form `routes.a.hosts[0]: message`.
             if let Some((path, _)) = error.split_once(": ")
                 && let Some(field) = path.strip_prefix(object)
                 && (field.is_empty() || field.starts_with('.'))
@@ -148,16 +155,17 @@ fn strip_marker<'l>(line: &'l str, marker: &str) -> Option<&'l str> {
 /// text with tags is parsed again without them.
 fn parse_with_tags(text: &str) -> Result<(Value, Vec<Tagged>), String> {
     let parse = |text: &str| model::document::parse(text).map_err(|violation| violation.message);
-    match parse(text) {
-        Err(_) if TAGS.iter().any(|tag| text.contains(*tag)) => {
-            let invalid = |error: yaml::Error| format!("the document is not valid YAML: {error}");
-            let outline = Outline::parse(text, &TAGS).map_err(invalid)?;
-            let value = parse(&outline.remove_tags(text))?;
-            let tagged = outline.tagged(DOCUMENT_BYTES_MAX).map_err(invalid)?;
-            Ok((value, tagged))
-        }
-        parsed => parsed.map(|value| (value, Vec::new())),
+    let parsed = parse(text);
+    let may_have_tags = parsed.is_err() && TAGS.iter().any(|tag| text.contains(*tag));
+    if !may_have_tags {
+        return parsed.map(|value| (value, Vec::new()));
     }
+
+    let invalid = |error: yaml::Error| format!("the document is not valid YAML: {error}");
+    let outline = Outline::parse(text, &TAGS).map_err(invalid)?;
+    let value = parse(&outline.remove_tags(text))?;
+    let tagged = outline.tagged(DOCUMENT_BYTES_MAX).map_err(invalid)?;
+    Ok((value, tagged))
 }
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
 //! Converts XML to JSON.
+//!
+//! An element with only text becomes a scalar. Other elements become objects: `<a id="1">x</a>`
+//! gives `{"@id": "1", "#text": "x"}`. A [`Shape`] can declare the types of members.
 
 use std::borrow::Cow;
 
@@ -10,6 +13,8 @@ use crate::{members::Members, shape::Shape};
 
 /// The maximum number of elements, texts and comments in a document.
 const NODES_MAX: u32 = 250_000;
+/// The initial size of the output buffer.
+const JSON_CAPACITY_BYTES: usize = 512;
 
 /// The content of an element.
 enum Content<'x> {
@@ -79,7 +84,7 @@ impl Xml {
 
     /// Returns the content of an element as JSON.
     pub(super) fn convert(&self, element: Node<'_, '_>) -> Result<Vec<u8>, InvalidXml> {
-        let mut json = Vec::with_capacity(512);
+        let mut json = Vec::with_capacity(JSON_CAPACITY_BYTES);
         let mut converter = Converter {
             xml: self,
             levels: 0,
@@ -89,6 +94,7 @@ impl Xml {
     }
 }
 
+/// The state of one conversion.
 struct Converter<'c> {
     xml: &'c Xml,
     /// The number of open lists and objects.
@@ -119,14 +125,15 @@ impl Converter<'_> {
         members.write(shape, json, |part, member_shape, is_in_list, json| {
             match part {
                 Part::Attribute(value) => member_shape.scalar.write(value, json),
-                // `price` is a number, whether or not `<price>` has attributes.
+                // Text takes the type of its element: if `price` is declared as a number, so is the
+                // text of `<price currency="EUR">`.
                 Part::Text(text) => shape.scalar.write(&text, json),
                 Part::Element(element) => {
                     // A list is a level of the JSON, although it has no element of its own.
-                    let levels = usize::from(is_in_list);
-                    self.descend(levels)?;
+                    let list_levels = usize::from(is_in_list);
+                    self.descend(list_levels)?;
                     self.write_element(element, member_shape, json)?;
-                    self.levels -= levels;
+                    self.levels -= list_levels;
                 }
             }
             Ok::<(), InvalidXml>(())
@@ -144,11 +151,13 @@ impl Converter<'_> {
         Ok(())
     }
 
+    /// Returns the text of an element, or its members if it has attributes or child elements.
     fn collect_content<'x>(&self, element: Node<'x, 'x>) -> Content<'x> {
         let has_elements = element.first_element_child().is_some();
         let mut text = direct_text(element, has_elements);
 
-        // `xsi` attributes, such as types and schema locations, are not content.
+        // `xsi` attributes, such as types and schema locations, are content only if that prefix is
+        // configured.
         let is_content =
             |namespace: Option<&str>| namespace != Some(XSI) || self.xml.has_prefix("xsi");
         let mut attributes = element
@@ -205,5 +214,9 @@ fn direct_text<'x>(element: Node<'x, 'x>, has_elements: bool) -> Cow<'x, str> {
 /// True for a text node, except white space between elements.
 fn is_text(node: Node<'_, '_>, has_elements: bool) -> bool {
     let is_space = |byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r');
-    node.is_text() && !(has_elements && node.text().unwrap_or_default().bytes().all(is_space))
+    if !node.is_text() {
+        return false;
+    }
+    let is_indentation = has_elements && node.text().unwrap_or_default().bytes().all(is_space);
+    !is_indentation
 }
