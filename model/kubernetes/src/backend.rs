@@ -1,4 +1,7 @@
 //! Resolves the references of a route: Services, and upstreams and policies from gwctl.
+//!
+//! An object *from gwctl* is one that an operator has created in Phalanx itself. A [`Draft`] is an
+//! object that the controller has generated, and not yet validated.
 
 use std::collections::BTreeSet;
 
@@ -18,6 +21,7 @@ use crate::{
 
 /// The API group of the objects from gwctl.
 const PHALANX_GROUP: &str = "phalanx.internal";
+/// The reason in a route's status if the target of a reference does not exist.
 const NOT_FOUND: &str = "BackendNotFound";
 
 /// Resolves the references of one route, rule by rule, and collects the objects that they need.
@@ -39,31 +43,31 @@ impl References for Resolver<'_, '_> {
         let result = if backend.is_to(CORE_GROUP, "Service") {
             self.add_service_upstream(backend, settings)
         } else {
-            self.gwctl_object(backend, Kind::Upstream)
+            self.find_gwctl_object(backend, Kind::Upstream)
         };
-        self.record(result)
+        self.record_fault(result)
     }
 
     fn policy(&mut self, reference: &Reference) -> Option<Name> {
-        let result = self.gwctl_object(reference, Kind::Policy);
-        self.record(result)
+        let result = self.find_gwctl_object(reference, Kind::Policy);
+        self.record_fault(result)
     }
 
     fn cors(&mut self, policy: Value) -> Name {
-        self.add(Kind::Policy, self.name.clone(), policy)
+        self.add_draft(Kind::Policy, self.name.clone(), policy)
     }
 
     fn closed_upstream(&mut self) -> Option<Name> {
         // No host has this address (RFC 5737), so the upstream never gets a target.
         let upstream = json!({"targets": [{"registered": ["192.0.2.0/32"]}]});
         let name = self.context.name(&self.route.namespace, "unresolved");
-        Some(self.add(Kind::Upstream, name, upstream))
+        Some(self.add_draft(Kind::Upstream, name, upstream))
     }
 }
 
 impl Resolver<'_, '_> {
     /// Returns the name of a resolved reference. Remembers the first fault for the status.
-    fn record(&mut self, result: Result<Name, Fault>) -> Option<Name> {
+    fn record_fault(&mut self, result: Result<Name, Fault>) -> Option<Name> {
         match result {
             Ok(name) => Some(name),
             Err(fault) => {
@@ -74,7 +78,7 @@ impl Resolver<'_, '_> {
     }
 
     /// Adds a draft unless its name is taken, and returns the name.
-    fn add(&mut self, kind: Kind, name: Name, document: Value) -> Name {
+    fn add_draft(&mut self, kind: Kind, name: Name, document: Value) -> Name {
         let exists = self
             .drafts
             .iter()
@@ -89,20 +93,21 @@ impl Resolver<'_, '_> {
         name
     }
 
-    /// Returns the upstream or policy that a reference names, if `uses` allows it.
-    fn gwctl_object(&self, reference: &Reference, kind: Kind) -> Result<Name, Fault> {
+    /// Returns the upstream or policy that a reference names, if `gateway_api.uses` of the registry
+    /// allows it.
+    fn find_gwctl_object(&self, reference: &Reference, kind: Kind) -> Result<Name, Fault> {
         let uses = &self.context.settings.uses;
         let name = &reference.name;
-        let (expected, allowed) = if kind == Kind::Policy {
+        let (expected_kind, allowed) = if kind == Kind::Policy {
             ("Policy", &uses.policies)
         } else {
             ("Upstream", &uses.upstreams)
         };
         if reference.group.as_deref() != Some(PHALANX_GROUP)
-            || reference.kind.as_deref() != Some(expected)
+            || reference.kind.as_deref() != Some(expected_kind)
         {
             let message = format!(
-                "{name} has an unsupported group or kind: use a Service, or {expected} of \
+                "{name} has an unsupported group or kind: use a Service, or {expected_kind} of \
                  {PHALANX_GROUP}"
             );
             return Err(Fault::new("InvalidKind", message));
@@ -143,6 +148,7 @@ impl Resolver<'_, '_> {
         upstream["targets"] = json!([target]);
         let mut local_name = format!("{}.{}", key.name, port.port);
         if self.route.kind == ResourceKind::TlsRoute {
+            // A TLSRoute passes its bytes through, so it can't share the upstream of HTTP routes.
             local_name += "-tls";
         } else {
             self.add_transport(&mut upstream, &key, port)?;
@@ -155,7 +161,7 @@ impl Resolver<'_, '_> {
             );
         }
         let name = self.context.name(&key.namespace, &local_name);
-        Ok(self.add(Kind::Upstream, name, upstream))
+        Ok(self.add_draft(Kind::Upstream, name, upstream))
     }
 
     /// Sets `tls` and `protocol` of the upstream for a Service's port.
@@ -172,7 +178,7 @@ impl Resolver<'_, '_> {
         let policy_for_port = |wanted: Option<&str>| {
             policies
                 .iter()
-                .find(|(_, port)| *port == wanted)
+                .find(|(_, policy_port)| *policy_port == wanted)
                 .map(|&(key, _)| key)
         };
         // A policy for this port takes precedence over one for the whole Service.
@@ -198,6 +204,7 @@ impl Resolver<'_, '_> {
     }
 }
 
+/// Returns the TCP port with this number of the Service `key`.
 fn find_port<'c>(
     context: &mut Context<'c>,
     key: &ObjectKey,

@@ -18,6 +18,8 @@ use crate::{
     status::{Fault, Status, condition},
 };
 
+/// The namespace with which a list has the objects of all namespaces.
+const ALL_NAMESPACES: &str = "";
 /// The maximum number of addresses in the status of a Gateway.
 const ADDRESSES_MAX: usize = 16;
 /// The features whose conformance tests apply, in the order that the status requires.
@@ -62,9 +64,11 @@ pub(crate) struct Gateways {
     /// The listeners of all Gateways, beginning with the oldest Gateway's.
     pub(crate) listeners: Vec<Listener>,
     pub(crate) certificates: Vec<Checked>,
+    /// The addresses at which clients reach the nodes. All Gateways share them.
     addresses: Vec<String>,
 }
 
+/// A Gateway whose class names the controller.
 #[derive(PartialEq, Eq)]
 pub(crate) struct Gateway {
     version: Version,
@@ -77,32 +81,28 @@ pub(crate) struct Gateway {
 }
 
 impl Gateways {
+    /// Translates the classes that name the controller, their Gateways, and their certificates.
     pub(crate) fn translate(context: &mut Context<'_>) -> Self {
         let mut gateways = Self {
             addresses: addresses(context),
             ..Self::default()
         };
 
+        // Has an entry for each class of this controller, which is `None` if the class is accepted.
         let mut class_faults = BTreeMap::new();
-        for (key, object) in context.list(ResourceKind::GatewayClass, "") {
+        for (key, object) in context.list(ResourceKind::GatewayClass, ALL_NAMESPACES) {
             let Body::Class(spec) = &object.body else {
                 continue;
             };
             if spec.controller_name == context.settings.controller {
                 let fault = parameters_fault(&spec.parameters_ref);
-                let features = FEATURES.map(|name| json!({"name": name}));
-                let status = json!({
-                    "conditions": [condition("Accepted", fault.as_ref())],
-                    "supportedFeatures": features,
-                });
-                gateways
-                    .classes
-                    .push((key.clone(), Status::new(&object.version, status)));
+                let status = class_status(&object.version, fault.as_ref());
+                gateways.classes.push((key.clone(), status));
                 class_faults.insert(&key.name, fault);
             }
         }
 
-        for (key, object) in context.list(ResourceKind::Gateway, "") {
+        for (key, object) in context.list(ResourceKind::Gateway, ALL_NAMESPACES) {
             let Body::Gateway(spec) = &object.body else {
                 continue;
             };
@@ -112,10 +112,10 @@ impl Gateways {
 
             let refusal = class_fault
                 .clone()
-                .or_else(|| gateways.refusal(object, spec));
+                .or_else(|| gateways.find_refusal(object, spec));
             let start = gateways.listeners.len();
-            for listener in &spec.listeners {
-                let mut listener = Listener::new(key, spec, listener, context.settings.ports);
+            for listener_spec in &spec.listeners {
+                let mut listener = Listener::new(key, spec, listener_spec, context.settings.ports);
                 if let Some(fault) = &refusal {
                     listener.node_listener = None;
                     listener.refusal = Some(Fault::new("Invalid", &fault.message));
@@ -137,19 +137,19 @@ impl Gateways {
         gateways
     }
 
-    fn refusal(&self, object: &Object, spec: &GatewaySpec) -> Option<Fault> {
+    /// Returns why a whole Gateway can't be accepted, or `None` if it can.
+    fn find_refusal(&self, object: &Object, spec: &GatewaySpec) -> Option<Fault> {
         if let Some(error) = &object.error {
             return Some(Fault::new("Invalid", error));
         }
 
         // A Gateway that asks for a private address must not be served at a public one.
-        let mut requested = spec
+        let unavailable = spec
             .addresses
             .iter()
-            .filter_map(|address| address["value"].as_str());
-        if let Some(address) =
-            requested.find(|address| !self.addresses.iter().any(|served| served == address))
-        {
+            .filter_map(|address| address["value"].as_str())
+            .find(|requested| !self.addresses.iter().any(|address| address == requested));
+        if let Some(address) = unavailable {
             let message = format!(
                 "all Gateways share the addresses of the nodes, and {address} is not among them"
             );
@@ -223,7 +223,7 @@ impl Gateways {
             };
             json!({"type": kind, "value": address})
         });
-        let listeners: Value = gateway
+        let listener_statuses: Value = gateway
             .listeners
             .clone()
             .map(|index| self.listeners[index].status(attached[index]))
@@ -232,10 +232,19 @@ impl Gateways {
         let status = json!({
             "addresses": Value::from_iter(addresses),
             "conditions": conditions,
-            "listeners": listeners,
+            "listeners": listener_statuses,
         });
         Status::new(&gateway.version, status)
     }
+}
+
+fn class_status(version: &Version, fault: Option<&Fault>) -> Status {
+    let features = FEATURES.map(|name| json!({"name": name}));
+    let status = json!({
+        "conditions": [condition("Accepted", fault)],
+        "supportedFeatures": features,
+    });
+    Status::new(version, status)
 }
 
 /// Returns the warning about the fields of a Gateway that the controller ignores.
@@ -251,16 +260,19 @@ fn ignored_fields(spec: &GatewaySpec) -> String {
     warnings.join("; ")
 }
 
+/// Returns a fault if `parametersRef` is set.
 fn parameters_fault(reference: &Value) -> Option<Fault> {
-    (!reference.is_null()).then(|| {
-        Fault::new(
-            "InvalidParameters",
-            "parametersRef is not supported: remove it",
-        )
-    })
+    if reference.is_null() {
+        return None;
+    }
+    Some(Fault::new(
+        "InvalidParameters",
+        "parametersRef is not supported: remove it",
+    ))
 }
 
-/// Returns the addresses at which clients reach the nodes.
+/// Returns the addresses at which clients reach the nodes: those of the configured Service's load
+/// balancer, or else the configured addresses.
 fn addresses(context: &mut Context<'_>) -> Vec<String> {
     let settings = context.settings;
     if let Some(service) = &settings.service

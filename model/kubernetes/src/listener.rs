@@ -15,6 +15,8 @@ use crate::{
 /// The label that Kubernetes gives to each namespace.
 const NAME_LABEL: &str = "kubernetes.io/metadata.name";
 
+/// A listener of a Gateway. It opens no port: its requests arrive at a [`NodeListener`], which all
+/// Gateways share.
 #[derive(PartialEq, Eq)]
 pub(crate) struct Listener {
     pub(crate) gateway: ObjectKey,
@@ -26,7 +28,9 @@ pub(crate) struct Listener {
     pub(crate) node_listener: Option<NodeListener>,
     /// Why the listener is not accepted.
     pub(crate) refusal: Option<Fault>,
+    /// Set if `allowedRoutes` names a kind that the listener does not support.
     pub(crate) kinds_fault: Option<Fault>,
+    /// Why the listener's certificate can't be used.
     pub(crate) certificate_fault: Option<Fault>,
 }
 
@@ -38,37 +42,21 @@ impl Listener {
         spec: &ListenerSpec,
         ports: GatewayPorts,
     ) -> Self {
-        let supported: &[ResourceKind] = match spec.protocol.as_str() {
-            "HTTP" | "HTTPS" => &[ResourceKind::HttpRoute, ResourceKind::GrpcRoute],
-            "TLS" if is_passthrough(spec) => &[ResourceKind::TlsRoute],
-            _ => &[],
-        };
+        let supported = supported_kinds(spec);
         let requested = &spec.allowed_routes.kinds;
-        let is_kind =
-            |entry: &Reference, kind: &ResourceKind| entry.is_to(GATEWAY_GROUP, kind.kind());
-        let kinds = supported.iter().filter(|kind| {
-            requested.is_empty() || requested.iter().any(|entry| is_kind(entry, kind))
+        // An empty list allows all supported kinds.
+        let kinds = supported.iter().copied().filter(|kind| {
+            requested.is_empty() || requested.iter().any(|entry| names_kind(entry, *kind))
         });
-        let unknown = requested
-            .iter()
-            .find(|entry| !supported.iter().any(|kind| is_kind(entry, kind)));
-        let kinds_fault = unknown.map(|entry| {
-            let kind = entry.kind.as_deref().unwrap_or_default();
-            Fault::new(
-                "InvalidRouteKinds",
-                format!("the kind {kind} is not supported on this listener"),
-            )
-        });
-
         let served_by = node_listener(spec, ports);
 
         Self {
             gateway: key.clone(),
             spec: spec.clone(),
-            kinds: kinds.copied().collect(),
+            kinds: kinds.collect(),
             node_listener: served_by.as_ref().ok().copied(),
             refusal: served_by.err().or_else(|| unsupported_tls(gateway, spec)),
-            kinds_fault,
+            kinds_fault: find_unsupported_kind(requested, supported),
             certificate_fault: None,
         }
     }
@@ -98,7 +86,9 @@ impl Listener {
         }
     }
 
+    /// Returns the listener's entry in the status of its Gateway.
     pub(crate) fn status(&self, attached_routes: usize) -> Value {
+        // Unlike the other conditions, `Conflicted` is true for a failure.
         let conflicted = match &self.refusal {
             Some(fault) if fault.reason == "HostnameConflict" => {
                 fault.condition("Conflicted", true)
@@ -130,6 +120,30 @@ impl Listener {
     }
 }
 
+/// Returns the kinds of routes that the protocol of a listener can serve.
+fn supported_kinds(spec: &ListenerSpec) -> &'static [ResourceKind] {
+    match spec.protocol.as_str() {
+        "HTTP" | "HTTPS" => &[ResourceKind::HttpRoute, ResourceKind::GrpcRoute],
+        "TLS" if is_passthrough(spec) => &[ResourceKind::TlsRoute],
+        _ => &[],
+    }
+}
+
+/// True if an entry of `allowedRoutes.kinds` names this kind.
+fn names_kind(entry: &Reference, kind: ResourceKind) -> bool {
+    entry.is_to(GATEWAY_GROUP, kind.kind())
+}
+
+/// Returns a fault for the first requested kind that is not supported.
+fn find_unsupported_kind(requested: &[Reference], supported: &[ResourceKind]) -> Option<Fault> {
+    let entry = requested
+        .iter()
+        .find(|entry| !supported.iter().any(|kind| names_kind(entry, *kind)))?;
+    let kind = entry.kind.as_deref().unwrap_or_default();
+    let message = format!("the kind {kind} is not supported on this listener");
+    Some(Fault::new("InvalidRouteKinds", message))
+}
+
 /// Returns a fault if a listener requests TLS restrictions that the nodes would not enforce.
 fn unsupported_tls(gateway: &GatewaySpec, spec: &ListenerSpec) -> Option<Fault> {
     let validates_clients =
@@ -153,10 +167,11 @@ fn is_passthrough(spec: &ListenerSpec) -> bool {
 /// Returns the listener of the nodes at which the requests of a Gateway's listener arrive.
 fn node_listener(spec: &ListenerSpec, ports: GatewayPorts) -> Result<NodeListener, Fault> {
     let protocol = spec.protocol.as_str();
-    let (listener, port) = match (protocol, is_passthrough(spec)) {
-        ("HTTP", _) => (NodeListener::Proxy, ports.proxy),
-        ("HTTPS", false) | ("TLS", true) => (NodeListener::ProxyTls, ports.proxy_tls),
-        ("HTTPS" | "TLS", _) => {
+    let (listener, port) = match protocol {
+        "HTTP" => (NodeListener::Proxy, ports.proxy),
+        "HTTPS" if !is_passthrough(spec) => (NodeListener::ProxyTls, ports.proxy_tls),
+        "TLS" if is_passthrough(spec) => (NodeListener::ProxyTls, ports.proxy_tls),
+        "HTTPS" | "TLS" => {
             return Err(Fault::new(
                 "UnsupportedValue",
                 "tls.mode must be Terminate for HTTPS, and Passthrough for TLS",
@@ -187,8 +202,8 @@ fn node_listener(spec: &ListenerSpec, ports: GatewayPorts) -> Result<NodeListene
 /// True if a label selector selects a namespace. If the Namespace object is missing, only its name
 /// label is known, and every condition on another label fails, even a negative one.
 fn selects(context: &mut Context<'_>, selector: &Selector, namespace: &str) -> bool {
-    let key = ObjectKey::from_parts(ResourceKind::Namespace, "", namespace);
-    let object = context.get(&key);
+    let namespace_key = ObjectKey::from_parts(ResourceKind::Namespace, "", namespace);
+    let object = context.get(&namespace_key);
     let label = |key: &str| match object.map(|object| &object.body) {
         _ if key == NAME_LABEL => Some(namespace),
         Some(Body::Labels(labels)) => labels.get(key).map(String::as_str),
@@ -205,6 +220,7 @@ fn selects(context: &mut Context<'_>, selector: &Selector, namespace: &str) -> b
 
     selector.match_expressions.iter().all(|expression| {
         let value = label(&expression.key);
+        let is_known = object.is_some() || value.is_some();
         let is_listed = expression
             .values
             .iter()
@@ -212,8 +228,8 @@ fn selects(context: &mut Context<'_>, selector: &Selector, namespace: &str) -> b
         match expression.operator.as_str() {
             "In" => is_listed,
             "Exists" => value.is_some(),
-            "NotIn" => !is_listed && (object.is_some() || value.is_some()),
-            "DoesNotExist" => value.is_none() && object.is_some(),
+            "NotIn" => is_known && !is_listed,
+            "DoesNotExist" => is_known && value.is_none(),
             _ => false,
         }
     })

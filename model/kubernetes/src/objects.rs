@@ -19,6 +19,7 @@ use crate::{
 #[derive(Clone, Default)]
 pub struct Objects(OrdMap<ObjectKey, Arc<Object>>);
 
+/// A Kubernetes object, without its key.
 #[derive(PartialEq, Eq)]
 pub(crate) struct Object {
     pub(crate) version: Version,
@@ -37,6 +38,7 @@ pub(crate) struct Version {
     pub(crate) generation: u64,
 }
 
+/// The content of an object, by its kind.
 #[derive(PartialEq, Eq)]
 pub(crate) enum Body {
     Class(ClassSpec),
@@ -45,8 +47,14 @@ pub(crate) enum Body {
     Grant(GrantSpec),
     TlsPolicy(TlsPolicySpec),
     Service(ServiceSpec),
-    Secret { chain: String, key: String },
+    /// The certificate chain and the private key of a TLS Secret, as PEM.
+    Secret {
+        chain: String,
+        key: String,
+    },
+    /// The `ca.crt` of a ConfigMap.
     CaCertificates(String),
+    /// The labels of a Namespace.
     Labels(BTreeMap<String, String>),
 }
 
@@ -54,6 +62,7 @@ impl Objects {
     /// Adds or replaces an object. Returns true if a field that the translation reads has changed.
     pub fn put(&mut self, key: ObjectKey, object: &Value) -> bool {
         let Some(object) = Object::read(key.kind, object) else {
+            // The object has no certificates, but its previous version may have had some.
             return self.remove(&key);
         };
         let is_changed = self.get(&key) != Some(&object);
@@ -75,15 +84,16 @@ impl Objects {
     /// Returns the objects of a scope, oldest first. A scope is a key without a name. Without a
     /// namespace, it stands for all namespaces.
     pub(crate) fn list(&self, scope: &ObjectKey) -> Vec<(&ObjectKey, &Object)> {
-        let is_inside = |key: &ObjectKey| {
+        let is_in_scope = |key: &ObjectKey| {
             key.kind == scope.kind
                 && (scope.namespace.is_empty() || key.namespace == scope.namespace)
         };
-        let inside = self
+        // A scope sorts before all of its keys, and these are adjacent.
+        let in_scope = self
             .0
             .range(scope.clone()..)
-            .take_while(|(key, _)| is_inside(key));
-        let mut objects: Vec<_> = inside.map(|(key, object)| (key, &**object)).collect();
+            .take_while(|(key, _)| is_in_scope(key));
+        let mut objects: Vec<_> = in_scope.map(|(key, object)| (key, &**object)).collect();
         // The sort is stable, so objects of the same age stay ordered by namespace and name.
         objects.sort_by_key(|(_, object)| object.created_s);
         objects
@@ -96,8 +106,9 @@ impl Objects {
             let (DiffItem::Add(key, _)
             | DiffItem::Remove(key, _)
             | DiffItem::Update { new: (key, _), .. }) = item;
-            let scope = |namespace: &str| ObjectKey::from_parts(key.kind, namespace, "");
-            changes.extend([key.clone(), scope(&key.namespace), scope("")]);
+            let namespace_scope = ObjectKey::from_parts(key.kind, &key.namespace, "");
+            let cluster_scope = ObjectKey::from_parts(key.kind, "", "");
+            changes.extend([key.clone(), namespace_scope, cluster_scope]);
         }
         changes
     }
@@ -131,8 +142,8 @@ impl Object {
                 ..read_spec(spec, "type", &mut error)
             }),
             ResourceKind::Secret => Body::Secret {
-                chain: decode(&data["tls.crt"])?,
-                key: decode(&data["tls.key"])?,
+                chain: decode_secret_value(&data["tls.crt"])?,
+                key: decode_secret_value(&data["tls.key"])?,
             },
             ResourceKind::ConfigMap => Body::CaCertificates(data["ca.crt"].as_str()?.to_owned()),
             ResourceKind::Namespace => {
@@ -140,12 +151,6 @@ impl Object {
             }
         };
 
-        let created = metadata["creationTimestamp"]
-            .as_str()
-            .and_then(|text| text.parse::<jiff::Timestamp>().ok());
-        let created_s = created
-            .and_then(|time| u64::try_from(time.as_second()).ok())
-            .unwrap_or(0);
         let uid = metadata["uid"].as_str().unwrap_or_default().to_owned();
         let version = Version {
             uid,
@@ -153,11 +158,17 @@ impl Object {
         };
         Some(Self {
             version,
-            created_s,
+            created_s: creation_time_s(metadata).unwrap_or(0),
             error,
             body,
         })
     }
+}
+
+/// Returns the `creationTimestamp` in seconds since the Unix epoch.
+fn creation_time_s(metadata: &Value) -> Option<u64> {
+    let time: jiff::Timestamp = metadata["creationTimestamp"].as_str()?.parse().ok()?;
+    u64::try_from(time.as_second()).ok()
 }
 
 fn load_balancer_addresses(service: &Value) -> Vec<String> {
@@ -176,6 +187,8 @@ fn load_balancer_addresses(service: &Value) -> Vec<String> {
 fn find_internal_annotation(metadata: &Value) -> Option<String> {
     for (key, value) in metadata["annotations"].as_object()? {
         let value = value.as_str().unwrap_or_default().to_ascii_lowercase();
+        // Either the value says it, as in `aws-load-balancer-scheme: internal`, or the key does, as
+        // in `azure-load-balancer-internal: "true"`.
         let is_internal = matches!(value.as_str(), "internal" | "private" | "intranet")
             || (key.contains("internal") && value != "false");
         if key.contains("balancer") && is_internal {
@@ -198,6 +211,8 @@ fn read_spec<T: DeserializeOwned + Default>(
     })
 }
 
-fn decode(base64: &Value) -> Option<String> {
-    String::from_utf8(STANDARD.decode(base64.as_str()?).ok()?).ok()
+/// Decodes a value in the `data` of a Secret. Returns `None` unless it is UTF-8 in Base64.
+fn decode_secret_value(base64: &Value) -> Option<String> {
+    let bytes = STANDARD.decode(base64.as_str()?).ok()?;
+    String::from_utf8(bytes).ok()
 }

@@ -8,6 +8,7 @@ use regex_syntax::ast::{Ast, RepetitionKind, RepetitionRange, parse::Parser};
 
 use crate::rule::Fragment;
 
+/// The budget for all regular expressions of one route.
 const COST_MAX: u64 = 128_000;
 /// The cost of an empty regular expression.
 const BASE_COST: u64 = 250;
@@ -80,26 +81,18 @@ fn cost(regex: &str) -> u64 {
         .saturating_add(BASE_COST)
 }
 
+/// Returns the cost of a node and its children. `regex` is the source text of the whole tree.
 fn tree_cost(ast: &Ast, regex: &str, ignores_case: bool) -> u64 {
-    let child_cost = |part: &Ast| tree_cost(part, regex, ignores_case);
+    let child_cost = |child: &Ast| tree_cost(child, regex, ignores_case);
+    let total_cost =
+        |children: &[Ast]| children.iter().map(child_cost).fold(0, u64::saturating_add);
     let text = regex
         .get(ast.span().start.offset..ast.span().end.offset)
         .unwrap_or(regex);
-    let is_wide = || {
-        let items = text.strip_prefix('[').unwrap_or(text);
-        !items.is_ascii() || WIDE_PARTS.iter().any(|part| items.contains(part))
-    };
+
     match ast {
-        Ast::Concat(concat) => concat
-            .asts
-            .iter()
-            .map(child_cost)
-            .fold(0, u64::saturating_add),
-        Ast::Alternation(choice) => choice
-            .asts
-            .iter()
-            .map(child_cost)
-            .fold(0, u64::saturating_add),
+        Ast::Concat(concat) => total_cost(&concat.asts),
+        Ast::Alternation(alternation) => total_cost(&alternation.asts),
         Ast::Group(group) => child_cost(&group.ast).saturating_add(NODE_COST),
         Ast::Repetition(repetition) => {
             use RepetitionRange::{AtLeast, Bounded, Exactly};
@@ -115,16 +108,28 @@ fn tree_cost(ast: &Ast, regex: &str, ignores_case: bool) -> u64 {
                 .saturating_mul(copies.into())
         }
         Ast::Empty(_) | Ast::Flags(_) | Ast::Literal(_) | Ast::Assertion(_) => NODE_COST,
-        Ast::ClassBracketed(_) | Ast::ClassUnicode(_) if ignores_case && is_wide() => {
+        Ast::ClassBracketed(_) | Ast::ClassUnicode(_) if ignores_case && is_wide_class(text) => {
             text.len() as u64 * FOLD_COST
         }
         Ast::ClassBracketed(_) | Ast::ClassUnicode(_) | Ast::ClassPerl(_) | Ast::Dot(_) => {
-            let classes = CLASS_COSTS
-                .iter()
-                .map(|&(class, cost)| text.matches(class).count() as u64 * cost);
-            classes.sum::<u64>() + text.len().max(CLASS_COST_MIN) as u64
+            class_cost(text)
         }
     }
+}
+
+/// True if the character class with this source text can contain most of Unicode.
+fn is_wide_class(text: &str) -> bool {
+    let items = text.strip_prefix('[').unwrap_or(text);
+    !items.is_ascii() || WIDE_PARTS.iter().any(|part| items.contains(part))
+}
+
+/// Returns the cost of the character class with this source text, without case folding.
+fn class_cost(text: &str) -> u64 {
+    let unicode_cost: u64 = CLASS_COSTS
+        .iter()
+        .map(|&(class, cost)| text.matches(class).count() as u64 * cost)
+        .sum();
+    unicode_cost + text.len().max(CLASS_COST_MIN) as u64
 }
 
 #[cfg(test)]

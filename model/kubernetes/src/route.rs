@@ -27,6 +27,7 @@ use crate::{
     status::{Fault, PARENTS, Status, condition},
 };
 
+/// The reason in the status of a route with invalid rules.
 const UNSUPPORTED: &str = "UnsupportedValue";
 
 /// The result for one route of Kubernetes.
@@ -59,6 +60,7 @@ struct RuleScope {
     origin: KubernetesOrigin,
 }
 
+/// Translates the route `key`. The result is empty if there is no such route.
 pub(crate) fn translate(
     context: &mut Context<'_>,
     gateways: &Gateways,
@@ -87,12 +89,12 @@ pub(crate) fn translate(
         Faults::default()
     } else {
         // The default of the CRD: one rule for all requests, without a backend.
-        let default = match key.kind {
+        let default_rules = match key.kind {
             ResourceKind::HttpRoute => vec![json!({})],
             _ => Vec::new(),
         };
         let placement = Placement::new(&gateways.listeners, &route.listeners, &spec.hostnames);
-        let rules = spec.rules.as_ref().unwrap_or(&default);
+        let rules = spec.rules.as_ref().unwrap_or(&default_rules);
         route.add_rules(context, key, object.created_s, rules, placement.as_ref())
     };
     if faults.refusal.is_some() {
@@ -139,6 +141,7 @@ impl TranslatedRoute {
         let mut budget = RegexBudget::default();
         let mut errors = Vec::new();
         let mut warnings = Vec::new();
+        // The origin stores a rule's number in 16 bits.
         for (number, rule) in (0..u16::MAX).zip(rules) {
             let local_name = format!("{}.{protocol}-{number}", key.name);
             resolver.name = resolver.context.name(&key.namespace, &local_name);
@@ -158,9 +161,12 @@ impl TranslatedRoute {
                     listeners: placement.listeners.clone(),
                 },
             };
-            if key.kind != ResourceKind::TlsRoute {
-                let matching = scope.add_matches(key.kind, rule, &mut budget);
-                action = matching.and(action);
+            // The matches are added even if the action is invalid, because the refusal needs
+            // them. Their error is reported first.
+            if key.kind != ResourceKind::TlsRoute
+                && let Err(error) = scope.add_matches(key.kind, rule, &mut budget)
+            {
+                action = Err(error);
             }
 
             if let Err(error) = self.add_rule(&mut resolver, &scope, action) {
@@ -239,6 +245,7 @@ impl RuleScope {
         }
     }
 
+    /// Returns the config of the HTTP route that applies `action` to the requests of this scope.
     fn route_document(&self, action: &Action) -> Value {
         let (matches, verbatim_matches) = Fragment::unzip(self.matches.clone());
         let mut route = action.clone();
@@ -249,6 +256,7 @@ impl RuleScope {
         route.to_json()
     }
 
+    /// Like [`Self::route_document`], for a TLSRoute.
     fn tcp_route_document(&self, action: &Action) -> Value {
         let route = Fragment {
             typed: TcpRoute {
@@ -315,10 +323,11 @@ fn check_refusal(
         return check_route(resolver, scope, &refusal);
     }
 
+    // Validate each match by itself, because one invalid match would make the refusal invalid too.
     let mut valid_matches = Vec::new();
     for entry in &scope.matches {
-        let alone = scope.with_matches(vec![entry.clone()]);
-        if check_route(resolver, &alone, &refusal).is_ok() {
+        let single_match = scope.with_matches(vec![entry.clone()]);
+        if check_route(resolver, &single_match, &refusal).is_ok() {
             valid_matches.push(entry.clone());
         }
     }
@@ -330,7 +339,8 @@ fn check_refusal(
     check_route(resolver, &scope.with_matches(valid_matches), &refusal)
 }
 
-/// Returns the route with this action, and the upstreams and policies that it needs.
+/// Validates the route with this action, and returns it with the upstreams and policies that it
+/// needs. Takes the resolver's drafts.
 fn check_route(
     resolver: &mut Resolver<'_, '_>,
     scope: &RuleScope,
@@ -393,6 +403,7 @@ impl Faults {
         faults
     }
 
+    /// Returns the conditions for one parent in the route's status.
     fn conditions(&self, parent: &Parent, listeners: &[Listener]) -> Vec<Value> {
         let refusal = parent.listeners.as_ref().err().or(self.refusal.as_ref());
         let outage = match refusal {

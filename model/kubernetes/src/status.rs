@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use crate::objects::Version;
 
+/// Longer messages of conditions are truncated.
 const MESSAGE_CHARS_MAX: usize = 2_000;
 /// The types of conditions that the controller writes. It keeps all others.
 const OWN_TYPES: [&str; 6] = [
@@ -21,7 +22,7 @@ const PENDING_MESSAGE: &str = "not all nodes serve this generation yet. Possible
     freeze, an unconfirmed change, a late node, or a refused change. See gwctl cluster status and \
     gwctl doctor";
 
-/// Why a condition reports a failure.
+/// The reason and the message of a condition, usually of one that reports a failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Fault {
     pub(crate) reason: &'static str,
@@ -48,6 +49,7 @@ impl Fault {
 pub(crate) fn condition(kind: &'static str, fault: Option<&Fault>) -> Value {
     match fault {
         Some(fault) => fault.condition(kind, false),
+        // By convention, the reason of a successful condition repeats its type.
         None => Fault::new(kind, "").condition(kind, true),
     }
 }
@@ -55,17 +57,20 @@ pub(crate) fn condition(kind: &'static str, fault: Option<&Fault>) -> Value {
 /// A list in a status in which each controller has its own entries.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct SharedList {
+    /// The name of the list in the status.
     field: &'static str,
     /// The field that identifies an entry.
     reference: &'static str,
     entries_max: usize,
 }
 
+/// The list in the status of a route.
 pub(crate) const PARENTS: SharedList = SharedList {
     field: "parents",
     reference: "parentRef",
     entries_max: 32,
 };
+/// The list in the status of a policy.
 pub(crate) const ANCESTORS: SharedList = SharedList {
     field: "ancestors",
     reference: "ancestorRef",
@@ -146,8 +151,9 @@ impl Status {
         };
 
         if let Some((list, controller)) = &self.shared {
-            let entries = self.merge_entries(list, controller, items(&current[list.field]), &stamp);
-            if entries == items(&current[list.field]) {
+            let current_entries = items(&current[list.field]);
+            let entries = self.merge_entries(list, controller, current_entries, &stamp);
+            if entries == current_entries {
                 return None;
             }
             merged[list.field] = entries.into();
@@ -155,14 +161,7 @@ impl Status {
         }
 
         let mut wanted = stamp.apply(&self.wanted, current);
-        let listeners = wanted.get_mut("listeners").and_then(Value::as_array_mut);
-        for listener in listeners.into_iter().flatten() {
-            let old = items(&current["listeners"])
-                .iter()
-                .find(|old| old["name"] == listener["name"]);
-            *listener = stamp.apply(listener, old.unwrap_or(&Value::Null));
-        }
-
+        stamp.apply_to_listeners(&mut wanted, current);
         for (field, value) in wanted.as_object().into_iter().flatten() {
             // All fields are lists, and a missing list is empty.
             if items(value) != items(&current[field]) {
@@ -189,7 +188,8 @@ impl Status {
             .any(|entry| entry["controllerName"] == controller.as_str() && is_observed(entry))
     }
 
-    /// Entries keep their positions, so that two controllers don't reorder the list forever.
+    /// Returns the shared list with this controller's entries updated, added or removed. Entries
+    /// keep their positions, so that two controllers don't reorder the list forever.
     fn merge_entries(
         &self,
         list: &SharedList,
@@ -233,19 +233,33 @@ impl Stamp<'_> {
     /// Returns `wanted` with complete `conditions`. `current` is the object that it replaces.
     fn apply(&self, wanted: &Value, current: &Value) -> Value {
         let current = items(&current["conditions"]);
-        let own = items(&wanted["conditions"]).iter().map(|new| {
+        let own_conditions = items(&wanted["conditions"]).iter().map(|new| {
             let old = current.iter().find(|old| old["type"] == new["type"]);
             self.complete(new, old.unwrap_or(&Value::Null))
         });
-        let foreign = current
+        let foreign_conditions = current
             .iter()
             .filter(|old| OWN_TYPES.iter().all(|kind| old["type"] != *kind));
 
         let mut stamped = wanted.clone();
-        stamped["conditions"] = own.chain(foreign.cloned()).collect();
+        stamped["conditions"] = own_conditions.chain(foreign_conditions.cloned()).collect();
         stamped
     }
 
+    /// Completes the conditions of each listener in the status of a Gateway.
+    fn apply_to_listeners(&self, wanted: &mut Value, current: &Value) {
+        let Some(listeners) = wanted.get_mut("listeners").and_then(Value::as_array_mut) else {
+            return;
+        };
+        for listener in listeners {
+            let old = items(&current["listeners"])
+                .iter()
+                .find(|old| old["name"] == listener["name"]);
+            *listener = self.apply(listener, old.unwrap_or(&Value::Null));
+        }
+    }
+
+    /// Completes one condition. `old` is the current condition of its type, or null.
     fn complete(&self, wanted: &Value, old: &Value) -> Value {
         let mut new = wanted.clone();
         if new["type"] == "Programmed" && new["status"] == "True" && !self.is_served {
@@ -262,6 +276,7 @@ impl Stamp<'_> {
     }
 }
 
+/// Returns the elements of a JSON list. Any other value, such as a missing field, has none.
 fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }
