@@ -63,19 +63,24 @@ pub struct InvalidObject {
     pub rest: Arc<[u8]>,
 }
 
+/// Returns the maximum size of an object's canonical JSON. A certificate's revocation lists have
+/// their own limit, so they don't count.
+fn object_bytes_max(kind: Kind, value: &Value) -> usize {
+    let crls = &value["client"]["crl"];
+    if kind == Kind::Certificate && crls.is_string() {
+        kind.bytes_max() + canonical(crls).len()
+    } else {
+        kind.bytes_max()
+    }
+}
+
 /// Validates the fields and types of an object strictly, and returns its canonical JSON.
 ///
 /// # Errors
 /// Returns all errors, with paths that begin with `path`, and the valid parts of the object.
 pub fn read_object(kind: Kind, path: &str, value: &Value) -> Result<Arc<[u8]>, InvalidObject> {
     // The size limit bounds the cost of later checks, so an oversized object is not passed on.
-    // Revocation lists have their own limit.
-    let mut bytes_max = kind.bytes_max();
-    let crls = &value["client"]["crl"];
-    if kind == Kind::Certificate && crls.is_string() {
-        bytes_max += canonical(crls).len();
-    }
-
+    let bytes_max = object_bytes_max(kind, value);
     let doc = canonical(value);
     if doc.len() > bytes_max {
         let message = format!("has {} bytes, but may have at most {bytes_max}", doc.len());
@@ -86,6 +91,7 @@ pub fn read_object(kind: Kind, path: &str, value: &Value) -> Result<Arc<[u8]>, I
         });
     }
 
+    // `with_type!` calls this macro with the Rust type of the kind.
     macro_rules! read {
         ($name:ident) => {
             reader::read::<crate::$name>(path, value).map(drop)
@@ -114,7 +120,8 @@ pub fn read_object(kind: Kind, path: &str, value: &Value) -> Result<Arc<[u8]>, I
         });
     }
 
-    // The placeholder needs no JSON escapes, so a substring search rules out most objects.
+    // Refuse the placeholder of a redacted credential, which would overwrite the real value. It
+    // needs no JSON escapes, so a substring search rules out most objects.
     if std::str::from_utf8(&doc).is_ok_and(|text| text.contains(credential::HIDDEN)) {
         return Err(InvalidObject {
             violations: credential::find_placeholders(path, value),
@@ -136,14 +143,14 @@ pub fn canonical(value: &Value) -> Arc<[u8]> {
 struct SortedKeys<'v>(&'v Value);
 
 impl Serialize for SortedKeys<'_> {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self.0 {
             Value::Object(fields) => {
                 let fields = fields.iter().map(|(name, value)| (name, SortedKeys(value)));
-                fields.collect::<BTreeMap<_, _>>().serialize(to)
+                fields.collect::<BTreeMap<_, _>>().serialize(serializer)
             }
-            Value::Array(items) => to.collect_seq(items.iter().map(SortedKeys)),
-            plain => plain.serialize(to),
+            Value::Array(items) => serializer.collect_seq(items.iter().map(SortedKeys)),
+            scalar => scalar.serialize(serializer),
         }
     }
 }
@@ -184,8 +191,8 @@ impl Document {
     /// Like [`Document::read`], but also returns the objects of a document with errors, so that
     /// they can be checked further. Such a document must never be applied.
     pub fn read_leniently(text: &str) -> (Self, Vec<Violation>) {
-        let top = match parse(text) {
-            Ok(Value::Object(top)) => top,
+        let fields = match parse(text) {
+            Ok(Value::Object(fields)) => fields,
             Ok(_) => {
                 let message = "the document must be a map: version, upstreams, routes, …";
                 return (Self::default(), vec![violation("", message)]);
@@ -195,7 +202,7 @@ impl Document {
 
         let mut violations = Vec::new();
         let mut document = Self::default();
-        match top.get("version") {
+        match fields.get("version") {
             Some(version) if version.as_u64() == Some(DOCUMENT_VERSION) => {}
             Some(other) => violations.push(violation(
                 "version",
@@ -204,20 +211,21 @@ impl Document {
             None => violations.push(violation("version", "is missing: write version: 1")),
         }
 
-        for (field, value) in &top {
+        for (field, value) in &fields {
             let kind = DOCUMENT_KINDS
                 .into_iter()
                 .find(|kind| kind.plural() == field);
-            match (kind, value) {
-                (Some(kind), Value::Object(objects)) => {
-                    document.read_kind(kind, objects, &mut violations)
+            let Some(kind) = kind else {
+                if field != "version" {
+                    violations.push(violation(field, unexpected_field_message(field)));
                 }
-                (Some(_), Value::Null) => {}
-                (Some(_), _) => {
-                    violations.push(violation(field, "must be a map from names to objects"))
-                }
-                (None, _) if field == "version" => {}
-                (None, _) => violations.push(violation(field, unexpected_field_message(field))),
+                continue;
+            };
+            match value {
+                Value::Object(objects) => document.read_kind(kind, objects, &mut violations),
+                // A section such as `routes:` may be empty.
+                Value::Null => {}
+                _ => violations.push(violation(field, "must be a map from names to objects")),
             }
         }
 
@@ -230,6 +238,7 @@ impl Document {
         (document, violations)
     }
 
+    /// Adds the objects of one kind. An invalid object is added with its valid parts.
     fn read_kind(
         &mut self,
         kind: Kind,
@@ -266,7 +275,7 @@ impl Document {
     /// the kinds of objects that people write in documents are included, and no objects of
     /// controllers.
     pub fn export(config: &Config) -> Value {
-        let mut top = Map::from_iter([("version".to_owned(), Value::from(DOCUMENT_VERSION))]);
+        let mut fields = Map::from_iter([("version".to_owned(), Value::from(DOCUMENT_VERSION))]);
         for kind in DOCUMENT_KINDS {
             let mut objects = Map::new();
             for name in names_for_documents(config, kind) {
@@ -277,10 +286,10 @@ impl Document {
                 }
             }
             if !objects.is_empty() {
-                top.insert(kind.plural().to_owned(), Value::Object(objects));
+                fields.insert(kind.plural().to_owned(), Value::Object(objects));
             }
         }
-        Value::Object(top)
+        Value::Object(fields)
     }
 
     /// Returns the change that makes `config` match this document. With `prune`, objects that are

@@ -35,12 +35,14 @@ pub fn openapi<'a>(
     let mut components = schema::components(policies);
     for mut generator in [schemas.bodies, schemas.responses] {
         let apply_transforms = true;
-        for (name, schema) in generator.take_definitions(apply_transforms) {
+        for (name, definition) in generator.take_definitions(apply_transforms) {
             debug_assert!(
-                components.get(&name).is_none_or(|other| *other == schema),
+                components
+                    .get(&name)
+                    .is_none_or(|existing| *existing == definition),
                 "two types are named {name}"
             );
-            components.insert(name, schema);
+            components.insert(name, definition);
         }
     }
 
@@ -66,6 +68,7 @@ fn kinds(declaration: &Declaration) -> Vec<Option<Kind>> {
     if !declaration.is_in_path("kind") {
         return vec![None];
     }
+    // Generated objects can't be written with PUT.
     let is_allowed = |kind: &Kind| declaration.method != Method::PUT || !kind.is_generated();
     Kind::ALL.into_iter().filter(is_allowed).map(Some).collect()
 }
@@ -88,13 +91,23 @@ impl Schemas {
     fn describe(&mut self, operation: &Signature, kind: Option<Kind>) -> Value {
         let declaration = &operation.declaration;
         let parameters = operation.parameter_schema();
-        let text = parameters["description"].as_str().unwrap_or_default();
+        // The operation's doc comment is the description, and its first sentence is the summary.
+        let description = parameters["description"].as_str().unwrap_or_default();
+        let summary = description
+            .split(". ")
+            .next()
+            .map(|sentence| sentence.trim_end_matches('.'));
+        let security = if declaration.role.is_some() {
+            json!([{"token": []}])
+        } else {
+            json!([])
+        };
         let mut described = json!({
-            "summary": text.split(". ").next().map(|sentence| sentence.trim_end_matches('.')),
-            "description": text,
+            "summary": summary,
+            "description": description,
             "parameters": describe_parameters(declaration, &parameters),
             "responses": self.describe_responses(operation),
-            "security": if declaration.role.is_some() { json!([{"token": []}]) } else { json!([]) },
+            "security": security,
         });
 
         if let Some(role) = declaration.role_at(&path_for(declaration, kind)) {
@@ -116,6 +129,7 @@ impl Schemas {
         described
     }
 
+    /// Returns the OpenAPI responses object: the declared statuses, and a problem for any error.
     fn describe_responses(&mut self, operation: &Signature) -> Value {
         let problem = json!({
             "description": "The request failed (RFC 9457)",
@@ -143,7 +157,8 @@ impl Schemas {
         for status in statuses {
             let response = &mut responses[status.to_string()];
             response["description"] = "Success".into();
-            if matches!(status, 200 | 201) {
+            let has_body = matches!(status, 200 | 201);
+            if has_body {
                 for media_type in std::iter::once(media_type).chain(other_media_type) {
                     response["content"][media_type]["schema"] = schema.clone();
                 }
@@ -153,6 +168,7 @@ impl Schemas {
     }
 }
 
+/// Returns the OpenAPI parameter objects for the path, the query and the headers.
 fn describe_parameters(declaration: &Declaration, schema: &Value) -> Vec<Value> {
     let required = schema["required"].as_array();
     let mut parameters = Vec::new();
@@ -170,7 +186,12 @@ fn describe_parameters(declaration: &Declaration, schema: &Value) -> Vec<Value> 
             "schema": property,
         }));
     }
+    parameters.extend(describe_headers(declaration));
+    parameters
+}
 
+/// Returns the OpenAPI parameter objects for the request headers that an operation reads.
+fn describe_headers(declaration: &Declaration) -> Vec<Value> {
     let header = |name: &str, description: &str| {
         json!({
             "name": name,
@@ -179,11 +200,14 @@ fn describe_parameters(declaration: &Declaration, schema: &Value) -> Vec<Value> 
             "schema": {"type": "string"},
         })
     };
+
+    let mut parameters = Vec::new();
     if declaration.takes_if_match {
         let description = "The revision that the change is based on, such as \"17\" with the \
                            quotes. If it is no longer the current one, the status is 412.";
         parameters.push(header("If-Match", description));
     }
+    // Only writes take a message, for the history and the audit log.
     let is_write = declaration.common.contains(&"message");
     if is_write && !declaration.creates_secret {
         let description =

@@ -154,6 +154,7 @@ impl Declaration {
                 _ => return None,
             }
         }
+        // The path must have no further segments.
         segments.next().is_none().then_some(values)
     }
 
@@ -217,6 +218,7 @@ pub enum ParameterError {
     Invalid(Vec<Violation>),
 }
 
+/// Completes "an integer from …": `1 to 5`, or `1` if there is no maximum.
 fn format_range(min: u64, max: Option<u64>) -> String {
     match max {
         Some(max) => format!("{min} to {max}"),
@@ -276,9 +278,11 @@ impl Signature {
         if let Some(name) = required.find(|name| !specific.contains_key(*name)) {
             return Err(ParameterError::Missing(name.to_owned()));
         }
-        Ok((read_parameters(&common.into())?, specific.into()))
+        let common_parameters = read_parameters(&Value::Object(common))?;
+        Ok((common_parameters, Value::Object(specific)))
     }
 
+    /// Returns the most helpful error for a query parameter that the operation does not take.
     fn describe_unknown(&self, name: &str, schema: &Value) -> ParameterError {
         if schema::inline(self.body)["properties"].get(name).is_some() {
             return ParameterError::BelongsInBody(name.to_owned());
@@ -339,6 +343,7 @@ fn write_target(declaration: &Declaration, parameters: [Value; 2]) -> String {
     for (name, value) in parameters.iter().filter_map(Value::as_object).flatten() {
         let text = match value {
             Value::Null => continue,
+            // A kind is serialized as its singular, but the path has the plural.
             _ if name == "kind" && declaration.is_in_path(name) => {
                 Kind::deserialize(value).map_or("", Kind::plural).to_owned()
             }

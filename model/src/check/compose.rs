@@ -45,6 +45,7 @@ const CEL_KEYWORDS: [&str; 21] = [
     "while",
 ];
 
+/// Checks the `compose` section of `route`.
 pub(super) fn check(compose: &Compose, route: &Route, violations: &mut Violations) {
     let steps = &compose.steps;
     if steps.len() > STEPS_MAX {
@@ -64,7 +65,17 @@ pub(super) fn check(compose: &Compose, route: &Route, violations: &mut Violation
         check_safety(&location, step, route, violations);
     }
 
-    let requests: u32 = steps
+    check_request_count(compose, violations);
+    if let Some(respond) = &compose.respond {
+        check_respond(respond, violations);
+    }
+    check_ineffective_fields(route, violations);
+}
+
+/// Limits the number of upstream requests that one request of a client can cause.
+fn check_request_count(compose: &Compose, violations: &mut Violations) {
+    let requests: u32 = compose
+        .steps
         .values()
         .map(requests_max)
         .fold(0, u32::saturating_add);
@@ -77,10 +88,10 @@ pub(super) fn check(compose: &Compose, route: &Route, violations: &mut Violation
             ),
         );
     }
+}
 
-    if let Some(respond) = &compose.respond {
-        check_respond(respond, violations);
-    }
+/// Refuses the fields of a route that a composition ignores.
+fn check_ineffective_fields(route: &Route, violations: &mut Violations) {
     if route.response.public_urls == Some(true) {
         violations.add(
             "response.public_urls",
@@ -173,6 +184,7 @@ fn check_names(compose: &Compose, route: &Route, violations: &mut Violations) {
         taken.insert(name.as_str(), format!("the step {name}"));
     }
 
+    // The variables of `each` are not added to `taken`, so several steps may use the same name.
     for (name, step) in &compose.steps {
         if let Some(each) = &step.each {
             let location = format!("compose.steps.{name}.each.as");
@@ -182,12 +194,12 @@ fn check_names(compose: &Compose, route: &Route, violations: &mut Violations) {
 }
 
 fn check_name(name: &str, taken: &BTreeMap<&str, String>) -> Result<(), String> {
-    let is_word = name.len() <= NAME_BYTES_MAX
+    let is_identifier = name.len() <= NAME_BYTES_MAX
         && name.starts_with(|first: char| first.is_ascii_alphabetic())
         && name
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-    if !is_word {
+    if !is_identifier {
         return Err(format!(
             "{name:?} can't be used in expressions: write letters, digits and _, beginning with a \
              letter, as {:?}",
@@ -217,6 +229,7 @@ fn suggest_name(name: &str) -> String {
         .collect()
 }
 
+/// Checks the fields of a step that depend neither on the route nor on other steps.
 fn check_step(location: &str, step: &Step, violations: &mut Violations) {
     violations.report(
         format!("{location}.method"),

@@ -1,4 +1,7 @@
 //! Validates paths, and detects path regexes that can never match.
+//!
+//! The parameter `is_raw` is the route's `raw_path`. Such a route also gets paths with empty
+//! segments, encoded slashes and encoded control characters.
 
 use regex_syntax::hir::{Hir, HirKind};
 
@@ -23,9 +26,9 @@ pub(super) fn check_path(text: &str, is_raw: bool) -> Result<(), String> {
     }
 
     let is_forbidden = |c: &char| !c.is_ascii_graphic() || "?#\\\"<>^`|".contains(*c);
-    if let Some(bad) = text.chars().find(is_forbidden) {
+    if let Some(character) = text.chars().find(is_forbidden) {
         return Err(format!(
-            "{text:?} contains {bad:?}, which never occurs in a normalised path"
+            "{text:?} contains {character:?}, which never occurs in a normalised path"
         ));
     }
 
@@ -58,7 +61,9 @@ pub(super) fn check_match(
         PathMatch::Template(path) => ("template", check_template(path, is_raw)),
     };
 
-    // The Gateway API defines how its paths are read. Its controller reports wildcards in a status.
+    // An error about the pattern syntax of another proxy replaces the general one. Routes from
+    // Kubernetes are exempt: the Gateway API defines how its paths are read, and the controller
+    // reports wildcards in a status.
     if route.kubernetes.is_none()
         && let Err(error) = foreign_syntax::check(path)
     {
@@ -107,8 +112,8 @@ fn check_full_rewrite(location: &str, text: &str, route: &Route, violations: &mu
 
     let query = template::without_expressions(query.unwrap_or_default());
     let needs_encoding = |c: &char| !c.is_ascii_graphic() || "#\"<>".contains(*c);
-    if let Some(bad) = query.chars().find(needs_encoding) {
-        let message = format!("{text:?} contains {bad:?}, which must be percent-encoded");
+    if let Some(character) = query.chars().find(needs_encoding) {
+        let message = format!("{text:?} contains {character:?}, which must be percent-encoded");
         violations.add(location, message);
     }
 }
@@ -132,7 +137,7 @@ fn check_prefix_rewrite(location: &str, path: &str, route: &Route, violations: &
     }
 }
 
-/// True if a new path has the whole old path before its query.
+/// True if a new path has the whole old path before its query, as `/v2{request.path}` does.
 fn inserts_whole_path(text: &str) -> bool {
     let path = template::split_query(text).path;
     let path = path.replace(' ', "");
@@ -154,6 +159,7 @@ pub(super) fn check_placeholders(text: &str, route: &Route) -> Result<(), String
         .map_err(|error| format!("{error}, or %24 for a dollar sign"))?;
 
     let path = template::split_query(&literal).path;
+    // For example `*`, `:id`, or `v$id` if the route has a parameter `id`.
     let is_placeholder = |segment: &&str| {
         let mut after_dollars = segment.split('$').skip(1);
         segment.starts_with(['*', ':'])
@@ -178,6 +184,7 @@ fn starts_with_parameter(text: &str, route: &Route) -> bool {
         Some(PathMatch::Template(path)) => {
             template::variables(path).any(|variable| variable.name == name)
         }
+        // A named group is written `(?<name>…)` or `(?P<name>…)`.
         Some(PathMatch::Regex(regex)) => regex.contains(&format!("<{name}>")),
         _ => false,
     })
@@ -208,9 +215,13 @@ fn check_regex(regex: &str, is_raw: bool) -> Result<(), String> {
     let Ok(parsed) = regex_syntax::parse(regex) else {
         return Ok(());
     };
+
+    let matches_raw_path = || {
+        let is_raw = true;
+        PathMatches::from_hir(&parsed, is_raw).is_some()
+    };
     match PathMatches::from_hir(&parsed, is_raw) {
-        // It would match with `raw_path`.
-        None if PathMatches::from_hir(&parsed, true).is_some() => Err(format!(
+        None if matches_raw_path() => Err(format!(
             "{regex:?} fits no path: double slashes, encoded slashes and encoded control \
              characters only occur in routes with raw_path"
         )),
@@ -255,7 +266,7 @@ impl PathMatches {
             }
             HirKind::Class(class) => {
                 let has_path_byte =
-                    (0..=u8::MAX).any(|byte| is_in_path(byte) && class_contains(class, byte));
+                    (0..=u8::MAX).any(|byte| is_path_byte(byte) && class_contains(class, byte));
                 has_path_byte.then(|| Self {
                     is_optional: false,
                     is_absolute: class_contains(class, b'/'),
@@ -266,6 +277,7 @@ impl PathMatches {
                     is_optional: sub.is_optional || repetition.min == 0,
                     ..sub
                 }),
+                // An impossible expression still matches if it may occur zero times.
                 None => (repetition.min == 0).then_some(EMPTY),
             },
             HirKind::Capture(capture) => Self::from_hir(&capture.sub, is_raw),
@@ -300,7 +312,7 @@ fn is_part_of_path(text: &[u8], is_raw: bool) -> bool {
     let has_impossible_escape = text
         .windows(3)
         .any(|window| is_impossible_escape(window, is_raw));
-    !has_impossible_escape && text.iter().all(|byte| is_in_path(*byte))
+    !has_impossible_escape && text.iter().all(|byte| is_path_byte(*byte))
 }
 
 /// True if three bytes are a percent escape that no normalised path contains.
@@ -309,6 +321,7 @@ fn is_impossible_escape(window: &[u8], is_raw: bool) -> bool {
         return false;
     };
 
+    // Normalisation writes escapes in upper case, and decodes unreserved characters.
     let is_lowercase = window.iter().any(u8::is_ascii_lowercase);
     let is_unreserved = byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
     let needs_raw = byte.is_ascii_control() || b"/\\".contains(&byte);
@@ -321,7 +334,7 @@ fn decode_escape(escape: &[u8]) -> Option<u8> {
 }
 
 /// True if this byte can occur in a request path.
-fn is_in_path(byte: u8) -> bool {
+fn is_path_byte(byte: u8) -> bool {
     byte.is_ascii_graphic() && !b"\\#?<>`".contains(&byte)
 }
 

@@ -77,7 +77,8 @@ fn upstream_references(upstream: &Upstream) -> Vec<Reference> {
     references
 }
 
-/// The objects in `gateway_api.uses` are only permitted, so they need not exist.
+/// Returns a registry's references. They don't include `gateway_api.uses`, which only grants
+/// permissions, so its objects need not exist.
 fn registry_references(registry: &Registry) -> Vec<Reference> {
     let mut references = Vec::new();
     if let Some(name) = &registry.kubeconfig {
@@ -145,19 +146,19 @@ fn sso_references(sso: &Sso) -> Vec<Reference> {
     Vec::new()
 }
 
-/// Returns a policy's references. If its settings can't be parsed, any of the `suspects` whose name
-/// occurs in them counts as referenced.
+/// Returns a policy's references. If its settings can't be parsed, any of the `candidates` whose
+/// name occurs in them counts as referenced.
 fn policy_references(
     policy: &Policy,
     catalog: &dyn PolicyCatalog,
-    suspects: &BTreeSet<(Kind, Name)>,
+    candidates: &BTreeSet<(Kind, Name)>,
 ) -> Vec<Reference> {
     if let Some(references) = catalog.references(policy) {
         return references;
     }
 
     let mut references = Vec::new();
-    for (kind, name) in suspects {
+    for (kind, name) in candidates {
         if let Some(field) = policy.field_with(name.as_str()) {
             references.push(Reference::new(field, *kind, name));
         }
@@ -268,17 +269,12 @@ pub(crate) fn references_of(
     let mut targets = Vec::new();
     let references_of_policy =
         |policy: &Policy| policy_references(policy, catalog, &BTreeSet::new());
-    for_each_reference(
-        config,
-        kind,
-        Some(name),
-        &references_of_policy,
-        |_, references| {
-            for reference in references {
-                targets.push((reference.kind, reference.name));
-            }
-        },
-    );
+    let collect = |_: &Name, references: Vec<Reference>| {
+        for reference in references {
+            targets.push((reference.kind, reference.name));
+        }
+    };
+    for_each_reference(config, kind, Some(name), &references_of_policy, collect);
     targets
 }
 
@@ -289,21 +285,16 @@ pub fn outside_references(config: &Config, catalog: &dyn PolicyCatalog) -> Vec<R
     let references_of_policy =
         |policy: &Policy| policy_references(policy, catalog, &BTreeSet::new());
     for kind in Kind::ALL {
-        for_each_reference(
-            config,
-            kind,
-            None,
-            &references_of_policy,
-            |name, references| {
-                for reference in references {
-                    if reference.kind.is_in_documents() {
-                        continue;
-                    }
-                    let field = format!("{}.{name}.{}", kind.plural(), reference.field);
-                    outside.push(Reference { field, ..reference });
+        let collect = |name: &Name, references: Vec<Reference>| {
+            for reference in references {
+                if reference.kind.is_in_documents() {
+                    continue;
                 }
-            },
-        );
+                let field = format!("{}.{name}.{}", kind.plural(), reference.field);
+                outside.push(Reference { field, ..reference });
+            }
+        };
+        for_each_reference(config, kind, None, &references_of_policy, collect);
     }
     outside
 }
@@ -319,28 +310,23 @@ pub fn upstreams_only_for_sinks(config: &Config, catalog: &dyn PolicyCatalog) ->
         return upstreams;
     }
 
-    let suspects: BTreeSet<(Kind, Name)> = upstreams
+    let candidates: BTreeSet<(Kind, Name)> = upstreams
         .iter()
         .map(|name| (Kind::Upstream, name.clone()))
         .collect();
-    let references_of_policy = |policy: &Policy| policy_references(policy, catalog, &suspects);
+    let references_of_policy = |policy: &Policy| policy_references(policy, catalog, &candidates);
     for &kind in referring_kinds(Kind::Upstream) {
         if kind == Kind::Sink {
             continue;
         }
-        for_each_reference(
-            config,
-            kind,
-            None,
-            &references_of_policy,
-            |_, references| {
-                for reference in references {
-                    if reference.kind == Kind::Upstream {
-                        upstreams.remove(&reference.name);
-                    }
+        let remove_used = |_: &Name, references: Vec<Reference>| {
+            for reference in references {
+                if reference.kind == Kind::Upstream {
+                    upstreams.remove(&reference.name);
                 }
-            },
-        );
+            }
+        };
+        for_each_reference(config, kind, None, &references_of_policy, remove_used);
     }
     upstreams
 }
@@ -377,6 +363,7 @@ fn missing_object_message(kind: Kind, name: &Name, config: Option<&Config>) -> S
 }
 
 /// Reports the dangling references that a change would create, by writing or by deleting objects.
+/// `after` is the config with the change applied.
 pub(super) fn check(
     after: &Config,
     change: &Change,
@@ -411,29 +398,24 @@ fn check_written(
     references_of_policy: &dyn Fn(&Policy) -> Vec<Reference>,
     violations: &mut Violations,
 ) {
-    let mut missing = 0;
+    let mut missing_count = 0;
     for &(kind, name) in written {
-        for_each_reference(
-            after,
-            kind,
-            Some(name),
-            references_of_policy,
-            |name, references| {
-                for reference in references {
-                    if let Err(message) = super::ownership::check_reference(name, &reference.name) {
-                        violations.set_object(kind, name);
-                        violations.add(reference.field, message);
-                    } else if after.get(reference.kind, &reference.name).is_none() {
-                        missing += 1;
-                        let suggest_from = (missing <= SUGGESTIONS_MAX).then_some(after);
-                        let message =
-                            missing_object_message(reference.kind, &reference.name, suggest_from);
-                        violations.set_object(kind, name);
-                        violations.add(reference.field, message);
-                    }
+        let report = |name: &Name, references: Vec<Reference>| {
+            for reference in references {
+                if let Err(message) = super::ownership::check_reference(name, &reference.name) {
+                    violations.set_object(kind, name);
+                    violations.add(reference.field, message);
+                } else if after.get(reference.kind, &reference.name).is_none() {
+                    missing_count += 1;
+                    let suggest_from = (missing_count <= SUGGESTIONS_MAX).then_some(after);
+                    let message =
+                        missing_object_message(reference.kind, &reference.name, suggest_from);
+                    violations.set_object(kind, name);
+                    violations.add(reference.field, message);
                 }
-            },
-        );
+            }
+        };
+        for_each_reference(after, kind, Some(name), references_of_policy, report);
     }
 }
 
@@ -455,33 +437,28 @@ fn check_deleted(
 
     let mut reported_registries = BTreeSet::new();
     for kind in referring {
-        for_each_reference(
-            after,
-            kind,
-            None,
-            references_of_policy,
-            |name, references| {
-                // `check_written` has covered these objects.
-                if written.contains(&(kind, name)) {
-                    return;
+        let report = |name: &Name, references: Vec<Reference>| {
+            // `check_written` has covered these objects.
+            if written.contains(&(kind, name)) {
+                return;
+            }
+            for reference in references {
+                if !deleted.contains(&(reference.kind, reference.name.clone())) {
+                    continue;
                 }
-                for reference in references {
-                    if !deleted.contains(&(reference.kind, reference.name.clone())) {
+                // One violation stands for all upstreams of a controller.
+                if reference.kind == Kind::Registry && name.belongs_to_controller() {
+                    let is_first = reported_registries.insert(reference.name.clone());
+                    if !is_first {
                         continue;
                     }
-                    // One violation stands for all upstreams of a controller.
-                    if reference.kind == Kind::Registry && name.belongs_to_controller() {
-                        let is_first = reported_registries.insert(reference.name.clone());
-                        if !is_first {
-                            continue;
-                        }
-                    }
-
-                    violations.set_object(reference.kind, &reference.name);
-                    violations.add("", still_used_message(kind, name, &reference));
                 }
-            },
-        );
+
+                violations.set_object(reference.kind, &reference.name);
+                violations.add("", still_used_message(kind, name, &reference));
+            }
+        };
+        for_each_reference(after, kind, None, references_of_policy, report);
     }
 }
 
@@ -500,6 +477,6 @@ fn still_used_message(kind: Kind, name: &Name, reference: &Reference) -> String 
             .to_owned()
     };
 
-    let user = format!("{}.{name}.{}", kind.plural(), reference.field);
-    format!("is still used by {user}: {advice}")
+    let referrer = format!("{}.{name}.{}", kind.plural(), reference.field);
+    format!("is still used by {referrer}: {advice}")
 }

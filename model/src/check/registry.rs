@@ -11,7 +11,9 @@ use crate::{
 /// The maximum length of the name of a registry with a controller. It is part of generated names.
 const CONTROLLER_NAME_BYTES_MAX: usize = 40;
 
+/// Checks the settings of a registry, and refuses those of the other type.
 pub(super) fn check(name: &Name, registry: &Registry, violations: &mut Violations) {
+    // All fields are named, so that a new field can't be forgotten here.
     let Registry {
         kind,
         kubeconfig,
@@ -124,13 +126,19 @@ fn is_visible_ascii(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
+/// True for an `http` or `https` URL with only a host, an optional port and an optional final
+/// slash.
+fn is_http_origin(url: &str) -> bool {
+    let Some((scheme, rest)) = url.split_once("://") else {
+        return false;
+    };
+    let authority = rest.strip_suffix('/').unwrap_or(rest).to_ascii_lowercase();
+    matches!(scheme, "http" | "https") && text::check_host_header(&authority).is_ok()
+}
+
 fn check_consul(registry: &Registry, violations: &mut Violations) {
     let address = registry.address.as_deref().unwrap_or_default();
-    let is_origin = address.split_once("://").is_some_and(|(scheme, rest)| {
-        let authority = rest.strip_suffix('/').unwrap_or(rest).to_ascii_lowercase();
-        matches!(scheme, "http" | "https") && text::check_host_header(&authority).is_ok()
-    });
-    if !is_origin {
+    if !is_http_origin(address) {
         // The URL can have a password, so the message doesn't quote it.
         violations.add(
             "address",
@@ -165,6 +173,7 @@ pub(super) fn check_kubernetes_service(
         ));
     };
 
+    // A registry without a list watches all namespaces.
     let watched = &registry.namespaces;
     if watched.is_empty() || watched.iter().any(|name| name.as_str() == namespace) {
         return Ok(());
@@ -185,8 +194,8 @@ pub(super) fn is_label(text: &str) -> bool {
 /// Checks the secrets of registries, if the change writes the secret or the registry.
 pub(super) fn check_secrets(after: &Config, change: &Change, violations: &mut Violations) {
     type Check = fn(&str) -> Result<(), String>;
-    let registries: BTreeSet<&Name> = change.put_names(Kind::Registry).collect();
-    let secrets: BTreeSet<&Name> = change.put_names(Kind::Secret).collect();
+    let written_registries: BTreeSet<&Name> = change.put_names(Kind::Registry).collect();
+    let written_secrets: BTreeSet<&Name> = change.put_names(Kind::Secret).collect();
     for (name, entry) in &after.registries {
         let fields: [(&str, &Option<Name>, Check); 2] = [
             ("kubeconfig", &entry.spec.kubeconfig, check_kubeconfig),
@@ -194,7 +203,7 @@ pub(super) fn check_secrets(after: &Config, change: &Change, violations: &mut Vi
         ];
         for (field, secret, check) in fields {
             let Some(secret) = secret else { continue };
-            let is_written = registries.contains(name) || secrets.contains(secret);
+            let is_written = written_registries.contains(name) || written_secrets.contains(secret);
             if is_written
                 && let Some(stored) = after.secrets.get(secret)
                 && let Err(error) = check(&stored.spec.value.0)

@@ -27,6 +27,7 @@ pub(super) fn check_labels(labels: &Labels, violations: &mut Violations) {
     }
 }
 
+/// Checks a route by itself, without the objects that it refers to.
 pub(super) fn check(route: &Route, violations: &mut Violations) {
     check_hosts(route, violations);
     for (index, matching) in route.matches.iter().enumerate() {
@@ -43,7 +44,11 @@ pub(super) fn check(route: &Route, violations: &mut Violations) {
     for (index, split) in route.upstreams.iter().enumerate() {
         check_split(&format!("upstreams[{index}]"), split, route, violations);
     }
+    check_https_redirect(route, violations);
+}
 
+/// Refuses `https_redirect` together with a match for only one scheme.
+fn check_https_redirect(route: &Route, violations: &mut Violations) {
     let names_scheme = |matching: &Match| matching.scheme.is_some();
     if route.https_redirect
         && let Some(index) = route.matches.iter().position(names_scheme)
@@ -110,6 +115,7 @@ fn check_replaced_by_splits(route: &Route, violations: &mut Violations) {
     violations.refuse_fields("request.", &fields, message);
 }
 
+/// Checks one entry of `upstreams`, which gets a weighted share of the route's requests.
 fn check_split(location: &str, split: &SplitUpstream, route: &Route, violations: &mut Violations) {
     check_changes(
         &format!("{location}."),
@@ -173,6 +179,8 @@ fn check_changes(
         violations,
     );
 
+    // Without a regex, `$1` can't be meant as a capture group. In the Gateway API, all values are
+    // literal.
     let has_regex = route
         .matches
         .iter()
@@ -207,6 +215,7 @@ fn check_numbered_groups(
     }
 }
 
+/// Refuses a list that names a policy twice.
 pub(super) fn check_policies(location: &str, policies: &[Name], violations: &mut Violations) {
     for (index, policy) in policies.iter().enumerate() {
         if policies[..index].contains(policy) {
@@ -249,14 +258,15 @@ fn check_header_matches(
             );
         }
 
-        if *value != ValueMatch::Present(false) && text::is_hop_by_hop(name) {
+        let requires_header = *value != ValueMatch::Present(false);
+        if requires_header && text::is_hop_by_hop(name) {
             violations.add(
                 &location,
                 "fits no request: the gateway removes this header before it looks for a route",
             );
         }
-        if let ValueMatch::Exact(text) = value
-            && text.trim_matches([' ', '\t']).len() < text.len()
+        if let ValueMatch::Exact(expected) = value
+            && expected.trim_matches([' ', '\t']).len() < expected.len()
         {
             violations.add(
                 &location,
@@ -287,7 +297,8 @@ fn check_value_regex(location: &str, value: &ValueMatch, violations: &mut Violat
     }
 }
 
-fn check_action(route: &Route, violations: &mut Violations) {
+/// Checks that a route has exactly one action.
+fn check_action_count(route: &Route, violations: &mut Violations) {
     let actions = [
         route.upstream.is_some(),
         !route.upstreams.is_empty(),
@@ -307,6 +318,11 @@ fn check_action(route: &Route, violations: &mut Violations) {
              compose",
         ),
     }
+}
+
+/// Checks what a route does with its requests: forward, redirect, respond or compose.
+fn check_action(route: &Route, violations: &mut Violations) {
+    check_action_count(route, violations);
 
     if !route.upstreams.is_empty() && route.upstreams.iter().all(|upstream| upstream.weight == 0) {
         violations.add(
@@ -382,6 +398,7 @@ fn check_redirect(redirect: &Redirect, route: &Route, violations: &mut Violation
 }
 
 fn check_respond(location: &str, respond: &Respond, violations: &mut Violations) {
+    // These statuses have no content (RFC 9110, sections 15.3.5, 15.3.6 and 15.4.5).
     if !respond.body.is_empty() && matches!(respond.status, 204 | 205 | 304) {
         violations.add(
             format!("{location}.body"),

@@ -8,6 +8,7 @@ use http::{HeaderName, HeaderValue};
 const HOST_BYTES_MAX: usize = 253;
 /// The maximum length of one label of a host name (RFC 1035, section 2.3.4).
 const LABEL_BYTES_MAX: usize = 63;
+/// The maximum length of an HTTP method.
 const METHOD_BYTES_MAX: usize = 32;
 /// The maximum length of a regular expression in bytes.
 const REGEX_BYTES_MAX: usize = 1_024;
@@ -64,18 +65,18 @@ pub fn is_dns_name(text: &str) -> bool {
 }
 
 fn is_dns_label(label: &str) -> bool {
-    let is_plain = label
+    let has_valid_bytes = label
         .bytes()
         .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_'));
     let has_outer_hyphen = label.starts_with('-') || label.ends_with('-');
-    (1..=LABEL_BYTES_MAX).contains(&label.len()) && is_plain && !has_outer_hyphen
+    (1..=LABEL_BYTES_MAX).contains(&label.len()) && has_valid_bytes && !has_outer_hyphen
 }
 
 /// Returns the host name that the user probably meant: extracted from a URL, without the port, in
 /// lower case, and with letters outside ASCII converted (RFC 5891).
 fn suggest_host(text: &str) -> Option<String> {
-    let (_, text) = text.split_once("://").unwrap_or(("", text));
-    let authority = text.split('/').next()?;
+    let (_scheme, rest) = text.split_once("://").unwrap_or(("", text));
+    let authority = rest.split('/').next()?;
     let (name, _port) = authority.rsplit_once(':').unwrap_or((authority, ""));
 
     let suggestion = idna::domain_to_ascii(name.trim()).ok()?;
@@ -106,7 +107,8 @@ pub(super) fn check_address(text: &str) -> Result<(), String> {
     // A fully qualified name may end with a dot.
     let check_name =
         |name: &str| check_host(&name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase());
-    if text.starts_with('_') && !text.contains(':') {
+    let is_srv_name = text.starts_with('_') && !text.contains(':');
+    if is_srv_name {
         return check_name(text).map_err(|_| malformed());
     }
 
@@ -159,7 +161,8 @@ pub(super) fn check_header_is_changeable(text: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// True for a hop-by-hop header (RFC 9110, section 7.6.1), which routes and targets never see.
+/// True for a hop-by-hop header (RFC 9110, section 7.6.1) that the gateway removes before it looks
+/// for a route. In contrast, [`PROTECTED_HEADERS`] lists the headers that a config can't change.
 pub(super) fn is_hop_by_hop(name: &str) -> bool {
     const REMOVED: [&str; 8] = [
         "connection",
@@ -176,7 +179,7 @@ pub(super) fn is_hop_by_hop(name: &str) -> bool {
         .any(|removed| name.eq_ignore_ascii_case(removed))
 }
 
-/// Accepts visible ASCII characters, spaces and tabs.
+/// Accepts a header value without ASCII control characters, except tabs.
 pub(super) fn check_header_value(text: &str) -> Result<(), String> {
     HeaderValue::from_str(text)
         .map(drop)
@@ -214,24 +217,19 @@ pub(super) fn check_regex(text: &str) -> Result<(), String> {
 
 /// Returns the reason why a regular expression is invalid, in one line.
 pub fn regex_error(text: &str, error: &regex::Error) -> String {
-    match error {
-        regex::Error::CompiledTooBig(_) => {
-            "the regular expression needs too much memory: make it simpler".to_owned()
-        }
-        // The message of the `regex` crate has several lines: the expression, a marker below the
-        // error, and the reason.
-        error => {
-            let error = error.to_string();
-            let reason = error
-                .lines()
-                .rev()
-                .find_map(|line| line.strip_prefix("error: "));
-            format!(
-                "{text:?} is not a regular expression: {}",
-                reason.unwrap_or("it can't be parsed")
-            )
-        }
+    if matches!(error, regex::Error::CompiledTooBig(_)) {
+        return "the regular expression needs too much memory: make it simpler".to_owned();
     }
+
+    // The message of the `regex` crate has several lines: the expression, a marker below the error,
+    // and the reason.
+    let message = error.to_string();
+    let reason = message
+        .lines()
+        .rev()
+        .find_map(|line| line.strip_prefix("error: "))
+        .unwrap_or("it can't be parsed");
+    format!("{text:?} is not a regular expression: {reason}")
 }
 
 #[cfg(test)]

@@ -74,6 +74,8 @@ impl Cluster {
             } => {
                 self.check_feature_level(*feature_level)
                     .map_err(|error| Refusal::new(Code::Conflict, error))?;
+                // The log index is unique and the same on all nodes, so it serves as the new node's
+                // id.
                 let id = self.admit(token_id, token_digest, node, NodeId(index), proposed_at_ms)?;
                 return Ok(ClusterOutcome::Admitted(id));
             }
@@ -181,6 +183,7 @@ impl Cluster {
         Ok(new_id)
     }
 
+    /// Checks that the token is still usable, and that the cluster can take the node.
     fn check_new_member(
         &self,
         node: &Node,
@@ -274,6 +277,7 @@ impl Cluster {
         }
     }
 
+    /// Replaces the cluster's CA, its pepper and the secrets of its members.
     fn rotate_all_secrets(
         &mut self,
         ca_certificate: &str,
@@ -288,6 +292,7 @@ impl Cluster {
         ca_certificate.clone_into(&mut founding.ca_certificate);
         founding.ca_key = ca_key.clone();
 
+        // The old pepper is kept under its number, for the digests that were made with it.
         let old_pepper = std::mem::replace(&mut founding.pepper, pepper.clone());
         self.old_peppers.insert(founding.pepper_number, old_pepper);
         founding.pepper_number += 1;
@@ -346,6 +351,7 @@ impl Cluster {
         Ok(())
     }
 
+    /// Deletes an admin token, whether it was created directly or by a login.
     fn delete_admin_token(&mut self, id: &str) -> Result<(), Refusal> {
         let is_deleted = self.admin_tokens.remove(id).is_some() || self.logins.remove(id);
         if !is_deleted {

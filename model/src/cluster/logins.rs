@@ -1,4 +1,7 @@
 //! The admin tokens that logins have created (ADR 0144).
+//!
+//! A user logs in through single sign-on, which an `sso` object in the config sets up. The *label*
+//! of the token identifies the user.
 
 use std::sync::Arc;
 
@@ -22,7 +25,7 @@ pub struct Login {
     pub sso: Name,
     /// The revision that had last changed this `sso`.
     pub sso_changed: Revision,
-    /// Later logins have higher numbers. [`Logins::add`] sets it.
+    /// Later logins have higher numbers. `Logins::add` sets it.
     pub number: u64,
 }
 
@@ -60,6 +63,7 @@ impl Logins {
 
     /// Deletes the logins for which `keep` is false.
     pub fn retain(&mut self, keep: impl Fn(&Login) -> bool) {
+        // `OrdMap` can't remove entries during an iteration.
         let removed_ids: Vec<String> = self
             .iter()
             .filter(|(_, login)| !keep(login))
@@ -83,16 +87,17 @@ impl Logins {
             self.remove(&evicted);
         }
 
-        let number = self
-            .iter()
-            .map(|(_, old)| old.number.saturating_add(1))
-            .max()
-            .unwrap_or(0);
         let numbered = Login {
-            number,
+            number: self.next_number(),
             ..login.clone()
         };
         self.insert(id.to_owned(), numbered);
+    }
+
+    /// Returns a number above those of all logins.
+    fn next_number(&self) -> u64 {
+        let highest = self.iter().map(|(_, login)| login.number).max();
+        highest.map_or(0, |number| number.saturating_add(1))
     }
 
     /// Returns the id of the login that must make room for a new login with this label, if any.

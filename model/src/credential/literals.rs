@@ -1,4 +1,5 @@
-//! Hides the literals in expressions, templates, paths and URLs. The rest stays readable.
+//! Redacts the literals in expressions, templates, paths and URLs, because they may be credentials.
+//! The rest stays readable.
 
 use std::sync::LazyLock;
 
@@ -13,9 +14,13 @@ const NUMBER_CHARS_MAX: usize = 5;
 /// symbol.
 static TOKEN: LazyLock<Regex> = LazyLock::new(|| {
     pattern(concat!(
+        // A comment.
         r"(?s)//[^\n]*",
+        // A raw string, which has no escapes.
         r#"|(?:[rR][bB]?|[bB][rR])(?:'''.*?'''|""".*?"""|'[^']*'|"[^"]*")"#,
+        // A string or bytes with escapes, in triple or single quotes.
         r#"|[bB]?(?:'''(?:\\.|[^\\])*?'''|"""(?:\\.|[^\\])*?"""|'(?:\\.|[^'\\])*'|"(?:\\.|[^"\\])*")"#,
+        // An unterminated string, a word, or any other character.
         r#"|['"].*|[0-9A-Za-z_]+|\S"#,
     ))
 });
@@ -38,29 +43,31 @@ pub fn hide_in_expression(text: &str) -> String {
     let matches: Vec<_> = TOKEN.find_iter(text).collect();
     let tokens: Vec<&str> = matches.iter().map(|token| token.as_str()).collect();
     // The keys of a lookup table can be credentials, as in `{'key': 1}[x]` or `x in {'key': 1}`.
-    let has_table = tokens
+    let has_lookup_table = tokens
         .windows(2)
         .any(|pair| matches!(pair, ["}", "[" | "." | ")"] | ["in", "{"]));
 
-    let mut shown = String::new();
-    let mut end = 0;
+    let mut redacted = String::new();
+    let mut previous_end = 0;
     for (index, token) in matches.iter().enumerate() {
-        shown.push_str(&text[end..token.start()]);
-        end = token.end();
+        // Keep the white space between tokens.
+        redacted.push_str(&text[previous_end..token.start()]);
+        previous_end = token.end();
 
         let token = token.as_str();
-        let is_name = is_subscript(&tokens, index) || (!has_table && is_map_key(&tokens, index));
+        let is_member_name =
+            is_subscript(&tokens, index) || (!has_lookup_table && is_map_key(&tokens, index));
         if token.starts_with("//") {
-            shown.extend(["// ", HIDDEN]);
-        } else if is_nonempty_string(token) && !is_name {
-            shown.extend(["'", HIDDEN, "'"]);
+            redacted.extend(["// ", HIDDEN]);
+        } else if is_nonempty_string(token) && !is_member_name {
+            redacted.extend(["'", HIDDEN, "'"]);
         } else if is_long_number(token) {
-            shown.push_str(HIDDEN);
+            redacted.push_str(HIDDEN);
         } else {
-            shown.push_str(token);
+            redacted.push_str(token);
         }
     }
-    shown + &text[end..]
+    redacted + &text[previous_end..]
 }
 
 /// True if the token at `index` is a key in a map literal, as in `{'id': 7}`.
@@ -96,6 +103,7 @@ pub fn hide_in_template(text: &str) -> String {
 /// Hides a path's query values, the literals in its expressions, and long words with digits, which
 /// are often webhook tokens.
 pub fn hide_in_path(text: &str) -> String {
+    // A query can span several literal parts, as in `/a?x={id}&key=secret`.
     let mut is_in_query = false;
     map_template(text, |part| {
         if is_in_query {
@@ -113,6 +121,8 @@ pub fn hide_in_path(text: &str) -> String {
     })
 }
 
+/// Hides the value of each parameter. A part without `=` is hidden as a whole, because it may be a
+/// token, or the rest of a value after an expression.
 fn hide_query_values(query: &str) -> String {
     let pairs = query.split('&').map(|pair| match pair.split_once('=') {
         Some((name, "")) => format!("{}=", hide_token_like_words(name)),
@@ -157,7 +167,7 @@ fn hide_token_like_words(text: &str) -> String {
 /// Replaces the parts between the expressions of a template, and hides the literals in the
 /// expressions.
 fn map_template(text: &str, mut replace: impl FnMut(&str) -> String) -> String {
-    let mut shown = String::new();
+    let mut redacted = String::new();
     let mut literal_start = 0;
     let mut position = 0;
     while let Some(offset) = text[position..].find('{') {
@@ -168,22 +178,23 @@ fn map_template(text: &str, mut replace: impl FnMut(&str) -> String) -> String {
             continue;
         }
         let Some(length) = expression_length(&text[brace..]) else {
+            // The brace is never closed, so the rest counts as literal text.
             break;
         };
 
         if literal_start < brace {
-            shown.push_str(&replace(&text[literal_start..brace]));
+            redacted.push_str(&replace(&text[literal_start..brace]));
         }
         position = brace + length;
         literal_start = position;
         let expression = &text[brace + 1..position - 1];
-        shown.extend(["{", &hide_in_expression(expression), "}"]);
+        redacted.extend(["{", &hide_in_expression(expression), "}"]);
     }
 
     if literal_start < text.len() {
-        shown.push_str(&replace(&text[literal_start..]));
+        redacted.push_str(&replace(&text[literal_start..]));
     }
-    shown
+    redacted
 }
 
 /// Returns the length up to and including the brace that closes the `{` at the start of `text`.
