@@ -42,11 +42,13 @@ pub fn set(now: Duration) {
 }
 
 /// Returns the whole milliseconds of a duration, or `u64::MAX` if it has more.
+#[inline]
 pub fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Returns the whole microseconds of a duration, or `u64::MAX` if it has more.
+#[inline]
 pub fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
