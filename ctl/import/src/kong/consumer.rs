@@ -10,6 +10,13 @@ use crate::{Effect, field::put, node::Node, text};
 const KEY_CHARS_MIN: usize = 8;
 /// The length of a password digest in an export: SHA-1 in hexadecimal.
 const DIGEST_CHARS: usize = 40;
+/// Writes standard input to the temporary file `$chain`, which is created on first use and removed
+/// when the shell exits.
+const WRITE_CHAIN_SCRIPT: &str = concat!(
+    r#"[ -n "${chain:-}" ] || { chain=$(mktemp); trap 'rm -f "$chain"' EXIT; }"#,
+    "\n",
+    r#"cat > "$chain""#
+);
 
 impl<'k> Kong<'k> {
     /// Returns a consumer's credentials of one kind, whether nested or at the top level.
@@ -53,25 +60,17 @@ impl<'k> Kong<'k> {
         );
         self.consumers.insert(identity(consumer), name.clone());
 
-        let mut groups = Vec::new();
-        for acl in self.credentials(consumer, "acls") {
-            let Some(group) = acl.text("group") else {
-                continue;
-            };
-            let group = self.output.ensure(Kind::Group, group);
-            if !groups.contains(&group) {
-                groups.push(group);
-            }
-        }
-
+        let mut groups = self.import_acl_groups(consumer);
         let logins = self.credentials(consumer, "basicauth_credentials");
         let keys = self.credentials(consumer, "keyauth_credentials");
         if self.has_passwords_and_keys() {
-            for (kind, credentials) in [("key-auth", &keys), ("basic-auth", &logins)] {
-                let group = self.output.ensure(Kind::Group, kind);
-                if !credentials.is_empty() {
-                    groups.push(group);
-                }
+            let key_group = self.output.ensure(Kind::Group, "key-auth");
+            if !keys.is_empty() {
+                groups.push(key_group);
+            }
+            let login_group = self.output.ensure(Kind::Group, "basic-auth");
+            if !logins.is_empty() {
+                groups.push(login_group);
             }
         }
 
@@ -85,20 +84,42 @@ impl<'k> Kong<'k> {
             .edit(Kind::Consumer, &name, |empty| *empty = object);
 
         if name != kong_name {
-            let text = format!(
-                "the consumer `{kong_name}` is now `{name}`, also in the header \
-                 `X-Consumer-Username`"
-            );
-            self.output
-                .findings
-                .add(Effect::Breaking, &consumer.position, text);
+            self.report_renamed_consumer(consumer, kong_name, &name);
         }
+        self.import_keys(&keys, "key", &name);
+        self.import_keys(&logins, "password", &name);
+    }
 
-        for (credentials, field) in [(keys, "key"), (logins, "password")] {
-            for credential in credentials {
-                if let Some(key) = credential.text(field) {
-                    self.import_key(credential, &name, key);
-                }
+    /// Adds the groups that a consumer's ACL entries name. Returns their names, each once.
+    fn import_acl_groups(&mut self, consumer: &'k Node) -> Vec<String> {
+        let mut groups = Vec::new();
+        for acl in self.credentials(consumer, "acls") {
+            let Some(group) = acl.text("group") else {
+                continue;
+            };
+            let group = self.output.ensure(Kind::Group, group);
+            if !groups.contains(&group) {
+                groups.push(group);
+            }
+        }
+        groups
+    }
+
+    fn report_renamed_consumer(&mut self, consumer: &Node, kong_name: &str, name: &str) {
+        let text = format!(
+            "the consumer `{kong_name}` is now `{name}`, also in the header \
+             `X-Consumer-Username`"
+        );
+        self.output
+            .findings
+            .add(Effect::Breaking, &consumer.position, text);
+    }
+
+    /// Imports the secret that each credential has in `secret_field`.
+    fn import_keys(&mut self, credentials: &[&Node], secret_field: &str, consumer: &str) {
+        for credential in credentials {
+            if let Some(key) = credential.text(secret_field) {
+                self.import_key(credential, consumer, key);
             }
         }
     }
@@ -152,9 +173,7 @@ impl<'k> Kong<'k> {
             self.output.report_no_renewal(&certificate.position);
 
             // The chain needs a temporary file, because standard input carries the key.
-            let write_chain = "[ -n \"${chain:-}\" ] || { chain=$(mktemp); \
-                               trap 'rm -f \"$chain\"' EXIT; }\ncat > \"$chain\"";
-            self.output.add_credential(write_chain, chain);
+            self.output.add_credential(WRITE_CHAIN_SCRIPT, chain);
             self.output.add_credential(
                 &format!("gwctl certificate set {name} --chain \"$chain\" --key -"),
                 key,
