@@ -36,7 +36,7 @@ pub(super) fn warnings<'p>(
             let search = Search {
                 plan: new_plan(),
                 affected,
-                changed: affected.routes.iter().map(|(route, _)| *route).collect(),
+                changed: affected.routes.iter().map(|(name, _)| *name).collect(),
                 policy: name,
                 operations,
             };
@@ -79,43 +79,55 @@ impl Search<'_, '_> {
         let routes = config
             .routes
             .iter()
-            .filter(|(_, route)| config.policies_of(&route.spec).contains(self.policy));
+            .filter(|(_, entry)| config.policies_of(&entry.spec).contains(self.policy));
 
         let mut warnings = Vec::new();
-        for (route, entry) in routes.take(ROUTES_MAX) {
-            if self.changed.contains(route) {
-                warnings.extend(self.find_bypassed_policies(route, &entry.spec));
+        for (route_name, entry) in routes.take(ROUTES_MAX) {
+            if self.changed.contains(route_name) {
+                warnings.extend(self.find_bypassed_policies(route_name, &entry.spec));
             }
 
             let hosts = hosts_to_examine(config, &entry.spec);
             for host in hosts.into_iter().take(HOSTS_MAX) {
-                // The gRPC call may use the same host, or any host that a requirement names.
-                let gap = [&host]
-                    .into_iter()
-                    .chain(&required_hosts)
-                    .find_map(|grpc_host| self.find_protocol_gap(route, host, grpc_host));
-                warnings.extend(gap);
+                warnings.extend(self.examine_host(route_name, host, &required_hosts));
+            }
+        }
+        warnings
+    }
 
-                for (operation, addresses) in self.operations.addresses() {
-                    if let Some(sentence) = self.find_less_protected_address(host, addresses) {
-                        warnings.push(format!("{operation} {sentence}"));
-                    }
-                }
+    /// Returns the warnings for the JSON requests to one host of a route.
+    fn examine_host(
+        &self,
+        route_name: &Name,
+        host: &str,
+        required_hosts: &BTreeSet<&str>,
+    ) -> Vec<String> {
+        let mut warnings = Vec::new();
+        // The gRPC call may use the same host, or any host that a requirement names.
+        let gap = [&host]
+            .into_iter()
+            .chain(required_hosts)
+            .find_map(|grpc_host| self.find_protocol_gap(route_name, host, grpc_host));
+        warnings.extend(gap);
+
+        for (operation, addresses) in self.operations.addresses() {
+            if let Some(description) = self.find_less_protected_address(host, addresses) {
+                warnings.push(format!("{operation} {description}"));
             }
         }
         warnings
     }
 
     /// Describes the policies of a route that the operations get around.
-    fn find_bypassed_policies(&self, name: &Name, route: &Route) -> Vec<String> {
+    fn find_bypassed_policies(&self, route_name: &Name, spec: &Route) -> Vec<String> {
         let mut warnings = Vec::new();
-        for policy_name in self.plan.config.policies_of(route).names() {
+        for policy_name in self.plan.config.policies_of(spec).names() {
             if let Some(policy) = self.affected.policy(policy_name)
-                && let Some(sentence) = self
+                && let Some(description) = self
                     .operations
                     .describe_bypass(policy_name, policy.declaration())
             {
-                warnings.push(format!("route {name}: {sentence}"));
+                warnings.push(format!("route {route_name}: {description}"));
             }
         }
         warnings
@@ -171,9 +183,14 @@ impl Search<'_, '_> {
         routes
     }
 
-    /// Describes an operation whose gRPC calls and whose JSON requests on `route` reach the same
-    /// upstream with different access control.
-    fn find_protocol_gap(&self, route: &Name, json_host: &str, grpc_host: &str) -> Option<String> {
+    /// Describes an operation whose gRPC calls and whose JSON requests on `route_name` reach the
+    /// same upstream with different access control.
+    fn find_protocol_gap(
+        &self,
+        route_name: &Name,
+        json_host: &str,
+        grpc_host: &str,
+    ) -> Option<String> {
         let content_type = HeaderValue::from_static("application/grpc");
         let headers = HeaderMap::from_iter([(CONTENT_TYPE, content_type)]);
         let plan = self.plan;
@@ -184,8 +201,8 @@ impl Search<'_, '_> {
                 continue;
             };
             let grpc_route = &matched.route.name;
-            let is_relevant =
-                self.is_either_changed(route, grpc_route) && self.share_upstream(route, grpc_route);
+            let is_relevant = self.is_either_changed(route_name, grpc_route)
+                && self.share_upstream(route_name, grpc_route);
             if !is_relevant {
                 continue;
             }
@@ -197,25 +214,25 @@ impl Search<'_, '_> {
                 path: operation,
             };
             for address in addresses {
-                if let Some(json) = self.json_probe(route, json_host, address)
-                    && let Some(sentence) = self.compare(&grpc, &json)
+                if let Some(json) = self.json_probe(route_name, json_host, address)
+                    && let Some(description) = self.describe_unequal_guards(&grpc, &json)
                 {
-                    return Some(format!("{operation} {sentence}"));
+                    return Some(format!("{operation} {description}"));
                 }
             }
         }
         None
     }
 
-    /// Returns the JSON request for an address, if `route` gets it and runs the policy.
+    /// Returns the JSON request for an address, if `route_name` gets it and runs the policy.
     fn json_probe<'p>(
         &'p self,
-        route: &Name,
+        route_name: &Name,
         host: &'p str,
         address: &'p Address,
     ) -> Option<Probe<'p>> {
         let matched = self.route_address(host, address)?;
-        if matched.route.name != *route || !runs(matched, self.policy) {
+        if matched.route.name != *route_name || !runs(matched, self.policy) {
             return None;
         }
         Some(Probe {
@@ -228,9 +245,10 @@ impl Search<'_, '_> {
 
     /// Describes a policy that guards only the gRPC call, or a required policy that guards only the
     /// JSON request.
-    fn compare(&self, grpc: &Probe<'_>, json: &Probe<'_>) -> Option<String> {
-        // A catch-all route for JSON requests also gets the gRPC path. Then only a requirement for
-        // that path shows that the operator wants to protect the method.
+    fn describe_unequal_guards(&self, grpc: &Probe<'_>, json: &Probe<'_>) -> Option<String> {
+        // If the policy with the operations also runs for the gRPC path, that path has matched a
+        // catch-all route for JSON requests. Its policies may guard the method only by accident,
+        // so warn only if a requirement is aimed at the method.
         let is_catch_all = runs(grpc.matched, self.policy);
         for missing in self.extra_guards(grpc, json) {
             let requirement = self.required_by(grpc, missing, grpc.path);
@@ -242,6 +260,7 @@ impl Search<'_, '_> {
             }
         }
 
+        // Now the reverse: policies that only the JSON request gets. A catch-all needs no warning.
         // The route for JSON requests itself refuses calls that would avoid a requirement.
         if is_catch_all {
             return None;
@@ -295,6 +314,7 @@ impl Search<'_, '_> {
     }
 }
 
+/// Returns the text of a warning that follows the name of the operation.
 fn describe_gap(
     missing: &Name,
     guarded: &Probe<'_>,

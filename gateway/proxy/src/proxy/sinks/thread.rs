@@ -21,14 +21,14 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the thread looks for the spools of sinks that were deleted while the node was down.
 const CLEANING_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Runs on this thread until `ending` is cancelled, and then flushes the queues. The thread counts
-/// as the worker with this number.
+/// Runs on this thread until `shutdown` is cancelled, and then flushes the queues. The thread
+/// counts as the worker `worker_index`. It also sends the requests that arrive in `webhook_posts`.
 pub(crate) fn run(
-    number: usize,
+    worker_index: usize,
     shared: Shared,
     counts: WorkerCounts,
-    ending: CancellationToken,
-    posts: mpsc::UnboundedReceiver<Post>,
+    shutdown: CancellationToken,
+    webhook_posts: mpsc::UnboundedReceiver<Post>,
 ) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -44,11 +44,12 @@ pub(crate) fn run(
             _ => None,
         };
         let senders = Senders {
-            services: Services::new(number, shared, counts),
+            services: Services::new(worker_index, shared, counts),
             spools,
-            ending,
-            posts,
+            shutdown,
+            webhook_posts,
             by_sink: BTreeMap::new(),
+            cleaned_at: Instant::now(),
         };
         senders.run().await;
     });
@@ -65,51 +66,62 @@ struct Senders {
     services: Rc<Services>,
     /// The directory with a spool for each sink.
     spools: Option<DataDir>,
-    ending: CancellationToken,
-    posts: mpsc::UnboundedReceiver<Post>,
+    shutdown: CancellationToken,
+    webhook_posts: mpsc::UnboundedReceiver<Post>,
     by_sink: BTreeMap<Name, RunningSender>,
+    /// When orphaned spools were last removed, or else when the thread started.
+    cleaned_at: Instant,
 }
 
 impl Senders {
     async fn run(mut self) {
-        let mut deadline = None;
-        let mut cleaned_at = Instant::now();
+        let mut shutdown_deadline = None;
         loop {
-            let is_ending = self.ending.is_cancelled();
-            timer::refresh();
-            self.services.deadlines.tick();
-            self.services.client.pools.sweep(timer::now());
-            self.services.client.traffic.flush();
+            let is_shutting_down = self.shutdown.is_cancelled();
+            self.maintain_services();
+            self.reconcile();
 
-            let plan = self.services.plan();
-            let has_deleted = self.sync_with(&plan);
-            if has_deleted || cleaned_at.elapsed() >= CLEANING_INTERVAL {
-                self.remove_orphaned_spools(&plan);
-                cleaned_at = Instant::now();
-            }
-            drop(plan);
-
-            if is_ending {
-                let end = *deadline.get_or_insert_with(|| Instant::now() + SHUTDOWN_TIMEOUT);
-                if Instant::now() >= end
-                    || self
-                        .by_sink
-                        .values()
-                        .all(|running| running.task.is_finished())
-                {
+            if is_shutting_down {
+                let deadline =
+                    *shutdown_deadline.get_or_insert_with(|| Instant::now() + SHUTDOWN_TIMEOUT);
+                if Instant::now() >= deadline || self.have_all_finished() {
                     return;
                 }
                 tokio::time::sleep(timer::TICK).await;
             } else {
                 let tick = self.tick_interval();
                 tokio::select! {
-                    _ = tokio::time::timeout(tick, self.ending.cancelled()) => {}
-                    Some(post) = self.posts.recv() => {
+                    _ = tokio::time::timeout(tick, self.shutdown.cancelled()) => {}
+                    Some(post) = self.webhook_posts.recv() => {
                         tokio::task::spawn_local(post.run(self.services.clone()));
                     }
                 }
             }
         }
+    }
+
+    /// Advances this thread's clock and deadlines, sweeps its pools, and flushes its counts.
+    fn maintain_services(&self) {
+        timer::refresh();
+        self.services.deadlines.tick();
+        self.services.client.pools.sweep(timer::now());
+        self.services.client.traffic.flush();
+    }
+
+    /// Brings the senders and their spools in line with the current Plan.
+    fn reconcile(&mut self) {
+        let plan = self.services.plan();
+        let has_deleted = self.sync_with(&plan);
+        if has_deleted || self.cleaned_at.elapsed() >= CLEANING_INTERVAL {
+            self.remove_orphaned_spools(&plan);
+            self.cleaned_at = Instant::now();
+        }
+    }
+
+    fn have_all_finished(&self) -> bool {
+        self.by_sink
+            .values()
+            .all(|running| running.task.is_finished())
     }
 
     fn tick_interval(&self) -> Duration {
@@ -138,7 +150,7 @@ impl Senders {
                 self.services.clone(),
                 Arc::clone(sink),
                 directory,
-                self.ending.clone(),
+                self.shutdown.clone(),
             ));
             let sending = sender.clone();
             let task = tokio::task::spawn_local(panics::restart(move || sending.clone().run()));
