@@ -3,6 +3,10 @@
 //!
 //! A route's *series* has its responses in *slices* of a few seconds. The newest slices are divided
 //! into *periods*, and each period is compared with the traffic before them.
+//!
+//! A *share* is the fraction of responses with a [`Symptom`], such as errors. A [`Harm`] is a rise
+//! of that share above the *usual* one, which is the share in the baseline. A harm has a *doubt* if
+//! there is a reason not to act on it, for example because it affects only one client.
 
 use std::ops::Range;
 
@@ -33,21 +37,24 @@ const WINDOWS: [Window; 3] = [
 ];
 /// The significance threshold for each period, in standard deviations.
 const Z_SCORE_MIN: f64 = 3.5;
-/// The numbers of recent slices from which the current share is taken. The first with enough
-/// requests counts.
+/// Look-back lengths for measuring the current share, in slices. The shortest one that contains
+/// enough requests is used.
 const SHARE_SLICES: [usize; 5] = [3, 4, 6, 9, 27];
-/// The numbers of recent slices that can prove a recovery.
+/// Look-back lengths for detecting a recovery, in slices. A recovery in any of them is enough.
 const RECOVERY_SLICES: [usize; 3] = [4, 9, 27];
-/// The number of recent slices from which the current failure is taken.
+/// How many recent slices are examined to find what the bad responses have in common.
 const FAILURE_SLICES: usize = 9;
-/// The number of recent slices in which the client with the most failures is looked for.
+/// How many recent slices are searched for the client with the most failures.
 const WORST_CLIENT_SLICES: usize = 4;
 /// The lengths of the shortest and the longest of the [`WINDOWS`], in slices.
 const SUSPECT_SLICES: [usize; 2] = [5, 27];
-/// The number of consecutive bad slices that bursts don't explain. A burst can spoil two slices.
+/// The minimum run of bad slices that counts as a regression. Shorter runs may be brief bursts of
+/// failures, each of which can straddle two slices.
 const UNBROKEN_BAD_SLICES_MIN: usize = 5;
-/// The same number if there are good slices between the bad ones.
+/// The minimum number of bad slices if good slices lie between them.
 const SCATTERED_BAD_SLICES_MIN: usize = 7;
+/// A look-back length that covers a whole series.
+const ALL_SLICES: usize = usize::MAX;
 
 /// A time in which traffic is worse than its baseline.
 #[derive(Debug, Clone, PartialEq)]
@@ -60,7 +67,7 @@ pub struct Regression {
     pub ended_at: Option<Timestamp>,
     /// False for a route that has failed from its start.
     pub has_baseline: bool,
-    /// The requests at the time of the highest share.
+    /// The counts of bad and of all requests when the share was at its peak.
     worst: Proportion,
 }
 
@@ -91,19 +98,19 @@ impl Regression {
         let harms = compare(&before, Baseline::Earlier, &window, periods, Z_SCORE_MIN);
         let harm = harms.into_iter().find(|harm| harm.doubt.is_none())?;
 
-        let series = harm.select(series);
-        let window = harm.select(&window);
-        if !is_lasting(&harm.find_in_slices(&window)) {
+        let harmed_series = harm.select(series);
+        let harmed_window = harm.select(&window);
+        if !is_lasting(&harm.find_in_slices(&harmed_window)) {
             return None;
         }
-        let since_s = find_start(&series.slices(), harm.symptom, harm.slice_limit());
+        let since_s = find_start(&harmed_series.slices(), harm.symptom, harm.slice_limit());
 
         // The regression may have begun before the window.
-        let usual = series
+        let usual = harmed_series
             .during_s(&(0..since_s.min(from_s)))
             .sum()
             .proportion(harm.symptom);
-        let worst = window.sum().proportion(harm.symptom);
+        let worst = harmed_window.sum().proportion(harm.symptom);
         let has_baseline = usual.all >= BASELINE_REQUESTS_MIN;
         let harm = Harm {
             usual: if has_baseline { usual.share() } else { 0.0 },
@@ -129,9 +136,9 @@ impl Regression {
     pub fn update(&mut self, series: &Responses, now: Timestamp) {
         /// Fewer requests give no useful share.
         const REQUESTS_MIN: u64 = 10;
-        let series = self.harm.select(series);
+        let harmed_series = self.harm.select(series);
         let symptom = self.harm.symptom;
-        let affected = series.during_s(&(self.since.as_secs()..slice_start_s(now)));
+        let affected = harmed_series.during_s(&(self.since.as_secs()..slice_start_s(now)));
 
         let recent = SHARE_SLICES
             .into_iter()
@@ -146,7 +153,7 @@ impl Regression {
 
         // Update the failure only while the share is at least halfway to its peak.
         if self.harm.share * 2.0 >= self.peak() + self.harm.usual {
-            let baseline = series.during(Timestamp::EPOCH..self.since);
+            let baseline = harmed_series.during(Timestamp::EPOCH..self.since);
             let latest = affected.last(FAILURE_SLICES);
             if let Some(failure) = find_failure(&baseline, &latest, symptom) {
                 self.harm.failure = failure;
@@ -182,7 +189,7 @@ impl Regression {
         match last_bad {
             Some((at_s, _)) => Some(Timestamp::from_secs(at_s + SLICE_S)),
             // No recent slice is bad, so the regression had ended by the first of them.
-            None => Some(Timestamp::from_secs(affected.start_of_last(usize::MAX))),
+            None => Some(Timestamp::from_secs(affected.start_of_last(ALL_SLICES))),
         }
     }
 }
@@ -197,7 +204,9 @@ fn is_lasting(slices: &[bool]) -> bool {
     is_mostly_bad || is_unbroken
 }
 
-/// Returns the start of the slice from which most requests exceed the share `limit` (Page's CUSUM).
+/// Estimates when a regression began, with Page's CUSUM. Going back from the newest slice, it adds
+/// up the bad requests in excess of the share `limit`. Returns the start of the slice at which that
+/// sum is highest.
 fn find_start(slices: &[(u64, Outcomes)], symptom: Symptom, limit: f64) -> u64 {
     let mut excess = 0.0;
     let mut excess_max = f64::MIN;
@@ -213,7 +222,7 @@ fn find_start(slices: &[(u64, Outcomes)], symptom: Symptom, limit: f64) -> u64 {
     start_s
 }
 
-/// True if one node's share of a route's traffic may be part of a regression. Only then are the
+/// True if one node's part of a route's traffic may belong to a regression. Only then are the
 /// responses of the other nodes needed.
 pub(super) fn is_suspect(series: &Responses) -> bool {
     const Z_SCORE_OF_SUSPECTS: f64 = 1.5;
