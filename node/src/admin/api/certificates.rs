@@ -36,7 +36,7 @@ async fn renew(node: Arc<Node>, call: Call<RenewCertificate>) -> Answer<RenewalS
     let member = &*node.member()?;
     let change = OrderChange::Request {
         name,
-        leaf: target.leaf.clone(),
+        leaf: target.fingerprint.clone(),
     };
     cluster::propose(member, &call, ClusterChange::Order { change }).await?;
     reply::json(&RenewalStatus {
@@ -70,7 +70,7 @@ fn renewal_status(member: &Member, target: &Target) -> RenewalStatus {
     let cluster = member.consensus.cluster().borrow().clone();
     let order = target.order(&cluster.orders);
     RenewalStatus {
-        fingerprint: target.leaf.clone(),
+        fingerprint: target.fingerprint.clone(),
         pending: order.is_some(),
         error: order.and_then(|order| order.error),
         wait_s: target.wait_s(&cluster.orders, Timestamp::now().as_secs()),

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use model::{
-    NodeId,
+    Config, Name, NodeId,
     api::{CaCertificate, GetCa, RotateSecrets, RotateSecretsResult},
     cluster::{Cluster, ClusterChange, MemberSecrets},
     secrets::{ACME_ACCOUNTS, StoredSecrets},
@@ -38,7 +38,10 @@ const NAMES_MAX: usize = 1_000;
 /// the operator must still rotate by hand.
 async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecretsResult> {
     let member = &*node.member()?;
-    let deadline = Instant::now() + WriteOptions::read(&call)?.timeout().min(RENEWAL_TIMEOUT);
+    let started_at = Instant::now();
+    let requested_timeout = WriteOptions::read(&call)?.timeout();
+    let deadline = started_at + requested_timeout.min(RENEWAL_TIMEOUT);
+
     // A node that lags would miss the newest keys.
     write::catch_up(member, &call, APPLY_TIMEOUT).await?;
 
@@ -61,7 +64,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
 
     // Another request may replace the CA again.
     let newest_ca = || read_ca(member).unwrap_or_else(|_| authority.certificate_pem.clone());
-    let renewed = async {
+    let wait_for_renewals = async {
         while is_renewal_in_progress(member, &newest_ca()) {
             tokio::time::sleep(RENEWAL_INTERVAL).await;
         }
@@ -74,8 +77,8 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
     };
 
     // The response names the members and the accounts that miss the deadline.
-    let (_, active_accounts) = tokio::join!(
-        tokio::time::timeout_at(deadline, renewed),
+    let (_, certificates_with_old_account) = tokio::join!(
+        tokio::time::timeout_at(deadline, wait_for_renewals),
         acme::deactivate_accounts(&handles, &config, deadline)
     );
 
@@ -89,20 +92,12 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
         .collect();
     let was_node_removed = was_node_removed(&cluster_before, &cluster_after);
 
-    let mut remaining =
-        model::secrets::list_manual(&config, &cluster_after, &node.catalog, NAMES_MAX);
-    if !active_accounts.is_empty() {
-        let names = active_accounts
-            .iter()
-            .take(NAMES_MAX)
-            .map(ToString::to_string)
-            .collect();
-        remaining.push(StoredSecrets {
-            kind: ACME_ACCOUNTS.to_owned(),
-            count: active_accounts.len(),
-            names,
-        });
-    }
+    let remaining = list_remaining_secrets(
+        &node,
+        &config,
+        &cluster_after,
+        &certificates_with_old_account,
+    );
 
     let ca_certificate = newest_ca();
     let waiting = pending_renewals(member, &ca_certificate)
@@ -116,6 +111,30 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
         was_node_removed,
         remaining,
     })
+}
+
+/// Lists the secrets that the operator must rotate by hand, including the ACME accounts that were
+/// not deactivated. Those are identified by the names of their certificates.
+fn list_remaining_secrets(
+    node: &Node,
+    config: &Config,
+    cluster: &Cluster,
+    certificates_with_old_account: &[Name],
+) -> Vec<StoredSecrets> {
+    let mut remaining = model::secrets::list_manual(config, cluster, &node.catalog, NAMES_MAX);
+    if !certificates_with_old_account.is_empty() {
+        let names = certificates_with_old_account
+            .iter()
+            .take(NAMES_MAX)
+            .map(ToString::to_string)
+            .collect();
+        remaining.push(StoredSecrets {
+            kind: ACME_ACCOUNTS.to_owned(),
+            count: certificates_with_old_account.len(),
+            names,
+        });
+    }
+    remaining
 }
 
 /// Returns the change that installs this CA, together with new random secrets.

@@ -115,7 +115,7 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
         .copied()
         .partition(|id| cluster.nodes.contains_key(id));
     let report = TrafficReport {
-        from_s: first_s(&answers).unwrap_or(range_s.start),
+        from_s: earliest_recorded_s(&answers).unwrap_or(range_s.start),
         to_s: range_s.end.min(now_s),
         total: total(&query, sum.counts(), &config)?,
         by: query.by.to_string(),
@@ -178,7 +178,7 @@ fn sum_by_node(answers: &BTreeMap<NodeId, Received>) -> Sum {
 }
 
 /// Returns the earliest time for which any node has statistics in the first span.
-fn first_s(answers: &BTreeMap<NodeId, Received>) -> Option<u64> {
+fn earliest_recorded_s(answers: &BTreeMap<NodeId, Received>) -> Option<u64> {
     summaries(answers, FIRST_SPAN)
         .map(|(_, summary)| summary.from_s)
         .min()
@@ -342,7 +342,7 @@ async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Answer<UnusedR
     let Answers { answers, silent } = ask_for(&node.traffic, member, span).await;
 
     let counts = add_up(&answers, FIRST_SPAN);
-    let recorded_since_s = first_s(&answers).unwrap_or(now_s).min(now_s);
+    let recorded_since_s = earliest_recorded_s(&answers).unwrap_or(now_s).min(now_s);
     let config = member.consensus.config().borrow().clone();
     let is_unused = |name: &&Name| counts.route(name.as_str()).is_none();
     let routes = config.routes.keys().filter(is_unused).cloned().collect();

@@ -73,7 +73,7 @@ pub(super) async fn run(
 
     // Another leader may have replaced the certificate in the meantime.
     let current = Target::find(&handles.cluster.config(), name);
-    if current.is_none_or(|current| current.leaf != order.leaf) {
+    if current.is_none_or(|current| current.fingerprint != order.leaf) {
         return Ok(());
     }
 
@@ -127,7 +127,7 @@ async fn replace(
         && new.spec.chain == issued.chain
     {
         if new.due_at_s <= Timestamp::now().as_secs() {
-            order.leaf = new.leaf;
+            order.leaf = new.fingerprint;
             bail!(
                 "the new certificate lacks a host, or must be renewed already: check the clock of \
                  the node"
@@ -149,7 +149,9 @@ async fn store(handles: &Handles, target: &Target, issued: &Issued) -> anyhow::R
     let Some(current) = Target::find(&config, name) else {
         return Ok(());
     };
-    if current.leaf != target.leaf || current.settings != target.settings {
+    if current.fingerprint != target.fingerprint
+        || current.settings_digest != target.settings_digest
+    {
         return Ok(());
     }
 

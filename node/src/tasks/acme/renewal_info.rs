@@ -84,8 +84,8 @@ async fn request(handles: &Handles, target: &Target) -> anyhow::Result<Advice> {
     let seconds = |timestamp: i64| u64::try_from(timestamp).unwrap_or_default();
     let start_s = seconds(window.start.unix_timestamp());
     let end_s = seconds(window.end.unix_timestamp());
-    let renew_at_s =
-        pick_time(start_s, end_s, &target.leaf).context("the window ends before it starts")?;
+    let renew_at_s = pick_time(start_s, end_s, &target.fingerprint)
+        .context("the window ends before it starts")?;
     if renew_at_s <= now_s {
         let explanation = info.explanation_url;
         tracing::info!(

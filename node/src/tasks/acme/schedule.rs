@@ -156,7 +156,7 @@ impl Schedule {
         for RunningJob { target, cancel, .. } in self.running.values() {
             let Some(old) = target else { continue };
             let current = self.tracked.get(&old.name);
-            if current.is_none_or(|current| current.target.settings != old.settings) {
+            if current.is_none_or(|current| current.target.settings_digest != old.settings_digest) {
                 cancel.cancel();
             }
         }
@@ -196,7 +196,7 @@ impl Schedule {
         if let Some(target) = target
             && let Some(advice) = advice
             && let Some(tracked) = self.tracked.get_mut(name)
-            && tracked.target.leaf == target.leaf
+            && tracked.target.fingerprint == target.fingerprint
         {
             // A failed lookup keeps the time of the previous advice.
             let renew_at_s = advice.renew_at_s.or(tracked.advice.renew_at_s);

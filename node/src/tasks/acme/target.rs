@@ -15,6 +15,8 @@ use crate::tokens::sha256_hex;
 
 /// The common name of the provisional certificate.
 pub(super) const PROVISIONAL_NAME: &str = "not issued yet";
+/// A due time that has always passed.
+const DUE_IMMEDIATELY: u64 = 0;
 
 /// True for the placeholder that is served until the first certificate is issued.
 pub(crate) fn is_provisional(leaf: &CertificateInfo) -> bool {
@@ -38,17 +40,19 @@ pub(crate) struct Target {
     /// The hosts, sorted and without repetitions.
     pub(super) hosts: Vec<String>,
     /// The fingerprint of the current certificate. Empty if it can't be read.
-    pub(crate) leaf: String,
+    pub(crate) fingerprint: String,
     /// A digest of the hosts and the ACME settings. If an admin changes them, the backoff ends.
-    pub(super) settings: String,
+    pub(super) settings_digest: String,
     /// The lifetime of the current certificate, in seconds.
     pub(super) lifetime_s: u64,
     /// When two thirds of the lifetime have passed, in seconds since the Unix epoch. 0 if the
     /// certificate is provisional, lacks a host, or is from another authority.
     pub(super) due_at_s: u64,
-    /// The keys of the replicated waits (`Retry-After` of the authority) that delay an order.
+    /// The cluster stores each `Retry-After` of an authority in [`Orders`], under a key for its
+    /// scope. These two keys delay any order: one for the whole authority, one for these hosts.
     wait_keys: [String; 2],
-    /// The key of the wait that applies to an order before `due_at_s`.
+    /// The key that delays only early orders, which the authority's renewal information asks for
+    /// before `due_at_s`.
     pub(super) early_order_wait_key: String,
 }
 
@@ -62,9 +66,10 @@ impl Target {
         hosts.sort();
         hosts.dedup();
 
-        let mut leaf = String::new();
+        // These defaults remain if the chain can't be parsed, so that it is replaced at once.
+        let mut fingerprint = String::new();
         let mut lifetime_s = 0;
-        let mut due_at_s = 0;
+        let mut due_at_s = DUE_IMMEDIATELY;
         if let Ok(info) = CertificateInfo::from_chain(&spec.chain) {
             let is_from_authority = spec
                 .acme_account
@@ -74,10 +79,11 @@ impl Target {
             if !is_provisional(&info) && covers_hosts(&info, &hosts) && is_from_authority {
                 due_at_s = info.not_after_s - lifetime_s / 3;
             }
-            leaf = info.fingerprint;
+            fingerprint = info.fingerprint;
         }
 
-        let settings = sha256_hex(json!([entry.created, hosts, acme]).to_string().as_bytes());
+        let settings_digest =
+            sha256_hex(json!([entry.created, hosts, acme]).to_string().as_bytes());
         let wait_keys = [Scope::Authority.key(&acme), Scope::Order(&hosts).key(&acme)];
         let early_order_wait_key = Scope::EarlyOrder(&hosts).key(&acme);
         Some(Self {
@@ -85,8 +91,8 @@ impl Target {
             spec,
             acme,
             hosts,
-            leaf,
-            settings,
+            fingerprint,
+            settings_digest,
             lifetime_s,
             due_at_s,
             wait_keys,
@@ -99,8 +105,8 @@ impl Target {
         let order = orders
             .pending
             .get(&self.name)
-            .filter(|order| order.leaf == self.leaf)?;
-        if order.settings == self.settings {
+            .filter(|order| order.leaf == self.fingerprint)?;
+        if order.settings == self.settings_digest {
             return Some(order.clone());
         }
         // The settings have changed. A renewal that an admin has requested starts again, without
@@ -114,8 +120,8 @@ impl Target {
     /// Returns an order without attempts.
     pub(super) fn new_order(&self) -> Order {
         Order {
-            leaf: self.leaf.clone(),
-            settings: self.settings.clone(),
+            leaf: self.fingerprint.clone(),
+            settings: self.settings_digest.clone(),
             ..Order::default()
         }
     }

@@ -10,7 +10,9 @@ use model::{
 use serde_json::json;
 use traffic::{By, Columns, NONE, OTHERS, Query};
 
-use super::{super::objects::View, check_names, first_s, former_nodes, sum_by_node, time_range_s};
+use super::{
+    super::objects::View, check_names, earliest_recorded_s, former_nodes, sum_by_node, time_range_s,
+};
 use crate::{
     admin::server::{Answer, Call, Refusal, reply},
     cluster::questions::Answers,
@@ -77,7 +79,7 @@ pub(super) async fn admitted_requests(
         .filter(|(id, received)| received.is_partial && !silent.contains(id));
     let left = partial.map(|(id, _)| *id).collect();
     let report = AdmittedReport {
-        from_s: first_s(&answers),
+        from_s: earliest_recorded_s(&answers),
         to_s: times_s.end.min(now_s),
         items: items
             .into_iter()

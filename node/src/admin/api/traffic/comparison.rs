@@ -9,7 +9,7 @@ use model::{
 };
 use traffic::{Counts, Harm, Parts, Symptom};
 
-use super::{committed_at_s, first_s};
+use super::{committed_at_s, earliest_recorded_s};
 use crate::{
     admin::server::{Answer, Call, Refusal, reply},
     blame::Change,
@@ -20,6 +20,17 @@ use crate::{
 
 /// A comparison needs this much time before and after the revision.
 const COMPARISON_WINDOW_S: u64 = 10 * MINUTE_S;
+/// The indexes of the two windows among the spans that the nodes are asked to sum up.
+const BEFORE_SPAN: usize = 0;
+const AFTER_SPAN: usize = 1;
+
+/// The result of looking up when a revision was installed.
+struct InstallTime {
+    /// In seconds since the Unix epoch.
+    installed_s: u64,
+    /// The nodes that did not answer. They are not queried again.
+    unresponsive: Vec<NodeId>,
+}
 
 pub(super) async fn compare(
     node: Arc<Node>,
@@ -27,52 +38,59 @@ pub(super) async fn compare(
 ) -> Answer<TrafficComparison> {
     let Revision(revision) = call.parameters.revision;
     let member = &*node.member()?;
-    let past = member.consensus.past();
-    let newest = past.config.revision;
+    let config_history = member.consensus.past();
+    let newest = config_history.config.revision;
     if Revision(revision) > newest {
         return Err(Refusal::not_found(format!(
             "there is no revision {revision}: the config is at {newest}"
         )));
     }
 
-    let (installed_s, silent) = match committed_at_s(&past, revision) {
-        Some(committed_s) => (committed_s, Vec::new()),
+    let InstallTime {
+        installed_s,
+        unresponsive,
+    } = match committed_at_s(&config_history, revision) {
+        Some(committed_s) => InstallTime {
+            installed_s: committed_s,
+            unresponsive: Vec::new(),
+        },
         None => ask_install_time(&node, member, revision).await?,
     };
 
     // Skip the minute of the change, because it has traffic from both revisions.
-    let minute_s = installed_s / MINUTE_S * MINUTE_S;
-    let before_s = minute_s.saturating_sub(COMPARISON_WINDOW_S)..minute_s;
-    let after_s = minute_s + MINUTE_S..minute_s + MINUTE_S + COMPARISON_WINDOW_S;
+    let change_minute_s = installed_s / MINUTE_S * MINUTE_S;
+    let before_range_s = change_minute_s.saturating_sub(COMPARISON_WINDOW_S)..change_minute_s;
+    let after_range_s =
+        change_minute_s + MINUTE_S..change_minute_s + MINUTE_S + COMPARISON_WINDOW_S;
     let parts = Parts {
         consumers: true,
         ..Parts::ROUTES
     };
     let sums = vec![
-        Span::new(before_s, parts),
-        Span::new(after_s.clone(), parts),
+        Span::new(before_range_s, parts),
+        Span::new(after_range_s.clone(), parts),
     ];
+    // Query each node for its totals in both windows. `silent` lists those that don't answer.
     let question = TrafficQuestion { sums, steps: None };
-    let Answers { answers, silent } = ask(&node.traffic, member, question, &silent).await;
-    // The indices refer to the spans in `sums`.
-    let before = add_up(&answers, 0);
-    let after = add_up(&answers, 1);
+    let Answers { answers, silent } = ask(&node.traffic, member, question, &unresponsive).await;
+    let before = add_up(&answers, BEFORE_SPAN);
+    let after = add_up(&answers, AFTER_SPAN);
 
     // Either window can be shorter than planned: the cluster may be too young, or the change too
     // recent.
-    let before_start_s = first_s(&answers).unwrap_or(minute_s);
-    let before_length = Duration::from_secs(minute_s.saturating_sub(before_start_s));
-    let after_end = Timestamp::from_secs(after_s.end).min(Timestamp::now());
-    let after_length = after_end.since(Timestamp::from_secs(after_s.start));
+    let before_start_s = earliest_recorded_s(&answers).unwrap_or(change_minute_s);
+    let before_length = Duration::from_secs(change_minute_s.saturating_sub(before_start_s));
+    let after_end = Timestamp::from_secs(after_range_s.end).min(Timestamp::now());
+    let after_length = after_end.since(Timestamp::from_secs(after_range_s.start));
 
     let mut harms = traffic::compare_stored((&before, before_length), (&after, after_length));
-    if let Some(change) = Change::new(&past, Revision(revision))
+    if let Some(change) = Change::new(&config_history, Revision(revision))
         && change.can_revert
     {
         // Report only the harm that this change can have caused.
         harms.retain(|route, harm| {
             let is_affected = after.route(route).is_some() || change.moves_requests();
-            is_affected && change.can_cause(&past.config, &node.catalog, route, harm)
+            is_affected && change.can_cause(&config_history.config, &node.catalog, route, harm)
         });
     }
 
@@ -96,16 +114,19 @@ pub(super) async fn compare(
     reply::json(&comparison)
 }
 
-/// Asks all nodes when a revision was installed. Returns the time in seconds since the Unix epoch,
-/// and the nodes that did not answer.
+/// Asks all nodes when a revision was installed.
 async fn ask_install_time(
     node: &Node,
     member: &Member,
     revision: u64,
-) -> Result<(u64, Vec<NodeId>), Refusal> {
-    let (installs, silent) = installed_at(&node.traffic, member, Timestamp::now().as_secs()).await;
+) -> Result<InstallTime, Refusal> {
+    let (installs, unresponsive) =
+        installed_at(&node.traffic, member, Timestamp::now().as_secs()).await;
     if let Some(installed_s) = installs.get(&revision) {
-        return Ok((*installed_s, silent));
+        return Ok(InstallTime {
+            installed_s: *installed_s,
+            unresponsive,
+        });
     }
 
     let hint = match installs.keys().next() {

@@ -32,8 +32,7 @@ fn request_with_unknown_token() -> JoinRequest {
 }
 
 #[tokio::test]
-async fn the_token_is_checked_before_the_signing_request_and_unknown_tokens_do_not_block_valid_callers()
- {
+async fn the_token_is_checked_before_the_csr_and_unknown_tokens_do_not_block_valid_callers() {
     let fixture = Fixture::new().await;
     let data = tempfile::tempdir().unwrap();
     let listener = listen().await;

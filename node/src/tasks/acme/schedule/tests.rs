@@ -145,7 +145,7 @@ fn a_backoff_holds_for_a_new_leader_until_an_admin_acts() {
     assert_eq!(world.orders_of_new_leader(NOW_S + 600), ["a"]);
     world.change(OrderChange::Request {
         name: name("a"),
-        leaf: target.leaf.clone(),
+        leaf: target.fingerprint.clone(),
     });
     assert_eq!(world.orders_of_new_leader(NOW_S), ["a"]);
 
@@ -165,7 +165,7 @@ fn a_wait_holds_for_the_same_hosts_whatever_an_admin_does() {
     });
     world.change(OrderChange::Request {
         name: name("a"),
-        leaf: target.leaf.clone(),
+        leaf: target.fingerprint.clone(),
     });
     world.put("copy", "b.example", AUTHORITY);
     world.put("unrelated", "c.example", AUTHORITY);
