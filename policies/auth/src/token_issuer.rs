@@ -97,11 +97,7 @@ impl PolicyType for TokenIssuer {
                 is_limited: true,
                 ..routes::answered_by(name, Some(host), &[format!("{path}/token")])
             },
-            routes::document(
-                host,
-                &[format!("{path}/keys")],
-                &keys::published(config, name),
-            ),
+            routes::document(host, &[format!("{path}/keys")], &keys::jwks(config, name)),
             routes::document(host, &discovery_paths, &discovery),
             // Token requests with a mistyped path contain credentials, so they must not reach a
             // target.
@@ -241,7 +237,7 @@ impl TokenIssuer {
             exp: now_s + grant.lifetime_s,
             scope: &grant.scope,
         };
-        let message = signer.message(&claims);
+        let message = signer.signing_input(&claims);
         if !signer.is_slow() {
             return Ok(Verdict::respond(grant.response(signer.sign(&message))));
         }

@@ -17,12 +17,12 @@ const RULES_MAX: usize = 10;
 impl Authorize {
     /// Explains which rule decides the request, or why none does.
     pub(super) fn explain_decision(&self, exchange: &Exchange<'_>) -> String {
-        let refused = |method: &str| {
-            self.check(exchange, method)
-                .err()
-                .map(|_| method.to_owned())
+        // With method overrides, a target may act on another method. Find the first refused one.
+        let method_if_refused = |method: &str| {
+            let is_refused = self.check(exchange, method).is_err();
+            is_refused.then(|| method.to_owned())
         };
-        match self.find_for_methods(exchange, refused) {
+        match self.find_for_methods(exchange, method_if_refused) {
             Ok(Some(method)) if method != exchange.method.as_str() => {
                 let rule = self.explain_decision_for(exchange, &method);
                 format!("a target can read the method as {method}, and then {rule}")
@@ -33,7 +33,8 @@ impl Authorize {
     }
 
     fn explain_decision_for(&self, exchange: &Exchange<'_>, method: &str) -> String {
-        if let Err(Objection::Denied(Denial::Deny(index, undecided))) = self.check(exchange, method)
+        if let Err(Objection::Denied(denial)) = self.check(exchange, method)
+            && let Denial::Deny(index, undecided) = denial
         {
             let cause =
                 undecided.map(|field| format!(", because {}", field.describe(exchange, method)));
@@ -43,16 +44,17 @@ impl Authorize {
         let Some(allow) = &self.allow else {
             return "no rule of `deny` matches".to_owned();
         };
-        let reasons: Vec<Option<String>> = allow
+        let mismatches: Vec<Option<String>> = allow
             .iter()
-            .map(|rule| rule.explain(exchange, method))
+            .map(|rule| rule.explain_mismatch(exchange, method))
             .collect();
-        if let Some(index) = reasons.iter().position(Option::is_none) {
+        // The first rule without a mismatch accepts the request.
+        if let Some(index) = mismatches.iter().position(Option::is_none) {
             return format!("`allow[{index}]` accepts it");
         }
 
-        let left_out = reasons.len().saturating_sub(RULES_MAX);
-        let reasons: Vec<String> = reasons
+        let left_out = mismatches.len().saturating_sub(RULES_MAX);
+        let reasons: Vec<String> = mismatches
             .into_iter()
             .flatten()
             .take(RULES_MAX)
@@ -70,7 +72,7 @@ impl Authorize {
 
 impl Rule {
     /// Explains why the rule does not match a request, or returns `None` if it does.
-    fn explain(&self, exchange: &Exchange<'_>, method: &str) -> Option<String> {
+    fn explain_mismatch(&self, exchange: &Exchange<'_>, method: &str) -> Option<String> {
         if let Some(mismatch) = self.mismatch(exchange, method, IfUndecidable::Differs) {
             return Some(mismatch.describe(exchange, method));
         }

@@ -24,7 +24,7 @@ use crate::{
         Expected, is_scope,
         key_set::{KeySet, SkippedKey},
     },
-    token_issuer::{self, keys::published},
+    token_issuer,
 };
 
 /// Accepts only callers with a valid JSON Web Token of an identity provider.
@@ -311,7 +311,7 @@ fn compile_own_issuer(
         return None;
     };
 
-    let jwks = published(config, policy).to_string();
+    let jwks = token_issuer::keys::jwks(config, policy).to_string();
     let keys = match KeySet::read(jwks.as_bytes()) {
         Ok((keys, _)) => keys,
         // There is no key yet: the cluster creates the first key right after the policy.

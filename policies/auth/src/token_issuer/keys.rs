@@ -42,24 +42,24 @@ pub(crate) fn signing_keys(config: &Config, policy: &Name) -> Vec<SigningKey> {
         .rotating_keys
         .iter()
         .filter(|(_, entry)| entry.spec.policy == *policy)
-        .filter_map(|(id, entry)| SigningKey::read(id, &entry.spec))
+        .filter_map(|(id, entry)| SigningKey::parse(id, &entry.spec))
         .collect();
     keys.sort_by_key(|key| key.used_from_s);
     keys
 }
 
 /// Returns the public keys of a policy as a JSON Web Key Set (RFC 7517, section 5).
-pub(crate) fn published(config: &Config, policy: &Name) -> Value {
+pub(crate) fn jwks(config: &Config, policy: &Name) -> Value {
     let keys: Vec<Value> = signing_keys(config, policy)
         .iter()
-        .map(SigningKey::published)
+        .map(SigningKey::to_jwk)
         .collect();
     json!({"keys": keys})
 }
 
 impl SigningKey {
     /// Parses a key. Returns `None` if it is damaged, or not for signatures.
-    fn read(id: &Name, key: &RotatingKey) -> Option<Self> {
+    fn parse(id: &Name, key: &RotatingKey) -> Option<Self> {
         let bytes = key.bytes()?;
         let pair = match key.algorithm {
             KeyAlgorithm::ES256 => Pair::Es256(
@@ -88,23 +88,23 @@ impl SigningKey {
     }
 
     /// Returns the signing input of a token (RFC 7515, section 5.1).
-    pub(super) fn message(&self, claims: &impl Serialize) -> String {
-        let head = json!({"typ": "at+jwt", "alg": self.algorithm(), "kid": self.id});
+    pub(super) fn signing_input(&self, claims: &impl Serialize) -> String {
+        let header = json!({"typ": "at+jwt", "alg": self.algorithm(), "kid": self.id});
         // Serializing plain data can't fail.
         let claims = serde_json::to_vec(claims).unwrap_or_default();
         format!(
             "{}.{}",
-            URL_SAFE_NO_PAD.encode(head.to_string()),
+            URL_SAFE_NO_PAD.encode(header.to_string()),
             URL_SAFE_NO_PAD.encode(claims)
         )
     }
 
-    /// Returns the token with this message, or `None` if the cryptographic library fails.
-    pub(super) fn sign(&self, message: &str) -> Option<String> {
+    /// Returns the signed token, or `None` if the cryptographic library fails.
+    pub(super) fn sign(&self, signing_input: &str) -> Option<String> {
         let random = SystemRandom::new();
         let signature = match &self.pair {
             Pair::Es256(pair) => pair
-                .sign(&random, message.as_bytes())
+                .sign(&random, signing_input.as_bytes())
                 .ok()?
                 .as_ref()
                 .to_vec(),
@@ -113,25 +113,29 @@ impl SigningKey {
                 pair.sign(
                     &RSA_PKCS1_SHA256,
                     &random,
-                    message.as_bytes(),
+                    signing_input.as_bytes(),
                     &mut signature,
                 )
                 .ok()?;
                 signature
             }
         };
-        Some(format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature)))
+        Some(format!(
+            "{signing_input}.{}",
+            URL_SAFE_NO_PAD.encode(signature)
+        ))
     }
 
     /// Returns the public key (RFC 7517, section 4).
-    fn published(&self) -> Value {
+    fn to_jwk(&self) -> Value {
         let encode = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
         let mut key = match &self.pair {
             Pair::Es256(pair) => {
                 // An uncompressed point: the marker byte 4, then x and y, which have the same
                 // length.
                 let point = pair.public_key().as_ref();
-                let (x, y) = point.get(1..).unwrap_or_default().split_at(point.len() / 2);
+                let coordinates = point.get(1..).unwrap_or_default();
+                let (x, y) = coordinates.split_at(coordinates.len() / 2);
                 json!({"kty": "EC", "crv": "P-256", "x": encode(x), "y": encode(y)})
             }
             Pair::Rs256(pair) => {
