@@ -83,27 +83,31 @@ mod tests {
     use crate::KIT;
 
     #[test]
-    fn what_says_that_it_is_larger_is_refused_at_once() {
+    fn a_content_length_above_the_limit_is_refused_at_once() {
         let limit = KIT
             .policy(r#"{"type": "body-limit", "max": "1KiB"}"#)
             .unwrap();
-        let of = |length: &'static str| {
+        let send_with_length = |length: &'static str| {
             run(&limit, |exchange| {
                 exchange
                     .headers
                     .insert(header::CONTENT_LENGTH, HeaderValue::from_static(length));
             })
         };
-        assert_eq!(of("1024"), Ok(()));
+        assert_eq!(send_with_length("1024"), Ok(()));
 
-        let refusal = of("1025").unwrap_err();
+        let refusal = send_with_length("1025").unwrap_err();
         assert_eq!(
             refusal.form.unwrap().status,
             Some(StatusCode::PAYLOAD_TOO_LARGE)
         );
         assert_eq!(refusal.detail, "The request body may have at most 1KiB.");
-        assert!(of("18446744073709551615").is_err());
-        assert_eq!(limit.stats().sums(), [1, 2, 0]);
+        assert!(send_with_length("18446744073709551615").is_err());
+
+        let [admitted, refused, would_refuse] = limit.stats().sums();
+        assert_eq!(admitted, 1);
+        assert_eq!(refused, 2);
+        assert_eq!(would_refuse, 0);
     }
 
     #[test]
