@@ -24,13 +24,13 @@ pub struct Address<'s> {
 /// A compiled HTTP binding of a gRPC method.
 #[derive(Debug)]
 pub(crate) struct Binding {
-    pub(crate) method: MethodDescriptor,
+    pub(crate) grpc_method: MethodDescriptor,
     pub(crate) types: Arc<Types>,
     /// The indexes of the types of the request and the response.
-    input: usize,
-    output: usize,
+    request_type_index: usize,
+    response_type_index: usize,
     /// The path of the gRPC request: `/package.Service/Method`.
-    pub(crate) path: String,
+    pub(crate) grpc_path: String,
     /// The HTTP method, or `*` for all methods.
     pub(crate) http_method: String,
     pub(crate) template: Template,
@@ -38,21 +38,21 @@ pub(crate) struct Binding {
     pub(crate) variables: Vec<Vec<usize>>,
     pub(crate) body: Body,
     /// The index of the field that becomes the response, or `None` for the whole message.
-    pub(crate) reply: Option<usize>,
+    pub(crate) response_field_index: Option<usize>,
 }
 
 impl Binding {
-    pub(crate) fn input(&self) -> &Message {
-        &self.types.messages[self.input]
+    pub(crate) fn request_type(&self) -> &Message {
+        &self.types.messages[self.request_type_index]
     }
 
-    pub(crate) fn output(&self) -> &Message {
-        &self.types.messages[self.output]
+    pub(crate) fn response_type(&self) -> &Message {
+        &self.types.messages[self.response_type_index]
     }
 
-    /// True if a message, or its field with index `part`, is a single `google.api.HttpBody`.
-    pub(crate) fn is_http_body(&self, message: &Message, part: Option<usize>) -> bool {
-        let Some(index) = part else {
+    /// True if a message, or its field at `field_index`, is a single `google.api.HttpBody`.
+    pub(crate) fn is_http_body(&self, message: &Message, field_index: Option<usize>) -> bool {
+        let Some(index) = field_index else {
             return message.is_http_body();
         };
         let field = &message.fields[index];
@@ -84,8 +84,8 @@ impl Body {
 /// A `google.api.HttpRule`.
 #[derive(Debug, Default)]
 pub(crate) struct Rule {
-    pub(crate) method: String,
-    pub(crate) path: String,
+    pub(crate) http_method: String,
+    pub(crate) http_path: String,
     body: String,
     response_body: String,
 }
@@ -99,8 +99,8 @@ impl Rule {
             .get_extension_by_name("google.api.http");
         let Some(extension) = extension.filter(|extension| options.has_extension(extension)) else {
             return vec![Self {
-                method: "POST".into(),
-                path: grpc_path(method),
+                http_method: "POST".into(),
+                http_path: grpc_path(method),
                 body: "*".into(),
                 ..Self::default()
             }];
@@ -122,10 +122,10 @@ impl Rule {
     }
 
     fn new(rule: &DynamicMessage) -> Self {
-        let (method, path) = method_and_path(rule).unwrap_or_default();
+        let (http_method, http_path) = method_and_path(rule).unwrap_or_default();
         Self {
-            method,
-            path,
+            http_method,
+            http_path,
             body: string_field(rule, "body"),
             response_body: string_field(rule, "response_body"),
         }
@@ -139,17 +139,17 @@ impl Rule {
     ) -> Result<Binding, String> {
         const UNKNOWN_TYPES: &str = "its types are unknown";
 
-        let input = types
+        let request_type_index = types
             .index(method.input().full_name())
             .ok_or(UNKNOWN_TYPES)?;
-        let output = types
+        let response_type_index = types
             .index(method.output().full_name())
             .ok_or(UNKNOWN_TYPES)?;
-        let request = &types.messages[input];
-        let response = &types.messages[output];
+        let request = &types.messages[request_type_index];
+        let response = &types.messages[response_type_index];
 
-        let template = Template::parse(&self.path)
-            .map_err(|error| format!("the path `{}`: {error}", self.path))?;
+        let template = Template::parse(&self.http_path)
+            .map_err(|error| format!("the path `{}`: {error}", self.http_path))?;
         let variables = template
             .variables
             .iter()
@@ -161,22 +161,22 @@ impl Rule {
             "*" => Body::Whole,
             name => Body::Field(find_field(request, "body", name)?),
         };
-        let reply = match &*self.response_body {
+        let response_field_index = match &*self.response_body {
             "" => None,
             name => Some(find_field(response, "response_body", name)?),
         };
 
         Ok(Binding {
-            method: method.clone(),
-            http_method: self.method.clone(),
+            grpc_method: method.clone(),
+            http_method: self.http_method.clone(),
             types: types.clone(),
-            input,
-            output,
-            path: grpc_path(method),
+            request_type_index,
+            response_type_index,
+            grpc_path: grpc_path(method),
             template,
             variables,
             body,
-            reply,
+            response_field_index,
         })
     }
 
@@ -192,7 +192,7 @@ impl Rule {
             Some((indexes, field)) if field.shape == Shape::Single => Ok(indexes),
             _ => Err(format!(
                 "the path `{}` needs a field `{}` with a plain value",
-                self.path, variable.field
+                self.http_path, variable.field
             )),
         }
     }

@@ -35,12 +35,12 @@ impl Call {
 
     /// Returns the path of the gRPC request: `/package.Service/Method`.
     pub fn path(&self) -> &str {
-        &self.binding.path
+        &self.binding.grpc_path
     }
 
     /// True for a server-streaming method.
     pub fn streams_reply(&self) -> bool {
-        self.binding.method.is_server_streaming()
+        self.binding.grpc_method.is_server_streaming()
     }
 
     /// Returns the body of the gRPC request: a message, or a stream of messages from a JSON list or
@@ -65,7 +65,7 @@ impl Call {
 
         if binding.body == Body::None {
             self.write_frame(Source::None, &parameters, options, &mut output)?;
-        } else if binding.is_http_body(binding.input(), binding.body.field()) {
+        } else if binding.is_http_body(binding.request_type(), binding.body.field()) {
             let source = Source::Raw {
                 content_type,
                 data: body,
@@ -85,7 +85,7 @@ impl Call {
         options: Options,
         output: &mut Output<'_>,
     ) -> Result<(), InvalidRequest> {
-        let is_stream = self.binding.method.is_client_streaming();
+        let is_stream = self.binding.grpc_method.is_client_streaming();
         let is_list = is_stream && body.trim_ascii_start().starts_with(b"[");
         // A sequence is any number of top-level values, as in JSON lines.
         let is_sequence = body.trim_ascii().is_empty() || (is_stream && !is_list);
@@ -135,11 +135,11 @@ impl Call {
 
         let start = output.len();
         let mut encoder = Encoder::new(&binding.types, output, options);
-        encoder.write(binding.input(), body_field, source, parameters)?;
+        encoder.write(binding.request_type(), body_field, source, parameters)?;
         if let Some(body_field) = body_field
             && let Some(patch) = patch
         {
-            encoder.append_update_mask(binding.input(), body_field, patch, parameters)?;
+            encoder.append_update_mask(binding.request_type(), body_field, patch, parameters)?;
         }
         Ok(frame::insert_header(output, start)?)
     }
@@ -163,9 +163,10 @@ impl Call {
         output.spend(query.len().saturating_mul(VALUE_WORK))?;
         for (name, value) in form_urlencoded::parse(query.as_bytes()) {
             let subject = format!("The query parameter `{}`", shorten(&name));
-            let resolved = binding
-                .types
-                .resolve(binding.input(), &name, options.has_strict_names);
+            let resolved =
+                binding
+                    .types
+                    .resolve(binding.request_type(), &name, options.has_strict_names);
             match resolved {
                 Some((field_path, field)) if self.is_in_query(&field_path) => {
                     parameters.add(&field_path, field.shape, value.into_owned(), &subject)?;

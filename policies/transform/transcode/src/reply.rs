@@ -103,7 +103,7 @@ impl Reply {
         };
         let binding = &*self.binding;
         let length = message.len();
-        let is_stream = binding.method.is_server_streaming();
+        let is_stream = binding.grpc_method.is_server_streaming();
         if self.converted_count > 0 && !is_stream {
             return Err(InvalidReply::Count);
         }
@@ -111,7 +111,11 @@ impl Reply {
         output.spend(length)?;
         if self.is_http_body() {
             let mut decoder = Decoder::new(&binding.types, output, self.style);
-            let mut content_type = decoder.write_raw(binding.output(), binding.reply, message)?;
+            let mut content_type = decoder.write_raw(
+                binding.response_type(),
+                binding.response_field_index,
+                message,
+            )?;
             if content_type.is_empty() {
                 content_type.push_str(DEFAULT_CONTENT_TYPE);
             }
@@ -126,7 +130,11 @@ impl Reply {
             };
             output.push(prefix)?;
             let mut decoder = Decoder::new(&binding.types, output, self.style);
-            decoder.write(binding.output(), binding.reply, message)?;
+            decoder.write(
+                binding.response_type(),
+                binding.response_field_index,
+                message,
+            )?;
             output.push(suffix)?;
         }
 
@@ -147,7 +155,7 @@ impl Reply {
         if self.pending_bytes() > 0 {
             return Err(InvalidReply::Frame);
         }
-        if self.converted_count == 0 && !self.binding.method.is_server_streaming() {
+        if self.converted_count == 0 && !self.binding.grpc_method.is_server_streaming() {
             return Err(InvalidReply::Count);
         }
 
@@ -171,7 +179,7 @@ impl Reply {
             return self.pending_content_type().unwrap_or(DEFAULT_CONTENT_TYPE);
         }
 
-        let is_stream = self.binding.method.is_server_streaming();
+        let is_stream = self.binding.grpc_method.is_server_streaming();
         match self.format {
             Format::Lines if is_stream => "application/x-ndjson",
             Format::Events if is_stream => "text/event-stream",
@@ -181,19 +189,23 @@ impl Reply {
 
     /// True if the response depends on the [`Format`].
     pub fn has_format(&self) -> bool {
-        self.binding.method.is_server_streaming() && !self.is_http_body()
+        self.binding.grpc_method.is_server_streaming() && !self.is_http_body()
     }
 
     /// True if each message, or its field that is the response, is a `google.api.HttpBody`.
     fn is_http_body(&self) -> bool {
-        self.binding
-            .is_http_body(self.binding.output(), self.binding.reply)
+        self.binding.is_http_body(
+            self.binding.response_type(),
+            self.binding.response_field_index,
+        )
     }
 
     /// Returns the content type at the start of a `google.api.HttpBody`, which may be incomplete.
     fn pending_content_type(&self) -> Option<&str> {
         let first = wire::read(&mut self.frames.beginning())?;
-        if first.number != field_number::HTTP_BODY_CONTENT_TYPE || self.binding.reply.is_some() {
+        if first.number != field_number::HTTP_BODY_CONTENT_TYPE
+            || self.binding.response_field_index.is_some()
+        {
             return None;
         }
         std::str::from_utf8(first.bytes).ok()

@@ -168,9 +168,11 @@ impl Schema {
 
         // The requests for these paths must not reach a method with a less specific path.
         for rule in unsupported_rules {
-            if let Ok(template) = Template::parse(&rule.path) {
+            if let Ok(template) = Template::parse(&rule.http_path) {
                 // If the path is taken, its method keeps it.
-                let _ = schema.table.add(&rule.method, &template, UNSUPPORTED_INDEX);
+                let _ = schema
+                    .table
+                    .add(&rule.http_method, &template, UNSUPPORTED_INDEX);
             }
         }
 
@@ -188,7 +190,7 @@ impl Schema {
             .table
             .add(&binding.http_method, &binding.template, index);
         if let Err(conflict) = added {
-            let name = self.bindings[conflict].method.full_name();
+            let name = self.bindings[conflict].grpc_method.full_name();
             return Err(format!("has the same path as {name}"));
         }
 
@@ -204,7 +206,7 @@ impl Schema {
     /// Returns where the gRPC methods are offered as JSON. A method can have several addresses.
     pub fn addresses(&self) -> impl Iterator<Item = Address<'_>> {
         self.bindings.iter().map(|binding| Address {
-            grpc_path: &binding.path,
+            grpc_path: &binding.grpc_path,
             method: &binding.http_method,
             paths: binding.template.paths(),
         })
