@@ -80,7 +80,7 @@ impl Change {
             }
         }
 
-        // For these kinds, only the names in the event show what has changed.
+        // For these kinds, only the names in the event show which objects have changed.
         for kind in KINDS_WITHOUT_HISTORY {
             let subjects = event
                 .objects

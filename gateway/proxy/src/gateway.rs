@@ -221,7 +221,7 @@ impl Gateway {
     /// may not see are hidden.
     ///
     /// The work runs on a blocking thread. The outer error means that this task has failed, and
-    /// the inner one that `config` is invalid.
+    /// the inner error means that `config` is invalid.
     pub fn explain(
         &self,
         request: ExplainRequest,

@@ -138,7 +138,7 @@ pub struct Matched<'p> {
     pub route: &'p Arc<CompiledRoute>,
     /// The index of the route's match.
     pub index: usize,
-    /// Of the requirements that cover only some requests of the route, those that don't cover this
+    /// The requirements that cover some requests of the route, but that don't cover this
     /// request. A bit set, so 0 is empty.
     pub(crate) exempt: RequirementSet,
 }

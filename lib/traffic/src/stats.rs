@@ -151,7 +151,7 @@ impl RequestStats {
         }
     }
 
-    /// Merges statistics from another `Counts`. `code_ids` maps its code ids to those of `self`.
+    /// Merges statistics from another `Counts`. `code_ids` maps its code ids to the ids of `self`.
     pub(crate) fn merge_translated(&mut self, other: &Self, code_ids: &[u32]) {
         self.merge_counts(other, |code| {
             code_ids.get(code as usize).copied().unwrap_or(OTHERS_ID)
@@ -266,7 +266,7 @@ pub struct Totals {
 }
 
 impl Totals {
-    /// Merges the totals of another thread. `code_ids` maps its code ids to those of `self`.
+    /// Merges the totals of another thread. `code_ids` maps its code ids to the ids of `self`.
     pub(crate) fn merge(&mut self, other: &Self, code_ids: &[u32]) {
         self.stats.merge_translated(&other.stats, code_ids);
         self.response_times.merge(&other.response_times);

@@ -1,7 +1,7 @@
 //! Resolves the references of a route: Services, and upstreams and policies from gwctl.
 //!
-//! An object *from gwctl* is one that an operator has created in Phalanx itself. A [`Draft`] is an
-//! object that the controller has generated, and not yet validated.
+//! An object *from gwctl* is an object that an operator created in Phalanx itself. A [`Draft`] is
+//! an object that the controller has generated, and not yet validated.
 
 use std::collections::BTreeSet;
 

@@ -271,8 +271,8 @@ fn parameters_fault(reference: &Value) -> Option<Fault> {
     ))
 }
 
-/// Returns the addresses at which clients reach the nodes: those of the configured Service's load
-/// balancer, or else the configured addresses.
+/// Returns the addresses at which clients reach the nodes: the addresses of the configured
+/// Service's load balancer, or else the configured addresses.
 fn addresses(context: &mut Context<'_>) -> Vec<String> {
     let settings = context.settings;
     if let Some(service) = &settings.service

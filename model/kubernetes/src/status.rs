@@ -22,7 +22,7 @@ const PENDING_MESSAGE: &str = "not all nodes serve this generation yet. Possible
     freeze, an unconfirmed change, a late node, or a refused change. See gwctl cluster status and \
     gwctl doctor";
 
-/// The reason and the message of a condition, usually of one that reports a failure.
+/// The reason and the message of a condition, usually a condition that reports a failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Fault {
     pub(crate) reason: &'static str,

@@ -11,7 +11,7 @@ use crate::{
 /// The maximum length of the name of a registry with a controller. It is part of generated names.
 const CONTROLLER_NAME_BYTES_MAX: usize = 40;
 
-/// Checks the settings of a registry, and refuses those of the other type.
+/// Checks the settings of a registry, and refuses the settings of the other type.
 pub(super) fn check(name: &Name, registry: &Registry, violations: &mut Violations) {
     // All fields are named, so that a new field can't be forgotten here.
     let Registry {

@@ -94,7 +94,7 @@ impl Logins {
         self.insert(id.to_owned(), numbered);
     }
 
-    /// Returns a number above those of all logins.
+    /// Returns a number above the numbers of all logins.
     fn next_number(&self) -> u64 {
         let highest = self.iter().map(|(_, login)| login.number).max();
         highest.map_or(0, |number| number.saturating_add(1))

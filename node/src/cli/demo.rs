@@ -451,7 +451,7 @@ fn print_instructions(nodes: &[Node], leader_index: usize, key: &str) -> anyhow:
     Ok(())
 }
 
-/// Sends SIGTERM to the nodes and waits for them. Dropping `nodes` kills those that still run.
+/// Sends SIGTERM to the nodes and waits for them. Dropping `nodes` kills any node that still runs.
 async fn stop_nodes(mut nodes: Vec<Node>) -> anyhow::Result<()> {
     for node in &mut nodes {
         let exit_status = node.child.try_wait().context("look after a node")?;

@@ -8,7 +8,7 @@ use model::{
     cluster::{Cluster, Presence},
 };
 
-/// The smallest number of voters, or of zones, that tolerates the failure of one of them.
+/// The smallest number of voters, or of zones, that tolerates the failure of one voter or zone.
 const FAULT_TOLERANT_MIN: usize = 3;
 
 /// How well a member can take part in a quorum. Better values come first.

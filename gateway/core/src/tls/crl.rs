@@ -5,7 +5,7 @@
 //!
 //! - `RevocationLists` has the CRLs of one server certificate, grouped by the CA that signed
 //!   them.
-//! - `CrlIndex` combines those of all server certificates.
+//! - `CrlIndex` combines the CRLs of all server certificates.
 //! - [`ClientChain`] has the certificates of one client, and caches the result of their last check.
 
 use std::{

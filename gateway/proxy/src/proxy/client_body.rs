@@ -72,7 +72,7 @@ pub(crate) struct Ending {
     initiator: Initiator,
 }
 
-/// Who has begun an exchange.
+/// The initiating side of an exchange.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Initiator {
     Client,

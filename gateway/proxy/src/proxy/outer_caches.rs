@@ -101,7 +101,7 @@ pub(super) fn describe<B>(
     let by_route = route.dependence();
     // Only an explicit `public` says that all callers get the same response.
     let is_per_caller = !is_public || by_policies.max(by_route) != Dependence::None;
-    // `public` overrules the route's own dependence on the request, but not that of a policy.
+    // `public` overrules the route's own dependence on the request, but not a policy's dependence.
     let is_per_request =
         by_policies == Dependence::Request || (by_route == Dependence::Request && !is_public);
     let is_personalised = is_per_caller && changes.is_some();

@@ -37,7 +37,7 @@ const WINDOWS: [Window; 3] = [
 ];
 /// The significance threshold for each period, in standard deviations.
 const Z_SCORE_MIN: f64 = 3.5;
-/// Look-back lengths for measuring the current share, in slices. The shortest one that contains
+/// Look-back lengths for measuring the current share, in slices. The shortest length that contains
 /// enough requests is used.
 const SHARE_SLICES: [usize; 5] = [3, 4, 6, 9, 27];
 /// Look-back lengths for detecting a recovery, in slices. A recovery in any of them is enough.

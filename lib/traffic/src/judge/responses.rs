@@ -42,8 +42,8 @@ const OLDER_ADDRESSES_MAX: usize = 8;
 const REVISIONS_MAX: usize = 3;
 /// The revision of a row that adds up several revisions.
 const NO_REVISION: u64 = 0;
-/// The number of newest slices whose busiest consumers are notable in addition to those of longer
-/// times.
+/// The number of newest slices whose busiest consumers are notable in addition to the busiest
+/// consumers of longer periods.
 const NEWEST_SLICES: usize = 4;
 /// A route is failing if errors exceed this share.
 const FAILING_SHARE: f64 = 0.5;

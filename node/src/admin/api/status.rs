@@ -1,7 +1,7 @@
 //! The data for `gwctl cluster status`: whether writes work, and which members take part.
 //!
 //! A member's health combines two views: whether this node hears its gossip, and whether the leader
-//! can replicate to it. Its *facts* are what it gossips about itself, such as its version.
+//! can replicate to it. A member gossips *facts* about itself, such as its version.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

@@ -1,6 +1,6 @@
 //! Parses path, query, header and cookie parameters into JSON values.
 //!
-//! The formats are those of OpenAPI's `style` and `explode`. For example, a list is `ids=1,2`, or
+//! The formats follow OpenAPI's `style` and `explode`. For example, a list is `ids=1,2`, or
 //! `ids=1&ids=2` if it is exploded.
 
 use std::{borrow::Cow, collections::hash_map::Keys};

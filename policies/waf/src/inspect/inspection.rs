@@ -239,7 +239,7 @@ impl Inspection {
             bytes.truncate(need.bytes_max);
         }
 
-        // A guessed body is inspected as it is. Its encoding, if any, is one that frameworks don't
+        // A guessed body is inspected unchanged. It can only have an encoding that frameworks don't
         // decode, such as the `snappy` of Prometheus.
         let mut encoding = BodyEncoding::default();
         if !need.is_guessed {

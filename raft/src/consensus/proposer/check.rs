@@ -373,7 +373,7 @@ impl ProjectedState<'_> {
 
     /// Returns the feature level that a proposal needs to protect the audit records of admins.
     ///
-    /// From [`PER_ROLE_LEVEL`] on, the records of lower roles can't displace those of admins.
+    /// From [`PER_ROLE_LEVEL`] on, the records of lower roles can't displace the records of admins.
     /// Raising the level prevents a downgrade, so this happens only once the history is nearly
     /// full.
     fn audit_level(&self, proposal: &Proposal, levels: &Levels) -> FeatureLevel {

@@ -70,7 +70,7 @@ pub(super) async fn compare(
         Span::new(before_range_s, parts),
         Span::new(after_range_s.clone(), parts),
     ];
-    // Query each node for its totals in both windows. `silent` lists those that don't answer.
+    // Query each node for its totals in both windows. `silent` lists the nodes that don't answer.
     let question = TrafficQuestion { sums, steps: None };
     let Answers { answers, silent } = ask(&node.traffic, member, question, &unresponsive).await;
     let before = add_up(&answers, BEFORE_SPAN);

@@ -23,7 +23,7 @@ use crate::{
 
 /// Headers that OpenAPI describes elsewhere, and not as parameters.
 const RESERVED_HEADERS: [&str; 3] = ["accept", "content-type", "authorization"];
-/// A [`Parameter`] stores its name this often: as it is, in its label, and in its schema's name.
+/// A [`Parameter`] stores its name this often: unchanged, in its label, and in its schema's name.
 const NAME_COPIES: usize = 3;
 
 /// The parameters of an operation.

@@ -2,7 +2,7 @@
 //!
 //! A [`Condition`] says which literals and bytes a value must contain for a rule to match. For each
 //! value, the caller first tries [`Filter::check_bytes`]. If the bytes alone don't decide, it runs
-//! [`Filter::search`] and then [`Filter::check`]. The *wanted* conditions are those of the rules
+//! [`Filter::search`] and then [`Filter::check`]. The *wanted* conditions belong to the rules
 //! that read the value.
 
 use std::{fmt, ops::ControlFlow};

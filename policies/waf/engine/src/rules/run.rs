@@ -311,7 +311,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Compares the values of one list, except for those that the prefilter has ruled out.
+    /// Compares the values of one list, except for the values that the prefilter has ruled out.
     fn compare_list(
         &mut self,
         comparison: &Comparison<'_>,
