@@ -17,6 +17,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use gateway_proxy::{Catalog, ConfigFreshness, Gateway};
 use journal::DataDir;
 use model::{
@@ -77,21 +78,20 @@ impl Phase {
 }
 
 /// Forms or joins a cluster. This starts further parts of the node, so `run` implements it.
-#[async_trait::async_trait]
 pub(crate) trait Formation: Send + Sync {
     /// See [`Node::form`].
-    async fn form(
+    fn form(
         self: Arc<Self>,
         advertise: Option<String>,
-    ) -> Result<NewCluster, identity::Error>;
+    ) -> BoxFuture<'static, Result<NewCluster, identity::Error>>;
 
     /// See [`Node::join`].
-    async fn join(
-        &self,
-        address: &str,
-        token: &str,
+    fn join<'a>(
+        &'a self,
+        address: &'a str,
+        token: &'a str,
         advertise: Option<String>,
-    ) -> Result<JoinResult, identity::Error>;
+    ) -> BoxFuture<'a, Result<JoinResult, identity::Error>>;
 }
 
 /// A running node.

@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use futures::{FutureExt, future::BoxFuture};
 use http::StatusCode;
 use model::{
@@ -32,7 +31,6 @@ pub struct Call<O: Operation> {
 }
 
 /// The caller of an operation. The node implements it.
-#[async_trait]
 pub trait AdminCaller: Send + Sync {
     /// Returns the caller's role. Hide the content of clients' requests unless
     /// [`Role::may_see_values`].
@@ -42,7 +40,7 @@ pub trait AdminCaller: Send + Sync {
     ///
     /// # Errors
     /// Fails without a quorum, for a viewer, or if the caller's token is no longer valid.
-    async fn purge(&self, purges: Vec<Purge>) -> Result<PurgeResult, Failure>;
+    fn purge(&self, purges: Vec<Purge>) -> BoxFuture<'_, Result<PurgeResult, Failure>>;
 }
 
 /// Why an operation has failed. The caller gets it as a problem document (RFC 9457).

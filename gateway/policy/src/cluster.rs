@@ -8,7 +8,6 @@ pub mod sso;
 
 use std::{sync::Arc, time::Duration};
 
-use async_trait::async_trait;
 use futures::future::{BoxFuture, join_all};
 use model::{
     Code, Config, NodeId, Op, Outcome, Purge, Revision,
@@ -39,7 +38,6 @@ pub struct ChangeError {
 }
 
 /// The cluster of this node. The node implements it.
-#[async_trait]
 pub trait Cluster: Send + Sync {
     /// Returns the newest committed config that this node knows.
     fn config(&self) -> Arc<Config>;
@@ -61,27 +59,27 @@ pub trait Cluster: Send + Sync {
     ///
     /// # Errors
     /// Fails if the member does not answer in time, or if its responder fails.
-    async fn send(
+    fn send(
         &self,
         node: NodeId,
         question: Vec<u8>,
         timeout: Duration,
-    ) -> Result<Vec<u8>, BoxError>;
+    ) -> BoxFuture<'_, Result<Vec<u8>, BoxError>>;
 
     /// Proposes a change of the config for a task. `author` is its name in the audit log. This
     /// checks no role and no token, so the handler of an admin operation must not call it.
     ///
     /// # Errors
     /// After [`Code::Unavailable`], [`Code::Timeout`] and [`Code::Conflict`], a retry can succeed.
-    async fn change(
-        &self,
-        author: &str,
+    fn change<'a>(
+        &'a self,
+        author: &'a str,
         ops: Vec<Op>,
         timeout: Duration,
-    ) -> Result<Outcome, ChangeError>;
+    ) -> BoxFuture<'a, Result<Outcome, ChangeError>>;
 
     /// Waits until all members serve this revision, or until the timeout.
-    async fn await_installed(&self, revision: Revision, timeout: Duration);
+    fn await_installed(&self, revision: Revision, timeout: Duration) -> BoxFuture<'_, ()>;
 }
 
 impl dyn Cluster {

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use gateway_proxy::Gateway;
 use model::{
     Code, Config, NodeId, Op, Outcome, Revision,
@@ -16,7 +17,6 @@ use super::{
 };
 use crate::cluster::{member::others, peer_service};
 
-#[async_trait::async_trait]
 impl Cluster for Node {
     fn config(&self) -> Arc<Config> {
         self.config.borrow().clone()
@@ -48,50 +48,56 @@ impl Cluster for Node {
             .map_or_else(|| node.to_string(), |member| member.name_of(node))
     }
 
-    async fn send(
+    fn send(
         &self,
         node: NodeId,
         question: Vec<u8>,
         timeout: Duration,
-    ) -> Result<Vec<u8>, BoxError> {
-        let member = self.member.require()?;
-        if node != member.identity.node_id {
-            return Ok(peer_service::send(&member.consensus, node, question, timeout).await?);
-        }
+    ) -> BoxFuture<'_, Result<Vec<u8>, BoxError>> {
+        Box::pin(async move {
+            let member = self.member.require()?;
+            if node != member.identity.node_id {
+                return Ok(peer_service::send(&member.consensus, node, question, timeout).await?);
+            }
 
-        // A question to this node needs no network.
-        let answer = member.responders.respond(&question)?;
-        Ok(tokio::time::timeout(timeout, answer).await??)
+            // A question to this node needs no network.
+            let answer = member.responders.respond(&question)?;
+            tokio::time::timeout(timeout, answer).await?
+        })
     }
 
-    async fn change(
-        &self,
-        author: &str,
+    fn change<'a>(
+        &'a self,
+        author: &'a str,
         ops: Vec<Op>,
         timeout: Duration,
-    ) -> Result<Outcome, ChangeError> {
-        let member = self.member.require().map_err(|why| ChangeError {
-            code: Code::Unavailable,
-            detail: why.to_owned(),
-        })?;
-        let edit = Edit {
-            author: author.to_owned(),
-            ops,
-            ..Edit::default()
-        };
-        member
-            .consensus
-            .change(edit, timeout)
-            .await
-            .map_err(|error| ChangeError {
-                code: error.code(),
-                detail: error.to_string(),
-            })
+    ) -> BoxFuture<'a, Result<Outcome, ChangeError>> {
+        Box::pin(async move {
+            let member = self.member.require().map_err(|why| ChangeError {
+                code: Code::Unavailable,
+                detail: why.to_owned(),
+            })?;
+            let edit = Edit {
+                author: author.to_owned(),
+                ops,
+                ..Edit::default()
+            };
+            member
+                .consensus
+                .change(edit, timeout)
+                .await
+                .map_err(|error| ChangeError {
+                    code: error.code(),
+                    detail: error.to_string(),
+                })
+        })
     }
 
-    async fn await_installed(&self, revision: Revision, timeout: Duration) {
-        if let Some(member) = self.member.get() {
-            wait::briefly(&member, Goal::Installed(revision), timeout).await;
-        }
+    fn await_installed(&self, revision: Revision, timeout: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(member) = self.member.get() {
+                wait::briefly(&member, Goal::Installed(revision), timeout).await;
+            }
+        })
     }
 }

@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use discovery::controller::{self, Cluster, Controllers, Rejection};
+use futures::future::BoxFuture;
 use gateway_proxy::Gateway;
 use model::{Change, Code, Config, Name, NodeId, Op, Outcome, Revision, Violation};
 use tokio::{sync::watch, time::sleep};
@@ -112,7 +113,6 @@ impl Leader {
     }
 }
 
-#[async_trait::async_trait]
 impl Cluster for Leader {
     fn configs(&self) -> watch::Receiver<Arc<Config>> {
         self.member.consensus.config()
@@ -141,68 +141,75 @@ impl Cluster for Leader {
         }
     }
 
-    async fn propose(
-        &self,
-        registry: &Name,
+    fn propose<'a>(
+        &'a self,
+        registry: &'a Name,
         ops: Vec<Op>,
         base: Revision,
         message: String,
-    ) -> Result<Revision, Rejection> {
-        let consensus = &self.member.consensus;
-        let is_frozen = consensus.cluster().borrow().freeze.is_some();
-        if is_frozen || consensus.unconfirmed().is_some() {
-            return Err(Rejection::Unavailable);
-        }
+    ) -> BoxFuture<'a, Result<Revision, Rejection>> {
+        Box::pin(async move {
+            let consensus = &self.member.consensus;
+            let is_frozen = consensus.cluster().borrow().freeze.is_some();
+            if is_frozen || consensus.unconfirmed().is_some() {
+                return Err(Rejection::Unavailable);
+            }
 
-        let edit = controller_edit(registry, ops, base, message);
-        let author = edit.author.clone();
-        match Box::pin(consensus.change(edit, CHANGE_TIMEOUT)).await {
-            Ok(Outcome::Applied(revision) | Outcome::Unchanged(revision)) => {
-                tracing::info!(target: "audit", author, %revision, "changed");
-                Ok(revision)
+            let edit = controller_edit(registry, ops, base, message);
+            let author = edit.author.clone();
+            match Box::pin(consensus.change(edit, CHANGE_TIMEOUT)).await {
+                Ok(Outcome::Applied(revision) | Outcome::Unchanged(revision)) => {
+                    tracing::info!(target: "audit", author, %revision, "changed");
+                    Ok(revision)
+                }
+                Ok(Outcome::Conflict(_)) | Err(raft::Error::Conflict { .. }) => {
+                    Err(Rejection::Outdated)
+                }
+                Err(error) if is_transient(error.code()) => {
+                    tracing::debug!(author, %error, "the controller's change is repeated later");
+                    Err(Rejection::Unavailable)
+                }
+                Err(error) => Err(Rejection::Invalid(error.to_string())),
             }
-            Ok(Outcome::Conflict(_)) | Err(raft::Error::Conflict { .. }) => {
-                Err(Rejection::Outdated)
-            }
-            Err(error) if is_transient(error.code()) => {
-                tracing::debug!(author, %error, "the controller's change is repeated later");
-                Err(Rejection::Unavailable)
-            }
-            Err(error) => Err(Rejection::Invalid(error.to_string())),
-        }
+        })
     }
 
-    async fn wait_until_served(&self, revision: Revision, limit: Duration) -> bool {
-        let limit = limit + self.member.consensus.distance_allowance();
-        let members = self.running_members(limit).await;
-        let goal = Goal::Installed(revision);
-        let late = wait::for_members(&self.member, members, wait::ALL_MEMBERS, goal, limit).await;
-        late.is_empty()
+    fn wait_until_served(&self, revision: Revision, limit: Duration) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let limit = limit + self.member.consensus.distance_allowance();
+            let members = self.running_members(limit).await;
+            let goal = Goal::Installed(revision);
+            let late =
+                wait::for_members(&self.member, members, wait::ALL_MEMBERS, goal, limit).await;
+            late.is_empty()
+        })
     }
 
-    async fn lost_requests(&self) -> BTreeMap<Name, String> {
-        let Ok(plan) = self.node.with_gateway(Gateway::plan) else {
-            return BTreeMap::new();
-        };
-        let finding = panics::spawn_blocking(move || {
-            let generated = plan
-                .config()
-                .routes
-                .keys()
-                .filter(|name| name.belongs_to_controller());
-            plan.lost_requests(&generated.collect())
-        });
+    fn lost_requests(&self) -> BoxFuture<'_, BTreeMap<Name, String>> {
+        Box::pin(async move {
+            let Ok(plan) = self.node.with_gateway(Gateway::plan) else {
+                return BTreeMap::new();
+            };
+            let finding = panics::spawn_blocking(move || {
+                let generated = plan
+                    .config()
+                    .routes
+                    .keys()
+                    .filter(|name| name.belongs_to_controller());
+                plan.lost_requests(&generated.collect())
+            });
 
-        let mut warnings = BTreeMap::new();
-        for lost in finding.await.unwrap_or_default() {
-            // Warn the route that loses the requests, and also an unprotected route that takes
-            // them.
-            for route in lost.open_route.iter().chain([&lost.route]) {
-                warnings
-                    .entry(route.clone())
-                    .or_insert_with(|| lost.warning());
+            let mut warnings = BTreeMap::new();
+            for lost in finding.await.unwrap_or_default() {
+                // Warn the route that loses the requests, and also an unprotected route that takes
+                // them.
+                for route in lost.open_route.iter().chain([&lost.route]) {
+                    warnings
+                        .entry(route.clone())
+                        .or_insert_with(|| lost.warning());
+                }
             }
-        }
-        warnings
+            warnings
+        })
     }
 }

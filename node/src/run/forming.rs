@@ -9,6 +9,7 @@ use std::{
 
 use anyhow::Context;
 use base::{clock::Timestamp, file::write_atomically};
+use futures::future::BoxFuture;
 use model::{
     Code,
     api::{JoinResult, NewCluster},
@@ -50,42 +51,48 @@ pub(super) fn write_secret(file: &Path, text: &str) -> Result<(), Error> {
     })
 }
 
-#[async_trait::async_trait]
 impl Formation for Runner {
-    async fn form(self: Arc<Self>, advertise: Option<String>) -> Result<NewCluster, Error> {
-        // The work has its own task, so that it continues if the caller gives up.
-        let runner = self.clone();
-        let forming = tokio::spawn(async move {
-            let mut formed = runner.formed.lock().await;
-            if formed.is_none() {
-                *formed = Some(runner.form_alone(advertise).await?);
-            }
-            Ok::<_, Error>(())
-        });
-        forming
-            .await
-            .map_err(|error| Error::refused(Code::Unavailable, error.to_string()))??;
+    fn form(
+        self: Arc<Self>,
+        advertise: Option<String>,
+    ) -> BoxFuture<'static, Result<NewCluster, Error>> {
+        Box::pin(async move {
+            // The work has its own task, so that it continues if the caller gives up.
+            let runner = self.clone();
+            let forming = tokio::spawn(async move {
+                let mut formed = runner.formed.lock().await;
+                if formed.is_none() {
+                    *formed = Some(runner.form_alone(advertise).await?);
+                }
+                Ok::<_, Error>(())
+            });
+            forming
+                .await
+                .map_err(|error| Error::refused(Code::Unavailable, error.to_string()))??;
 
-        let formed = self.formed.lock().await.take();
-        formed.ok_or_else(|| {
-            let reason = "another call has formed a cluster of this node";
-            Error::refused(Code::Unavailable, reason)
+            let formed = self.formed.lock().await.take();
+            formed.ok_or_else(|| {
+                let reason = "another call has formed a cluster of this node";
+                Error::refused(Code::Unavailable, reason)
+            })
         })
     }
 
-    async fn join(
-        &self,
-        address: &str,
-        token: &str,
+    fn join<'a>(
+        &'a self,
+        address: &'a str,
+        token: &'a str,
         advertise: Option<String>,
-    ) -> Result<JoinResult, Error> {
-        if let Some(member) = self.node.member.get() {
-            return self
-                .join_as_member(&member, address, token, advertise)
-                .await;
-        }
-        self.join_through(address, &Invitation::Token(token), advertise)
-            .await
+    ) -> BoxFuture<'a, Result<JoinResult, Error>> {
+        Box::pin(async move {
+            if let Some(member) = self.node.member.get() {
+                return self
+                    .join_as_member(&member, address, token, advertise)
+                    .await;
+            }
+            self.join_through(address, &Invitation::Token(token), advertise)
+                .await
+        })
     }
 }
 

@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use model::{Config, Name, Op, Revision, Violation};
 use tokio::sync::watch;
 
 /// The cluster, as its leader sees it.
-#[async_trait::async_trait]
 pub trait Cluster: Send + Sync {
     /// Returns the committed configs.
     fn configs(&self) -> watch::Receiver<Arc<Config>>;
@@ -16,21 +16,21 @@ pub trait Cluster: Send + Sync {
 
     /// Changes the config for the controller of `registry`, if the config is at the revision
     /// `base`. Returns the new revision.
-    async fn propose(
-        &self,
-        registry: &Name,
+    fn propose<'a>(
+        &'a self,
+        registry: &'a Name,
         ops: Vec<Op>,
         base: Revision,
         message: String,
-    ) -> Result<Revision, Rejection>;
+    ) -> BoxFuture<'a, Result<Revision, Rejection>>;
 
     /// Waits up to `limit` until all members that are not down serve this revision. Returns `false`
     /// if a member is late.
-    async fn wait_until_served(&self, revision: Revision, limit: Duration) -> bool;
+    fn wait_until_served(&self, revision: Revision, limit: Duration) -> BoxFuture<'_, bool>;
 
     /// Returns a warning for each generated route that loses requests or takes protected ones, in
     /// the config that this node serves.
-    async fn lost_requests(&self) -> BTreeMap<Name, String>;
+    fn lost_requests(&self) -> BoxFuture<'_, BTreeMap<Name, String>>;
 }
 
 /// The reason why the cluster has not accepted a change.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use futures::FutureExt;
+use futures::{FutureExt, future::BoxFuture};
 use kubernetes::{Generated, ObjectKey, ResourceKind, Translator};
 use model::{Kind, Op, Revision, Violation, document::canonical};
 use parking_lot::Mutex;
@@ -38,7 +38,6 @@ impl FakeCluster {
     }
 }
 
-#[async_trait::async_trait]
 impl Cluster for FakeCluster {
     fn configs(&self) -> watch::Receiver<Arc<Config>> {
         self.config.subscribe()
@@ -48,31 +47,33 @@ impl Cluster for FakeCluster {
         Vec::new()
     }
 
-    async fn propose(
-        &self,
-        _: &Name,
+    fn propose<'a>(
+        &'a self,
+        _: &'a Name,
         ops: Vec<Op>,
         base: Revision,
         message: String,
-    ) -> Result<Revision, Rejection> {
-        if base != self.current().revision {
-            return Err(Rejection::Outdated);
-        }
-        if ops.iter().any(|op| op.name().as_str().contains("bad")) {
-            return Err(Rejection::Invalid("it is bad".to_owned()));
-        }
-        self.config
-            .send_replace(Arc::new(self.current().with_ops(&ops)));
-        self.messages.lock().push(message);
-        Ok(self.current().revision)
+    ) -> BoxFuture<'a, Result<Revision, Rejection>> {
+        Box::pin(async move {
+            if base != self.current().revision {
+                return Err(Rejection::Outdated);
+            }
+            if ops.iter().any(|op| op.name().as_str().contains("bad")) {
+                return Err(Rejection::Invalid("it is bad".to_owned()));
+            }
+            self.config
+                .send_replace(Arc::new(self.current().with_ops(&ops)));
+            self.messages.lock().push(message);
+            Ok(self.current().revision)
+        })
     }
 
-    async fn wait_until_served(&self, revision: Revision, _: Duration) -> bool {
-        revision <= self.served
+    fn wait_until_served(&self, revision: Revision, _: Duration) -> BoxFuture<'_, bool> {
+        Box::pin(async move { revision <= self.served })
     }
 
-    async fn lost_requests(&self) -> BTreeMap<Name, String> {
-        BTreeMap::new()
+    fn lost_requests(&self) -> BoxFuture<'_, BTreeMap<Name, String>> {
+        Box::pin(async move { BTreeMap::new() })
     }
 }
 

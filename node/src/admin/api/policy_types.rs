@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use model::{
     Code, Purge,
     api::{Declaration, PurgeResult},
@@ -58,14 +59,13 @@ struct Caller {
     context: Context,
 }
 
-#[async_trait::async_trait]
 impl AdminCaller for Caller {
     fn role(&self) -> Role {
         self.context.caller.role
     }
 
-    async fn purge(&self, purges: Vec<Purge>) -> Result<PurgeResult, Failure> {
-        Ok(purge(&self.node, &self.context, purges).await?)
+    fn purge(&self, purges: Vec<Purge>) -> BoxFuture<'_, Result<PurgeResult, Failure>> {
+        Box::pin(async move { Ok(purge(&self.node, &self.context, purges).await?) })
     }
 }
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use cluster_proto::common::KnownMember;
+use futures::future::BoxFuture;
 use model::{
     NodeId,
     cluster::{ClusterChange, ClusterOutcome},
@@ -14,7 +14,6 @@ use raft::Consensus;
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The Raft group, as a member sees it.
-#[async_trait]
 pub(crate) trait Group: Clone + Send + Sync + 'static {
     /// The leader, if there is one.
     fn leader(&self) -> Option<NodeId>;
@@ -29,14 +28,13 @@ pub(crate) trait Group: Clone + Send + Sync + 'static {
     fn members(&self) -> Vec<KnownMember>;
 
     /// Proposes a change and waits until it is applied here.
-    async fn propose(
-        &self,
+    fn propose<'a>(
+        &'a self,
         change: ClusterChange,
-        author: &str,
-    ) -> Result<ClusterOutcome, raft::Error>;
+        author: &'a str,
+    ) -> BoxFuture<'a, Result<ClusterOutcome, raft::Error>>;
 }
 
-#[async_trait]
 impl Group for Consensus {
     fn leader(&self) -> Option<NodeId> {
         self.status().leader
@@ -54,12 +52,14 @@ impl Group for Consensus {
         self.known_members()
     }
 
-    async fn propose(
-        &self,
+    fn propose<'a>(
+        &'a self,
         change: ClusterChange,
-        author: &str,
-    ) -> Result<ClusterOutcome, raft::Error> {
-        self.cluster_change(change, author, None, PROPOSE_TIMEOUT)
-            .await
+        author: &'a str,
+    ) -> BoxFuture<'a, Result<ClusterOutcome, raft::Error>> {
+        Box::pin(async move {
+            self.cluster_change(change, author, None, PROPOSE_TIMEOUT)
+                .await
+        })
     }
 }

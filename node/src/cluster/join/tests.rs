@@ -4,9 +4,9 @@ mod unauthenticated;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use async_trait::async_trait;
 use base::clock::Timestamp;
 use cluster_proto::{common::KnownMember, peer::join_server::Join};
+use futures::future::BoxFuture;
 use model::{
     NodeId,
     cluster::{Cluster, ClusterChange, ClusterOutcome, NODES_MAX, Node, Presence, Role},
@@ -32,7 +32,6 @@ struct Shared {
     identity: NodeIdentity,
 }
 
-#[async_trait]
 impl Group for Shared {
     fn leader(&self) -> Option<NodeId> {
         Some(self.leader.load(Ordering::SeqCst))
@@ -74,13 +73,19 @@ impl Group for Shared {
         self.cluster.borrow().nodes.iter().map(member).collect()
     }
 
-    async fn propose(&self, change: ClusterChange, _: &str) -> Result<ClusterOutcome, raft::Error> {
-        let mut outcome = ClusterOutcome::Done;
-        self.cluster.send_modify(|cluster| {
-            let index = 100 + cluster.nodes.len() as u64;
-            outcome = Arc::make_mut(cluster).apply(&change, index, Timestamp::now());
-        });
-        Ok(outcome)
+    fn propose<'a>(
+        &'a self,
+        change: ClusterChange,
+        _: &'a str,
+    ) -> BoxFuture<'a, Result<ClusterOutcome, raft::Error>> {
+        Box::pin(async move {
+            let mut outcome = ClusterOutcome::Done;
+            self.cluster.send_modify(|cluster| {
+                let index = 100 + cluster.nodes.len() as u64;
+                outcome = Arc::make_mut(cluster).apply(&change, index, Timestamp::now());
+            });
+            Ok(outcome)
+        })
     }
 }
 
