@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use boon::{Compiler, SchemaIndex, Schemas};
+use jsonschema::Validator;
 use serde_json::Value;
 
 /// The schema.
@@ -14,20 +14,18 @@ pub const TEXT: &str = include_str!("../../ctl/config.schema.json");
 ///
 /// Returns one line for each error.
 pub fn check(document: &Value) -> Result<(), String> {
-    static COMPILED: LazyLock<(Schemas, SchemaIndex)> = LazyLock::new(|| {
-        let mut compiler = Compiler::new();
-        let mut schemas = Schemas::new();
+    static VALIDATOR: LazyLock<Validator> = LazyLock::new(|| {
         let schema = serde_json::from_str(TEXT).expect("the schema is JSON");
-        compiler
-            .add_resource("config.schema.json", schema)
-            .expect("a name for the schema");
-        let index = compiler
-            .compile("config.schema.json", &mut schemas)
-            .expect("a valid schema");
-        (schemas, index)
+        jsonschema::validator_for(&schema).expect("a valid schema")
     });
-    let (schemas, index) = &*COMPILED;
-    schemas
-        .validate(document, *index)
-        .map_err(|error| error.to_string())
+
+    let errors: Vec<String> = VALIDATOR
+        .iter_errors(document)
+        .map(|error| format!("{}: {error}", error.instance_path()))
+        .collect();
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(errors.join("\n"))
+    }
 }

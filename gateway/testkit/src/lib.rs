@@ -9,7 +9,6 @@ use std::{
 };
 
 use base::clock::Timestamp;
-use boon::{SchemaIndex, Schemas};
 use bytes::Bytes;
 use gateway_core::{
     message::{
@@ -20,6 +19,7 @@ use gateway_core::{
 };
 use gateway_proxy::Plan;
 use http::{HeaderMap, HeaderValue, Method, Request, Response};
+use jsonschema::Validator;
 use model::{Config, Kind, Name};
 use policy::{
     Catalog, CompiledPolicy, Exchange, ResponseFacts, Verdict,
@@ -45,35 +45,22 @@ pub struct Kit {
 }
 
 /// The compiled JSON schema of the config document.
-struct Schema {
-    schemas: Schemas,
-    root: SchemaIndex,
-}
+#[derive(Debug)]
+struct Schema(Validator);
 
 impl Schema {
     fn compile(catalog: &Catalog) -> Self {
         let document = model::schema::document(&catalog.schemas());
-        let mut compiler = boon::Compiler::new();
-        compiler.add_resource("config.json", document).unwrap();
-
-        let mut schemas = Schemas::new();
-        let root = compiler.compile("config.json", &mut schemas).unwrap();
-        Self { schemas, root }
+        Self(jsonschema::validator_for(&document).unwrap())
     }
 
     /// Panics if the policy with this JSON violates the schema.
     fn assert_accepts(&self, doc: &str) {
         let policy: Value = serde_json::from_str(doc).unwrap();
         let document = json!({"version": 1, "policies": {"p": policy}});
-        if let Err(error) = self.schemas.validate(&document, self.root) {
-            panic!("{doc}: {error}");
+        if let Err(error) = self.0.validate(&document) {
+            panic!("{doc}: {}: {error}", error.instance_path());
         }
-    }
-}
-
-impl std::fmt::Debug for Schema {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Schema")
     }
 }
 
