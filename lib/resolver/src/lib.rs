@@ -15,6 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures::future::BoxFuture;
 pub use hickory_resolver::proto;
 use hickory_resolver::{
     config::LookupIpStrategy,
@@ -123,7 +124,7 @@ impl Resolver {
             });
         }
 
-        let answer = Box::pin(sources.dns.lookup_ip(name)).await?;
+        let answer = sources.lookup_ips(name).await?;
         Ok(HostAddresses {
             ips: answer.iter().collect(),
             ttl: answer
@@ -144,7 +145,7 @@ impl Resolver {
     ) -> Result<Vec<Record>, LookupFailure> {
         let name = parse_name(name)?;
         let sources = self.sources()?;
-        match Box::pin(sources.dns.lookup(name, kind)).await {
+        match sources.lookup(name, kind).await {
             Ok(answer) => Ok(answer.answers().to_vec()),
             Err(NetError::Dns(DnsError::NoRecordsFound(negative))) => {
                 let soa = negative.soa.map(|soa| soa.into_record_of_rdata());
@@ -179,7 +180,11 @@ impl Resolver {
     ///
     /// # Errors
     /// Fails if the name can't be resolved, or if no address accepts the connection.
-    pub async fn connect(&self, address: &str) -> io::Result<TcpStream> {
+    pub fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<TcpStream>> {
+        Box::pin(self.race_addresses(address))
+    }
+
+    async fn race_addresses(&self, address: &str) -> io::Result<TcpStream> {
         let addresses = self.resolve(address).await?;
         let attempts: Vec<_> = addresses
             .into_iter()

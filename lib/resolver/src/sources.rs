@@ -6,12 +6,15 @@ use std::{
     time::SystemTime,
 };
 
+use futures::future::BoxFuture;
 use hickory_resolver::{
     Hosts, TokioResolver,
     config::{
         ConnectionConfig, LookupIpStrategy, NameServerConfig, ResolveHosts, ResolverConfig,
         ResolverOpts,
     },
+    lookup::Lookup,
+    lookup_ip::LookupIp,
     net::{NetError, runtime::TokioRuntimeProvider},
     proto::{
         op::Query,
@@ -28,7 +31,7 @@ const HOSTS_FILE: &str = "/etc/hosts";
 /// The sources of names, as the machine's files configured them at one time.
 #[derive(Debug)]
 pub(crate) struct Sources {
-    pub(crate) dns: TokioResolver,
+    dns: TokioResolver,
     pub(crate) hosts: Arc<Hosts>,
     /// The modification times of the files when they were read.
     modified: [Option<SystemTime>; SYSTEM_FILES.len()],
@@ -67,6 +70,22 @@ impl Sources {
             hosts,
             modified,
         })
+    }
+
+    /// Asks the name servers for the addresses of a name.
+    ///
+    /// The future is boxed, so that hickory is compiled here and not in each caller (ADR 0076).
+    pub(crate) fn lookup_ips(&self, name: Name) -> BoxFuture<'_, Result<LookupIp, NetError>> {
+        Box::pin(self.dns.lookup_ip(name))
+    }
+
+    /// Like [`Self::lookup_ips`], for the records of any type.
+    pub(crate) fn lookup(
+        &self,
+        name: Name,
+        kind: RecordType,
+    ) -> BoxFuture<'_, Result<Lookup, NetError>> {
+        Box::pin(self.dns.lookup(name, kind))
     }
 
     /// True if the files have not changed since they were read.

@@ -4,6 +4,7 @@ use std::{collections::HashMap, error::Error, io, sync::Arc, time::Duration};
 
 use base::address::without_brackets;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1;
@@ -92,7 +93,16 @@ impl HttpClient {
     ///
     /// # Errors
     /// The error names only the host and the port, because the rest of a URL may be a credential.
-    pub async fn send(
+    pub fn send<'a>(
+        &'a self,
+        request: Request<Bytes>,
+        options: RequestOptions<'a>,
+    ) -> BoxFuture<'a, io::Result<Response<Bytes>>> {
+        // Boxed, so that hyper and the TLS handshake are compiled only here (ADR 0076).
+        Box::pin(self.send_with_timeout(request, options))
+    }
+
+    async fn send_with_timeout(
         &self,
         request: Request<Bytes>,
         options: RequestOptions<'_>,
@@ -101,8 +111,7 @@ impl HttpClient {
             io::Error::other("the URL needs https:// or http://, and a valid host")
         })?;
 
-        // Boxed, because the TLS handshake state makes the future large.
-        let sending = Box::pin(self.send_to(&server, to_origin_form(request), options));
+        let sending = self.send_to(&server, to_origin_form(request), options);
         if let Ok(result) = tokio::time::timeout(options.timeout, sending).await {
             return result;
         }
