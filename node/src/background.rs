@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use futures::{FutureExt, future::BoxFuture};
 use tokio::time::sleep;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -17,14 +18,19 @@ pub(crate) struct Tasks {
 impl Tasks {
     /// Runs a task, and cancels it at [`Self::stop`].
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.running
-            .spawn(self.stop.clone().run_until_cancelled_owned(Box::pin(task)));
+        self.spawn_boxed(Box::pin(task));
+    }
+
+    /// Not generic, so that tokio's task is compiled once (ADR 0076).
+    fn spawn_boxed(&self, task: BoxFuture<'static, ()>) {
+        let stop = self.stop.clone();
+        self.spawn_graceful(stop.run_until_cancelled_owned(task).map(drop));
     }
 
     /// Runs a task that [`Self::stop`] does not cancel, such as a server that finishes its
     /// requests.
     pub(crate) fn spawn_graceful(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.running.spawn(task);
+        self.running.spawn(task.boxed());
     }
 
     /// Cancelled when the tasks must end.

@@ -16,7 +16,7 @@ use std::{
 };
 
 pub use report::{Operation, Panic};
-pub use task::{abort_on_panic, catch_future, contain, restart, spawn_blocking};
+pub use task::{abort_on_panic, catch_future, contain, restart, spawn, spawn_blocking};
 pub use thread::{CHECK_STACK_BYTES, STACK_BYTES, with_stack};
 
 thread_local! {

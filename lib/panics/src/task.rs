@@ -1,6 +1,7 @@
 //! Panics in futures and tasks.
 
 use std::{
+    any::Any,
     future::poll_fn,
     pin::Pin,
     task::{Context, Poll},
@@ -9,7 +10,7 @@ use std::{
 
 use base::backoff::Backoff;
 use pin_project_lite::pin_project;
-use tokio::task::JoinError;
+use tokio::task::{JoinError, JoinHandle};
 
 use crate::{IS_CATCHING, Operation, Panic, catch};
 
@@ -93,6 +94,16 @@ pub fn contain<F: Future>(operation: Operation, task: F) -> impl Future<Output =
     }
 }
 
+/// Spawns a non-critical task that nobody awaits. A panic ends only the task, as in [`contain`].
+pub fn spawn(operation: Operation, task: impl Future + Send + 'static) {
+    spawn_boxed(Box::pin(contain(operation, task)));
+}
+
+/// Not generic, so that tokio's task is compiled once (ADR 0076).
+fn spawn_boxed(task: Pin<Box<dyn Future<Output = ()> + Send>>) {
+    tokio::spawn(task);
+}
+
 /// Runs a long-lived task until it returns. After a panic, `start` creates the task again, with a
 /// backoff from 1 s to 5 min.
 pub async fn restart<F: Future<Output = ()>>(mut start: impl FnMut() -> F) {
@@ -126,9 +137,20 @@ where
     T: Send + 'static,
     F: FnOnce() -> T + Send + 'static,
 {
-    let task = tokio::task::spawn_blocking(|| catch(work));
+    let task = spawn_blocking_boxed(Box::new(|| Box::new(work())));
     async move {
-        task.await
-            .map(|result| result.unwrap_or_else(|panic| panic.resume()))
+        let output = task.await?.unwrap_or_else(|panic| panic.resume());
+        Ok(*output
+            .downcast()
+            .expect("the output of `work` has type `T`"))
     }
+}
+
+type AnyOutput = Box<dyn Any + Send>;
+
+/// Not generic, so that tokio's task is compiled once (ADR 0076).
+fn spawn_blocking_boxed(
+    work: Box<dyn FnOnce() -> AnyOutput + Send>,
+) -> JoinHandle<Result<AnyOutput, Panic>> {
+    tokio::task::spawn_blocking(|| catch(work))
 }

@@ -228,7 +228,7 @@ async fn handshake(
         .await
         .map_err(io::Error::other)?;
     // Ends when the sender is dropped. Errors are also returned by the sender.
-    tokio::spawn(panics::contain(panics::Operation::Connection, connection));
+    panics::spawn(panics::Operation::Connection, connection);
     Ok(sender)
 }
 

@@ -6,8 +6,19 @@ use panics::Operation;
 use tokio::task::JoinHandle;
 
 /// Spawns a task on this worker. A panic ends only the task, and is counted under `operation`.
-#[inline]
 pub fn spawn(operation: Operation, task: impl Future + 'static) -> JoinHandle<()> {
+    spawn_boxed(Box::pin(panics::contain(operation, task)))
+}
+
+/// Not generic, so that tokio's task is compiled once (ADR 0076).
+fn spawn_boxed(task: Pin<Box<dyn Future<Output = ()>>>) -> JoinHandle<()> {
+    tokio::task::spawn_local(task)
+}
+
+/// Like [`spawn`], with one allocation less and more compiled code. Use it for the task of each
+/// connection or stream.
+#[inline]
+pub fn spawn_unboxed(operation: Operation, task: impl Future + 'static) -> JoinHandle<()> {
     tokio::task::spawn_local(panics::contain(operation, task))
 }
 

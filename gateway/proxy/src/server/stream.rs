@@ -101,7 +101,7 @@ pub(super) fn accept(
     };
     let head = Box::new(head);
     let serving = task::pin_in_place(|| stream.serve(head, body));
-    let handle = task::spawn(Operation::Connection, serving);
+    let handle = task::spawn_unboxed(Operation::Connection, serving);
     state.set_task(handle.abort_handle());
 }
 

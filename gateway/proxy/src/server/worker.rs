@@ -484,7 +484,7 @@ impl Drop for ConnectionGuard {
 /// Serves a connection in its own task.
 fn spawn(guard: ConnectionGuard, serving: impl Future<Output = ()> + 'static) -> JoinHandle<()> {
     // An `async` block would store the future twice.
-    task::spawn(Operation::Connection, serving.map(|()| drop(guard)))
+    task::spawn_unboxed(Operation::Connection, serving.map(|()| drop(guard)))
 }
 
 /// True if the error only concerns one connection, so that others can still be accepted.

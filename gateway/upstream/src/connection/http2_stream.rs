@@ -99,7 +99,7 @@ impl SentRequest {
         // The data that has already arrived leaves together with the head.
         let first_poll = poll_fn(|cx| Poll::Ready(uploading.as_mut().poll(cx))).await;
         if first_poll.is_pending() {
-            task::spawn(Operation::Connection, uploading);
+            task::spawn_unboxed(Operation::Connection, uploading);
         }
     }
 

@@ -73,11 +73,11 @@ async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
     let revision = content.state.revision;
 
     let (parts, body) = mpsc::channel(2);
-    tokio::spawn(panics::contain(panics::Operation::Admin, async move {
+    panics::spawn(panics::Operation::Admin, async move {
         // The backup counts against the limit until its last part is sent.
         let _slot = slot;
         send_content(&content, &parts).await;
-    }));
+    });
 
     let reply = Reply::raw(StreamBody::new(ReceiverStream::new(body)).boxed_unsync())
         .with_header(header::CONTENT_LENGTH, length)

@@ -85,10 +85,10 @@ async fn tap(node: Arc<Node>, call: Call<StartTap>) -> Answer<TapLine> {
         .await
         .ok_or_else(Refusal::not_in_cluster)?;
     let (parts, body) = mpsc::channel(2);
-    tokio::spawn(panics::contain(
+    panics::spawn(
         panics::Operation::Admin,
         tap.stream(first_answers, duration, parts),
-    ));
+    );
     Ok(Reply::raw(
         StreamBody::new(ReceiverStream::new(body)).boxed_unsync(),
     ))

@@ -54,10 +54,7 @@ where
     // "Fresh" means that this call has inserted the entry. A task then drives the future to its
     // end.
     if entry.is_fresh() {
-        tokio::spawn(panics::contain(
-            panics::Operation::Background,
-            entry.value().clone(),
-        ));
+        panics::spawn(panics::Operation::Background, entry.value().clone());
     }
     entry.into_value()
 }

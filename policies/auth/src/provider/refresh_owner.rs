@@ -51,10 +51,10 @@ pub(crate) fn connect(
 async fn dispatch_refreshes(cluster: Arc<dyn Cluster>, mut jobs: mpsc::Receiver<RefreshJob>) {
     while let Some((refresh, sender)) = jobs.recv().await {
         let cluster = cluster.clone();
-        tokio::spawn(panics::contain(panics::Operation::Background, async move {
+        panics::spawn(panics::Operation::Background, async move {
             // The request may have ended.
             let _ = sender.send(ask(&cluster, refresh).await);
-        }));
+        });
     }
 }
 

@@ -93,10 +93,10 @@ fn notify(cluster: Arc<dyn Cluster>, node: NodeId, question: DropPages, permits:
         tracing::debug!(%node, "dropped an invalidation for a member: too many are unanswered");
         return;
     };
-    tokio::spawn(panics::contain(panics::Operation::Background, async move {
+    panics::spawn(panics::Operation::Background, async move {
         if let Err(error) = cluster.ask(node, &question, ANSWER_TIMEOUT).await {
             tracing::debug!(%node, %error, "a member may have missed an invalidation");
         }
         drop(permit);
-    }));
+    });
 }

@@ -36,7 +36,7 @@ pub(super) async fn exchange(
         .await
         .map_err(io::Error::other)?;
     // Ends when the response has been read.
-    tokio::spawn(panics::contain(panics::Operation::Admin, connection));
+    panics::spawn(panics::Operation::Admin, connection);
     sender.send_request(request).await.map_err(io::Error::other)
 }
 
