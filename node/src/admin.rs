@@ -22,6 +22,7 @@ use std::{
 
 use base::{budget::Permit, clock, hex};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode, header, request::Parts};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::{Body as _, Incoming};
@@ -68,53 +69,61 @@ const ACTION_CHARS_MAX: usize = 300;
 /// The number of random bytes in a request id.
 const REQUEST_ID_BYTES: usize = 8;
 
-impl Api for Arc<Node> {
+impl Api for Node {
     fn descriptors(&self) -> &Descriptors {
         &self.descriptors
     }
 
-    async fn answer(&self, request: Request<Incoming>, origin: &Origin) -> Response<Body> {
-        let request_id = hex::encode(&crate::tokens::random::<REQUEST_ID_BYTES>());
-        let method = request.method().clone();
-        let path = request.uri().path().to_owned();
-
-        let body_bytes = AtomicU64::new(0);
-        let routing = pin!(async {
-            let routed = route(self, request, origin, &request_id, &body_bytes);
-            match panics::catch_future(routed).await {
-                Ok(result) => result,
-                Err(panic) => Err(report_panic(panic, &method, &path, &request_id)),
-            }
-        });
-        // Bytes of the body and bytes that move between nodes both restart the timeout.
-        let progress = || body_bytes.load(Ordering::Relaxed) + transferred_bytes(self);
-
-        // The member stops after the grace period, so the request could not finish.
-        let stopped = async {
-            self.stopping().cancelled().await;
-            tokio::time::sleep(STOP_GRACE).await;
-        };
-        let result = tokio::select! {
-            result = with_progress_timeout(routing, progress) => result,
-            () = stopped => Err(Refusal::new(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "unknown_outcome",
-                "the node has stopped. Repeat the request at another node with the same \
-                 idempotency key",
-            )),
-        };
-
-        let mut response = result.unwrap_or_else(|refusal| {
-            refusal
-                .blame_disk(|| storage_fault(self))
-                .response(&request_id)
-        });
-        tracing::debug!(%method, path, status = response.status().as_u16(), request_id, "admin");
-        if let Ok(id) = header::HeaderValue::from_str(&request_id) {
-            response.headers_mut().insert("x-request-id", id);
-        }
-        response
+    fn answer(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+        origin: &Origin,
+    ) -> BoxFuture<'_, Response<Body>> {
+        Box::pin(async move { answer(&self, request, origin).await })
     }
+}
+
+async fn answer(node: &Arc<Node>, request: Request<Incoming>, origin: &Origin) -> Response<Body> {
+    let request_id = hex::encode(&crate::tokens::random::<REQUEST_ID_BYTES>());
+    let method = request.method().clone();
+    let path = request.uri().path().to_owned();
+
+    let body_bytes = AtomicU64::new(0);
+    let routing = pin!(async {
+        let routed = route(node, request, origin, &request_id, &body_bytes);
+        match panics::catch_future(routed).await {
+            Ok(result) => result,
+            Err(panic) => Err(report_panic(panic, &method, &path, &request_id)),
+        }
+    });
+    // Bytes of the body and bytes that move between nodes both restart the timeout.
+    let progress = || body_bytes.load(Ordering::Relaxed) + transferred_bytes(node);
+
+    // The member stops after the grace period, so the request could not finish.
+    let stopped = async {
+        node.stopping().cancelled().await;
+        tokio::time::sleep(STOP_GRACE).await;
+    };
+    let result = tokio::select! {
+        result = with_progress_timeout(routing, progress) => result,
+        () = stopped => Err(Refusal::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "unknown_outcome",
+            "the node has stopped. Repeat the request at another node with the same \
+             idempotency key",
+        )),
+    };
+
+    let mut response = result.unwrap_or_else(|refusal| {
+        refusal
+            .blame_disk(|| storage_fault(node))
+            .response(&request_id)
+    });
+    tracing::debug!(%method, path, status = response.status().as_u16(), request_id, "admin");
+    if let Ok(id) = header::HeaderValue::from_str(&request_id) {
+        response.headers_mut().insert("x-request-id", id);
+    }
+    response
 }
 
 /// Logs the panic of a handler, and returns the error for the client.

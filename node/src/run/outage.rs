@@ -90,6 +90,7 @@ async fn serve_admin_api(
         .with_context(|| format!("serve the admin API on {}", settings.admin))?;
     let tls = identity.admin_tls()?;
 
+    let api = Arc::new(api);
     let mut servers = JoinSet::new();
     servers.spawn(admin::serve_tls(api.clone(), listener, tls, stop.clone()));
     match data_dir::listen(&settings.data.join(SOCKET_FILE)) {

@@ -5,6 +5,7 @@
 
 use std::{convert::Infallible, io, net::SocketAddr, os::fd::AsRawFd, sync::Arc, time::Duration};
 
+use futures::{FutureExt, future::BoxFuture};
 use http::{Request, Response};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -38,20 +39,29 @@ const UNSENT_BYTES_MAX: u32 = 16 << 10;
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Answers the requests that arrive at a listener.
-pub(crate) trait Api: Clone + Send + Sync + 'static {
+pub(crate) trait Api: Send + Sync + 'static {
     /// The file descriptors that the listener may use.
     fn descriptors(&self) -> &Descriptors;
 
     /// Returns the response to a request.
     fn answer(
-        &self,
+        self: Arc<Self>,
         request: Request<Incoming>,
         origin: &Origin,
-    ) -> impl Future<Output = Response<Body>> + Send;
+    ) -> BoxFuture<'_, Response<Body>>;
 }
 
+/// A connection to either listener. As a trait object, it needs one copy of hyper (ADR 0076).
+trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
+
 /// Serves the local socket until `stop` is cancelled.
-pub(crate) async fn serve_socket(api: impl Api, listener: UnixListener, stop: CancellationToken) {
+pub(crate) async fn serve_socket(
+    api: Arc<dyn Api>,
+    listener: UnixListener,
+    stop: CancellationToken,
+) {
     let slots = Arc::new(Semaphore::new(SOCKET_CONNECTIONS_MAX));
     let connections = TaskTracker::new();
     loop {
@@ -70,7 +80,7 @@ pub(crate) async fn serve_socket(api: impl Api, listener: UnixListener, stop: Ca
         let api = api.clone();
         let stop = stop.clone();
         connections.spawn(contain(Operation::Connection, async move {
-            serve(api, stream, Origin::Socket, stop).await;
+            serve(api, Box::new(stream), Origin::Socket, stop).await;
             drop(slot);
         }));
     }
@@ -79,7 +89,7 @@ pub(crate) async fn serve_socket(api: impl Api, listener: UnixListener, stop: Ca
 
 /// Serves the TLS listener until `stop` is cancelled.
 pub(crate) async fn serve_tls(
-    api: impl Api,
+    api: Arc<dyn Api>,
     listener: TcpListener,
     tls: Arc<rustls::ServerConfig>,
     stop: CancellationToken,
@@ -114,7 +124,7 @@ pub(crate) async fn serve_tls(
             };
             let serving = async {
                 if let Some(stream) = handshake(&acceptor, stream, from).await {
-                    serve(api, stream, origin, stop).await;
+                    serve(api, Box::new(stream), origin, stop).await;
                 }
             };
             tokio::select! {
@@ -164,12 +174,17 @@ async fn finish(connections: TaskTracker) {
     connections.wait().await;
 }
 
-async fn serve<S>(api: impl Api, stream: S, origin: Origin, stop: CancellationToken)
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    let service =
-        service_fn(|request| async { Ok::<_, Infallible>(api.answer(request, &origin).await) });
+async fn serve(
+    api: Arc<dyn Api>,
+    stream: Box<dyn Stream>,
+    origin: Origin,
+    stop: CancellationToken,
+) {
+    let service = service_fn(|request| {
+        api.clone()
+            .answer(request, &origin)
+            .map(Ok::<_, Infallible>)
+    });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(IDLE_TIMEOUT)
@@ -202,7 +217,6 @@ mod tests {
     use crate::admin::server::reply;
 
     /// Answers each request with an empty body, after twice the idle timeout.
-    #[derive(Clone)]
     struct Slow;
 
     impl Api for Slow {
@@ -215,9 +229,15 @@ mod tests {
             }
         }
 
-        async fn answer(&self, _: Request<Incoming>, _: &Origin) -> Response<Body> {
-            tokio::time::sleep(IDLE_TIMEOUT * 2).await;
-            Response::new(reply::full_body(Bytes::new()))
+        fn answer(
+            self: Arc<Self>,
+            _: Request<Incoming>,
+            _: &Origin,
+        ) -> BoxFuture<'_, Response<Body>> {
+            Box::pin(async {
+                tokio::time::sleep(IDLE_TIMEOUT * 2).await;
+                Response::new(reply::full_body(Bytes::new()))
+            })
         }
     }
 
@@ -246,8 +266,8 @@ mod tests {
             let (mut client, server) = duplex(1_024);
             let mut received = String::new();
             tokio::spawn(serve(
-                Slow,
-                server,
+                Arc::new(Slow),
+                Box::new(server),
                 Origin::Socket,
                 CancellationToken::new(),
             ));

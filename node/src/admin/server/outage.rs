@@ -1,6 +1,9 @@
 //! The admin API of a node that serves its last config because its disk accepts no writes.
 
 use base::hex;
+use std::{future::ready, sync::Arc};
+
+use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use model::{
@@ -28,7 +31,17 @@ impl Api for Outage {
         &self.descriptors
     }
 
-    async fn answer(&self, request: Request<Incoming>, _origin: &Origin) -> Response<Body> {
+    fn answer(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+        _: &Origin,
+    ) -> BoxFuture<'_, Response<Body>> {
+        Box::pin(ready(self.respond(&request)))
+    }
+}
+
+impl Outage {
+    fn respond(&self, request: &Request<Incoming>) -> Response<Body> {
         let status = match request.uri().path() {
             "/healthz" => "ok",
             // A new node has no config that it could serve.
