@@ -222,7 +222,7 @@ fn check_relations(
 /// Checks the syntax of a route, without the objects that it names. The paths of the violations
 /// begin with `route`. A route that can't be parsed has none.
 pub fn check_route_alone(object: &serde_json::Value) -> Vec<Violation> {
-    let Ok(spec) = serde_json::from_value(object.clone()) else {
+    let Ok(spec) = serde_json::from_slice(object.to_string().as_bytes()) else {
         return Vec::new();
     };
 

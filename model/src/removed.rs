@@ -123,7 +123,8 @@ pub(crate) fn parse_without<T: DeserializeOwned>(kind: Kind, doc: &[u8]) -> Opti
     let feature = find(kind, &object).find(|feature| feature.effect.is_some())?;
     let field = *feature.field.first()?;
     object.as_object_mut()?.remove(field);
-    serde_json::from_value(object).ok()
+    // `from_value` would compile a further parser for each type of object (ADR 0076).
+    serde_json::from_slice(&serde_json::to_vec(&object).ok()?).ok()
 }
 
 #[cfg(test)]
