@@ -7,6 +7,7 @@
 //! - `token`: JSON Web Tokens and key sets.
 //! - `identity`: the shared config fields, and the caller that a credential names.
 //! - `credential_source` and `csrf`: where a request has its credential, and whether it may use it.
+//! - `digest_cache`: the cache for tokens and for the answers of other servers.
 //! - `routes` and `sentence`: routes for the endpoints of policies, and texts for `route explain`.
 
 #![warn(clippy::too_many_lines)]
@@ -18,6 +19,7 @@ mod basic;
 mod client_certificate;
 mod credential_source;
 mod csrf;
+mod digest_cache;
 mod forward_auth;
 #[doc(hidden)]
 pub mod fuzzing;

@@ -4,10 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use aws_lc_rs::digest::{Context, SHA256};
 use http::HeaderName;
-use moka::sync::Cache;
 use policy::Exchange;
 
 use super::Approval;
+use crate::digest_cache::DigestCache;
 
 /// The memory for the cached decisions of a policy.
 const BYTES_MAX: u64 = 4 * 1024 * 1024;
@@ -45,27 +45,16 @@ pub(super) type RequestDigest = [u8; 32];
 #[derive(Debug)]
 pub(super) struct Decisions {
     by: Vec<KeyPart>,
-    accepted: Cache<RequestDigest, Arc<Approval>, ahash::RandomState>,
+    ttl: Duration,
+    accepted: DigestCache<Approval>,
 }
 
 impl Decisions {
-    pub(super) fn new(by: Vec<KeyPart>, duration: Duration) -> Self {
-        let weigh = |_: &RequestDigest, approval: &Arc<Approval>| {
-            let bytes = approval
-                .taken
-                .iter()
-                .map(|(name, value)| name.as_str().len() + value.len())
-                .sum::<usize>();
-            // Each header is stored twice: for the target, and as a claim.
-            u32::try_from(2 * bytes + OVERHEAD_BYTES).unwrap_or(u32::MAX)
-        };
-        let accepted = Cache::builder()
-            .max_capacity(BYTES_MAX)
-            .weigher(weigh)
-            .time_to_live(duration);
+    pub(super) fn new(by: Vec<KeyPart>, ttl: Duration) -> Self {
         Self {
             by,
-            accepted: accepted.build_with_hasher(ahash::RandomState::new()),
+            ttl,
+            accepted: DigestCache::new(BYTES_MAX),
         }
     }
 
@@ -116,6 +105,13 @@ impl Decisions {
     }
 
     pub(super) fn insert(&self, digest: RequestDigest, approval: Arc<Approval>) {
-        self.accepted.insert(digest, approval);
+        let bytes = approval
+            .taken
+            .iter()
+            .map(|(name, value)| name.as_str().len() + value.len())
+            .sum::<usize>();
+        // Each header is stored twice: for the target, and as a claim.
+        let weight = 2 * bytes + OVERHEAD_BYTES;
+        self.accepted.insert(digest, approval, weight, self.ttl);
     }
 }

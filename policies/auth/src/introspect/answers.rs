@@ -8,12 +8,12 @@ use futures::{
     future::{BoxFuture, Shared},
 };
 use http::Response;
-use moka::sync::Cache;
 use parking_lot::Mutex;
 use policy::Reason;
 
 use super::spec::CacheSpec;
 use crate::{
+    digest_cache::DigestCache,
     identity::ClaimedIdentity,
     provider::{ProviderFailure, ProviderResponse},
 };
@@ -53,12 +53,17 @@ pub(super) enum CacheLookup {
 pub(super) type PendingResponse =
     Shared<BoxFuture<'static, Result<Arc<Response<Bytes>>, ProviderFailure>>>;
 
+/// The cached answer for a valid token.
+struct AcceptedAnswer {
+    answer: Arc<Answer>,
+    stored_at: Instant,
+}
+
 /// The introspection cache of one policy.
 pub(super) struct Answers {
     durations: CacheSpec,
-    /// The answers for valid tokens, each with the time at which it was stored.
-    accepted: Cache<TokenDigest, (Instant, Arc<Answer>), ahash::RandomState>,
-    refused: Cache<TokenDigest, Arc<Answer>, ahash::RandomState>,
+    accepted: DigestCache<AcceptedAnswer>,
+    refused: DigestCache<Answer>,
     pending: Mutex<HashMap<TokenDigest, PendingResponse>>,
 }
 
@@ -72,24 +77,10 @@ impl fmt::Debug for Answers {
 
 impl Answers {
     pub(super) fn new(durations: CacheSpec) -> Self {
-        let weigh = |_: &TokenDigest, (_, answer): &(Instant, Arc<Answer>)| {
-            let bytes = match &**answer {
-                Answer::Accepted { bytes, .. } => 2 * bytes,
-                Answer::Refused(_) => 0,
-            };
-            u32::try_from(bytes + OVERHEAD_BYTES).unwrap_or(u32::MAX)
-        };
-        let accepted = Cache::builder()
-            .max_capacity(BYTES_MAX)
-            .weigher(weigh)
-            .time_to_live(durations.ttl + durations.stale_if_error);
-        let refused = Cache::builder()
-            .max_capacity(REFUSED_MAX)
-            .time_to_live(durations.negative_ttl);
         Self {
             durations,
-            accepted: accepted.build_with_hasher(ahash::RandomState::new()),
-            refused: refused.build_with_hasher(ahash::RandomState::new()),
+            accepted: DigestCache::new(BYTES_MAX),
+            refused: DigestCache::new(REFUSED_MAX),
             pending: Mutex::default(),
         }
     }
@@ -97,10 +88,10 @@ impl Answers {
     /// Looks up a token in the cache.
     pub(super) fn get(&self, token: &TokenDigest) -> CacheLookup {
         match self.accepted.get(token) {
-            Some((stored_at, answer)) if stored_at.elapsed() < self.durations.ttl => {
-                CacheLookup::Fresh(answer)
+            Some(accepted) if accepted.stored_at.elapsed() < self.durations.ttl => {
+                CacheLookup::Fresh(accepted.answer.clone())
             }
-            Some((_, answer)) => CacheLookup::Stale(answer),
+            Some(accepted) => CacheLookup::Stale(accepted.answer.clone()),
             None => self
                 .refused
                 .get(token)
@@ -111,11 +102,21 @@ impl Answers {
     /// Stores the newest answer about a token.
     pub(super) fn insert(&self, token: TokenDigest, answer: Arc<Answer>) {
         self.pending.lock().remove(&token);
-        if matches!(*answer, Answer::Refused(_)) {
-            self.refused.insert(token, answer);
-            self.accepted.invalidate(&token);
-        } else {
-            self.accepted.insert(token, (Instant::now(), answer));
+        match *answer {
+            Answer::Accepted { bytes, .. } => {
+                let accepted = AcceptedAnswer {
+                    answer,
+                    stored_at: Instant::now(),
+                };
+                let weight = 2 * bytes + OVERHEAD_BYTES;
+                let ttl = self.durations.ttl + self.durations.stale_if_error;
+                self.accepted.insert(token, Arc::new(accepted), weight, ttl);
+            }
+            Answer::Refused(_) => {
+                self.refused
+                    .insert(token, answer, 1, self.durations.negative_ttl);
+                self.accepted.invalidate(&token);
+            }
         }
     }
 
@@ -159,6 +160,6 @@ mod tests {
         });
         answers.insert([1; 32], Arc::new(Answer::Refused(reasons::TOKEN_INACTIVE)));
         assert!(matches!(answers.get(&[1; 32]), CacheLookup::Fresh(_)));
-        assert_eq!(answers.accepted.iter().count(), 0);
+        assert!(answers.accepted.get(&[1; 32]).is_none());
     }
 }

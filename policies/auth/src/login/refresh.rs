@@ -96,10 +96,9 @@ impl Login {
         let refresh = TokenRefresh::new(&self.provider.source, &self.credentials, token, expires_s);
         let id = refresh.id();
         let client = exchange.client.single();
-        let answer = self
-            .refreshes
-            .answers
-            .get_with(id, || self.providers.refresh(refresh));
+        let answer = refresh::get_or_ask(&self.refreshes.answers, id, || {
+            self.providers.refresh(refresh)
+        });
 
         let login = self.clone();
         Ok(Verdict::wait(async move {

@@ -13,12 +13,11 @@ use futures::{
     future::{BoxFuture, Shared},
 };
 use http::{Response, StatusCode};
-use moka::sync::Cache;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use super::{KeySource, ProviderRequest, Providers, WAIT_MAX, client::Credentials};
-use crate::token;
+use crate::{digest_cache::DigestCache, token};
 
 /// How long token responses are cached, for requests that still carry the old cookies.
 const ANSWER_TTL: Duration = Duration::from_secs(60);
@@ -34,29 +33,31 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) type Answer = Shared<BoxFuture<'static, Option<Arc<Response<Bytes>>>>>;
 
 /// The answers of providers, by the id of the refresh.
-pub(crate) type Answers = Cache<[u8; 32], Answer, ahash::RandomState>;
+pub(crate) type Answers = DigestCache<Answer>;
 
 /// Returns an empty cache for answers.
 pub(crate) fn answers() -> Answers {
-    Cache::builder()
-        .max_capacity(ANSWERS_MAX)
-        .time_to_live(ANSWER_TTL)
-        .build_with_hasher(ahash::RandomState::new())
+    DigestCache::new(ANSWERS_MAX)
 }
 
-/// Returns the cached answer with this id, or calls `ask` once (single flight). The call continues
-/// even if all waiting requests are cancelled.
+/// Returns the cached answer with this id, or calls `ask` once (single flight).
+pub(crate) fn get_or_ask(answers: &Answers, id: [u8; 32], ask: impl FnOnce() -> Answer) -> Answer {
+    let lookup = answers.get_or_insert_with(id, ANSWER_TTL, ask);
+    Answer::clone(&lookup.value)
+}
+
+/// Like [`get_or_ask`], but the call continues even if all waiting requests are cancelled.
 pub(crate) fn ask_once<F>(answers: &Answers, id: [u8; 32], ask: impl FnOnce() -> F) -> Answer
 where
     F: Future<Output = Option<Arc<Response<Bytes>>>> + Send + 'static,
 {
-    let entry = answers.entry(id).or_insert_with(|| ask().boxed().shared());
-    // "Fresh" means that this call has inserted the entry. A task then drives the future to its
-    // end.
-    if entry.is_fresh() {
-        panics::spawn(panics::Operation::Background, entry.value().clone());
+    let lookup = answers.get_or_insert_with(id, ANSWER_TTL, || ask().boxed().shared());
+    let answer = Answer::clone(&lookup.value);
+    if lookup.is_new {
+        // A task drives the future to its end.
+        panics::spawn(panics::Operation::Background, answer.clone());
     }
-    entry.into_value()
+    answer
 }
 
 /// A request for new tokens of a session (RFC 6749, section 6). It contains secrets.

@@ -1,19 +1,14 @@
 //! Caches verified tokens with their identities until the tokens expire.
 
-use std::{
-    cell::RefCell,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{cell::RefCell, sync::Arc, time::Duration};
 
 use ahash::AHashMap;
 use aws_lc_rs::digest::{Context, SHA256};
 use base::clock::Timestamp;
 use compact_str::CompactString;
-use moka::{Expiry, sync::Cache};
 
 use super::LEEWAY_S;
-use crate::identity::ClaimedIdentity;
+use crate::{digest_cache::DigestCache, identity::ClaimedIdentity};
 
 /// The size of a node's token cache.
 const BYTES_MAX: u64 = 64 * 1024 * 1024;
@@ -42,6 +37,16 @@ impl CheckedToken {
     /// An estimate of its memory, in bytes.
     fn weight(&self) -> usize {
         2 * self.bytes + OVERHEAD_BYTES
+    }
+
+    /// Returns how long the token may be cached: until it expires.
+    fn ttl(&self) -> Duration {
+        let now_s = Timestamp::now().as_secs();
+        let left_s = self
+            .expires_s
+            .saturating_add(LEEWAY_S)
+            .saturating_sub(now_s);
+        Duration::from_secs(left_s).min(TTL_MAX)
     }
 }
 
@@ -93,37 +98,11 @@ impl RecentTokens {
 
 /// The checked tokens of all policies on a node.
 #[derive(Debug)]
-pub(crate) struct TokenCache(Cache<TokenDigest, Arc<CheckedToken>, ahash::RandomState>);
-
-/// Evicts a token from the cache when the token expires.
-struct UntilExpiry;
-
-impl Expiry<TokenDigest, Arc<CheckedToken>> for UntilExpiry {
-    fn expire_after_create(
-        &self,
-        _: &TokenDigest,
-        checked: &Arc<CheckedToken>,
-        _: Instant,
-    ) -> Option<Duration> {
-        let now_s = Timestamp::now().as_secs();
-        let left_s = checked
-            .expires_s
-            .saturating_add(LEEWAY_S)
-            .saturating_sub(now_s);
-        Some(Duration::from_secs(left_s).min(TTL_MAX))
-    }
-}
+pub(crate) struct TokenCache(DigestCache<CheckedToken>);
 
 impl TokenCache {
     pub(crate) fn new() -> Self {
-        let weigh = |_: &TokenDigest, checked: &Arc<CheckedToken>| {
-            u32::try_from(checked.weight()).unwrap_or(u32::MAX)
-        };
-        let cache = Cache::builder()
-            .max_capacity(BYTES_MAX)
-            .weigher(weigh)
-            .expire_after(UntilExpiry);
-        Self(cache.build_with_hasher(ahash::RandomState::new()))
+        Self(DigestCache::new(BYTES_MAX))
     }
 
     /// Returns a token that the policy with this id has checked with the keys of this version.
@@ -147,6 +126,8 @@ impl TokenCache {
 
     /// Stores a token that the policy with this id has checked.
     pub(crate) fn insert(&self, policy: u64, token: &str, checked: Arc<CheckedToken>) {
-        self.0.insert(digest(policy, token), checked);
+        let weight = checked.weight();
+        let ttl = checked.ttl();
+        self.0.insert(digest(policy, token), checked, weight, ttl);
     }
 }
