@@ -45,7 +45,7 @@ use cluster_proto::{
     forward::forward_server::ForwardServer,
     raft::{raft_client::RaftClient, raft_server::RaftServer},
 };
-use futures::FutureExt;
+use futures::{FutureExt, future::BoxFuture};
 use model::{
     Config, NodeId, Usage,
     cluster::{Cluster, ClusterChange, ClusterOutcome},
@@ -150,14 +150,14 @@ impl Consensus {
     ///
     /// # Errors
     /// Fails if the settings are invalid, or if Raft can't load its state.
-    pub async fn start(
+    pub fn start(
         storage: Storage,
         identity: Identity,
         tls: &PeerTls,
         mut announced: PublicKeys,
         admission: Arc<dyn Admission>,
         settings: Settings,
-    ) -> Result<Self, Error> {
+    ) -> BoxFuture<'static, Result<Self, Error>> {
         // Ids grow with each admission, so the members at the time of joining have no higher id
         // than this node. A malicious leader could invent higher ones, and the log can't disprove
         // them.
@@ -170,15 +170,15 @@ impl Consensus {
             directory.clone(),
             addresses.clone(),
         ));
-        Self::start_with_dial(
+        // Boxed, so that openraft is compiled here and not in each caller (ADR 0076).
+        Box::pin(Self::start_with_dial(
             storage,
             identity,
             dial,
             (directory, addresses),
             admission,
             settings,
-        )
-        .await
+        ))
     }
 
     /// Like [`Consensus::start`], but connects through `dial`, so that tests can replace TLS.
@@ -280,23 +280,22 @@ impl Consensus {
 
     /// Serves the Raft calls of other members and the services in `extra` on this listener, until
     /// `shutdown`.
-    pub async fn serve(
+    pub fn serve<'a>(
         &self,
         listener: TcpListener,
-        tls: &PeerTls,
+        tls: &'a PeerTls,
         extra: tonic::service::Routes,
         on_refusal: OnRefusal,
         shutdown: CancellationToken,
-    ) {
+    ) -> BoxFuture<'a, ()> {
         let services = self.services(extra, on_refusal);
-        serve::serve(
+        Box::pin(serve::serve(
             listener,
             tls,
             services,
             self.inner.settings.descriptors_end,
             shutdown,
-        )
-        .await;
+        ))
     }
 
     /// The services of the peer port: the Raft calls, and the services in `extra`.
