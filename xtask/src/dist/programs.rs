@@ -22,7 +22,6 @@ const STATIC_FLAGS: &str = "-C target-feature=+crt-static -C link-arg=-Wl,-z,pac
 
 /// Builds the binaries without PGO, and returns their directory.
 pub(super) fn build(sh: &Shell) -> Result<PathBuf> {
-    // Cargo would put its files for the profile into `target/dist`, which holds the release.
     compile(sh, &NAMES, &crate::target_dir().join("static"), None)
 }
 
@@ -88,7 +87,7 @@ fn compile(
 
     // With an explicit target, the flags don't apply to build scripts and procedural macros.
     let host = read_rustc_property(sh, "host")?;
-    cmd!(sh, "cargo build --locked --profile dist")
+    cmd!(sh, "cargo build --locked --release")
         .args(PACKAGE_OPTIONS)
         .args(names.iter().flat_map(|name| ["--bin", name]))
         .args(["--target", host.as_str()])
@@ -96,7 +95,7 @@ fn compile(
         // Unlike RUSTFLAGS, this variable allows spaces in the path of the profile.
         .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"))
         .run()?;
-    Ok(target_dir.join(host).join("dist"))
+    Ok(target_dir.join(host).join("release"))
 }
 
 /// Returns the value of a line of `rustc -vV`.
