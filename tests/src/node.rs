@@ -17,7 +17,7 @@ use std::{
     },
 };
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
 use serde_json::Value;
 
 use crate::{Admin, links::Links, until};
@@ -63,6 +63,16 @@ fn reserve_ports() -> Range<u16> {
     first..first + BLOCK
 }
 
+/// Raises the soft limit of open files. It is often 1,024, and all tests of a process share it.
+fn raise_open_files_limit() {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let raised = Rlimit {
+        current: maximum,
+        maximum,
+    };
+    setrlimit(Resource::Nofile, raised).expect("raise the limit of open files");
+}
+
 /// A node process. Dropping this kills it.
 pub struct Node {
     /// The address of the proxy.
@@ -95,6 +105,8 @@ impl Node {
     /// Creates a node with this data directory, without starting it. With `links`, other nodes
     /// reach it through a relay.
     pub fn new(program: &Path, data: PathBuf, links: Option<&Links>) -> Self {
+        raise_open_files_limit();
+
         let proxy = free_port();
         let listens = free_port();
         let admin_tls = free_port();

@@ -3,13 +3,12 @@
 use std::{
     io::{BufRead, Read, Write},
     net::{SocketAddr, TcpStream},
-    os::unix::fs::{DirBuilderExt, PermissionsExt},
+    os::unix::fs::{OpenOptionsExt, PermissionsExt},
     path::Path,
     process::Command,
 };
 
 use phalanx_tests::{Cluster, Origin, http, until, until_true};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
 
 use crate::admin::console::connect_with_tls;
@@ -47,18 +46,7 @@ fn gwctl(cluster: &Cluster, connection: &[String], line: &str) -> String {
     cluster.gwctl(&words)
 }
 
-/// Opens many connections. First raises the soft limit of open files, which is often 1,024 and is
-/// shared by all tests of the process.
 fn open_connections(address: SocketAddr, count: usize) -> Vec<TcpStream> {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(
-        Resource::Nofile,
-        Rlimit {
-            current: maximum,
-            maximum,
-        },
-    )
-    .expect("raise the limit");
     (0..count)
         .map(|_| TcpStream::connect(address).expect("the node listens"))
         .collect()
@@ -225,20 +213,13 @@ fn a_node_that_has_missed_the_deletion_of_a_token_makes_no_change_with_it() {
 #[test]
 fn clients_do_not_use_up_all_file_descriptors() {
     let mut cluster = Cluster::form(1);
-    let dir = tempfile::tempdir().unwrap();
     let origin = Origin::start();
     cluster.route_to(&origin, 0);
 
     let node = &mut cluster.nodes[0];
     node.stop();
-    let limited = dir.path().join("gwnode");
-    let script = format!(
-        "#!/bin/sh\nulimit -n 256\nulimit -Sn 100\nexec {} \"$@\"\n",
-        node.program.display()
-    );
-    std::fs::write(&limited, script).unwrap();
-    std::fs::set_permissions(&limited, PermissionsExt::from_mode(0o700)).unwrap();
-    node.program = limited;
+    let script = r#"ulimit -n 256 && ulimit -Sn 100 && exec "$0" "$@""#;
+    node.prefix = ["sh", "-c", script].map(str::to_owned).into();
     node.start();
     until_true("the node is the leader again", || node.admin.is_ready());
     for line in ["raised the limit of open files", "lowered connections_max"] {
@@ -273,9 +254,14 @@ fn clients_do_not_use_up_all_file_descriptors() {
 fn an_existing_data_folder_is_closed_to_other_users() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
-    std::fs::DirBuilder::new()
-        .mode(0o755)
-        .create(&data)
+    std::fs::create_dir(&data).unwrap();
+    std::fs::set_permissions(&data, PermissionsExt::from_mode(0o755)).unwrap();
+    // An empty directory is closed without a warning.
+    std::fs::File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(data.join("notes"))
         .unwrap();
 
     let cluster = Cluster::form_linked_in(1, vec![data.clone()], 0);

@@ -1,6 +1,5 @@
 //! Request coalescing: one request to the target for many clients.
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -50,17 +49,6 @@ async fn waiting(gateway: &TestGateway, count: usize) {
 /// Sends the same request from this many clients, and waits until all but the first wait for its
 /// response.
 async fn many(gateway: &TestGateway, target: &Target, count: usize) -> (Vec<Client>, TcpStream) {
-    // Each client needs up to four descriptors, and the soft limit of a login shell is often 1,024.
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(
-        Resource::Nofile,
-        Rlimit {
-            current: maximum,
-            maximum,
-        },
-    )
-    .unwrap();
-
     let mut clients = vec![gateway.client().await];
     clients[0].write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     let first = target.request().await;

@@ -15,18 +15,20 @@ pub mod tls;
 use std::{
     net::SocketAddr,
     os::fd::IntoRawFd,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, Once},
     time::Duration,
 };
 
 use gateway_proxy::{Gateway, Settings};
 use model::{Change, Config, Kind, Name, Op, Outcome, document};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::Value;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpSocket, TcpStream},
     sync::watch,
 };
+use tracing::subscriber::NoSubscriber;
 
 /// Much longer than anything in the tests takes. A test that waits this long has failed.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -58,8 +60,25 @@ pub fn with(config: &Config, objects: &[(Kind, &str, Value)]) -> Config {
     config
 }
 
+/// Prepares this process for many tests at once, as `gwnode` prepares its own.
+fn prepare_process() {
+    // The soft limit of a login shell is often 1,024.
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let raised = Rlimit {
+        current: maximum,
+        maximum,
+    };
+    setrlimit(Resource::Nofile, raised).unwrap();
+
+    // Without a global subscriber, another test can disable an event that a trial listens to.
+    tracing::subscriber::set_global_default(NoSubscriber::new()).unwrap();
+}
+
 /// Returns the settings of a gateway with one worker. `PHALANX_IO_URING` works as for a node.
 pub fn settings() -> Settings {
+    static PREPARED: Once = Once::new();
+    PREPARED.call_once(prepare_process);
+
     let mut settings = Settings::new("127.0.0.1:0".parse().unwrap());
     settings.options.workers = 1;
     settings.options.io_uring = match std::env::var("PHALANX_IO_URING").as_deref() {
