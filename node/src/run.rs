@@ -83,7 +83,7 @@ pub(crate) async fn run(
 ) -> anyhow::Result<()> {
     let hangups = signal(SignalKind::hangup()).context("handle SIGHUP")?;
     let descriptors = Descriptors::claim();
-    descriptors.warn_if_too_few(settings.limits.connections_max);
+    descriptors.log_if_lowered(settings.limits.connections_max);
 
     let _lock = data_dir::lock(&settings.data)?;
     let data = data_key::encrypt(&settings.data, settings.data_key.as_ref())?;

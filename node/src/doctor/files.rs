@@ -6,10 +6,12 @@ use super::CheckContext;
 
 pub(super) fn check(context: &CheckContext<'_>) -> Vec<FoundProblem> {
     let wanted = context.node.settings.limits.connections_max;
-    let possible = context.node.descriptors.clients_max;
-    if possible >= wanted {
+    let descriptors = &context.node.descriptors;
+    if !descriptors.are_too_few_for(wanted) {
         return Vec::new();
     }
+
+    let possible = descriptors.clients_max;
     vec![FoundProblem::new(
         ProblemKind::FewFiles,
         "",

@@ -64,7 +64,10 @@ fn restrict_to_owner(folder: &Path) -> io::Result<()> {
     } else {
         fs::set_permissions(folder, Permissions::from_mode(mode & OWNER_BITS))
     };
+    let is_empty = fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_none());
     match restricted {
+        // Nothing was exposed yet, as in a new volume of Docker.
+        Ok(()) if is_empty => {}
         Ok(()) => {
             tracing::warn!(
                 folder = %folder.display(),

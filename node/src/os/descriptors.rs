@@ -7,6 +7,7 @@
 
 use std::os::fd::RawFd;
 
+use gateway_proxy::Limits;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Descriptors that clients and connections to targets can't use.
@@ -90,15 +91,27 @@ impl Descriptors {
         self.clients_max.min(connections_max)
     }
 
-    /// Logs a warning if there are too few descriptors for `connections_max`.
-    pub(crate) fn warn_if_too_few(&self, connections_max: usize) {
-        if self.clients_max < connections_max {
+    /// True if the user has set `connections_max` higher than the descriptors allow. The default
+    /// is only an upper bound, which many systems don't reach.
+    pub(crate) fn are_too_few_for(&self, connections_max: usize) -> bool {
+        let is_default = connections_max == Limits::default().connections_max;
+        !is_default && self.clients_max < connections_max
+    }
+
+    /// Logs the lowered limit if there are too few descriptors for `connections_max`.
+    pub(crate) fn log_if_lowered(&self, connections_max: usize) {
+        if self.are_too_few_for(connections_max) {
             tracing::warn!(
                 connections_max = self.clients_max,
                 wanted = connections_max,
                 "lowered connections_max: each client needs two file descriptors, and at least \
                  {RESERVED} are reserved for the cluster. Raise the limit of open files (ulimit \
                  -n, or LimitNOFILE of systemd) for more"
+            );
+        } else if self.clients_max < connections_max {
+            tracing::info!(
+                connections_max = self.clients_max,
+                "lowered connections_max to fit the limit of open files"
             );
         }
     }
@@ -143,5 +156,13 @@ mod tests {
             (unlimited.proxy_end, unlimited.clamp_connections_max(65_536)),
             (RawFd::MAX, 65_536)
         );
+    }
+
+    #[test]
+    fn only_a_limit_that_the_user_has_set_can_be_too_high() {
+        let descriptors = Descriptors::divide(20_000);
+        assert!(!descriptors.are_too_few_for(Limits::default().connections_max));
+        assert!(!descriptors.are_too_few_for(descriptors.clients_max));
+        assert!(descriptors.are_too_few_for(descriptors.clients_max + 1));
     }
 }

@@ -39,10 +39,7 @@ fn until_found(cluster: &Cluster, wanted: &[&str]) -> Value {
 
 #[test]
 fn problems_are_found_and_gone_after_the_cure() {
-    // As many connections as every system allows.
-    let usual = [("PHALANX_CONNECTIONS_MAX", "100")]
-        .map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let mut cluster = Cluster::form_of(gwnode(), usual.clone().into(), 3);
+    let mut cluster = Cluster::form(3);
     let origin = Origin::start();
     cluster.route_to(&origin, 0);
     let report = until_found(&cluster, &[]);
@@ -105,7 +102,7 @@ fn problems_are_found_and_gone_after_the_cure() {
 
     let node = &mut cluster.nodes[1];
     assert!(node.stop().success());
-    node.environment = usual.into();
+    node.environment.clear();
     node.start();
     until_found(&cluster, &[]);
 
@@ -144,10 +141,7 @@ fn a_start_after_a_kill_is_reported_and_a_start_after_a_stop_is_not() {
 #[test]
 fn a_provider_and_a_name_server_that_fail_are_found_with_their_routes() {
     let dead = phalanx_tests::node::free_port().to_string();
-    let settings = [
-        ("PHALANX_CONNECTIONS_MAX", "100"),
-        ("PHALANX_DNS_SERVERS", dead.as_str()),
-    ];
+    let settings = [("PHALANX_DNS_SERVERS", dead.as_str())];
     let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned()));
     let cluster = Cluster::form_of(gwnode(), settings.into(), 1);
     let put = |path: &str, spec: Value| {
@@ -189,8 +183,7 @@ fn a_provider_and_a_name_server_that_fail_are_found_with_their_routes() {
 
 #[test]
 fn a_certificate_that_ends_a_wrong_clock_and_a_lost_majority_are_found() {
-    let usual = [("PHALANX_CONNECTIONS_MAX".to_owned(), "100".to_owned())];
-    let mut cluster = Cluster::form_of(gwnode(), usual.clone().into(), 2);
+    let mut cluster = Cluster::form(2);
     let dir = tempfile::tempdir().unwrap();
     let mut params = rcgen::CertificateParams::new(["a.example".to_owned()]).unwrap();
     params.not_after = (SystemTime::now() + Duration::from_secs(7 * 86_400)).into();
@@ -247,7 +240,7 @@ fn a_certificate_that_ends_a_wrong_clock_and_a_lost_majority_are_found() {
         },
     );
 
-    cluster.nodes[1].environment = usual.into();
+    cluster.nodes[1].environment.clear();
     cluster.nodes[1].start();
     until_found(&cluster, &["FewVoters"]);
 }
