@@ -44,15 +44,7 @@ fn build_programs() -> PathBuf {
     let mut build = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
 
     // With the whole workspace, dependencies get the features of the demo, and are not built again.
-    build.args([
-        "build",
-        "--quiet",
-        "--workspace",
-        "--bin",
-        "gwnode",
-        "--bin",
-        "gwctl",
-    ]);
+    build.args(["build", "--workspace", "--bin", "gwnode", "--bin", "gwctl"]);
 
     build.args(folder.ends_with("release").then_some("--release"));
     build.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));

@@ -175,9 +175,6 @@ fn start_node(number: u16, dir: &Path) -> anyhow::Result<Node> {
         .args(["--proxy", &localhost(PROXY_PORT_BASE + number).to_string()])
         .args(["--admin", &localhost(ADMIN_PORT_BASE + number).to_string()])
         .args(["--peer", &localhost(PEER_PORT_BASE + number).to_string()])
-        // The default needs more open files than many systems allow, which `gwctl doctor` would
-        // report.
-        .args(["--connections-max", "1000"])
         .arg("--data")
         .arg(&data_dir)
         .env_remove("PHALANX_SETTINGS")
@@ -388,10 +385,11 @@ fn print_instructions(nodes: &[Node], leader_index: usize, key: &str) -> anyhow:
     let gwctl = std::env::current_exe()
         .context("find this binary")?
         .with_file_name("gwctl");
-    let gwctl = if gwctl.exists() {
+    let is_built = gwctl.exists();
+    let gwctl = if is_built {
         gwctl.display().to_string()
     } else {
-        "cargo run -q --bin gwctl --".to_owned()
+        "cargo run --bin gwctl --".to_owned()
     };
 
     terminal::print("\nA cluster of three, which tolerates one failure:");
@@ -412,34 +410,17 @@ fn print_instructions(nodes: &[Node], leader_index: usize, key: &str) -> anyhow:
 
     terminal::print(format_args!(
         "\n\
-         Try:\n  \
-         curl -i http://127.0.0.1:8081/orders/7\n  \
-         curl -i -H 'x-api-key: {key}' http://127.0.0.1:8082/private\n  \
-         curl -i http://127.0.0.1:8083/overview/7   # one response from two requests\n  \
-         curl -i http://127.0.0.1:8081/short        # a response that the gateway shortens\n  \
-         curl -i http://127.0.0.1:8081/greetings/ana   # a gRPC service as a JSON API\n  \
-         curl -i http://127.0.0.1:8081/news         \
-         # again, and it comes from the cache: cache-status\n  \
-         {gwctl} cache purge --route news --wait all   \
-         # now the next request reaches the target\n  \
-         curl -i \"http://127.0.0.1:8081/search?q=1'+or+1=1--\"   \
-         # an attack that the gateway refuses\n  \
-         TOKEN=$(curl -s -u 'alice:{key}' -d grant_type=client_credentials \
-         http://127.0.0.1:8081/.auth/demo-tokens/token | cut -d '\"' -f 4)\n  \
-         curl -i -H \"Authorization: Bearer $TOKEN\" http://127.0.0.1:8082/machines   \
-         # with this short-lived token\n  \
-         {gwctl} traffic   \
-         # who calls what, and what fails: the demo also sends requests of its own\n  \
-         {gwctl} console   # the same in a browser\n  \
-         {gwctl} rollout status   # the route cart moves to a new version, one step a minute\n  \
-         {gwctl} cluster status\n  \
-         kill -9 {pid}   # the leader; then: curl -i http://127.0.0.1:{survivor_port}/hello\n\n\
-         Break something, and watch the console or `gwctl doctor` find the cause:\n  \
-         {gwctl} policy set keys --set in.header=x-apikey -m 'a typo'\n\n\
-         Or break something with a guard, and the cluster reverts it within about 15 s:\n  \
-         {gwctl} route set orders --add policies=demo-machines --guard 1m -m 'clients have no \
-         token'\n\n\
-         Ctrl-C ends it.",
+         Try these in another terminal:\n\n\
+         1. Open the console, which shows the traffic that the demo sends:\n   \
+         {gwctl} console\n\
+         2. Send a request:\n   \
+         curl -i http://127.0.0.1:8081/orders/7\n\
+         3. Use an API key on another node:\n   \
+         curl -i -H 'x-api-key: {key}' http://127.0.0.1:8082/private\n\
+         4. Break a route, and the cluster reverts the change within about 15 s:\n   \
+         {gwctl} route set orders --add policies=demo-machines --guard 1m\n\
+         5. Kill the leader, and the other nodes continue to serve:\n   \
+         kill -9 {pid}; curl -i http://127.0.0.1:{survivor_port}/hello\n",
         pid = nodes.get(leader_index).map_or(0, |node| node.child.id()),
         // Node 2, unless it is the leader. Indexes count from 0, and nodes from 1.
         survivor_port = if leader_index == 1 {
@@ -448,6 +429,13 @@ fn print_instructions(nodes: &[Node], leader_index: usize, key: &str) -> anyhow:
             PROXY_PORT_BASE + 2
         },
     ));
+    if !is_built {
+        terminal::print("The first command compiles gwctl, which takes a minute or two.");
+    }
+    terminal::print(
+        "docs/start/demo.md has more to try: the cache, the firewall, gRPC and a canary release.\n\
+         Ctrl-C ends it.",
+    );
     Ok(())
 }
 
