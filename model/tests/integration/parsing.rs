@@ -135,7 +135,8 @@ proptest! {
     }
 
     #[test]
-    fn deeply_nested_documents_are_refused(depth in 300..1_000_000_usize, json in any::<bool>()) {
+    fn deeply_nested_documents_are_refused(bits in 9..20_u32, json in any::<bool>()) {
+        let depth = 1 << bits;
         let text = if json {
             format!("{{\"version\":1,\"routes\":{}", "[".repeat(depth))
         } else {

@@ -120,11 +120,29 @@ async fn harmless_mistakes_of_targets_are_corrected() {
     }
 }
 
-/// As `printf … | nc -N` does it.
+/// Closes the client's sending side after `request`, as `printf … | nc -N` does. Expects the body
+/// of `response`.
+async fn expect_response_after_half_close(request: &str, response: &str) {
+    let (gateway, listener) = listen().await;
+    let mut client = gateway.client().await;
+    client.write(request).await;
+    client.0.get_mut().shutdown().await.unwrap();
+    let mut target = accept(&listener).await;
+    target.head().await;
+    // The beginning of the response is sent before the target has answered.
+    client.exact("HTTP/1.1 ").await;
+    target.write(response).await;
+    let rest = client.rest().await;
+    assert!(
+        rest.ends_with("hello") && !rest.starts_with("HTTP"),
+        "{rest:?}"
+    );
+    assert_eq!(rest.matches("200 OK").count(), 1, "{rest:?}");
+}
+
 #[tokio::test]
 async fn a_client_that_has_only_closed_its_sending_side_gets_the_response() {
-    let (gateway, listener) = listen().await;
-    for (request, response) in [
+    let cases = [
         (GET, "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello"),
         (
             "GET / HTTP/1.0\r\n\r\n",
@@ -135,24 +153,16 @@ async fn a_client_that_has_only_closed_its_sending_side_gets_the_response() {
             "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 200 OK\r\n\
              Content-Length: 5\r\n\r\nhello",
         ),
-    ] {
-        let mut client = gateway.client().await;
-        client.write(request).await;
-        client.0.get_mut().shutdown().await.unwrap();
-        let mut target = accept(&listener).await;
-        target.head().await;
-        // The beginning of the response is sent before the target has answered.
-        client.exact("HTTP/1.1 ").await;
-        target.write(response).await;
-        let rest = client.rest().await;
-        assert!(
-            rest.ends_with("hello") && !rest.starts_with("HTTP"),
-            "{rest:?}"
-        );
-        assert_eq!(rest.matches("200 OK").count(), 1, "{rest:?}");
-    }
+    ];
+    // Each case waits for a timer of the gateway, so they run side by side.
+    let exchanges =
+        cases.map(|(request, response)| expect_response_after_half_close(request, response));
+    futures::future::join_all(exchanges).await;
+}
 
-    // A client that has left is noticed at once, although it looked the same at first.
+#[tokio::test]
+async fn a_client_that_leaves_after_closing_its_sending_side_is_noticed_at_once() {
+    let (gateway, listener) = listen().await;
     let mut client = gateway.client().await;
     client.write(GET).await;
     client.0.get_mut().shutdown().await.unwrap();

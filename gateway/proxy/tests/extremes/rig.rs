@@ -123,8 +123,6 @@ impl Rig {
 
     /// Checks a document with this object as `x`, like the admin API.
     pub(crate) fn check(&mut self, field: &Field, object: &Value) -> Result<Case, Vec<Violation>> {
-        let value = field.follow(object).last().unwrap().to_string();
-        let label = format!("{field} = {value:.60} ({} bytes)", value.len());
         let route = match field.kind {
             Kind::Upstream => json!({"upstream": "x"}),
             Kind::Policy if field.policy_type != "token-issuer" => {
@@ -134,10 +132,13 @@ impl Rig {
         };
         let mut text = json!({"version": 1, "routes": {"x": route}});
         text[field.kind.plural()]["x"] = object.clone();
+        let text = text.to_string();
+        let value = abbreviate(field.follow(object).last().unwrap());
+        let label = format!("{field} = {value} (in a document of {} bytes)", text.len());
 
         let checked = panic::catch_unwind(AssertUnwindSafe(|| {
             // The valid parts of a document with errors are checked too.
-            let (document, mut violations) = Document::read_leniently(&text.to_string());
+            let (document, mut violations) = Document::read_leniently(&text);
             let change = document.change(&self.base, false);
             violations.extend(model::check::check(
                 &self.base,
@@ -217,6 +218,16 @@ impl Rig {
         let panics = std::mem::take(&mut *PANICS.lock().unwrap());
         self.failures
             .extend(panics.iter().map(|panic| format!("{label}: {panic:.300}")));
+    }
+}
+
+/// Describes a value in a few words. Printing all of a large value would take a sixth of the time.
+fn abbreviate(value: &Value) -> String {
+    match value {
+        Value::String(text) => format!("\"{text:.60}\""),
+        Value::Array(items) => format!("a list of {}", items.len()),
+        Value::Object(fields) => format!("a map of {}", fields.len()),
+        scalar => scalar.to_string(),
     }
 }
 

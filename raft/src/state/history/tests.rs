@@ -369,12 +369,13 @@ fn large_events_are_dropped_early_unless_their_change_can_be_undone() {
 #[test]
 fn large_old_versions_are_dropped_early_but_never_the_newest() {
     let mut log = Log::default();
+    let padding = "x".repeat(40 << 20);
     let large = |value: u64| Op::Put {
         kind: Kind::Upstream,
         name: name("large"),
-        doc: document::canonical(
-            &json!({"targets": [], "note": format!("{value}{}", "x".repeat(40 << 20))}),
-        ),
+        doc: format!(r#"{{"note":"{value}{padding}","targets":[]}}"#)
+            .into_bytes()
+            .into(),
     };
     log.change(vec![large(1)]);
     log.change(vec![large(2)]);

@@ -59,6 +59,11 @@ fn use_up_limit(cluster: &Cluster, indexes: &[usize]) -> u32 {
     admitted
 }
 
+/// Like [`use_up_limit`] for an isolated node, which needs no time to hear from the others.
+fn use_up_limit_alone(cluster: &Cluster, index: usize) -> u32 {
+    admits(cluster, index, LIMIT + 20)
+}
+
 /// Returns a range around this number of requests. Nodes don't share fractions of a request, and
 /// two may admit the last one at the same time.
 fn about(requests: u32) -> std::ops::RangeInclusive<u32> {
@@ -199,7 +204,7 @@ fn each_side_of_a_partition_admits_the_whole_limit() {
     until_true("the second of the others notices it too", || {
         connected_nodes(&cluster, 1) == (2, false)
     });
-    assert_eq!(use_up_limit(&cluster, &[2]), LIMIT);
+    assert_eq!(use_up_limit_alone(&cluster, 2), LIMIT);
 
     let by_others = use_up_limit(&cluster, &[0, 1]);
     assert!(about(LIMIT).contains(&by_others), "{by_others}");
@@ -231,7 +236,7 @@ fn nodes_without_gossip_each_admit_the_rest_of_the_limit() {
         until_true("the node notices that it is isolated", || {
             connected_nodes(&cluster, index) == (1, true)
         });
-        admitted.push(use_up_limit(&cluster, &[index]));
+        admitted.push(use_up_limit_alone(&cluster, index));
     }
 
     // In its first seconds, a node also asks the others for their counts over TCP.

@@ -15,14 +15,17 @@ const RESERVED: u64 = 400;
 /// The budget in requests that cost as much as they reserve.
 const REQUESTS: u64 = 20;
 
-/// Three nodes with a quota for each tenant, in front of a server that reports costs.
+/// The ways to find the cost of a request. Each has a quota and a route of this name.
+const SOURCES: [&str; 3] = ["tokens", "body", "header"];
+
+/// Three nodes with quotas for each tenant, in front of a server that reports costs.
 struct Budget {
     cluster: Cluster,
     /// The server responds only while no test holds this lock for writing.
     gate: Arc<RwLock<()>>,
 }
 
-/// Answers a request for `/N/messages` with the cost N, in a header and in the body.
+/// Answers a request for `/SOURCE/N/messages` with the cost N, in a header and in the body.
 fn serve(stream: TcpStream, gate: &RwLock<()>) {
     let mut lines = BufReader::new(&stream).lines().map_while(Result::ok);
     let Some(request) = lines.next() else { return };
@@ -33,7 +36,7 @@ fn serve(stream: TcpStream, gate: &RwLock<()>) {
         }
     }
     drop(gate.read());
-    let cost = request.split('/').nth(1).unwrap();
+    let cost = request.split('/').nth(2).unwrap();
     let body = format!(r#"{{"usage":{{"total_tokens":{cost}}}}}"#);
     let head = format!(
         "HTTP/1.1 200 OK\r\nconnection: close\r\nx-cost: {cost}\r\ncontent-length: {}",
@@ -67,11 +70,11 @@ fn by_header() -> Value {
     )
 }
 
-/// Sends a request with this final cost. Returns `true` if it is admitted.
-fn send(proxy: SocketAddr, tenant: &str, cost: u64) -> bool {
+/// Sends a request with this final cost to the route of `source`. Returns `true` if it is admitted.
+fn send(proxy: SocketAddr, source: &str, tenant: &str, cost: u64) -> bool {
     // The body itself counts as 4 tokens.
     let body = format!("{{\"max_tokens\":{}}}\n", RESERVED - 4);
-    let path = format!("/{cost}/messages");
+    let path = format!("/{source}/{cost}/messages");
     let headers = [("x-tenant", tenant)];
     let answer = http::exchange(
         &mut http::connect(proxy).unwrap(),
@@ -86,7 +89,7 @@ fn send(proxy: SocketAddr, tenant: &str, cost: u64) -> bool {
 }
 
 impl Budget {
-    fn start(fields: &Value) -> Self {
+    fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let gate = Arc::new(RwLock::new(()));
@@ -99,16 +102,23 @@ impl Budget {
         });
 
         let cluster = Cluster::form(3);
-        let mut policy = fields.clone();
-        policy["type"] = json!("quota");
-        policy["by"] = json!({"header": "x-tenant"});
-
-        let document = json!({
+        let mut document = json!({
             "version": 1,
-            "policies": {"tokens": policy},
             "upstreams": {"llm": {"targets": [{"address": address.to_string()}]}},
-            "routes": {"all": {"policies": ["tokens"], "upstream": "llm"}},
         });
+        for (source, mut policy) in SOURCES
+            .into_iter()
+            .zip([by_tokens(), by_body(), by_header()])
+        {
+            policy["type"] = json!("quota");
+            policy["by"] = json!({"header": "x-tenant"});
+            document["policies"][source] = policy;
+            document["routes"][source] = json!({
+                "match": [{"path": {"prefix": format!("/{source}")}}],
+                "policies": [source],
+                "upstream": "llm",
+            });
+        }
         let apply = json!({"document": document.to_string()});
         cluster.admin(0).must("POST", "/v1/apply?wait=all", &apply);
 
@@ -139,40 +149,43 @@ impl Budget {
         }
     }
 
-    fn usage(&self, index: usize, tenant: &str) -> Option<Value> {
-        let by = format!("x-tenant {tenant}");
-        let usage = self.get(index, "/v1/usage?policy=tokens")?;
-        usage["items"]
-            .as_array()?
-            .iter()
-            .find(|item| item["by"] == by)
-            .cloned()
+    /// Returns the usage of the only tenant of a quota.
+    fn usage(&self, index: usize, source: &str) -> Option<Value> {
+        let usage = self.get(index, &format!("/v1/usage?policy={source}"))?;
+        usage["items"].get(0).cloned()
     }
 
-    /// Waits until all nodes report this amount as `used` and as `replicated`.
-    fn wait_for_usage(&self, tenant: &str, expected: u64) {
-        for index in 0..3 {
-            until(
-                &format!("node {index} knows that {tenant} has used {expected}"),
-                || {
-                    let item = self.usage(index, tenant)?;
+    /// Sends a request with this final cost to each route, through this node.
+    fn send_to_all_routes(&self, index: usize, cost: u64) {
+        for source in SOURCES {
+            assert!(send(self.proxy(index), source, "a", cost), "{source}");
+        }
+    }
+
+    /// Waits until all nodes report this amount as `used` and as `replicated`, for each quota.
+    fn wait_for_usage(&self, expected: u64) {
+        for source in SOURCES {
+            for index in 0..3 {
+                let what = format!("node {index} knows that {expected} of {source} are used");
+                until(&what, || {
+                    let item = self.usage(index, source)?;
                     (item["used"] == expected && item["replicated"] == expected).then_some(())
-                },
-            );
+                });
+            }
         }
     }
 
     /// Sends requests one by one until a refusal, and returns how many were admitted.
     fn drain(&self, tenant: &str) -> u64 {
         (0..100)
-            .take_while(|turn| send(self.proxy(*turn), tenant, RESERVED))
+            .take_while(|turn| send(self.proxy(*turn), "tokens", tenant, RESERVED))
             .count() as u64
     }
 }
 
 #[test]
 fn a_burst_on_all_nodes_keeps_to_the_budget() {
-    let budget = Budget::start(&by_tokens());
+    let budget = Budget::start();
     let mut round = 0;
     let mut exact_rounds = 0;
     // A node that stalls on a busy machine counts as silent, and its peers then admit too much.
@@ -186,7 +199,7 @@ fn a_burst_on_all_nodes_keeps_to_the_budget() {
                     let proxy = budget.proxy(turn);
                     scope.spawn(move || {
                         start.wait();
-                        send(proxy, tenant, RESERVED)
+                        send(proxy, "tokens", tenant, RESERVED)
                     })
                 })
                 .collect();
@@ -205,52 +218,42 @@ fn a_burst_on_all_nodes_keeps_to_the_budget() {
     });
 }
 
-fn refunds_reach_all_nodes_and_survive_a_restart(fields: &Value) {
-    let mut budget = Budget::start(fields);
-    for turn in 0..3 {
-        assert!(send(budget.proxy(turn), "a", 10));
+#[test]
+fn final_costs_from_each_source_reach_all_nodes_and_survive_a_restart() {
+    let mut budget = Budget::start();
+    for index in 0..3 {
+        budget.send_to_all_routes(index, 10);
     }
-    budget.wait_for_usage("a", 30);
+    budget.wait_for_usage(30);
 
     // An open reservation counts, but is not in the Raft log.
     let closed = budget.gate.write().unwrap();
     let proxy = budget.proxy(1);
-    let client = thread::spawn(move || send(proxy, "a", 5));
-    let open = until("the node counts the reservation", || {
-        budget
-            .usage(1, "a")
-            .filter(|usage| usage["used"] == 30 + RESERVED)
-    });
-    assert_eq!(open["replicated"], 30);
+    let clients = SOURCES.map(|source| thread::spawn(move || send(proxy, source, "a", 5)));
+    for source in SOURCES {
+        let open = until("the node counts the reservation", || {
+            budget
+                .usage(1, source)
+                .filter(|usage| usage["used"] == 30 + RESERVED)
+        });
+        assert_eq!(open["replicated"], 30, "{source}");
+    }
     drop(closed);
-    assert!(client.join().unwrap());
-    budget.wait_for_usage("a", 35);
+    for client in clients {
+        assert!(client.join().unwrap());
+    }
+    budget.wait_for_usage(35);
 
-    assert!(send(budget.proxy(2), "a", RESERVED + 100));
-    budget.wait_for_usage("a", RESERVED + 135);
+    budget.send_to_all_routes(2, RESERVED + 100);
+    budget.wait_for_usage(RESERVED + 135);
     for index in 0..3 {
         budget.cluster.nodes[index].kill();
     }
     for index in 0..3 {
         budget.cluster.nodes[index].start();
     }
-    budget.wait_for_usage("a", RESERVED + 135);
+    budget.wait_for_usage(RESERVED + 135);
     budget.wait_until_connected();
-    assert!(send(budget.proxy(0), "a", 1));
-    budget.wait_for_usage("a", RESERVED + 136);
-}
-
-#[test]
-fn tokens_reach_all_nodes_and_survive_a_restart() {
-    refunds_reach_all_nodes_and_survive_a_restart(&by_tokens());
-}
-
-#[test]
-fn final_costs_from_the_body_reach_all_nodes_and_survive_a_restart() {
-    refunds_reach_all_nodes_and_survive_a_restart(&by_body());
-}
-
-#[test]
-fn final_costs_from_a_header_reach_all_nodes_and_survive_a_restart() {
-    refunds_reach_all_nodes_and_survive_a_restart(&by_header());
+    budget.send_to_all_routes(0, 1);
+    budget.wait_for_usage(RESERVED + 136);
 }

@@ -45,13 +45,15 @@ pub(super) fn find(root_source: &str, folder: &Path) -> BTreeSet<Import> {
         folder.display()
     );
 
+    let modules: BTreeSet<&String> = paths
+        .iter()
+        .filter_map(|(module, _)| module.first())
+        .collect();
     let imports = paths.iter().filter_map(|(module, path)| {
         let from = module.first()?;
         let first = path.first()?;
         // In `a::b`, `a` is a module even if the root also re-exports a function with this name.
-        let is_module = paths
-            .iter()
-            .any(|(module, _)| module.first() == Some(first));
+        let is_module = modules.contains(first);
         let to = reexports.get(first).filter(|_| !is_module).unwrap_or(first);
         let description = format!("{} uses crate::{}", module.join("::"), path.join("::"));
         (from != to).then(|| Import {
