@@ -1,8 +1,8 @@
 //! The debug build that all commands share.
 //!
 //! Cargo compiles a crate again for each set of features, and the selected packages and targets
-//! decide the features. So all commands select the whole workspace, as the demo and
-//! `cargo test --workspace` do.
+//! decide the features. So all commands select the whole workspace, which has the same features as
+//! the demo and `cargo test`.
 
 use std::path::PathBuf;
 

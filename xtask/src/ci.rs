@@ -34,8 +34,10 @@ enum Check {
     Doc,
     /// The tests of the `unsafe` code under AddressSanitizer; needs io_uring
     Sanitizer,
-    /// `cargo xtask test`
+    /// `cargo test`
     Test,
+    /// `cargo xtask test`, which runs the other tests
+    Extended,
     /// `cargo xtask generate --check`
     Generated,
     /// `cargo xtask bench --smoke`
@@ -105,7 +107,8 @@ fn run_check(sh: &Shell, check: Check) -> Result<()> {
                 .run()?;
         }
         Check::Sanitizer => io_uring::run_sanitizer(sh)?,
-        Check::Test => test::run(sh, &test::Args::default())?,
+        Check::Test => cmd!(sh, "cargo test --locked --no-fail-fast").run()?,
+        Check::Extended => test::run(sh, &test::Args::default())?,
         Check::Generated => generate::check(sh)?,
         Check::Bench => bench::smoke(sh)?,
         Check::Advisories => {

@@ -11,10 +11,23 @@ use crate::{
 /// The tests that need Docker, as a filterset of nextest.
 pub(crate) const CONTAINER_TESTS: &str = "test(containers::)";
 
-pub(crate) fn nextest<'a>(sh: &'a Shell, command: &str, filter: &str) -> Cmd<'a> {
+/// Whether nextest selects the tests with `#[ignore]`.
+#[derive(Clone, Copy)]
+pub(crate) enum Ignored {
+    Excluded,
+    Included,
+    Only,
+}
+
+pub(crate) fn nextest<'a>(sh: &'a Shell, command: &str, ignored: Ignored, filter: &str) -> Cmd<'a> {
+    let ignored = match ignored {
+        Ignored::Excluded => "default",
+        Ignored::Included => "all",
+        Ignored::Only => "only",
+    };
     cmd!(
         sh,
-        "cargo nextest {command} --locked --workspace --run-ignored all --filterset {filter}"
+        "cargo nextest {command} --locked --workspace --run-ignored {ignored} --filterset {filter}"
     )
 }
 
@@ -22,7 +35,7 @@ pub(crate) fn nextest<'a>(sh: &'a Shell, command: &str, filter: &str) -> Cmd<'a>
 pub(crate) fn run_in_containers(sh: &Shell, image: &str) -> Result<()> {
     tools::install(sh, &[Tool::Nextest, Tool::Curl])?;
     let gwnode = build::debug(sh)?.join("gwnode");
-    Ok(nextest(sh, "run", CONTAINER_TESTS)
+    Ok(nextest(sh, "run", Ignored::Only, CONTAINER_TESTS)
         .env("PHALANX_GWNODE", gwnode)
         .env("PHALANX_IMAGE", image)
         .run()?)

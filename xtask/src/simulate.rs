@@ -27,7 +27,8 @@ pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
     .env("RUSTFLAGS", "--cfg tokio_unstable")
     .arg("--target-dir")
     .arg(crate::target_dir().join("simulate"))
-    .args(["--", "--nocapture", "seeds_run_without_violations"]);
+    .args(["--", "--include-ignored", "--nocapture"])
+    .arg("seeds_run_without_violations");
     let tests = match args.seed {
         Some(seed) => tests.env("PHALANX_SEED", seed.to_string()),
         None => tests

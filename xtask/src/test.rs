@@ -1,4 +1,4 @@
-//! `cargo xtask test`: runs all tests, including the tests that need outside programs.
+//! `cargo xtask test`: runs the tests that `cargo test` leaves out.
 
 use std::{
     fs::{self, File},
@@ -7,11 +7,12 @@ use std::{
 };
 
 use anyhow::Result;
+use serde_json::Value;
 use xshell::{Cmd, Shell, cmd};
 
 use crate::{
     build, io_uring,
-    nextest::{CONTAINER_TESTS, nextest},
+    nextest::{CONTAINER_TESTS, Ignored, nextest},
     tools::{self, Tool},
 };
 
@@ -52,26 +53,21 @@ const CONDA_TESTS: &str = "package(tests) & test(/^discovery::(gateway_api|regis
 /// The tests that fail without io_uring.
 const IO_URING_TESTS: &str = "test(with_io_uring)";
 
-/// Run all tests, and install their tools
+/// Run the tests that `cargo test` leaves out, and install their tools
 ///
-/// This also runs the tests that `cargo test` lists as ignored. Some tests need Docker, or the
-/// privileges for FUSE, io_uring, ptrace or network namespaces. Without these, it lists the tests
-/// that it skips.
+/// These are the tests that `cargo test` lists as ignored, and the tests of the crates that it does
+/// not build, such as the fuzz targets. Some tests need Docker, or the privileges for FUSE,
+/// io_uring, ptrace or network namespaces. Without these, it lists the tests that it skips.
 ///
 /// Examples:
-///   cargo xtask test                     all tests
-///   cargo xtask test --quick             the tests that need no cluster and no outside program
-///   cargo xtask test acme:: sinks::      the tests whose names contain one of these texts
-///   cargo xtask test --no-containers     all tests except those in containers
+///   cargo xtask test                     the tests that `cargo test` leaves out
+///   cargo xtask test --no-containers     the same, except the tests in containers
+///   cargo xtask test acme:: sinks::      all tests whose names contain one of these texts
 #[derive(clap::Args, Default)]
 #[command(verbatim_doc_comment)]
 pub(crate) struct Args {
-    /// Run only the tests whose names contain one of these texts
+    /// Run the tests whose names contain one of these texts, even if `cargo test` runs them too
     names: Vec<String>,
-    /// Leave out the tests that start nodes or need an outside program, long simulations, and doc
-    /// tests
-    #[arg(long)]
-    quick: bool,
     /// Leave out the tests in containers. Otherwise they use the image $PHALANX_IMAGE, or an image
     /// of the debug build
     #[arg(long)]
@@ -82,24 +78,6 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
-    if args.quick {
-        run_quick(sh, args)
-    } else {
-        run_all(sh, args)
-    }
-}
-
-/// Runs the tests that the profile `quick` in `.config/nextest.toml` selects.
-fn run_quick(sh: &Shell, args: &Args) -> Result<()> {
-    prepare(sh, &[Tool::Nextest])?;
-    let nextest = cmd!(sh, "cargo nextest run --locked --workspace --profile quick");
-    Ok(nextest
-        .args(&args.names)
-        .args(&args.nextest_options)
-        .run()?)
-}
-
-fn run_all(sh: &Shell, args: &Args) -> Result<()> {
     let available: Vec<Tool> = TOOLS
         .into_iter()
         .filter(|tool| tools::can_install(sh, *tool))
@@ -120,11 +98,10 @@ fn run_all(sh: &Shell, args: &Args) -> Result<()> {
         None
     };
 
-    let tests = nextest(sh, "run", &format!("all(){not_skipped}"));
-    let mut results = vec![tests.args(&args.names).args(&args.nextest_options).run()];
-    if args.names.is_empty() {
-        // nextest can't run doc tests.
-        results.push(cmd!(sh, "cargo test --locked --workspace --doc --quiet").run());
+    let mut results = Vec::new();
+    for Selection { ignored, filter } in select(sh, args)? {
+        let tests = nextest(sh, "run", ignored, &format!("({filter}){not_skipped}"));
+        results.push(tests.args(&args.names).args(&args.nextest_options).run());
     }
 
     for Skip { filter, reason } in skips {
@@ -133,6 +110,46 @@ fn run_all(sh: &Shell, args: &Args) -> Result<()> {
         }
     }
     Ok(results.into_iter().collect::<Result<(), _>>()?)
+}
+
+/// The tests of one run of nextest.
+struct Selection {
+    ignored: Ignored,
+    /// A filterset of nextest.
+    filter: String,
+}
+
+/// Returns the runs for these arguments. A filterset can't select ignored tests, so the tests that
+/// `cargo test` leaves out need two runs.
+fn select(sh: &Shell, args: &Args) -> Result<Vec<Selection>> {
+    let of_all_crates = |ignored| Selection {
+        ignored,
+        filter: "all()".to_owned(),
+    };
+    if !args.names.is_empty() {
+        return Ok(vec![of_all_crates(Ignored::Included)]);
+    }
+
+    let metadata = cmd!(sh, "cargo metadata --locked --no-deps --format-version 1").read()?;
+    let of_other_crates = Selection {
+        ignored: Ignored::Excluded,
+        filter: non_default_members(&serde_json::from_str(&metadata)?),
+    };
+    Ok(vec![of_other_crates, of_all_crates(Ignored::Only)])
+}
+
+/// Returns a filterset for the crates that are not in `default-members`. `metadata` is the output
+/// of `cargo metadata --no-deps`.
+fn non_default_members(metadata: &Value) -> String {
+    let list = |field: &str| metadata[field].as_array().into_iter().flatten();
+    let is_default =
+        |package: &Value| list("workspace_default_members").any(|id| *id == package["id"]);
+    let filters: Vec<String> = list("packages")
+        .filter(|package| !is_default(package))
+        .filter_map(|package| package["name"].as_str())
+        .map(|name| format!("package(={name})"))
+        .collect();
+    filters.join(" | ")
 }
 
 /// Tests that are left out of this run.
@@ -179,7 +196,7 @@ fn prepare(sh: &Shell, tools: &[Tool]) -> Result<PathBuf> {
 
 /// Returns the names of the tests that match a filterset, and any of `names` unless that is empty.
 fn list(sh: &Shell, filter: &str, names: &[String]) -> Result<Vec<String>> {
-    let listed = nextest(sh, "list", filter)
+    let listed = nextest(sh, "list", Ignored::Included, filter)
         .args(["--cargo-quiet", "--message-format", "oneline"])
         .args(names);
     Ok(listed.read()?.lines().map(str::to_owned).collect())
@@ -277,5 +294,25 @@ impl Drop for DebugImage<'_> {
             .quiet()
             .ignore_stdout()
             .run();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_crates_that_cargo_test_does_not_build_are_selected() {
+        let package = |name: &str| json!({"name": name, "id": format!("path+{name}")});
+        let metadata = json!({
+            "packages": [package("fuzz"), package("raft"), package("xtask")],
+            "workspace_default_members": ["path+raft"],
+        });
+        assert_eq!(
+            non_default_members(&metadata),
+            "package(=fuzz) | package(=xtask)"
+        );
     }
 }

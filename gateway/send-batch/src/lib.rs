@@ -222,7 +222,7 @@ mod tests {
             mod with_io_uring {
                 $(
                     #[test]
-                    #[ignore = "needs io_uring"]
+                    #[ignore = "needs io_uring: run `cargo xtask test`"]
                     fn $test() { super::$test(crate::Batch::with_io_uring().unwrap()); }
                 )+
             }
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "needs io_uring"]
+    #[ignore = "needs io_uring: run `cargo xtask test`"]
     fn a_batch_with_io_uring_loses_no_data_if_its_ring_fails() {
         let mut batch = Batch::with_io_uring().unwrap();
         let (socket, peer) = UnixStream::pair().unwrap();

@@ -595,6 +595,7 @@ async fn damage_to_any_file_is_detected_or_harmless() {
 }
 
 #[tokio::test]
+#[ignore = "sweeps many cases: run `cargo xtask test`"]
 async fn damage_to_any_encrypted_file_is_detected_or_harmless() {
     Box::pin(damage_each_file(Some(Cipher::new(&[7; 32])))).await;
 }

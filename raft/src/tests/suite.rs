@@ -20,6 +20,7 @@ impl StoreBuilder<Types, Log, StateMachine, tempfile::TempDir> for Builder {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn openraft_storage_suite() {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()

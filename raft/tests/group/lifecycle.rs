@@ -234,6 +234,7 @@ async fn a_failed_leadership_transfer_leaves_the_old_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "keeps a cluster busy for long: run `cargo xtask test`"]
 async fn a_new_node_receives_a_snapshot() {
     let ca = Ca::new();
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());

@@ -160,6 +160,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 100, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "sweeps many cases: run `cargo xtask test`"]
     fn a_request_gets_to_the_location_that_nginx_chooses(
         locations in locations(), paths in prop::collection::vec("/([ab]{1,3}/?){0,3}(\\.b)?", 12)
     ) {

@@ -147,6 +147,7 @@ fn disguises() -> Vec<Vec<u8>> {
 }
 
 #[tokio::test]
+#[ignore = "sweeps many cases: run `cargo xtask test`"]
 async fn targets_never_get_a_disguised_transfer_encoding() {
     let target = Recorder::start().await;
     let gateway = start_with_target(target.address);
@@ -201,6 +202,7 @@ async fn targets_never_get_a_disguised_transfer_encoding() {
 }
 
 #[tokio::test]
+#[ignore = "sweeps many cases: run `cargo xtask test`"]
 async fn clients_never_get_a_disguised_transfer_encoding() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();

@@ -91,16 +91,19 @@ async fn try_extremes(is_selected: fn(Shape) -> bool) {
 }
 
 #[tokio::test]
+#[ignore = "sweeps many cases: run `cargo xtask test`"]
 async fn extreme_numbers_durations_and_sizes_are_refused_or_work() {
     try_extremes(|shape| matches!(shape, Shape::Number | Shape::Duration | Shape::Size)).await;
 }
 
 #[tokio::test]
+#[ignore = "sweeps many cases: run `cargo xtask test`"]
 async fn extreme_texts_are_refused_or_work() {
     try_extremes(|shape| shape == Shape::Text).await;
 }
 
 #[tokio::test]
+#[ignore = "sweeps many cases: run `cargo xtask test`"]
 async fn extreme_lists_and_maps_are_refused_or_work() {
     try_extremes(|shape| matches!(shape, Shape::List | Shape::Map | Shape::Any)).await;
 }

@@ -90,6 +90,7 @@ fn add_policies(config: &mut Config, examples: &Value) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "sweeps many cases: run `cargo xtask test`"]
 async fn all_pairs_of_policies_keep_the_rules_of_http() {
     let target = target::start().await;
     let (file, mut config, key) = rig::load(target);

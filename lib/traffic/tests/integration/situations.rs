@@ -547,6 +547,7 @@ fn measure(
 }
 
 #[test]
+#[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn the_repair_of_an_outage_is_kept() {
     use Response::{NoKey, Redirect, Slow, Status, Timeout, Unavailable, Unreachable};
     // The goal is 0.1 %. Two scanners at once can look like a lockout, as for any harmless change.
@@ -601,6 +602,7 @@ fn the_repair_of_an_outage_is_kept() {
 }
 
 #[test]
+#[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn a_change_is_kept_during_an_outage_with_another_visible_cause() {
     use Response::{Slow, Status, Timeout, Unavailable, Unreachable};
     // The goal is 0.1 %. Each node learns its own limit for slow responses, so they can disagree
@@ -649,6 +651,7 @@ fn a_change_is_kept_during_an_outage_with_another_visible_cause() {
 }
 
 #[test]
+#[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn a_hostile_address_does_not_revert_a_harmless_change() {
     use Response::{Fast, Forbidden, Limited, NoKey, Preflight, Slow, Status, Success, Timeout};
     measure(
@@ -712,6 +715,7 @@ fn a_hostile_address_does_not_revert_a_harmless_change() {
 }
 
 #[test]
+#[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn a_hostile_address_does_not_hide_a_lockout() {
     use Response::{Fast, Forbidden, NoKey, Redirect, Status, Success};
     measure(
@@ -753,6 +757,7 @@ fn a_hostile_address_does_not_hide_a_lockout() {
 }
 
 #[test]
+#[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn a_harmless_change_is_kept() {
     use Rollout::{Canary, Guard, LastStep, OneNodeFirst};
     measure(
@@ -800,6 +805,7 @@ fn a_harmless_change_is_kept() {
 }
 
 #[test]
+#[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn five_more_points_of_errors_are_found_within_90_seconds() {
     measure(
         "five points of errors missed",
@@ -821,6 +827,7 @@ fn five_more_points_of_errors_are_found_within_90_seconds() {
 }
 
 #[test]
+#[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn the_lockout_of_a_small_consumer_is_found() {
     measure(
         "lockouts of a small consumer missed",

@@ -145,6 +145,7 @@ fn maybe_broken() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
+    #[ignore = "sweeps many cases: run `cargo xtask test`"]
     fn the_result_passes_the_checks_and_does_not_depend_on_the_history(
         history in vec(maybe_broken(), 1..20),
         deleted in any::<Index>(),

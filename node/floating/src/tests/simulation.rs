@@ -98,6 +98,7 @@ fn simulate(seed: u64) {
 }
 
 #[test]
+#[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn after_any_faults_each_address_has_one_holder_and_the_nodes_are_even() {
     let variable = |name| {
         std::env::var(name)

@@ -470,6 +470,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
+    #[ignore = "sweeps many cases: run `cargo xtask test`"]
     fn the_client_decodes_exactly_what_the_target_sent(
         pieces in proptest::collection::vec(
             proptest::option::weighted(

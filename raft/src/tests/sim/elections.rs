@@ -143,6 +143,7 @@ fn a_killed_leader_is_replaced_after_one_missing_heartbeat() {
 }
 
 #[test]
+#[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn a_silent_leader_is_replaced_by_any_majority_after_one_probe() {
     for (voters, silent_followers) in [(3, 0), (5, 0), (5, 1)] {
         let longest = worst(voters, async |group, leader, followers| {
@@ -178,6 +179,7 @@ fn a_call_to_a_silent_leader_is_repeated_with_the_next_leader() {
 }
 
 #[test]
+#[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn a_minority_that_has_lost_the_leader_starts_no_election() {
     for voters in [3, 5] {
         let elections = worst(voters, async |group, leader, followers| {
@@ -201,6 +203,7 @@ fn a_slow_network_causes_no_election() {
 }
 
 #[test]
+#[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn a_new_leader_is_elected_however_slow_the_disks_are() {
     for (sync_ms, limit_s) in [(8, 6), (500, 15), (1_000, 30), (2_000, 60)] {
         let longest = worst(3, async |group, leader, _| {

@@ -146,6 +146,7 @@ fn a_large_change_is_forwarded_and_committed_over_the_thin_link_of_the_leader() 
 }
 
 #[test]
+#[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn log_entries_and_snapshots_resume_after_a_break() {
     let compacting = Settings {
         snapshot_after_entries: 5,

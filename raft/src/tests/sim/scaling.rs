@@ -237,6 +237,7 @@ async fn bytes_per_minute(group: &Group, id: NodeId) -> u64 {
 }
 
 #[test]
+#[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn the_traffic_of_a_follower_does_not_grow_with_the_cluster() {
     let measure = async |nodes: usize| {
         let group = form(nodes, 3).await;

@@ -87,6 +87,7 @@ fn run_seeds(first: u64, count: u64) {
 
 /// `cargo xtask simulate` names this test, and selects the seeds with these variables.
 #[test]
+#[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn seeds_run_without_violations() {
     match read_number("PHALANX_SEED") {
         Some(number) => trace_seed(number),
@@ -113,6 +114,7 @@ fn a_seed_gives_the_same_run_twice() {
 }
 
 #[test]
+#[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn planted_faults_are_found() {
     let disks = [
         Liar::Sync,

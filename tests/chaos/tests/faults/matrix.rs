@@ -28,16 +28,19 @@ fn assert_promises_hold(platform: Platform, name: &str) {
 }
 
 #[test]
+#[ignore = "keeps a cluster busy for long: run `cargo xtask test`"]
 fn killing_the_leader_keeps_all_promises() {
     assert_promises_hold(Platform::Processes, "kill -9 of the leader");
 }
 
 #[test]
+#[ignore = "keeps a cluster busy for long: run `cargo xtask test`"]
 fn isolating_the_leader_keeps_all_promises() {
     assert_promises_hold(Platform::Processes, "partition: the leader alone");
 }
 
 #[test]
+#[ignore = "keeps a cluster busy for long: run `cargo xtask test`"]
 fn wiping_a_node_keeps_all_promises() {
     assert_promises_hold(Platform::Processes, "wiped disk, same address");
 }

@@ -29,6 +29,7 @@ fn status(admin: &Admin, method: &str, target: &str, body: &Value) -> u16 {
 }
 
 #[test]
+#[ignore = "sweeps many cases: run `cargo xtask test`"]
 fn extreme_numbers_and_durations_cause_no_internal_error() {
     let cluster = Cluster::form(1);
     let admin = cluster.admin(0);

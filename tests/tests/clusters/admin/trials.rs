@@ -84,6 +84,7 @@ fn the_audit_log_has_a_trial_before_its_first_request_is_sent() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn during_a_freeze_and_without_a_quorum_only_trials_that_affect_no_secret_run() {
     let mut cluster = Cluster::form(3);
     let server = Origin::start();

@@ -95,6 +95,7 @@ fn write_routes(admins: &[Admin], writer: usize, made: &AtomicUsize, count: usiz
 }
 
 #[test]
+#[ignore = "keeps a cluster busy for long: run `cargo xtask test`"]
 fn every_change_has_its_event_and_every_event_its_change_although_leaders_are_killed() {
     const CHANGES: usize = 300;
     let mut cluster = Cluster::form(3);

@@ -12,6 +12,7 @@ fn addresses(gwctl: &Gwctl) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn a_context_learns_all_members_and_works_without_the_first_node() {
     let dir = tempfile::tempdir().unwrap();
     let (mut cluster, gwctl) = formed(dir.path());

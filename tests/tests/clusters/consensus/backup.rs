@@ -110,6 +110,7 @@ fn a_backup_lists_its_secrets_and_only_its_owner_can_read_it() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn only_its_key_opens_an_encrypted_backup() {
     let cluster = Cluster::form(1);
     let dir = tempfile::tempdir().unwrap();
@@ -409,6 +410,7 @@ fn a_change_without_a_revision_is_backed_up_and_a_new_cluster_keeps_the_old_back
 /// The nodes share a folder. The backups of one node show that the other
 /// has had the time to write one.
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn neither_a_restart_nor_a_removed_node_adds_a_backup() {
     let mut cluster = Cluster::form_named(2, BTreeMap::new(), None);
     let dir = tempfile::tempdir().unwrap();

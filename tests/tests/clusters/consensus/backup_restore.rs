@@ -126,6 +126,7 @@ fn a_backup_is_restored_exactly_with_a_new_epoch_and_a_higher_revision() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn a_cluster_without_a_majority_is_restored_from_one_member() {
     let mut old = Cluster::form(3);
     let origin = Origin::start();
@@ -251,6 +252,7 @@ fn invalid_backups_and_folders_in_use_are_rejected_without_changes() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn the_traffic_of_all_nodes_survives_restores_and_counts_once() {
     let mut old = Cluster::form(2);
     let origin = Origin::start();

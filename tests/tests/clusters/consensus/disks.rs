@@ -92,6 +92,7 @@ fn a_leader_whose_disk_hangs_is_replaced_and_named_and_not_ready() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn a_node_whose_disk_hangs_announces_its_shutdown_and_exits() {
     let dir = tempfile::tempdir().unwrap();
     let (mut cluster, preload) = form_with_preload(dir.path());

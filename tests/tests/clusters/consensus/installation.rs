@@ -94,6 +94,7 @@ fn nodes_with_the_same_secret_find_together_and_replace_a_lost_one() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn a_surplus_member_is_removed_when_it_is_silent_and_joins_again_by_itself() {
     let mut installed = Installation::new(3);
     for node in &mut installed.nodes {

@@ -9,6 +9,7 @@ use phalanx_tests::{
 const OPERATIONS: usize = 1_500;
 
 #[test]
+#[ignore = "keeps a cluster busy for long: run `cargo xtask test`"]
 fn operations_are_linearizable_while_leaders_are_killed_and_paused() {
     let mut cluster = Cluster::form(3);
     let recording = Recording::start(&cluster.members(), "r", 1, &Pace::BUSY);
@@ -48,6 +49,7 @@ fn violations_with(fault: ClientFault) -> Vec<history::Violation> {
 }
 
 #[test]
+#[ignore = "keeps a cluster busy for long: run `cargo xtask test`"]
 fn injected_stale_reads_and_lost_acknowledgements_are_found() {
     assert_eq!(violations_with(ClientFault::Nothing), []);
     for fault in [ClientFault::StaleRead, ClientFault::LostAcknowledgement] {

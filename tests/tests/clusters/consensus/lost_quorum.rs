@@ -57,6 +57,7 @@ fn move_node(cluster: &mut Cluster, index: usize, restored: usize) {
 }
 
 #[test]
+#[ignore = "keeps a cluster busy for long: run `cargo xtask test`"]
 fn a_lost_quorum_is_recovered_while_the_other_nodes_serve() {
     let mut cluster = Cluster::form(5);
     let origin = Origin::start();

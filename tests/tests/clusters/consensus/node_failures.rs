@@ -148,6 +148,7 @@ fn a_node_serves_requests_during_the_shutdown_delay() {
 }
 
 #[test]
+#[ignore = "keeps a cluster busy for long: run `cargo xtask test`"]
 fn a_rolling_restart_behind_a_load_balancer_fails_no_requests() {
     let mut cluster = Cluster::form(3);
     let origin = Origin::start();

@@ -94,6 +94,7 @@ fn an_isolated_leader_serves_clients_rejects_writes_and_catches_up() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn an_isolated_follower_serves_clients_and_causes_no_elections() {
     let cluster = Cluster::form_linked(3);
     let leader = cluster.leader();
@@ -106,6 +107,7 @@ fn an_isolated_follower_serves_clients_and_causes_no_elections() {
 }
 
 #[test]
+#[ignore = "keeps a cluster busy for long: run `cargo xtask test`"]
 fn a_follower_without_a_link_to_the_leader_causes_no_elections() {
     let cluster = Cluster::form_linked(3);
     let leader = cluster.leader();
@@ -119,6 +121,7 @@ fn a_follower_without_a_link_to_the_leader_causes_no_elections() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn a_follower_that_is_isolated_together_with_the_leader_reports_no_quorum() {
     let cluster = Cluster::form_linked(5);
     let leader = cluster.leader();
@@ -137,6 +140,7 @@ fn a_follower_that_is_isolated_together_with_the_leader_reports_no_quorum() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn a_leader_that_receives_nothing_is_replaced() {
     let cluster = Cluster::form_linked(3);
     let leader = cluster.leader();
@@ -148,6 +152,7 @@ fn a_leader_that_receives_nothing_is_replaced() {
 }
 
 #[test]
+#[ignore = "keeps a cluster busy for long: run `cargo xtask test`"]
 fn isolated_nodes_serve_clients_and_reject_writes() {
     let cluster = Cluster::form_linked(3);
     let origin = Origin::start();

@@ -120,6 +120,7 @@ fn one_command_reconnects_a_cluster_whose_nodes_all_moved() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn a_cluster_works_again_after_a_month_and_with_wrong_clocks() {
     let dir = tempfile::tempdir().unwrap();
     let preload = Preload::build(dir.path());
@@ -160,6 +161,7 @@ fn a_cluster_works_again_after_a_month_and_with_wrong_clocks() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn a_leader_is_elected_and_writes_work_while_every_sync_takes_a_second() {
     let dir = tempfile::tempdir().unwrap();
     let preload = Preload::build(dir.path());
@@ -221,6 +223,7 @@ fn a_node_removed_while_it_was_off_reports_that() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn a_copy_of_a_member_stops_and_the_original_stays_healthy() {
     let mut cluster = Cluster::form(3);
     let dir = tempfile::tempdir().unwrap();
@@ -285,6 +288,7 @@ fn a_founder_that_lost_its_disk_forms_no_second_cluster() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn forming_a_cluster_on_a_slow_disk_shows_the_admin_token_to_the_next_call() {
     let cluster = Cluster::form(1);
     let dir = tempfile::tempdir().unwrap();
@@ -318,6 +322,7 @@ fn forming_a_cluster_on_a_slow_disk_shows_the_admin_token_to_the_next_call() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn a_node_that_starts_with_a_full_disk_serves_clients_and_recovers() {
     let dir = tempfile::tempdir().unwrap();
     let preload = Preload::build(dir.path());

@@ -11,6 +11,7 @@ fn members(cluster: &Cluster, index: usize) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "keeps a cluster busy for long: run `cargo xtask test`"]
 fn all_voters_of_six_nodes_can_be_shut_down_at_once() {
     let settings = [("PHALANX_CLUSTER_SIZE".to_owned(), "3".to_owned())];
     let mut cluster = Cluster::form_of(gwnode(), settings.into(), 6);

@@ -65,6 +65,7 @@ fn names_node(reason: &str, id: u64) -> bool {
 }
 
 #[test]
+#[ignore = "keeps a cluster busy for long: run `cargo xtask test`"]
 fn a_new_feature_waits_for_the_last_node_and_until_then_all_can_go_back() {
     let mut cluster = Cluster::form(3);
     let origin = Origin::start();

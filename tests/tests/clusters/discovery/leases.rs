@@ -25,6 +25,7 @@ fn registrar(cluster: &Cluster, dir: &TempDir) -> String {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn a_registrar_adds_and_removes_targets_of_its_upstream_and_can_do_nothing_else() {
     let mut cluster = Cluster::form(3);
     let origin = Origin::start();

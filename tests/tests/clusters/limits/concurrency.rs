@@ -208,6 +208,7 @@ fn requests_of_a_dead_node_no_longer_count() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn a_client_with_as_many_workers_as_its_limit_is_never_refused() {
     let cluster = Cluster::form(3);
     let origin = Origin::start();

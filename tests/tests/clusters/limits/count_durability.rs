@@ -143,6 +143,7 @@ fn wait_until_committed(cluster: &Cluster, used: u64) {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn no_wrong_clock_changes_the_usage_and_the_next_period_shows_it() {
     let dir = tempfile::tempdir().unwrap();
     let preload = Preload::build(dir.path());
@@ -244,6 +245,7 @@ fn a_single_node_keeps_its_counts_through_a_wrong_clock() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn long_rate_limits_survive_restarts() {
     let mut cluster = Cluster::form(3);
     let [key, _] = apply_limits(&cluster, zone_far_from_midnight());
@@ -290,6 +292,7 @@ fn every_node_finds_the_limits_of_a_consumer_that_only_one_node_has_served() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn a_reset_applies_to_one_consumer_on_all_nodes_and_is_not_undone() {
     let mut cluster = Cluster::form(3);
     let [acme, shop] = apply_limits(&cluster, zone_far_from_midnight());

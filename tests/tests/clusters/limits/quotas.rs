@@ -71,6 +71,7 @@ fn wait_until_connected(cluster: &Cluster, index: usize) {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn usage_is_shared_and_survives_a_restart_of_all_nodes() {
     let mut cluster = Cluster::form(3);
     apply_quota(&cluster, QUOTA);

@@ -371,6 +371,7 @@ fn an_isolated_node_rejects_requests_with_on_partition_deny() {
 }
 
 #[test]
+#[ignore = "keeps a cluster busy for long: run `cargo xtask test`"]
 fn invented_keys_refuse_nobody_and_harm_no_other_policy() {
     let small_table = [("PHALANX_RATE_LIMIT_KEYS".to_owned(), "1000".to_owned())];
     let cluster = Cluster::form_of(gwnode(), small_table.into(), 3);

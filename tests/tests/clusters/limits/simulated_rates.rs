@@ -79,6 +79,7 @@ fn a_client_within_100_a_minute_is_always_served() {
 }
 
 #[test]
+#[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn a_client_within_1000_a_second_is_always_served() {
     assert_whole_rate_is_served(Call::charge(per_second(1_000), 1), 3, &[3, 25]);
 }

@@ -219,6 +219,7 @@ fn a_burst_on_all_nodes_keeps_to_the_budget() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn final_costs_from_each_source_reach_all_nodes_and_survive_a_restart() {
     let mut budget = Budget::start();
     for index in 0..3 {

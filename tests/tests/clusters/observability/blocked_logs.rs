@@ -49,6 +49,7 @@ fn request_until_dropped(node: &Node, name: &str) {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn a_node_with_a_blocked_standard_error_serves_changes_and_stops() {
     let mut cluster = Cluster::form(1);
     let origin = Origin::start();

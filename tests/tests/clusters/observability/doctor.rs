@@ -246,6 +246,7 @@ fn a_certificate_that_ends_a_wrong_clock_and_a_lost_majority_are_found() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn a_slow_disk_a_lost_node_and_blocked_datagrams_are_found() {
     let mut cluster = Cluster::form_linked(3);
     let dir = tempfile::tempdir().unwrap();

@@ -68,6 +68,7 @@ fn problem_of(cluster: &Cluster, route: &str, is_wanted: impl Fn(&Value) -> bool
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn simultaneous_incidents_each_have_their_own_cause() {
     let dir = tempfile::tempdir().unwrap();
     let (mut cluster, gwctl) = formed(dir.path());

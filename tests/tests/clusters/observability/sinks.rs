@@ -115,6 +115,7 @@ fn audit_receiver(address: SocketAddr) -> mpsc::Receiver<u64> {
 }
 
 #[test]
+#[ignore = "keeps a cluster busy for long: run `cargo xtask test`"]
 fn the_next_leader_sends_the_audit_records_of_an_outage_and_no_earlier_ones() {
     let mut cluster = Cluster::form(3);
     let address = free_port();

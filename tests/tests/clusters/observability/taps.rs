@@ -144,6 +144,7 @@ fn a_tap_ends_with_its_token() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn a_node_that_has_missed_the_deletion_of_a_token_cannot_tap_the_others() {
     let cluster = phalanx_tests::Cluster::form_linked(3);
     let dir = tempfile::tempdir().unwrap();

@@ -88,6 +88,7 @@ fn put(cluster: &Cluster, path: &str, spec: Value) -> Value {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn each_problem_arrives_once_while_the_leader_and_the_quorum_are_lost() {
     let mut cluster = Cluster::form(3);
     let receiver = Receiver::start();
@@ -172,6 +173,7 @@ fn each_problem_arrives_once_while_the_leader_and_the_quorum_are_lost() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn a_receiver_that_asks_for_a_pause_gets_one_request() {
     let cluster = Cluster::form(2);
     let busy = Receiver::start();

@@ -120,7 +120,7 @@ fn assert_within_budget(calls: &[String]) {
 }
 
 #[test]
-#[ignore = "needs strace"]
+#[ignore = "needs strace: run `cargo xtask test`"]
 fn a_request_makes_few_system_calls_with_epoll() {
     let calls = trace_request("off");
     // Only the batch sets this flag.
@@ -134,7 +134,7 @@ fn a_request_makes_few_system_calls_with_epoll() {
 }
 
 #[test]
-#[ignore = "needs strace and io_uring"]
+#[ignore = "needs strace and io_uring: run `cargo xtask test`"]
 fn a_request_makes_few_system_calls_with_io_uring() {
     let calls = trace_request("on");
     let count = |prefix: &str| calls.iter().filter(|call| call.starts_with(prefix)).count();
@@ -195,13 +195,13 @@ fn assert_bursts_within_budget(io_uring: &str) {
 }
 
 #[test]
-#[ignore = "needs strace"]
+#[ignore = "needs strace: run `cargo xtask test`"]
 fn http2_responses_share_tls_records_and_system_calls_with_epoll() {
     assert_bursts_within_budget("off");
 }
 
 #[test]
-#[ignore = "needs strace and io_uring"]
+#[ignore = "needs strace and io_uring: run `cargo xtask test`"]
 fn http2_responses_share_tls_records_and_system_calls_with_io_uring() {
     assert_bursts_within_budget("on");
 }

@@ -106,6 +106,7 @@ fn apply(cluster: &Cluster, pages: &Pages) {
 }
 
 #[test]
+#[ignore = "keeps a cluster busy for long: run `cargo xtask test`"]
 fn after_a_purge_no_node_serves_the_old_page_under_load() {
     let cluster = Cluster::form(3);
     let pages = Pages::start();

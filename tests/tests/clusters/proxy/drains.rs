@@ -44,6 +44,7 @@ fn line(cluster: &Cluster, words: &str) -> String {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn a_drain_waits_for_all_nodes_and_survives_changes_restarts_and_backups() {
     let mut cluster = Cluster::form(3);
     let old = Origin::start();

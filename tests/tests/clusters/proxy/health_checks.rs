@@ -84,6 +84,7 @@ fn target_health(cluster: &Cluster, index: usize) -> (String, Vec<(u64, bool)>) 
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn another_node_checks_a_target_if_its_checker_dies() {
     let mut cluster = Cluster::form(3);
     let origin = Origin::start();
@@ -165,6 +166,7 @@ fn another_node_checks_a_target_if_its_checker_dies() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn isolated_nodes_check_targets_themselves_and_trust_their_own_results() {
     let cluster = Cluster::form_linked(3);
     let origin = Origin::start();

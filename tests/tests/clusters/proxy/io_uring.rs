@@ -5,7 +5,7 @@ use phalanx_tests::{Node, Origin, gwnode, http, until_true};
 use serde_json::json;
 
 #[test]
-#[ignore = "needs strace"]
+#[ignore = "needs strace: run `cargo xtask test`"]
 fn without_io_uring_on_is_an_error_and_auto_falls_back() {
     for system_call in ["io_uring_setup", "io_uring_enter"] {
         start_without(system_call);
@@ -44,7 +44,7 @@ fn start_without(system_call: &str) {
 }
 
 #[test]
-#[ignore = "needs strace and io_uring"]
+#[ignore = "needs strace and io_uring: run `cargo xtask test`"]
 fn a_worker_with_io_uring_loses_no_request_if_its_ring_fails() {
     let dir = tempfile::tempdir().unwrap();
     let origin = Origin::start();

@@ -304,6 +304,7 @@ fn send_delayed(proxy: SocketAddr, method: &'static str) -> thread::JoinHandle<u
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn slow_requests_are_hedged_only_if_they_can_be_repeated() {
     let cluster = Cluster::form(1);
     let slow = Origin::start();

@@ -63,6 +63,7 @@ fn revoke(cluster: &Cluster, index: usize, id: &str) {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn an_isolated_node_rejects_requests_only_where_configured() {
     let mut cluster = Cluster::form_linked(3);
     let origin = Origin::start();

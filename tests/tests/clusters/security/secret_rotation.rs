@@ -97,6 +97,7 @@ fn all_secrets_are_replaced_under_traffic_and_api_keys_stay_valid() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn a_node_that_was_off_returns_after_the_secrets_were_replaced_twice() {
     let mut cluster = Cluster::form(3);
     cluster.nodes[2].kill();

@@ -15,7 +15,7 @@ macro_rules! test_both_ways {
         }
 
         mod with_io_uring {
-            $(#[test] #[ignore = "needs io_uring"] fn $test() { super::$test(true); })+
+            $(#[test] #[ignore = "needs io_uring: run `cargo xtask test`"] fn $test() { super::$test(true); })+
         }
     };
 }

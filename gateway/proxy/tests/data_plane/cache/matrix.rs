@@ -185,6 +185,7 @@ async fn session(gateway: &TestGateway, provider: &Provider, name: &str) -> Stri
 }
 
 #[tokio::test]
+#[ignore = "sweeps many cases: run `cargo xtask test`"]
 async fn no_caller_gets_the_page_of_another_one() {
     let provider = Provider::start().await;
     let staff = Issuer("https://staff", new_key());

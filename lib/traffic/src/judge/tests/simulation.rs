@@ -279,6 +279,7 @@ fn percentage(name: &str, run: impl Fn(u64) -> bool) -> f64 {
 }
 
 #[test]
+#[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn at_most_2_percent_of_harmless_changes_are_reverted() {
     let run = |seed| {
         let mut model = Model::new(seed, 1.0);
@@ -328,6 +329,7 @@ fn outage(model: &mut Model) -> (Weather, u64) {
 }
 
 #[test]
+#[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn the_repair_of_an_outage_is_not_reverted_even_if_it_is_slow_or_incomplete() {
     let run = |seed| {
         let mut model = Model::new(seed, 5.0);
@@ -349,6 +351,7 @@ fn the_repair_of_an_outage_is_not_reverted_even_if_it_is_slow_or_incomplete() {
 }
 
 #[test]
+#[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn a_change_during_an_outage_that_began_earlier_is_not_reverted() {
     let run = |seed| {
         let mut model = Model::new(seed, 5.0);
@@ -365,6 +368,7 @@ fn a_change_during_an_outage_that_began_earlier_is_not_reverted() {
 }
 
 #[test]
+#[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn mild_trouble_before_a_change_hides_at_most_2_percent_of_lockouts_of_quiet_routes() {
     for (name, trouble) in [
         (
@@ -401,6 +405,7 @@ fn mild_trouble_before_a_change_hides_at_most_2_percent_of_lockouts_of_quiet_rou
 }
 
 #[test]
+#[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn a_change_is_not_reverted_for_targets_that_go_down() {
     let run = |seed| {
         let mut model = Model::new(seed, 1.0);
@@ -423,6 +428,7 @@ fn a_change_is_not_reverted_for_targets_that_go_down() {
 }
 
 #[test]
+#[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn a_change_on_one_node_is_not_reverted_if_the_other_nodes_fail_alike() {
     let run = |seed| {
         let mut model = Model::new(seed, 5.0);
@@ -454,6 +460,7 @@ fn a_change_on_one_node_is_not_reverted_if_the_other_nodes_fail_alike() {
 }
 
 #[test]
+#[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn one_hostile_address_reverts_at_most_2_percent_of_harmless_changes() {
     let run = |seed| {
         let mut model = Model::new(seed, 1.0);
@@ -467,6 +474,7 @@ fn one_hostile_address_reverts_at_most_2_percent_of_harmless_changes() {
 }
 
 #[test]
+#[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn one_hostile_address_hides_at_most_2_percent_of_lockouts() {
     let run = |seed| {
         // If a route has two addresses and one is refused, nobody can tell which is the attacker.
@@ -516,6 +524,7 @@ fn has_failed(mut model: Model, part: f64, weather: impl Fn(u64) -> [Weather; 2]
 }
 
 #[test]
+#[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn a_shared_outage_fails_no_canary() {
     let weather = |at_s| {
         [Weather {
@@ -632,6 +641,7 @@ fn false_alarms(requests_per_s: f64, failures: f64, seed: u64) -> usize {
 }
 
 #[test]
+#[ignore = "runs a long simulation: run `cargo xtask test`"]
 fn harmless_traffic_raises_at_most_one_alarm_in_a_week() {
     for (seed, (requests_per_s, failures)) in
         (1..).zip([(0.5, 0.01), (5.0, 0.0), (20.0, 0.03), (500.0, 0.002)])

@@ -2,7 +2,7 @@
 //! or those in the unpacked source archive of CRS 4 that `CRS_DIR` names.
 //!
 //! ```sh
-//! CRS_DIR=$PWD/coreruleset-4.28.0 cargo test --release -p waf -- --nocapture
+//! CRS_DIR=$PWD/coreruleset-4.28.0 cargo test --release -p waf-engine -- --nocapture
 //! ```
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]

@@ -77,6 +77,7 @@ fn wait_for_status(shop: &Shop, field: &str, value: &Value) -> Value {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn users_move_to_a_canary_in_steps_and_never_return() {
     let mut shop = Shop::form();
     let apply = apply_command(&shop, json!({"upstream": "v2", "every": "1h"}));
@@ -149,6 +150,7 @@ fn users_move_to_a_canary_in_steps_and_never_return() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn a_good_canary_passes_and_a_bad_one_fails_by_itself() {
     let shop = Shop::form();
     for canary in [
@@ -226,6 +228,7 @@ fn a_good_canary_passes_and_a_bad_one_fails_by_itself() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn a_canary_fails_in_its_last_step_but_not_without_a_stable_side_or_requests() {
     let mut shop = Shop::form_single();
     let canary = |upstream: &str, every: &str| {

@@ -148,6 +148,7 @@ fn an_unconfirmed_route_stays_if_it_has_replaced_one_whose_targets_are_gone(
 
 /// Only one change can be open. So the situations take turns, and share the time for a baseline.
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn a_guard_reverts_only_the_harm_that_its_change_has_caused() {
     let mut shop = Shop::form_single();
     shop.document["consumers"] = json!({"globex": {}, "acme": {}});
@@ -180,6 +181,7 @@ fn a_guard_reverts_only_the_harm_that_its_change_has_caused() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn the_first_phase_holds_while_the_other_nodes_fail_alike() {
     let shop = Shop::form();
     let traffic = shop.start_traffic();
@@ -216,6 +218,7 @@ fn expect_problem(shop: &Shop, route: &str, names: [&str; 2]) -> Value {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn the_doctor_names_policies_and_consumers_until_a_problem_is_accepted() {
     let mut shop = Shop::form_single();
     let login = shop.add_upstream("login-server");

@@ -40,6 +40,7 @@ fn expect_revert(shop: &Shop, revision: u64, failure: &str) {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn the_first_phase_outlasts_the_leader_and_ends_with_a_confirmation() {
     let mut shop = Shop::form();
     let traffic = shop.start_traffic();
@@ -99,6 +100,7 @@ fn only_the_first_node_previews_a_change_of_routes() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn a_change_is_reverted_if_its_first_node_is_killed_restarted_or_frozen() {
     let mut shop = Shop::form();
     let traffic = shop.start_traffic();
@@ -136,6 +138,7 @@ fn a_change_is_reverted_if_its_first_node_is_killed_restarted_or_frozen() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn a_first_node_without_a_quorum_and_a_restored_backup_serve_the_old_config() {
     let shop = Shop::form_with([].into(), Some(Links::new(0)));
     let traffic = shop.start_traffic();
@@ -171,6 +174,7 @@ fn a_first_node_without_a_quorum_and_a_restored_backup_serve_the_old_config() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn a_config_that_crashes_or_blocks_a_node_reaches_no_second_one() {
     let mut shop = Shop::form_with(
         [("PHALANX_TEST_FAULTS".to_owned(), "1".to_owned())].into(),

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::{NEW, OLD, Shop, expect_verdict, rollouts};
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn changes_that_break_a_route_are_reverted() {
     let shop = Shop::form();
     let traffic = shop.start_traffic();
@@ -61,6 +62,7 @@ fn changes_that_break_a_route_are_reverted() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn harmless_changes_stay() {
     let shop = Shop::form();
     let traffic = shop.start_traffic();
@@ -111,6 +113,7 @@ fn harmless_changes_stay() {
 }
 
 #[test]
+#[ignore = "waits for long timers: run `cargo xtask test`"]
 fn access_can_be_taken_away_in_both_phases_and_no_revert_returns_it() {
     let shop = Shop::form();
     let _traffic = shop.start_traffic();

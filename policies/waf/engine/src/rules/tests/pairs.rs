@@ -2,7 +2,8 @@
 //! then damaged. The rule set is `tests/sample`. For a long run with a release of CRS:
 //!
 //! ```sh
-//! CRS_DIR=$PWD/coreruleset-4.28.0 PAIRS=10000000 cargo test --release -p waf pairs -- --nocapture
+//! CRS_DIR=$PWD/coreruleset-4.28.0 PAIRS=10000000 \
+//!   cargo test --release -p waf-engine pairs -- --nocapture
 //! ```
 
 use proptest::{
