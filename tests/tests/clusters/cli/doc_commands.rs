@@ -1,4 +1,4 @@
-//! Runs the commands of the first steps in `docs/start` in a shell, as a reader would. Only
+//! Runs the commands of the README and of `docs/start` in a shell, as a reader would. Only
 //! addresses and printed credentials are replaced.
 
 use std::{
@@ -14,8 +14,14 @@ use tempfile::TempDir;
 
 use super::doc_examples::{ROOT, blocks};
 
-/// The commands that need other software.
-const SKIPPED: [&str; 2] = ["docker ", "openssl "];
+/// The commands that build Phalanx, or need other software.
+const SKIPPED: [&str; 5] = [
+    "cargo ",
+    "export PATH=",
+    "docker ",
+    "docker-compose ",
+    "openssl ",
+];
 
 /// The machines of a reader.
 struct Reader {
@@ -139,6 +145,8 @@ impl Reader {
             kill_process(Pid::from_child(&running), Signal::INT).unwrap();
             running.wait().unwrap();
         }
+        // A comment would hide the redirection.
+        let line = line.split_once(" # ").map_or(line, |(command, _)| command);
         let log = self.dir.path().join("serve.log");
         fs::write(&log, "").unwrap();
         self.serve = Some(self.spawn(&format!("{line} > serve.log 2>&1"), "10.0.0.1"));
@@ -227,11 +235,23 @@ impl Drop for Reader {
 }
 
 #[test]
-#[ignore = "needs curl"]
+#[ignore = "needs curl: run `cargo xtask test`"]
 fn the_commands_of_the_first_steps_work() {
     let mut reader = Reader::new();
     for page in ["serve", "protect", "cluster", "config"] {
         reader.follow(&format!("docs/start/{page}.md"));
     }
     assert!(reader.second_node().has_route("orders"));
+}
+
+#[test]
+#[ignore = "needs curl: run `cargo xtask test`"]
+fn the_commands_of_the_readme_work() {
+    let mut reader = Reader::new();
+    reader.follow("README.md");
+    reader.request("curl http://10.0.0.2:8080/orders/7 # 401");
+    reader.request("curl -H 'x-api-key: KEY' http://10.0.0.2:8080/orders/7");
+    until_true("the second node has the new route", || {
+        reader.second_node().has_route("users")
+    });
 }
