@@ -1,4 +1,4 @@
-//! A bounded cache whose keys are SHA-256 digests, such as those of tokens.
+//! A bounded cache whose keys are SHA-256 digests of tokens or requests.
 
 use std::{
     any::Any,
