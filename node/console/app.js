@@ -7,7 +7,7 @@ import { sentence, time } from "./parts/format.js";
 import { frame, openFinder } from "./parts/frame.js";
 import { isOpen } from "./parts/problems.js";
 import { loadRollouts } from "./parts/rollouts.js";
-import { events, go, known, parameter } from "./state.js";
+import { coalesce, events, go, known, parameter } from "./state.js";
 
 /** @import { Child } from "./parts/dom.js" */
 
@@ -164,5 +164,6 @@ document.addEventListener("keydown", (event) => {
 document.addEventListener("visibilitychange", () => document.hidden || load());
 addEventListener("popstate", load);
 events.addEventListener("load", load);
+events.addEventListener("query", coalesce(load));
 events.addEventListener("draw", draw);
 load();

@@ -38,11 +38,32 @@ export function nodeName(id) {
   return member ? memberName(member, members) : `node ${id}`;
 }
 
-/** Has the events "draw", if the data is still right, and "load". */
+/** Has the events "draw", if the data is still right, "query", if the page needs other rows, and "load". */
 export const events = new EventTarget();
 
 /** Loads the data of the page again. */
 export const reload = () => void events.dispatchEvent(new Event("load"));
+
+/**
+ * Wraps a task that reads what the user types, so that each key does not start its own requests. All calls
+ * during a run cause one more run. A call resolves when the task has seen the newest input.
+ * @param {() => Promise<void>} task
+ */
+export function coalesce(task) {
+  /** @type {Promise<void> | undefined} */
+  let running;
+  let isOutdated = false;
+  async function run() {
+    while (isOutdated) {
+      isOutdated = false;
+      await task();
+    }
+  }
+  return () => {
+    isOutdated = true;
+    return running ??= run().finally(() => running = undefined);
+  };
+}
 
 /** A parameter of the URL, or an empty text. @param {string} name */
 export const parameter = (name) => new URLSearchParams(location.search).get(name) ?? "";
@@ -91,7 +112,7 @@ export function go(address) {
 /**
  * Changes how the page is shown, without a new entry in the history of the browser.
  * @param {Changes} changes
- * @param {"draw" | "load"} need
+ * @param {"draw" | "query"} need
  */
 export function adjust(changes, need) {
   history.replaceState(null, "", link(changes));

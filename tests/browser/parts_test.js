@@ -13,6 +13,7 @@ import { wholeMinutes } from "../../node/console/parts/range.js";
 import { closest } from "../../node/console/pages/explain.js";
 import { arrange } from "../../node/console/parts/table.js";
 import { yaml } from "../../node/console/parts/yaml.js";
+import { coalesce } from "../../node/console/state.js";
 
 const text = (lines) => lines.map((line) => line.sign + line.text).join("|");
 
@@ -214,4 +215,21 @@ Deno.test("an explanation shows the winner first, and then only near misses", ()
   const shown = closest([far, candidate("near", true, "method"), candidate("winner")]);
   assert.deepEqual(shown.map((one) => one.route), ["winner", "near"]);
   assert.deepEqual(closest([far]), [far]);
+});
+
+Deno.test("keys that are typed during a search cause one more search, for the whole text", async () => {
+  const searched = [];
+  let typed = "";
+  const search = coalesce(async () => void searched.push(await typed));
+  let searching;
+  for (const key of "orders") {
+    typed += key;
+    searching = search();
+  }
+  await searching;
+  assert.deepEqual(searched, ["o", "orders"]);
+
+  typed = "cart";
+  await search();
+  assert.deepEqual(searched, ["o", "orders", "cart"]);
 });

@@ -1,7 +1,7 @@
 // The dialog of Ctrl-K: finds pages, objects and nodes, and what people paste: URLs, request ids and keys.
 
 import * as api from "../api.js";
-import { go, known, link, nodeName } from "../state.js";
+import { coalesce, go, known, link, nodeName } from "../state.js";
 import { address, icon } from "./blocks.js";
 import { h, update } from "./dom.js";
 import { MENU } from "./frame.js";
@@ -110,6 +110,7 @@ export function open() {
   /** @type {Result[]} */
   let results = [];
   let [chosen, status, searching] = [0, "", Promise.resolve()];
+  const search = coalesce(showResults);
   const input = h("input", {
     role: "combobox",
     "aria-label": "Search",
@@ -133,7 +134,7 @@ export function open() {
     list,
   );
 
-  async function search() {
+  async function showResults() {
     const text = input.value.trim();
     const found = await find(text).catch((/** @type {Error} */ error) => error);
     if (text !== input.value.trim()) return;

@@ -99,7 +99,7 @@ export function table({ label, rows, columns, key, empty, filter, total, order =
     parameter(`${prefix}sort`) || order,
     limit(`${prefix}rows`),
   ];
-  const need = total === undefined ? "draw" : "load";
+  const need = total === undefined ? "draw" : "query";
   const found = total === undefined ? arrange(rows, columns, words, sort) : rows;
   const [all, visible] = [total ?? found.length, found.slice(0, shown)];
   // A phone has room for a name and three numbers, or for three columns of any kind.
