@@ -121,11 +121,7 @@ fn while_writing(
     })
 }
 
-#[test]
-#[ignore = "needs Docker: run `cargo xtask test`"]
-fn containers_form_a_cluster_and_one_command_adds_a_route() {
-    let containers = Containers::up();
-    route(&containers);
+fn each_node_reaches_both_origins(containers: &Containers) {
     for index in 0..3 {
         let proxy = containers.proxy(index);
         let mut seen = BTreeSet::new();
@@ -147,11 +143,7 @@ fn containers_form_a_cluster_and_one_command_adds_a_route() {
     }
 }
 
-#[test]
-#[ignore = "needs Docker: run `cargo xtask test`"]
-fn killing_the_leader_fails_no_requests_at_other_nodes_and_it_returns() {
-    let containers = Containers::up();
-    route(&containers);
+fn killing_the_leader_fails_no_requests_at_other_nodes_and_it_returns(containers: &Containers) {
     let leader = containers.leader_among(&[0, 1, 2]);
     let id = containers.status(leader)["node_id"].clone();
     let others = [(leader + 1) % 3, (leader + 2) % 3];
@@ -161,7 +153,7 @@ fn killing_the_leader_fails_no_requests_at_other_nodes_and_it_returns() {
         300,
         "/load",
     );
-    let acknowledged = while_writing(&containers, others[0], "killed", |writer| {
+    let acknowledged = while_writing(containers, others[0], "killed", |writer| {
         containers.kill(leader);
         writer.wait_for_writes(3);
         containers.leader_among(&others);
@@ -171,14 +163,10 @@ fn killing_the_leader_fails_no_requests_at_other_nodes_and_it_returns() {
     });
     assert_none_failed(load);
     assert_eq!(containers.status(leader)["node_id"], id);
-    wait_until_all_serve(&containers, &acknowledged);
+    wait_until_all_serve(containers, &acknowledged);
 }
 
-#[test]
-#[ignore = "needs Docker: run `cargo xtask test`"]
-fn an_isolated_node_serves_clients_rejects_writes_and_catches_up() {
-    let containers = Containers::up();
-    route(&containers);
+fn an_isolated_node_serves_clients_rejects_writes_and_catches_up(containers: &Containers) {
     let load = Load::start(
         &[0, 1, 2].map(|index| containers.proxy(index)),
         4,
@@ -194,7 +182,7 @@ fn an_isolated_node_serves_clients_rejects_writes_and_catches_up() {
             (leader + 1) % 3
         };
         let others = [(cut + 1) % 3, (cut + 2) % 3];
-        acknowledged.extend(while_writing(&containers, others[0], role, |writer| {
+        acknowledged.extend(while_writing(containers, others[0], role, |writer| {
             let proxy = containers.proxy(cut);
             let first = format!("{role}-0");
             until_true("the node has the first route", || serves(proxy, &first));
@@ -205,7 +193,7 @@ fn an_isolated_node_serves_clients_rejects_writes_and_catches_up() {
             // The first write may have been sent on a connection that still worked, so its outcome
             // is unknown.
             until_true("the isolated node reports that it has no quorum", || {
-                let output = add(&containers, cut, &format!("refused-{role}"));
+                let output = add(containers, cut, &format!("refused-{role}"));
                 assert_ne!(output.code, 0, "{output:?}");
                 output.code == 5 && output.err.contains("no quorum")
             });
@@ -215,16 +203,12 @@ fn an_isolated_node_serves_clients_rejects_writes_and_catches_up() {
             containers.wait_until_whole();
             writer.wait_for_writes(1);
         }));
-        wait_until_all_serve(&containers, &acknowledged);
+        wait_until_all_serve(containers, &acknowledged);
     }
     assert_none_failed(load);
 }
 
-#[test]
-#[ignore = "needs Docker: run `cargo xtask test`"]
-fn a_paused_leader_is_replaced_and_catches_up_when_it_resumes() {
-    let containers = Containers::up();
-    route(&containers);
+fn a_paused_leader_is_replaced_and_catches_up_when_it_resumes(containers: &Containers) {
     let leader = containers.leader_among(&[0, 1, 2]);
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     let load = Load::start(
@@ -233,7 +217,7 @@ fn a_paused_leader_is_replaced_and_catches_up_when_it_resumes() {
         300,
         "/load",
     );
-    let acknowledged = while_writing(&containers, others[0], "frozen", |writer| {
+    let acknowledged = while_writing(containers, others[0], "frozen", |writer| {
         containers.pause(leader);
         writer.wait_for_writes(3);
         containers.leader_among(&others);
@@ -242,7 +226,7 @@ fn a_paused_leader_is_replaced_and_catches_up_when_it_resumes() {
         writer.wait_for_writes(1);
     });
     assert_none_failed(load);
-    wait_until_all_serve(&containers, &acknowledged);
+    wait_until_all_serve(containers, &acknowledged);
 }
 
 /// Requests `url` with the options of docs/start/containers.md, and more retries for slow machines.
@@ -280,11 +264,7 @@ fn while_curl_runs(url: &str, fault: impl FnOnce() + Send) {
     curl(url);
 }
 
-#[test]
-#[ignore = "needs Docker and curl: run `cargo xtask test`"]
-fn curl_keeps_working_while_the_holder_of_the_floating_ip_is_killed() {
-    let containers = Containers::up();
-    route(&containers);
+fn curl_keeps_working_while_the_holder_of_the_floating_ip_is_killed(containers: &Containers) {
     let ip = containers.floating_ip().to_string();
     let output = containers.gwctl(0, &["floating-ip", "add", "public", "--ip", &ip]);
     assert_eq!(output.code, 0, "{output:?}");
@@ -303,4 +283,19 @@ fn curl_keeps_working_while_the_holder_of_the_floating_ip_is_killed() {
         containers.kill((first + 2) % 3);
     });
     assert_eq!(containers.holder(), first);
+}
+
+/// Forming a cluster in containers takes longer than most faults, so all faults share one.
+#[test]
+#[ignore = "needs Docker and curl: run `cargo xtask test`"]
+fn the_compose_cluster_serves_clients_while_nodes_are_killed_isolated_and_paused() {
+    let containers = Containers::up();
+    route(&containers);
+
+    each_node_reaches_both_origins(&containers);
+    killing_the_leader_fails_no_requests_at_other_nodes_and_it_returns(&containers);
+    an_isolated_node_serves_clients_rejects_writes_and_catches_up(&containers);
+    a_paused_leader_is_replaced_and_catches_up_when_it_resumes(&containers);
+    // This leaves only one node.
+    curl_keeps_working_while_the_holder_of_the_floating_ip_is_killed(&containers);
 }
