@@ -19,16 +19,10 @@ impl StoreBuilder<Types, Log, StateMachine, tempfile::TempDir> for Builder {
     }
 }
 
-#[test]
-#[ignore = "waits for long timers: run `cargo xtask test`"]
-fn openraft_storage_suite() {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
+/// The suite sleeps for a second after many of its steps, so the clock is simulated.
+#[tokio::test(start_paused = true)]
+async fn openraft_storage_suite() {
+    openraft::testing::log::Suite::test_all(Builder)
+        .await
         .unwrap();
-    runtime.block_on(async {
-        openraft::testing::log::Suite::test_all(Builder)
-            .await
-            .unwrap();
-    });
 }
