@@ -1,6 +1,6 @@
 //! `cargo xtask ci`: all checks that a change must pass.
 
-use std::time::Instant;
+use std::{num::NonZero, thread, time::Instant};
 
 use anyhow::{Context, Result};
 use clap::ValueEnum;
@@ -99,13 +99,7 @@ fn run_check(sh: &Shell, check: Check) -> Result<()> {
         Check::Lint => {
             build::debug(sh)?;
         }
-        Check::Doc => {
-            let rustdoc = crate::root().join("xtask/check-docs");
-            cmd!(sh, "cargo test --locked --workspace --doc")
-                .env("RUSTDOC", rustdoc)
-                .env("PHALANX_DOCS", crate::target_dir().join("doc"))
-                .run()?;
-        }
+        Check::Doc => check_docs(sh)?,
         Check::Sanitizer => io_uring::run_sanitizer(sh)?,
         Check::Test => cmd!(sh, "cargo test --locked --no-fail-fast").run()?,
         Check::Extended => test::run(sh, &test::Args::default())?,
@@ -115,6 +109,26 @@ fn run_check(sh: &Shell, check: Check) -> Result<()> {
             tools::install(sh, &[Tool::Deny])?;
             cmd!(sh, "cargo deny --locked check advisories").run()?;
         }
+    }
+    Ok(())
+}
+
+/// Builds the docs of all libraries, on all cores. `xtask/check-docs` shares out the crates.
+fn check_docs(sh: &Shell) -> Result<()> {
+    let folder = crate::target_dir().join("checked-docs");
+    sh.remove_path(&folder)?;
+    sh.create_dir(&folder)?;
+
+    let start_worker = |_| {
+        let sh = sh.clone();
+        sh.set_var("RUSTDOC", crate::root().join("xtask/check-docs"));
+        sh.set_var("PHALANX_DOCS", &folder);
+        thread::spawn(move || cmd!(sh, "cargo test --locked --workspace --doc --quiet").run())
+    };
+    let cores = thread::available_parallelism().map_or(1, NonZero::get);
+    let workers: Vec<_> = (0..cores).map(start_worker).collect();
+    for worker in workers {
+        worker.join().expect("a worker does not panic")?;
     }
     Ok(())
 }
