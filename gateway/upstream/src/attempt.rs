@@ -30,7 +30,9 @@ use crate::{
         caller::Caller,
         obtain::{self, Obtained},
     },
-    connection::{http1::Exchange, pool::TargetConnection, transport::Protocols},
+    connection::{
+        http1::Exchange, http2_pool::Sharing, pool::TargetConnection, transport::Protocols,
+    },
     retry::FailureKind,
 };
 
@@ -61,7 +63,6 @@ pub(crate) async fn attempt(
         .reservation(request.headers(), caller.connection, login);
 
     let websocket_accept = websocket_accept_value(upstream.transport.protocols, &request)?;
-    let descriptor = reserve_descriptor(to, caller)?;
 
     // The total timeout may expire before this attempt's timeout.
     let queue_ends_at = limits.ends_at.into_iter().chain(timeouts.ends_at).min();
@@ -71,9 +72,16 @@ pub(crate) async fn attempt(
         // Servers support connection-based authentication (NTLM, Negotiate) only over HTTP/1.1.
         Protocols::Both => !is_upgrade(&request) && !has_login,
     };
-    let obtained = if may_use_http2 {
-        let obtaining = Box::pin(obtain::http2(to, &pool, reservation, fresh, queue_ends_at));
-        client.deadlines.until(limits.ends_at, obtaining).await
+    let sharing =
+        may_use_http2.then(|| Sharing::from_request(&request, upstream.connections.is_some()));
+    let descriptor = reserve_descriptor(to, caller, sharing)?;
+
+    let obtained = if let Some(sharing) = sharing {
+        let obtaining = obtain::http2(to, &pool, reservation, sharing, fresh, queue_ends_at);
+        client
+            .deadlines
+            .until(limits.ends_at, Box::pin(obtaining))
+            .await
     } else if !fresh && let Some(idle) = pool.take(reservation.as_deref()) {
         Some(Ok(Obtained::idle(idle)))
     } else {
@@ -108,8 +116,8 @@ pub(crate) async fn attempt(
             connection: TargetConnection::Http2(slot),
             reused,
         })) => {
-            // A stream shares its connection, so it needs no file descriptor of its own.
-            drop(descriptor);
+            // The other HTTP/2 connections have a fixed limit.
+            let descriptor = descriptor.filter(|_| sharing == Some(Sharing::Never));
             caller.add_attempt();
             let sent = match websocket_accept {
                 None => Box::pin(http2::send(to, caller, limits, slot, request)).await,
@@ -126,7 +134,10 @@ pub(crate) async fn attempt(
                 }
             };
             let mut failed = match sent {
-                Ok(answer) => return Ok(answer),
+                Ok(mut answer) => {
+                    answer.open_request.descriptor = descriptor;
+                    return Ok(answer);
+                }
                 Err(failed) => failed.on_connection(reused, caller),
             };
 
@@ -170,14 +181,17 @@ fn can_fall_back_to_http1(
     is_requested && to.upstream.transport.protocols == Protocols::Both && caller.can_log_in()
 }
 
-/// Charges the file descriptor of an HTTP/1.1 connection to the client's budget, if the attempt may
-/// need one. Only HTTP/2 clients are charged, because each of their streams can open a connection.
+/// Charges the file descriptor of a connection to the client's budget, if the attempt may need its
+/// own. Only HTTP/2 clients are charged, because each of their streams can open a connection.
 /// The charge comes before the connection is opened, because many streams may do so at once.
 fn reserve_descriptor(
     to: Destination<'_>,
     caller: &Caller<'_>,
+    sharing: Option<Sharing>,
 ) -> Result<Option<Permit>, FailedAttempt> {
-    if !caller.connection.is_multiplexing() || to.upstream.transport.protocols == Protocols::Http2 {
+    let can_share =
+        to.upstream.transport.protocols == Protocols::Http2 && sharing != Some(Sharing::Never);
+    if !caller.connection.is_multiplexing() || can_share {
         return Ok(None);
     }
     caller

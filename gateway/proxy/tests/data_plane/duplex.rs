@@ -117,8 +117,12 @@ async fn an_upload_resets_the_idle_timeout() {
 
 #[tokio::test]
 async fn an_upload_to_an_http2_target_resets_the_idle_timeout() {
-    let test =
-        Test::with_upstream(json!({"protocol": "http2", "timeout": {"idle": LIMIT_TEXT}})).await;
+    let test = Test::with_upstream(json!({
+        "protocol": "http2",
+        "limits": {"connections": 1},
+        "timeout": {"idle": LIMIT_TEXT},
+    }))
+    .await;
     let mut client = test.gateway.client().await;
     let mut silent = test.gateway.client().await;
 

@@ -1,5 +1,4 @@
-//! The requests of many clients share a connection to an HTTP/2 target. No request harms the
-//! others.
+//! No request to an HTTP/2 target harms the others, on a connection of its own or on a shared one.
 
 mod broken_bodies;
 mod client;
@@ -11,12 +10,16 @@ use serde_json::{Value, json};
 
 use self::{
     client::{Exchange, VERSIONS},
-    target::{Stream, Target},
+    target::{Abort, Stream, Target},
 };
-use crate::support::{TestGateway, frames::RST_STREAM, settings, start, wait_until, with_timeout};
+use crate::support::{
+    TestGateway, frames::RST_STREAM, settings, start, status, wait_until, with_timeout,
+};
 
 /// Netty ends a connection with all its streams after this many resets.
 const TARGET_RESETS_MAX: usize = 200;
+/// The maximum number of connections of a worker to a target.
+const CONNECTIONS_MAX: usize = 64;
 /// The initial window of a connection (RFC 9113, section 6.9.2).
 const CONNECTION_WINDOW: usize = 65_535;
 
@@ -29,6 +32,12 @@ impl Rig {
     /// Starts a gateway whose upstream `u` has these fields.
     async fn start(fields: Value) -> Self {
         Self::start_with(fields, None).await
+    }
+
+    /// Like [`Rig::start`], but the requests become gRPC calls, which share connections.
+    async fn for_calls(mut fields: Value) -> Self {
+        fields["headers"] = json!({"content-type": "application/grpc"});
+        Self::start(fields).await
     }
 
     /// Starts a gateway whose route has this policy.
@@ -177,7 +186,7 @@ enum Phase {
 #[tokio::test]
 async fn clients_that_disconnect_never_exceed_the_resets_that_a_target_tolerates() {
     for phase in [Phase::Uploading, Phase::Waiting, Phase::Reading] {
-        let mut rig = Rig::start(json!({})).await;
+        let mut rig = Rig::for_calls(json!({})).await;
         let (watcher, watch) = rig.get(Version::HTTP_2).await;
         watch.send(&[watch.head(&[]), watch.data("before, ")]);
         let events = watcher.head().await;
@@ -210,38 +219,70 @@ async fn an_upstream_with_one_connection_still_serves_after_many_resets() {
 }
 
 #[tokio::test]
-async fn an_upstream_still_serves_if_avoided_connections_reach_its_limit() {
-    let mut rig = Rig::start(json!({"limits": {"connections": 2}})).await;
-    let mut watchers = Vec::new();
-    for _ in 0..2 {
-        watchers.push(rig.get(Version::HTTP_11).await);
-        rig.disconnect(70, Phase::Waiting).await;
+async fn requests_share_connections_only_at_the_limit_of_a_worker_and_then_evenly() {
+    let mut rig = Rig::start(json!({})).await;
+    let mut open = Vec::new();
+    for round in 1..=2 {
+        for _ in 0..CONNECTIONS_MAX {
+            open.push(rig.get(Version::HTTP_11).await);
+        }
+        for (_, stream) in &open {
+            let on_its_connection = open
+                .iter()
+                .filter(|(_, other)| other.shares_connection_with(stream));
+            assert_eq!(on_its_connection.count(), round);
+        }
     }
-    assert!(!watchers[0].1.shares_connection_with(&watchers[1].1));
-    rig.complete_request().await;
-    for (watcher, watch) in watchers {
-        watch.respond("event");
-        assert_eq!(watcher.text().await, "event");
-    }
+
+    let mut client = rig.gateway.client().await;
+    let path = "x".repeat(9_000);
+    client
+        .write(format!("GET /{path} HTTP/1.1\r\nHost: a\r\n\r\n"))
+        .await;
+    let large = rig.target.request().await;
+    open.push(rig.get(Version::HTTP_11).await);
+    assert!(
+        !open
+            .iter()
+            .any(|(_, other)| other.shares_connection_with(&large)),
+        "a request with a large head shares a connection"
+    );
 }
 
 #[tokio::test]
-async fn connections_with_many_resets_count_towards_the_limit_of_a_worker() {
-    // Each of these requests fills a connection.
-    let mut rig = Rig::start(json!({"http2": {"streams_max": 1}})).await;
-    let mut held = Vec::new();
-    for _ in 0..64 {
-        held.push(rig.get(Version::HTTP_11).await);
+async fn requests_spread_over_at_most_half_of_the_connections_of_an_upstream() {
+    let mut rig = Rig::start(json!({"limits": {"connections": 2}})).await;
+    let (_first_client, first) = rig.get(Version::HTTP_11).await;
+    let (_second_client, second) = rig.get(Version::HTTP_11).await;
+    assert!(first.shares_connection_with(&second));
+}
+
+#[tokio::test]
+async fn a_large_head_that_ends_its_connection_fails_no_other_request_and_ejects_no_target() {
+    let passive = json!({"health": {"passive": {"failures": 1}}});
+    let large = "x".repeat(9_000);
+    let rigs = [
+        Rig::start(passive.clone()).await,
+        Rig::for_calls(passive).await,
+    ];
+    for mut rig in rigs {
+        let (neighbour, watch) = rig.get(Version::HTTP_11).await;
+        for head in [
+            format!("GET /{large} HTTP/1.1\r\nHost: a\r\n\r\n"),
+            format!("GET / HTTP/1.1\r\nHost: a\r\nCookie: {large}\r\n\r\n"),
+        ] {
+            let mut client = rig.gateway.client().await;
+            client.write(head).await;
+            let stream = rig.target.request().await;
+            stream.abort_after(&[], Abort::GoAway(h2::Reason::ENHANCE_YOUR_CALM));
+            // A retry would get no response.
+            assert_eq!(status(&client.head().await), "502");
+        }
+
+        watch.respond("ok");
+        assert_eq!(neighbour.text().await, "ok");
+        assert_eq!(rig.gateway.metric("phalanx_ejections_total"), Some(0.0));
     }
-    // All of these go to the first connection, since none has fewer requests.
-    for _ in 0..64 {
-        rig.disconnect(1, Phase::Waiting).await;
-    }
-    let next = rig.complete_request().await;
-    assert!(
-        held.iter()
-            .any(|(_, other)| other.shares_connection_with(&next))
-    );
 }
 
 #[tokio::test]
@@ -292,7 +333,7 @@ async fn paused_streams_harm_no_other_stream_and_lose_no_data() {
             .collect();
         // A small window makes the limits of the connection cheap to reach.
         let mut rig =
-            Rig::start(json!({"http2": {"streams_max": 9, "stream_window": "64KiB"}})).await;
+            Rig::for_calls(json!({"http2": {"streams_max": 9, "stream_window": "64KiB"}})).await;
         let (neighbour, watch) = rig.get(Version::HTTP_11).await;
         let mut paused = Vec::new();
         for _ in 0..8 {
@@ -321,7 +362,7 @@ async fn paused_streams_harm_no_other_stream_and_lose_no_data() {
 #[tokio::test]
 async fn uploads_that_fill_the_window_of_a_connection_do_not_block_later_uploads() {
     for (version, count) in [(Version::HTTP_11, 1), (Version::HTTP_2, 4)] {
-        let mut rig = Rig::start(json!({})).await;
+        let mut rig = Rig::for_calls(json!({})).await;
         let (_uploads, blocked) = rig.block_connection(version, count).await;
         // The gateway needs a moment to tell a blocked upload from a slow one.
         with_timeout(async {
@@ -344,7 +385,7 @@ async fn uploads_that_fill_the_window_of_a_connection_do_not_block_later_uploads
 
 #[tokio::test]
 async fn empty_data_frames_on_hundreds_of_requests_do_not_end_the_connection() {
-    let mut rig = Rig::start(json!({})).await;
+    let mut rig = Rig::for_calls(json!({})).await;
     let (watcher, watch) = rig.get(Version::HTTP_11).await;
     for version in VERSIONS {
         for body in ["", "ok"].repeat(60) {

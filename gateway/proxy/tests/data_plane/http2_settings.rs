@@ -178,7 +178,7 @@ async fn targets_get_the_configured_settings() {
 }
 
 #[tokio::test]
-async fn streams_max_limits_the_requests_per_connection() {
+async fn streams_max_limits_the_calls_that_share_a_connection() {
     for (streams_max, connections) in [(2, 5), (5, 2), (100, 1)] {
         let origin = Http2Origin::start(200).await;
         let gateway = start_with_upstream(
@@ -188,7 +188,9 @@ async fn streams_max_limits_the_requests_per_connection() {
         let mut clients = Vec::new();
         for _ in 0..10 {
             let mut client = gateway.client().await;
-            client.write("GET /held HTTP/1.1\r\nHost: a\r\n\r\n").await;
+            client
+                .write("GET /held HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\n\r\n")
+                .await;
             clients.push(client);
         }
         wait_until(|| origin.busy.load(SeqCst) == 10).await;

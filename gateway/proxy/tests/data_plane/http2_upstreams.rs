@@ -63,7 +63,7 @@ async fn requests_are_converted_to_http2_and_responses_to_http1() {
 }
 
 #[tokio::test]
-async fn requests_share_connections_up_to_the_stream_limit() {
+async fn grpc_calls_share_connections_up_to_the_stream_limit() {
     let origin = Http2Origin::start(10).await;
     let gateway = start_with_upstream(settings(), upstream(origin.address));
     assert_eq!(
@@ -76,7 +76,9 @@ async fn requests_share_connections_up_to_the_stream_limit() {
     let mut clients = Vec::new();
     for _ in 0..25 {
         let mut client = gateway.client().await;
-        client.write("GET /held HTTP/1.1\r\nHost: a\r\n\r\n").await;
+        client
+            .write("GET /held HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\n\r\n")
+            .await;
         clients.push(client);
     }
     wait_until(|| origin.busy.load(SeqCst) == 25).await;
@@ -89,7 +91,7 @@ async fn requests_share_connections_up_to_the_stream_limit() {
 }
 
 #[tokio::test]
-async fn simultaneous_requests_share_a_new_connection() {
+async fn simultaneous_grpc_calls_share_a_new_connection() {
     let origin = Http2Origin::start(100).await;
     let gateway = start_with_upstream(settings(), upstream(origin.address));
     let mut clients = Vec::new();
@@ -97,7 +99,9 @@ async fn simultaneous_requests_share_a_new_connection() {
         clients.push(gateway.client().await);
     }
     for client in &mut clients {
-        client.write(GET).await;
+        client
+            .write("GET / HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\n\r\n")
+            .await;
     }
     for mut client in clients {
         assert!(client.head().await.starts_with("HTTP/1.1 200"));
@@ -183,7 +187,10 @@ async fn upgrades_use_http1_or_are_refused() {
 #[tokio::test]
 async fn requests_after_a_goaway_are_resent() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let gateway = start_with_upstream(settings(), upstream(listener.local_addr().unwrap()));
+    let mut spec = upstream(listener.local_addr().unwrap());
+    // With this limit, requests share a connection.
+    spec["limits"] = json!({"connections": 2});
+    let gateway = start_with_upstream(settings(), spec);
     let mut first = gateway.client().await;
     let mut second = gateway.client().await;
     first.write(GET).await;

@@ -217,7 +217,7 @@ async fn http1_clients_get_an_http1_response() {
             Some(f64::from(turn))
         );
 
-        // Other requests use the same connection.
+        // Other requests don't share the connection of the tunnel.
         let mut other = gateway.client().await;
         other.write("GET /other HTTP/1.1\r\nHost: a\r\n\r\n").await;
         assert_eq!(other.response().await.body, "/other");
@@ -226,7 +226,7 @@ async fn http1_clients_get_an_http1_response() {
         client.0.get_mut().shutdown().await.unwrap();
         assert_eq!(client.rest().await, "bye", "the end of each is the other's");
     }
-    assert_eq!(target.connections.load(SeqCst), 1);
+    assert_eq!(target.connections.load(SeqCst), 2);
 }
 
 #[tokio::test]

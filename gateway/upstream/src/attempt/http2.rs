@@ -7,7 +7,7 @@ use gateway_core::{
         replay::Replay,
         upload::{Progress, RequestBody},
     },
-    message::headers,
+    message::{error::ErrorResponse, headers, reason::Reason},
     support::limits::Limits,
 };
 use http::{Request, Response};
@@ -148,6 +148,15 @@ fn stream_failure(
     }
 
     log_failure(to, error);
+    // Targets reject a large head by ending the stream or the connection. That says nothing about
+    // their health, and a retry would end the next connection.
+    let is_fatal_go_away = error.is_go_away() && error.reason() != Some(h2::Reason::NO_ERROR);
+    let is_postponed = not_processed.is_some() && !is_fatal_go_away;
+    if !is_postponed && http2::has_large_head(&head) {
+        let error = ErrorResponse::from_target(Reason::TargetClosed);
+        return FailedAttempt::final_failure(error, FailureKind::Client);
+    }
+
     let failed = match restored {
         Some(request) => FailedAttempt::reset_unsent(request),
         None => FailedAttempt::reset(head),

@@ -31,7 +31,7 @@ use crate::{
         breaker::ConnectionPermit,
         http1::Http1Connection,
         http2,
-        http2_pool::Http2Connection,
+        http2_pool::{Http2Connection, Sharing},
         peer_settings::PeerSettings,
         pool::{Pool, Reservation, TargetConnection},
         proxy_header,
@@ -478,5 +478,7 @@ async fn begin_http2(
     // Requests that wait for the settings must also wake up after a panic or a failed ping.
     let task = panics::contain(Operation::Connection, running).map(move |()| settings.end());
     tokio::task::spawn_local(task);
-    Ok(TargetConnection::Http2(connection.reserve_stream()))
+    Ok(TargetConnection::Http2(
+        connection.reserve_stream(Sharing::default()),
+    ))
 }

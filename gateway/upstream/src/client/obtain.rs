@@ -14,6 +14,7 @@ use super::{
 use crate::connection::{
     breaker::{ConnectionPermit, Connections, WaitingGuard},
     http1::Http1Connection,
+    http2_pool::{CONNECTIONS_MAX, Sharing, StreamSlot},
     pool::{Pool, Reservation, TargetConnection},
 };
 
@@ -30,6 +31,14 @@ impl Obtained {
         Self {
             connection: TargetConnection::Http1(connection),
             reused: true,
+        }
+    }
+
+    /// A stream on an open connection. With `fresh`, a failure on it gets no free retry.
+    fn stream(slot: StreamSlot, fresh: bool) -> Self {
+        Self {
+            connection: TargetConnection::Http2(slot),
+            reused: !fresh,
         }
     }
 
@@ -70,54 +79,82 @@ pub(crate) async fn http1(
     Ok(Obtained::opened(connection))
 }
 
-/// Returns a connection to a target that may use HTTP/2. In this order: a stream on an open
-/// connection, an idle HTTP/1.1 connection unless `fresh`, a connection that is being opened, or a
-/// new one. If the upstream limits connections, waits for a permit until `ends_at`.
+/// Returns a connection to a target that may use HTTP/2: a free one, or else a new one. Unless
+/// [`may_spread`] allows that, the request shares one. With `fresh`, it uses no idle
+/// HTTP/1.1 connection. If the upstream limits connections, waits for a permit until `ends_at`.
 pub(crate) async fn http2(
     to: Destination<'_>,
     pool: &Pool,
     reservation: Option<Box<Reservation>>,
+    sharing: Sharing,
     fresh: bool,
     ends_at: Option<CoarseInstant>,
 ) -> Result<Obtained, Reason> {
     let connections = &pool.http2;
+    let reserved = reservation.as_deref();
     let streams_max = to.upstream.transport.http2.streams_max as usize;
     loop {
-        let has_spare_permits = to
-            .upstream
-            .connections
-            .as_ref()
-            .is_none_or(|limited| limited.has_spare_permits());
-        if let Some(slot) = connections.take(reservation.as_deref(), has_spare_permits) {
-            return Ok(Obtained {
-                connection: TargetConnection::Http2(slot),
-                reused: !fresh,
-            });
+        if let Some(slot) = connections.take_free(reserved, sharing) {
+            return Ok(Obtained::stream(slot, fresh));
         }
-        if !fresh && let Some(idle) = pool.take(reservation.as_deref()) {
+        let must_share = sharing != Sharing::Never && !may_spread(to, connections.count_usable());
+        if must_share && let Some(slot) = connections.take_least_busy(reserved, sharing) {
+            return Ok(Obtained::stream(slot, fresh));
+        }
+        if !fresh && let Some(idle) = pool.take(reserved) {
             return Ok(Obtained::idle(idle));
         }
         // HTTP/1.1 connections can't be shared, so there is no use in waiting for another
         // request's.
         if connections.speaks_http1.get() {
-            let connection = open(to, pool, reservation, ends_at).await?;
+            let connection = open(to, pool, reservation, sharing, ends_at).await?;
             return Ok(Obtained::opened(connection));
         }
 
-        let Some(opening) = connections.find_pending(reservation.as_deref(), streams_max) else {
-            let guard = connections.begin_opening(reservation.as_deref());
-            let opened = open(to, pool, reservation, ends_at).await;
-            // If only this request has timed out, don't fail the other waiting requests.
-            let is_late = ends_at.is_some_and(|ends_at| timer::now() >= ends_at);
-            let shared_failure = match &opened {
-                Err(reason) if !is_late => Some(*reason),
-                _ => None,
-            };
-            guard.end(shared_failure);
-            return opened.map(Obtained::opened);
+        let pending = match sharing {
+            _ if must_share => connections.find_pending(reserved, None, streams_max),
+            Sharing::Grpc => connections.find_pending(reserved, Some(sharing), streams_max),
+            Sharing::AtLimit | Sharing::Never => None,
         };
-        opening.wait().await?;
+        match pending {
+            Some(opening) => opening.wait().await?,
+            None => break,
+        }
     }
+
+    let guard = connections.begin_opening(reserved, sharing);
+    let opened = open(to, pool, reservation.clone(), sharing, ends_at).await;
+    // If only this request has timed out, don't fail the other waiting requests.
+    let is_late = ends_at.is_some_and(|ends_at| timer::now() >= ends_at);
+    let shared_failure = match &opened {
+        Err(reason) if !is_late => Some(*reason),
+        _ => None,
+    };
+    guard.end(shared_failure);
+
+    // A node without file descriptors can still share a connection.
+    if matches!(opened, Err(Reason::OutOfSockets))
+        && connections.count_usable() > 0
+        && let Some(slot) = connections.take_least_busy(reserved, sharing)
+    {
+        return Ok(Obtained::stream(slot, fresh));
+    }
+    opened.map(Obtained::opened)
+}
+
+/// True if a worker with this many HTTP/2 connections to the target may open another one, although
+/// it could share one. They keep their permits while they are idle. So all workers together use only
+/// half of `limits.connections` for that, and each worker still gets a connection to each target.
+fn may_spread(to: Destination<'_>, open_count: usize) -> bool {
+    if open_count >= CONNECTIONS_MAX {
+        return false;
+    }
+    let Some(limited) = &to.upstream.connections else {
+        return true;
+    };
+    let limit = to.upstream.spec.limits.connections as usize;
+    let pools = to.client.worker_count * to.upstream.endpoints.all().len();
+    open_count < limit / 2 / pools.max(1) && limited.has_free_permit()
 }
 
 /// Opens a connection. An HTTP/2 connection can also be used by other requests.
@@ -125,11 +162,12 @@ async fn open(
     to: Destination<'_>,
     pool: &Pool,
     reservation: Option<Box<Reservation>>,
+    sharing: Sharing,
     ends_at: Option<CoarseInstant>,
 ) -> Result<TargetConnection, Reason> {
     let permit = permit(to, pool, ends_at).await?;
     let connection = connect(to, pool, reservation, permit, Offer::All).await?;
-    pool.http2.add(&connection);
+    pool.http2.add(&connection, sharing);
     Ok(connection)
 }
 

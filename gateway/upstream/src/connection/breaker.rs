@@ -58,9 +58,8 @@ impl Connections {
         self.waiting.load(Relaxed) > 0
     }
 
-    /// True if at least half of the permits are free.
-    pub(crate) fn has_spare_permits(&self) -> bool {
-        self.free.available_permits() * 2 >= self.limit as usize
+    pub(crate) fn has_free_permit(&self) -> bool {
+        self.free.available_permits() > 0
     }
 
     /// Returns a permit for a new connection, if one is free.

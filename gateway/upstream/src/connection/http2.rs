@@ -20,6 +20,12 @@ use super::peer_settings::STREAMS_UNKNOWN;
 /// The permitted sizes of frames (RFC 9113, section 6.5.2).
 const FRAME_SIZES: RangeInclusive<u32> = 16_384..=16_777_215;
 
+/// Tomcat, Jetty and Netty accept heads up to this size by default, and nginx single fields. Some
+/// end the whole connection for a larger one.
+const USUAL_HEAD_BYTES_MAX: usize = 8 * 1024;
+/// The bytes that each field adds to the size of a head (RFC 9113, section 6.5.2).
+const FIELD_OVERHEAD: usize = 32;
+
 /// Clamps a size from the config. h2 panics if a value is out of range, and the config may come
 /// from a node with other checks.
 fn clamp(bytes: u64, range: RangeInclusive<u32>) -> u32 {
@@ -87,6 +93,18 @@ pub(crate) fn to_http2(request: &Request<RequestBody>, target: &str, secure: boo
     // Can't fail, because the parts fit together.
     *head.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
     head
+}
+
+/// True if the head of the request is larger than many targets accept.
+pub(crate) fn has_large_head<B>(request: &Request<B>) -> bool {
+    let path = request.uri().path_and_query();
+    let mut bytes = path.map_or(0, |path| path.as_str().len());
+    // The method, the scheme and the path are fields too.
+    bytes += 3 * (FIELD_OVERHEAD + ":method".len());
+    for (name, value) in request.headers() {
+        bytes += name.as_str().len() + value.len() + FIELD_OVERHEAD;
+    }
+    bytes > USUAL_HEAD_BYTES_MAX
 }
 
 /// Why a target has not processed a request (RFC 9113, section 8.7).

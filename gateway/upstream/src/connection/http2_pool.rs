@@ -1,10 +1,11 @@
-//! HTTP/2 connections to targets, which requests share up to the number of concurrent streams that
-//! the target permits.
+//! A worker's HTTP/2 connections to a target.
 //!
 //! Requests on one connection can harm each other. A target may close the connection because of one
-//! request, by rules that the gateway can't know. A connection with many resets or a blocked upload
-//! is *strained*, and new requests avoid it. That costs a new connection, so it is done only while
-//! the upstream's limit has permits to spare: one client must not use them all up.
+//! request, or work on only a few streams at a time, by rules that it does not announce. So
+//! requests *spread* over connections, and share them only when no more may be opened.
+//!
+//! gRPC calls share connections among themselves: their servers expect that, and small calls then
+//! share system calls. They avoid a *strained* connection, with many resets or a blocked upload.
 
 use std::{
     cell::{Cell, RefCell},
@@ -22,18 +23,20 @@ use gateway_core::{
     support::timer::{self, CoarseInstant},
 };
 use h2::client::SendRequest;
+use http::{Request, header};
 use tokio::sync::Notify;
 
 use super::{
+    http2,
     peer_settings::PeerSettings,
     pool::{Reservation, TargetConnection},
 };
 
 /// The stream limit that is assumed until the target announces its own.
 const STREAMS_ASSUMED: usize = 128;
-/// The maximum number of connections to one target that a worker opens. Above that, requests wait
-/// for a stream.
-const CONNECTIONS_MAX: usize = 64;
+/// The maximum number of connections to one target that a worker opens. If all of them are full,
+/// requests wait for a stream.
+pub(crate) const CONNECTIONS_MAX: usize = 64;
 /// New requests avoid a connection with this many resets in [`RESETS_WINDOW`]. Targets end a
 /// connection with all its streams if they get too many: Netty after 200 in 30 s. The limit leaves
 /// room for 128 open streams that may be reset too.
@@ -41,6 +44,37 @@ const RESETS_MAX: usize = 64;
 const RESETS_WINDOW: Duration = Duration::from_secs(30);
 /// An upload that has made no progress for this long may have filled the window of its connection.
 const BLOCKED_AFTER: Duration = Duration::from_millis(100);
+
+/// With which other requests a request shares a connection. The strictest comes last.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Sharing {
+    /// With other gRPC calls, and with any request if no more connections may be opened.
+    Grpc,
+    /// Only if no more connections may be opened.
+    #[default]
+    AtLimit,
+    /// With none, even above [`CONNECTIONS_MAX`], because the target may end the connection.
+    Never,
+}
+
+impl Sharing {
+    /// `is_limited` is true if the upstream has `limits.connections`, which no request may exceed.
+    pub(crate) fn from_request<B>(request: &Request<B>, is_limited: bool) -> Self {
+        if http2::has_large_head(request) {
+            return if is_limited {
+                Self::AtLimit
+            } else {
+                Self::Never
+            };
+        }
+        let content_type = request.headers().get(header::CONTENT_TYPE);
+        if content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
+            Self::Grpc
+        } else {
+            Self::AtLimit
+        }
+    }
+}
 
 /// An HTTP/2 connection to a target.
 #[derive(Debug)]
@@ -50,6 +84,8 @@ pub(crate) struct Http2Connection {
     reservation: Option<Box<Reservation>>,
     /// The number of requests that use it.
     streams: Rc<Cell<usize>>,
+    /// The strictest of its requests since it was last idle.
+    sharing: Cell<Sharing>,
     /// The times of the last [`RESETS_MAX`] resets by the gateway.
     resets_at: RefCell<VecDeque<CoarseInstant>>,
     /// The unwritten data of request bodies.
@@ -81,6 +117,7 @@ impl Http2Connection {
             inboxes,
             reservation,
             streams: Rc::default(),
+            sharing: Cell::default(),
             resets_at: RefCell::default(),
             uploads: RefCell::default(),
             settings,
@@ -155,9 +192,15 @@ impl Http2Connection {
         !is_broken && !self.is_expired()
     }
 
-    /// True if the connection has been idle for longer than its idle timeout.
+    /// True if the connection is idle, and has many resets or has reached its idle timeout.
     fn is_expired(&self) -> bool {
-        self.is_idle() && timer::now().since(self.ended_at.get()) > self.keep_alive
+        let is_too_old = || timer::now().since(self.ended_at.get()) > self.keep_alive;
+        self.is_idle() && (self.has_many_resets() || is_too_old())
+    }
+
+    /// True if a request with this reservation may join its other requests.
+    fn is_shareable(&self, reservation: Option<&Reservation>) -> bool {
+        self.has_reservation(reservation) && self.sharing.get() != Sharing::Never
     }
 
     fn is_idle(&self) -> bool {
@@ -168,8 +211,17 @@ impl Http2Connection {
         self.streams.get() < self.settings.streams_max()
     }
 
+    /// True if the connection is idle, or if the request may join its other requests.
+    fn is_free_for(&self, sharing: Sharing) -> bool {
+        let has_only_calls = sharing == Sharing::Grpc && self.sharing.get() == Sharing::Grpc;
+        self.is_idle() || (has_only_calls && self.has_room() && !self.is_strained())
+    }
+
     /// Reserves a stream for one request.
-    pub(crate) fn reserve_stream(self: &Rc<Self>) -> StreamSlot {
+    pub(crate) fn reserve_stream(self: &Rc<Self>, sharing: Sharing) -> StreamSlot {
+        if self.is_idle() || sharing > self.sharing.get() {
+            self.sharing.set(sharing);
+        }
         self.streams.set(self.streams.get() + 1);
         StreamSlot {
             connection: self.clone(),
@@ -238,6 +290,8 @@ pub(crate) struct Http2Connections {
 #[derive(Debug, Default)]
 pub(crate) struct PendingConnection {
     reservation: Option<Box<Reservation>>,
+    /// With which requests the opening request shares it.
+    sharing: Sharing,
     /// The number of requests that have begun to wait for the connection.
     waiting: Cell<usize>,
     /// Why it could not be opened.
@@ -312,28 +366,44 @@ impl Http2Connections {
         true
     }
 
-    /// Reserves a stream on a connection with this reservation. If none has room and no more
-    /// connections may be opened, uses the one with the fewest requests. Returns `None` if the
-    /// caller should open a connection.
-    ///
-    /// With `has_spare_permits`, the request avoids connections that other requests have strained.
-    pub(crate) fn take(
+    /// Reserves a stream on a connection with this reservation that is idle, or that the request is
+    /// willing to share.
+    pub(crate) fn take_free(
         &self,
         reservation: Option<&Reservation>,
-        has_spare_permits: bool,
+        sharing: Sharing,
+    ) -> Option<StreamSlot> {
+        let connections = self.connections.borrow();
+        let free = connections.iter().find(|connection| {
+            connection.is_free_for(sharing)
+                && connection.has_reservation(reservation)
+                && connection.is_usable()
+        })?;
+        Some(free.reserve_stream(sharing))
+    }
+
+    /// Returns the number of connections that take new requests or are being opened, and forgets
+    /// the others.
+    pub(crate) fn count_usable(&self) -> usize {
+        let mut connections = self.connections.borrow_mut();
+        connections.retain(|connection| connection.is_usable());
+        connections.len() + self.openings.borrow().len()
+    }
+
+    /// Reserves a stream on the least busy connection with this reservation. Returns `None` if all
+    /// are full and the caller may open another one. Call [`Self::count_usable`] first.
+    pub(crate) fn take_least_busy(
+        &self,
+        reservation: Option<&Reservation>,
+        sharing: Sharing,
     ) -> Option<StreamSlot> {
         let mut connections = self.connections.borrow_mut();
-        // A connection with many resets is closed as soon as it is idle.
-        connections.retain(|connection| {
-            connection.is_usable() && !(connection.is_idle() && connection.has_many_resets())
-        });
-
         let available = connections
             .iter()
-            .filter(|connection| connection.has_reservation(reservation) && connection.has_room())
-            .find(|connection| !has_spare_permits || !connection.is_strained());
+            .filter(|connection| connection.is_shareable(reservation) && connection.has_room())
+            .min_by_key(|connection| (connection.is_strained(), connection.streams.get()));
         if let Some(connection) = available {
-            return Some(connection.reserve_stream());
+            return Some(connection.reserve_stream(sharing));
         }
         if self.may_open_another(connections.len()) {
             return None;
@@ -348,20 +418,22 @@ impl Http2Connections {
 
         connections
             .iter()
-            .filter(|connection| connection.has_reservation(reservation))
+            .filter(|connection| connection.is_shareable(reservation))
             .min_by_key(|connection| connection.streams.get())
-            .map(Http2Connection::reserve_stream)
+            .map(|connection| connection.reserve_stream(sharing))
     }
 
     fn may_open_another(&self, open_count: usize) -> bool {
         open_count + self.openings.borrow().len() < CONNECTIONS_MAX
     }
 
-    /// Returns a connection that is being opened with this reservation, unless it already has as
-    /// many waiting requests as it can take. `limit` caps the target's own limit of streams.
+    /// Returns the connection with the fewest waiting requests that is being opened with this
+    /// reservation, unless it can take no more. `limit` caps the target's own limit of streams.
+    /// With `only`, the connection must be for requests of that kind.
     pub(crate) fn find_pending(
         &self,
         reservation: Option<&Reservation>,
+        only: Option<Sharing>,
         limit: usize,
     ) -> Option<Rc<PendingConnection>> {
         let streams_max = self.streams_max.get().min(limit);
@@ -369,16 +441,20 @@ impl Http2Connections {
         openings
             .iter()
             .filter(|opening| opening.reservation.as_deref() == reservation)
+            .filter(|opening| opening.sharing != Sharing::Never)
+            .filter(|opening| only.is_none_or(|sharing| opening.sharing == sharing))
             // The request that opens the connection takes one stream itself.
-            .find(|opening| opening.waiting.get() + 1 < streams_max)
+            .filter(|opening| opening.waiting.get() + 1 < streams_max)
+            .min_by_key(|opening| opening.waiting.get())
             .cloned()
     }
 
     /// Records the protocol of a new connection. If it is HTTP/2, other requests can use it too.
-    pub(crate) fn add(&self, connection: &TargetConnection) {
+    pub(crate) fn add(&self, connection: &TargetConnection, sharing: Sharing) {
         self.speaks_http1
             .set(matches!(connection, TargetConnection::Http1(_)));
         if let TargetConnection::Http2(slot) = connection {
+            slot.connection.sharing.set(sharing);
             self.connections.borrow_mut().push(slot.connection.clone());
         }
     }
@@ -387,10 +463,12 @@ impl Http2Connections {
     pub(crate) fn begin_opening(
         &self,
         reservation: Option<&Reservation>,
+        sharing: Sharing,
     ) -> PendingConnectionGuard<'_> {
         let reservation = reservation.cloned().map(Box::new);
         let opening = Rc::new(PendingConnection {
             reservation,
+            sharing,
             ..PendingConnection::default()
         });
         self.openings.borrow_mut().push(opening.clone());
