@@ -118,7 +118,7 @@ pub struct Upstream {
     /// off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hedge: Option<Box<Hedge>>,
-    /// Time limits. The default is 15s for a response.
+    /// Time limits. The default is 1m for a response.
     #[serde(default)]
     pub timeout: Timeout,
     /// The protocol that the targets speak. The default is `http1`.

@@ -17,7 +17,8 @@ pub struct Timeout {
     pub connect: Duration,
     /// From the last byte of the request to the response header. Then the client gets status 504.
     /// While the request is being sent, it limits the time in which the target takes none of it.
-    /// A longer `attempt` or `request` replaces the default.
+    /// A longer `attempt` or `request` replaces the default, and so does the deadline of a gRPC
+    /// call, up to `idle`.
     #[serde(
         with = "crate::duration::OptionalText",
         skip_serializing_if = "Option::is_none"
@@ -62,7 +63,7 @@ pub struct Timeout {
 
 impl Timeout {
     const KEEP_ALIVE_DEFAULT: Duration = Duration::from_secs(30);
-    const RESPONSE_DEFAULT: Duration = Duration::from_secs(15);
+    const RESPONSE_DEFAULT: Duration = Duration::from_secs(60);
     const IDLE_DEFAULT: Duration = Duration::from_secs(300);
 
     /// Returns `response`, or its default.

@@ -155,8 +155,8 @@ impl Flow<'_> {
         };
 
         let grpc_timeout = self.call.as_ref().and_then(|call| call.timeout);
-        let timeouts =
-            Timeouts::new(&upstream.spec.timeout, route.timeout()).capped_at(grpc_timeout);
+        let timeouts = Timeouts::new(&upstream.spec.timeout, route.timeout())
+            .with_client_deadline(grpc_timeout);
         let has_secrets = self.protect_secrets(route, &request)?;
         let mirror_requests = if forwarding.is_repeat {
             None

@@ -168,7 +168,10 @@ async fn a_client_that_leaves_after_closing_its_sending_side_is_noticed_at_once(
     client.0.get_mut().shutdown().await.unwrap();
     let mut target = accept(&listener).await;
     target.head().await;
-    client.exact("HTTP/1.1 ").await;
+    // Closing a socket with unread data sends a reset. After reading, it would send nothing.
+    with_timeout(client.0.get_ref().peek(&mut [0]))
+        .await
+        .unwrap();
     drop(client);
     assert_eq!(target.rest().await, "");
 }

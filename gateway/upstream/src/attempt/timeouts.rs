@@ -23,6 +23,8 @@ pub struct Timeouts {
     pub ends_at: Option<CoarseInstant>,
     /// True if the client has chosen `total`.
     pub(crate) is_from_client: bool,
+    /// True if the request says how long its client waits.
+    has_client_deadline: bool,
     /// True if the upstream's `response` applies.
     has_response_limit: bool,
     /// True if the upstream's `idle` applies.
@@ -64,6 +66,7 @@ impl Timeouts {
             total,
             ends_at: total.map(timer::after),
             is_from_client: false,
+            has_client_deadline: false,
             has_response_limit: !replaces_response,
             has_idle_limit: upstream.idle.is_some() || total.is_none(),
         }
@@ -71,11 +74,16 @@ impl Timeouts {
 
     /// Returns the limit from the last byte of the request to the head of the response.
     pub(crate) fn response(&self, upstream: &Timeout) -> Duration {
-        if self.has_response_limit {
-            upstream.response_or_default()
-        } else {
-            Duration::MAX
+        if !self.has_response_limit {
+            return Duration::MAX;
         }
+        let limit = upstream.response_or_default();
+        // A long poll waits until its deadline. Any client can set that, so `idle` still applies.
+        if self.has_client_deadline && upstream.response.is_none() {
+            let idle = non_zero(upstream.idle_or_default());
+            return idle.map_or(Duration::MAX, |idle| idle.max(limit));
+        }
+        limit
     }
 
     /// Returns the limit for a pause in the body of the response. Zero means no limit.
@@ -101,11 +109,13 @@ impl Timeouts {
         }
     }
 
-    /// Caps the total timeout at a limit that the request itself asks for.
-    pub fn capped_at(self, requested: Option<Duration>) -> Self {
+    /// Applies the deadline that the request itself asks for. It caps the total timeout, and
+    /// replaces the default of the response timeout.
+    pub fn with_client_deadline(mut self, requested: Option<Duration>) -> Self {
         let Some(requested) = requested else {
             return self;
         };
+        self.has_client_deadline = true;
         if self.total.is_some_and(|total| total <= requested) {
             return self;
         }
@@ -191,9 +201,28 @@ mod tests {
     }
 
     #[test]
+    fn a_call_waits_for_its_deadline_unless_the_upstream_sets_a_shorter_limit() {
+        for (upstream, deadline_s, expected_s) in [
+            ("{}", 5, 5),
+            ("{}", 70, 70),
+            ("{}", 3_600, 300),
+            (r#"{"idle":"0s"}"#, 3_600, 3_600),
+            (r#"{"idle":"1s"}"#, 70, 60),
+            (r#"{"response":"15s"}"#, 70, 15),
+            (r#"{"request":"20s"}"#, 70, 20),
+        ] {
+            let timeout: Timeout = serde_json::from_str(upstream).unwrap();
+            let timeouts = Timeouts::new(&timeout, &RouteTimeout::default())
+                .with_client_deadline(Some(Duration::from_secs(deadline_s)));
+            let wait = timeouts.response(&timeout).min(timeouts.total.unwrap());
+            assert_eq!(wait.as_secs(), expected_s, "{upstream} {deadline_s}");
+        }
+    }
+
+    #[test]
     fn no_default_shortens_a_configured_timeout() {
         for (upstream, route, expected) in [
-            ("{}", "{}", [15, 300]),
+            ("{}", "{}", [60, 300]),
             ("{}", r#"{"request":"2s"}"#, [2, 2]),
             ("{}", r#"{"request":"600s"}"#, [600, 600]),
             ("{}", r#"{"attempt":"120s"}"#, [120, 300]),

@@ -64,7 +64,7 @@ fn errors_in_upstreams_are_reported() {
             "upstreams.x.hedge.after",
         ),
         (
-            upstream_with(json!({"hedge": {"after": "15s"}})),
+            upstream_with(json!({"hedge": {"after": "60s"}})),
             "upstreams.x.hedge.after",
         ),
         (
