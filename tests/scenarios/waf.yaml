@@ -26,3 +26,19 @@ steps:
     headers: {content-type: application/json}
     body: '{"comment": '
     expect: {status: 400, problem: invalid, seen: []}
+
+  # Text without a type is inspected in the syntax that fits it.
+  - send: PROPPATCH /shop
+    body: '<?xml version="1.0" encoding="utf-8"?><D:propertyupdate xmlns:D="DAV:"><D:set>a &amp; b</D:set></D:propertyupdate>'
+    expect: {status: 200}
+  - send: POST /shop?uploadId=1
+    body: '<CompleteMultipartUpload xmlns="http://s3.amazonaws.com/doc/2006-03-01/"><Part><ETag>"a1"</ETag></Part></CompleteMultipartUpload>'
+    expect: {status: 200}
+  - {send: PUT /shop, body: '<?xml version="1.0"?><a>&lt;script></a>', expect: {status: 403, problem: denied, seen: []}}
+  - {send: POST /shop, body: '<?xml version="1.0"?><a><!--&q=%3Cscript%3E&--></a>', expect: {status: 403, problem: denied, seen: []}}
+  - {send: PUT /shop, body: '<script>alert(1)</script>', expect: {status: 403, problem: denied, seen: []}}
+  - {send: PUT /shop, body: '{"q": "<script>"}', expect: {status: 403, problem: denied, seen: []}}
+  - send: PUT /shop
+    headers: {content-type: application/json, content-encoding: aws-chunked}
+    body: "2\r\n[]\r\n0\r\n\r\n"
+    expect: {status: 200}

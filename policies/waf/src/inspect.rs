@@ -8,6 +8,7 @@
 //! An *obstacle* is a reason why a request can't be inspected, such as a body that is too large.
 //! Such a request is refused too.
 
+mod aws_chunked;
 mod body;
 mod cost;
 mod grpc;

@@ -3,15 +3,16 @@
 pub(crate) mod form;
 mod guess;
 mod json;
+mod kind;
 mod media_type;
 mod multipart;
 mod xml;
 
-use self::{media_type::MediaType, multipart::Parts};
+use self::{kind::Label, media_type::MediaType, multipart::Parts};
 use crate::{
     arguments::Arguments,
     graphql,
-    request::{Body, Request, Syntax},
+    request::{Body, BodyKind, Request, Syntax},
     unclear::Unclear,
 };
 
@@ -29,6 +30,41 @@ impl Request {
         Ok(declared_syntax(self.media_type()?.as_ref()))
     }
 
+    /// True if `Content-Type` names a syntax that is inspected. Such a body is never a file.
+    pub fn declares_syntax(&self) -> bool {
+        self.label().is_none()
+    }
+
+    /// True if some frameworks parse the body as a form, whatever it begins with.
+    pub fn is_read_as_form(&self) -> bool {
+        match self.label() {
+            Some(label) => label == Label::UntypedPost,
+            None => matches!(self.body_syntax(), Ok(Syntax::Form | Syntax::Multipart)),
+        }
+    }
+
+    /// Returns how to inspect a body, which is not compressed. Set `is_truncated` first.
+    pub fn body_kind(&self, raw: &[u8]) -> BodyKind {
+        match self.label() {
+            Some(label) => kind::classify(raw, label, self.is_truncated),
+            None => BodyKind::Document,
+        }
+    }
+
+    /// Reads the form fields in a [`BodyKind::File`] that are text.
+    ///
+    /// # Errors
+    /// If there are too many of them.
+    pub async fn read_file(&mut self, raw: &[u8]) -> Result<(), Unclear> {
+        let mut arguments = self.json_arguments();
+        let result = form::read_selected(raw, form::is_text_field, &mut arguments).await;
+        let body = Body {
+            arguments: arguments.into_fields(),
+            ..Body::default()
+        };
+        self.store_body(body, result)
+    }
+
     /// Reads the body, which is not compressed. The future does no I/O, but yields often.
     ///
     /// # Errors
@@ -43,6 +79,14 @@ impl Request {
             return self.read_multipart(&raw, usize::MAX).await.map(drop);
         }
 
+        if media_type.is_none() && kind::is_marked_as_xml(&raw) {
+            let xml = self.read_untyped_xml(&raw).await;
+            if let Ok(body) = xml {
+                self.body = Body { raw, ..body };
+                return Ok(());
+            }
+        }
+
         let charset = media_type
             .as_ref()
             .and_then(|media_type| media_type.parameter("charset"));
@@ -50,7 +94,9 @@ impl Request {
             syntax,
             ..Body::default()
         };
-        let mut arguments = if syntax == Syntax::Form {
+        // A text file, such as CSV, can have more separators than a form may have fields.
+        let is_text_file = media_type.is_none() && Syntax::guess(&raw) == Syntax::None;
+        let mut arguments = if syntax == Syntax::Form && !is_text_file {
             self.form_arguments()
         } else {
             self.json_arguments()
@@ -122,6 +168,22 @@ impl Request {
         self.store_body(Body { raw, ..body }, result)
     }
 
+    /// Parses valid XML that has no `Content-Type`. As a form, its markup would look like an
+    /// attack, so only the fields in its texts and comments are read.
+    async fn read_untyped_xml(&self, raw: &[u8]) -> Result<Body, Unclear> {
+        let mut body = Body {
+            syntax: Syntax::Xml,
+            ..Body::default()
+        };
+        xml::read(raw, None, self, &mut body).await?;
+
+        let mut arguments = self.json_arguments();
+        form::read_selected(raw, form::is_field_in_xml, &mut arguments).await?;
+        form::check_charset(&arguments)?;
+        body.arguments = arguments.into_fields();
+        Ok(body)
+    }
+
     /// Parses a body in the syntax that its `Content-Type` declares. Values from a tolerant reading
     /// go to `body`, and not to `arguments`.
     async fn read_declared(
@@ -184,6 +246,16 @@ impl Request {
 
     fn json_arguments(&self) -> Arguments {
         Arguments::for_json().tolerant(self.is_tolerant)
+    }
+
+    /// Returns `None` if `Content-Type` declares a syntax.
+    fn label(&self) -> Option<Label> {
+        match self.media_type() {
+            Ok(None) if self.method.eq_ignore_ascii_case(b"POST") => Some(Label::UntypedPost),
+            Ok(None) => Some(Label::Untyped),
+            Ok(Some(media_type)) if declared_syntax(Some(&media_type)) != Syntax::None => None,
+            Ok(Some(_)) | Err(_) => Some(Label::OtherType),
+        }
     }
 
     fn media_type(&self) -> Result<Option<MediaType>, Unclear> {

@@ -53,6 +53,17 @@ pub enum Syntax {
     GraphQl,
 }
 
+/// How a body is inspected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BodyKind {
+    /// Applications may parse the body, so all of it must be inspected.
+    Document,
+    /// An uploaded file of any size, in which a tolerant parser for forms could find fields.
+    File,
+    /// Any other content. It is not inspected.
+    Opaque,
+}
+
 /// A parsed body.
 #[derive(Debug, Clone, Default)]
 pub struct Body {

@@ -11,10 +11,11 @@ use policy::{
 };
 use waf_engine::{
     Unclear,
-    request::{Request, Syntax},
+    request::{BodyKind, Request, Syntax},
 };
 
 use super::{
+    aws_chunked,
     cost::{VALUE_BYTES, charge, decompression_time_max},
     turns,
 };
@@ -41,7 +42,9 @@ impl BodyNeed {
         let has_files = syntax == Syntax::Multipart && !is_compressed;
         let file_bytes_max = if has_files { policy.file_bytes_max } else { 0 };
         Self {
-            is_guessed: syntax == Syntax::None && !is_compressed,
+            is_guessed: syntax == Syntax::None
+                && !is_compressed
+                && !is_aws_chunked(request, headers),
             bytes_max: policy.bytes_max + file_bytes_max,
         }
     }
@@ -95,10 +98,14 @@ impl ReceivedBody {
 
 /// A request body that is not decompressed or parsed yet.
 pub(super) struct RawBody {
+    /// True if the body has the coding `aws-chunked` around `encoding`.
+    pub is_aws_chunked: bool,
     pub encoding: BodyEncoding,
     pub bytes: Bytes,
     /// True if the body continues after `bytes`.
     pub is_truncated: bool,
+    /// True if the body exceeds the policy's size limit, unless it turns out to be a file.
+    pub may_be_too_large: bool,
     pub memory: Arc<Memory>,
 }
 
@@ -118,7 +125,7 @@ pub(super) enum Unreadable {
     NoMemory,
     /// The `Content-Encoding` is not supported, or does not match the bytes.
     Encoding,
-    /// The decompressed body exceeds the policy's size limit.
+    /// The decoded body exceeds the policy's size limit.
     TooLarge,
     /// Decompressing the body takes too long.
     TooSlow,
@@ -148,8 +155,15 @@ impl RawBody {
         bytes_max: usize,
         passes_larger: bool,
     ) -> Result<ParsedBody, Unreadable> {
-        let mut decompression = self.encoding.decompression(self.bytes, bytes_max).strict();
-        if passes_larger || self.is_truncated {
+        let content: Bytes = if self.is_aws_chunked {
+            let object = aws_chunked::decode(&self.bytes, self.is_truncated);
+            object.ok_or(Unreadable::Encoding)?.into()
+        } else {
+            self.bytes
+        };
+        let mut decompression = self.encoding.decompression(content, bytes_max).strict();
+        let may_be_file = !request.declares_syntax();
+        if passes_larger || self.is_truncated || may_be_file {
             decompression = decompression.partial(self.is_truncated);
         }
 
@@ -169,18 +183,28 @@ impl RawBody {
             bytes.truncate(bytes_max);
         }
         request.is_truncated = self.is_truncated || is_truncated_here;
+
+        let kind = request.body_kind(&bytes);
+        let is_document = kind == BodyKind::Document;
+        let is_too_large = is_document && (self.may_be_too_large || is_truncated_here);
+        if is_too_large && may_be_file && !passes_larger {
+            return Err(Unreadable::TooLarge);
+        }
         // If the policy lets large bodies pass, it must not refuse them for their number of values.
-        request.is_tolerant |= request.is_truncated || (exceeds_limit && passes_larger);
+        request.is_tolerant |=
+            is_document && (request.is_truncated || (exceeds_limit && passes_larger));
 
         let mut reserved =
             charge(&self.memory, bytes.len().min(bytes_max)).ok_or(Unreadable::NoMemory)?;
         let syntax = request.body_syntax().unwrap_or_default();
         // Only the multipart parser checks the limit itself, because files don't count towards it.
-        let is_within_limit = match syntax {
-            Syntax::Multipart if !bytes.is_empty() => {
+        let is_within_limit = match (kind, syntax) {
+            (BodyKind::Opaque, _) => Ok(true),
+            (BodyKind::File, _) => request.read_file(&bytes).await.map(|()| true),
+            (_, Syntax::Multipart) if !bytes.is_empty() => {
                 request.read_multipart(&bytes, bytes_max).await
             }
-            Syntax::None => request.read_hidden_body(bytes.into()).await.map(|()| true),
+            (_, Syntax::None) => request.read_hidden_body(bytes.into()).await.map(|()| true),
             _ => request.read_body(bytes.into()).await.map(|()| true),
         };
 
@@ -191,7 +215,7 @@ impl RawBody {
         Ok(ParsedBody {
             reserved,
             unclear: is_within_limit.err(),
-            is_too_large: is_truncated_here || is_within_limit == Ok(false),
+            is_too_large: is_too_large || is_within_limit == Ok(false),
         })
     }
 }
@@ -217,6 +241,11 @@ fn is_compressed(headers: &HeaderMap) -> bool {
     })
 }
 
+/// True for an upload of an S3 client in chunks. A parser for forms would also read the chunks.
+pub(super) fn is_aws_chunked(request: &Request, headers: &HeaderMap) -> bool {
+    aws_chunked::is_announced(headers) && !request.is_read_as_form()
+}
+
 /// Returns the reason to refuse a compressed body, even though it could be decompressed.
 pub(super) fn check_compression(
     headers: &HeaderMap,
@@ -239,11 +268,8 @@ pub(super) fn check_compression(
     }
 
     // Many frameworks ignore `Content-Encoding`, and would parse a field hidden in a gzip comment.
-    let is_ambiguous = match request.body_syntax().ok()? {
-        Syntax::Form | Syntax::Multipart => true,
-        Syntax::None => Syntax::guess(sniffed_prefix(bytes)) != Syntax::None,
-        Syntax::Json | Syntax::Xml | Syntax::GraphQl => false,
-    };
+    let is_ambiguous = request.is_read_as_form()
+        || (!request.declares_syntax() && Syntax::guess(sniffed_prefix(bytes)) != Syntax::None);
     is_ambiguous.then_some(Unclear::Unsupported(
         "its compressed body can also be read as a form, JSON or XML; send it uncompressed",
     ))

@@ -16,7 +16,10 @@ use waf_engine::{
 };
 
 use super::{
-    body::{BodyNeed, ParsedBody, RawBody, ReceivedBody, Unreadable, check_compression},
+    aws_chunked,
+    body::{
+        BodyNeed, ParsedBody, RawBody, ReceivedBody, Unreadable, check_compression, is_aws_chunked,
+    },
     cost::{charge_transformations, time_factor},
     turns::{self, Reading, SMALL_BYTES_MAX, Turn},
 };
@@ -231,13 +234,19 @@ impl Inspection {
         let is_too_large = bytes.len() > need.bytes_max;
         // The body was aborted. For a body that is too large, `record_too_large` decides.
         self.is_partial |= !is_whole && !is_too_large;
-        if is_too_large {
+        // Files have no size limit, and only the decoded body shows whether it is a file.
+        let may_be_file = !self.request.declares_syntax();
+        if is_too_large && !may_be_file {
             self.record_too_large(policy, need.bytes_max);
             if !policy.passes_larger {
                 return Part::Rest;
             }
-            bytes.truncate(need.bytes_max);
         }
+        bytes.truncate(need.bytes_max);
+
+        let is_aws_chunked = is_aws_chunked(&self.request, headers);
+        let object_headers = is_aws_chunked.then(|| aws_chunked::object_headers(headers));
+        let headers = object_headers.as_ref().unwrap_or(headers);
 
         // A guessed body is inspected unchanged. It can only have an encoding that frameworks don't
         // decode, such as the `snappy` of Prometheus.
@@ -255,9 +264,11 @@ impl Inspection {
         }
 
         Part::Body(RawBody {
+            is_aws_chunked,
             encoding,
             bytes,
             is_truncated: is_too_large || !is_whole,
+            may_be_too_large: is_too_large && may_be_file,
             memory,
         })
     }

@@ -354,3 +354,90 @@ fn files_do_not_count_for_max_and_hide_no_fields() {
         }
     }
 }
+
+const BINARY: (&str, &str) = ("content-type", "application/octet-stream");
+const UNTYPED: (&str, &str) = ("accept", "*/*");
+const AWS_CHUNKED: (&str, &str) = ("content-encoding", "aws-chunked");
+const SMALL_MAX: &str = r#"{"type": "waf", "shadow": false, "max": "4KiB"}"#;
+
+/// Returns a body with this number of binary bytes between two texts.
+fn padded(before: &str, len: usize, after: &str) -> Vec<u8> {
+    let padding = b"\xff\x01%\x80".repeat(len / 4);
+    [before.as_bytes(), &padding, after.as_bytes()].concat()
+}
+
+/// Encodes an object as boto3 does.
+fn in_aws_chunks(object: &[u8]) -> Vec<u8> {
+    let size = format!("{:x}\r\n", object.len());
+    let end = "\r\n0\r\nx-amz-checksum-crc32:sOO8/Q==\r\n\r\n";
+    [size.as_bytes(), object, end.as_bytes()].concat()
+}
+
+#[test]
+fn files_of_any_size_pass() {
+    let built = KIT.policy(SMALL_MAX).unwrap();
+    let mut files = vec![b"a;b\n".repeat(1_000), b"a;b\n".repeat(10_000)];
+    for beginning in ["\u{1}", "{", "[", "<\u{1}", "a="] {
+        for len in [1_000, 20_000] {
+            files.push(padded(beginning, len, "'<script>'"));
+        }
+    }
+
+    for file in files {
+        let compressed = zstd::encode_all(file.as_slice(), 1).unwrap();
+        for (header, body) in [
+            (BINARY, file.clone()),
+            (UNTYPED, file.clone()),
+            (AWS_CHUNKED, in_aws_chunks(&file)),
+            (("content-encoding", "zstd"), compressed.clone()),
+            (
+                ("content-encoding", "zstd,aws-chunked"),
+                in_aws_chunks(&compressed),
+            ),
+        ] {
+            let outcome = run(&built, "", header, &body);
+            assert_eq!(outcome, None, "{header:?} {:?} {}", &file[..2], file.len());
+        }
+    }
+}
+
+#[test]
+fn binary_padding_hides_no_attack() {
+    let built = KIT.policy(SMALL_MAX).unwrap();
+    let attack = Some((reasons::ATTACK_FOUND, 0));
+    let too_large = Some((Reason::BodyTooLarge, 413));
+    for (before, after) in [
+        (r#"{"a": ""#, r#"", "q": "<script>"}"#),
+        (r#"{"q": "<script>"}"#, ""),
+        (r#"{"q"="<script>", "a": ""#, r#""}"#),
+        ("<!--", "--><a>&lt;script></a>"),
+        ("<a>&lt;script></a>", ""),
+        ("q=<script>", ""),
+        ("padding=123", "&q=<script>"),
+    ] {
+        for (len, expected) in [(3_000, attack), (20_000, too_large)] {
+            let body = padded(before, len, after);
+            for header in [BINARY, UNTYPED] {
+                let outcome = run(&built, "", header, &body);
+                assert_eq!(outcome, expected, "{header:?} {before} {len}");
+            }
+            let outcome = run(&built, "", AWS_CHUNKED, &in_aws_chunks(&body));
+            assert_eq!(outcome, expected, "{before} {len}");
+        }
+    }
+
+    // These are files, but a tolerant parser for forms would find the field.
+    for (header, before) in [(BINARY, "a="), (UNTYPED, "")] {
+        let body = padded(before, 3_000, "&q=<script>");
+        assert_eq!(run(&built, "", header, &body), attack, "{header:?}");
+    }
+}
+
+#[test]
+fn a_body_that_only_claims_to_be_in_aws_chunks_is_refused() {
+    let built = KIT.policy(SMALL_MAX).unwrap();
+    assert_eq!(
+        run(&built, "", AWS_CHUNKED, br#"["<script>"]"#),
+        Some((reasons::REQUEST_UNCLEAR, 415))
+    );
+}

@@ -1,6 +1,6 @@
 //! Forms, and queries, which have the same syntax.
 
-use super::media_type;
+use super::{guess, media_type};
 use crate::{arguments::Arguments, escapes::decode_form, unclear::Unclear, yielding::YieldPoints};
 
 /// Parses the arguments of a form or query.
@@ -24,6 +24,39 @@ pub(crate) async fn read(text: &[u8], arguments: &mut Arguments) -> Result<(), U
         }
     }
     Ok(())
+}
+
+/// Parses only the fields whose encoded name and value `is_field` accepts.
+pub(super) async fn read_selected(
+    text: &[u8],
+    is_field: fn(&[u8], &[u8]) -> bool,
+    arguments: &mut Arguments,
+) -> Result<(), Unclear> {
+    let mut yielding = YieldPoints::default();
+    let mut bytes_read = 0;
+    for pair in text.split(|byte| *byte == b'&') {
+        bytes_read += pair.len() + 1;
+        yielding.reach(bytes_read).await;
+        if split_once(pair, b'=').is_some_and(|(name, value)| is_field(name, value)) {
+            read(pair, arguments).await?;
+        }
+    }
+    Ok(())
+}
+
+/// True for a usual name with one line of text. Random bytes rarely form such a field.
+pub(super) fn is_text_field(name: &[u8], value: &[u8]) -> bool {
+    let value = value.trim_ascii_end();
+    let is_name = !name.is_empty() && name.iter().copied().all(guess::is_name_byte);
+    is_name && !value.iter().any(u8::is_ascii_control) && std::str::from_utf8(value).is_ok()
+}
+
+/// True unless the `=` belongs to an attribute of XML. In `q[<]=`, Rack finds the field `q`.
+pub(super) fn is_field_in_xml(name: &[u8], _value: &[u8]) -> bool {
+    match split_once(name, b'<') {
+        Some((before, _)) => before.contains(&b'[') || before.contains(&b'%'),
+        None => true,
+    }
 }
 
 async fn read_pair(pair: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {

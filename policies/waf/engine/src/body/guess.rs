@@ -59,7 +59,7 @@ fn starts_with_form_field(text: &[u8]) -> bool {
 }
 
 /// Skips the bytes that parsers ignore at the beginning.
-fn skip_padding(text: &[u8]) -> &[u8] {
+pub(super) fn skip_padding(text: &[u8]) -> &[u8] {
     let text = text.strip_prefix(UTF8_BOM).unwrap_or(text);
     let padding = text.iter().take_while(|byte| is_padding(**byte)).count();
     text.get(padding..).unwrap_or_default()
@@ -88,7 +88,7 @@ pub(super) async fn decode_wide(bytes: &[u8]) -> Option<String> {
 
 /// Returns the characters of a text in UTF-16 or UTF-32, which parsers for JSON and XML recognise
 /// by its first four bytes (RFC 4627, section 3). Returns `None` for other bytes.
-fn wide_characters(bytes: &[u8]) -> Option<impl Iterator<Item = char>> {
+pub(super) fn wide_characters(bytes: &[u8]) -> Option<impl Iterator<Item = char>> {
     // Each arm accepts an ASCII character, or the byte order mark of its encoding.
     let (width, byte_order) = match bytes {
         [0, 0, 0, 1..=127, ..] | [0, 0, 0xfe, 0xff, ..] => (UTF32_WIDTH, ByteOrder::BigEndian),
@@ -120,7 +120,7 @@ fn is_padding(byte: u8) -> bool {
     byte.is_ascii_whitespace() || byte == b'&'
 }
 
-fn is_name_byte(byte: u8) -> bool {
+pub(super) fn is_name_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"_-.%+[]$:".contains(&byte)
 }
 

@@ -40,7 +40,7 @@ const CHARSET_CONFLICT: Unclear =
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Dialect {
     Xml,
-    /// Also allows the document type of a web page.
+    /// Also allows the document type of a web page, and binary bytes.
     XmlOrHtml,
 }
 
@@ -88,7 +88,7 @@ async fn read_document(
     } else {
         None
     };
-    let text = decode(repaired.as_deref().unwrap_or(raw), charset).await?;
+    let text = decode(repaired.as_deref().unwrap_or(raw), charset, dialect).await?;
 
     let mut collector = ValueCollector {
         body,
@@ -123,17 +123,23 @@ fn detect_encoding<'r>(
 }
 
 /// Returns the document in UTF-8.
-async fn decode<'r>(raw: &'r [u8], charset: Option<&str>) -> Result<Cow<'r, str>, Unclear> {
+async fn decode<'r>(
+    raw: &'r [u8],
+    charset: Option<&str>,
+    dialect: Dialect,
+) -> Result<Cow<'r, str>, Unclear> {
     let (raw, encoding) = detect_encoding(raw, charset)?;
 
     // Parsers would read a document with null bytes as UTF-16.
-    if raw.contains(&0) {
+    if dialect == Dialect::Xml && raw.contains(&0) {
         return Err(INVALID);
     }
     if encoding == UTF_8 {
-        return std::str::from_utf8(raw)
-            .map(Cow::Borrowed)
-            .map_err(|_| INVALID);
+        return match (std::str::from_utf8(raw), dialect) {
+            (Ok(text), _) => Ok(text.into()),
+            (Err(_), Dialect::Xml) => Err(INVALID),
+            (Err(_), Dialect::XmlOrHtml) => Ok(replace_invalid_bytes(raw).await.into()),
+        };
     }
 
     // The other allowed charsets have one byte for each character.
@@ -152,6 +158,21 @@ async fn decode<'r>(raw: &'r [u8], charset: Option<&str>) -> Result<Cow<'r, str>
         yield_now().await;
     }
     Ok(text.into())
+}
+
+/// Replaces the bytes that are not UTF-8. Some parsers skip them in comments, or stop before them,
+/// so they must not hide the values. The replacement has one byte, so that the text does not grow.
+async fn replace_invalid_bytes(raw: &[u8]) -> String {
+    let mut text = String::with_capacity(raw.len());
+    let mut yielding = YieldPoints::default();
+    for chunk in raw.utf8_chunks() {
+        text.push_str(chunk.valid());
+        if !chunk.invalid().is_empty() {
+            text.push('_');
+        }
+        yielding.reach(text.len()).await;
+    }
+    text
 }
 
 /// Parses the document, and passes its values to the collector. A DTD is refused, because its
