@@ -8,6 +8,7 @@ mod lookup;
 mod partial;
 mod repeat;
 mod request;
+mod signed;
 mod wait;
 
 use std::sync::Arc;

@@ -105,6 +105,8 @@ reasons! {
     /// The cache does not handle requests of this kind.
     Request => "request", "the request has a body, Upgrade, If-Match, If-Unmodified-Since, a \
                            Range that is not in bytes, or a method override";
+    /// The cache could invalidate a signature of the request.
+    Signed => "signed", "the request is signed, so the target must get it unchanged";
     /// The cache is partitioned by caller, and the caller is unknown.
     UnknownCaller => "unknown-caller",
         "no policy has found the consumer, group or subject that `by` names";

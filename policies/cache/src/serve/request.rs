@@ -13,7 +13,7 @@ use policy::{
     remaining_chain::Effect,
 };
 
-use super::Cache;
+use super::{Cache, signed};
 use crate::{
     key::{self, KeyBytes},
     store::entry::Entry,
@@ -69,6 +69,10 @@ impl Cache {
         }
         if !is_plain_read(exchange) {
             return Err(Unstorable::Request);
+        }
+        let query = exchange.query.as_deref();
+        if signed::could_break(exchange.headers, query, &self.settings.query) {
+            return Err(Unstorable::Signed);
         }
 
         // The target never sees these cookies, so they can't personalize the response.
