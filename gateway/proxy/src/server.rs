@@ -1,5 +1,6 @@
 //! The server: listeners, worker threads, and their shutdown.
 
+mod admission;
 mod connection;
 mod handover;
 mod handshake;
@@ -100,6 +101,8 @@ impl Server {
         let by_address =
             (by_address_max > 0).then(|| Arc::new(ConnectionsByAddress::new(by_address_max)));
 
+        let connections = admission::budget(settings.limits.connections_max);
+
         timer::refresh();
         let shared = Shared {
             ticks_due_ms: counts
@@ -121,7 +124,7 @@ impl Server {
                 response_memory: Memory::new(settings.limits.body_memory),
                 settings,
             },
-            connections: Arc::default(),
+            connections,
             addresses: by_address,
             phase: phase_receiver,
         };

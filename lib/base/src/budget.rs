@@ -13,8 +13,8 @@ use crate::address;
 
 /// The number of counters for client networks. Networks with the same hash share a counter.
 const COUNTERS: u64 = 1 << 12;
-/// The maximum amount of a small permit. See [`Budget::unauthenticated_permit`].
-const SMALL_AMOUNT_MAX: usize = 64 * 1024;
+/// A network can use the reserve while it has at most the free units divided by this number.
+const RESERVE_SHARE_DIVISOR: usize = 8;
 /// A network holds little if it has at most the free units divided by this number.
 const LITTLE_DIVISOR: usize = 128;
 
@@ -24,6 +24,8 @@ const LITTLE_DIVISOR: usize = 128;
 pub struct Budget {
     max: usize,
     max_per_network: usize,
+    /// See [`Budget::with_reserve`].
+    reserve: usize,
     used: AtomicUsize,
     used_by_network: Box<[AtomicUsize]>,
     used_unauthenticated: AtomicUsize,
@@ -36,7 +38,7 @@ pub struct Permit {
     budget: Arc<Budget>,
     amount: usize,
     /// The index of the counter for the client's network.
-    network: Option<usize>,
+    network: Option<u16>,
     is_unauthenticated: bool,
 }
 
@@ -44,12 +46,23 @@ pub struct Permit {
 struct Counter<'b> {
     used: &'b AtomicUsize,
     max: usize,
+    /// The part of `max` that is only for networks that hold little.
+    reserve: usize,
 }
 
 impl Counter<'_> {
-    /// Adds `amount`. Returns `false` and adds nothing if that would exceed the limit.
-    fn try_add(&self, amount: usize) -> bool {
-        let add = |used: usize| used.checked_add(amount).filter(|sum| *sum <= self.max);
+    /// Adds `amount` for a network that then has `held` units. Returns `false` and adds nothing if
+    /// that would exceed the limit.
+    fn try_add(&self, amount: usize, held: usize) -> bool {
+        let add = |used: usize| {
+            let free = self.max.saturating_sub(used);
+            let available = if held <= free.div_ceil(RESERVE_SHARE_DIVISOR) {
+                free
+            } else {
+                free.saturating_sub(self.reserve)
+            };
+            (amount <= available).then(|| used + amount)
+        };
         self.used.fetch_update(Relaxed, Relaxed, add).is_ok()
     }
 
@@ -61,9 +74,16 @@ impl Counter<'_> {
 impl Budget {
     /// Creates a budget of `max` units. The clients of one network get at most `max_per_network`.
     pub fn new(max: usize, max_per_network: usize) -> Arc<Self> {
+        Self::with_reserve(max, max_per_network, 0)
+    }
+
+    /// Like [`new`](Self::new), but a network gets the last `reserve` units only while it has at
+    /// most an eighth of the free units. So it takes dozens of networks to use up the budget.
+    pub fn with_reserve(max: usize, max_per_network: usize, reserve: usize) -> Arc<Self> {
         Arc::new(Self {
             max,
             max_per_network,
+            reserve,
             used: AtomicUsize::new(0),
             used_by_network: (0..COUNTERS).map(|_| AtomicUsize::new(0)).collect(),
             used_unauthenticated: AtomicUsize::new(0),
@@ -93,8 +113,7 @@ impl Budget {
     }
 
     /// Returns an empty permit for an unauthenticated client. Such permits together get at most
-    /// half of the budget. An eighth of that half is kept for small permits, which large ones can't
-    /// starve.
+    /// half of the budget, with a reserve of half the size.
     pub fn unauthenticated_permit(self: &Arc<Self>, client: Option<IpAddr>) -> Permit {
         let mut permit = self.empty_permit(client);
         permit.is_unauthenticated = true;
@@ -108,9 +127,9 @@ impl Budget {
     }
 
     /// Returns the index of the counter for a client's network.
-    fn network_index(&self, client: IpAddr) -> Option<usize> {
+    fn network_index(&self, client: IpAddr) -> Option<u16> {
         let hash = self.hasher.hash_one(address::network(client));
-        usize::try_from(hash % COUNTERS).ok()
+        u16::try_from(hash % COUNTERS).ok()
     }
 }
 
@@ -120,13 +139,20 @@ impl Permit {
         self.amount
     }
 
+    /// Returns the units of all permits of the client's network. Without a network, only this
+    /// permit counts.
+    pub fn held_by_network(&self) -> usize {
+        self.used_by_network()
+            .map_or(self.amount, |held| held.load(Relaxed))
+    }
+
     /// Acquires more units. Returns `false` and acquires nothing if that would exceed a limit.
     pub fn grow(&mut self, amount: usize) -> bool {
-        let new_amount = self.amount.saturating_add(amount);
-        for (index, counter) in self.counters(new_amount).enumerate() {
-            if !counter.try_add(amount) {
+        let held = self.held_by_network().saturating_add(amount);
+        for (index, counter) in self.counters().enumerate() {
+            if !counter.try_add(amount, held) {
                 // Roll back the counters that had room.
-                for earlier in self.counters(new_amount).take(index) {
+                for earlier in self.counters().take(index) {
                     earlier.subtract(amount);
                 }
                 return false;
@@ -157,31 +183,26 @@ impl Permit {
     }
 
     fn used_by_network(&self) -> Option<&AtomicUsize> {
-        self.budget.used_by_network.get(self.network?)
+        self.budget.used_by_network.get(usize::from(self.network?))
     }
 
-    /// Returns the counters that include this permit, and their limits for a permit of `amount`
-    /// units.
-    fn counters(&self, amount: usize) -> impl Iterator<Item = Counter<'_>> {
+    /// Returns the counters that include this permit.
+    fn counters(&self) -> impl Iterator<Item = Counter<'_>> {
         let budget = &*self.budget;
-        let unauthenticated_max = budget.max / 2;
-        let reserved_for_small = if amount > SMALL_AMOUNT_MAX {
-            unauthenticated_max / 8
-        } else {
-            0
-        };
-
         let network = self.used_by_network().map(|used| Counter {
             used,
             max: budget.max_per_network,
+            reserve: 0,
         });
         let unauthenticated = self.is_unauthenticated.then_some(Counter {
             used: &budget.used_unauthenticated,
-            max: unauthenticated_max - reserved_for_small,
+            max: budget.max / 2,
+            reserve: budget.reserve / 2,
         });
         let total = Counter {
             used: &budget.used,
             max: budget.max,
+            reserve: if network.is_some() { budget.reserve } else { 0 },
         };
         network.into_iter().chain(unauthenticated).chain([total])
     }
@@ -189,7 +210,7 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        for counter in self.counters(self.amount) {
+        for counter in self.counters() {
             counter.subtract(self.amount);
         }
     }
@@ -222,22 +243,34 @@ mod tests {
     }
 
     #[test]
+    fn networks_that_take_all_they_can_leave_the_reserve_to_others() {
+        let budget = Budget::with_reserve(8_000, 8_000, 1_000);
+        let mut permits = Vec::new();
+        for network in 0..20 {
+            let mut permit = budget.empty_permit(Some(IpAddr::from([192, 0, 2, network])));
+            while permit.grow(1) {}
+            permits.push(permit);
+        }
+        assert_eq!(permits[0].amount(), 7_000);
+        assert!((7_500..7_950).contains(&budget.used()), "{}", budget.used());
+
+        let rest = budget.max() - budget.used();
+        assert!(budget.try_acquire(None, rest).is_some());
+    }
+
+    #[test]
     fn unauthenticated_clients_get_half_and_large_permits_leave_room_for_small_ones() {
-        let budget = Budget::new(16 * SMALL_AMOUNT_MAX, 1);
+        let budget = Budget::with_reserve(1_600, 1, 400);
         let mut large = budget.unauthenticated_permit(None);
         let mut small = budget.unauthenticated_permit(None);
-        assert!(large.grow(7 * SMALL_AMOUNT_MAX) && !large.grow(1));
-        assert!(small.grow(SMALL_AMOUNT_MAX) && !budget.unauthenticated_permit(None).grow(1));
-        assert!(budget.try_acquire(None, 8 * SMALL_AMOUNT_MAX).is_some());
+        assert!(large.grow(600) && !large.grow(1));
+        assert!(!small.grow(26) && small.grow(25));
+        assert!(budget.try_acquire(None, 975).is_some());
 
         drop((large, small));
-        let all = budget.try_acquire(None, 16 * SMALL_AMOUNT_MAX);
+        let all = budget.try_acquire(None, 1_600);
         assert!(all.is_some() && !budget.unauthenticated_permit(None).grow(1));
         drop(all);
-        assert!(
-            budget
-                .unauthenticated_permit(None)
-                .grow(7 * SMALL_AMOUNT_MAX)
-        );
+        assert!(budget.unauthenticated_permit(None).grow(600));
     }
 }

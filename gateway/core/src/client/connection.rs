@@ -327,6 +327,17 @@ impl Connection {
         self.exchanges.get() == 0 && !is_head_arriving && self.idle_ms() >= timer::millis(time)
     }
 
+    /// Returns the time since the connection was accepted or its last exchange ended. Returns
+    /// `None` while it has a request, a tunnel or unsent data. An unfinished handshake or request
+    /// head does not count as work.
+    pub fn time_without_work(&self) -> Option<Duration> {
+        let has_work = self.exchanges.get() > 0
+            || !self.streams.is_empty()
+            || self.watch.is_tunnel()
+            || self.watch.download_lag.is_waiting();
+        (!has_work).then(|| Duration::from_millis(self.idle_ms()))
+    }
+
     /// Marks the connection as busy until the guard is dropped. For work other than requests.
     pub fn keep_busy(self: &Rc<Self>) -> BusyGuard {
         self.begin_exchange();

@@ -106,6 +106,8 @@ pub struct Metrics {
     pub connections_total: Count,
     /// Connections closed at once because of `connections_max`.
     pub connections_refused: Count,
+    /// Open connections closed to make room for new ones.
+    pub connections_evicted: Count,
     /// Upgraded connections.
     pub tunnels: Count,
     /// Connections closed because of a missing or invalid PROXY header.
@@ -172,7 +174,7 @@ struct PlainCounter {
     read: fn(&Metrics) -> &Count,
 }
 
-const COUNTERS: [PlainCounter; 11] = [
+const COUNTERS: [PlainCounter; 12] = [
     PlainCounter {
         name: "phalanx_framing_refusals_total",
         help: "Client connections closed because a message had invalid framing.",
@@ -187,6 +189,11 @@ const COUNTERS: [PlainCounter; 11] = [
         name: "phalanx_connections_refused_total",
         help: "Client connections closed at once because `connections_max` was reached.",
         read: |worker| &worker.connections_refused,
+    },
+    PlainCounter {
+        name: "phalanx_connections_evicted_total",
+        help: "Client connections closed near `connections_max`, to make room for new ones.",
+        read: |worker| &worker.connections_evicted,
     },
     PlainCounter {
         name: "phalanx_tunnels_total",

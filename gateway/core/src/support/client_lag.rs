@@ -26,6 +26,11 @@ impl ClientLag {
         }
     }
 
+    /// True while the gateway waits for the client.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.since_ms.get() != NOT_WAITING
+    }
+
     /// Records bytes that the client has sent or read. `rate_min` is the lowest allowed rate in
     /// bytes per second. If it is 0, any progress resets the lag.
     pub(crate) fn record_bytes(&self, now_ms: u64, bytes: usize, rate_min: u64) {

@@ -5,19 +5,21 @@
 //! `connection.rs`, or in `tcp.rs` if it may be passed through.
 
 use std::{
-    cell::{Cell, RefCell},
-    collections::HashMap,
+    cell::Cell,
     io,
     net::{IpAddr, SocketAddr},
     rc::Rc,
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
-use base::log_limit::LogLimit;
+use base::{
+    budget::{Budget, Permit},
+    log_limit::LogLimit,
+};
 use futures::FutureExt;
 use gateway_core::{
     client::{connection::Connection, proxy_protocol},
@@ -42,6 +44,7 @@ use crate::{
     plan::Plan,
     proxy::services::{self, Services, WorkerCounts},
     server::{
+        admission::{Connections, OpenConnection},
         connection,
         handover::LocalConnections,
         listeners::{BACKLOG, ListenerKind, Listeners},
@@ -63,8 +66,8 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone)]
 pub(crate) struct Shared {
     pub(crate) services: services::Shared,
-    /// The number of client connections of all workers.
-    pub(crate) connections: Arc<AtomicUsize>,
+    /// Counts the client connections of all workers.
+    pub(crate) connections: Arc<Budget>,
     /// The number of connections of each client address, if it is limited.
     pub(crate) addresses: Option<Arc<ConnectionsByAddress>>,
     /// When the next tick of each worker is due, by [`timer::now`].
@@ -117,8 +120,7 @@ struct ListenerInfo {
 /// A worker: one thread, its listeners, and the client connections that it has accepted.
 struct Worker {
     services: Rc<Services>,
-    /// The open client connections, by id.
-    connections: RefCell<HashMap<u64, Rc<Connection>, ahash::RandomState>>,
+    connections: Connections,
     /// `None` if the node holds no floating IPs.
     local_connections: Option<LocalConnections>,
     next_connection_id: Cell<u64>,
@@ -134,7 +136,7 @@ impl Worker {
         let handovers = shared.services.settings.handovers.clone();
         Self {
             services: Services::new(worker_index, shared.services.clone(), counts),
-            connections: RefCell::default(),
+            connections: Connections::new(shared.connections.clone()),
             local_connections: handovers.map(LocalConnections::new),
             next_connection_id: Cell::new(0),
             descriptor_shortages: Cell::new(0),
@@ -144,24 +146,20 @@ impl Worker {
     }
 
     fn is_empty(&self) -> bool {
-        self.connections.borrow().is_empty()
+        self.connections.count() == 0
     }
 
     /// Serves a client connection, unless the limit of connections is reached.
     fn admit(self: &Rc<Self>, stream: TcpStream, peer: SocketAddr, listener: &ListenerInfo) {
         self.services.metrics.connections_total.add(1);
-        let limits = &self.services.settings.limits;
-        // Count first and undo on refusal, so that concurrent workers can't exceed the limit.
-        let open_before = self.shared.connections.fetch_add(1, Relaxed);
-        let is_admitted =
-            open_before < limits.connections_max && self.services.client.admit_socket(&stream);
-        if !is_admitted {
-            self.shared.connections.fetch_sub(1, Relaxed);
-            self.services.metrics.connections_refused.add(1);
-            self.services.metrics.count_limit(Limit::Connections);
-            warn_about_refused_connections(limits.connections_max);
+        timer::refresh();
+        if !self.services.client.admit_socket(&stream) {
+            self.count_refusal();
             return;
         }
+        let Some(permit) = self.acquire(peer.ip()) else {
+            return;
+        };
 
         let id = self.next_connection_id.get();
         self.next_connection_id.set(id + 1);
@@ -171,21 +169,58 @@ impl Worker {
             slot: None,
         };
         self.services.metrics.connections.add(1);
-        timer::refresh();
 
         if let Some(version) = self.services.settings.options.proxy_protocol
             && self.is_trusted_proxy(peer.ip())
         {
-            let worker = self.clone();
-            let listener = listener.clone();
-            task::spawn(Operation::Connection, async move {
-                worker
-                    .serve_behind_proxy(version, guard, stream, peer, &listener)
-                    .await
-            });
+            // Until the header has arrived, the connection belongs to the proxy.
+            let connection = Rc::new(self.new_connection(peer, listener));
+            let serving = self.clone().serve_behind_proxy(
+                version,
+                guard,
+                stream,
+                connection.clone(),
+                listener.clone(),
+            );
+            let task = task::spawn(Operation::Connection, serving);
+            self.register(id, connection, permit, &task);
         } else {
-            self.serve(guard, stream, peer, listener);
+            self.serve(guard, permit, stream, peer, listener);
         }
+    }
+
+    /// Returns the permit for a connection from this address, or counts its refusal.
+    fn acquire(&self, peer: IpAddr) -> Option<Permit> {
+        let client = (!self.is_trusted_proxy(peer)).then_some(peer);
+        let permit = self.connections.acquire(client);
+        if permit.is_none() {
+            self.count_refusal();
+        }
+        permit
+    }
+
+    fn count_refusal(&self) {
+        self.services.metrics.connections_refused.add(1);
+        self.services.metrics.count_limit(Limit::Connections);
+        warn_about_refused_connections(self.services.settings.limits.connections_max);
+    }
+
+    fn new_connection(&self, peer: SocketAddr, listener: &ListenerInfo) -> Connection {
+        let trusted = self.is_trusted_proxy(peer.ip());
+        let rate_min = self.services.settings.limits.client_rate_min;
+        let secure = matches!(listener.kind, ListenerKind::Tls);
+        Connection::new(peer, trusted, rate_min, secure)
+    }
+
+    /// Adds a connection, which `task` serves, to the open connections.
+    fn register(&self, id: u64, connection: Rc<Connection>, permit: Permit, task: &JoinHandle<()>) {
+        let open = OpenConnection {
+            connection,
+            permit,
+            task: task.abort_handle(),
+        };
+        self.connections.insert(id, open);
+        self.connections_changed.notify_waiters();
     }
 
     fn is_trusted_proxy(&self, peer: IpAddr) -> bool {
@@ -200,14 +235,24 @@ impl Worker {
         version: proxy_protocol::ProxyProtocol,
         guard: ConnectionGuard,
         mut stream: TcpStream,
-        proxy: SocketAddr,
-        listener: &ListenerInfo,
+        connection: Rc<Connection>,
+        listener: ListenerInfo,
     ) {
-        let reading = Box::pin(proxy_protocol::read(&mut stream, version));
+        let proxy = connection.peer;
+        let reading = Box::pin(connection.unless_ended(proxy_protocol::read(&mut stream, version)));
         let timeout = self.services.settings.limits.header_timeout;
-        match self.services.deadlines.within(timeout, reading).await {
-            Some(Ok(source)) => self.serve(guard, stream, source.unwrap_or(proxy), listener),
-            Some(Err(error)) => {
+        let header = self.services.deadlines.within(timeout, reading).await;
+        match header {
+            Some(Some(Ok(source))) => {
+                let peer = source.unwrap_or(proxy);
+                self.connections.remove(guard.id);
+                if let Some(permit) = self.acquire(peer.ip()) {
+                    self.serve(guard, permit, stream, peer, &listener);
+                }
+            }
+            // The connection had to end.
+            Some(None) => {}
+            Some(Some(Err(error))) => {
                 self.services.metrics.proxy_header_failures.add(1);
                 tracing::debug!(
                     %proxy,
@@ -226,13 +271,16 @@ impl Worker {
     fn serve(
         self: &Rc<Self>,
         mut guard: ConnectionGuard,
+        permit: Permit,
         stream: TcpStream,
         peer: SocketAddr,
         listener: &ListenerInfo,
     ) {
+        let mut connection = self.new_connection(peer, listener);
         // A trusted proxy carries many clients, so the limit for each address does not apply.
-        let trusted = self.is_trusted_proxy(peer.ip());
-        if !trusted && let Some(addresses) = &self.shared.addresses {
+        if !connection.trusted
+            && let Some(addresses) = &self.shared.addresses
+        {
             let Some(slot) = addresses.acquire(peer.ip()) else {
                 self.services.metrics.connections_refused.add(1);
                 self.services
@@ -243,9 +291,6 @@ impl Worker {
             guard.slot = Some(slot);
         }
 
-        let rate_min = self.services.settings.limits.client_rate_min;
-        let secure = matches!(listener.kind, ListenerKind::Tls);
-        let mut connection = Connection::new(peer, trusted, rate_min, secure);
         let identity_proxies = &self.services.settings.options.trusted_identity_proxies;
         connection.is_identity_trusted = identity_proxies
             .iter()
@@ -263,15 +308,11 @@ impl Worker {
 
         let connection = Rc::new(connection);
         let id = guard.id;
-        let replaced = self.connections.borrow_mut().insert(id, connection.clone());
-        if replaced.is_none() {
-            self.connections_changed.notify_waiters();
-        }
-
         let task = self.spawn_connection(guard, stream, connection.clone(), &listener.kind, &plan);
         if let Some(local_connections) = &self.local_connections {
-            local_connections.insert(id, connection, task.abort_handle());
+            local_connections.insert(id, connection.clone(), task.abort_handle());
         }
+        self.register(id, connection, permit, &task);
     }
 
     /// Spawns the task that serves a connection. Each kind of listener has its own future, so that
@@ -326,11 +367,14 @@ impl Worker {
         }
     }
 
-    /// Fires the expired deadlines, and flushes the buffered logs and statistics.
+    /// Fires the expired deadlines, makes room for new connections, and flushes the buffered logs
+    /// and statistics.
     fn tick(&self) {
         let services = &self.services;
         timer::refresh();
         services.deadlines.tick();
+        let evicted = self.connections.tick();
+        services.metrics.connections_evicted.add(evicted);
         services.sampler.flush();
         services.failures.flush();
         services.access.flush();
@@ -344,7 +388,7 @@ impl Worker {
 
     /// Enforces the timeouts of client connections and of pooled connections.
     fn sweep(&self) {
-        for connection in self.connections.borrow().values() {
+        for OpenConnection { connection, .. } in self.connections.open().values() {
             if let Some(limit) = connection.sweep(&self.services.settings.limits) {
                 self.services.metrics.count_limit(limit);
             }
@@ -389,6 +433,11 @@ impl Worker {
                     tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             }
+
+            if self.connections.is_crowded() {
+                // A connection that has made room keeps its socket and memory until its task runs.
+                tokio::task::yield_now().await;
+            }
         }
         self.accept_queued(listener, &info);
     }
@@ -425,8 +474,8 @@ impl Worker {
     /// Notifies the clients of all connections that the node will stop soon. Never returns.
     async fn announce_end(&self, mut phase: watch::Receiver<Phase>) {
         if phase.wait_for(|phase| *phase != Phase::Serve).await.is_ok() {
-            for connection in self.connections.borrow().values() {
-                connection.end_soon();
+            for open in self.connections.open().values() {
+                open.connection.end_soon();
             }
         }
         std::future::pending().await
@@ -436,7 +485,7 @@ impl Worker {
     /// ended.
     async fn close_connections(&self, phase: &mut watch::Receiver<Phase>) {
         loop {
-            for connection in self.connections.borrow().values() {
+            for OpenConnection { connection, .. } in self.connections.open().values() {
                 // A new connection may have sent a request that is not read yet.
                 if !connection.is_fresh() {
                     connection.finish();
@@ -449,7 +498,7 @@ impl Worker {
                 () = self.connections_changed.notified() => {}
                 () = tokio::time::sleep(timer::TICK) => {}
                 _ = phase.wait_for(|phase| *phase == Phase::Stop) => {
-                    let connections = self.connections.borrow().len();
+                    let connections = self.connections.count();
                     tracing::warn!(
                         connections,
                         "the grace period is over; closing the remaining connections"
@@ -471,11 +520,10 @@ struct ConnectionGuard {
 
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
-        self.worker.connections.borrow_mut().remove(&self.id);
+        self.worker.connections.remove(self.id);
         if let Some(local_connections) = &self.worker.local_connections {
             local_connections.remove(self.id);
         }
-        self.worker.shared.connections.fetch_sub(1, Relaxed);
         self.worker.services.metrics.connections.sub(1);
         self.worker.connections_changed.notify_waiters();
     }

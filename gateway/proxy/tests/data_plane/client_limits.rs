@@ -321,16 +321,3 @@ async fn a_slowly_sent_response_head_times_out() {
     client.write(GET).await;
     assert_eq!(client.response().await.status, 504);
 }
-
-#[tokio::test]
-async fn connections_above_the_limit_are_closed() {
-    let gateway = start_gateway(|settings| settings.limits.connections_max = 1).await;
-    let mut first = gateway.client().await;
-    first.write(GET).await;
-    assert_eq!(first.response().await.status, 200);
-    assert_eq!(gateway.client().await.rest().await, "");
-    wait_until(|| limit_count(&gateway, "connections_max") == 1.0).await;
-    assert_eq!(gateway.inner.connection_counts().refused, 1);
-    first.write(GET).await;
-    assert_eq!(first.response().await.status, 200);
-}

@@ -19,6 +19,7 @@ mod client_certificates;
 mod client_limits;
 mod compose;
 mod compress;
+mod connection_limit;
 mod costs;
 mod duplex;
 mod edges;

@@ -682,36 +682,6 @@ async fn old_configs_are_freed() {
 }
 
 #[tokio::test]
-async fn the_number_of_connections_is_limited() {
-    let gateway = {
-        let mut settings = settings();
-        settings.limits.connections_max = 2;
-        start(
-            settings,
-            &[(
-                Kind::Route,
-                "r",
-                json!({"respond": {"status": 200, "body": "x"}}),
-            )],
-        )
-    };
-    let mut kept = Vec::new();
-    for _ in 0..2 {
-        let mut client = gateway.client().await;
-        client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
-        assert_eq!(client.response().await.status, 200);
-        kept.push(client);
-    }
-    assert_eq!(gateway.client().await.rest().await, "");
-
-    kept.clear();
-    wait_until(|| gateway.metric("phalanx_connections ") == Some(0.0)).await;
-    let mut client = gateway.client().await;
-    client.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
-    assert_eq!(client.response().await.status, 200);
-}
-
-#[tokio::test]
 async fn errors_for_grpc_clients_use_grpc() {
     let origin = Origin::with_body("hello").await;
     let keys = json!({"type": "api-key"});

@@ -342,7 +342,7 @@ async fn unauthenticated_uploads_leave_memory_for_known_callers_and_for_small_bo
         )
     };
     let mut slow = Vec::new();
-    for network in 1..=7 {
+    for network in 1..=6 {
         let mut client = gateway.client().await;
         client
             .write(upload("/public", network, BYTES).strip_suffix('x').unwrap())
@@ -351,16 +351,24 @@ async fn unauthenticated_uploads_leave_memory_for_known_callers_and_for_small_bo
     }
 
     let used = || gateway.metric(r#"phalanx_body_memory_bytes{budget="requests"}"#);
-    wait_until(|| used() == Some(7.0 * 99_999.0)).await;
-    for (path, bytes, wanted) in [
-        ("/public", BYTES, 503),
-        ("/public", 2_000, 200),
-        ("/private", BYTES, 200),
+    wait_until(|| used() == Some(6.0 * 99_999.0)).await;
+    for (path, network, bytes, wanted) in [
+        ("/public", 8, BYTES, 503),
+        ("/public", 1, 2_000, 503),
+        ("/private", 8, BYTES, 200),
     ] {
         let mut client = gateway.client().await;
-        client.write(upload(path, 8, bytes)).await;
+        client.write(upload(path, network, bytes)).await;
         assert_eq!(client.response().await.status, wanted, "{path} {bytes}");
     }
+
+    // In rare cases, a network shares its counter with another one.
+    let mut others = Vec::new();
+    for network in [9, 10] {
+        let response = gateway.send(upload("/public", network, 2_000)).await;
+        others.push(status(&response).to_owned());
+    }
+    assert!(others.iter().any(|status| status == "200"), "{others:?}");
 }
 
 #[tokio::test]
