@@ -10,7 +10,7 @@ mod tunnel;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri, header, request::Parts, uri::Authority};
 
 pub use self::{
-    receive::{Inboxes, ReceivedBody, content_length},
+    receive::{InboxGuard, Inboxes, ReceivedBody, content_length},
     send::{Backlog, BodySender, Chunk, SendError},
     transport::Transport,
     tunnel::TunnelStream,
@@ -28,6 +28,17 @@ pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub const WINDOW_MAX: u32 = (1 << 31) - 1;
 /// The memory of a frame in a queue of h2, without its payload.
 const FRAME_BYTES: usize = 256;
+/// The approximate overhead of a `HeaderMap` entry, excluding its name and value.
+const ENTRY_OVERHEAD_BYTES: usize = 64;
+
+/// Returns the memory of decoded headers or trailers. With HPACK, a peer can repeat large ones in a
+/// few bytes on each stream (RFC 7541, section 7.3).
+pub fn fields_bytes(fields: &HeaderMap) -> usize {
+    fields
+        .iter()
+        .map(|(name, value)| name.as_str().len() + value.len() + ENTRY_OVERHEAD_BYTES)
+        .sum()
+}
 
 /// Returns the window of a connection. It covers the windows of all streams, so that a blocked
 /// stream blocks no other.

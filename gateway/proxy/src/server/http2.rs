@@ -74,6 +74,7 @@ pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Conne
         transport: &transport,
         inboxes: transport.inboxes(),
         head_allowance,
+        extra_heads: 0,
         h2,
         is_finishing: false,
     };
@@ -121,6 +122,8 @@ struct Server<'a> {
     inboxes: Inboxes,
     /// The number of heads that may still fail to open a stream.
     head_allowance: Allowance,
+    /// The number of header blocks that have begun to arrive, and have opened no stream.
+    extra_heads: usize,
     h2: server::Connection<Transport, Chunk>,
     /// True if GOAWAY was sent.
     is_finishing: bool,
@@ -150,18 +153,28 @@ impl Server<'_> {
             self.h2.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
         }
 
+        let mut opened = 0;
         while let Poll::Ready(accepted) = self.h2.poll_accept(cx) {
             let Some(accepted) = accepted else {
                 return Poll::Ready(Ok(()));
             };
             stream::accept(self.services, connection, &self.inboxes, accepted?);
+            opened += 1;
             // The loop below charges every header block. A valid request may have two: its head and
             // its trailers.
             self.head_allowance.earn();
             self.head_allowance.earn();
         }
 
-        for _ in 0..self.transport.take_heads() {
+        let heads = self.transport.take_heads();
+        self.extra_heads = (self.extra_heads + heads).saturating_sub(opened);
+        if self.extra_heads > 0 {
+            // These may be trailers, which can take a hundred times their size in the queue of h2.
+            // h2 may decode them in any later turn, so the count is never reset.
+            self.inboxes.fill();
+        }
+
+        for _ in 0..heads {
             if !self.head_allowance.spend(timer::now()) {
                 stream::end_flood(self.services, connection);
                 break;

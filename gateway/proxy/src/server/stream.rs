@@ -16,7 +16,9 @@ use base::budget::Permit;
 use gateway_core::{
     client::{connection::Connection, incoming::Incoming, streams::Stream},
     message::{
-        http2::{self, BodySender, Chunk, Inboxes, ReceivedBody, SendError, TunnelStream},
+        http2::{
+            self, BodySender, Chunk, InboxGuard, Inboxes, ReceivedBody, SendError, TunnelStream,
+        },
         reason::Reason,
     },
     support::{
@@ -36,8 +38,6 @@ use crate::proxy::{self, client_body::ClientBody, services::Services, upgrade::T
 /// Only a reset within this time after its request counts as a rapid reset. A client that waits
 /// longer causes no more work than with ordinary requests.
 const RAPID_RESET_TIME: Duration = Duration::from_millis(100);
-/// The approximate overhead of a `HeaderMap` entry, excluding its name and value.
-const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 /// An HTTP/2 stream of a client, from its request until the end of the response.
 struct OpenStream {
@@ -49,6 +49,8 @@ struct OpenStream {
     account: Account,
     /// The memory that the request head holds in this budget.
     _memory: Option<Permit>,
+    /// `None` if the request has no body.
+    _inbox: Option<InboxGuard>,
     opened_at: CoarseInstant,
 }
 
@@ -86,6 +88,8 @@ pub(super) fn accept(
         let length = http2::content_length(&head.headers);
         ReceivedBody::new(received, length, inboxes, account.clone())
     });
+    let headers_max = services.settings.limits.headers_max;
+    let inbox = body.as_ref().map(|body| body.guard_request(headers_max));
 
     let state = connection
         .streams
@@ -97,6 +101,7 @@ pub(super) fn accept(
         respond,
         account,
         _memory: memory,
+        _inbox: inbox,
         opened_at: timer::now(),
     };
     let head = Box::new(head);
@@ -105,17 +110,12 @@ pub(super) fn accept(
     state.set_task(handle.abort_handle());
 }
 
-/// Returns the memory of a head. With HPACK, a client can repeat a large head in a few bytes on
-/// each stream (RFC 7541, section 7.3).
+/// Returns the memory of a head.
 fn head_bytes(uri: &Uri, headers: &HeaderMap) -> usize {
-    let header_bytes: usize = headers
-        .iter()
-        .map(|(name, value)| name.as_str().len() + value.len() + ENTRY_OVERHEAD_BYTES)
-        .sum();
     let target_bytes = uri
         .path_and_query()
         .map_or(0, |target| target.as_str().len());
-    header_bytes + target_bytes
+    http2::fields_bytes(headers) + target_bytes
 }
 
 impl OpenStream {

@@ -12,6 +12,7 @@ use crate::support::{
         FRAME_BYTES, FrameClient, INTERNAL_ERROR, REFUSED_STREAM, assert_others_are_served,
         flood_count, limit_count, request_memory, start_with_routes,
     },
+    frames::{END_HEADERS, END_STREAM, HEADERS, fields, frame},
     holding::{ManualOrigin, patient_upstream},
     http2::Http2Origin,
     settings, wait_until,
@@ -139,6 +140,29 @@ async fn large_heads_count_with_their_size() {
     let streams = client.open_many(50, "GET", "/never", &cookies).await;
     assert_eq!(client.ended(streams[49]).await.reset, Some(REFUSED_STREAM));
     assert_eq!(client.stream(streams[20]).reset, None);
+    drop(client);
+    wait_until_unused(&gateway).await;
+}
+
+#[tokio::test]
+async fn trailers_are_charged_and_limited_like_headers() {
+    let mut origin = ManualOrigin::start().await;
+    let gateway = start_gateway(origin.upstream());
+    let mut client = FrameClient::connect(&gateway).await;
+    let streams = client.open_many(2, "POST", "/", &[]).await;
+    let _requests = [origin.request().await, origin.request().await];
+    let value = "x".repeat(120);
+    let trailers = |stream: u32, count: usize| {
+        let block = fields(&vec![("a", value.as_str()); count]);
+        frame(HEADERS, END_HEADERS | END_STREAM, stream, &block)
+    };
+
+    let before = request_memory(&gateway);
+    client.write(&trailers(streams[1], 100)).await;
+    wait_until(|| request_memory(&gateway) > before + 12_000.0).await;
+
+    client.write(&trailers(streams[0], 101)).await;
+    assert_eq!(client.ended(streams[0]).await.status(), Some(431));
     drop(client);
     wait_until_unused(&gateway).await;
 }

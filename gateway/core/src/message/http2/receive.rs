@@ -13,6 +13,7 @@ use h2::RecvStream;
 use http::{HeaderMap, header};
 use http_body::{Body, Frame, SizeHint};
 
+use super::fields_bytes;
 use crate::{
     message::{
         body::{BodyError, FramePoll},
@@ -33,19 +34,51 @@ pub struct ReceivedBody {
     remaining: Option<u64>,
 }
 
-/// Holds the data that the reader of a stream has not taken yet.
+/// Holds the data and the trailers that the reader of a stream has not taken yet.
 ///
 /// In the queue of h2, a frame with a few bytes of data takes hundreds of bytes, and keeps a read
 /// buffer of the connection alive. So the connection's task copies unread frames into blocks. The
 /// flow-control window is released only when the reader takes the data.
 #[derive(Debug)]
 struct Inbox {
-    /// `None` if the budget had no memory for the data.
+    /// `None` after a response was discarded.
     stream: Option<RecvStream>,
+    sender: Sender,
     blocks: VecDeque<BytesMut>,
+    /// Boxed because trailers are large and rare.
+    trailers: Option<Box<HeaderMap>>,
+    /// The memory of the trailers. It stays charged after the reader has taken them.
+    trailer_bytes: usize,
+    state: State,
     charge: BufferCharge,
     /// The task that reads the body.
     reader: Waker,
+}
+
+/// The peer that sends a body.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Sender {
+    Client { headers_max: usize },
+    Target,
+}
+
+/// Whether an inbox keeps what arrives, or why it discards it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    Open,
+    /// The reader has dropped the body.
+    Dropped,
+    /// The budget had no memory for the data or the trailers.
+    OverBudget,
+    /// The trailers had more fields than `headers_max`.
+    TooManyTrailers,
+}
+
+/// Keeps the inbox of a request while its stream is open. h2 queues trailers even if nobody reads
+/// the body, and only the inbox can discard them.
+#[derive(Debug)]
+pub struct InboxGuard {
+    _inbox: Rc<RefCell<Inbox>>,
 }
 
 /// The inboxes of a connection's streams. Clones share them.
@@ -53,8 +86,8 @@ struct Inbox {
 pub struct Inboxes(Rc<RefCell<Vec<Weak<RefCell<Inbox>>>>>);
 
 impl Inboxes {
-    /// Moves all unread data out of h2.
-    pub(super) fn fill(&self) {
+    /// Moves all unread data and trailers out of h2.
+    pub fn fill(&self) {
         let mut inboxes = self.0.borrow_mut();
         inboxes.retain(|inbox| inbox.strong_count() > 0);
         for inbox in inboxes.iter().filter_map(Weak::upgrade) {
@@ -85,51 +118,127 @@ impl ReceivedBody {
         };
         let inbox = Rc::new(RefCell::new(Inbox {
             stream: Some(stream),
+            sender: Sender::Target,
             blocks: VecDeque::new(),
+            trailers: None,
+            trailer_bytes: 0,
+            state: State::Open,
             charge: BufferCharge::new(account),
             reader: Waker::noop().clone(),
         }));
         inboxes.0.borrow_mut().push(Rc::downgrade(&inbox));
         Self { inbox, remaining }
     }
+
+    /// Marks the body as a client's request body, with at most `headers_max` trailers. The
+    /// caller must keep the guard until the stream ends.
+    pub fn guard_request(&self, headers_max: usize) -> InboxGuard {
+        self.inbox.borrow_mut().sender = Sender::Client { headers_max };
+        InboxGuard {
+            _inbox: self.inbox.clone(),
+        }
+    }
+}
+
+impl Drop for ReceivedBody {
+    fn drop(&mut self) {
+        self.inbox.borrow_mut().discard(State::Dropped);
+    }
 }
 
 impl Inbox {
-    /// Takes the data that h2 holds. The end of the stream and errors stay in h2.
+    /// Takes the data and the trailers that h2 holds. The end of the stream and errors stay in h2.
     fn fill(&mut self) {
         let Some(stream) = &mut self.stream else {
             return;
         };
+        let is_open = self.state == State::Open;
+
         // Poll with the reader's waker: h2 keeps only the latest one, and must wake the reader.
         let mut cx = Context::from_waker(&self.reader);
         while let Poll::Ready(Some(Ok(data))) = stream.poll_data(&mut cx) {
-            append(&mut self.blocks, &data);
+            if is_open {
+                append(&mut self.blocks, &data);
+            }
+        }
+        let trailers = stream.poll_trailers(&mut cx);
+        if !is_open {
+            return;
         }
 
-        let bytes = self.blocks.iter().map(BytesMut::capacity).sum();
-        let charged = self.charge.cover(bytes);
-        if charged.is_err() {
+        match trailers {
+            Poll::Ready(Ok(Some(trailers))) => self.store_trailers(trailers),
+            _ => self.cover(),
+        }
+        if self.state != State::Open {
             // The reader gets an error at its next poll.
-            self.stream = None;
-            self.blocks = VecDeque::new();
-            self.charge.release();
             self.reader.wake_by_ref();
         }
     }
 
+    /// Keeps the trailers for the reader, or discards the body if they exceed a limit.
+    fn store_trailers(&mut self, trailers: HeaderMap) {
+        if let Sender::Client { headers_max } = self.sender
+            && trailers.len() > headers_max
+        {
+            self.discard(State::TooManyTrailers);
+            return;
+        }
+        self.trailer_bytes = fields_bytes(&trailers);
+        self.trailers = Some(Box::new(trailers));
+        self.cover();
+    }
+
+    /// Charges the blocks and the trailers, or discards the body if the budget is used up.
+    fn cover(&mut self) {
+        let block_bytes: usize = self.blocks.iter().map(BytesMut::capacity).sum();
+        if self.charge.cover(block_bytes + self.trailer_bytes).is_err() {
+            self.discard(State::OverBudget);
+        }
+    }
+
+    /// Frees all that has arrived. Further data and trailers are discarded too.
+    fn discard(&mut self, reason: State) {
+        self.state = reason;
+        self.blocks = VecDeque::new();
+        let has_passed_trailers = self.trailer_bytes > 0 && self.trailers.is_none();
+        if !has_passed_trailers {
+            self.charge.release();
+        }
+        self.trailers = None;
+        if self.sender == Sender::Target {
+            // h2 cancels the stream when its last handle is dropped.
+            self.stream = None;
+        }
+    }
+
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> FramePoll {
-        let Some(stream) = &mut self.stream else {
-            let error = BodyError::Gateway(Box::new(ErrorResponse::OVER_BUDGET));
-            return Poll::Ready(Some(Err(error)));
+        let is_open = self.state == State::Open;
+        let Some(stream) = self.stream.as_mut().filter(|_| is_open) else {
+            let response = match self.state {
+                State::TooManyTrailers => ErrorResponse::headers_too_many(),
+                _ => ErrorResponse::OVER_BUDGET,
+            };
+            return Poll::Ready(Some(Err(BodyError::Gateway(Box::new(response)))));
         };
 
         let data = match self.blocks.pop_front() {
             Some(block) => block.freeze(),
             None => {
-                self.charge.release();
+                if let Some(trailers) = self.trailers.take() {
+                    return Poll::Ready(Some(Ok(Frame::trailers(*trailers))));
+                }
+                if self.trailer_bytes == 0 {
+                    self.charge.release();
+                }
+
                 let Some(data) = ready!(stream.poll_data(cx)?) else {
-                    let trailers = ready!(stream.poll_trailers(cx)?);
-                    return Poll::Ready(trailers.map(Frame::trailers).map(Ok));
+                    let Some(trailers) = ready!(stream.poll_trailers(cx)?) else {
+                        return Poll::Ready(None);
+                    };
+                    // The second poll returns the trailers, or the reason for their refusal.
+                    self.store_trailers(trailers);
+                    return self.poll_frame(cx);
                 };
                 data
             }
@@ -175,10 +284,56 @@ impl Body for ReceivedBody {
 
     fn is_end_stream(&self) -> bool {
         let inbox = self.inbox.borrow();
-        inbox.blocks.is_empty() && inbox.stream.as_ref().is_some_and(RecvStream::is_end_stream)
+        inbox.state == State::Open
+            && inbox.blocks.is_empty()
+            && inbox.trailers.is_none()
+            && inbox.stream.as_ref().is_some_and(RecvStream::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
         self.remaining.map(SizeHint::with_exact).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::{HeaderValue, Request};
+
+    use super::*;
+    use crate::support::{limits::Limits, request_budget::RequestBudget};
+
+    #[tokio::test]
+    async fn trailers_leave_h2_also_if_the_body_was_dropped() {
+        let (client_io, server_io) = tokio::io::duplex(1 << 16);
+        let (mut client, connection) = h2::client::handshake(client_io).await.unwrap();
+        tokio::spawn(connection);
+        let post = || Request::post("http://a/").body(()).unwrap();
+        let (_response, mut upload) = client.send_request(post(), false).unwrap();
+        let mut server = h2::server::handshake(server_io).await.unwrap();
+        let (request, _respond) = server.accept().await.unwrap().unwrap();
+
+        let budget = Rc::new(RequestBudget::new(&Limits::default()));
+        let account = Account::new(&budget, None, false);
+        let inboxes = Inboxes::default();
+        let body = ReceivedBody::new(request.into_body(), None, &inboxes, account);
+        let _guard = body.guard_request(100);
+        let inbox = Rc::downgrade(&body.inbox);
+        drop(body);
+
+        let mut trailers = HeaderMap::new();
+        trailers.insert("a", HeaderValue::from(1));
+        upload.send_data(Bytes::from_static(b"a"), false).unwrap();
+        upload.send_trailers(trailers).unwrap();
+        // The server has read the trailers when a later request arrives.
+        tokio::task::yield_now().await;
+        let mut client = client.ready().await.unwrap();
+        let _second = client.send_request(post(), true).unwrap();
+        let _accepted = server.accept().await.unwrap().unwrap();
+
+        inboxes.fill();
+        let inbox = inbox.upgrade().unwrap();
+        let inbox = inbox.borrow();
+        assert!(inbox.stream.as_ref().unwrap().is_end_stream());
+        assert!(inbox.blocks.is_empty() && inbox.trailers.is_none());
     }
 }
