@@ -70,8 +70,7 @@ terminationGracePeriodSeconds: 45
 # new address, and the DNS of Kubernetes may answer with the old one for 30 seconds.
 minReadySeconds: 30
 
-# The limit has room for the node's memory budgets, which add up to 1.5 GiB by default. If you lower
-# it, also lower request_memory, body_memory, cache_memory and compression_memory.
+# The node derives connections_max and its memory budgets from the memory limit.
 resources:
   requests: {cpu: 250m, memory: 256Mi}
   limits: {memory: 3Gi}

@@ -10,6 +10,7 @@ pub mod freshness;
 pub mod held_resource;
 pub mod helper;
 pub mod limits;
+mod machine;
 pub mod memory;
 pub mod packed;
 pub mod rate_limits;

@@ -3,22 +3,37 @@
 use std::{os::fd::RawFd, time::Duration};
 
 use model::settings::{
+    Field,
     Heading::{self, Memory, Tls},
     fixed, group, optional,
     parse::{Parser, duration, number_in, size, size_in, switch},
     setting,
 };
 
+use super::machine;
+
 const CLIENTS: Heading = Heading::Limits;
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 
+/// More memory than this does not raise the defaults of the memory budgets.
+const BUDGETED_BYTES_MAX: usize = 4 << 30;
+/// With less memory than this, the defaults are not lowered further.
+const BUDGETED_BYTES_MIN: usize = 128 << 20;
+/// The memory for each connection in the default of `connections_max`. An idle connection needs far
+/// less, but a client can fill about this much with an unfinished head.
+const CONNECTION_BYTES: usize = 256 << 10;
+/// The highest default of `connections_max`.
+const CONNECTIONS_DEFAULT_MAX: usize = 65_536;
+
 model::declare_settings! {
     /// Limits for clients, and for connections to targets. Sizes are in bytes.
     pub struct Limits {
-        /// Client connections at a time. Further ones are closed at once. The node lowers this if
-        /// it has too few [file descriptors](#file-descriptors)
-        pub connections_max: usize = setting(CLIENTS, number_in(1..=16_777_216), "65536"),
+        /// Client connections at a time. Near the limit, [idle ones make
+        /// room](http.md#too-many-connections). The node lowers this if it has too few
+        /// [file descriptors](#file-descriptors) [default: 4 for each MiB of memory, at most 65536]
+        pub connections_max: usize =
+            derived(CLIENTS, number_in(1..=16_777_216), default_connections()),
         /// Client connections at a time from one IPv4 address or IPv6 /64 network, except trusted
         /// proxies [default: `0`: no limit]
         pub connections_by_address_max: usize = setting(CLIENTS, number_in(0..=16_777_216), "0"),
@@ -51,23 +66,25 @@ model::declare_settings! {
         /// Limits for HTTP/2 connections.
         pub http2: Http2Limits = group(),
         /// Memory for the policy `compress`, for all workers together. Above it, responses are not
-        /// compressed
+        /// compressed [default: 1/16 of the memory, at most 256MiB]
         pub compression_bytes_max: usize =
-            setting(Memory, size(), "256MiB").named("compression_memory"),
+            derived(Memory, size(), memory_share(16)).named("compression_memory"),
         /// Memory for bodies that must be read whole, by policies such as `validate` and
         /// `transform` and by [compositions](compose.md), and for the values that are built from
         /// them, for all workers together. Responses that
         /// policies read have a second budget of this size. The clients of one network (an IPv4
         /// address, or an IPv6 /64) get at most a quarter. Requests without a known caller together
-        /// get at most half. If none is left, requests get 503
-        pub body_memory: usize = setting(Memory, size(), "256MiB"),
+        /// get at most half. The last quarter of the budget, and of that half, is kept for networks
+        /// that hold little. If none is left, requests get 503
+        /// [default: 1/16 of the memory, at most 256MiB]
+        pub body_memory: usize = derived(Memory, size(), memory_share(16)),
         /// Memory for open HTTP/2 requests and their unsent data, for all workers together, at
         /// least 16MiB. The clients of one network get about a fifth. Above it, [new requests are
-        /// refused](tls.md#open-requests)
-        pub request_memory: usize = setting(Memory, size_in(16 * MIB..=1 << 40), "512MiB"),
+        /// refused](tls.md#open-requests) [default: 1/8 of the memory, at most 512MiB]
+        pub request_memory: usize = derived(Memory, size_in(16 * MIB..=1 << 40), memory_share(8)),
         /// Memory for responses that [`cache`](policies/cache.md) policies store, for all workers
-        /// together. `0` stores none
-        pub cache_memory: usize = setting(Memory, size(), "256MiB"),
+        /// together. `0` stores none [default: 1/16 of the memory, at most 256MiB]
+        pub cache_memory: usize = derived(Memory, size(), memory_share(16)),
         /// How long a request waits for the same request of another client to fill the
         /// [`cache`](policies/cache.md), like `proxy_cache_lock_timeout` of nginx, 1s to 1h
         pub cache_wait: Duration = setting(CLIENTS, timeout(), "5s").named("cache_lock_timeout"),
@@ -113,6 +130,21 @@ model::declare_settings! {
         /// Time for the answer to a PING, 1s to 1h. Then the connection is closed
         pub ping_timeout: Duration = setting(Tls, timeout(), "20s").named("http2_ping_timeout"),
     }
+}
+
+/// A setting whose default depends on the machine. Its doc comment must describe the default.
+fn derived(heading: Heading, parser: Parser<usize>, default: usize) -> Field<usize> {
+    optional(heading, parser).map(move |value| value.unwrap_or(default))
+}
+
+/// Returns the default of a memory budget that gets the memory divided by `divisor`.
+fn memory_share(divisor: usize) -> usize {
+    machine::memory_bytes().clamp(BUDGETED_BYTES_MIN, BUDGETED_BYTES_MAX) / divisor
+}
+
+fn default_connections() -> usize {
+    let memory_bytes = machine::memory_bytes().max(BUDGETED_BYTES_MIN);
+    (memory_bytes / CONNECTION_BYTES).min(CONNECTIONS_DEFAULT_MAX)
 }
 
 fn timeout() -> Parser<Duration> {
