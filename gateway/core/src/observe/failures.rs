@@ -3,6 +3,7 @@
 //! Each request writes a [`Trail`] into buffers that its worker reuses. Only the trail of a failed
 //! request is copied to the node's [`Failures`].
 
+mod log;
 mod store;
 
 use std::{
@@ -15,6 +16,7 @@ use std::{
 use model::api::{FailedRequest, ListFailedRequests};
 use parking_lot::Mutex;
 
+pub use self::log::log_failure;
 use self::store::{Failure, FailureStore};
 use super::{Outcome, record::Trail};
 

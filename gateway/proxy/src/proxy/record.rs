@@ -8,6 +8,7 @@ use gateway_core::{
     observe::{
         Outcome,
         access::Line,
+        failures::log_failure,
         record::{Details, ExchangeRecord},
         trace::Trace,
     },
@@ -84,13 +85,16 @@ impl Services {
         self.trails.end(&mut record.trail);
     }
 
-    /// Erases the credentials in a record. Then gives it to the list of failed requests, the access
-    /// log, the sinks and the taps.
+    /// Erases the credentials in a record. Then gives it to the list of failed requests, the node's
+    /// log, the access log, the sinks and the taps.
     #[inline(never)]
     fn publish(&self, record: &mut ExchangeRecord, outcome: &Outcome) {
         record.trail.redact();
         if record.trail.has_failed(outcome) {
             self.failures.keep(&record.trail, outcome);
+            if !self.settings.is_trial {
+                log_failure(&record.trail, outcome);
+            }
         }
         if let Some(line) = Line::new(record, outcome) {
             self.access.write(&line);

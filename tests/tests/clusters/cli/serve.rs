@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::symlink, path::PathBuf};
 
-use phalanx_tests::{Load, Node, gwctl::Gwctl, gwnode, http, until_true};
+use phalanx_tests::{Load, Node, gwctl::Gwctl, gwnode, http, node::free_port, until_true};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -136,6 +136,24 @@ fn saves_are_applied_without_a_failed_request_and_keep_the_objects_of_gwctl() {
     served.start();
     assert_eq!((served.status("/c"), served.status("/own")), (404, 200));
     served.gwctl.must("route list");
+}
+
+#[test]
+fn a_failed_request_is_logged_with_its_cause_and_without_its_url() {
+    let target = free_port();
+    let served = Served::started(&format!(
+        "version: 1\nupstreams: {{shop: {{targets: [{{address: '{target}'}}]}}}}\n\
+         routes: {{shop: {{upstream: shop}}}}\n"
+    ));
+    assert_eq!(served.status("/hush?key=hush"), 502);
+
+    served.wait_for_log("`gwctl requests`");
+    let log = served.node.log_text();
+    let line = log.lines().find(|line| line.contains("`gwctl requests`"));
+    let line = line.unwrap();
+    assert!(line.contains("connect_refused"), "{line}");
+    assert!(line.contains(&target.to_string()), "{line}");
+    assert!(!line.contains("hush"), "{line}");
 }
 
 #[test]

@@ -1,0 +1,88 @@
+//! Writes the failures of the gateway and of its targets to the node's log, so that an operator
+//! sees them without an access log.
+
+use std::time::Duration;
+
+use base::log_limit::LogLimit;
+
+use crate::{
+    message::reason::{Fault, Reason},
+    observe::{Outcome, record::Trail},
+};
+
+/// The shortest time between two lines with the same reason.
+const INTERVAL: Duration = Duration::from_secs(10);
+
+/// Each reason has its own limit, so that a flood with one reason hides no other.
+static LIMITS: [LogLimit; Reason::COUNT_MAX] =
+    [const { LogLimit::new(1, INTERVAL) }; Reason::COUNT_MAX];
+
+/// Logs a warning if the gateway could not serve the request. The line omits the URL, because a
+/// path can contain a credential.
+pub fn log_failure(trail: &Trail, outcome: &Outcome) {
+    let Some(reason) = logged_reason(outcome) else {
+        return;
+    };
+    if !LIMITS[reason.index()].admit() {
+        return;
+    }
+
+    let help = reason.help();
+    let attempt = trail.last_attempt();
+    tracing::warn!(
+        status = outcome.status.as_u16(),
+        reason = reason.as_str(),
+        route = trail.route(),
+        policy = trail.get(&trail.policy),
+        upstream = trail.get(&trail.upstream),
+        target = attempt.map(|attempt| trail.text(&attempt.target)),
+        request_id = trail.text(&trail.id),
+        meaning = help.meaning.as_str(),
+        next = help.next.as_str(),
+        "a request has failed; `gwctl requests` lists all failures"
+    );
+}
+
+/// Returns the reason of a request that the gateway has failed, or `None` for a refusal and for an
+/// error response of the target.
+fn logged_reason(outcome: &Outcome) -> Option<Reason> {
+    let reason = outcome.reason?;
+    // A panic has its own line. If the client has left, the status is the target's.
+    if reason.is_reported_by_target() || matches!(reason, Reason::Panic | Reason::ClientGone) {
+        return None;
+    }
+
+    // The status alone would miss gRPC calls and aborted responses, which have 200.
+    let has_failed = outcome.status.is_server_error() || reason.fault() != Fault::Client;
+    has_failed.then_some(reason)
+}
+
+#[cfg(test)]
+mod tests {
+    use http::StatusCode;
+
+    use super::*;
+
+    #[test]
+    fn only_failures_of_the_gateway_are_logged() {
+        for (status, reason, is_logged) in [
+            (502, Some(Reason::ConnectRefused), true),
+            (503, Some(Reason::OverBudget), true),
+            (504, Some(Reason::ResponseTimeout), true),
+            (508, Some(Reason::Loop), true),
+            (200, Some(Reason::ResponseIncomplete), true),
+            (500, None, false),
+            (500, Some(Reason::ClientGone), false),
+            (500, Some(Reason::GrpcError), false),
+            (500, Some(Reason::Panic), false),
+            (404, Some(Reason::NoRoute), false),
+        ] {
+            let outcome = Outcome {
+                status: StatusCode::from_u16(status).unwrap(),
+                reason,
+                ..Outcome::default()
+            };
+            assert_eq!(logged_reason(&outcome).is_some(), is_logged, "{outcome:?}");
+        }
+    }
+}
