@@ -194,6 +194,9 @@ Deno.test("the command of a form changes the same labels", () => {
 });
 
 Deno.test("URLs become an upstream", () => {
+  const hosted = { targets: [{ address: "pay.example:443" }], tls: {} };
+  assert.deepEqual(upstreamOf(["https://pay.example"]), { ...hosted, headers: { host: "pay.example" } });
+  assert.deepEqual(upstreamOf(["https://pay.example"], true), hosted);
   assert.deepEqual(upstreamOf(["https://a", "https://[::1]:8"]), {
     targets: [{ address: "a:443" }, { address: "[::1]:8" }],
     tls: {},

@@ -47,8 +47,8 @@ pub(crate) trait Spec: Args {
     fn change(&self, name: &str, spec: &mut Value) -> Result<(), Failure>;
 
     /// Applies the target options to the upstream that is named after the object. Returns true if
-    /// any such option was given.
-    fn change_upstream(&self, _upstream: &mut Value) -> Result<bool, Failure> {
+    /// any such option was given. `spec` is the object with all options applied.
+    fn change_upstream(&self, _spec: &Value, _upstream: &mut Value) -> Result<bool, Failure> {
         Ok(false)
     }
 

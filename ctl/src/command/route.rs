@@ -15,7 +15,7 @@ use crate::{
         explain::{self, Explain},
         object::{Spec, Verbs},
         trial::{self, Try},
-        upstream::{PROTOCOLS, UpstreamSpec},
+        upstream::{PROTOCOLS, UpstreamSpec, remove_default_host},
     },
     failure::Failure,
     global::Global,
@@ -100,7 +100,8 @@ pub(crate) struct RouteSpec {
     policy: Vec<String>,
     /// Replaces all targets; `upstream set NAME --add targets=HOST:PORT` adds one. Forward to this
     /// server. Repeat it for several. Creates or changes the upstream that has the same name as the
-    /// route. `gwctl upstream set` gives it health checks, retries and timeouts.
+    /// route. `gwctl upstream set` gives it health checks, retries and timeouts. A single
+    /// `https://NAME` also gets NAME as its Host header.
     #[arg(long, group = "action", value_name = "URL")]
     to: Vec<String>,
     /// Replaces all upstreams, so name each one that stays. Forward to this upstream. With weights,
@@ -179,7 +180,7 @@ Examples:
         self.change_redirect_status(spec)
     }
 
-    fn change_upstream(&self, upstream: &mut Value) -> Result<bool, Failure> {
+    fn change_upstream(&self, spec: &Value, upstream: &mut Value) -> Result<bool, Failure> {
         if self.to.is_empty() {
             return Ok(false);
         }
@@ -187,6 +188,10 @@ Examples:
         let options = UpstreamSpec::from_targets(&self.to, self.protocol.clone());
         // The options of an upstream don't use its name.
         options.change("", upstream)?;
+        // The host of the upstream would replace the route's host.
+        if !spec["request"]["host"].is_null() {
+            remove_default_host(upstream);
+        }
         Ok(true)
     }
 
@@ -431,7 +436,7 @@ mod tests {
         let flags = Line::try_parse_from(words).unwrap().spec;
         flags.change("orders", &mut route)?;
         RouteSpec::check(&route)?;
-        flags.change_upstream(&mut upstream)?;
+        flags.change_upstream(&route, &mut upstream)?;
         Ok((route, upstream))
     }
 
@@ -455,6 +460,18 @@ mod tests {
             "protocol": "http2",
         });
         assert_eq!(change(flags, json!({}), json!({})), Ok((route, upstream)));
+    }
+
+    #[test]
+    fn an_https_target_gets_its_name_as_host_unless_the_route_sets_one() {
+        let own_host = json!({"request": {"host": "own.example"}});
+        for (route, headers) in [
+            (json!({}), json!({"host": "pay.example"})),
+            (own_host, Value::Null),
+        ] {
+            let (_, upstream) = change("--to https://pay.example", route, json!({})).unwrap();
+            assert_eq!(upstream["headers"], headers);
+        }
     }
 
     #[test]

@@ -97,7 +97,7 @@ Examples:
         Ok(())
     }
 
-    fn change_upstream(&self, upstream: &mut Value) -> Result<bool, Failure> {
+    fn change_upstream(&self, _spec: &Value, upstream: &mut Value) -> Result<bool, Failure> {
         set_tcp_targets(upstream, &self.to)?;
         Ok(!self.to.is_empty())
     }
@@ -187,7 +187,7 @@ mod tests {
         flags.change("db", &mut route)?;
         TcpRouteSpec::check(&route)?;
         let mut upstream = json!({});
-        flags.change_upstream(&mut upstream)?;
+        flags.change_upstream(&route, &mut upstream)?;
         Ok((route, upstream))
     }
 

@@ -3,6 +3,8 @@
 mod drain;
 mod register;
 
+use std::net::Ipv4Addr;
+
 use clap::{Args, Subcommand};
 use model::{Kind, upstream::Target};
 use serde_json::{Value, json};
@@ -63,7 +65,8 @@ impl Command {
 #[derive(Debug, Default, Args)]
 pub(crate) struct UpstreamSpec {
     /// Replaces all targets; `--add targets=HOST:PORT` adds one. Server to send requests to, such
-    /// as `http://10.0.1.11:8080` or `https://orders.internal`. Repeat it for several.
+    /// as `http://10.0.1.11:8080` or `https://orders.internal`. Repeat it for several. A
+    /// single `https://NAME` also gets NAME as its Host header.
     #[arg(long, value_name = "URL")]
     to: Vec<String>,
     /// Load balancing algorithm, which chooses a target for each request.
@@ -193,7 +196,7 @@ fn describe_health_check(active: &Value) -> &str {
 }
 
 /// Sets the targets of an upstream, and turns on TLS for `https` URLs. Existing targets keep their
-/// weight, priority and zone.
+/// weight, priority and zone. `headers.host` follows the targets, unless the user has changed it.
 pub(crate) fn set_targets(spec: &mut Value, urls: &[String]) -> Result<(), Failure> {
     let has_https = urls.iter().any(|url| url.starts_with("https://"));
     if has_https && !urls.iter().all(|url| url.starts_with("https://")) {
@@ -212,11 +215,64 @@ pub(crate) fn set_targets(spec: &mut Value, urls: &[String]) -> Result<(), Failu
         .iter()
         .map(|url| parse_address(url, default_port))
         .collect::<Result<Vec<_>, _>>()?;
+
+    let had_default_host = has_default_host(spec);
+    remove_default_host(spec);
     put_targets(spec, &addresses);
     if has_https && !uses_tls {
         field::put(spec, &["tls"], json!({}));
     }
+    if had_default_host {
+        let host = default_host(spec);
+        field::put_option(spec, &["headers", "host"], host);
+    }
     Ok(())
+}
+
+/// Returns the `Host` header for an upstream with TLS whose only target has a DNS name. Hosted APIs
+/// and CDNs can't route a request with the client's `Host`.
+fn default_host(spec: &Value) -> Option<String> {
+    if spec["tls"].is_null() {
+        return None;
+    }
+    let [target] = spec["targets"].as_array()?.as_slice() else {
+        return None;
+    };
+    let (name, port) = target["address"].as_str()?.rsplit_once(':')?;
+    if name.starts_with('[') || name.parse::<Ipv4Addr>().is_ok() {
+        return None;
+    }
+
+    let name = name.trim_end_matches('.').to_ascii_lowercase();
+    if port == "443" {
+        Some(name)
+    } else {
+        Some(format!("{name}:{port}"))
+    }
+}
+
+/// True if `headers.host` is what [`default_host`] returns, or if neither exists.
+fn has_default_host(spec: &Value) -> bool {
+    let Some(default) = default_host(spec) else {
+        let mut headers = spec["headers"].as_object().into_iter().flatten();
+        return !headers.any(|(name, _)| name.eq_ignore_ascii_case("host"));
+    };
+    spec["headers"]["host"] == default
+}
+
+/// Removes the `headers.host` that `--to` has set. A host that the user has chosen stays.
+pub(crate) fn remove_default_host(spec: &mut Value) {
+    if !has_default_host(spec) {
+        return;
+    }
+    let Some(Value::Object(headers)) = spec.get_mut("headers") else {
+        return;
+    };
+
+    headers.remove("host");
+    if headers.is_empty() {
+        field::drop_field(spec, "headers");
+    }
 }
 
 /// Sets the targets of an upstream for TCP connections. Each address needs a port.
@@ -350,6 +406,34 @@ mod tests {
         let spec = spec.unwrap();
         assert_eq!(spec, want);
         serde_json::from_value::<model::Upstream>(spec).unwrap();
+    }
+
+    #[test]
+    fn a_single_https_name_is_also_the_host() {
+        for (flags, host) in [
+            ("--to https://Pay.example.", json!("pay.example")),
+            ("--to https://pay.example:8443", json!("pay.example:8443")),
+            ("--to http://pay.example", Value::Null),
+            ("--to https://10.0.0.1", Value::Null),
+            ("--to https://[::1]", Value::Null),
+            ("--to https://a --to https://b", Value::Null),
+        ] {
+            assert_eq!(built(flags).unwrap()["headers"]["host"], host, "{flags}");
+        }
+    }
+
+    #[test]
+    fn the_host_follows_the_target_unless_the_user_has_changed_it() {
+        for (before, url, after) in [
+            (json!({"host": "a"}), "https://b", json!({"host": "b"})),
+            (json!({"host": "a"}), "https://10.0.0.1", Value::Null),
+            (json!({"host": "own"}), "https://b", json!({"host": "own"})),
+            (json!({}), "https://b", json!({})),
+        ] {
+            let mut spec = json!({"targets": [{"address": "a:443"}], "tls": {}, "headers": before});
+            set_targets(&mut spec, &[url.to_owned()]).unwrap();
+            assert_eq!(spec["headers"], after, "{url}");
+        }
     }
 
     #[test]

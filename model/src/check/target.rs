@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use base::cidr::Cidr;
+use http::Uri;
 
 use super::{Violations, registry, text};
 use crate::{Change, Config, Kind, Name, Registry, registry::RegistryKind, upstream::Target};
@@ -49,10 +50,9 @@ fn check_source(
     let prefix = format!("targets[{index}].");
     match (&target.address, &target.registry, &target.registered[..]) {
         (Some(address), None, []) => {
-            violations.report(
-                format_args!("{prefix}address"),
-                text::check_address(address),
-            );
+            let checked =
+                text::check_address(address).map_err(|error| url_error(address).unwrap_or(error));
+            violations.report(format_args!("{prefix}address"), checked);
             let message = "is only for a target with registry or registered: remove it";
             violations.refuse_fields(&prefix, &[("hold", target.hold.is_some())], message);
             Some("address")
@@ -76,6 +76,30 @@ fn check_source(
             None
         }
     }
+}
+
+/// Returns the error for an HTTP URL in `address`, with the fields to write instead.
+fn url_error(address: &str) -> Option<String> {
+    let url: Uri = address.parse().ok()?;
+    let host = url.host()?;
+    let (default_port, has_tls) = match url.scheme_str()? {
+        "http" => (80, false),
+        "https" => (443, true),
+        _ => return None,
+    };
+    let port = url.port_u16().unwrap_or(default_port);
+
+    let mut message = format!("is a URL, but must be host:port: write \"{host}:{port}\"");
+    if has_tls {
+        message.push_str(", and give the upstream tls: {}");
+        if !text::is_ip_address(host) {
+            message.push_str(&format!(" and headers: {{host: {host}}}"));
+        }
+    }
+    if url.path() != "/" {
+        message.push_str(". The path belongs in request.path of the route");
+    }
+    Some(message)
 }
 
 /// Checks targets against their registries, if the change writes the upstream or the registry.
@@ -156,5 +180,28 @@ fn check_service(
             );
             violations.refuse_fields(prefix, &[("port", target.port.is_some())], &message);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_error_for_a_url_shows_the_fields_to_write() {
+        for (url, advice) in [
+            ("http://a.example", "write \"a.example:80\""),
+            ("http://a:81/v1", "in request.path of the route"),
+            ("https://10.0.0.1/", "and give the upstream tls: {}"),
+            (
+                "https://pay.example",
+                "write \"pay.example:443\", and give the upstream tls: {} and headers: {host: \
+                 pay.example}",
+            ),
+        ] {
+            let error = url_error(url).unwrap();
+            assert!(error.ends_with(advice), "{error}");
+        }
+        assert_eq!(url_error("a.example:0"), None);
     }
 }

@@ -153,8 +153,12 @@ async function keyAdvice() {
   );
 }
 
-/** Turns URLs into an upstream, as `gwctl route add --to` does. @param {string[]} texts */
-export function upstreamOf(texts) {
+/**
+ * Turns URLs into an upstream, as `gwctl route add --to` does.
+ * @param {string[]} texts
+ * @param {boolean} [routeSetsHost]
+ */
+export function upstreamOf(texts, routeSetsHost) {
   const urls = texts.map((text) => {
     const url = URL.parse(text);
     if (url && /^https?:$/.test(url.protocol) && url.href === `${url.origin}/`) return url;
@@ -165,7 +169,13 @@ export function upstreamOf(texts) {
     throw new Error("All servers must use http, or all https.");
   }
   const targets = urls.map((url) => ({ address: `${url.hostname}:${url.port || (hasTls ? 443 : 80)}` }));
-  return { targets, tls: hasTls ? {} : undefined };
+
+  // Hosted APIs and CDNs can't route a request with the client's Host.
+  const isAddress = /^(\[.*|[\d.]+)$/.test(urls[0].hostname);
+  const setsHost = hasTls && urls.length === 1 && !isAddress && !routeSetsHost;
+  const host = urls[0].host.replace(/\.(:\d+)?$/, "$1");
+  const upstream = { targets, tls: hasTls ? {} : undefined };
+  return setsHost ? { ...upstream, headers: { host } } : upstream;
 }
 
 /** Adds a route, or changes the most common fields of one. Other fields stay. @param {Api.Item<Api.Route>} [item] */
@@ -249,7 +259,7 @@ export async function editRoute(item) {
       version: 1,
       routes: { [name]: route },
       policies: Object.fromEntries(added.map(({ name, spec }) => [name, spec])),
-      upstreams: hasUrls ? { [name]: upstreamOf(to) } : {},
+      upstreams: hasUrls ? { [name]: upstreamOf(to, Boolean(old.request?.host)) } : {},
     };
     if (old.hosts && !route.hosts) remove.push("hosts");
     if (old.policies && !route.policies) remove.push("policies");

@@ -269,7 +269,7 @@ impl<S: Spec> Put<S> {
         }
 
         // Apply the options to a scratch value, only to learn whether any concerns the upstream.
-        let changes_upstream = self.spec.change_upstream(&mut json!({}))?;
+        let changes_upstream = self.spec.change_upstream(&json!({}), &mut json!({}))?;
         if changes_upstream && self.if_match.is_some() {
             return Err(Failure::usage("--if-match can't be combined with --to")
                 .hint("use --upstream NAME"));
@@ -403,7 +403,7 @@ impl<S: Spec> Writer<'_, S> {
         };
         let spec = self.apply_options(before)?;
         let mut upstream = upstream.map_or(json!({}), |upstream| upstream.spec);
-        self.options.spec.change_upstream(&mut upstream)?;
+        self.options.spec.change_upstream(&spec, &mut upstream)?;
 
         let document =
             json!({"version": 1, "upstreams": {name: upstream}, S::KIND.plural(): {name: spec}});
