@@ -35,6 +35,19 @@ impl Client {
             },
         }
     }
+
+    /// Fetches the names of the members while `request` runs. Both may wait for a node that does
+    /// not respond, so one after the other would take two timeouts.
+    pub(crate) fn with_node_names<T>(
+        &self,
+        request: impl Future<Output = Result<T, Failure>>,
+    ) -> impl Future<Output = Result<(T, NodeNames), Failure>> {
+        let request = Box::pin(request);
+        async move {
+            let names = async { Ok::<_, Failure>(self.node_names().await) };
+            tokio::try_join!(request, names)
+        }
+    }
 }
 
 impl From<&ClusterStatus> for NodeNames {
@@ -147,8 +160,32 @@ impl NodeNames {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use model::api::ListProblems;
+    use tokio::net::UnixListener;
+
     use super::*;
     use crate::failure::{NOT_FOUND, USAGE};
+
+    #[tokio::test]
+    async fn the_names_are_fetched_while_the_request_waits() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("admin.sock");
+        let listener = UnixListener::bind(&path).unwrap();
+        let client = Client::socket(path, Duration::from_secs(60));
+
+        let two_connections = async {
+            let _first = listener.accept().await.unwrap();
+            let _second = listener.accept().await.unwrap();
+        };
+        let request = client.with_node_names(client.call(&ListProblems {}));
+        let is_concurrent = tokio::select! {
+            () = two_connections => true,
+            _ = request => false,
+        };
+        assert!(is_concurrent);
+    }
 
     #[test]
     fn each_printed_name_selects_its_node_and_other_names_are_errors() {

@@ -35,8 +35,9 @@ impl Audit {
         let client = global.client()?;
         let filter = self.events.filter();
         if self.refused {
-            let report = client.call(&ListRefusals { filter }).await?;
-            let names = client.node_names().await;
+            let (report, names) = client
+                .with_node_names(client.call(&ListRefusals { filter }))
+                .await?;
             return output::print(global.output, &report, |report| {
                 describe_refused(report, &names, Timestamp::now().as_millis())
                     + &self.events.limit_note(report.items.len())

@@ -105,16 +105,18 @@ async fn purge(
 }
 
 async fn explain(global: &Global, client: &Client, url: String) -> Result<(), Failure> {
-    let stored = client.call(&GetStoredPages { url }).await?;
-    let names = client.node_names().await;
+    let (stored, names) = client
+        .with_node_names(client.call(&GetStoredPages { url }))
+        .await?;
     output::print(global.output, &stored, |stored| {
         format_pages(stored, &names)
     })
 }
 
 async fn show_stats(global: &Global, client: &Client) -> Result<(), Failure> {
-    let report = client.call(&GetCacheReport { policy: None }).await?;
-    let names = client.node_names().await;
+    let (report, names) = client
+        .with_node_names(client.call(&GetCacheReport { policy: None }))
+        .await?;
     output::print(global.output, &report, |report| {
         format_stats(report, &names)
     })

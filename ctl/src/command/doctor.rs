@@ -42,8 +42,9 @@ impl Doctor {
             return Ok(());
         }
 
-        let report = client.call(&ListProblems {}).await?;
-        let names = client.node_names().await;
+        let (report, names) = client
+            .with_node_names(client.call(&ListProblems {}))
+            .await?;
         output::print(global.output, &report, |report| {
             let now_ms = Timestamp::now().as_millis();
             describe(report, |id| names.name(id), now_ms, line_width())

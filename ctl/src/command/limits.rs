@@ -59,8 +59,7 @@ impl Limits {
             policy: self.policy,
             consumer: self.consumer,
         };
-        let report = client.call(&request).await?;
-        let names = client.node_names().await;
+        let (report, names) = client.with_node_names(client.call(&request)).await?;
         output::print(global.output, &report, |report| {
             format_usage(report, &names)
         })

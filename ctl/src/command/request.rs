@@ -40,8 +40,9 @@ impl Request {
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
         let id = self.id.trim().to_owned();
-        let failed = client.call(&GetFailedRequest { id }).await?;
-        let names = client.node_names().await;
+        let (failed, names) = client
+            .with_node_names(client.call(&GetFailedRequest { id }))
+            .await?;
         let mut legend = client.legend(global.output).await;
 
         output::print(global.output, &failed, |failed| {
@@ -103,7 +104,7 @@ impl Requests {
             status: self.status,
             limit: Some(self.limit),
         };
-        let failed = client.call(&filter).await?;
+        let (failed, names) = client.with_node_names(client.call(&filter)).await?;
         if failed.items.is_empty() {
             // Check for mistyped names only now, so that the requests of a deleted object can still
             // be listed.
@@ -112,7 +113,6 @@ impl Requests {
         }
 
         if !failed.silent.is_empty() {
-            let names = client.node_names().await;
             let silent = names.list(&failed.silent);
             output::note(&sanitize(&format!(
                 "No answer from {silent}: some requests may be missing."

@@ -35,8 +35,7 @@ impl Targets {
             upstream: self.upstream,
             target: None,
         };
-        let health = client.call(&request).await?;
-        let names = client.node_names().await;
+        let (health, names) = client.with_node_names(client.call(&request)).await?;
         output::print(global.output, &health, |health| {
             format_health(health, &names)
         })

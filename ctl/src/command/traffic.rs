@@ -123,10 +123,11 @@ impl Traffic {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
-        let names = client.node_names().await;
         if let Some(revision) = self.compare {
-            let revision = Revision(revision);
-            let compared = client.call(&CompareTraffic { revision }).await?;
+            let request = CompareTraffic {
+                revision: Revision(revision),
+            };
+            let (compared, names) = client.with_node_names(client.call(&request)).await?;
             return output::print(global.output, &compared, |compared| {
                 format::comparison(compared, &names)
             });
@@ -134,22 +135,20 @@ impl Traffic {
 
         if let Some(since) = self.unused {
             let request = ListUnusedRoutes { since: Some(since) };
-            let unused = client.call(&request).await?;
+            let (unused, names) = client.with_node_names(client.call(&request)).await?;
             return output::print(global.output, &unused, |unused| {
                 format::unused(unused, since.as_secs(), &names)
             });
         }
 
-        self.show_report(global, &client, names).await
+        self.show_report(global, &client).await
     }
 
-    async fn show_report(
-        self,
-        global: &Global,
-        client: &Client,
-        names: NodeNames,
-    ) -> Result<(), Failure> {
-        let node = self.node.map(|node| names.id(&node)).transpose()?;
+    async fn show_report(self, global: &Global, client: &Client) -> Result<(), Failure> {
+        let node = match &self.node {
+            Some(node) => Some(client.node_names().await.id(node)?),
+            None => None,
+        };
         let query = GetTraffic {
             period: TrafficPeriod {
                 since: Some(self.since),
@@ -163,7 +162,19 @@ impl Traffic {
             upstream: self.upstream.as_ref().map(Name::to_string),
             node,
         };
-        let mut report = client.call(&query).await?;
+
+        // Current problems say nothing about a period that has ended.
+        let includes_now = self.to.is_none();
+        let shows_problems = includes_now && !matches!(global.output, Format::Json | Format::Csv);
+        let fetch_problems = Box::pin(async {
+            if shows_problems {
+                related_problems(client, &query).await
+            } else {
+                Ok(Vec::new())
+            }
+        });
+        let fetch_report = client.with_node_names(client.call(&query));
+        let ((mut report, names), related) = tokio::try_join!(fetch_report, fetch_problems)?;
 
         // The report may count requests of nodes that have since left the cluster.
         let names = names.with_former(&report.former);
@@ -176,12 +187,8 @@ impl Traffic {
         }
 
         let mut problems = String::new();
-        // Current problems say nothing about a period that has ended.
-        let includes_now = self.to.is_none();
-        if global.output != Format::Json && includes_now {
-            for problem in related_problems(client, query).await? {
-                problems += &doctor::headline(&problem, line_width());
-            }
+        for problem in &related {
+            problems += &doctor::headline(problem, line_width());
         }
 
         let mut legend = String::new();
@@ -207,29 +214,42 @@ fn replace_node_ids(report: &mut TrafficReport, names: &NodeNames) {
 /// Returns the problems of the selected route, consumer or upstream, or else all critical problems.
 async fn related_problems(
     client: &Client,
-    query: GetTraffic,
+    query: &GetTraffic,
 ) -> Result<Vec<FoundProblem>, Failure> {
-    let mut problems = client.call(&ListProblems {}).await?.problems;
+    let request = ListProblems {};
+    let fetch_problems = Box::pin(client.call(&request));
+    let fetch_routes = Box::pin(selected_routes(client, query));
+    let (report, routes) = tokio::try_join!(fetch_problems, fetch_routes)?;
 
-    let upstream = query.upstream.clone();
-    let routes: BTreeSet<String> = if let Some(route) = &query.route {
-        BTreeSet::from([route.clone()])
-    } else if upstream.is_some() || query.consumer.is_some() {
-        // Problems name routes, so find the routes that had the selected requests.
-        let by_route = GetTraffic {
-            by: Some("route".to_owned()),
-            limit: Some(ROUTES_MAX),
-            ..query
-        };
-        let report = client.call(&by_route).await?;
-        report.rows.into_iter().flat_map(|row| row.keys).collect()
-    } else {
-        problems.retain(|problem| problem.severity == Severity::Critical);
-        return Ok(problems);
-    };
-
-    problems.retain(|problem| is_related(problem, &routes, upstream.as_deref()));
+    let mut problems = report.problems;
+    problems.retain(|problem| match &routes {
+        Some(routes) => is_related(problem, routes, query.upstream.as_deref()),
+        None => problem.severity == Severity::Critical,
+    });
     Ok(problems)
+}
+
+/// Returns the routes that had the selected requests, or `None` if the query selects no route,
+/// consumer or upstream.
+async fn selected_routes(
+    client: &Client,
+    query: &GetTraffic,
+) -> Result<Option<BTreeSet<String>>, Failure> {
+    if let Some(route) = &query.route {
+        return Ok(Some(BTreeSet::from([route.clone()])));
+    }
+    if query.upstream.is_none() && query.consumer.is_none() {
+        return Ok(None);
+    }
+
+    let by_route = GetTraffic {
+        by: Some("route".to_owned()),
+        limit: Some(ROUTES_MAX),
+        ..query.clone()
+    };
+    let report = client.call(&by_route).await?;
+    let routes = report.rows.into_iter().flat_map(|row| row.keys);
+    Ok(Some(routes.collect()))
 }
 
 /// True if the problem affects any of the routes. But if `upstream` is selected, a problem of an

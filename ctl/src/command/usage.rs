@@ -86,14 +86,13 @@ impl Usage {
             policy: self.policy,
             consumer: self.consumer,
         };
-        let report = client.call(&request).await?;
+        let (report, names) = client.with_node_names(client.call(&request)).await?;
         if global.output == Format::Csv {
             let omitted = report.keys.saturating_sub(report.items.len());
             output::note_lines(&omitted_rows(omitted));
             return output::write(&format_csv(&report));
         }
 
-        let names = client.node_names().await;
         output::print(global.output, &report, |report| {
             format_usage(report, &names)
         })

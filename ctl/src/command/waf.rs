@@ -56,13 +56,15 @@ impl Command {
                     ));
                 }
 
-                let attacks = client.call(&ExplainAttack { id }).await?;
-                let names = client.node_names().await;
+                let (attacks, names) = client
+                    .with_node_names(client.call(&ExplainAttack { id }))
+                    .await?;
                 output::print(global.output, &attacks, |attacks| describe(attacks, &names))
             }
             Self::Tune { policy } => {
-                let suggested = client.call(&ListWafExceptions { policy }).await?;
-                let names = client.node_names().await;
+                let (suggested, names) = client
+                    .with_node_names(client.call(&ListWafExceptions { policy }))
+                    .await?;
                 output::print(global.output, &suggested, |suggested| {
                     format_suggestions(suggested, &names)
                 })

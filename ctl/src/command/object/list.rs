@@ -83,8 +83,13 @@ impl List {
         })?;
 
         output::note_lines(&omitted_rows(omitted));
+        if silent.is_empty() {
+            return Ok(());
+        }
+
+        let names = client.node_names().await;
         for id in silent {
-            let node = client.node_names().await.name(id);
+            let node = names.name(id);
             output::note(&format!(
                 "node {node}: no response, so its requests are missing here"
             ));

@@ -178,25 +178,36 @@ pub(super) async fn fetch(client: &Client, request: &Request) -> Result<Loaded, 
 
 /// Fetches the data for a table.
 pub(super) async fn fetch_snapshot(client: &Client, scope: &Scope) -> Result<Snapshot, Failure> {
-    let status = client.call(&GetCluster {}).await?;
-    let query = scope.traffic_query(&NodeNames::from(&status))?;
-    let report = client.call(&query).await?;
-    let problems = client.call(&ListProblems {}).await?.problems;
-    let targets = match scope.view {
-        View::Upstreams => {
-            let health = GetTargetHealth {
-                upstream: None,
-                target: None,
-            };
-            client.call(&health).await?.items
-        }
-        _ => Vec::new(),
+    let names = match &scope.only {
+        Some((View::Nodes, _)) => client.node_names().await,
+        _ => NodeNames::default(),
     };
+    let query = scope.traffic_query(&names)?;
+
+    // Each call may wait for a node that does not respond, so they run at the same time.
+    let fetch_status = Box::pin(client.call(&GetCluster {}));
+    let fetch_report = Box::pin(client.call(&query));
+    let fetch_problems = Box::pin(client.call(&ListProblems {}));
+    let fetch_targets = Box::pin(fetch_target_health(client, scope.view));
+    let (status, report, found, targets) =
+        tokio::try_join!(fetch_status, fetch_report, fetch_problems, fetch_targets)?;
 
     Ok(Snapshot {
-        problems,
+        problems: found.problems,
         ..combine(scope.view, &status, &report, &targets)
     })
+}
+
+/// Fetches the health of all targets, if the view shows it.
+async fn fetch_target_health(client: &Client, view: View) -> Result<Vec<TargetHealth>, Failure> {
+    if view != View::Upstreams {
+        return Ok(Vec::new());
+    }
+    let request = GetTargetHealth {
+        upstream: None,
+        target: None,
+    };
+    Ok(client.call(&request).await?.items)
 }
 
 async fn fetch_upstream(client: &Client, name: &str) -> Result<String, Failure> {

@@ -67,9 +67,8 @@ impl Month {
             to_s: Some(self.to_s),
         };
         let consumer = consumer.as_ref().map(Name::to_string);
-        let report = client
-            .call(&GetAdmittedRequests { period, consumer })
-            .await?;
+        let request = GetAdmittedRequests { period, consumer };
+        let (report, names) = client.with_node_names(client.call(&request)).await?;
         output::print(global.output, &report, |report| match global.output {
             Format::Csv => self.csv(report),
             _ => self.table(report),
@@ -86,7 +85,7 @@ impl Month {
             output::note(&format!("Note: {} has not ended yet.", self.name));
         }
 
-        let names = client.node_names().await.with_former(&report.former);
+        let names = names.with_former(&report.former);
         let gaps = describe_gaps(&report, &names);
         for gap in &gaps {
             output::note(&format!("Warning: {gap}"));
