@@ -1,5 +1,7 @@
 //! `gwctl key`: creates, imports, rotates, deletes and lists API keys of consumers.
 
+use std::collections::BTreeMap;
+
 use base::{clock::Timestamp, secret::Form};
 use clap::{Args, Subcommand};
 use model::{
@@ -8,6 +10,7 @@ use model::{
         GetObject, IssueKey, KeyRequest, ListObjects, NewKey, Object, RotateKey, RotateKeyRequest,
     },
 };
+use serde_json::Value;
 
 use crate::{
     client::{Call, Client},
@@ -19,7 +22,7 @@ use crate::{
     global::Global,
     input::{clean_secret, parse_name, read},
     output::{
-        self,
+        self, Format,
         table::{Columns, optional},
         time::{format_date, format_expiry, format_span},
     },
@@ -119,7 +122,7 @@ impl Command {
                 write_options,
             } => {
                 let issued = options.issue(global, &client, &write_options, None).await?;
-                print_new_key(global, &issued)
+                print_new_key(global, &client, &issued).await
             }
             Self::Rotate {
                 id,
@@ -134,7 +137,7 @@ impl Command {
                 };
                 let call = Call::new(&rotate, &request, &write_options.parameters(global));
                 let issued = client.send(call).await?;
-                print_new_key(global, &issued)
+                print_new_key(global, &client, &issued).await
             }
             Self::Import {
                 file,
@@ -238,16 +241,14 @@ async fn list_keys(global: &Global, client: &Client) -> Result<(), Failure> {
         last_use: Some(true),
         ..ListObjects::new(Kind::Key)
     };
-    let Listing {
-        items,
-        silent: unresponsive_nodes,
-    } = list_with(client, request).await?;
+    let (Listing { items, silent }, names) =
+        client.with_node_names(list_with(client, request)).await?;
     output::print_list(global.output, &items, |items| {
         format_table(items, Timestamp::now().as_secs())
     })?;
 
-    for id in unresponsive_nodes {
-        let node = client.node_names().await.name(id);
+    for id in silent {
+        let node = names.name(id);
         output::note(&format!(
             "warning: node {node} did not respond, so its key usage is missing"
         ));
@@ -256,7 +257,7 @@ async fn list_keys(global: &Global, client: &Client) -> Result<(), Failure> {
 }
 
 /// Prints a new key. It can't be retrieved later.
-fn print_new_key(global: &Global, issued: &NewKey) -> Result<(), Failure> {
+async fn print_new_key(global: &Global, client: &Client, issued: &NewKey) -> Result<(), Failure> {
     output::print(global.output, issued, |issued| {
         format!(
             "id:  {}\nkey: {}\nThe key is only shown once.\n",
@@ -264,8 +265,54 @@ fn print_new_key(global: &Global, issued: &NewKey) -> Result<(), Failure> {
             sanitize(&issued.key)
         )
     })?;
+    if global.output == Format::Table {
+        Box::pin(print_key_locations(client)).await;
+    }
     output::warn(&issued.warnings);
     check_lagging(&issued.lagging)
+}
+
+/// Prints where the `api-key` policies expect a key. Prints nothing if they can't be listed,
+/// because the key has already been issued.
+async fn print_key_locations(client: &Client) {
+    let request = ListObjects {
+        q: Some("type=api-key".to_owned()),
+        ..ListObjects::new(Kind::Policy)
+    };
+    let Ok(policies) = list_with(client, request).await else {
+        return;
+    };
+
+    let mut by_location: BTreeMap<String, Vec<&Name>> = BTreeMap::new();
+    for policy in &policies.items {
+        let location = key_location(&policy.spec["in"]);
+        by_location.entry(location).or_default().push(&policy.name);
+    }
+    for (location, names) in by_location {
+        let policies = match names.as_slice() {
+            [name] => format!("the policy {name}"),
+            several => format!("{} policies", several.len()),
+        };
+        output::note(&sanitize(&format!(
+            "For {policies}, clients send {location}."
+        )));
+    }
+}
+
+/// Describes the field `in` of an `api-key` policy.
+fn key_location(source: &Value) -> String {
+    if source.as_str() == Some("bearer") {
+        "the header `Authorization: Bearer KEY`".to_owned()
+    } else if let Some(name) = source["cookie"].as_str() {
+        format!("the cookie `{name}=KEY`")
+    } else if let Some(name) = source["query"].as_str() {
+        format!("the query parameter `{name}=KEY`")
+    } else if source["subprotocol"].is_object() {
+        "the key in the header `Sec-WebSocket-Protocol`".to_owned()
+    } else {
+        let name = source["header"].as_str().unwrap_or("x-api-key");
+        format!("the header `{name}: KEY`")
+    }
 }
 
 /// Formats the keys as a table.

@@ -317,11 +317,8 @@ impl AnyOf {
         } else {
             Code::Unauthenticated
         };
-        let mut refusal = Refusal::new(
-            code,
-            reasons::CREDENTIAL_MISSING,
-            "The request needs a credential.",
-        );
+        let text = credential_source::missing_text(&self.declaration.credentials, "credential");
+        let mut refusal = Refusal::new(code, reasons::CREDENTIAL_MISSING, text);
         refusal.headers = challenges
             .into_iter()
             .map(|value| (header::WWW_AUTHENTICATE, value))

@@ -5,7 +5,7 @@
 //! that authentication policies share. `exchange.directory` looks up keys and consumers in the
 //! compiled config, so a request needs no IO.
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use http::{HeaderValue, header};
 use model::{
@@ -112,7 +112,7 @@ impl Policy for ApiKey {
         self.identity.check_request(exchange, &self.sources)?;
         let caller = self
             .authenticate(exchange)
-            .map_err(|reason| refusal(reason, "The request needs a valid API key.", CHALLENGE))?;
+            .map_err(|reason| refusal(reason, self.refusal_text(reason), CHALLENGE))?;
         self.identity.admit(exchange, caller, &self.sources);
         Ok(Verdict::Pass)
     }
@@ -165,6 +165,18 @@ impl ApiKey {
         let caller = identify_owner(exchange, key)?;
         check_allowed(&caller, self.allow.as_ref())?;
         Ok(caller)
+    }
+
+    /// Returns the text of a 401. All invalid keys get the same text, so that an attacker can't
+    /// learn whether a key exists. The log has the reason.
+    fn refusal_text(&self, reason: Reason) -> Cow<'static, str> {
+        match reason {
+            reasons::KEY_MISSING => {
+                credential_source::missing_text(&self.sources, "API key").into()
+            }
+            reasons::KEY_REPEATED => "The request has more than one API key. Send one.".into(),
+            _ => "The API key is not valid, or has expired.".into(),
+        }
     }
 }
 
@@ -231,9 +243,8 @@ pub(super) fn check_allowed(caller: &Caller<'_>, allow: Option<&Allow>) -> Resul
     }
 }
 
-/// Returns the refusal for a reason. All invalid keys get the same `text`, so that attackers learn
-/// nothing. The log has the reason.
-pub(super) fn refusal(reason: Reason, text: &'static str, challenge: HeaderValue) -> Refusal {
+/// Returns the refusal for a reason. `text` and `challenge` are for a 401.
+pub(super) fn refusal(reason: Reason, text: Cow<'static, str>, challenge: HeaderValue) -> Refusal {
     match reason {
         // The API key is valid, but its consumer may not send the request.
         Reason::ConsumerDisabled | reasons::CONSUMER_NOT_ALLOWED | Reason::ConsumerDiffers => {

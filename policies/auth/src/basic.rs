@@ -276,9 +276,11 @@ fn explain(exchange: &Exchange<'_>, reason: Reason) -> Option<String> {
 
 /// Returns the refusal for a reason. A wrong user name and a wrong password get the same response.
 fn refusal(reason: Reason) -> Refusal {
-    api_key::refusal(
-        reason,
-        "The request needs a valid user name and password.",
-        CHALLENGE,
-    )
+    let text = match reason {
+        reasons::KEY_MISSING => {
+            "The request has no user name and password. Send them in `Authorization: Basic`."
+        }
+        _ => "The user name or the password is not valid.",
+    };
+    api_key::refusal(reason, text.into(), CHALLENGE)
 }

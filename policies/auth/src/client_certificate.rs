@@ -224,7 +224,10 @@ impl Policy for ClientCertificatePolicy {
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let refuse = |reason| {
-            let text = "The request needs a client certificate that is allowed for it.";
+            let text = match reason {
+                reasons::CERTIFICATE_MISSING => "The connection has no client certificate.",
+                _ => "The client certificate is not allowed for this request, or has expired.",
+            };
             Refusal::new(Code::Denied, reason, text)
         };
         let certificate = exchange

@@ -266,6 +266,19 @@ fn is_ambiguous_parameter(query: Option<&str>, name: &str) -> bool {
     first.is_some() && values.any(|value| value.is_some())
 }
 
+/// Returns the text for a client that has sent no credential. `kind` names the credential, such as
+/// "API key".
+pub(crate) fn missing_text(sources: &[CredentialSource], kind: &str) -> String {
+    let mut distinct = Vec::new();
+    for source in sources {
+        if !distinct.contains(&source) {
+            distinct.push(source);
+        }
+    }
+    let locations = list(distinct, "or");
+    format!("The request has no {kind}. Send one in {locations}.")
+}
+
 /// Explains why the request has no usable credential, or returns `None` if it has one. `kind` names
 /// the credential, such as "API key".
 pub(crate) fn explain(

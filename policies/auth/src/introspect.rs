@@ -175,8 +175,8 @@ impl Introspect {
     fn decide(self: &Arc<Self>, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let token = match credential_source::find(&self.sources, exchange) {
             Ok(token) if token.len() <= TOKEN_BYTES_MAX => token.into_owned(),
-            Ok(_) => return Err(token::refusal(reasons::TOKEN_MALFORMED)),
-            Err(problem) => return Err(token::refusal(problem.token_reason())),
+            Ok(_) => return Err(self.refusal(reasons::TOKEN_MALFORMED)),
+            Err(problem) => return Err(self.refusal(problem.token_reason())),
         };
         let cache_key = token::digest(&token);
         let stale = match self.answers.get(&cache_key) {
@@ -189,7 +189,7 @@ impl Introspect {
         // is a JWT, its embedded claims still give it away.
         let embedded_claims = Claims::read_unverified(&token);
         if embedded_claims.is_ok_and(|claims| token::is_refresh_or_event(&claims.0)) {
-            return Err(token::refusal(reasons::TOKEN_UNSUPPORTED));
+            return Err(self.refusal(reasons::TOKEN_UNSUPPORTED));
         }
 
         let Some(request) = self.introspection_request(&token) else {
@@ -215,7 +215,7 @@ impl Introspect {
             };
             move |exchange: &mut Exchange<'_>| match answer {
                 Ok(answer) => policy.apply_answer(exchange, &answer),
-                Err(ProviderFailure::Busy) => Err(token::refusal(Reason::OverBudget)),
+                Err(ProviderFailure::Busy) => Err(policy.refusal(Reason::OverBudget)),
                 Err(_) => policy.finish_without_provider(exchange, stale.as_deref()),
             }
         }))
@@ -357,7 +357,13 @@ impl Introspect {
                 self.identity.accept(exchange, identity, &self.sources)
             }
         };
-        outcome.map(|()| Verdict::Pass).map_err(token::refusal)
+        outcome
+            .map(|()| Verdict::Pass)
+            .map_err(|reason| self.refusal(reason))
+    }
+
+    fn refusal(&self, reason: Reason) -> Refusal {
+        token::refusal(reason, &self.sources)
     }
 
     /// Falls back to the cached answer, if not too old, while the provider is unreachable.
@@ -368,7 +374,7 @@ impl Introspect {
     ) -> Result<Verdict, Refusal> {
         match stale {
             Some(answer) => self.apply_answer(exchange, answer),
-            None => Err(token::refusal(Reason::KeysUnavailable)),
+            None => Err(self.refusal(Reason::KeysUnavailable)),
         }
     }
 

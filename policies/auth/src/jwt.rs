@@ -341,7 +341,7 @@ impl Jwt {
 
     /// Returns the refusal for a reason. It tells the client where to get a token.
     fn refusal(&self, reason: Reason) -> Refusal {
-        let mut refusal = token::refusal(reason);
+        let mut refusal = token::refusal(reason, &self.rules.sources);
         for (name, value) in &mut refusal.headers {
             if *name == header::WWW_AUTHENTICATE {
                 self.add_metadata(value);

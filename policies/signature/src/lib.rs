@@ -176,13 +176,16 @@ fn decide(is_valid: bool) -> Result<Verdict, Refusal> {
     }
 }
 
-/// Clients see only the code, and not the reason.
+/// Returns the refusal for a reason. The timestamp is checked before the signature, so no text
+/// reveals that a signature is right.
 fn refusal(reason: Reason) -> Refusal {
-    Refusal::new(
-        Code::Unauthenticated,
-        reason,
-        "The request has no valid signature.",
-    )
+    let text = match reason {
+        reasons::MISSING => "The request lacks a header of the signature.",
+        reasons::MALFORMED => "A header of the signature is malformed or repeated.",
+        reasons::EXPIRED => "The timestamp of the signature is too old, or in the future.",
+        _ => "The signature is not valid.",
+    };
+    Refusal::new(Code::Unauthenticated, reason, text)
 }
 
 #[cfg(test)]

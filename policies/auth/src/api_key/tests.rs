@@ -98,6 +98,32 @@ fn deny_on_partition_refuses_all_requests_of_an_isolated_node() {
 }
 
 #[test]
+fn a_refusal_says_where_the_key_belongs_but_not_whether_it_exists() {
+    let plan = KIT.plan().install(&config_with_keys()).unwrap();
+    let built = KIT.policy(r#"{"type":"api-key"}"#).unwrap();
+    let detail = |name: &'static str, text: &str| {
+        let value = HeaderValue::from_str(text).unwrap();
+        let prepare = |exchange: &mut Exchange<'_>| {
+            exchange.headers.try_append(name, value).unwrap();
+        };
+        run_in(&plan, &built, prepare, |_| ()).unwrap_err().detail
+    };
+
+    assert_eq!(
+        detail("authorization", &format!("Bearer {}", credential(1))),
+        "The request has no API key. Send one in the header `x-api-key`."
+    );
+    let expired = credential(4);
+    let unknown = credential(6);
+    for key in [expired.as_str(), unknown.as_str(), "x"] {
+        assert_eq!(
+            detail("x-api-key", key),
+            "The API key is not valid, or has expired."
+        );
+    }
+}
+
+#[test]
 fn only_valid_keys_of_permitted_consumers_pass() {
     let plan = KIT.plan().install(&config_with_keys()).unwrap();
     let any = r#"{"type":"api-key"}"#;

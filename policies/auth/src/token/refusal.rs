@@ -1,23 +1,29 @@
 //! The responses for refused access tokens (RFC 6750, section 3).
 
+use std::borrow::Cow;
+
 use http::{HeaderValue, header};
 use model::Code;
-use policy::{Reason, Refusal};
+use policy::{Reason, Refusal, credential_source::CredentialSource};
 
-use crate::{identity, reasons};
+use crate::{credential_source::missing_text, identity, reasons};
 
 /// Returns the refusal for a reason. All invalid tokens get the same response, so that attackers
-/// learn nothing. The log has the reason.
-pub(crate) fn refusal(reason: Reason) -> Refusal {
+/// learn nothing. The log has the reason. `sources` are where the policy looks for a token.
+pub(crate) fn refusal(reason: Reason, sources: &[CredentialSource]) -> Refusal {
     let (code, text, challenge) = match reason {
         reasons::TOKEN_MISSING => (
             Code::Unauthenticated,
-            "The request needs an access token.",
+            Cow::Owned(missing_text(sources, "access token")),
             "Bearer",
         ),
         reasons::TOKEN_REPEATED => {
             let text = "The request has more than one access token. Send one.";
-            (Code::Invalid, text, r#"Bearer error="invalid_request""#)
+            (
+                Code::Invalid,
+                Cow::Borrowed(text),
+                r#"Bearer error="invalid_request""#,
+            )
         }
         Reason::KeysUnavailable | Reason::OverBudget | reasons::TOKEN_KEY_NEW => {
             let text = "Access tokens can't be checked at the moment. Try again later.";
@@ -31,7 +37,7 @@ pub(crate) fn refusal(reason: Reason) -> Refusal {
             let text = "The access token is not valid, or has expired.";
             (
                 Code::Unauthenticated,
-                text,
+                Cow::Borrowed(text),
                 r#"Bearer error="invalid_token""#,
             )
         }
@@ -40,4 +46,23 @@ pub(crate) fn refusal(reason: Reason) -> Refusal {
         header::WWW_AUTHENTICATE,
         HeaderValue::from_static(challenge),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_refusal_for_a_missing_token_names_each_source_once() {
+        let sources = [
+            CredentialSource::Bearer,
+            CredentialSource::Cookie("token".into()),
+            CredentialSource::Bearer,
+        ];
+        assert_eq!(
+            refusal(reasons::TOKEN_MISSING, &sources).detail,
+            "The request has no access token. Send one in `Authorization: Bearer` or the cookie \
+             `token`."
+        );
+    }
 }

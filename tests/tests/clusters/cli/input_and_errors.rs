@@ -200,6 +200,12 @@ fn keys_can_be_imported_and_expired_keys_do_not_block_deletion() {
         "route add all --path / --policy keys --to http://{}",
         origin.address
     ));
+    gwctl.must("consumer add globex");
+    let issued = gwctl.run("key create --consumer globex");
+    let advice = "For the policy keys, clients send the header `x-api-key: KEY`.";
+    assert!(issued.err.contains(advice), "{}", issued.err);
+    let id = issued.out.split_whitespace().nth(1).unwrap();
+    gwctl.must(&format!("key delete {id}"));
 
     let imported = gwctl.feed(
         "key import - --consumer acme --ttl 30d --wait all",
