@@ -1,9 +1,9 @@
 //! Identifiers: numbers for nodes, names for objects, and revisions for configurations.
 
-use std::{borrow::Cow, fmt, sync::Arc};
+use std::{fmt, sync::Arc};
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de};
 
 use crate::inline_schema::inline_schema;
 
@@ -137,9 +137,44 @@ inline_schema!(Name, "Name", {
 
 impl<'de> Deserialize<'de> for Name {
     fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let text = Cow::<'de, str>::deserialize(from)?;
-        Self::new(&text).map_err(serde::de::Error::custom)
+        from.deserialize_string(NameVisitor)
     }
+}
+
+/// Reads a [`Name`]. Its errors help a user who has written the object itself instead of its name.
+struct NameVisitor;
+
+impl<'de> de::Visitor<'de> for NameVisitor {
+    type Value = Name;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a string")
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Name, E> {
+        Name::new(text).map_err(|error| {
+            if is_address(text) {
+                E::custom(format_args!(
+                    "{error}. An address belongs in the targets of an upstream"
+                ))
+            } else {
+                E::custom(error)
+            }
+        })
+    }
+
+    fn visit_map<A: de::MapAccess<'de>>(self, _: A) -> Result<Name, A::Error> {
+        Err(de::Error::custom(
+            "is a map, but must be a name: define the object in its own section, such as policies \
+             or upstreams, and name it here",
+        ))
+    }
+}
+
+/// True if the text looks like a URL, or like `host:port`.
+fn is_address(text: &str) -> bool {
+    text.split_once(':')
+        .is_some_and(|(_, rest)| rest.starts_with("//") || rest.parse::<u16>().is_ok())
 }
 
 #[cfg(test)]

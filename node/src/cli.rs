@@ -8,11 +8,15 @@ mod origin;
 mod restore;
 mod terminal;
 
-use std::{io::IsTerminal, net::SocketAddr, path::PathBuf, process::ExitCode, time::Duration};
+use std::{
+    ffi::OsString, io::IsTerminal, net::SocketAddr, path::PathBuf, process::ExitCode,
+    time::Duration,
+};
 
 use anyhow::Context;
 use base::{
     cidr::Cidr,
+    command_line::{innermost_command, suggest_option, without_empty_variables},
     stderr::{self, Stderr},
 };
 use clap::{CommandFactory, FromArgMatches, Parser};
@@ -54,6 +58,7 @@ enum Command {
     },
     /// Check config files without a cluster: exit code 0 or 1
     #[command(
+        aliases = ["validate", "test"],
         before_help = "Examples:\n  gwnode check -f gateway.yaml\n  gwnode check -f config/ \
                        --values staging.yaml"
     )]
@@ -146,6 +151,12 @@ enum Command {
     },
 }
 
+/// Options of other servers, separated by spaces, each with the option to suggest instead.
+const OPTION_SYNONYMS: [(&str, &str); 3] = [
+    ("--port -p --listen --bind", "--proxy"),
+    ("--port -p --bind", "--listen"),
+    ("--config -c", "--file"),
+];
 /// The exit code if the data is damaged, belongs to something else, needs another data key, or was
 /// written by a newer version (EX_CONFIG of sysexits.h). A restart does not help.
 const EXIT_STORAGE: u8 = 78;
@@ -163,11 +174,23 @@ pub fn main(catalog: Catalog) -> ExitCode {
     // Most files contain secrets or traffic data, so make all of them private to the node's user.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
 
-    let matches = base::command_line::without_empty_variables(command_line()).get_matches();
-    let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let words: Vec<OsString> = std::env::args_os().collect();
+    let arguments = parse_arguments(&words).unwrap_or_else(|error| error.exit());
     let code = dispatch(arguments.command, catalog);
     stderr::flush();
     code
+}
+
+fn parse_arguments(words: &[OsString]) -> Result<Arguments, clap::Error> {
+    match without_empty_variables(command_line()).try_get_matches_from(words) {
+        Ok(matches) => Arguments::from_arg_matches(&matches),
+        Err(mut error) => {
+            let root = command_line();
+            let command = innermost_command(&root, words);
+            suggest_option(command, &OPTION_SYNONYMS, &mut error);
+            Err(error)
+        }
+    }
 }
 
 fn command_line() -> clap::Command {
@@ -345,4 +368,23 @@ fn start_log(filter: &str, is_json: bool) -> anyhow::Result<()> {
         log.init();
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_of_other_servers_lead_to_the_right_ones() {
+        for (line, meant) in [
+            ("gwnode serve --port 80", "'--proxy'"),
+            ("gwnode run -p 80", "'--proxy'"),
+            ("gwnode origin --port=80", "'--listen'"),
+            ("gwnode validate --config a.yaml", "'--file'"),
+        ] {
+            let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+            let error = parse_arguments(&words).err().unwrap().to_string();
+            assert!(error.contains(meant), "{error}");
+        }
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 
+use base::command_line::{has_option, innermost_command, suggest_option};
 use clap::{
     Command, Error,
     error::{ContextKind, ContextValue, ErrorKind},
@@ -31,11 +32,23 @@ const GROUPS: [(&str, &str); 5] = [
     ),
 ];
 /// Command names of other tools, separated by spaces, each with the commands to suggest instead.
-const SYNONYMS: [(&str, &[&str]); 4] = [
-    ("status health", &["cluster status", "doctor"]),
+const SYNONYMS: [(&str, &[&str]); 11] = [
+    ("status health ping", &["cluster status", "doctor"]),
     ("log logs tail", &["tap", "request", "audit"]),
     ("node nodes", &["cluster members"]),
     ("stats metrics", &["traffic", "top"]),
+    ("validate check lint", &["plan", "gwnode check"]),
+    ("serve start run", &["gwnode serve", "gwnode run"]),
+    ("undo", &["revert", "rollback"]),
+    ("reload sync", &["apply"]),
+    ("dump", &["export"]),
+    ("service services backend", &["upstream"]),
+    ("plugin plugins middleware", &["policy"]),
+];
+/// Options of other tools, separated by spaces, each with the option to suggest instead.
+const OPTION_SYNONYMS: [(&str, &str); 2] = [
+    ("--url --target --backend", "--to"),
+    ("--strip-path --strip-prefix", "--rewrite-prefix"),
 ];
 /// Pairs of an alias and the verb that it stands for. Some commands have `add` and others have
 /// `create`, so each is an alias of the other.
@@ -44,6 +57,7 @@ const ALIASES: &[(&str, &str)] = &[
     ("add", "create"),
     ("update", "set"),
     ("show", "get"),
+    ("describe", "get"),
     ("ls", "list"),
     ("rm", "delete"),
 ];
@@ -200,27 +214,16 @@ fn related_commands(root: &Command, word: &str) -> Vec<String> {
         .collect()
 }
 
-/// Suggests `--set` for an unknown option of a command that changes an object. A similar global
-/// option, such as `--ca` for `--cache`, is not suggested.
+/// Suggests a synonym for an unknown option, or else `--set` if the command changes an object. A
+/// similar global option, such as `--ca` for `--cache`, is not suggested.
 fn suggest_field(root: &Command, words: &[OsString], mut error: Error) -> Error {
-    // Descend to the innermost subcommand, skipping options and values.
-    let mut command = root;
-    for word in words {
-        if let Some(subcommand) = command.find_subcommand(word) {
-            command = subcommand;
-        }
-    }
-
-    let has_option = |option: &str| {
-        command
-            .get_arguments()
-            .any(|argument| argument.get_long() == option.strip_prefix("--"))
-    };
+    let command = innermost_command(root, words);
+    suggest_option(command, &OPTION_SYNONYMS, &mut error);
     let suggests_own_option = error
         .get(ContextKind::SuggestedArg)
-        .is_some_and(|similar| has_option(&similar.to_string()));
+        .is_some_and(|similar| has_option(command, &similar.to_string()));
 
-    if has_option("--set") && !suggests_own_option {
+    if has_option(command, "--set") && !suggests_own_option {
         error.remove(ContextKind::SuggestedArg);
         // The usage line repeats the similar option.
         error.remove(ContextKind::Usage);
@@ -324,6 +327,7 @@ mod tests {
             "route ls",
             "policy create a",
             "upstream show a",
+            "route describe a",
             "consumer rm a",
             "key add --consumer a",
         ] {
@@ -342,6 +346,8 @@ mod tests {
             "{error}"
         );
         assert!(output("gwctl route add a --hosts b").contains("'--host'"));
+        assert!(output("gwctl route add a --url b").contains("'--to'"));
+        assert!(output("gwctl route add a --strip-path").contains("'--rewrite-prefix'"));
     }
 
     #[test]
@@ -351,6 +357,9 @@ mod tests {
             ("gwctl -o json logs", "'tap'"),
             ("gwctl purge", "'cache purge'"),
             ("gwctl rotue", "'route'"),
+            ("gwctl validate -f a.yaml", "'gwnode check'"),
+            ("gwctl check", "'gwnode check'"),
+            ("gwctl undo", "'revert'"),
         ] {
             assert!(output(line).contains(meant), "{}", output(line));
         }

@@ -178,7 +178,7 @@ impl QueryChanges {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(
     rename_all = "snake_case",
-    expecting = "a new path, as {prefix: /v2/orders}"
+    expecting = "a new path, as {prefix: /v2/orders} or {full: \"/users/{request.params.id}\"}"
 )]
 pub enum PathRewrite {
     /// This path. It may contain expressions, such as `/users/{request.params.id}`, and a query, to

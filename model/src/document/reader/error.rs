@@ -11,6 +11,94 @@ use crate::suggest::most_similar;
 /// The maximum length of a quoted string in a message, in characters.
 const QUOTED_CHARS_MAX: usize = 60;
 
+/// A word of another gateway, which a newcomer may try.
+struct Guess {
+    /// The spellings, separated by spaces.
+    words: &'static str,
+    /// The advice only applies where this word is known.
+    beside: &'static str,
+    advice: &'static str,
+}
+
+const GUESSED_FIELDS: &[Guess] = &[
+    Guess {
+        words: "_format_version",
+        beside: "routes",
+        advice: "translate a config of Kong with `gwctl import kong`",
+    },
+    Guess {
+        words: "listen port",
+        beside: "tcp_routes",
+        advice: "the port is a setting of the node: gwnode serve --proxy 0.0.0.0:80",
+    },
+    Guess {
+        words: "services backends",
+        beside: "upstreams",
+        advice: "write upstreams",
+    },
+    Guess {
+        words: "plugins middlewares",
+        beside: "policies",
+        advice: "define each one in policies, and name it in the policies of a route",
+    },
+    Guess {
+        words: "path paths location",
+        beside: "https_redirect",
+        advice: "write match: [{path: {prefix: /orders}}]",
+    },
+    Guess {
+        words: "strip_path strip_prefix rewrite",
+        beside: "https_redirect",
+        advice: "to replace the matched prefix, write request: {path: {prefix: /}}",
+    },
+    Guess {
+        words: "service backend proxy_pass reverse_proxy url",
+        beside: "https_redirect",
+        advice: "write upstream: NAME, and define it in upstreams",
+    },
+    Guess {
+        words: "servers url",
+        beside: "targets",
+        advice: "write targets: [{address: \"10.0.1.11:8080\"}]",
+    },
+    Guess {
+        words: "retries",
+        beside: "retry",
+        advice: "write retry: {attempts: 2}",
+    },
+];
+
+const GUESSED_VALUES: &[Guess] = &[
+    Guess {
+        words: "https",
+        beside: "http1",
+        advice: "for HTTPS, give the upstream tls: {}",
+    },
+    Guess {
+        words: "grpc h2 h2c",
+        beside: "http2",
+        advice: "write http2",
+    },
+    Guess {
+        words: "least_conn leastconn least-connections",
+        beside: "least_requests",
+        advice: "write least_requests",
+    },
+    Guess {
+        words: "key-auth",
+        beside: "api-key",
+        advice: "write api-key",
+    },
+];
+
+/// Returns the advice for a word of another gateway.
+fn find_advice(guesses: &[Guess], word: &str, known: &[&str]) -> Option<&'static str> {
+    let guess = guesses.iter().find(|guess| {
+        known.contains(&guess.beside) && guess.words.split(' ').any(|spelling| spelling == word)
+    })?;
+    Some(guess.advice)
+}
+
 /// An error, which ends one attempt to deserialize the value.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
@@ -117,6 +205,10 @@ impl de::Error for ReadError<'_> {
 
 /// Returns the message for a word that is not in `known`.
 pub fn unknown_word(word: &str, known: &[&str]) -> String {
+    if let Some(advice) = find_advice(GUESSED_VALUES, word, known) {
+        return format!("{word:?} is not known: {advice}");
+    }
+
     let word = shorten(word, QUOTED_CHARS_MAX);
     // Also suggest a known word that is a hyphenated part of this one, as `jwt` for `jwt-auth`.
     let is_part_of_word = |part: &&str| format!("-{word}-").contains(&format!("-{part}-"));
@@ -130,6 +222,10 @@ pub fn unknown_word(word: &str, known: &[&str]) -> String {
 
 /// Returns the message for an unknown field.
 pub fn unknown_field(name: &str, known: &[&str]) -> String {
+    if let Some(advice) = find_advice(GUESSED_FIELDS, name, known) {
+        return format!("there is no such field: {advice}");
+    }
+
     match most_similar(name, known.iter().copied()) {
         Some(similar) => format!("there is no such field: did you mean {similar}?"),
         None if known.is_empty() => "there is no such field".to_owned(),

@@ -53,6 +53,36 @@ fn errors_about_wrong_types_contain_an_example() {
     );
 }
 
+#[test]
+fn guesses_from_other_gateways_get_the_right_spelling() {
+    for (route, advice) in [
+        (json!({"policies": [{"type": "cors"}]}), "and name it here"),
+        (json!({"upstream": {"targets": []}}), "and name it here"),
+        (json!({"upstream": "localhost:3000"}), "in the targets of"),
+        (json!({"upstream": "http://a"}), "in the targets of"),
+        (json!({"plugins": []}), "define each one in policies"),
+        (json!({"paths": ["/a"]}), "write match: "),
+        (json!({"strip_path": true}), "write request: "),
+        (json!({"proxy_pass": "http://a"}), "write upstream: NAME"),
+        (
+            json!({"request": {"path": {"regex": "a", "replacement": "b"}}}),
+            "or {full: ",
+        ),
+    ] {
+        let found = messages::<Route>(&route);
+        assert!(found.len() == 1 && found[0].contains(advice), "{found:?}");
+    }
+
+    for (upstream, advice) in [
+        (json!({"targets": [], "protocol": "https"}), "tls: {}"),
+        (json!({"targets": [], "protocol": "grpc"}), "write http2"),
+        (json!({"targets": [], "retries": 3}), "write retry: "),
+    ] {
+        let found = messages::<Upstream>(&upstream);
+        assert!(found.len() == 1 && found[0].contains(advice), "{found:?}");
+    }
+}
+
 /// Replaces each part of `value` in turn by `by`, and passes the result to `visit`.
 fn replace_each(value: &Value, by: &Value, visit: &mut dyn FnMut(Value)) {
     visit(by.clone());
