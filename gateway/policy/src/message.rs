@@ -86,7 +86,7 @@ pub mod oauth {
 /// Paths, and the ways in which servers read them.
 pub mod path {
     pub use gateway_core::message::path::{
-        BadPath, RawPath, equivalent, normalise, without_parameters,
+        BadPath, RawPath, equivalent, fully_decoded, normalise, without_parameters,
     };
 }
 

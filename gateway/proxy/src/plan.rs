@@ -106,7 +106,7 @@ pub struct Plan {
     /// Changes whenever a route is removed or replaced. The revision can't show this: while a
     /// change is staged on another node, two configs have the same revision.
     routes_version: u64,
-    /// The number of routes with `raw_path`.
+    /// The number of routes that match raw paths.
     raw_routes: usize,
     /// The routes that the gateway adds itself for policies.
     own_routes: OwnRoutes,

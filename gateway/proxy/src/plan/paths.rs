@@ -3,6 +3,9 @@
 //! Most routes get a normalised path, and routes with `raw_path` get the unchanged path. In both
 //! cases, policies and the target see the same bytes.
 //!
+//! The Gateway API has no field for `raw_path`, so a route from Kubernetes gets the unchanged path
+//! if all readings of the path belong to this route. Otherwise the path is normalised.
+//!
 //! A route *guards* a request against the matched route if it has an additional policy, or if the
 //! gateway answers it itself. If any reading of a request belongs to such a route, the request
 //! would *bypass* that route, and is refused. For example, `/Admin` must not reach a public route
@@ -132,7 +135,8 @@ impl Plan {
         }
 
         if may_differ {
-            if matched.route.raw_path && path != sent {
+            let needs_raw_path = matched.route.raw_path && matched.route.kubernetes().is_none();
+            if needs_raw_path && path != sent {
                 return Err(raw_error.unwrap_or(Unrouted::Changed));
             }
             self.check_normal(&head, matched, reading)?;
@@ -162,11 +166,23 @@ impl Plan {
         };
 
         let raw = RawPath::read(sent)?;
-        let mut paths = raw.readings();
-        if paths.any(|path| self.bypasses_route(&with_path(head, path), matched, reading)) {
-            return Err(Unrouted::Guarded);
+        // The author of a route in Kubernetes has not asked for raw paths. So they must not avoid
+        // anything that another rule does, nor reach a page that no rule publishes.
+        let must_keep_route = matched.route.kubernetes().is_some();
+        for path in raw.readings() {
+            let alternative = with_path(head, path);
+            let leaves_route = must_keep_route && !self.keeps_route(&alternative, matched, reading);
+            if leaves_route || self.bypasses_route(&alternative, matched, reading) {
+                return Err(Unrouted::Guarded);
+            }
         }
         Ok(Some(matched))
+    }
+
+    /// True if this reading of a path belongs to the matched route too.
+    fn keeps_route(&self, head: &Head<'_>, matched: Matched<'_>, reading: &Reading) -> bool {
+        self.route_in(head, reading)
+            .is_some_and(|other| Arc::ptr_eq(other.route, matched.route))
     }
 
     /// Checks that targets can't interpret a normalised path as another route's path: servlet
@@ -183,10 +199,7 @@ impl Plan {
             && (!pattern.contains(';') || pattern.matches(&path))
         {
             let stripped = with_path(head, &path);
-            let keeps_route = self
-                .route_in(&stripped, reading)
-                .is_some_and(|other| Arc::ptr_eq(other.route, matched.route));
-            if !keeps_route {
+            if !self.keeps_route(&stripped, matched, reading) {
                 return Err(Unrouted::Parameters);
             }
             if self.bypasses_route_loosely(&stripped, matched, reading) {

@@ -61,7 +61,8 @@ pub struct CompiledRoute {
     pub response: CompiledHeaders,
     /// True if plain HTTP requests are redirected to HTTPS.
     pub(crate) https_redirect: bool,
-    /// True if the route matches the raw path instead of the normalised one.
+    /// True if the route matches the raw path instead of the normalised one: it has `raw_path`, or
+    /// comes from Kubernetes.
     pub(crate) raw_path: bool,
     /// Which requests appear in the access log.
     pub(crate) access_log: LogRule,
@@ -195,7 +196,7 @@ impl CompiledRoute {
                 request,
                 response,
                 https_redirect: spec.https_redirect,
-                raw_path: spec.raw_path,
+                raw_path: spec.raw_path || spec.kubernetes.is_some(),
                 access_log: spec.access_log.as_ref().into(),
                 created: entry.created,
                 policies,

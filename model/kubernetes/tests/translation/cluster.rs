@@ -158,19 +158,25 @@ impl Cluster {
         })
     }
 
-    /// Returns the name of the route that takes a request with this content type.
-    pub(crate) fn route_for(&self, content_type: &str) -> String {
+    /// Returns how a node would treat a request with this path and content type.
+    pub(crate) fn explain(&self, path: &str, content_type: &str) -> model::api::Explanation {
         let config = self.phalanx.config.with_ops(&ops(&self.translation));
         let plan = gateway_proxy::Plan::new(policies_standard::standard())
             .install(&config)
             .unwrap();
         let request = model::api::ExplainRequest {
             method: "POST".to_owned(),
-            url: "http://a.example/a/b".to_owned(),
+            url: format!("http://a.example{path}"),
             headers: [("content-type".to_owned(), content_type.to_owned())].into(),
             ..Default::default()
         };
-        plan.explain(&request).route.unwrap().to_string()
+        plan.explain(&request)
+    }
+
+    /// Returns the name of the route that takes a request with this content type.
+    pub(crate) fn route_for(&self, content_type: &str) -> String {
+        let explanation = self.explain("/a/b", content_type);
+        explanation.route.unwrap().to_string()
     }
 
     pub(crate) fn status(&self, object: &Value) -> Value {

@@ -355,6 +355,61 @@ fn an_http_route_and_a_grpc_route_on_one_host_get_their_own_requests() {
 }
 
 #[test]
+fn a_path_stays_unchanged_only_if_all_its_readings_belong_to_one_rule() {
+    let rule = |path: Value, filters: Value| {
+        let matches = json!([{"path": path}]);
+        json!({"matches": matches, "filters": filters, "backendRefs": [orders()]})
+    };
+    let one_segment = json!({"type": "RegularExpression", "value": "/files/[^/]+"});
+    let rules = json!([
+        rule(json!({"value": "/app"}), json!([])),
+        rule(json!({"value": "/app/admin"}), json!([extension("staff")])),
+        rule(json!({"value": "/app/guest"}), json!([set_header("x-role", "guest")])),
+        {
+            "matches": [{"path": {"value": "/app/api"}}],
+            "backendRefs": [{"name": "api", "port": 8080}],
+        },
+        rule(one_segment, json!([])),
+    ]);
+    let mut cluster = Cluster::new();
+    cluster.apply(&[route("shop/a", rules), service("shop/api")]);
+
+    let route_and_path = |sent: &str| {
+        let explanation = cluster.explain(sent, "text/html");
+        Some((explanation.route?.to_string(), explanation.path))
+    };
+    let served_by =
+        |rule: u8, path: &str| Some((format!("k8s.prod.shop.a.http-{rule}"), path.to_owned()));
+    for (sent, rule) in [
+        ("/app/job/feature%252Fx/", 0),
+        ("/app/bucket/a//b", 0),
+        ("/app/admin/a%2Fb", 1),
+        ("/app/api/repositories/https%3A%2F%2Fgit.example%2Fa.git", 3),
+    ] {
+        assert_eq!(route_and_path(sent), served_by(rule, sent), "{sent}");
+    }
+    for (sent, rule, normalised) in [
+        ("/app//admin", 1, "/app/admin"),
+        ("/app//guest", 2, "/app/guest"),
+        ("//app/api", 3, "/app/api"),
+        ("/app/x/../guest", 2, "/app/guest"),
+    ] {
+        assert_eq!(route_and_path(sent), served_by(rule, normalised), "{sent}");
+    }
+    for sent in [
+        "/app/admin%2Fusers",
+        "/app/guest%2Fusers",
+        "/app/%2567uest",
+        "/app/api%252Fusers",
+        "/app/..%2Fsecret",
+        "/files/a%2Fsecret",
+    ] {
+        let explanation = cluster.explain(sent, "text/html");
+        assert!(explanation.refused.is_some(), "{sent}");
+    }
+}
+
+#[test]
 fn a_rule_with_only_wildcard_paths_is_not_accepted() {
     for path in ["/admin/*", "/users/:id"] {
         let (_, parent) =

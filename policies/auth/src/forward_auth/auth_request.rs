@@ -50,7 +50,8 @@ const X_FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
 const READINGS_MAX: usize = 4;
 
 /// Returns each method and path that a target might act on, the literal ones first. Auth services
-/// ignore method overrides and `;` parameters, so each such reading is checked separately.
+/// ignore method overrides and `;` parameters, and may not decode a raw path. So each such reading
+/// is checked separately.
 ///
 /// # Errors
 /// If an override is not a method, or if there are too many readings.
@@ -65,15 +66,18 @@ pub(super) fn readings(exchange: &Exchange<'_>) -> Result<Vec<(Method, String)>,
         exchange.query.as_deref(),
         exchange.headers,
     );
-    let path_without_parameters = path::without_parameters(exchange.path);
+    let mut paths = vec![exchange.path.to_owned()];
+    paths.extend(path::without_parameters(exchange.path));
+    let is_normal = path::normalise(exchange.path).is_ok_and(|normal| normal == exchange.path);
+    if !is_normal {
+        paths.push(path::fully_decoded(exchange.path).into_owned());
+        paths.dedup();
+    }
 
     let mut readings = Vec::new();
     for method in methods.iter().flatten() {
         let method = Method::from_bytes(method).map_err(|_| ambiguous())?;
-        let paths = [Some(exchange.path), path_without_parameters.as_deref()]
-            .into_iter()
-            .flatten();
-        readings.extend(paths.map(|path| (method.clone(), path.to_owned())));
+        readings.extend(paths.iter().map(|path| (method.clone(), path.clone())));
         if readings.len() > READINGS_MAX {
             return Err(ambiguous());
         }
