@@ -66,8 +66,8 @@ settings: {}
 
 # Longer than the settings shutdown_delay and grace together.
 terminationGracePeriodSeconds: 45
-# Time for the leader to reach a new pod, before an upgrade replaces the next one. A new pod has a
-# new address, and the DNS of Kubernetes may answer with the old one for 30 seconds.
+# How long a new pod must be ready, before an upgrade replaces the next one. A new pod has a new
+# address, and the DNS of Kubernetes may answer with the old one for 30 seconds.
 minReadySeconds: 30
 
 # The node derives connections_max and its memory budgets from the memory limit.

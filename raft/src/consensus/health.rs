@@ -54,6 +54,9 @@ pub enum Outdated {
     /// The node hears a leader, and lacks changes from before the start of this process.
     #[error("the node has just started, and catches up with the changes that it has missed")]
     CatchingUp,
+    /// Other members have a leader, which this process has not caught up with and does not hear.
+    #[error("the node has just started, and the leader does not reach it yet")]
+    NotReached,
     /// Other members serve a newer revision.
     #[error("the node lacks revision {0} of the config, which other members use")]
     Behind(Revision),
@@ -264,6 +267,7 @@ impl Consensus {
         };
 
         let follows_leader = status.quorum && status.role != Role::Leader;
+        let others_have_leader = tracked.reports.values().any(|report| report.has_leader);
         let is_starting = tracked.startup != StartupPhase::CaughtUp;
         let disk_fault = fault.as_ref().filter(|fault| **fault != Fault::Behind);
         let outdated = if !is_admitted {
@@ -272,6 +276,8 @@ impl Consensus {
             Some(Outdated::Faulty(newest, fault.clone()))
         } else if is_starting && (follows_leader || is_lagging) {
             Some(Outdated::CatchingUp)
+        } else if is_starting && others_have_leader && status.role != Role::Leader {
+            Some(Outdated::NotReached)
         } else if overdue.is_some() {
             Some(Outdated::Behind(newest))
         } else {
@@ -298,6 +304,7 @@ impl Consensus {
             disk_delay,
             installed: position.installed,
             transfer,
+            has_leader: self.status().quorum,
             at: Instant::now(),
         }
     }

@@ -5,7 +5,12 @@
 //! also sends its address directly to the others, and they pass it on. A connection is tried at all
 //! known addresses of a member. The server's public key proves that it is the right member.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 
 use model::NodeId;
 use parking_lot::Mutex;
@@ -109,6 +114,15 @@ impl Addresses {
     }
 }
 
+/// Returns `address` with `ip` in place of its host name, or `None` if it has no host name.
+pub(crate) fn replace_host_name(address: &str, ip: IpAddr) -> Option<String> {
+    if address.parse::<SocketAddr>().is_ok() {
+        return None;
+    }
+    let (_, port) = address.rsplit_once(':')?;
+    Some(SocketAddr::new(ip, port.parse().ok()?).to_string())
+}
+
 /// True if `address` has the form `host:port` and is not too long.
 pub(crate) fn is_host_port(address: &str) -> bool {
     let Some((host, port)) = address.rsplit_once(':') else {
@@ -121,6 +135,19 @@ pub(crate) fn is_host_port(address: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_host_name_is_replaced_by_the_ip_of_the_caller() {
+        for (address, ip, expected) in [
+            ("node-0.nodes:7000", "10.0.0.9", Some("10.0.0.9:7000")),
+            ("node-0.nodes:7000", "fd00::9", Some("[fd00::9]:7000")),
+            ("10.0.0.1:7000", "10.0.0.9", None),
+            ("[fd00::1]:7000", "fd00::9", None),
+        ] {
+            let replaced = replace_host_name(address, ip.parse().unwrap());
+            assert_eq!(replaced.as_deref(), expected, "{address}");
+        }
+    }
 
     #[test]
     fn every_known_address_of_a_member_is_tried() {

@@ -16,7 +16,7 @@ use tower::util::BoxCloneSyncService;
 use crate::{
     Error,
     peer::{
-        addresses::Addresses,
+        addresses::{Addresses, replace_host_name},
         directory::{Directory, PeerCertificate},
         handshakes::Direction,
         peers::server_name,
@@ -76,6 +76,20 @@ impl TlsDial {
             directory,
             addresses,
         }
+    }
+
+    /// Returns the addresses for the next attempt to connect to the node `to`, the most likely
+    /// first. `replicated` is its address in the list of members.
+    fn candidates(&self, to: NodeId, replicated: &str) -> Vec<String> {
+        let mut addresses = self.addresses.next_candidates(to, replicated);
+        // After a member has moved, a DNS cache may still answer with its old IP address.
+        if let Some(ip) = self.directory.ips.last_incoming(to)
+            && let Some(address) = replace_host_name(replicated, ip)
+        {
+            // The list always begins with `replicated`.
+            addresses.insert(1, address);
+        }
+        addresses
     }
 
     /// Returns the first connection that succeeds to any of the `addresses` of the node `to`.
@@ -149,7 +163,7 @@ impl Dial for TlsDial {
         let dial = self.clone();
         let address = address.to_owned();
         let channel = endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
-            let addresses = dial.addresses.next_candidates(to, &address);
+            let addresses = dial.candidates(to, &address);
             let connecting = dial.clone().connect_any(to, name.clone(), addresses);
             // In its own task, because tonic only drives a connection attempt while a call waits
             // for it. Calls with a short timeout would never get a connection to a distant member.

@@ -32,6 +32,12 @@ impl MemberIps {
         addresses.insert((member, direction), address.to_canonical());
     }
 
+    /// Returns the IP address from which a member has last connected.
+    pub(crate) fn last_incoming(&self, member: NodeId) -> Option<IpAddr> {
+        let addresses = self.0.lock();
+        addresses.get(&(member, Direction::Incoming)).copied()
+    }
+
     fn contains(&self, address: IpAddr) -> bool {
         let addresses = self.0.lock();
         addresses

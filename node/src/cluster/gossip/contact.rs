@@ -20,6 +20,8 @@ const GAP_FACTOR: u32 = 4;
 const PERIOD: Duration = Duration::from_secs(30);
 /// A member that was silent for this long is down.
 const DOWN_AFTER: Duration = Duration::from_secs(10);
+/// How long DNS caches may answer with the old IP address of a member that has restarted.
+const STALE_DNS_MAX: Duration = Duration::from_secs(120);
 
 /// The health of a member, as this node sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,6 +44,8 @@ impl Health {
 /// What the failure detector knows about one boot of a member. Only valid datagrams count.
 pub(super) struct Contact {
     pub(super) boot: Boot,
+    /// When the first datagram of this boot arrived.
+    first_heard_at: Instant,
     /// When the last datagram arrived, or a hub last vouched for the member.
     pub(super) heard_at: Instant,
     /// When the last datagram arrived.
@@ -61,6 +65,7 @@ impl Contact {
     pub(super) fn new(boot: Boot, from: SocketAddr, now: Instant) -> Self {
         Self {
             boot,
+            first_heard_at: now,
             heard_at: now,
             direct_at: now,
             runs_checks: false,
@@ -97,6 +102,14 @@ impl Contact {
         self.heard_at = now;
     }
 
+    /// Returns the source address of a member that has restarted lately, if its IP address differs
+    /// from `looked_up`. The DNS may then be outdated.
+    pub(super) fn new_address(&self, looked_up: SocketAddr, now: Instant) -> Option<SocketAddr> {
+        let is_new_boot = now.saturating_duration_since(self.first_heard_at) < STALE_DNS_MAX;
+        let has_other_ip = self.from.ip().to_canonical() != looked_up.ip().to_canonical();
+        (is_new_boot && has_other_ip).then_some(self.from)
+    }
+
     /// Returns how long the member may be silent before it counts as unreachable.
     pub(super) fn timeout(&self) -> Duration {
         let gap = self.longest_gap.max(self.previous_longest_gap);
@@ -127,6 +140,18 @@ mod tests {
 
     fn hear_after(contact: &mut Contact, gap: Duration) {
         contact.record(BOOT, contact.from, contact.heard_at + gap);
+    }
+
+    #[test]
+    fn a_source_address_that_differs_from_the_dns_counts_only_after_a_restart() {
+        let contact = contact();
+        let now = contact.heard_at;
+        let outdated = SocketAddr::from(([10, 0, 0, 1], 1));
+        assert_eq!(contact.new_address(outdated, now), Some(contact.from));
+        assert_eq!(contact.new_address(outdated, now + STALE_DNS_MAX), None);
+
+        let other_port = SocketAddr::new(contact.from.ip(), 2);
+        assert_eq!(contact.new_address(other_port, now), None);
     }
 
     #[test]

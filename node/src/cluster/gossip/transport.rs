@@ -77,6 +77,12 @@ impl GossipSocket {
         let contacts = self.contacts.lock();
         contacts.get(&node).map(|contact| contact.from)
     }
+
+    /// See [`Contact::new_address`].
+    fn new_address(&self, node: NodeId, looked_up: SocketAddr) -> Option<SocketAddr> {
+        let contacts = self.contacts.lock();
+        contacts.get(&node)?.new_address(looked_up, Instant::now())
+    }
 }
 
 /// Counts of datagrams, for `/metrics`.
@@ -215,11 +221,19 @@ impl DatagramSender {
             let Some((datagram, address)) = self.seal(members, *node, body) else {
                 continue;
             };
-            match self.port.socket.try_send_to(&datagram, address) {
-                Ok(_) => self.port.metrics.sent.inc(),
-                // Gossip itself detects unreachable members, so this error is not reported.
-                Err(error) => tracing::debug!(%node, %address, %error, "a datagram was not sent"),
+            self.send_datagram(&datagram, *node, address);
+            // Only a copy, because a source address may not be reachable.
+            if let Some(new_address) = self.port.new_address(*node, address) {
+                self.send_datagram(&datagram, *node, new_address);
             }
+        }
+    }
+
+    fn send_datagram(&self, datagram: &[u8], node: NodeId, address: SocketAddr) {
+        match self.port.socket.try_send_to(datagram, address) {
+            Ok(_) => self.port.metrics.sent.inc(),
+            // Gossip itself detects unreachable members, so this error is not reported.
+            Err(error) => tracing::debug!(%node, %address, %error, "a datagram was not sent"),
         }
     }
 

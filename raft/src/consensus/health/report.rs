@@ -44,6 +44,8 @@ pub(crate) struct Report {
     pub(super) installed: Revision,
     /// The large transfer that it is receiving.
     pub(crate) transfer: Option<TransferStatus>,
+    /// True if it leads with a quorum, or hears a leader.
+    pub(super) has_leader: bool,
     /// When this node received or made the report.
     pub(super) at: Instant,
 }
@@ -61,6 +63,7 @@ impl From<Report> for HealthReport {
             disk_delay_ms: millis(report.disk_delay),
             installed: report.installed.0,
             transfer: report.transfer.map(transfer_message),
+            has_leader: report.has_leader,
         }
     }
 }
@@ -78,6 +81,7 @@ impl From<HealthReport> for Report {
             disk_delay: Duration::from_millis(report.disk_delay_ms),
             installed: Revision(report.installed),
             transfer: report.transfer.map(read_transfer),
+            has_leader: report.has_leader,
             at: Instant::now(),
         }
     }

@@ -270,6 +270,21 @@ fn a_restarted_node_that_hears_a_leader_is_outdated_until_it_has_caught_up() {
 }
 
 #[test]
+fn a_restarted_node_is_outdated_until_the_leader_of_the_others_reaches_it() {
+    worst_of(SEEDS, 3, async |group, _, followers| {
+        group.end(followers[0], End::Kill);
+        group.net.block_port(followers[0]);
+        group.start(followers[0]).await;
+        let restarted = node(group, followers[0]);
+        sleep(Duration::from_secs(30)).await;
+        assert_eq!(restarted.outdated(), Some(Outdated::NotReached));
+
+        group.net.heal();
+        within(60, "it follows", || restarted.outdated().is_none()).await;
+    });
+}
+
+#[test]
 fn a_new_node_is_outdated_until_it_has_the_config_however_long_that_takes() {
     worst_of(SEEDS, 3, async |group, leader, _| {
         change(group, leader).await;
