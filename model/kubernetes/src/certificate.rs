@@ -35,7 +35,8 @@ struct Certificate {
     hosts: BTreeSet<String>,
 }
 
-/// Returns the certificates of all listeners, and sets their `certificate_fault`.
+/// Returns the certificates of all listeners, and records in each listener the result of its
+/// references.
 pub(crate) fn translate(context: &mut Context<'_>, listeners: &mut [Listener]) -> Vec<Checked> {
     let tls_hostnames: Vec<String> = listeners
         .iter()
@@ -49,17 +50,15 @@ pub(crate) fn translate(context: &mut Context<'_>, listeners: &mut [Listener]) -
             continue;
         }
         let secrets = resolve_all(context, listener, &mut certificates);
-        if listener.refusal.is_none()
-            && let Ok(secrets) = &secrets
-        {
+        listener.has_certificate = !secrets.is_empty();
+        if listener.refusal.is_none() {
             assign_hosts(
                 &listener.spec.hostname,
-                secrets,
+                &secrets,
                 &tls_hostnames,
                 &mut certificates,
             );
         }
-        listener.certificate_fault = secrets.err();
     }
 
     let mut checked = Vec::new();
@@ -69,25 +68,28 @@ pub(crate) fn translate(context: &mut Context<'_>, listeners: &mut [Listener]) -
     checked
 }
 
-/// Returns the Secrets of a listener, and adds them to `certificates`.
+/// Returns the usable Secrets of a listener, and adds them to `certificates`. The first reference
+/// that fails becomes the listener's `certificate_fault`.
 fn resolve_all(
     context: &mut Context<'_>,
-    listener: &Listener,
+    listener: &mut Listener,
     certificates: &mut BTreeMap<ObjectKey, Certificate>,
-) -> Result<Vec<ObjectKey>, Fault> {
+) -> Vec<ObjectKey> {
+    let references = &listener.spec.tls.certificate_refs;
+    if references.is_empty() {
+        listener.certificate_fault = Some(Fault::new(INVALID, "tls.certificateRefs is empty"));
+    }
+
     let mut secrets = Vec::new();
-    for reference in &listener.spec.tls.certificate_refs {
-        secrets.push(resolve(
-            context,
-            &listener.gateway,
-            reference,
-            certificates,
-        )?);
+    for reference in references {
+        match resolve(context, &listener.gateway, reference, certificates) {
+            Ok(secret) => secrets.push(secret),
+            Err(fault) => {
+                listener.certificate_fault.get_or_insert(fault);
+            }
+        }
     }
-    if secrets.is_empty() {
-        return Err(Fault::new(INVALID, "tls.certificateRefs is empty"));
-    }
-    Ok(secrets)
+    secrets
 }
 
 /// Assigns the hosts of a listener to the certificates of its Secrets. `tls_hostnames` has the

@@ -30,8 +30,10 @@ pub(crate) struct Listener {
     pub(crate) refusal: Option<Fault>,
     /// Set if `allowedRoutes` names a kind that the listener does not support.
     pub(crate) kinds_fault: Option<Fault>,
-    /// Why the listener's certificate can't be used.
+    /// Why one of the listener's certificates can't be used.
     pub(crate) certificate_fault: Option<Fault>,
+    /// True if at least one of the listener's certificates can be used.
+    pub(crate) has_certificate: bool,
 }
 
 impl Listener {
@@ -58,12 +60,17 @@ impl Listener {
             refusal: served_by.err().or_else(|| unsupported_tls(gateway, spec)),
             kinds_fault: find_unsupported_kind(requested, supported),
             certificate_fault: None,
+            has_certificate: false,
         }
     }
 
     /// Returns why the listener serves no routes, or `None` if it serves them.
     pub(crate) fn outage(&self) -> Option<Fault> {
-        let fault = self.refusal.as_ref().or(self.certificate_fault.as_ref())?;
+        let fault = match &self.refusal {
+            Some(refusal) => refusal,
+            None if self.has_certificate => return None,
+            None => self.certificate_fault.as_ref()?,
+        };
         Some(Fault::new(
             "Invalid",
             format!("listener {}: {}", self.spec.name, fault.message),

@@ -59,6 +59,34 @@ fn an_invalid_listener_has_the_reason_of_the_gateway_api() {
 }
 
 #[test]
+fn a_listener_serves_its_valid_certificates_while_a_secret_is_missing() {
+    for names in [["site", "missing"], ["missing", "site"]] {
+        let mut listener = https("", "site");
+        listener["tls"]["certificateRefs"] = json!([{"name": names[0]}, {"name": names[1]}]);
+        let gateway = gateway("shop/main", json!([listener]));
+        let route = route("shop/a", json!([{"backendRefs": [orders()]}]));
+        let mut cluster = Cluster::new();
+        cluster.apply(&[gateway.clone(), route.clone(), secret("shop/site")]);
+
+        let status = cluster.status(&gateway);
+        assert_eq!(
+            condition(&status["listeners"][0], "ResolvedRefs"),
+            "False InvalidCertificateRef"
+        );
+        for owner in [
+            &status["listeners"][0],
+            &cluster.status(&route)["parents"][0],
+        ] {
+            assert_eq!(condition(owner, "Programmed"), "True Programmed");
+        }
+        assert_eq!(
+            cluster.generated(Kind::Certificate, "shop.site")["hosts"],
+            json!(["*.shop.example", "a.example", "b.example"])
+        );
+    }
+}
+
+#[test]
 fn a_route_that_fits_no_listener_is_not_served() {
     for (path, parent, hostname, reason) in [
         (
