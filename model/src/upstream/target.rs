@@ -45,7 +45,7 @@ pub struct Target {
     #[schemars(length(max = 64), extend("x-text" = "plain"))]
     pub registered: Vec<String>,
     /// How long the last targets stay if all of them vanish at once from a registry, or if their
-    /// leases expire. The default is `2m`.
+    /// leases expire. The default is `2m`, and `0s` for Kubernetes.
     #[serde(
         default,
         with = "OptionalText",
@@ -102,9 +102,16 @@ impl Target {
             .any(|network| network.contains(address))
     }
 
-    /// Returns `hold`, or its default.
+    /// Returns `hold`, or its default. Kubernetes reports an empty Service only if it is meant to
+    /// be empty, and soon gives the addresses to other pods, so its targets are not held.
     pub fn hold_or_default(&self) -> Duration {
-        self.hold.unwrap_or(HOLD_DEFAULT)
+        // Only the name of a service in Kubernetes can have a slash.
+        let is_from_kubernetes = self.service.as_ref().is_some_and(|name| name.contains('/'));
+        match self.hold {
+            Some(hold) => hold,
+            None if is_from_kubernetes => Duration::ZERO,
+            None => HOLD_DEFAULT,
+        }
     }
 
     /// Returns the text that names the target in lists and messages: its `address`, its

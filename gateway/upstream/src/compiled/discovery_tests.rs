@@ -239,6 +239,13 @@ fn nothing_is_held_without_a_hold() {
 }
 
 #[test]
+fn targets_from_kubernetes_are_not_held_by_default() {
+    let mut fixture = Fixture::new(&json!({"registry": "prod", "service": "shop/orders"}));
+    assert_eq!(fixture.publish(&[(1, Ready)]), [1]);
+    assert!(fixture.publish(&[]).is_empty());
+}
+
+#[test]
 fn a_stored_hold_ends_at_its_original_time() {
     let mut before = Fixture::with_hold("2m");
     before.publish(&[(1, Ready)]);

@@ -36,7 +36,7 @@ fn add_registries(site: &Site, api: &ApiServer, consul: &Consul, [east, dc1]: [S
   east: {{type: kubernetes, kubeconfig: east, namespaces: [shop]}}
   dc1: {{type: consul, address: 'http://{dc1}', token: consul}}
 upstreams:
-  orders: {{targets: [{{registry: east, service: shop/orders, port: http}}]}}
+  orders: {{targets: [{{registry: east, service: shop/orders, port: http, hold: 2m}}]}}
   billing: {{targets: [{{registry: dc1, service: billing, tags: [v2, eu], hold: 5m}}]}}
 routes:
   orders: {{hosts: [orders.example], upstream: orders}}
