@@ -2,6 +2,7 @@
 
 pub(crate) mod controller;
 mod edit;
+pub(crate) mod setting;
 
 use std::sync::Arc;
 

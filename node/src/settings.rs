@@ -161,6 +161,11 @@ model::declare_settings! {
         pub(crate) cluster_size: Option<usize> = optional(Forming, values::cluster_size()),
         /// How long a member above `cluster_size` may be silent, at least 5s
         pub(crate) remove_after: Duration = setting(Forming, duration(), "5m"),
+        /// Keeps the [controller](registries.md#gateway-api-controller) for the Kubernetes Gateway
+        /// API on. If the config has none, the registry `prod` gets this `gateway_api`, in JSON.
+        /// The leader's value counts
+        pub(crate) gateway_api: Option<serde_json::Value> =
+            optional(Forming, values::gateway_api()),
     }
     check = Settings::check;
 }

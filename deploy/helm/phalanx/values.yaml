@@ -35,9 +35,9 @@ networkPolicy:
 discovery:
   enabled: false
 
-# Adds a GatewayClass and the rights of the controller, and turns the setting http2_plain on: see
-# docs/recipes/gateway-api.md. It includes `discovery`, and needs the CRDs of the Gateway API. The
-# nodes can then read all Secrets of the cluster.
+# Turns the controller for the Gateway API on, with its GatewayClass, its rights and the setting
+# http2_plain: see docs/recipes/gateway-api.md. It includes `discovery`, and needs the CRDs of the
+# Gateway API. The nodes can then read all Secrets of the cluster.
 gatewayApi:
   enabled: false
   # Change both for a second release in the same Kubernetes cluster.

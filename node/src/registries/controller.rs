@@ -72,7 +72,8 @@ async fn until_term_ends(member: &Member, term: u64) {
     }
 }
 
-fn is_transient(code: Code) -> bool {
+/// True if the same change may succeed later.
+pub(super) fn is_transient(code: Code) -> bool {
     matches!(code, Code::Unavailable | Code::Timeout | Code::Conflict)
 }
 

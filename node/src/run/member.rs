@@ -214,6 +214,7 @@ impl Runner {
         self.spawn_restarted(member, expire_drains);
         self.spawn_restarted(member, expire_leases);
         self.spawn_restarted(member, registries::controller::lead);
+        self.spawn_restarted(member, registries::setting::keep_controller_on);
         self.spawn_restarted(member, write_backups);
 
         self.spawn_restarted(member, |node, member| {

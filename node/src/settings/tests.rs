@@ -116,6 +116,15 @@ fn proxies_that_report_addresses_are_not_trusted_with_identities() {
 }
 
 #[test]
+fn gateway_api_has_only_the_fields_of_a_controller() {
+    let settings = flags(r#"--gateway-api {"service":"a/b"}"#).check().unwrap();
+    assert_eq!(settings.gateway_api.unwrap()["service"], "a/b");
+
+    assert_errors(flags("--gateway-api on"), &["gateway_api: must be"]);
+    assert_errors(flags(r#"--gateway-api {"servise":"a/b"}"#), &["servise"]);
+}
+
+#[test]
 fn the_advertised_admin_address_can_be_reached() {
     let given = flags("--admin 0.0.0.0:9000 --advertise node1:7000");
     assert_eq!(given.check().unwrap().admin_advertise, "node1:9000");

@@ -12,10 +12,11 @@ use backup_keys::PublicKey;
 use base::secret::{self, Form};
 use gateway_proxy::Destination;
 use model::{
-    Name,
+    Kind, Name, document,
     settings::parse::{Parser, duration, from_str, one_of, path, size, text},
     tcp_route::PROXY_TLS,
 };
+use serde_json::{Value, json};
 
 use crate::{
     identity::check_address,
@@ -196,6 +197,24 @@ pub(super) fn token_file() -> Parser<PathBuf> {
             Ok(file)
         }
     })
+}
+
+/// The field `gateway_api` of a registry.
+pub(super) fn gateway_api() -> Parser<Value> {
+    Parser::new("JSON", parse_gateway_api)
+}
+
+fn parse_gateway_api(text: &str) -> Result<Value, String> {
+    let Ok(value @ Value::Object(_)) = serde_json::from_str::<Value>(text) else {
+        return Err(r#"must be a JSON object, such as {"service": "gateway/phalanx"}"#.to_owned());
+    };
+
+    let registry = json!({"type": "kubernetes", "gateway_api": value});
+    if let Err(invalid) = document::read_object(Kind::Registry, "registry", &registry) {
+        let errors: Vec<String> = invalid.violations.iter().map(ToString::to_string).collect();
+        return Err(errors.join("; "));
+    }
+    Ok(value)
 }
 
 pub(super) fn cluster_size() -> Parser<usize> {

@@ -54,7 +54,10 @@ const EXPECTED: [(usize, &str); 16] = [
 ];
 
 /// How often each string must occur with `gatewayApi.enabled`.
-const EXPECTED_WITH_GATEWAY_API: [(usize, &str); 5] = [
+const EXPECTED_WITH_GATEWAY_API: [(usize, &str); 8] = [
+    (1, r#"PHALANX_GATEWAY_API, value: "{\"controller\":"#),
+    (1, r#"\"ports\":{\"proxy\":80,\"proxy-tls\":443}"#),
+    (1, r#"\"service\":\"gateways/shop-phalanx\""#),
     (1, "automountServiceAccountToken: true"),
     (1, "resources: [endpointslices]"),
     (1, "- httproutes/status"),
@@ -63,7 +66,8 @@ const EXPECTED_WITH_GATEWAY_API: [(usize, &str); 5] = [
 ];
 
 /// By default, the pods have no access to the API server.
-const EXPECTED_BY_DEFAULT: [(usize, &str); 2] = [
+const EXPECTED_BY_DEFAULT: [(usize, &str); 3] = [
+    (0, "PHALANX_GATEWAY_API"),
     (1, "automountServiceAccountToken: false"),
     (0, "kind: ClusterRole"),
 ];

@@ -7,6 +7,7 @@
 {{- /* A setting as the text of an environment variable. Helm would write 1000000 as 1e+06. */}}
 {{- define "phalanx.setting" -}}
 {{- if kindIs "slice" . }}{{ join "," . }}
+{{- else if kindIs "map" . }}{{ toJson . }}
 {{- else if kindIs "float64" . }}{{ int64 . }}
 {{- else if kindIs "bool" . }}{{ ternary "on" "off" . }}
 {{- else }}{{ . }}{{ end }}

@@ -25,8 +25,15 @@ Load balancers need the time in shutdown_delay to notice that a node stops. */}}
   "join_secret_file" "/secrets/join-secret"
   "cluster_size" $replicas
   "shutdown_delay" "5s" }}
+{{- if .Values.gatewayApi.enabled }}
+{{- $controller := dict
+  "controller" .Values.gatewayApi.controller
+  "ports" (dict "proxy" (int .Values.service.http) "proxy-tls" (int .Values.service.https))
+  "service" (printf "%s/%s" .Release.Namespace $name) }}
+{{- $_ := set $settings "gateway_api" $controller }}
 {{- /* A GRPCRoute on an HTTP listener needs HTTP/2 without TLS. */}}
-{{- if .Values.gatewayApi.enabled }}{{ $_ := set $settings "http2_plain" true }}{{ end }}
+{{- $_ := set $settings "http2_plain" true }}
+{{- end }}
 {{- /* With null, `helm upgrade --reuse-values` takes a setting back. */}}
 {{- range $setting, $value := .Values.settings }}
 {{- if not (kindIs "invalid" $value) }}{{ $_ := set $settings $setting $value }}{{ end }}

@@ -5,7 +5,7 @@ mod routes;
 mod tls;
 mod world;
 
-use phalanx_tests::namespace::in_own_network;
+use phalanx_tests::{Cluster, gwnode, namespace::in_own_network, until_true};
 use serde_json::{Value, json};
 
 use self::world::{CONTROLLER, World};
@@ -143,6 +143,24 @@ fn check_removal(world: &World) {
     }
     site.wait_for_status("orders.example/api", 404);
     site.must("registry delete prod");
+}
+
+#[test]
+fn the_setting_turns_the_controller_on_whenever_the_config_has_none() {
+    let setting = json!({"service": "gateway/phalanx"});
+    let environment = [("PHALANX_GATEWAY_API".to_owned(), setting.to_string())];
+    let cluster = Cluster::form_of(gwnode(), environment.into(), 1);
+    let admin = cluster.admin(0);
+    let has_controller = || {
+        let answer = admin.ask("GET", "/v1/registries/prod", &Value::Null);
+        answer.is_ok_and(|answer| String::from_utf8_lossy(&answer.body).contains("gateway/phalanx"))
+    };
+    until_true("the new cluster has the controller", has_controller);
+
+    let document = json!({"version": 1, "registries": {"prod": {"type": "kubernetes"}}});
+    let body = json!({"document": document.to_string()});
+    admin.must("POST", "/v1/apply?wait=all", &body);
+    until_true("the controller is back", has_controller);
 }
 
 #[test]
