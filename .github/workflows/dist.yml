@@ -24,8 +24,10 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - name: Install Helm if the runner lacks it
-        run: command -v helm || sudo snap install helm --classic
+      # Helm, Kubernetes and CoreDNS come from conda-forge.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       - run: cargo xtask dist ${TAG:+--git-tag "$TAG"}
         env:
           TAG: ${{ github.ref_type == 'tag' && github.ref_name || '' }}

@@ -85,6 +85,23 @@ impl Benchmark {
             _ => &[],
         }
     }
+
+    /// Returns the tools of the parts that a smoke run skips.
+    fn full_run_tools(&self) -> &'static [Tool] {
+        match self.name.as_str() {
+            "programs" => &[
+                Tool::Java,
+                Tool::ProgramLibraries,
+                Tool::Prometheus,
+                Tool::Rclone,
+                Tool::SeaweedFs,
+                Tool::Subversion,
+                Tool::Temporal,
+                Tool::Tomcat,
+            ],
+            _ => &[],
+        }
+    }
 }
 
 pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
@@ -191,6 +208,7 @@ fn run_full(sh: &Shell, benchmark: &Benchmark, arguments: &[String]) -> Result<(
         Language::Python => {
             tools::install(sh, &TOOLS)?;
             tools::install(sh, benchmark.conda_tools())?;
+            tools::install(sh, benchmark.full_run_tools())?;
             build_measured_node(sh, &release_dir)?;
             release_dir
         }

@@ -29,8 +29,8 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Without a command, this builds everything into target/dist: static binaries with profile-guided
 /// optimization (PGO), a .deb, an .rpm, an archive, the image, the chart, an SBOM, and their
 /// checksums. It also tags the image as phalanx:dev and phalanx:VERSION. It runs `dist chart` first
-/// and `dist test` last. This needs Docker, Helm or micromamba, and root or sudo. RELEASING.md has
-/// all steps of a release.
+/// and `dist test` last. This needs Docker, micromamba, and root or sudo. RELEASING.md has all
+/// steps of a release.
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct Args {
@@ -113,7 +113,8 @@ enum Suite {
     /// Install, upgrade and remove the packages and the archive on clean Debian systems; needs root
     /// or sudo
     Packages,
-    /// Reschedule, scale and upgrade the pods of the Helm chart, under traffic
+    /// Install the Helm chart in a real Kubernetes, and reschedule, scale and upgrade its pods
+    /// under traffic; needs root or sudo
     Chart,
 }
 
@@ -198,6 +199,7 @@ fn release(sh: &Shell, args: &Args, dist: &Path) -> Result<()> {
         .run()
         .context("a release needs Docker")?;
     check_chart(sh)?;
+    tools::install(sh, chart::TEST_TOOLS)?;
 
     let folder = match &args.programs {
         Some(folder) => absolute(folder)?,
@@ -253,7 +255,7 @@ fn run_tests(sh: &Shell, suites: &[Suite], dist: &Path, tag: &str, chart: &Path)
             Suite::Containers => crate::nextest::run_in_containers(sh, tag)?,
             Suite::Packages => sh.cmd(scripts.join("packages")).arg(dist).run()?,
             Suite::Chart => {
-                tools::install(sh, &[Tool::Helm, Tool::Python])?;
+                tools::install(sh, chart::TEST_TOOLS)?;
                 sh.cmd(scripts.join("chart")).arg(tag).arg(chart).run()?;
             }
         }

@@ -11,6 +11,21 @@ use crate::tools::{self, Tool};
 /// The sources of the chart, relative to the checkout.
 pub(super) const CHART: &str = "deploy/helm/phalanx";
 
+/// The tools with which `tests/dist/chart` runs Kubernetes and installs the chart.
+pub(super) const TEST_TOOLS: &[Tool] = &[
+    Tool::Busybox,
+    Tool::CniPlugins,
+    Tool::Containerd,
+    Tool::Coredns,
+    Tool::Etcd,
+    Tool::Helm,
+    Tool::Iproute,
+    Tool::Kubectl,
+    Tool::Kubernetes,
+    Tool::Python,
+    Tool::UtilLinux,
+];
+
 /// Values that differ from the defaults, with a setting of each YAML type.
 const VALUES: &str = "
 replicas: 5
