@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::LazyLock};
 
-/// The memory in bytes: that of the machine, or the limit of the cgroup if it is lower.
+/// The machine's memory in bytes, or the limit of the cgroup if it is lower.
 static MEMORY_BYTES: LazyLock<usize> =
     LazyLock::new(|| find_memory(|path| std::fs::read_to_string(path).ok()));
 

@@ -151,7 +151,7 @@ fn continues_as_json(text: &[u8]) -> bool {
     next.is_none_or(|byte| b":,]}/=;#".contains(&byte))
 }
 
-/// True unless one of the first two tags is malformed.
+/// True unless the first or the second tag is malformed.
 fn continues_as_xml(text: &[u8]) -> bool {
     for offset in memchr_iter(b'<', text).take(2) {
         let markup = text.get(offset + 1..).unwrap_or_default();
