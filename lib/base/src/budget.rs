@@ -96,6 +96,16 @@ impl Budget {
         self.max
     }
 
+    /// Returns the number of units that the clients of one network can get.
+    pub fn max_per_network(&self) -> usize {
+        self.max_per_network
+    }
+
+    /// Returns the size of the [reserve](Self::with_reserve).
+    pub fn reserve(&self) -> usize {
+        self.reserve
+    }
+
     /// Returns the sum of all permits.
     pub fn used(&self) -> usize {
         self.used.load(Relaxed)

@@ -25,6 +25,8 @@ const BUDGETED_BYTES_MIN: usize = 128 << 20;
 const CONNECTION_BYTES: usize = 256 << 10;
 /// The highest default of `connections_max`.
 const CONNECTIONS_DEFAULT_MAX: usize = 65_536;
+/// The highest default of `body_memory`.
+const BODY_MEMORY_DEFAULT_MAX: usize = 256 << 20;
 
 model::declare_settings! {
     /// Limits for clients, and for connections to targets. Sizes are in bytes.
@@ -76,8 +78,9 @@ model::declare_settings! {
         /// address, or an IPv6 /64) get at most a quarter. Requests without a known caller together
         /// get at most half. The last quarter of the budget, and of that half, is kept for networks
         /// that hold little. If none is left, requests get 503
-        /// [default: 1/16 of the memory, at most 256MiB]
-        pub body_memory: usize = derived(Memory, size(), memory_share(16)),
+        /// [default: 1/8 of the memory, at most 256MiB]
+        pub body_memory: usize =
+            derived(Memory, size(), memory_share(8).min(BODY_MEMORY_DEFAULT_MAX)),
         /// Memory for open HTTP/2 requests and their unsent data, for all workers together, at
         /// least 16MiB. The clients of one network get about a fifth. Above it, [new requests are
         /// refused](tls.md#open-requests) [default: 1/8 of the memory, at most 512MiB]

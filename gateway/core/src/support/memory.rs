@@ -20,6 +20,11 @@ impl Memory {
         self.0.used()
     }
 
+    /// Returns the number of bytes that the clients of one network can get.
+    pub fn bytes_per_network(&self) -> usize {
+        self.0.max_per_network()
+    }
+
     /// Returns an empty permit that can grow. Pass `None` for an address that many clients share,
     /// such as a trusted proxy.
     pub fn reserve(&self, client: Option<IpAddr>) -> Permit {

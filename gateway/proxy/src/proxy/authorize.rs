@@ -415,6 +415,7 @@ pub(super) async fn decide<'e>(
 
 /// Buffers up to `bytes_max` bytes of the request body for a policy.
 async fn read_body(exchange: &mut Exchange<'_>, bytes_max: usize) -> Result<(), Refusal> {
+    let announced_bytes = exchange.content_length().unwrap_or(0);
     let Some(body) = exchange.body else {
         return Ok(());
     };
@@ -425,9 +426,26 @@ async fn read_body(exchange: &mut Exchange<'_>, bytes_max: usize) -> Result<(), 
             .memory
             .reserve_for(exchange.client.single(), exchange.caller.is_some());
         let read = body.read(bytes_max, memory).await;
+
+        if read == Err(BufferError::NoMemory) && exchange.client.single().is_some() {
+            let known_bytes = announced_bytes.max(body.beginning().len() as u64);
+            let share = exchange.memory.bytes_per_network() as u64;
+            if known_bytes.min(bytes_max as u64) > share {
+                return Err(exceeds_share(share));
+            }
+        }
         read.map_err(|error| unreadable(error, body.progress().exceeded()))?;
     }
     decoded_size::check(body, exchange.headers, bytes_max).await
+}
+
+/// Returns the refusal for a body that exceeds its network's share of the memory by itself. A 503
+/// would make the client retry in vain.
+fn exceeds_share(bytes_max: u64) -> Refusal {
+    let mut refusal = Refusal::body_too_large(bytes_max);
+    let hint = " That is a quarter of the gateway's setting `body_memory`.";
+    refusal.detail.to_mut().push_str(hint);
+    refusal
 }
 
 /// Returns the refusal for an unreadable request body. `exceeded` is the size limit that the body

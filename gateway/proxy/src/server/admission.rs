@@ -125,20 +125,20 @@ impl Connections {
 
     /// True if the open part is full.
     pub(super) fn is_crowded(&self) -> bool {
-        self.free() <= self.reserve()
+        self.free() <= self.budget.reserve()
     }
 
     /// Refills the reserve. Returns the number of connections that were closed to make room since
     /// the last tick.
     pub(super) fn tick(&self) -> u64 {
         self.idle.replace(None);
-        while self.free() < self.reserve() {
+        while self.free() < self.budget.reserve() {
             if !self.close_idle() {
                 break;
             }
         }
 
-        if self.free() < self.reserve() - self.reserve() / LOW_DIVISOR {
+        if self.free() < self.budget.reserve() - self.budget.reserve() / LOW_DIVISOR {
             self.low_ticks.update(|ticks| ticks + 1);
         } else {
             self.low_ticks.set(0);
@@ -152,10 +152,6 @@ impl Connections {
 
     fn free(&self) -> usize {
         self.budget.max().saturating_sub(self.budget.used())
-    }
-
-    fn reserve(&self) -> usize {
-        self.budget.max() / RESERVE_DIVISOR
     }
 
     /// Closes the idle connection with the highest rank. Returns `false` if there is none.
@@ -187,7 +183,7 @@ impl Connections {
         let share = self.budget.max() / BUSY_SHARE_DIVISOR;
         let mut ids: Vec<u64> = self.open.borrow().keys().copied().collect();
         ids.sort_unstable();
-        while self.free() < self.reserve()
+        while self.free() < self.budget.reserve()
             && let Some(id) = ids.pop()
         {
             self.close_if(id, |open| open.network_connections() > share);

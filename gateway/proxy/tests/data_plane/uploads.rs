@@ -372,6 +372,31 @@ async fn unauthenticated_uploads_leave_memory_for_known_callers_and_for_small_bo
 }
 
 #[tokio::test]
+async fn a_body_that_can_never_fit_into_the_memory_gets_413_with_the_setting() {
+    let rule = json!({"type": "authorize", "allow": [{"when": "raw_body.size() > 0"}]});
+    let route = json!({"policies": ["p"], "respond": {"status": 200}});
+    let mut settings = settings();
+    settings.limits.body_memory = 4 << 10;
+    let gateway = start(
+        settings,
+        &[(Kind::Policy, "p", rule), (Kind::Route, "r", route)],
+    );
+
+    let head = "POST / HTTP/1.1\r\nHost: a\r\nConnection: close";
+    for (bytes, wanted) in [(1_024, "200"), (1_025, "413")] {
+        let body = "x".repeat(bytes);
+        for framed in [
+            format!("Content-Length: {bytes}\r\n\r\n{body}"),
+            format!("Transfer-Encoding: chunked\r\n\r\n{bytes:x}\r\n{body}\r\n0\r\n\r\n"),
+        ] {
+            let response = gateway.send(format!("{head}\r\n{framed}")).await;
+            assert_eq!(status(&response), wanted, "{response}");
+            assert_eq!(response.contains("`body_memory`"), wanted == "413");
+        }
+    }
+}
+
+#[tokio::test]
 async fn the_firewall_charges_the_values_of_a_body() {
     let objects = [
         (Kind::Policy, "p", json!({"type": "waf", "shadow": false})),
