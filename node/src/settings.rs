@@ -162,8 +162,8 @@ model::declare_settings! {
         /// How long a member above `cluster_size` may be silent, at least 5s
         pub(crate) remove_after: Duration = setting(Forming, duration(), "5m"),
         /// Keeps the [controller](registries.md#gateway-api-controller) for the Kubernetes Gateway
-        /// API on. If the config has none, the registry `prod` gets this `gateway_api`, in JSON.
-        /// The leader's value counts
+        /// API on. The registry `prod` gets these fields of `gateway_api`, in JSON. A new value
+        /// applies once all nodes have it
         pub(crate) gateway_api: Option<serde_json::Value> =
             optional(Forming, values::gateway_api()),
     }

@@ -1,5 +1,5 @@
-//! Turns the controller for the Gateway API on for the setting `gateway_api`, so that the Helm
-//! chart needs no command (docs/adr/0149).
+//! Turns the controller for the Gateway API on and updates it from the setting `gateway_api`, so
+//! that the Helm chart needs no command (docs/adr/0149).
 //!
 //! Only the config says whether this has been done. So it also works for a cluster that gets the
 //! setting later, that has lost all its data, or that was restored from an older backup.
@@ -7,13 +7,22 @@
 use std::{sync::Arc, time::Duration};
 
 use model::{
-    Config, Kind, Name, Op, Outcome, Registry, document, event::Action, registry::RegistryKind,
+    Config, Kind, Name, Op, Outcome, Registry, document,
+    event::Action,
+    registry::{GatewayApi, RegistryKind},
 };
-use raft::{Consensus, Edit};
+use raft::Edit;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::controller::is_transient;
-use crate::{cluster::member::Member, node::Node};
+use crate::{
+    cluster::{
+        member::Member,
+        questions::{Answers, Question, Responders},
+    },
+    node::Node,
+};
 
 /// The name of the registry that gets the controller.
 const REGISTRY: &str = "prod";
@@ -21,34 +30,67 @@ const REGISTRY: &str = "prod";
 const AUTHOR: &str = "settings";
 /// The request that the history names for the change.
 const REQUEST: &str = "setting gateway_api";
-/// How often the leader checks that the config has a controller.
+/// How often the leader compares the config with the setting.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for committing the change.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// Time limit for the members to report their setting.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Adds the controller whenever the config has none, while this node is the leader.
+/// Asks a node whether its setting `gateway_api` has this value.
+#[derive(Serialize, Deserialize)]
+struct CompareSetting {
+    gateway_api: Value,
+}
+
+impl Question for CompareSetting {
+    const NAME: &'static str = "gateway_api_setting";
+    type Answer = bool;
+}
+
+/// Adds the responder for [`CompareSetting`].
+pub(crate) fn add_responders(responders: &mut Responders, node: &Arc<Node>) {
+    responders.add(node, respond);
+}
+
+async fn respond(node: Arc<Node>, question: CompareSetting) -> Result<bool, String> {
+    Ok(node.settings.gateway_api == Some(question.gateway_api))
+}
+
+/// Adds or updates the controller, while this node is the leader.
 pub(crate) async fn keep_controller_on(node: Arc<Node>, member: Arc<Member>) {
     let Some(gateway_api) = &node.settings.gateway_api else {
         return;
     };
-    let consensus = &member.consensus;
+    let member = &*member;
 
     let round = move |last_error: Option<String>| async move {
-        let error = add_controller(consensus, gateway_api).await.err()?;
+        let error = apply_setting(member, gateway_api).await.err()?;
         if last_error.as_ref() != Some(&error) {
-            tracing::warn!(%error, "the setting gateway_api can't turn the controller on");
+            tracing::warn!(%error, "the setting gateway_api is not applied");
         }
         Some(error)
     };
     member.while_leader(|| INTERVAL, round).await;
 }
 
-/// Commits the controller if the config has none. Fails only if an operator must act.
-async fn add_controller(consensus: &Consensus, gateway_api: &Value) -> Result<(), String> {
+/// Commits the controller if it is missing or outdated. Fails only if an operator may have to act.
+async fn apply_setting(member: &Member, gateway_api: &Value) -> Result<(), String> {
+    let consensus = &member.consensus;
     let config = consensus.config().borrow().clone();
     let Some(op) = plan_change(&config, gateway_api)? else {
         return Ok(());
     };
+
+    if has_controller(&config) {
+        let question = CompareSetting {
+            gateway_api: gateway_api.clone(),
+        };
+        let answers = member.ask_within(&question, ANSWER_TIMEOUT).await;
+        if !is_agreed(&answers) {
+            return Err("waiting until all nodes have the same value".to_owned());
+        }
+    }
 
     let edit = Edit {
         ops: vec![op],
@@ -65,27 +107,47 @@ async fn add_controller(consensus: &Consensus, gateway_api: &Value) -> Result<()
         // The next round looks at the newer config.
         Ok(Outcome::Unchanged(_) | Outcome::Conflict(_)) => {}
         Err(error) if is_transient(error.code()) => {
-            tracing::debug!(%error, "the controller is turned on later");
+            tracing::debug!(%error, "the setting gateway_api is applied later");
         }
         Err(error) => return Err(error.to_string()),
     }
     Ok(())
 }
 
-/// Returns the operation that adds the controller, or `None` if the config has one. The other
-/// fields of an existing registry stay.
+/// True if a majority has the leader's setting, and no member reports another. Any two majorities
+/// overlap, so a leader with the old setting can't undo the change during a rolling upgrade.
+fn is_agreed(members: &Answers<bool>) -> bool {
+    let has_majority = members.answers.len() > members.silent.len();
+    has_majority && members.answers.values().all(|is_same| *is_same)
+}
+
+/// True if any registry has a controller for the nodes' own cluster.
+fn has_controller(config: &Config) -> bool {
+    let mut registries = config.registries.values();
+    registries.any(|entry| own_controller(&entry.spec).is_some())
+}
+
+/// Returns the controller of a registry, unless the registry is another cluster.
+fn own_controller(registry: &Registry) -> Option<&GatewayApi> {
+    if !is_own_cluster(registry) {
+        return None;
+    }
+    registry.gateway_api.as_ref()
+}
+
+/// Returns the operation that adds or updates the controller, or `None` if nothing would change.
+/// Fields that the setting doesn't name stay.
 fn plan_change(config: &Config, gateway_api: &Value) -> Result<Option<Op>, String> {
+    let name = Name::new(REGISTRY).expect("is a valid name");
+    let entry = config.registries.get(&name);
+    let current = entry.and_then(|entry| own_controller(&entry.spec));
     // A second controller for the same GatewayClass would duplicate all routes.
-    for entry in config.registries.values() {
-        if is_own_cluster(&entry.spec) && entry.spec.gateway_api.is_some() {
-            return Ok(None);
-        }
+    if current.is_none() && has_controller(config) {
+        return Ok(None);
     }
 
-    let name = Name::new(REGISTRY).expect("is a valid name");
     let mut registry = json!({"type": "kubernetes"});
     if let Some(stored) = config.get(Kind::Registry, &name) {
-        let entry = config.registries.get(&name);
         if !entry.is_some_and(|entry| is_own_cluster(&entry.spec)) {
             return Err(format!(
                 "the registry {REGISTRY} is not the Kubernetes cluster of the nodes: add a \
@@ -95,12 +157,38 @@ fn plan_change(config: &Config, gateway_api: &Value) -> Result<Option<Op>, Strin
         registry = serde_json::from_slice(&stored.doc).map_err(|error| error.to_string())?;
     }
 
-    registry["gateway_api"] = gateway_api.clone();
+    let controller = &mut registry["gateway_api"];
+    merge_fields(controller, gateway_api);
+    // The two exclude each other. The chart names its Service even without a load balancer.
+    if controller.pointer("/addresses/0").is_some()
+        && let Some(fields) = controller.as_object_mut()
+    {
+        fields.remove("service");
+    }
+
+    // The documents may differ only in defaults that one of them spells out.
+    let wanted: GatewayApi =
+        serde_json::from_value(controller.clone()).map_err(|error| error.to_string())?;
+    if current == Some(&wanted) {
+        return Ok(None);
+    }
     Ok(Some(Op::Put {
         kind: Kind::Registry,
         name,
         doc: document::canonical(&registry),
     }))
+}
+
+/// Copies the fields of `source` into `target`, also those of nested objects.
+fn merge_fields(target: &mut Value, source: &Value) {
+    match source {
+        Value::Object(fields) if target.is_object() => {
+            for (name, value) in fields {
+                merge_fields(&mut target[name.as_str()], value);
+            }
+        }
+        _ => target.clone_from(source),
+    }
 }
 
 /// True for the Kubernetes cluster in which the nodes run.
@@ -110,6 +198,8 @@ fn is_own_cluster(registry: &Registry) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use model::NodeId;
+
     use super::*;
 
     fn put(name: &str, registry: &Value) -> Op {
@@ -134,7 +224,31 @@ mod tests {
     }
 
     #[test]
-    fn an_existing_controller_stays_unchanged_and_alone() {
+    fn a_changed_setting_updates_only_the_fields_that_it_names() {
+        let controller = json!({"ports": {"proxy-tls": 8443}, "uses": {"policies": ["staff"]}});
+        let mut registry = json!({"type": "kubernetes", "gateway_api": controller});
+        let config = Config::default().with_ops(&[put(REGISTRY, &registry)]);
+        let plan_port = |port: u16| plan_change(&config, &json!({"ports": {"proxy": port}}));
+        assert_eq!(plan_port(80), Ok(None), "80 is the default");
+
+        registry["gateway_api"]["ports"]["proxy"] = json!(8080);
+        assert_eq!(plan_port(8080), Ok(Some(put(REGISTRY, &registry))));
+    }
+
+    #[test]
+    fn an_update_needs_a_majority_and_no_member_with_another_setting() {
+        for (results, expected) in [
+            ([Ok(true), Ok(true), Err("silent")], true),
+            ([Ok(true), Ok(true), Ok(false)], false),
+            ([Ok(true), Err("silent"), Err("silent")], false),
+        ] {
+            let answers: Answers<bool> = (1..).map(NodeId).zip(results).collect();
+            assert_eq!(is_agreed(&answers), expected, "{results:?}");
+        }
+    }
+
+    #[test]
+    fn an_existing_controller_keeps_its_addresses_and_stays_alone() {
         let registry = json!({"type": "kubernetes", "gateway_api": {"addresses": ["10.0.0.1"]}});
         for name in [REGISTRY, "own"] {
             assert_eq!(plan_with(name, &registry), Ok(None), "{name}");

@@ -264,6 +264,7 @@ impl Runner {
         node::questions::add_responders(responders, node);
         doctor::add_responders(responders, &self.doctor, node);
         floating_ips::reach::add_responders(responders, node);
+        registries::setting::add_responders(responders, node);
         notify::add_responders(responders, &self.notifier, node);
         rollout::add_responders(responders, &self.rollouts, node);
         admin::api::add_responders(responders, node);

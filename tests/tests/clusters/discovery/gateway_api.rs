@@ -146,7 +146,7 @@ fn check_removal(world: &World) {
 }
 
 #[test]
-fn the_setting_turns_the_controller_on_whenever_the_config_has_none() {
+fn the_setting_turns_the_controller_on_and_updates_it() {
     let setting = json!({"service": "gateway/phalanx"});
     let environment = [("PHALANX_GATEWAY_API".to_owned(), setting.to_string())];
     let cluster = Cluster::form_of(gwnode(), environment.into(), 1);
@@ -161,6 +161,12 @@ fn the_setting_turns_the_controller_on_whenever_the_config_has_none() {
     let body = json!({"document": document.to_string()});
     admin.must("POST", "/v1/apply?wait=all", &body);
     until_true("the controller is back", has_controller);
+
+    let outdated = json!({"type": "kubernetes", "gateway_api": {"service": "gateway/old"}});
+    let document = json!({"version": 1, "registries": {"prod": outdated}});
+    let body = json!({"document": document.to_string()});
+    admin.must("POST", "/v1/apply?wait=all", &body);
+    until_true("the controller follows the setting", has_controller);
 }
 
 #[test]
