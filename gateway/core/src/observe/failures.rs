@@ -16,7 +16,7 @@ use std::{
 use model::api::{FailedRequest, ListFailedRequests};
 use parking_lot::Mutex;
 
-pub use self::log::log_failure;
+pub use self::log::{log_failure, log_tcp_failure};
 use self::store::{Failure, FailureStore};
 use super::{Outcome, record::Trail};
 

@@ -9,14 +9,15 @@ use std::{rc::Rc, sync::Arc, time::Duration};
 
 use gateway_core::{
     client::{connection::Connection, watched::Watched},
-    observe::metrics::End,
+    message::reason::Reason,
+    observe::{failures::log_tcp_failure, metrics::End},
     support::{limits::Limit, timer},
 };
 use model::{Name, tcp_route::PROXY_TLS};
 use rustls::server::Accepted;
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 use tokio_rustls::server::StartHandshake;
-use upstream::{forward::stream, retry::FailureKind};
+use upstream::forward::stream;
 
 use crate::{
     plan::tcp::{self, CompiledTcpRoute, ConnectionSlot},
@@ -261,12 +262,18 @@ async fn forward(
     .await;
     let target_stream = match target_stream {
         Ok(target_stream) => target_stream,
-        Err(FailureKind::Overflow) => {
-            session.end = End::Overflow;
-            return;
-        }
-        Err(_) => {
-            session.end = End::Unconnected;
+        Err(reason) => {
+            let record = &session.record;
+            log_tcp_failure(
+                reason,
+                &route.name,
+                record.upstream.as_ref(),
+                record.target.as_deref(),
+            );
+            session.end = match reason {
+                Reason::Overflow => End::Overflow,
+                _ => End::Unconnected,
+            };
             return;
         }
     };

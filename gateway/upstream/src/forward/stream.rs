@@ -60,7 +60,7 @@ pub async fn open(
     connection: &Connection,
     socket: &TcpStream,
     record: &mut ConnectionRecord,
-) -> Result<TargetStream, FailureKind> {
+) -> Result<TargetStream, Reason> {
     let stats = client.stats(&upstream);
     stats.requests.add(1);
     record.upstream = Some(upstream.name.clone());
@@ -75,7 +75,7 @@ pub async fn open(
 
     let mut retries = 0;
     loop {
-        let target = choice.pick().ok_or(FailureKind::Connect)?.endpoint;
+        let target = choice.pick().ok_or(Reason::NoTarget)?.endpoint;
         stats.attempts.add(1);
         record.attempts += 1;
         record.target = Some(target.label.clone());
@@ -89,22 +89,23 @@ pub async fn open(
         let connected = attempt(to).await;
         record.took = Some(began.elapsed());
 
-        let kind = match connected {
+        let reason = match connected {
             Ok(mut stream) => {
                 health::record_success(&target.state, &upstream.spec.health.passive);
                 stream.proxy_header = encode_proxy_header(&upstream, connection, socket);
                 return Ok(stream);
             }
-            Err(FailureKind::Overflow) => {
+            Err(Reason::Overflow) => {
                 stats.overflows.add(1);
-                return Err(FailureKind::Overflow);
+                return Err(Reason::Overflow);
             }
-            Err(kind) => kind,
+            Err(reason) => reason,
         };
 
+        let kind = FailureKind::from_reason(reason);
         count_failure(to, kind);
         if retries >= upstream.spec.retry.attempts || !upstream.retry.allows_failure(kind) {
-            return Err(kind);
+            return Err(reason);
         }
         client.counts.retries.add(1);
         stats.count_retry(kind);
@@ -142,12 +143,10 @@ pub async fn open_for_gateway(
 }
 
 /// Connects to one target. The caller adds the PROXY header.
-async fn attempt(to: Destination<'_>) -> Result<TargetStream, FailureKind> {
+async fn attempt(to: Destination<'_>) -> Result<TargetStream, Reason> {
     let pool = to.pool();
     let mut load = Load::begin(&to.upstream.spec.balance, to.target);
-    let permit = obtain::permit(to, &pool, None)
-        .await
-        .map_err(FailureKind::from_reason)?;
+    let permit = obtain::permit(to, &pool, None).await?;
     match connect::connect_tcp(to, &pool).await {
         Ok(stream) => {
             load.record_response();
@@ -163,7 +162,7 @@ async fn attempt(to: Destination<'_>) -> Result<TargetStream, FailureKind> {
             if kind.is_target_fault() {
                 load.record_failure();
             }
-            Err(kind)
+            Err(reason)
         }
     }
 }

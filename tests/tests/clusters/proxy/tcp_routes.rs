@@ -163,6 +163,28 @@ impl TestCluster {
 }
 
 #[test]
+fn a_refused_connection_is_logged_with_its_cause_and_its_target() {
+    let served = TestCluster::form(1);
+    let target = free_port().to_string();
+    served.gwctl(
+        0,
+        &format!("tcp-route add greet --listener greet --to {target} --wait all"),
+    );
+    assert_eq!(greet(served.tcp[0], "hi"), "");
+
+    let parts = [
+        "a TCP route can't connect",
+        "connect_refused",
+        target.as_str(),
+    ];
+    until_true("the failure is logged", || {
+        let log = served.cluster.nodes[0].log_text();
+        log.lines()
+            .any(|line| parts.iter().all(|part| line.contains(*part)))
+    });
+}
+
+#[test]
 fn all_nodes_use_a_tcp_route_and_still_terminate_tls_for_other_hosts() {
     let served = TestCluster::form(3);
     let target = greeter();

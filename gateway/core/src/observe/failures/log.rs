@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use base::log_limit::LogLimit;
+use model::Name;
 
 use crate::{
     message::reason::{Fault, Reason},
@@ -15,6 +16,9 @@ const INTERVAL: Duration = Duration::from_secs(10);
 
 /// Each reason has its own limit, so that a flood with one reason hides no other.
 static LIMITS: [LogLimit; Reason::COUNT_MAX] =
+    [const { LogLimit::new(1, INTERVAL) }; Reason::COUNT_MAX];
+/// TCP routes have their own limits, because `gwctl requests` does not list their failures.
+static TCP_LIMITS: [LogLimit; Reason::COUNT_MAX] =
     [const { LogLimit::new(1, INTERVAL) }; Reason::COUNT_MAX];
 
 /// Logs a warning if the gateway could not serve the request. The line omits the URL, because a
@@ -40,6 +44,29 @@ pub fn log_failure(trail: &Trail, outcome: &Outcome) {
         meaning = help.meaning.as_str(),
         next = help.next.as_str(),
         "a request has failed; `gwctl requests` lists all failures"
+    );
+}
+
+/// Logs a warning that a TCP route got no connection. `target` is the last target that was tried.
+pub fn log_tcp_failure(
+    reason: Reason,
+    route: &Name,
+    upstream: Option<&Name>,
+    target: Option<&str>,
+) {
+    if !TCP_LIMITS[reason.index()].admit() {
+        return;
+    }
+
+    let help = reason.help();
+    tracing::warn!(
+        reason = reason.as_str(),
+        tcp_route = route.as_str(),
+        upstream = upstream.map(Name::as_str),
+        target = target,
+        meaning = help.meaning.as_str(),
+        next = help.next.as_str(),
+        "a TCP route can't connect to a target"
     );
 }
 
