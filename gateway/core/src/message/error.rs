@@ -131,11 +131,13 @@ impl ErrorResponse {
     /// The request has too many or too large headers.
     pub fn headers_too_many() -> Self {
         let title = "The request has too many or too large headers";
-        Self::invalid(
-            StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
-            Reason::HeadersTooLarge,
-            title,
-        )
+        let detail = "The headers exceed a limit of the gateway. Its operator can raise the \
+                      setting headers_max for their number, or head_bytes_max for their size";
+        let status = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
+        Self {
+            detail: Cow::Borrowed(detail),
+            ..Self::invalid(status, Reason::HeadersTooLarge, title)
+        }
     }
 
     /// Creates the error for an invalid request head.

@@ -134,6 +134,18 @@ async fn heads_that_are_too_large_are_refused_at_the_limit() {
 }
 
 #[tokio::test]
+async fn a_431_names_the_settings_to_raise() {
+    let gateway = start_gateway(|settings| settings.limits.headers_max = 20).await;
+    let request = format!("GET / HTTP/1.1\r\nHost: a\r\n{}\r\n", "x: y\r\n".repeat(20));
+    let mut client = gateway.client().await;
+    client.write(&request).await;
+
+    let response = client.rest().await;
+    assert!(response.contains("headers_max"), "{response}");
+    assert!(response.contains("head_bytes_max"), "{response}");
+}
+
+#[tokio::test]
 async fn chunk_extensions_and_trailers_are_limited() {
     let gateway = start_gateway(|settings| settings.limits.head_bytes_max = 10_000).await;
     let head = "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n";
