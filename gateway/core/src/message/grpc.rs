@@ -181,7 +181,7 @@ fn status_for_refusal(error: &ErrorResponse) -> u8 {
 }
 
 /// True for `application/grpc`, with or without a message format, and for gRPC-Web.
-fn is_grpc(content_type: &HeaderValue) -> bool {
+pub fn is_grpc(content_type: &HeaderValue) -> bool {
     let Some((prefix, rest)) = content_type
         .as_bytes()
         .split_at_checked(CONTENT_TYPE_PREFIX.len())

@@ -17,6 +17,7 @@ use std::{
 
 use gateway_core::{
     message::{
+        grpc::is_grpc,
         http2::{Backlog, Chunk, Inboxes},
         reason::Reason,
     },
@@ -68,7 +69,7 @@ impl Sharing {
             };
         }
         let content_type = request.headers().get(header::CONTENT_TYPE);
-        if content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
+        if content_type.is_some_and(is_grpc) {
             Self::Grpc
         } else {
             Self::AtLimit
@@ -487,6 +488,23 @@ impl PendingConnection {
         match self.failure.get() {
             Some(reason) => Err(reason),
             None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_grpc_content_types_share_connections_at_once() {
+        for (content_type, sharing) in [
+            ("Application/gRPC+proto", Sharing::Grpc),
+            ("application/grpcx", Sharing::AtLimit),
+        ] {
+            let request = Request::post("/").header(header::CONTENT_TYPE, content_type);
+            let request = request.body(()).unwrap();
+            assert_eq!(Sharing::from_request(&request, false), sharing);
         }
     }
 }
