@@ -37,7 +37,7 @@ use smallvec::SmallVec;
 use self::{body_timeout::BodyTimeout, repeat::Repeat, response_body::TargetBody};
 use crate::{
     attempt::{
-        AttemptResult, FailedAttempt, outcome::count_failure, response::TargetResponse,
+        AttemptResult, FailedAttempt, outcome::count_timeout, response::TargetResponse,
         timeouts::Timeouts,
     },
     balance::Choice,
@@ -177,7 +177,7 @@ pub async fn forward(
         match client.deadlines.until(timeouts.ends_at, attempts).await {
             Some(answer) => answer,
             None => {
-                forwarding.record_total_timeout();
+                forwarding.record_total_timeout(began.elapsed());
                 Err(ErrorResponse::from_target(Reason::RequestTimeout))
             }
         }
@@ -346,7 +346,7 @@ impl<'a> Forwarding<'a> {
 
     /// Records a failure of the current target after the total timeout, unless the client was still
     /// sending the request.
-    fn record_total_timeout(&self) {
+    fn record_total_timeout(&self, waited: Duration) {
         // Any client can set a deadline that no target can meet.
         if self.timeouts.is_from_client {
             return;
@@ -354,7 +354,7 @@ impl<'a> Forwarding<'a> {
         if let Some(target) = self.current_target.get()
             && self.is_fully_sent()
         {
-            count_failure(self.destination(target), FailureKind::Timeout);
+            count_timeout(self.destination(target), waited);
         }
     }
 

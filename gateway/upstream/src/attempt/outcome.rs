@@ -85,6 +85,15 @@ pub(crate) fn count_failure(to: Destination<'_>, kind: FailureKind) {
     record_failure(to, is_counted.then(|| kind.description()));
 }
 
+/// Counts an attempt that got no response within `waited`.
+pub(crate) fn count_timeout(to: Destination<'_>, waited: Duration) {
+    if health::is_timeout_counted(&to.target.state, &to.upstream.spec.health.passive, waited) {
+        count_failure(to, FailureKind::Timeout);
+    } else {
+        record_failure(to, None);
+    }
+}
+
 /// Counts a failed attempt. With a `reason`, it counts against the target, which may eject it.
 pub(crate) fn record_failure(to: Destination<'_>, reason: Option<&str>) {
     let Destination {

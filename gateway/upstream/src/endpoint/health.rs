@@ -1,7 +1,10 @@
 //! Passive health checks: ejects targets whose requests fail. A target that is ejected or unhealthy
 //! gets no requests from any worker.
 
-use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use gateway_core::support::timer;
 use model::upstream::{FailureRate, Passive};
@@ -38,6 +41,19 @@ pub(crate) fn may_eject(endpoints: &[Endpoint], rule: &Passive) -> bool {
         .count();
     let percent = usize::try_from(rule.max_ejected).unwrap_or(100);
     unavailable < (endpoints.len() * percent).div_ceil(100)
+}
+
+/// True if a timeout after `waited` counts against the target. It does not if the target has served
+/// another request in the second half of the wait. Otherwise a few long polls that time out
+/// together would eject a healthy target.
+pub(crate) fn is_timeout_counted(target: &TargetState, rule: &Passive, waited: Duration) -> bool {
+    // These rules are meant to eject a target that still serves some requests.
+    if rule.rate.percent > 0 || !rule.slow.is_zero() {
+        return true;
+    }
+    let succeeded_ms = target.outcomes.request_succeeded_ms.load(Relaxed);
+    let silence = Duration::from_millis(timer::now().as_millis().saturating_sub(succeeded_ms));
+    succeeded_ms == 0 || silence >= waited / 2
 }
 
 /// Records a successful request.
@@ -169,8 +185,6 @@ fn count_in_window(target: &TargetState, rule: &FailureRate, outcome: Outcome) -
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     fn record_test_failure(target: &TargetState, rule: &Passive) -> bool {
@@ -198,6 +212,24 @@ mod tests {
             !record_test_failure(&target, &rule),
             "it is already ejected"
         );
+    }
+
+    #[test]
+    fn a_timeout_does_not_count_while_the_target_serves_other_requests() {
+        let mut rule = Passive::default();
+        let target = TargetState::new();
+        let waited = Duration::from_secs(60);
+        assert!(is_timeout_counted(&target, &rule, waited));
+
+        record_success(&target, &rule);
+        assert!(!is_timeout_counted(&target, &rule, waited));
+        assert!(
+            is_timeout_counted(&target, &rule, Duration::ZERO),
+            "the success came before the wait"
+        );
+
+        rule.rate.percent = 50;
+        assert!(is_timeout_counted(&target, &rule, waited));
     }
 
     #[test]

@@ -18,6 +18,7 @@ use crate::{
     client::caller::Caller,
     connection::raw_body::RawBody,
     endpoint::{Endpoint, health},
+    retry::FailureKind,
 };
 
 /// How long the head of a response to a gRPC client waits for the first message. A stream may have
@@ -142,7 +143,13 @@ impl<'a> Forwarding<'a> {
                 let was_stale_connection = failed.reused && self.can_resend(&failed);
                 if failed.kind.is_target_fault() && !was_stale_connection {
                     load.record_failure();
-                    outcome::count_failure(self.destination(target), failed.kind);
+                    let to = self.destination(target);
+                    match failed.kind {
+                        FailureKind::Timeout => {
+                            outcome::count_timeout(to, counted.measure_latency())
+                        }
+                        kind => outcome::count_failure(to, kind),
+                    }
                 }
                 Err(failed)
             }

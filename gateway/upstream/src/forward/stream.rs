@@ -15,8 +15,8 @@ use http::HeaderMap;
 use model::Name;
 use tokio::net::TcpStream;
 
-use super::count_failure;
 use crate::{
+    attempt::outcome::count_failure,
     balance::{Choice, Load},
     client::{Client, Destination, connect, obtain},
     compiled::{CompiledUpstream, affinity::Affinity},
