@@ -51,13 +51,18 @@ impl Request {
         }
     }
 
-    /// Reads the form fields in a [`BodyKind::File`] that are text.
+    /// Reads the form fields in a [`BodyKind::File`] that contain text.
     ///
     /// # Errors
     /// If there are too many of them.
     pub async fn read_file(&mut self, raw: &[u8]) -> Result<(), Unclear> {
         let mut arguments = self.json_arguments();
-        let result = form::read_selected(raw, form::is_text_field, &mut arguments).await;
+        // Archives and executables contain URLs next to markup, but don't begin like a form.
+        let is_field: fn(&[u8]) -> bool = match Syntax::guess(raw) {
+            Syntax::Form => form::is_field_with_text,
+            _ => form::is_text_field,
+        };
+        let result = form::read_selected(raw, is_field, &mut arguments).await;
         let body = Body {
             arguments: arguments.into_fields(),
             ..Body::default()
@@ -224,6 +229,7 @@ impl Request {
         let mut arguments = self.json_arguments();
         let result = match syntax {
             Syntax::Form => form::read(raw, &mut arguments).await,
+            Syntax::Json if decoded.is_some() => json::read_wide(raw, text, &mut arguments).await,
             Syntax::Json => json::read_tolerantly(text, &mut arguments).await,
             Syntax::Xml => xml::read_tolerantly(text, self, body).await,
             Syntax::None | Syntax::Multipart | Syntax::GraphQl => Ok(()),

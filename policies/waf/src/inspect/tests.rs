@@ -379,7 +379,9 @@ fn files_of_any_size_pass() {
     let mut files = vec![b"a;b\n".repeat(1_000), b"a;b\n".repeat(10_000)];
     for beginning in ["\u{1}", "{", "[", "<\u{1}", "a="] {
         for len in [1_000, 20_000] {
-            files.push(padded(beginning, len, "'<script>'"));
+            // As in random bytes, stray punctuation breaks JSON and ends a field.
+            let head = padded(beginning, 8, "{&");
+            files.push([head, padded("", len, "'<script>'")].concat());
         }
     }
 
@@ -410,6 +412,8 @@ fn binary_padding_hides_no_attack() {
         (r#"{"a": ""#, r#"", "q": "<script>"}"#),
         (r#"{"q": "<script>"}"#, ""),
         (r#"{"q"="<script>", "a": ""#, r#""}"#),
+        ("{", r#": 1, "q": "<script>"}"#),
+        ("{\0", r#": 1, "q": "<script>"}"#),
         ("<!--", "--><a>&lt;script></a>"),
         ("<a>&lt;script></a>", ""),
         ("q=<script>", ""),
@@ -423,6 +427,13 @@ fn binary_padding_hides_no_attack() {
             }
             let outcome = run(&built, "", AWS_CHUNKED, &in_aws_chunks(&body));
             assert_eq!(outcome, expected, "{before} {len}");
+        }
+    }
+
+    for after in ["&q=<script>\u{1}", ";q=<script>", "<script>alert(1)"] {
+        let body = padded("a=", 3_000, &format!("&b=\u{1}{after}"));
+        for header in [BINARY, UNTYPED] {
+            assert_eq!(run(&built, "", header, &body), attack, "{after:?}");
         }
     }
 

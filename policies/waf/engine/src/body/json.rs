@@ -70,6 +70,26 @@ pub(super) async fn read_tolerantly(text: &[u8], arguments: &mut Arguments) -> R
     Ok(())
 }
 
+/// Reads JSON that looks like UTF-16 or UTF-32. Lenient parsers take the NUL in `{\0` for part of
+/// an unquoted name, so `raw` is also read if a string in UTF-8 may begin there.
+pub(super) async fn read_wide(
+    raw: &[u8],
+    decoded: &[u8],
+    arguments: &mut Arguments,
+) -> Result<(), Unclear> {
+    read_tolerantly(decoded, arguments).await?;
+
+    // In wide ASCII text, a NUL is between the punctuation and the quote.
+    let has_narrow_string = memchr::memchr2_iter(b'"', b'\'', raw).any(|offset| {
+        let previous = raw.get(..offset).and_then(|before| before.last());
+        previous.is_some_and(|byte| b"{[,:;=>/ \t\r\n".contains(byte))
+    });
+    if has_narrow_string {
+        read_tolerantly(raw, arguments).await?;
+    }
+    Ok(())
+}
+
 /// Reads the text between each pair of consecutive quotes. A quote in a comment can swap opening
 /// and closing quotes, so text on both sides counts.
 async fn read_quoted(text: &[u8], quote: u8, arguments: &mut Arguments) -> Result<(), Unclear> {

@@ -5,17 +5,15 @@
 //! So a binary body is a file only if its beginning also breaks that syntax. Where the bytes end
 //! too early to show this, the body is a document.
 
-use memchr::{memchr_iter, memchr2, memmem};
+use memchr::{memchr_iter, memmem};
 
-use super::guess;
+use super::{form, guess};
 use crate::request::{BodyKind, Syntax};
 
 /// The number of bytes that decide about a body.
 const SAMPLE_BYTES: usize = 2 << 10;
 /// A sample is binary if more than one in this many bytes is no text. Half of random bytes are not.
 const BINARY_RATIO: usize = 10;
-/// The number of printable bytes at the beginning that show a form.
-const FORM_TEXT_BYTES: usize = 10;
 /// The markup that may contain any bytes, without its `<`.
 const XML_SECTIONS: [&[u8]; 4] = [b"!--", b"![CDATA[", b"!DOCTYPE", b"!doctype"];
 /// Stands for a character outside ASCII in a sample of UTF-16 or UTF-32. It is not valid UTF-8.
@@ -30,6 +28,16 @@ pub(super) enum Label {
     Untyped,
     /// A POST without `Content-Type`. Rack reads it as a form, whatever it begins with.
     UntypedPost,
+}
+
+/// The last token in lenient JSON.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum JsonToken {
+    /// Punctuation that a name or a value may follow.
+    Separator,
+    /// An unquoted name or value.
+    Word,
+    ClosingBracket,
 }
 
 /// Returns the kind of a body. `is_truncated` is true if the body continues after `raw`.
@@ -47,7 +55,12 @@ pub(super) fn classify(raw: &[u8], label: Label, is_truncated: bool) -> BodyKind
     let narrowed = narrow(sample);
     let text = guess::skip_padding(narrowed.as_deref().unwrap_or(sample));
     let is_document = match syntax {
-        Syntax::Json => !is_binary(text) || continues_as_json(text),
+        Syntax::Json => {
+            let has_more = is_truncated || raw.len() > sample.len();
+            // Random bytes in UTF-16 are one endless word, so reaching their end shows nothing.
+            let is_wide_json = narrowed.is_some() && continues_as_json(text, false);
+            !is_binary(text) || is_wide_json || continues_as_json(sample, has_more)
+        }
         Syntax::Xml => !is_binary(text) || continues_as_xml(text),
         Syntax::Form => !is_binary(text) || continues_as_form(text),
         _ if label == Label::OtherType => false,
@@ -115,27 +128,54 @@ fn has_broken_escape(sample: &[u8]) -> bool {
 /// True if the first field of a form begins with more text than chance explains.
 fn continues_as_form(text: &[u8]) -> bool {
     text.iter()
-        .take(FORM_TEXT_BYTES)
+        .take(form::TEXT_RUN_BYTES)
         .all(|byte| matches!(byte, b' '..=b'~'))
 }
 
-/// True unless tolerant parsers for JSON fail before the first string, or directly after it.
-fn continues_as_json(text: &[u8]) -> bool {
-    let quote_offset = memchr2(b'"', b'\'', text).unwrap_or(text.len());
-    let (before, string) = text.split_at(quote_offset);
-    let valid = before
+/// True if a lenient parser for JSON reaches a string, or the end of the text. `has_more` is true
+/// if the document may be closed after the text.
+///
+/// Unquoted words may contain any bytes, so only the structure decides: no bracket opens after a
+/// word, and no word follows a closing bracket. Random bytes break this rule after about 100 bytes.
+fn continues_as_json(text: &[u8], has_more: bool) -> bool {
+    let utf8_len = text
         .utf8_chunks()
         .next()
-        .map_or("", |chunk| chunk.valid());
-    // A comment may contain any bytes.
-    if valid.contains("/*") || valid.contains("//") || valid.contains('#') {
-        return true;
+        .map_or(0, |chunk| chunk.valid().len());
+    let mut previous = JsonToken::Separator;
+    let mut is_in_comment = false;
+    for offset in 0..text.len() {
+        let rest = text.get(offset..).unwrap_or_default();
+        // Syntax errors before the first binary byte don't make a file.
+        let is_past_text = offset >= utf8_len;
+        match rest {
+            [b'\n' | b'\r', ..] => {
+                is_in_comment = false;
+                if previous == JsonToken::Word {
+                    previous = JsonToken::Separator;
+                }
+            }
+            _ if is_in_comment => {}
+            [b'#', ..] => is_in_comment = true,
+            // Parsers disagree on where these comments end.
+            [b'/', b'/' | b'*', ..] => return true,
+            [b'"' | b'\'', ..] if previous != JsonToken::Word && starts_with_string(rest) => {
+                return true;
+            }
+            [b'{' | b'[', ..] if previous == JsonToken::Word && is_past_text => return false,
+            [b'{' | b'[' | b',' | b':' | b';' | b'=', ..] => previous = JsonToken::Separator,
+            [b'}' | b']', ..] => previous = JsonToken::ClosingBracket,
+            // Gson takes `=>` for `:`, and the sample may end within the `//` of a comment.
+            [0..=b' ' | b'>', ..] | [b'/'] => {}
+            _ if previous == JsonToken::ClosingBracket && is_past_text => return false,
+            _ => previous = JsonToken::Word,
+        }
     }
-    // An error without a length is a character that the end of the sample has cut.
-    if std::str::from_utf8(before).is_err_and(|error| error.error_len().is_some()) {
-        return false;
-    }
+    has_more || utf8_len == text.len() || previous == JsonToken::ClosingBracket
+}
 
+/// True if the quote at the beginning opens a string that punctuation follows, or that doesn't end.
+fn starts_with_string(string: &[u8]) -> bool {
     let mut bytes = string.iter().copied();
     let quote = bytes.next();
     while let Some(byte) = bytes.next() {
@@ -256,6 +296,30 @@ mod tests {
                         BodyKind::Document,
                         "{before} {len} {label:?}"
                     );
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn unquoted_binary_words_do_not_make_json_a_file() {
+        for (before, after) in [
+            ("{", r#": 1, "q": "a"}"#),
+            ("{a: ", "; q => 'a'}"),
+            ("{a'", "'b: 1, q: 'a'}"),
+            ("{\u{1}'", "'b: 1, q: 'a'}"),
+            ("{\0", ": 1, q: 'a'}"),
+            ("[[", "], {q = 'a'}]"),
+            ("[", "# a{\n, 'a']"),
+            ("[", "/* a{ */, 'a']"),
+            ("[1] 2 [", ", 'a']"),
+        ] {
+            for len in [100, 2 * SAMPLE_BYTES] {
+                let padding = vec![0xff; len];
+                let body = [before.as_bytes(), &padding, after.as_bytes(), &noise(1)].concat();
+                for label in LABELS {
+                    let kind = classify(&body, label, false);
+                    assert_eq!(kind, BodyKind::Document, "{before:?} {after:?} {len}");
                 }
             }
         }
