@@ -46,8 +46,8 @@ async fn check_utf8(text: &[u8]) -> Result<(), Unclear> {
 }
 
 /// Reads the values of concatenated documents that may have syntax errors. Many parsers accept
-/// `NaN`, comments or single quotes. So after the first error, all text between two quotes counts
-/// as a value. Bytes that are not UTF-8 are kept, as in forms. The text may end anywhere.
+/// `NaN`, comments or single quotes. So after the first error, the quotes split all text into
+/// values. Bytes that are not UTF-8 are kept, as in forms. The text may end anywhere.
 pub(super) async fn read_tolerantly(text: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
     let mut reader = Reader {
         allows_unclosed_string: true,
@@ -61,6 +61,8 @@ pub(super) async fn read_tolerantly(text: &[u8], arguments: &mut Arguments) -> R
             }
             Err(error) if error == INVALID || (error == TOO_DEEP && arguments.is_tolerant()) => {
                 let rest = reader.text.get(reader.value_end..).unwrap_or_default();
+                let is_array = text.trim_ascii_start().starts_with(b"[");
+                add_text(unquoted_values(rest, is_array), arguments).await?;
                 read_quoted(rest, b'"', arguments).await?;
                 return read_quoted(rest, b'\'', arguments).await;
             }
@@ -68,6 +70,19 @@ pub(super) async fn read_tolerantly(text: &[u8], arguments: &mut Arguments) -> R
         }
     }
     Ok(())
+}
+
+/// Returns the text before the first quote, in which Gson and others find unquoted values. An array
+/// ends at a bracket that other text follows, as in a log or a Markdown link.
+fn unquoted_values(text: &[u8], is_array: bool) -> &[u8] {
+    let ends_array = |offset: usize| {
+        let rest = text.get(offset + 1..).unwrap_or_default();
+        let next = rest.iter().find(|byte| **byte > b' ');
+        is_array && next.is_some_and(|byte| !b",;]}/#".contains(byte))
+    };
+    let end = memchr::memchr3_iter(b'"', b'\'', b']', text)
+        .find(|offset| text.get(*offset) != Some(&b']') || ends_array(*offset));
+    end.and_then(|end| text.get(..end)).unwrap_or(text)
 }
 
 /// Reads JSON that looks like UTF-16 or UTF-32. Lenient parsers take the NUL in `{\0` for part of
@@ -103,7 +118,7 @@ async fn read_quoted(text: &[u8], quote: u8, arguments: &mut Arguments) -> Resul
     while let Some(byte) = bytes.next() {
         yielding.reach(text.len() - bytes.len()).await;
         if byte == quote {
-            add_quoted(&std::mem::take(&mut value), arguments).await?;
+            add_text(&std::mem::take(&mut value), arguments).await?;
         } else if byte == b'\\' {
             match bytes.next() {
                 Some(b'n' | b'r') => value.push(b'\n'),
@@ -116,11 +131,11 @@ async fn read_quoted(text: &[u8], quote: u8, arguments: &mut Arguments) -> Resul
             value.push(byte);
         }
     }
-    add_quoted(&value, arguments).await
+    add_text(&value, arguments).await
 }
 
-/// Adds the text after a quote, unless it is only punctuation.
-async fn add_quoted(text: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
+/// Adds a text as a value, unless it is only punctuation.
+async fn add_text(text: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
     if text.iter().all(|byte| b" \t\r\n,:{}[]".contains(byte)) {
         return Ok(());
     }

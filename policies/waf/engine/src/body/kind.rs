@@ -159,11 +159,15 @@ fn continues_as_json(text: &[u8], has_more: bool) -> bool {
             [b'#', ..] => is_in_comment = true,
             // Parsers disagree on where these comments end.
             [b'/', b'/' | b'*', ..] => return true,
-            [b'"' | b'\'', ..] if previous != JsonToken::Word && starts_with_string(rest) => {
+            [b'"' | b'\'', ..]
+                if (previous != JsonToken::Word || !is_past_text) && starts_with_string(rest) =>
+            {
                 return true;
             }
             [b'{' | b'[', ..] if previous == JsonToken::Word && is_past_text => return false,
             [b'{' | b'[' | b',' | b':' | b';' | b'=', ..] => previous = JsonToken::Separator,
+            // Parsers may ignore the bytes after a document, and this much text is no accident.
+            [b'}' | b']', ..] if !is_past_text && offset >= form::TEXT_RUN_BYTES => return true,
             [b'}' | b']', ..] => previous = JsonToken::ClosingBracket,
             // Gson takes `=>` for `:`, and the sample may end within the `//` of a comment.
             [0..=b' ' | b'>', ..] | [b'/'] => {}

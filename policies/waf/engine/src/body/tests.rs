@@ -504,8 +504,10 @@ fn bodies_with_another_type_are_read_as_far_as_they_are_valid() {
     // Some applications stop reading after the first document.
     assert_eq!(
         hidden(b"{\"a\": \"b\"}\n[\"c\"] \"d\" {{ \xff"),
-        "json.a=b|json.0=c|json=d"
+        "json.a=b|json.0=c|json=d|json= {{ \u{fffd}"
     );
+
+    assert_eq!(hidden(b"[Guide](a.md) <script>"), "json=[Guide");
 
     // Other parsers tolerate syntax errors.
     assert_eq!(
@@ -533,7 +535,7 @@ fn bodies_with_another_type_are_read_as_far_as_they_are_valid() {
         ),
         "json.0=é"
     );
-    assert_eq!(hidden(b"[section]\na = b"), "");
+    assert_eq!(hidden(b"[section]\na = b"), "json=[section");
     assert_eq!(hidden(b"a=1&b=%3Cx%3E"), "a=1|b=<x>");
     assert_eq!(hidden(b"hello"), "");
 
