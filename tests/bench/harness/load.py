@@ -8,6 +8,7 @@ import re
 import signal
 import statistics
 import subprocess
+import time
 from pathlib import Path
 from typing import NamedTuple
 
@@ -20,6 +21,8 @@ from .sizes import add_size, size
 SMOKE_REQUESTS = 8
 # Long enough for the requests of a smoke run on a busy machine.
 SMOKE_TIMEOUT_S = 50
+# Long enough for the TLS handshakes of a load. With wrk, each can cost nginx 5 ms of CPU time.
+HANDSHAKES_S = size(2, 0)
 
 
 class Result(NamedTuple):
@@ -28,6 +31,7 @@ class Result(NamedTuple):
     failed: int
     cpu_us: float
     p99_ms: float = None
+    median_ms: float = None
 
     def checked(self):
         check(not self.failed, f"{self.failed} of {self.requests} requests failed")
@@ -58,20 +62,32 @@ class Load:
 
 
 class Wrk(Load):
-    """Sends a random one of `requests` (see `encode_request`) after a mean delay of `delay_ms`."""
+    """Sends a random one of `requests` (see `encode_request`) after a mean delay of `delay_ms`.
 
-    def __init__(self, server, requests=None, url=None, connections=64, delay_ms=0):
+    For the first `idle_s` seconds, it only opens its connections. `run` does not measure that time.
+    """
+
+    def __init__(self, server, requests=None, url=None, connections=64, delay_ms=0, idle_s=0):
         super().__init__(server, url, connections)
+        self.idle_s = idle_s
         content = b"".join(b"%d\n%s" % (len(request), request) for request in requests or [encode_request()])
-        self.arguments = temporary_file("requests", content), size(delay_ms, 0), size(0, SMOKE_REQUESTS)
+        self.arguments = (temporary_file("requests", content), size(delay_ms, 0), size(0, SMOKE_REQUESTS),
+                          idle_s * 1000, self.connections)
 
     def command(self, seconds):
         return ["wrk", "-t1", f"-c{self.connections}", f"-d{size(seconds, SMOKE_TIMEOUT_S)}s", "--timeout=60s",
-                "-s", Path(__file__).with_name("load.lua"), self.url, "--", *self.arguments]
+                "-s", Path(__file__).with_name("load.lua"), self.url, "--", *self.arguments, random.getrandbits(31)]
 
     def parse(self, output):
-        requests, failed, p99_us = map(int, re.search(r"^result(.*)", output, re.M)[1].split())
-        return requests, failed, p99_us / 1000
+        requests, failed, p99_us, median_us = map(int, re.search(r"^result(.*)", output, re.M)[1].split())
+        return requests, failed, p99_us / 1000, median_us / 1000
+
+    def run(self, seconds):
+        self.start(self.idle_s + seconds)
+        if self.idle_s:
+            time.sleep(self.idle_s)
+            self.cpu_before_us = self.server.cpu_us()
+        return self.wait()
 
     def wait(self):
         if sizes.is_smoke:
