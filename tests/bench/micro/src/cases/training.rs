@@ -5,11 +5,12 @@
 
 mod client;
 mod origin;
+mod production;
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
 use client::{ClientProtocol, Clients};
-use http::{HeaderMap, HeaderValue, Method};
+use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use phalanx_tests::{Cluster, gwnode, node::free_port, until_true};
 use serde_json::{Value, json};
 
@@ -53,13 +54,15 @@ struct Workload {
     requests: usize,
     method: Method,
     /// The request paths, used round-robin.
-    paths: &'static [&'static str],
+    paths: Vec<String>,
     headers: HeaderMap,
+    /// Headers with credentials, used round-robin.
+    credentials: Vec<(HeaderName, HeaderValue)>,
     body_bytes: usize,
 }
 
 impl Workload {
-    fn get(protocol: ClientProtocol, requests: usize, paths: &'static [&'static str]) -> Self {
+    fn get(protocol: ClientProtocol, requests: usize, paths: &[&str]) -> Self {
         let streams = if protocol == ClientProtocol::Http2 {
             8
         } else {
@@ -73,18 +76,14 @@ impl Workload {
             streams,
             requests,
             method,
-            paths,
+            paths: paths.iter().map(|&path| path.to_owned()).collect(),
             headers,
+            credentials: Vec::new(),
             body_bytes: 0,
         }
     }
 
-    fn post(
-        protocol: ClientProtocol,
-        requests: usize,
-        paths: &'static [&'static str],
-        body_bytes: usize,
-    ) -> Self {
+    fn post(protocol: ClientProtocol, requests: usize, paths: &[&str], body_bytes: usize) -> Self {
         Self {
             method: Method::POST,
             clients: 4,
@@ -237,7 +236,10 @@ pub(super) fn run(bench: &Bench) {
         .expect("a runtime");
     let origins = origin::start();
     let tls = free_port();
-    let environment = BTreeMap::from([("PHALANX_PROXY_TLS".to_owned(), tls.to_string())]);
+    let environment = BTreeMap::from([
+        ("PHALANX_PROXY_TLS".to_owned(), tls.to_string()),
+        ("PHALANX_LOG_FORMAT".to_owned(), "json".to_owned()),
+    ]);
     let mut cluster = Cluster::form_of(gwnode(), environment, 1);
     until_true("the node is ready", || cluster.admin(0).is_ready());
 
@@ -264,19 +266,30 @@ pub(super) fn run(bench: &Bench) {
         .parse()
         .expect("a key is a header's value");
     let clients = Clients::new(cluster.nodes[0].proxy, tls, certificate.cert.der().clone());
-    for mut workload in workloads() {
+    let send = |mut workload: Workload| {
         (workload.clients, workload.requests) = bench.size(
             (workload.clients, workload.requests),
             (1, workload.paths.len()),
         );
-        // Some routes need the key, and the others ignore it.
-        workload.headers.insert("x-api-key", key.clone());
         let failed = runtime.block_on(clients.run(&workload));
         println!(
-            "{:6} requests, {:?}, {} {:?}",
-            workload.requests, workload.protocol, workload.method, workload.paths
+            "{:6} requests, {:?}, {} {} ({} paths)",
+            workload.requests,
+            workload.protocol,
+            workload.method,
+            workload.paths[0],
+            workload.paths.len()
         );
         assert_eq!(failed, 0, "requests failed");
+    };
+
+    for mut workload in workloads() {
+        // Some routes need the key, and the others ignore it.
+        workload.credentials = vec![(HeaderName::from_static("x-api-key"), key.clone())];
+        send(workload);
+    }
+    for workload in production::prepare(bench, &cluster.nodes[0]) {
+        send(workload);
     }
     assert!(
         cluster.nodes[0].stop().success(),

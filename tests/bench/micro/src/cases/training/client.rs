@@ -4,7 +4,7 @@ use std::{cell::Cell, net::SocketAddr, sync::Arc};
 
 use bytes::Bytes;
 use futures::future::join_all;
-use http::{HeaderValue, Request, StatusCode, header};
+use http::{HeaderName, HeaderValue, Request, StatusCode, header};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -18,7 +18,7 @@ use tokio_rustls::TlsConnector;
 
 use super::Workload;
 
-const HOST: &str = "traffic.example";
+pub(super) const HOST: &str = "traffic.example";
 
 /// The protocol of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -107,8 +107,9 @@ impl Clients {
         let send_all = async |mut client: Client| {
             while let Some(number) = left.get().checked_sub(1) {
                 left.set(number);
-                let path = workload.paths[number % workload.paths.len()];
-                let status = client.send(workload, path).await;
+                let path = workload.paths[number % workload.paths.len()].as_str();
+                let credential = &workload.credentials[number % workload.credentials.len()];
+                let status = client.send(workload, path, credential).await;
                 let is_good =
                     status.is_some_and(|status| status.as_u16() < 400 || path == super::MISSING);
                 failed.set(failed.get() + usize::from(!is_good));
@@ -138,7 +139,12 @@ impl Clients {
 
 impl Client {
     /// Sends a request. Returns the response status, or `None` if the response is incomplete.
-    async fn send(&mut self, workload: &Workload, path: &str) -> Option<StatusCode> {
+    async fn send(
+        &mut self,
+        workload: &Workload,
+        path: &str,
+        (name, value): &(HeaderName, HeaderValue),
+    ) -> Option<StatusCode> {
         let uri = if matches!(self, Self::Http2(_)) {
             format!("https://{HOST}{path}")
         } else {
@@ -149,6 +155,7 @@ impl Client {
         *request.method_mut() = workload.method.clone();
         *request.uri_mut() = uri.parse().ok()?;
         *request.headers_mut() = workload.headers.clone();
+        request.headers_mut().insert(name, value.clone());
 
         let answer = match self {
             Self::Http1(client) => {
