@@ -1,8 +1,12 @@
-//! Limits the heap use of plain requests and idle connections. The allocator counts for the whole
+//! Limits the heap use of requests and idle connections. The allocator counts for the whole
 //! process, so this program has only one test, and its client and target allocate nothing.
 
 #![allow(clippy::unwrap_used, reason = "a test that can not go on has failed")]
 
+#[path = "data_plane/support/clients.rs"]
+mod clients;
+#[path = "budgets/production.rs"]
+mod production;
 #[path = "data_plane/support/mod.rs"]
 mod support;
 
@@ -21,6 +25,8 @@ use support::{settings, start_with_upstream};
 
 /// The maximum number of allocations for a plain GET request on kept connections.
 const ALLOCATIONS_MAX: usize = 7;
+/// The same for a browser's request with TLS, an API key, a rate limit, a quota and an access log.
+const PRODUCTION_ALLOCATIONS_MAX: usize = 40;
 /// The maximum heap memory of an idle client connection, in bytes.
 const IDLE_BYTES_MAX: usize = 2_048;
 
@@ -35,8 +41,8 @@ const REQUESTS_PER_ROUND: usize = 10;
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 /// Reads a message that ends with `end`. Returns `false` if the peer has closed the connection.
-fn read_message(mut stream: &TcpStream, end: &[u8]) -> bool {
-    let mut buffer = [0; 1_024];
+fn read_message(mut stream: impl Read, end: &[u8]) -> bool {
+    let mut buffer = [0; 4_096];
     let mut length = 0;
     while !buffer[..length].ends_with(end) {
         match stream.read(&mut buffer[length..]) {
@@ -124,13 +130,22 @@ async fn requests_and_idle_connections_keep_to_their_heap_budgets() {
     idle.extend((0..CONNECTIONS).map(|_| open_connection(address)));
     let idle_bytes = (live_bytes() - before) / CONNECTIONS;
     let allocations = count_allocations(&first);
+    let dir = tempfile::tempdir().unwrap();
+    let production_allocations = production::count_allocations(dir.path());
 
     println!("{allocations} allocations per request, {idle_bytes} bytes per idle connection");
+    println!("{production_allocations} allocations per request with a key, limits and a log");
     assert!(
         allocations <= ALLOCATIONS_MAX,
         "A plain request makes {allocations} allocations. Allocate only for the requests that use \
          your feature, or reuse a buffer. If that is impossible, raise ALLOCATIONS_MAX and say \
          why in the commit."
+    );
+    assert!(
+        production_allocations <= PRODUCTION_ALLOCATIONS_MAX,
+        "A request with a key, limits and a log makes {production_allocations} allocations. Reuse \
+         a buffer, or prepare the value with the config. If that is impossible, raise \
+         PRODUCTION_ALLOCATIONS_MAX and say why in the commit."
     );
     assert!(
         idle_bytes <= IDLE_BYTES_MAX,

@@ -1,11 +1,13 @@
 //! Limits the system calls of requests, and the memory of an empty node.
 
 mod http2_client;
+mod production;
 
 use std::{fs, path::Path};
 
 use http2_client::Http2Client;
 use phalanx_tests::{Node, Origin, gwnode, http, node::free_port, until, until_true};
+use rustls_pki_types::CertificateDer;
 use serde_json::json;
 
 /// The maximum number of system calls for a plain request on kept connections: two reads and two
@@ -34,6 +36,15 @@ fn form_cluster(node: &mut Node) {
     until_true("the node is ready", || node.admin.is_ready());
 }
 
+/// Gives the node a self-signed certificate, and returns the certificate.
+fn add_certificate(node: &Node) -> CertificateDer<'static> {
+    let made = rcgen::generate_simple_self_signed([http2_client::HOST.to_owned()]).unwrap();
+    let certificate = json!({"chain": made.cert.pem(), "key": made.signing_key.serialize_pem()});
+    node.admin
+        .must("PUT", "/v1/certificates/all?wait=all", &certificate);
+    made.cert.der().clone()
+}
+
 /// Returns the thread id of the first worker.
 fn find_worker(node: &Node) -> Option<String> {
     let mut threads = fs::read_dir(format!("/proc/{}/task", node.pid()?))
@@ -45,11 +56,12 @@ fn find_worker(node: &Node) -> Option<String> {
     worker?.file_name().into_string().ok()
 }
 
-/// Returns the system calls from the read of each plain request to the read of the next one.
-fn split_by_request(trace: &str) -> Vec<Vec<String>> {
+/// Returns the system calls from each read that begins with `marker` to the next such read.
+fn split_by_request(trace: &str, marker: &str) -> Vec<Vec<String>> {
+    let quoted = format!("\"{marker}");
     let mut requests: Vec<Vec<String>> = Vec::new();
     for call in trace.lines().filter(|line| line.contains('(')) {
-        if call.starts_with("recv") && call.contains("\"GET /") {
+        if call.starts_with("recv") && call.contains(&quoted) {
             requests.push(Vec::new());
         }
         if let Some(calls) = requests.last_mut()
@@ -76,12 +88,12 @@ fn create_traced_node(dir: &Path, io_uring: &str) -> Node {
     node
 }
 
-/// Returns the worker's system calls in the median of the `count` intervals between plain requests.
-/// That leaves out new connections and periodic work.
-fn find_median_calls(dir: &Path, node: &Node, count: usize) -> Vec<String> {
+/// Returns the worker's system calls in the median of the `count` intervals between reads of
+/// `marker`. That leaves out new connections and periodic work.
+fn find_median_calls(dir: &Path, node: &Node, marker: &str, count: usize) -> Vec<String> {
     let file = dir.join(format!("trace.{}", find_worker(node).unwrap()));
     let mut requests = until("strace has logged a `recv` for each request", || {
-        Some(split_by_request(&fs::read_to_string(&file).ok()?))
+        Some(split_by_request(&fs::read_to_string(&file).ok()?, marker))
             .filter(|found| found.len() == count)
     });
     requests.sort_by_key(Vec::len);
@@ -107,7 +119,7 @@ fn trace_request(io_uring: &str) -> Vec<String> {
             200
         );
     }
-    find_median_calls(dir.path(), &node, REQUESTS)
+    find_median_calls(dir.path(), &node, "GET /", REQUESTS)
 }
 
 fn assert_within_budget(calls: &[String]) {
@@ -155,10 +167,7 @@ fn assert_bursts_within_budget(io_uring: &str) {
     node.environment
         .insert("PHALANX_PROXY_TLS".into(), tls.to_string());
     form_cluster(&mut node);
-    let made = rcgen::generate_simple_self_signed([http2_client::HOST.to_owned()]).unwrap();
-    let certificate = json!({"chain": made.cert.pem(), "key": made.signing_key.serialize_pem()});
-    node.admin
-        .must("PUT", "/v1/certificates/all?wait=all", &certificate);
+    let certificate = add_certificate(&node);
     let route = json!({"respond": {"status": 200, "body": "x".repeat(BODY_BYTES)}});
     node.admin.must("PUT", "/v1/routes/all?wait=all", &route);
 
@@ -170,7 +179,7 @@ fn assert_bursts_within_budget(io_uring: &str) {
             200
         )
     };
-    let mut client = Http2Client::connect(tls, made.cert.der().clone());
+    let mut client = Http2Client::connect(tls, certificate);
     let mut records = Vec::new();
     mark_trace();
     for _ in 0..BURSTS {
@@ -186,7 +195,7 @@ fn assert_bursts_within_budget(io_uring: &str) {
 
     records.sort_unstable();
     let records = records[BURSTS / 2];
-    let calls = find_median_calls(dir.path(), &node, BURSTS);
+    let calls = find_median_calls(dir.path(), &node, "GET /", BURSTS);
     assert!(
         records <= BURST_RECORDS_MAX && calls.len() <= BURST_SYSTEM_CALLS_MAX,
         "{BURST_REQUESTS} responses need {records} TLS records and the system calls {calls:#?}. \

@@ -49,6 +49,23 @@ impl Write for RecordingStream {
     }
 }
 
+/// Creates a TLS session that trusts this self-signed certificate, and offers `protocol` by ALPN.
+pub(super) fn create_session(
+    certificate: CertificateDer<'static>,
+    protocol: &[u8],
+) -> ClientConnection {
+    let mut roots = RootCertStore::empty();
+    roots.add(certificate).unwrap();
+    let mut config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    config.alpn_protocols = vec![protocol.to_vec()];
+
+    ClientConnection::new(Arc::new(config), ServerName::try_from(HOST).unwrap()).unwrap()
+}
+
 pub(super) struct Http2Client {
     tls: StreamOwned<ClientConnection, RecordingStream>,
     next_stream: u32,
@@ -57,18 +74,7 @@ pub(super) struct Http2Client {
 impl Http2Client {
     /// Connects to a server that has this self-signed certificate.
     pub(super) fn connect(address: SocketAddr, certificate: CertificateDer<'static>) -> Self {
-        let mut roots = RootCertStore::empty();
-        roots.add(certificate).unwrap();
-        let mut config =
-            ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-                .with_safe_default_protocol_versions()
-                .unwrap()
-                .with_root_certificates(roots)
-                .with_no_client_auth();
-        config.alpn_protocols = vec![b"h2".to_vec()];
-
-        let session =
-            ClientConnection::new(Arc::new(config), ServerName::try_from(HOST).unwrap()).unwrap();
+        let session = create_session(certificate, b"h2");
         let stream = TcpStream::connect(address).unwrap();
         stream.set_read_timeout(Some(http::TIMEOUT)).unwrap();
         stream.set_nodelay(true).unwrap();
