@@ -18,7 +18,7 @@ from harness import envoy
 from harness.backends import NGINX_FILES, NGINX_PROXY, Backend, run_nginx, start_origin
 from harness.chart import draw_chart
 from harness.client import Client, encode_request
-from harness.load import H2load, Wrk, requests_for_many_routes
+from harness.load import HANDSHAKES_S, H2load, Wrk, requests_for_many_routes
 from harness.nodes import GWNODE, ONE_WORKER, create_certificate, many_routes, start_node, upstream
 from harness.processes import Process, enter, free_port, scope, temporary_file
 from harness.report import percentile, print_heading, print_row
@@ -169,7 +169,8 @@ def measure_cpu(options, starters):
             proxies = {name: start(starter, setup) for name, starter in starters.items()}
             request = encode_request("/", {"host": "localhost"})
             panels |= compare("HTTP/1.1", proxies, Wrk)
-            panels |= compare("HTTP/1.1, TLS", proxies, lambda proxy: Wrk(proxy, [request], url=proxy.tls_url))
+            panels |= compare("HTTP/1.1, TLS", proxies,
+                              lambda proxy: Wrk(proxy, [request], url=proxy.tls_url, idle_s=HANDSHAKES_S))
             panels |= compare("HTTP/2, TLS", proxies, lambda proxy: H2load(proxy, "-m10", url=proxy.tls_url))
         proxies = {name: start(starter, setup._replace(routes=ROUTES)) for name, starter in starters.items()}
         panels |= compare(MANY_ROUTES, proxies, lambda proxy: Wrk(proxy, requests_for_many_routes(ROUTES)))
